@@ -170,6 +170,8 @@ pub struct ProcessStat {
     pub group: u32,
     /// Its session.
     pub session: u32,
+    /// The kernel's `PF_*` flags.
+    flags: u64,
     /// Processor time, user and system, in clock ticks.
     pub cpu_ticks: u64,
     /// Threads.
@@ -205,6 +207,7 @@ impl ProcessStat {
             parent: number(1)? as u32,
             group: number(2)? as u32,
             session: number(3)? as u32,
+            flags: number(6)?,
             cpu_ticks: number(11)? + number(12)?,
             threads: number(17)? as u32,
             start_time: number(19)?,
@@ -219,6 +222,12 @@ impl ProcessStat {
     /// A zombie counts as dead.
     pub fn is_dead(&self) -> bool {
         matches!(self.state, b'Z' | b'X' | b'x')
+    }
+
+    /// Has it begun to exit, or ended? It leaves its control group before it becomes a zombie, and the first process of
+    /// a container waits for all the others in between.
+    pub fn is_exiting(&self) -> bool {
+        self.is_dead() || self.flags & libc::PF_EXITING as u64 != 0
     }
 }
 
@@ -398,6 +407,16 @@ mod tests {
         let stat = ProcessStat::parse(text).unwrap();
         assert_eq!((stat.parent, stat.group, stat.session), (1, 42, 43));
         assert_eq!((stat.cpu_ticks, stat.threads, stat.start_time), (110, 3, 987));
+    }
+
+    #[test]
+    fn a_process_that_sleeps_in_its_exit_is_exiting_and_not_dead_yet() {
+        let with_flags = |flags: u32| {
+            ProcessStat::parse(&format!("42 (a) S 1 42 43 0 -1 {flags} 1 2 3 4 50 60 7 8 20 0 3 0 987"))
+                .unwrap()
+        };
+        assert!(!with_flags(0x40_0100).is_exiting());
+        assert!(with_flags(0x40_0104).is_exiting() && !with_flags(0x40_0104).is_dead());
     }
 
     #[test]

@@ -299,9 +299,10 @@ impl Supervisor {
             let text = format!("{which}: its process {pid} cannot be taken into its control group: {error}");
             return Err(ExecutorError::Failed(text));
         }
-        // One that is gone already is in no group any more, and its engine tells how it ended.
-        let gone = ProcessStat::read(pid).is_none_or(|stat| stat.is_dead());
         let held = run.group.as_ref().is_some_and(|group| group.list_processes().contains(&pid));
+        // One that exits is in no group any more, and its engine tells how it ended. Read after the group, since it may
+        // exit between the two looks.
+        let gone = ProcessStat::read(pid).is_none_or(|stat| stat.is_exiting());
         if !held && !gone && run.record.placement.no_cgroup_reason.is_none() {
             let text = format!("{which}: its process {pid} is not in the control group it was given");
             return Err(ExecutorError::Failed(text));
