@@ -262,16 +262,21 @@ fn freeze_twin(host: &mut SimHost, ctx: &mut SimContext, ms: u64) {
 fn may_wipe(hosts: &[SimHost], ctx: &SimContext, host: usize) -> bool {
     let members = || hosts.iter().filter(|host| is_current_member(host, ctx));
     let own = hosts[host].disk.raft_id.filter(|_| is_current_member(&hosts[host], ctx));
+    let keeps = |id| Some(id) != own && members().any(|host| host.is_member(id));
     let keeps_majority = |knowing: Option<&SimHost>| {
-        let voters = knowing.map(|host| host.disk.log.newest_membership());
-        voters.is_some_and(|voters| {
-            voters.has_quorum(|id| Some(id) != own && members().any(|host| host.is_member(id)))
-        })
+        knowing.is_some_and(|host| host.disk.log.newest_membership().has_quorum(keeps))
     };
+    // A learner may know of a change that the voters have not written yet, and will never learn from it.
+    let votes =
+        |host: &&SimHost| host.disk.raft_id.is_some_and(|id| host.disk.log.newest_membership().is_voter(id));
     // Voters that only this disk knows of are forgotten with it: the others go on with those that they know.
     let newest = |host: &&SimHost| (host.disk.log.last_term(), host.disk.log.last_index());
     keeps_majority(members().max_by_key(newest))
         && keeps_majority(members().filter(|other| other.index != host).max_by_key(newest))
+        && keeps_majority(members().filter(votes).max_by_key(newest))
+        && members()
+            .filter_map(|host| host.disk.log.membership_before_unsynced())
+            .all(|voters| voters.has_quorum(keeps))
 }
 
 /// Empties the disk: the host comes back as a new node.

@@ -92,6 +92,15 @@ impl SimLog {
         self.memberships.last().map(|(_, members)| members.clone()).unwrap_or_default()
     }
 
+    /// The membership that a crash would bring back, if the newest is not synced yet.
+    pub(super) fn membership_before_unsynced(&self) -> Option<Arc<SimMembership>> {
+        let synced = self.memberships.partition_point(|(index, _)| *index <= self.synced_index);
+        self.memberships[..synced]
+            .last()
+            .filter(|_| synced < self.memberships.len())
+            .map(|(_, members)| members.clone())
+    }
+
     /// May it campaign? It must be a voter of the newest membership, or of the newest that is known to be committed.
     /// While the change that removes it is not, its log may be needed to complete that change.
     pub(super) fn may_campaign(&self, me: RaftId, commit: u64) -> bool {

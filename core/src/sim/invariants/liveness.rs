@@ -1,6 +1,7 @@
 //! Checks that after the heal all placeable work runs and every operation ends. Compares the processes on the hosts
 //! with what the newest State wants.
 
+use crate::event::Event;
 use crate::ids::{NodeId, ServiceName, SlotId};
 use crate::level::FeatureLevel;
 use crate::plan_report::{Refusal, Subject, WaitCause};
@@ -10,14 +11,14 @@ use crate::sim::host::node::SimNode;
 use crate::sim::world_setup::HOST_CAPACITY;
 use crate::spec::RestartWhen;
 use crate::state::{
-    MigrationPhase, NodeRecord, OperationKind, OperationResult, ServiceRecord, SlotRecord, State,
+    MigrationPhase, NodeRecord, OperationKind, OperationResult, ServiceRecord, State, slot_range,
 };
 
 /// Is everything as it should be? If not, says what is missing.
 pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), String> {
     if let Some(down) = hosts.iter().find(|host| !host.powered_on || host.node.is_none() || host.node_frozen)
     {
-        return Err(format!("{} is not up", down.name));
+        return Err(format!("{} is not up: {}", down.name, describe_replicas(hosts)));
     }
     let nodes: Vec<&SimNode> = hosts.iter().filter_map(|host| host.node.as_deref()).collect();
     let leader = nodes
@@ -165,9 +166,15 @@ fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind:
 /// older version.
 fn has_lost_rollout(state: &State, service: &ServiceName) -> bool {
     let version = state.services.get(service).map(|service| service.version);
-    let is_older = |record: &SlotRecord| record.claims.iter().any(|claim| Some(claim.version) < version);
-    state.level < FeatureLevel(5)
-        && state.slots.iter().any(|(slot, record)| slot.service == *service && is_older(record))
+    // Raising the level afterwards does not bring that rollout back.
+    let raised = state.events.iter().find(|record| record.event == Event::LevelRaised(FeatureLevel(5)));
+    let is_early =
+        |revision| state.level < FeatureLevel(5) || raised.is_some_and(|raised| revision <= raised.revision);
+    let mut stops =
+        state.events.iter().filter(|record| record.event == Event::ServiceStopped(service.clone()));
+    let mut claims = state.slots.range(slot_range(service)).flat_map(|(_, record)| &record.claims);
+    stops.all(|stop| is_early(stop.revision))
+        && claims.any(|claim| Some(claim.version) < version && is_early(claim.since))
 }
 
 /// Did the newest version of a service turn out not to live?
