@@ -30,4 +30,5 @@ mod rolled_output;
 pub mod sample_workload;
 pub mod snapshot_file;
 pub mod telemetry;
+mod ticks;
 pub mod transport;

@@ -14,6 +14,7 @@
 //! [`reconcile`] makes one node follow State.
 
 pub mod access;
+mod changes;
 pub mod command;
 pub mod config;
 pub mod detect;
@@ -33,7 +34,9 @@ pub mod plan_report;
 pub mod reach;
 pub mod reconcile;
 pub mod settings;
+mod shared_name;
 pub mod sim;
+mod sorted;
 pub mod spec;
 pub mod state;
 pub mod units;

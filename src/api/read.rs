@@ -21,6 +21,7 @@ pub(super) async fn load_view(
     port: &dyn NodeApi,
     local: bool,
 ) -> Result<(Arc<ClusterView>, proto::Origin), ApiError> {
+    port.refresh_reports().await;
     let mut views = port.watch_views();
     let revision =
         if local { port.applied_revision() } else { port.read_linearizable(READ_TIMEOUT).await?.revision };

@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::Stream;
-use quorate_core::view::delta::{ViewItems, diff_items, split_view};
+use quorate_core::view::ClusterView;
+use quorate_core::view::delta::{ItemError, ViewAssembler, ViewItems, diff_views};
 use tonic::{Request, Response, Status};
 
 use super::proto::view_service_server::ViewService;
@@ -29,28 +30,40 @@ impl ViewService for ViewsApi {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<ViewChange, Status>> + Send>>;
 
     async fn watch(&self, _: Request<WatchViewRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        self.0.refresh_reports().await;
         let mut views = self.0.watch_views();
         views.mark_changed();
         let hides_secrets = Caller::is_viewer();
         // The stream asks for the newest view only when the last was taken: a slow reader skips, and
         // nothing is queued for it.
         let stream =
-            futures::stream::unfold((views, None::<ViewItems>), move |(mut views, sent)| async move {
+            futures::stream::unfold((views, None::<Arc<ClusterView>>), move |(mut views, sent)| async move {
                 loop {
                     views.changed().await.ok()?;
                     let view = views.borrow_and_update().clone();
-                    let new =
-                        if hides_secrets { split_view(&view.without_secrets()) } else { split_view(&view) };
-                    let changed = diff_items(sent.as_ref().unwrap_or(&ViewItems::new()), &new);
+                    let changed = diff_views(sent.as_deref(), &view, hides_secrets);
                     if sent.is_some() && changed.is_empty() {
                         continue;
                     }
                     let messages = split_changes(view.revision.0, sent.is_none(), changed);
-                    return Some((futures::stream::iter(messages.into_iter().map(Ok)), (views, Some(new))));
+                    return Some((futures::stream::iter(messages.into_iter().map(Ok)), (views, Some(view))));
                 }
             });
         let stream = self.1.admit_stream(futures::StreamExt::flatten(stream))?;
         Ok(Response::new(Box::pin(stream)))
+    }
+}
+
+impl ViewChange {
+    /// Takes the message in, for a watcher. Gives the view once it is whole.
+    pub fn apply_to(self, assembler: &mut ViewAssembler) -> Result<Option<ClusterView>, ItemError> {
+        if self.reset {
+            *assembler = ViewAssembler::default();
+        }
+        for item in self.items {
+            assembler.apply_item(&(item.kind, item.key), &item.json)?;
+        }
+        (!self.partial).then(|| assembler.to_view()).transpose()
     }
 }
 

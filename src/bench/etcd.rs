@@ -74,6 +74,11 @@ impl EtcdCluster {
         Ok(cluster)
     }
 
+    /// The name and process of each node.
+    pub(super) fn list_processes(&self) -> Vec<(String, u32)> {
+        self.processes.iter().enumerate().map(|(n, process)| (format!("e{n}"), process.id())).collect()
+    }
+
     async fn wait_for_ready(&self) -> anyhow::Result<()> {
         let until = Instant::now() + READY_TIMEOUT;
         loop {

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::api::proto::PutRequest;
-use crate::bench::quorate_cluster::{BenchKvClient, QuorateCluster};
+use crate::bench::quorate_cluster::{BenchKvClient, ClusterProgram, QuorateCluster};
 use crate::output_format::print_progress;
 
 /// How long a round may take to show a leader that all follow.
@@ -57,8 +57,12 @@ impl FailoverReport {
 }
 
 /// Kills `rounds` leaders, one after the other.
-pub(super) async fn measure_failover(profile: &str, rounds: usize) -> anyhow::Result<FailoverReport> {
-    let cluster = QuorateCluster::start(profile).await?;
+pub(super) async fn measure_failover(
+    profile: &str,
+    rounds: usize,
+    program: ClusterProgram<'_>,
+) -> anyhow::Result<FailoverReport> {
+    let cluster = QuorateCluster::start(profile, program).await?;
     let mut took = Vec::new();
     for round in 1..=rounds {
         let leader = wait_for_agreement(&cluster).await?;
@@ -70,7 +74,7 @@ pub(super) async fn measure_failover(profile: &str, rounds: usize) -> anyhow::Re
 }
 
 /// Waits until every node follows one leader and has caught up with it; gives the leader's name.
-async fn wait_for_agreement(cluster: &QuorateCluster) -> anyhow::Result<String> {
+pub(super) async fn wait_for_agreement(cluster: &QuorateCluster) -> anyhow::Result<String> {
     let until = Instant::now() + AGREEMENT_TIMEOUT;
     loop {
         let mut seen = Vec::new();

@@ -1,11 +1,14 @@
 //! `quorate bench`: the speed of the key-value store under load, next to a peer in the same run; how long it cannot
-//! write when its leader is killed; how much a start takes on top of the engine's own time; and what decisions take in
-//! large clusters. Machines are noisy, so the rounds of both are interleaved and the ratio is what counts.
+//! write when its leader is killed; how much a start takes on top of the engine's own time; and what idle nodes and large
+//! clusters take. Machines are noisy, so the rounds of both are interleaved and the ratio is what counts.
 
+mod cpu_meter;
 mod etcd;
 mod failover;
+mod idle;
 mod load;
 mod model_cluster;
+mod played_cluster;
 mod quorate_cluster;
 mod report;
 mod scale;
@@ -13,15 +16,18 @@ mod start;
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use futures::FutureExt;
+use quorate_core::state::limits;
+use quorate_core::units::Millis;
 use serde::Serialize;
 
 use self::load::{KvCall, LoadRound};
+use self::quorate_cluster::{ClusterProgram, QuorateCluster};
 use self::report::{BenchTarget, KvReport};
 use crate::file_modes::OWNER_ONLY;
 use crate::output_format::{OutputFormat, print, print_json, print_progress};
@@ -43,6 +49,79 @@ pub enum BenchCommand {
     Start(BenchStartArgs),
     /// What the leader's decisions take as a cluster grows, without nodes
     Scale(BenchScaleArgs),
+    /// Placement through the log, and the leader's traffic: three real nodes and many played ones
+    Cluster(BenchClusterArgs),
+    /// The processor time of three nodes that have nothing to do
+    Idle(IdleArgs),
+}
+
+/// How large the played cluster is.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  quorate bench cluster
+  quorate bench cluster --instances 500 --time 0s")]
+pub struct BenchClusterArgs {
+    /// The nodes' timings: default, lan, fast or wan
+    #[arg(long, default_value = "default")]
+    profile: String,
+    /// Played nodes
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    nodes: u16,
+    /// Instances on each of them
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=500))]
+    instances: u16,
+    /// For how long the leader's traffic is counted; 0s measures placement alone
+    #[arg(long, default_value = "10s", value_name = "TIME")]
+    time: Millis,
+    /// Measure another build of Quorate
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+}
+
+/// How to measure idle nodes.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  quorate bench idle --peer etcd")]
+pub struct IdleArgs {
+    /// The nodes' timings: default, lan, fast or wan
+    #[arg(long, default_value = "default")]
+    profile: String,
+    /// For how long
+    #[arg(long, default_value = "60s", value_name = "TIME")]
+    time: Millis,
+    #[command(flatten)]
+    peer: PeerArgs,
+}
+
+/// What is measured in the same run.
+#[derive(Debug, Args)]
+struct PeerArgs {
+    /// Measure this too, in the same run
+    #[arg(long, value_enum)]
+    peer: Option<BenchPeer>,
+    /// Measure another build of Quorate too, in the same run
+    #[arg(long, value_name = "FILE", conflicts_with = "peer")]
+    peer_program: Option<PathBuf>,
+}
+
+enum PeerCluster {
+    Etcd(etcd::EtcdCluster),
+    Quorate(Box<QuorateCluster>),
+}
+
+impl PeerArgs {
+    /// The peer, with its name in reports.
+    async fn start_cluster(&self, profile: &str) -> anyhow::Result<Option<(&'static str, PeerCluster)>> {
+        let (name, program) = match (self.peer, &self.peer_program) {
+            (Some(BenchPeer::Etcd), _) => {
+                return Ok(Some(("etcd", PeerCluster::Etcd(etcd::EtcdCluster::start().await?))));
+            }
+            (Some(BenchPeer::Plain), _) => ("plain", ClusterProgram::Plain),
+            (None, Some(path)) => ("other", ClusterProgram::Other(path)),
+            (None, None) => return Ok(None),
+        };
+        Ok(Some((name, PeerCluster::Quorate(Box::new(QuorateCluster::start(profile, program).await?)))))
+    }
 }
 
 /// How large the clusters are.
@@ -88,6 +167,9 @@ pub struct FailoverArgs {
     /// How many leaders are killed
     #[arg(long, default_value_t = 20)]
     rounds: usize,
+    /// Measure another build of Quorate
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
 }
 
 /// How to measure the key-value store.
@@ -104,7 +186,7 @@ pub struct KvArgs {
     size: usize,
     /// How long each round lasts
     #[arg(long, default_value = "5s", value_name = "TIME")]
-    time: quorate_core::units::Millis,
+    time: Millis,
     /// How many rounds of each; the median is reported
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -117,9 +199,11 @@ pub struct KvArgs {
     /// Make one call for each put, instead of many puts over one stream
     #[arg(long)]
     call_by_call: bool,
-    /// Run this too, round by round
-    #[arg(long, value_enum)]
-    peer: Option<BenchPeer>,
+    /// Have the clients use TLS too, as the nodes do; not those of a peer
+    #[arg(long)]
+    tls_clients: bool,
+    #[command(flatten)]
+    peer: PeerArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -136,6 +220,8 @@ enum CallMix {
 enum BenchPeer {
     /// Three nodes of Debian's `etcd-server`
     Etcd,
+    /// This program without TLS
+    Plain,
 }
 
 /// The most clients a round may have: each may take a connection.
@@ -158,14 +244,41 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
             if args.rounds == 0 {
                 bail!("--rounds must be at least 1");
             }
-            let report =
-                runtime.block_on(failover::measure_failover(&args.profile, args.rounds).boxed_local())?;
+            let program = args.program.as_deref().map_or(ClusterProgram::This, ClusterProgram::Other);
+            let report = runtime
+                .block_on(failover::measure_failover(&args.profile, args.rounds, program).boxed_local())?;
             print_report(&report, output, failover::FailoverReport::format_text)
         }
         BenchCommand::Scale(args) => {
             let sizes: Vec<usize> = args.nodes.iter().map(|&nodes| nodes.into()).collect();
             let report = scale::measure_scale(&sizes, args.instances.into())?;
             print_report(&report, output, scale::ScaleReport::format_text)
+        }
+        BenchCommand::Cluster(args) => {
+            let (nodes, per_node) = (usize::from(args.nodes), usize::from(args.instances));
+            if nodes * per_node > limits::SLOTS {
+                bail!("a cluster takes up to {} instances; give fewer --nodes or --instances", limits::SLOTS);
+            }
+            let program = args.program.as_deref().map_or(ClusterProgram::This, ClusterProgram::Other);
+            let measured = played_cluster::measure_played(
+                &args.profile,
+                nodes,
+                per_node,
+                Duration::from_millis(args.time.0),
+                program,
+            );
+            print_report(
+                &runtime.block_on(measured.boxed_local())?,
+                output,
+                played_cluster::PlayedReport::format_text,
+            )
+        }
+        BenchCommand::Idle(args) => {
+            if args.time < Millis(1_000) {
+                bail!("--time must be at least 1s");
+            }
+            let measured = idle::measure_idle(&args.profile, Duration::from_millis(args.time.0), &args.peer);
+            print_report(&runtime.block_on(measured.boxed_local())?, output, idle::IdleReport::format_text)
         }
         BenchCommand::Start(args) => {
             if args.rounds == 0 {
@@ -203,12 +316,11 @@ fn print_report<R: Serialize>(
 }
 
 async fn measure_kv(args: &KvArgs) -> anyhow::Result<KvReport> {
-    let ours = quorate_cluster::QuorateCluster::start("lan").await?;
-    let peer = match args.peer {
-        Some(BenchPeer::Etcd) => Some(etcd::EtcdCluster::start().await?),
-        None => None,
-    };
-    let mut report = KvReport::new(args.size, args.connections, args.call_by_call, args.peer.is_some());
+    let mut ours = QuorateCluster::start("lan", ClusterProgram::This).await?;
+    ours.encrypts_clients = args.tls_clients;
+    let peer = args.peer.start_cluster("lan").await?;
+    let mut report =
+        KvReport::new(args.size, args.connections, args.call_by_call, peer.as_ref().map(|(name, _)| *name));
     let calls: &[KvCall] = match args.mix {
         CallMix::Put => &[KvCall::Put],
         CallMix::Get => &[KvCall::Get],
@@ -226,9 +338,14 @@ async fn measure_kv(args: &KvArgs) -> anyhow::Result<KvReport> {
                     round_of,
                     ours.run_round(round_of, args.call_by_call).await?,
                 );
-                if let Some(peer) = &peer {
-                    report.add_result(BenchTarget::Peer, round_of, peer.run_round(round_of).await?);
-                }
+                let result = match &peer {
+                    Some((_, PeerCluster::Etcd(peer))) => peer.run_round(round_of).await?,
+                    Some((_, PeerCluster::Quorate(peer))) => {
+                        peer.run_round(round_of, args.call_by_call).await?
+                    }
+                    None => continue,
+                };
+                report.add_result(BenchTarget::Peer, round_of, result);
             }
         }
     }

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use anyhow::{anyhow, bail};
 use quorate_core::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
 use quorate_core::detect::detect;
-use quorate_core::ids::{BootId, ClusterId, DiskId, InstanceId, MachineId, NodeId, Revision, SlotId};
+use quorate_core::ids::{
+    BootId, ClusterId, DiskId, InstanceId, LeaseEpoch, MachineId, NodeId, Revision, SlotId,
+};
 use quorate_core::observation::{
     ExecutorFact, FencingReport, GuardReport, Health, InstancePhase, InstanceReport, InstanceUsage,
     NodeReport, NodeUsage, Observed, RaftObserved, ReceivedReport, SlotReport,
 };
-use quorate_core::plan::plan;
+use quorate_core::plan::Planner;
 use quorate_core::plan_report::Plan;
 use quorate_core::reach::Reachability;
 use quorate_core::settings::ClusterSettings;
@@ -26,13 +28,13 @@ const REPLICAS: usize = 10;
 pub(super) struct ModelCluster {
     pub(super) state: State,
     pub(super) observed: Observed,
+    planner: Planner,
 }
 
 impl ModelCluster {
     /// So many nodes, the first of which leads.
     pub(super) fn new(nodes: usize) -> anyhow::Result<Self> {
-        let names: Vec<NodeId> = (0..nodes).map(node_name).collect();
-        let leader = names.first().ok_or_else(|| anyhow!("a cluster has at least one node"))?.clone();
+        let leader = node_name(0);
         let raft = RaftObserved {
             leading: true,
             leading_since: Some(BootMs(0)),
@@ -50,11 +52,11 @@ impl ModelCluster {
             state_hashes: BTreeMap::new(),
             deleted_data: BTreeMap::new(),
         };
-        let mut cluster = Self { state: State::empty(), observed };
+        let mut cluster = Self { state: State::empty(), observed, planner: Planner::default() };
         let id = ClusterId("bench".to_owned());
         let settings = ClusterSettings::default();
         cluster.commit(vec![Command::Bootstrap { cluster: id, name: "bench".to_owned(), settings }])?;
-        cluster.commit(names.iter().map(|name| Command::AdmitNode(admission(name))).collect())?;
+        cluster.commit((0..nodes).map(|number| Command::AdmitNode(admission(number))).collect())?;
         let voters = cluster.state.nodes.values().take(5).map(|record| record.raft_id).collect();
         cluster.observed.raft.voters = voters;
         cluster.observed.raft.lag = cluster.state.nodes.values().map(|record| (record.raft_id, 0)).collect();
@@ -90,13 +92,9 @@ impl ModelCluster {
     }
 
     /// Deploys services of ten instances each, or of what is left.
-    pub(super) fn deploy(&mut self, prefix: &str, instances: usize) -> anyhow::Result<()> {
+    pub(super) fn deploy(&mut self, instances: usize) -> anyhow::Result<()> {
         let commands = (0..instances.div_ceil(REPLICAS)).map(|at| {
-            let replicas = REPLICAS.min(instances - at * REPLICAS);
-            let text = format!(
-                "name: {prefix}-{at}\nreplicas: {replicas}\nresources: {{cpu: 0.1, memory_mib: 32}}\n\
-                 spec: {{command: [run]}}\n"
-            );
+            let text = service_file(at, REPLICAS.min(instances - at * REPLICAS));
             let spec =
                 parse_service(&text, &SpecDefaults::default()).map_err(|errors| anyhow!("{errors}"))?;
             Ok(Command::Deploy { spec: Arc::new(spec) })
@@ -104,93 +102,90 @@ impl ModelCluster {
         self.commit(commands.collect::<anyhow::Result<_>>()?)
     }
 
-    /// Gives every slot without a claim to the next node in turn, without the planner.
-    pub(super) fn grant_in_turn(&mut self) -> anyhow::Result<()> {
-        let nodes: Vec<_> = self.state.nodes.iter().collect();
-        let mut nodes = nodes.into_iter().cycle();
-        let mut grants = Vec::new();
-        for (name, service) in self.state.services.iter() {
-            for ordinal in 0..service.spec.replicas {
-                let slot = SlotId { service: name.clone(), ordinal };
-                if self.state.slots.get(&slot).is_some_and(|record| !record.claims.is_empty()) {
-                    continue;
-                }
-                let Some((node, record)) = nodes.next() else { break };
-                grants.push(Command::Grant {
-                    slot,
-                    node: node.clone(),
-                    boot: record.boot.clone(),
-                    lease_epoch: record.lease_epoch,
-                    version: service.version,
-                    operation: None,
-                    because: "its turn".to_owned(),
-                });
-            }
-        }
-        self.commit(grants)
-    }
-
-    /// Every node but the silent one reports that it runs what State gives it.
+    /// Every node but the silent one is heard, and reports that it runs what State gives it.
     pub(super) fn report_all(&mut self, silent: Option<&NodeId>) {
         self.observed.raft.applied = self.state.revision;
-        let mut slots: BTreeMap<&NodeId, BTreeMap<SlotId, SlotReport>> = BTreeMap::new();
-        for (slot, record) in self.state.slots.iter() {
-            for claim in &record.claims {
-                let known =
-                    SlotReport { highest_token: claim.token, instance: Some(self.instance(slot, claim)) };
-                slots.entry(&claim.node).or_default().insert(slot.clone(), known);
-            }
-        }
-        let now = self.observed.now;
-        for (node, record) in self.state.nodes.iter().filter(|(node, _)| Some(*node) != silent) {
-            let report = NodeReport {
-                node: node.clone(),
-                boot: record.boot.clone(),
-                lease_epoch: record.lease_epoch,
-                wants_rejoin: false,
-                heartbeat: now.0,
-                last_answered: now.0 - 1,
-                revision: self.state.revision,
-                pid: 1,
-                guard: GuardReport { pid: 2, answering: true, ..GuardReport::default() },
-                usage: NodeUsage::default(),
-                executors: vec![process_executor()],
-                slots: slots.remove(node).unwrap_or_default(),
-                transfers: Vec::new(),
-                fencing: FencingReport::default(),
-            };
-            let heard =
-                ReceivedReport { received_at: now, answered_at: Some(now), answer_advanced_at: now, report };
-            self.observed.nodes.insert(node.clone(), heard);
-            if !self.observed.known_since.contains_key(node) {
-                self.observed.known_since.insert(node.clone(), now);
-            }
+        for node in self.state.nodes.clone().keys().filter(|node| Some(*node) != silent) {
+            self.receive_report(report_of(&self.state, node));
         }
     }
 
-    fn instance(&self, slot: &SlotId, claim: &Claim) -> InstanceReport {
-        let service = self.state.services.get(&slot.service);
-        InstanceReport {
-            id: InstanceId { slot: slot.clone(), token: claim.token },
-            spec: service.map_or(0, |service| service.spec_of(claim.version).run_digest()),
-            phase: InstancePhase::Running,
-            pid: Some(3),
-            started_at: WallMs(0),
-            phase_age: Millis(60_000),
-            last_run_length: Millis(0),
-            restarts: 0,
-            health: Health::Healthy,
-            health_detail: "status 200".to_owned(),
-            usage: InstanceUsage::default(),
-            last_exit: None,
-            unenforced: Vec::new(),
-            armed: true,
-        }
+    pub(super) fn receive_report(&mut self, report: NodeReport) {
+        let now = self.observed.now;
+        self.observed.known_since.entry(report.node.clone()).or_insert(now);
+        let heard =
+            ReceivedReport { received_at: now, answered_at: Some(now), answer_advanced_at: now, report };
+        self.observed.nodes.insert(heard.report.node.clone(), heard);
     }
 
     /// One pass of the leader, as it makes them all the time.
-    pub(super) fn plan(&self) -> Plan {
-        plan(&self.state, &self.observed, &detect(&self.observed, &self.state))
+    pub(super) fn plan(&mut self) -> Plan {
+        self.planner.next_plan(&self.state, &self.observed, &detect(&self.observed, &self.state))
+    }
+}
+
+/// A service of one of four sizes, which fits on no real node.
+pub(super) fn service_file(number: usize, replicas: usize) -> String {
+    format!(
+        "name: service-{number}\nreplicas: {replicas}\nresources: {{cpu: 0.1, memory_mib: {}}}\n\
+         placement: {{constraints: [\"kind == model\"]}}\nspec: {{command: [run]}}\n",
+        32 << (number % 4)
+    )
+}
+
+/// The report of a node on which all is healthy that State gives it.
+pub(super) fn report_of(state: &State, node: &NodeId) -> NodeReport {
+    let slots = state.claims_on_node(node).map(|(slot, claim)| {
+        (
+            slot.clone(),
+            SlotReport { highest_token: claim.token, instance: Some(healthy_instance(state, slot, claim)) },
+        )
+    });
+    NodeReport {
+        node: node.clone(),
+        boot: BootId(node.to_string()),
+        lease_epoch: state.nodes.get(node).map_or(LeaseEpoch(1), |record| record.lease_epoch),
+        wants_rejoin: false,
+        heartbeat: 2,
+        last_answered: 1,
+        revision: state.revision,
+        pid: 1,
+        guard: GuardReport { pid: 2, answering: true, armed: true, ..GuardReport::default() },
+        usage: NodeUsage::default(),
+        executors: vec![process_executor()],
+        slots: slots.collect(),
+        transfers: Vec::new(),
+        fencing: FencingReport::default(),
+    }
+}
+
+/// The same report at a later heartbeat: ages have grown, and loads have moved.
+pub(super) fn age_report(report: &NodeReport, now: BootMs) -> NodeReport {
+    let mut report = report.clone();
+    for instance in report.slots.values_mut().filter_map(|known| known.instance.as_mut()) {
+        instance.phase_age = Millis(now.0);
+        instance.usage.cpu = CpuMillis((now.0 % 97) as u32);
+    }
+    report
+}
+
+fn healthy_instance(state: &State, slot: &SlotId, claim: &Claim) -> InstanceReport {
+    let service = state.services.get(&slot.service);
+    InstanceReport {
+        id: InstanceId { slot: slot.clone(), token: claim.token },
+        spec: service.map_or(0, |service| service.spec_of(claim.version).run_digest()),
+        phase: InstancePhase::Running,
+        pid: Some(3),
+        started_at: claim.granted_at,
+        phase_age: Millis(60_000),
+        last_run_length: Millis(0),
+        restarts: 0,
+        health: Health::Healthy,
+        health_detail: "status 200".to_owned(),
+        usage: InstanceUsage::default(),
+        last_exit: None,
+        unenforced: Vec::new(),
+        armed: true,
     }
 }
 
@@ -208,7 +203,10 @@ fn process_executor() -> ExecutorFact {
     }
 }
 
-fn admission(name: &NodeId) -> NodeAdmission {
+/// A node in one of three zones.
+pub(super) fn admission(number: usize) -> NodeAdmission {
+    let name = node_name(number);
+    let labels = [("kind", "model"), ("zone", ["a", "b", "c"][number % 3])];
     NodeAdmission {
         machine: MachineId(name.to_string()),
         disk: DiskId(name.to_string()),
@@ -216,18 +214,18 @@ fn admission(name: &NodeId) -> NodeAdmission {
         witness: false,
         weight: 1,
         facts: NodeFacts {
-            node: name.clone(),
+            node: name,
             endpoints: Vec::new(),
             api_address: String::new(),
             http_address: String::new(),
-            labels: BTreeMap::new(),
+            labels: labels.map(|(label, value)| (label.to_owned(), value.to_owned())).into(),
             capacity: Resources { cpu: CpuMillis(64_000), memory: MemoryMib(262_144) },
             executors: vec![process_executor()],
             fencing: Vec::new(),
             armed: true,
             unarmed: None,
             silence_counts: true,
-            terms_number: 0,
+            terms_number: 1,
             release: env!("CARGO_PKG_VERSION").to_owned(),
         },
     }

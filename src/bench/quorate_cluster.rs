@@ -1,22 +1,27 @@
-//! Three nodes of this same binary on loopback, as a demo without services starts them.
+//! Three nodes on loopback, as a demo without services starts them.
 
 use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, bail};
+use quorate_core::state::{State, codec};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::api::proto::cluster_service_client::ClusterServiceClient;
 use crate::api::proto::kv_client::KvClient;
 use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::api::proto::{PutRequest, RaftStatusRequest, RaftStatusResponse, RangeRequest};
+use crate::api::proto::{
+    PutRequest, RaftStatusRequest, RaftStatusResponse, RangeRequest, SaveSnapshotRequest,
+};
 use crate::api::put_client::PutClient;
 use crate::bench::create_private_folder;
 use crate::bench::load;
 use crate::bench::load::{KvCall, LoadResult, LoadRound};
 use crate::local_discovery::{DemoFile, DemoNode};
-use crate::transport::{ClusterSecret, SecretInterceptor};
+use crate::node::PLAIN_DEMO_VARIABLE;
+use crate::transport::{ClusterSecret, SecretInterceptor, TlsDialer};
 
 /// A key-value client of one node.
 pub(super) type BenchKvClient = KvClient<InterceptedService<Channel, SecretInterceptor>>;
@@ -24,19 +29,42 @@ pub(super) type BenchKvClient = KvClient<InterceptedService<Channel, SecretInter
 /// A service client of one node.
 pub(super) type BenchServiceClient = ServiceServiceClient<InterceptedService<Channel, SecretInterceptor>>;
 
+/// What the nodes run.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ClusterProgram<'a> {
+    This,
+    /// This program, without TLS between its nodes.
+    Plain,
+    /// Another build of Quorate.
+    Other(&'a Path),
+}
+
 /// A running cluster; ends with this value.
 pub(super) struct QuorateCluster {
     demo: Child,
     file: DemoFile,
-    secret: SecretInterceptor,
+    program: PathBuf,
+    secret: ClusterSecret,
+    /// Do clients use TLS?
+    pub(super) encrypts_clients: bool,
 }
 
 impl QuorateCluster {
     /// Starts a cluster with the timings of this profile.
-    pub(super) async fn start(profile: &str) -> anyhow::Result<Self> {
-        let dir = std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id()));
+    pub(super) async fn start(profile: &str, runs: ClusterProgram<'_>) -> anyhow::Result<Self> {
+        let this = std::env::current_exe().context("cannot find this program")?;
+        let (program, name) = match runs {
+            ClusterProgram::This => (this, "bench"),
+            ClusterProgram::Plain => (this, "bench-plain"),
+            ClusterProgram::Other(path) => (
+                path.canonicalize().with_context(|| format!("cannot find {}", path.display()))?,
+                "bench-other",
+            ),
+        };
+        let dir = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
         create_private_folder(&dir)?;
-        let mut demo = Command::new(std::env::current_exe().context("cannot find this program")?)
+        let mut demo = Command::new(&program)
+            .envs(matches!(runs, ClusterProgram::Plain).then_some((PLAIN_DEMO_VARIABLE, "1")))
             .args(["demo", "--headless", "--direct", "--without-services", "--nodes", "3"])
             .args(["--profile", profile, "--dir"])
             .arg(&dir)
@@ -60,8 +88,39 @@ impl QuorateCluster {
         let path = DemoFile::node_dir(&file.dir, &first.name).join("secret");
         let secret =
             std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let secret = SecretInterceptor::new(ClusterSecret::new(secret.trim())?);
-        Ok(Self { demo, secret, file })
+        let secret = ClusterSecret::new(secret.trim())?;
+        Ok(Self { demo, file, program, secret, encrypts_clients: false })
+    }
+
+    pub(super) fn secret(&self) -> ClusterSecret {
+        self.secret.clone()
+    }
+
+    async fn connect(
+        &self,
+        endpoint: &str,
+    ) -> anyhow::Result<InterceptedService<Channel, SecretInterceptor>> {
+        let target = Endpoint::from_shared(format!("http://{endpoint}"))?.tcp_nodelay(true);
+        let channel = match self.encrypts_clients {
+            true => {
+                target
+                    .connect_with_connector(TlsDialer::new(self.secret()).connector_to(endpoint, endpoint))
+                    .await?
+            }
+            false => target.connect().await?,
+        };
+        Ok(InterceptedService::new(channel, SecretInterceptor::new(self.secret())))
+    }
+
+    /// All of State, by way of a snapshot.
+    pub(super) async fn fetch_state(&self, endpoint: &str) -> anyhow::Result<State> {
+        let mut client = ClusterServiceClient::new(self.connect(endpoint).await?);
+        let mut parts = client.save_snapshot(SaveSnapshotRequest::default()).await?.into_inner();
+        let mut bytes = Vec::new();
+        while let Some(part) = parts.message().await? {
+            bytes.extend_from_slice(&part.body);
+        }
+        Ok(codec::decode_state(&bytes)?)
     }
 
     /// Every node's API address.
@@ -75,22 +134,21 @@ impl QuorateCluster {
     }
 
     pub(super) async fn connect_kv(&self, endpoint: &str) -> anyhow::Result<BenchKvClient> {
-        Ok(KvClient::with_interceptor(connect(endpoint).await?, self.secret.clone()))
+        Ok(KvClient::new(self.connect(endpoint).await?))
     }
 
     pub(super) async fn connect_services(&self, endpoint: &str) -> anyhow::Result<BenchServiceClient> {
-        Ok(ServiceServiceClient::with_interceptor(connect(endpoint).await?, self.secret.clone()))
+        Ok(ServiceServiceClient::new(self.connect(endpoint).await?))
     }
 
     pub(super) async fn read_raft_status(&self, endpoint: &str) -> anyhow::Result<RaftStatusResponse> {
-        let mut client =
-            ClusterServiceClient::with_interceptor(connect(endpoint).await?, self.secret.clone());
+        let mut client = ClusterServiceClient::new(self.connect(endpoint).await?);
         Ok(client.raft_status(RaftStatusRequest {}).await?.into_inner())
     }
 
     /// Starts a killed node again.
     pub(super) async fn restart_node(&self, node: &str) -> anyhow::Result<()> {
-        let mut command = tokio::process::Command::new(std::env::current_exe()?);
+        let mut command = tokio::process::Command::new(&self.program);
         command.args(["demo", "ctl", "--dir"]).arg(&self.file.dir).args(["restart", node]);
         let done = command.stdin(Stdio::null()).output().await.context("cannot steer the demo")?;
         if !done.status.success() {
@@ -136,8 +194,4 @@ impl Drop for QuorateCluster {
         let _ = self.demo.wait();
         let _ = std::fs::remove_dir_all(&self.file.dir);
     }
-}
-
-async fn connect(endpoint: &str) -> anyhow::Result<Channel> {
-    Ok(Endpoint::from_shared(format!("http://{endpoint}"))?.tcp_nodelay(true).connect().await?)
 }

@@ -25,9 +25,9 @@ pub(super) fn median(all: &[f64]) -> f64 {
 pub(super) struct KvReport {
     size: usize,
     connections: usize,
-    /// `stream` or `call`: how Quorate's puts are sent. The peer's API has only single calls.
+    /// `stream` or `call`: how Quorate's puts are sent. etcd's API has only single calls.
     puts_by: &'static str,
-    with_peer: bool,
+    peer: Option<&'static str>,
     results: BTreeMap<(KvCall, usize, BenchTarget), Vec<LoadResult>>,
 }
 
@@ -46,9 +46,14 @@ struct KvReportRow {
 }
 
 impl KvReport {
-    pub(super) fn new(size: usize, connections: usize, call_by_call: bool, with_peer: bool) -> Self {
+    pub(super) fn new(
+        size: usize,
+        connections: usize,
+        call_by_call: bool,
+        peer: Option<&'static str>,
+    ) -> Self {
         let puts_by = if call_by_call { "call" } else { "stream" };
-        Self { size, connections, puts_by, with_peer, results: BTreeMap::new() }
+        Self { size, connections, puts_by, peer, results: BTreeMap::new() }
     }
 
     pub(super) fn add_result(&mut self, side: BenchTarget, round: LoadRound, found: LoadResult) {
@@ -89,7 +94,7 @@ impl KvReport {
     pub(super) fn format_text(&self) -> String {
         let mut text = format!(
             "{} byte values, 3 nodes on loopback, every put durable on a majority, up to {} connections;\n\
-             quorate's puts go by {}, a peer's by call\n",
+             quorate's puts go by {}, etcd's by call\n",
             self.size, self.connections, self.puts_by
         );
         let heading = format!(
@@ -97,7 +102,10 @@ impl KvReport {
             "", "CALL", "CLIENTS", "OPS/S", "P50 ms", "P99 ms", "ERRORS", "RATIO"
         );
         let _ = writeln!(text, "{heading}");
-        let sides = [("quorate", self.quorate_rows()), ("etcd", self.build_rows(BenchTarget::Peer))];
+        let sides = [
+            ("quorate", self.quorate_rows()),
+            (self.peer.unwrap_or_default(), self.build_rows(BenchTarget::Peer)),
+        ];
         for (name, rows) in sides {
             for row in rows {
                 let ratio = row.ratio.map(|ratio| format!("{ratio:.2}")).unwrap_or_default();
@@ -133,8 +141,7 @@ impl Serialize for KvReport {
             rows: Vec<KvReportRow>,
             peer: Option<PeerRows>,
         }
-        let peer =
-            self.with_peer.then(|| PeerRows { name: "etcd", rows: self.build_rows(BenchTarget::Peer) });
+        let peer = self.peer.map(|name| PeerRows { name, rows: self.build_rows(BenchTarget::Peer) });
         let Self { size, connections, puts_by, .. } = *self;
         KvReportJson { size, connections, puts_by, rows: self.quorate_rows(), peer }.serialize(serializer)
     }

@@ -1,28 +1,29 @@
 //! What deciding costs as a cluster grows: the planner, the view and `reconcile`, over clusters that exist only in
 //! memory. No node, disk or network takes part.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use quorate_core::command::Command;
 use quorate_core::detect::detect;
 use quorate_core::lease::Lease;
 use quorate_core::observation::Health;
+use quorate_core::plan::plan;
 use quorate_core::reconcile::reconcile;
 use quorate_core::units::{Millis, WallMs};
-use quorate_core::view::{ClusterKind, ClusterView, ViewInput, view};
+use quorate_core::view::delta::diff_views;
+use quorate_core::view::{ClusterKind, ClusterView, ViewBuilder, ViewInput};
 use serde::Serialize;
 
-use super::model_cluster::{ModelCluster, node_name};
+use super::model_cluster::{ModelCluster, age_report, node_name, report_of};
 use super::report::median;
 use crate::output_format::print_progress;
 
 /// Passes of which the median counts.
-const PASSES: usize = 9;
-/// Instances that the planner places beside those that run.
-const PLACED: usize = 1_000;
-/// Passes that the loss of one node may take.
+const PASSES: usize = 21;
+/// Passes that one change may take.
 const MOST_PASSES: usize = 100;
 
 /// One size of cluster.
@@ -30,14 +31,26 @@ const MOST_PASSES: usize = 100;
 struct ScaleRow {
     nodes: usize,
     instances: usize,
-    /// New instances that are planned and applied in a second.
+    /// Instances that are planned and applied in a second, from an empty cluster to a full one.
     placed_s: f64,
+    /// The same, counting `apply` alone.
+    applied_s: f64,
     /// A pass of the leader in which nothing is to do.
     idle_pass_ms: f64,
+    /// The same by a look at everything, as the simulator makes it for comparison.
+    full_pass_ms: f64,
+    /// A pass after one heartbeat with new loads.
+    heartbeat_ms: f64,
+    /// All passes and entries after one service got one more instance.
+    changed_service_ms: f64,
     /// All passes and entries from the silence of a node to the new places of what it ran.
     lost_node_ms: f64,
     /// The view after the health of one instance changed.
     view_ms: f64,
+    /// What a watcher is sent of it.
+    view_bytes: usize,
+    /// The view when somebody first looks.
+    first_view_ms: f64,
     /// What one node makes of State.
     reconcile_ms: f64,
     /// One node's report, as it is stored.
@@ -52,31 +65,26 @@ pub(super) struct ScaleReport {
 
 impl ScaleReport {
     pub(super) fn format_text(&self) -> String {
-        let mut text = format!(
-            "{:>6} {:>10} {:>10} {:>13} {:>13} {:>9} {:>13} {:>12}\n",
-            "NODES",
-            "INSTANCES",
-            "PLACED/S",
-            "IDLE PASS ms",
-            "NODE LOST ms",
-            "VIEW ms",
-            "RECONCILE ms",
-            "REPORT bytes"
-        );
-        for row in &self.rows {
-            let _ = writeln!(
-                text,
-                "{:>6} {:>10} {:>10.0} {:>13.2} {:>13.1} {:>9.2} {:>13.3} {:>12}",
-                row.nodes,
-                row.instances,
-                row.placed_s,
-                row.idle_pass_ms,
-                row.lost_node_ms,
-                row.view_ms,
-                row.reconcile_ms,
-                row.report_bytes
-            );
-        }
+        let mut text = String::new();
+        let mut add_line = |name: &str, decimals: usize, figure: fn(&ScaleRow) -> f64| {
+            let figures: Vec<String> =
+                self.rows.iter().map(|row| format!("{:>11.decimals$}", figure(row))).collect();
+            let _ = writeln!(text, "{name:<30}{}", figures.concat());
+        };
+        add_line("nodes", 0, |row| row.nodes as f64);
+        add_line("instances", 0, |row| row.instances as f64);
+        add_line("placed a second", 0, |row| row.placed_s);
+        add_line("  by apply alone", 0, |row| row.applied_s);
+        add_line("idle pass, ms", 2, |row| row.idle_pass_ms);
+        add_line("  by a look at everything", 2, |row| row.full_pass_ms);
+        add_line("pass after a heartbeat, ms", 2, |row| row.heartbeat_ms);
+        add_line("one service changed, ms", 2, |row| row.changed_service_ms);
+        add_line("one node lost, ms", 2, |row| row.lost_node_ms);
+        add_line("first view, ms", 2, |row| row.first_view_ms);
+        add_line("view of one change, ms", 2, |row| row.view_ms);
+        add_line("  bytes to a watcher", 0, |row| row.view_bytes as f64);
+        add_line("reconcile, ms", 2, |row| row.reconcile_ms);
+        add_line("report of a node, bytes", 0, |row| row.report_bytes as f64);
         text
     }
 }
@@ -94,32 +102,31 @@ pub(super) fn measure_scale(sizes: &[usize], per_node: usize) -> anyhow::Result<
 fn measure_size(nodes: usize, per_node: usize) -> anyhow::Result<ScaleRow> {
     let mut cluster = ModelCluster::new(nodes)?;
     let instances = nodes * per_node;
-    cluster.deploy("old", instances)?;
-    cluster.grant_in_turn()?;
     cluster.report_all(None);
-    let plan = cluster.plan();
-    if let Some(command) = plan.commands.first() {
-        bail!("a cluster in which all is well is told to do something: {command:?}");
+    cluster.deploy(instances)?;
+    let placement = settle_cluster(&mut cluster)?;
+    let waiting = cluster.plan().waiting.len();
+    if waiting > 0 {
+        bail!("{waiting} of {instances} instances were not placed");
     }
-    let idle_pass_ms = median_ms(PASSES, || drop(cluster.plan()));
-    let (view_ms, reconcile_ms) = (measure_view(&mut cluster), measure_reconcile(&cluster));
-    let report_bytes = cluster
-        .observed
-        .nodes
-        .values()
-        .next()
-        .map_or(0, |heard| postcard::to_stdvec(&heard.report).map_or(0, |bytes| bytes.len()));
-    let placed_s = measure_placement(&mut cluster)?;
-    let lost_node_ms = measure_loss(&mut cluster, nodes)?;
+    let (first_view_ms, view_ms, view_bytes) = measure_view(&mut cluster);
     Ok(ScaleRow {
         nodes,
         instances,
-        placed_s,
-        idle_pass_ms,
-        lost_node_ms,
+        placed_s: instances as f64 / (placement.planning + placement.applying).as_secs_f64(),
+        applied_s: instances as f64 / placement.applying.as_secs_f64(),
+        idle_pass_ms: median_ms(PASSES, || drop(cluster.plan())),
+        full_pass_ms: median_ms(3, || {
+            drop(plan(&cluster.state, &cluster.observed, &detect(&cluster.observed, &cluster.state)));
+        }),
+        heartbeat_ms: measure_heartbeat(&mut cluster),
+        reconcile_ms: measure_reconcile(&cluster),
+        report_bytes: postcard::to_stdvec(&report_of(&cluster.state, &node_name(0)))?.len(),
+        changed_service_ms: measure_scaling(&mut cluster)?,
+        lost_node_ms: measure_loss(&mut cluster, nodes)?,
+        first_view_ms,
         view_ms,
-        reconcile_ms,
-        report_bytes,
+        view_bytes,
     })
 }
 
@@ -136,9 +143,9 @@ fn median_ms(times: usize, mut work: impl FnMut()) -> f64 {
     median(&took.collect::<Vec<_>>())
 }
 
-fn view_of(cluster: &ModelCluster, previous: Option<&ClusterView>) -> ClusterView {
+fn view_of(cluster: &ModelCluster, builder: &mut ViewBuilder, previous: Option<&ClusterView>) -> ClusterView {
     let verdicts = detect(&cluster.observed, &cluster.state);
-    view(&ViewInput {
+    builder.next_view(&ViewInput {
         state: &cluster.state,
         observed: &cluster.observed,
         verdicts: &verdicts,
@@ -152,9 +159,11 @@ fn view_of(cluster: &ModelCluster, previous: Option<&ClusterView>) -> ClusterVie
     })
 }
 
-/// The view again after one instance changed.
-fn measure_view(cluster: &mut ModelCluster) -> f64 {
-    let mut seen = view_of(cluster, None);
+/// The first view; then the view after one instance changed and a moment has passed, with what a watcher is sent of it.
+fn measure_view(cluster: &mut ModelCluster) -> (f64, f64, usize) {
+    let (mut builder, begun) = (ViewBuilder::default(), Instant::now());
+    let mut seen = view_of(cluster, &mut builder, None);
+    let (first, mut bytes) = (to_ms(begun.elapsed()), 0);
     let took = (0..PASSES).map(|pass| {
         let health = if pass % 2 == 0 { Health::Unhealthy } else { Health::Healthy };
         if let Some(heard) = cluster.observed.nodes.get_mut(&node_name(0))
@@ -163,13 +172,26 @@ fn measure_view(cluster: &mut ModelCluster) -> f64 {
         {
             instance.health = health;
         }
+        cluster.observed.now = cluster.observed.now + Millis(10);
         let begun = Instant::now();
-        seen = view_of(cluster, Some(&seen));
-        to_ms(begun.elapsed())
+        let next = view_of(cluster, &mut builder, Some(&seen));
+        let took = to_ms(begun.elapsed());
+        bytes = diff_views(Some(&seen), &next, false).values().map(Vec::len).sum();
+        seen = next;
+        took
     });
     let took = median(&took.collect::<Vec<_>>());
     cluster.report_all(None);
-    took
+    (first, took, bytes)
+}
+
+fn measure_heartbeat(cluster: &mut ModelCluster) -> f64 {
+    let report = report_of(&cluster.state, &node_name(1));
+    median_ms(PASSES, || {
+        cluster.observed.now = cluster.observed.now + Millis(1);
+        cluster.receive_report(age_report(&report, cluster.observed.now));
+        cluster.plan();
+    })
 }
 
 fn measure_reconcile(cluster: &ModelCluster) -> f64 {
@@ -185,42 +207,47 @@ fn measure_reconcile(cluster: &ModelCluster) -> f64 {
     median_ms(PASSES, || drop(reconcile(&cluster.state, &heard.report, Some(&lease), now)))
 }
 
-/// Plans and applies until the new instances have a node.
-fn measure_placement(cluster: &mut ModelCluster) -> anyhow::Result<f64> {
-    cluster.deploy("new", PLACED)?;
-    let (mut placed, mut took) = (0, Duration::ZERO);
-    while placed < PLACED {
+/// The leader's time for one change.
+#[derive(Default)]
+struct LeaderWork {
+    planning: Duration,
+    applying: Duration,
+}
+
+/// Plans and applies until nothing is left to do; the nodes that were granted something report it.
+fn settle_cluster(cluster: &mut ModelCluster) -> anyhow::Result<LeaderWork> {
+    let mut work = LeaderWork::default();
+    for _ in 0..MOST_PASSES {
         let begun = Instant::now();
         let commands = cluster.plan().commands;
-        let grants = commands.iter().filter(|command| matches!(command, Command::Grant { .. })).count();
-        if grants == 0 {
-            bail!("only {placed} of {PLACED} instances were placed");
+        work.planning += begun.elapsed();
+        if commands.is_empty() {
+            return Ok(work);
         }
+        let granted = commands.iter().filter_map(|command| match command {
+            Command::Grant { node, .. } => Some(node.clone()),
+            _ => None,
+        });
+        let (granted, begun) = (granted.collect::<BTreeSet<_>>(), Instant::now());
         cluster.commit(commands)?;
-        took += begun.elapsed();
-        placed += grants;
-        cluster.report_all(None);
+        work.applying += begun.elapsed();
+        granted.iter().for_each(|node| cluster.receive_report(report_of(&cluster.state, node)));
     }
-    Ok(placed as f64 / took.as_secs_f64())
+    bail!("the planner is not done after {MOST_PASSES} passes")
+}
+
+fn measure_scaling(cluster: &mut ModelCluster) -> anyhow::Result<f64> {
+    let (service, record) = cluster.state.services.iter().next().context("there is no service")?;
+    // A cluster at its limit takes no further instance.
+    let more = u32::from(cluster.state.slots.len() < quorate_core::state::limits::SLOTS);
+    cluster
+        .commit(vec![Command::Scale { service: service.clone(), replicas: record.spec.replicas + more }])?;
+    settle_cluster(cluster).map(|work| to_ms(work.planning + work.applying))
 }
 
 /// The last node falls silent; all else goes on until the planner has nothing left to do.
 fn measure_loss(cluster: &mut ModelCluster, nodes: usize) -> anyhow::Result<f64> {
-    let silent = node_name(nodes - 1);
-    let lease = cluster.state.cluster.settings.terms.lease;
-    cluster.observed.now = cluster.observed.now + lease;
-    cluster.report_all(Some(&silent));
-    let mut took = Duration::ZERO;
-    for _ in 0..MOST_PASSES {
-        let begun = Instant::now();
-        let commands = cluster.plan().commands;
-        let is_over = commands.is_empty();
-        cluster.commit(commands)?;
-        took += begun.elapsed();
-        if is_over {
-            return Ok(to_ms(took));
-        }
-        cluster.report_all(Some(&silent));
-    }
-    bail!("the planner is not done with the loss of a node after {MOST_PASSES} passes")
+    cluster.observed.now = cluster.observed.now + cluster.state.cluster.settings.terms.lease;
+    cluster.report_all(Some(&node_name(nodes - 1)));
+    settle_cluster(cluster).map(|work| to_ms(work.planning + work.applying))
 }

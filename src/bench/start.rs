@@ -92,7 +92,7 @@ pub(super) async fn measure_start(
             bail!("--image must be the full path of a disk image, as in --image /srv/images/web.qcow2");
         }
     }
-    let cluster = QuorateCluster::start("default").await?;
+    let cluster = QuorateCluster::start("default", super::ClusterProgram::This).await?;
     let endpoint = cluster.api_endpoints().first().context("the cluster has no nodes")?;
     let mut services = cluster.connect_services(endpoint).await?;
     let (mut alone, mut through) = (Vec::new(), Vec::new());

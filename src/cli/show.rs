@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use quorate_core::ids::NodeId;
-use quorate_core::view::delta::{ViewItems, apply_changes, assemble_view};
+use quorate_core::view::delta::ViewAssembler;
 use quorate_core::view::{ClusterView, Explanation, InstanceView, NodeView, Severity, unencrypted_nodes};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -107,7 +107,7 @@ pub(super) async fn watch_view(
     client: &mut ApiClient,
     show: impl Fn(&FetchedView) -> Result<(), ApiError>,
 ) -> Result<(), ApiError> {
-    let mut items = ViewItems::new();
+    let mut assembler = ViewAssembler::default();
     loop {
         let mut stream = client
             .call(|connection| async move {
@@ -115,14 +115,10 @@ pub(super) async fn watch_view(
             })
             .await?;
         while let Ok(Some(change)) = stream.message().await {
-            if change.reset {
-                items.clear();
-            }
-            let changed = change.items.into_iter().map(|item| ((item.kind, item.key), item.json.to_vec()));
-            apply_changes(&mut items, changed.collect());
-            if !change.partial {
-                let view = assemble_view(&items)
-                    .map_err(|error| ApiError::new(ErrorCode::Failed, error.to_string(), ""))?;
+            let view = change.apply_to(&mut assembler);
+            if let Some(view) =
+                view.map_err(|error| ApiError::new(ErrorCode::Failed, error.to_string(), ""))?
+            {
                 let age_ms = view.standing.data_age_ms;
                 show(&FetchedView { view, source: "local", age_ms })?;
             }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use quorate_core::view::ClusterView;
-use quorate_core::view::delta::{ViewItems, apply_changes, assemble_view};
+use quorate_core::view::delta::ViewAssembler;
 use quorate_tui::{ClusterConnection, Feed, Msg};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::api::error::ApiError;
+use crate::api::proto::WatchViewRequest;
 use crate::api::proto::view_service_client::ViewServiceClient;
-use crate::api::proto::{ViewChange, WatchViewRequest};
 use crate::cockpit::node_channel::{NodeChannel, connect_node};
 use crate::transport::SecretInterceptor;
 
@@ -120,7 +120,7 @@ async fn follow_node(
     let mut client = ViewServiceClient::new(line.clone()).max_decoding_message_size(MAX_VIEW_BYTES);
     let mut stream =
         client.watch(WatchViewRequest {}).await.map_err(|s| ApiError::from_status(&s))?.into_inner();
-    let mut items = ViewItems::new();
+    let mut assembler = ViewAssembler::default();
     loop {
         let next = stream.message();
         let change = if *told {
@@ -130,12 +130,7 @@ async fn follow_node(
         };
         let change = change.map_err(|status| ApiError::from_status(&status))?;
         let change = change.with_context(|| format!("{endpoint} ended the stream"))?;
-        let whole = !change.partial;
-        apply_change(&mut items, change);
-        if !whole {
-            continue;
-        }
-        let view = Arc::new(assemble_view(&items)?);
+        let Some(view) = change.apply_to(&mut assembler)?.map(Arc::new) else { continue };
         if !*told {
             *told = true;
             attached.channel.send_replace(Some(line.clone()));
@@ -149,12 +144,4 @@ async fn follow_node(
             return Ok(());
         }
     }
-}
-
-fn apply_change(items: &mut ViewItems, change: ViewChange) {
-    if change.reset {
-        items.clear();
-    }
-    let changed = change.items.into_iter().map(|item| ((item.kind, item.key), item.json.to_vec()));
-    apply_changes(items, changed.collect());
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_core::effect::{StartInstance, StopInstance};
 use quorate_core::observation::{InstancePhase, InstanceReport, Unavailable};
 use quorate_core::units::Millis;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::executors::engine::TrackedEngine;
 use crate::executors::instances::InstancesShared;
@@ -19,6 +19,7 @@ use crate::layout::instance_variables;
 use crate::ports::{
     EngineFact, EngineRun, EngineRunEnd, EngineRunExit, EngineRunStage, ExecutorError, RunEnvironment, RunId,
 };
+use crate::ticks::aligned_interval;
 
 /// Between two comparisons while nothing happens.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -243,8 +244,7 @@ fn is_report_of(report: &InstanceReport, run: &RunId) -> bool {
 pub(super) async fn sync_engine(shared: Arc<InstancesShared>, at: usize) {
     let engine = &shared.engines[at];
     let (mut guard, mut own) = (shared.guard.subscribe_changes(), engine.executor.subscribe_changes());
-    let mut round = interval(POLL_INTERVAL);
-    round.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut round = aligned_interval(POLL_INTERVAL);
     loop {
         tokio::select! {
             changed = guard.changed() => if changed.is_err() { return },

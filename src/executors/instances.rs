@@ -13,7 +13,7 @@ use quorate_core::observation::{ExecutorFact, InstancePhase, InstanceReport, Slo
 use quorate_core::spec::{ExecutorKind, HealthCheck, RestartWhen, UnitSource, UnitWorkload, Workload};
 use quorate_core::units::{BootMs, Millis};
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::engine::TrackedEngine;
@@ -26,6 +26,7 @@ use crate::executors::{engine_sync, state_watch};
 use crate::host::{ProcessStat, boot_now};
 use crate::layout::{CgroupNames, DataLayout, guard_name};
 use crate::ports::{Executor, ExecutorError, Guard, InstanceLogChunk, InstanceLogQuery, RunId};
+use crate::ticks::aligned_interval;
 
 /// How often the guard is asked for usage while nothing else happens.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -206,8 +207,7 @@ impl InstancesShared {
     /// and at each interval for the usage.
     async fn poll_guard(self: Arc<Self>) {
         let mut changes = self.guard.subscribe_changes();
-        let mut round = interval(POLL_INTERVAL);
-        round.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut round = aligned_interval(POLL_INTERVAL);
         loop {
             let next_uptime = self.lock_inventory().next_uptime(boot_now()).unwrap_or(DAY);
             tokio::select! {

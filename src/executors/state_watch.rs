@@ -11,17 +11,16 @@ use std::time::Duration;
 use quorate_core::ids::InstanceId;
 use quorate_core::observation::{InstancePhase, STATE_FOLDER_NOTE};
 use rustix::fs::{StatVfsMountFlags, statvfs};
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::instances::InstancesShared;
+use crate::ticks::aligned_interval;
 
 /// Between two looks.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Looks at them again and again. A disk that does not answer holds up nothing but this.
 pub(super) async fn watch_state_folders(shared: Arc<InstancesShared>) {
-    let mut every = interval(LOOK_INTERVAL);
-    every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut every = aligned_interval(LOOK_INTERVAL);
     loop {
         every.tick().await;
         let folders = running_state_folders(&shared);

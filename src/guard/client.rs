@@ -18,7 +18,7 @@ use quorate_core::units::{BootMs, Millis};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::handshake::{connect_guard, introduce_node, kill_other_version};
 use super::protocol::{
@@ -32,6 +32,7 @@ use crate::ports::{
     AdmittedRun, CgroupPlacement, EngineRunEnd, ExecutorError, Guard, InstanceLogChunk, InstanceLogQuery,
     RunId,
 };
+use crate::ticks::aligned_interval;
 
 /// Between two pings.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
@@ -393,8 +394,7 @@ impl GuardClientTask {
         let (mut number, mut heard) = (0_u64, Instant::now());
         let mut buffer = Vec::new();
         let mut chunk = vec![0_u8; 64 * 1024];
-        let mut ping = interval(PING_INTERVAL);
-        ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ping = aligned_interval(PING_INTERVAL);
         loop {
             let request = tokio::select! {
                 asked = self.requests.recv() => {

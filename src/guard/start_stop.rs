@@ -1,5 +1,6 @@
 //! Carries out what the supervisor allowed: first the disk, then the deadline with the guard and its twin, then the
-//! process. Checks nothing but the lease, which may have ended meanwhile.
+//! process. The token is checked already.
+//! A start is still refused if the lease has ended, its control group has processes, or the twin does not confirm.
 
 use quorate_core::effect::{StartInstance, StopInstance};
 use quorate_core::ids::SlotId;
@@ -33,9 +34,9 @@ impl Supervisor {
             SlotAction::Stop(_) => None,
         };
         let record = write.then(|| slot.history.clone());
-        let errand = ActionPreparation { ticket: self.next_ticket, slot: id.clone(), record, folders };
+        let preparation = ActionPreparation { ticket: self.next_ticket, slot: id.clone(), record, folders };
         slot.pending_action = Some((self.next_ticket, to, action));
-        self.background_io.queue_job(DiskJob::Prepare(Box::new(errand)));
+        self.background_io.queue_job(DiskJob::Prepare(Box::new(preparation)));
     }
 
     /// Goes on with the actions whose disk work or launch is done.
@@ -253,10 +254,10 @@ impl Supervisor {
 
     fn finish_launch(&mut self, ticket: u64, launched: Result<u32, String>) {
         self.launch_count -= 1;
-        let is =
+        let has_ticket =
             |stage: &StartStage| matches!(stage, StartStage::Launching { ticket: one, .. } if *one == ticket);
         let found = self.slots.iter_mut().find_map(|(id, slot)| {
-            let run = slot.run.as_mut().filter(|run| is(&run.stage))?;
+            let run = slot.run.as_mut().filter(|run| has_ticket(&run.stage))?;
             Some((id.clone(), run))
         });
         let Some((id, run)) = found else { return };
@@ -269,13 +270,13 @@ impl Supervisor {
                     ending.kill_at = ending.kill_at.min(boot_now());
                 }
                 let start = run.record.start.id.clone();
-                let kept = self.runs.save(&run.record);
+                let save_result = self.runs.save(&run.record);
                 if let Some(slot) = self.slots.get_mut(&id) {
                     slot.history.ended = None;
                 }
                 self.twin.note_change(&id);
                 self.log.write_line(&format!("{start}: started, pid {pid}"));
-                if let Err(error) = kept {
+                if let Err(error) = save_result {
                     self.log.write_line(&format!("{start}: {error:#}"));
                 }
                 self.changed = true;

@@ -16,7 +16,7 @@ use crate::file_modes::{PASS_THROUGH, make_folder, open_private};
 use crate::home_path;
 use crate::host;
 use crate::node::recovery::offline_recovery::accept_moved_data;
-use crate::node::{Node, NodeOptions, TokenSource};
+use crate::node::{Node, NodeOptions, PLAIN_DEMO_VARIABLE, TokenSource};
 use crate::telemetry::{self, LogFormat};
 use crate::transport::AddressOverrides;
 
@@ -79,6 +79,7 @@ pub fn run(args: &RunNodeArgs, default_dir: &Path) -> anyhow::Result<()> {
     let hold = args.hold.map(open_inherited_pipe).transpose()?.map(Arc::new);
     let kind = if args.demo { ClusterKind::Demo } else { ClusterKind::Real };
     let options = NodeOptions {
+        is_plain_on_loopback: args.demo && std::env::var_os(PLAIN_DEMO_VARIABLE).is_some(),
         cluster_name: if args.demo { "demo" } else { "quorate" }.to_owned(),
         config,
         data_dir,

@@ -9,9 +9,9 @@ use quorate_core::detect::detect;
 use quorate_core::ids::RaftId;
 use quorate_core::lease::LeaseIssuer;
 use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{Observed, Verdicts};
-use quorate_core::plan::{self, TtlClock};
-use quorate_core::plan_report::MembershipStep;
+use quorate_core::observation::{NodeReport, NodeVerdict, Observed, Verdicts};
+use quorate_core::plan::{self, Planner, TtlClock};
+use quorate_core::plan_report::{MembershipStep, Plan};
 use quorate_core::reconcile::reconcile;
 use quorate_core::state::State;
 use quorate_core::units::{BootMs, Millis};
@@ -31,26 +31,35 @@ use crate::raft::RaftRole;
 
 /// Two passes are at least this far apart, so that a burst of entries costs few passes.
 const MIN_PASS_GAP: Duration = Duration::from_millis(10);
-/// A pass is made at least this often, since time alone changes decisions.
+/// While anything is under way a pass is made at least this often, since time alone changes decisions.
 const MAX_PASS_GAP: Duration = Duration::from_millis(250);
 /// How long a planned command may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Planned commands that are proposed together. Applying more at once would hold up Raft's heartbeats.
+const MAX_COMMANDS_AT_ONCE: usize = 512;
+/// With more slots and nodes than this, plans and views are made on another thread than Raft's.
+const MAX_INLINE_RECORDS: usize = 200;
 
 /// What the loop remembers from pass to pass.
 struct ControlLoop {
     context: Arc<NodeContext>,
+    planner: Planner,
     ttl: TtlClock,
+    /// Does the plan that was proposed last take several entries?
+    is_plan_long: bool,
+    /// When a pass last had a reason, or found anything that is not as it should be.
+    last_activity: Instant,
     /// Each is held while one such proposal is under way.
-    plan_turn: Arc<Mutex<()>>,
-    membership_turn: Arc<Mutex<()>>,
-    expiry_turn: Arc<Mutex<()>>,
+    plan_lock: Arc<Mutex<()>>,
+    membership_lock: Arc<Mutex<()>>,
+    expiry_lock: Arc<Mutex<()>>,
     /// When the last pass was: a long gap before the next means that this process did not run.
     last_pass: Option<BootMs>,
     /// The tables of State that the last pass decided on.
     seen_tables: TableHashes,
     /// When keys were last searched for expired ones, which is not done in every pass.
     last_expiry: Option<Instant>,
-    view_publisher: view_publisher::ViewPublisher,
+    view_pace: view_publisher::ViewPace,
     facts_sync: node_facts::NodeFactsSync,
     address_sync: address_sync::AddressSync,
     refuses_first_release: bool,
@@ -63,14 +72,17 @@ pub(super) async fn run(context: Arc<NodeContext>) {
     let mut stopping = context.stopping.subscribe();
     let mut this = ControlLoop {
         context: context.clone(),
+        planner: Planner::default(),
         ttl: TtlClock::default(),
-        plan_turn: Arc::default(),
-        membership_turn: Arc::default(),
-        expiry_turn: Arc::default(),
+        is_plan_long: false,
+        last_activity: Instant::now(),
+        plan_lock: Arc::default(),
+        membership_lock: Arc::default(),
+        expiry_lock: Arc::default(),
         last_pass: None,
         seen_tables: TableHashes::default(),
         last_expiry: None,
-        view_publisher: view_publisher::ViewPublisher::new(context.clone()),
+        view_pace: view_publisher::ViewPace::default(),
         facts_sync: node_facts::NodeFactsSync::new(context.clone()),
         address_sync: address_sync::AddressSync::new(context.clone()),
         refuses_first_release: false,
@@ -78,15 +90,22 @@ pub(super) async fn run(context: Arc<NodeContext>) {
     let mut changes = context.local_work.instances.as_ref().map(Instances::subscribe_changes);
     loop {
         let began = Instant::now();
-        this.run_pass();
-        let seen = this.seen_tables;
+        let mut key_changes = context.kv_log.subscribe_changes();
+        this.run_pass().await;
+        let (seen, gap) = (this.seen_tables, this.time_to_next_pass());
+        let mut is_woken_by_change = true;
         tokio::select! {
             changed = table_changes.wait_for(|now| *now != seen) => if changed.is_err() { return },
             changed = raft_standing.changed() => if changed.is_err() { return },
             () = context.control_wakeup.notified() => {}
             () = wait_for_instance_change(changes.as_mut()) => context.early_heartbeat.notify_one(),
-            () = sleep_until(began + this.time_to_next_pass()) => {}
+            // A TTL in the key-value store counts from the first pass that sees the key.
+            Ok(()) = key_changes.changed(), if gap > MAX_PASS_GAP => {}
+            () = sleep_until(began + gap) => is_woken_by_change = false,
             _ = stopping.changed() => return,
+        }
+        if is_woken_by_change {
+            this.last_activity = Instant::now();
         }
         // What else changes within the gap is seen by the same pass. Where all is quiet it is long over.
         if began.elapsed() < MIN_PASS_GAP {
@@ -103,42 +122,126 @@ async fn wait_for_instance_change(changes: Option<&mut watch::Receiver<u64>>) {
     }
 }
 
+/// What one pass decides on.
+struct PassInput {
+    state: Arc<State>,
+    observed: Observed,
+    verdicts: Verdicts,
+}
+
+/// Is there nothing, here or on another node, that time alone will change?
+fn is_calm(input: &PassInput, own: &NodeReport) -> bool {
+    let is_healthy = |slot| {
+        own.slots.get(slot).and_then(|known| known.instance.as_ref()).is_some_and(|it| it.is_healthy())
+    };
+    input.verdicts.nodes.values().all(|verdict| *verdict == NodeVerdict::Alive)
+        && input.verdicts.links.is_empty()
+        && input.state.operations.values().all(|operation| operation.ended.is_some())
+        && input.state.slots.claimed_by(&own.node).all(is_healthy)
+        && own.guard.answering
+        && !own.wants_rejoin
+}
+
 impl ControlLoop {
-    /// Until the next pass at the latest: a lease's end is noticed as it comes.
+    /// Until the next pass at the latest: the end of the lease and of a key's TTL are noticed as they come.
     fn time_to_next_pass(&self) -> Duration {
         let now = self.context.now();
-        let left = self
-            .context
-            .current_lease()
-            .filter(|lease| lease.is_live(now))
-            .map(|lease| lease.time_left(now).0 + 1);
-        let left = left.map_or(MAX_PASS_GAP, |left| MAX_PASS_GAP.min(Duration::from_millis(left)));
-        self.view_publisher.time_until_due().map_or(left, |due| left.min(due))
+        let lease = self.context.current_lease().filter(|lease| lease.is_live(now));
+        let span = Duration::from_millis(lease.map_or(0, |lease| lease.terms.lease.0));
+        // After one calm lease period only missed heartbeats matter, and a node is lost only after a full period of them.
+        let gap = if self.last_activity.elapsed() > span { span / 4 } else { Duration::ZERO };
+        let expiry = self.ttl.next_expiry().map_or(gap, |at| Duration::from_millis(now.duration_until(at).0));
+        let lease_end = lease.map(|lease| Duration::from_millis(lease.time_left(now).0 + 1));
+        [lease_end, self.view_pace.time_until_due()]
+            .into_iter()
+            .flatten()
+            .fold(gap.min(expiry).max(MAX_PASS_GAP), Duration::min)
     }
 
-    fn run_pass(&mut self) {
+    async fn run_pass(&mut self) {
         let context = self.context.clone();
+        // Before State is read: a plan has to see all that the one before it did, and all that earlier leaders did.
+        let turn = self.plan_lock.clone().try_lock_owned().ok();
+        let may_propose = context.raft_status.borrow().may_propose_plans();
         let (now, state) = (context.now(), context.applied_state());
         self.seen_tables = hash_tables(&state);
         lock(&context.lease_holder).note_expiry(now);
         self.track_leadership(now, state.cluster.settings.terms.lease);
-        let own = context.build_report(&state);
+        let (own, is_leader) = (context.build_report(&state), context.is_leader());
         {
             let mut sightings = lock(&context.node_reports);
             sightings.record_own_report(own.clone(), now);
-            sightings.update_known_nodes(context.node_id(), &state, now);
+            sightings.update_known_nodes(context.node_id(), is_leader, &state, now);
         }
         let observed = context.observe_cluster(&state, now);
         let verdicts = detect(&observed, &state);
-        if context.is_leader() {
-            self.propose_plan(&state, &observed, &verdicts, now);
-        }
         self.enter_epoch(&state);
         self.refuse_first_release(&state);
         self.address_sync.sync_addresses(&state);
-        effects::run_effects(&context, reconcile(&state, &own, context.current_lease().as_ref(), now));
-        self.facts_sync.submit_changes(&state, &own);
-        self.view_publisher.publish_view(&state, &observed, &verdicts, now);
+        let effects = reconcile(&state, &own, context.current_lease().as_ref(), now);
+        let input = Arc::new(PassInput { state, observed, verdicts });
+        if !effects.is_empty() || !is_calm(&input, &own) || context.views.receiver_count() > 0 {
+            self.last_activity = Instant::now();
+        }
+        effects::run_effects(&context, effects);
+        self.facts_sync.submit_changes(&input.state, &own);
+        if input.observed.raft.leading && may_propose {
+            self.expire_keys(&input.state, now);
+        }
+        // While a long plan goes through the log, each new one would only repeat what is left of it.
+        if input.observed.raft.leading && (turn.is_some() || !self.is_plan_long) {
+            let plan = self.make_plan(&input).await;
+            if may_propose {
+                self.propose_plan(&input, plan, turn);
+            }
+        }
+        if self.view_pace.take_turn(&context) {
+            let publish = move |it: &PassInput| {
+                view_publisher::publish_view(&context, &it.state, &it.observed, &it.verdicts);
+            };
+            self.compute(&input, publish).await;
+        }
+    }
+
+    /// Does work that grows with the cluster. This thread is Raft's too, and a long pause of it costs the leadership.
+    async fn compute<T: Send + 'static>(
+        &self,
+        input: &Arc<PassInput>,
+        work: impl FnOnce(&PassInput) -> T + Send + 'static,
+    ) -> T {
+        if input.state.slots.len() + input.state.nodes.len() <= MAX_INLINE_RECORDS {
+            return work(input);
+        }
+        let input = input.clone();
+        match self.context.local_work.runtime.spawn_blocking(move || work(&input)).await {
+            Ok(done) => done,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The node is ending.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Plans, and publishes what waits.
+    async fn make_plan(&mut self, input: &Arc<PassInput>) -> Plan {
+        let (context, mut planner) = (self.context.clone(), std::mem::take(&mut self.planner));
+        let work = move |input: &PassInput| {
+            let mut plan = planner.next_plan(&input.state, &input.observed, &input.verdicts);
+            let is_idle = plan.commands.is_empty() && plan.waiting.is_empty() && plan.membership.is_none();
+            // Compared and freed outside of the lock, which every heartbeat takes.
+            let before = lock(&context.node_reports).waiting.waiting.clone();
+            if *before != plan.waiting && is_in_term(&context, input.observed.raft.term) {
+                lock(&context.node_reports).set_waiting(std::mem::take(&mut plan.waiting));
+            }
+            plan.waiting.clear();
+            (planner, plan, is_idle)
+        };
+        let (planner, plan, is_idle) = self.compute(input, work).await;
+        self.planner = planner;
+        if !is_idle {
+            self.last_activity = Instant::now();
+        }
+        self.context.planned.send_replace(());
+        plan
     }
 
     /// Notices the beginning of a leadership: what was remembered of an earlier one does not count any more. After a
@@ -149,7 +252,9 @@ impl ControlLoop {
         let status = self.context.raft_status.borrow();
         let mut leading = lock(&self.context.leading_since);
         if status.role != RaftRole::Leader {
-            *leading = None;
+            if leading.take().is_some() {
+                (self.planner, self.ttl) = Default::default();
+            }
         } else if leading.is_none_or(|(term, _)| term != status.term) {
             *leading = Some((status.term, now));
             *lock(&self.context.lease_issuer) = LeaseIssuer::default();
@@ -179,21 +284,17 @@ impl ControlLoop {
         }
     }
 
-    fn propose_plan(&mut self, state: &State, observed: &Observed, verdicts: &Verdicts, now: BootMs) {
-        let context = self.context.clone();
-        let plan = plan::plan(state, observed, verdicts);
-        lock(&context.node_reports).set_waiting(plan.waiting.clone(), now);
-        if !context.raft_status.borrow().may_propose_plans() || state.cluster.id.0.is_empty() {
+    fn propose_plan(&mut self, input: &PassInput, plan: Plan, turn: Option<OwnedMutexGuard<()>>) {
+        let (context, state) = (self.context.clone(), &input.state);
+        if !is_in_term(&context, input.observed.raft.term) || state.cluster.id.0.is_empty() {
             return;
         }
-        if !plan.commands.is_empty()
-            && let Ok(turn) = self.plan_turn.clone().try_lock_owned()
-        {
-            self.propose_commands(plan.commands.clone(), turn);
+        if let Some(turn) = turn.filter(|_| !plan.commands.is_empty()) {
+            self.is_plan_long = plan.commands.len() > MAX_COMMANDS_AT_ONCE;
+            self.propose_commands(state, plan.commands, turn);
         }
-        self.expire_keys(state, now);
-        if let Some(step) = plan.membership.clone().or_else(|| unfinished_exchange(&context))
-            && let Ok(turn) = self.membership_turn.clone().try_lock_owned()
+        if let Some(step) = plan.membership.or_else(|| revert_joint_consensus(&context))
+            && let Ok(turn) = self.membership_lock.clone().try_lock_owned()
         {
             self.change_membership(step, state, turn);
         }
@@ -205,25 +306,31 @@ impl ControlLoop {
         if recent {
             return;
         }
-        let Ok(turn) = self.expiry_turn.clone().try_lock_owned() else { return };
+        let Ok(turn) = self.expiry_lock.clone().try_lock_owned() else { return };
         self.last_expiry = Some(Instant::now());
         if let Some(command) = plan::plan_key_expiry(state, &mut self.ttl, now) {
-            self.propose_commands(vec![command], turn);
+            self.propose_commands(state, vec![command], turn);
         }
     }
 
-    /// Submits commands in order without waiting for each answer, and gives up its `turn` when all are decided.
-    fn propose_commands(&self, commands: Vec<Command>, turn: OwnedMutexGuard<()>) {
-        let context = self.context.clone();
-        for command in &commands {
-            if let Command::MarkLost { node, lease_epoch, .. } = command {
-                // From here on the node gets no lease: nothing may renew what is about to be declared lost.
-                lock(&context.lease_issuer).close_epoch(node, *lease_epoch);
-            }
-        }
+    /// Submits commands that were decided on `state` in order, and gives up its `turn` when they are decided. The rest of a
+    /// long plan is dropped if a service changes meanwhile: an operator may be taking a mistake back.
+    fn propose_commands(&self, state: &State, commands: Vec<Command>, turn: OwnedMutexGuard<()>) {
+        let (context, planned_services) = (self.context.clone(), state.services.clone());
+        let term = context.raft_status.borrow().term;
         tokio::spawn(async move {
-            let proposals = commands.into_iter().map(|command| propose_planned(&context, command));
-            if !futures::future::join_all(proposals).await.contains(&true) {
+            let (mut commands, mut is_accepted) = (commands.into_iter(), true);
+            while is_accepted && commands.len() > 0 && is_in_term(&context, term) {
+                let next = commands.by_ref().take(MAX_COMMANDS_AT_ONCE);
+                let proposals: Vec<_> = next.map(|command| propose_planned(&context, command)).collect();
+                is_accepted = futures::future::join_all(proposals).await.contains(&true);
+                let services = &context.applied_state().services;
+                let is_in_both = |name| services.contains_key(name) && planned_services.contains_key(name);
+                if services.changed_keys(&planned_services).any(is_in_both) {
+                    break;
+                }
+            }
+            if !is_accepted {
                 // If the log refuses them all, the next pass must not ask again at once.
                 tokio::time::sleep(MAX_PASS_GAP).await;
             }
@@ -264,9 +371,14 @@ impl ControlLoop {
     }
 }
 
-/// A leader that ends in the middle of an exchange of voters leaves two sets, and nothing is decided without a majority
+/// A plan holds only in the term in which it was made.
+fn is_in_term(context: &NodeContext, term: u64) -> bool {
+    context.raft_status.borrow().term == term
+}
+
+/// A leader that dies during joint consensus leaves two sets of voters, and nothing is decided without a majority
 /// of both. Where no other voters are wanted, those from before go on.
-fn unfinished_exchange(context: &NodeContext) -> Option<MembershipStep> {
+fn revert_joint_consensus(context: &NodeContext) -> Option<MembershipStep> {
     let members = &context.raft_status.borrow().members;
     let before = members.deciding_voters().iter().copied().map(RaftId).collect();
     members.is_changing().then_some(MembershipStep::SetVoters(before))
@@ -276,7 +388,11 @@ fn unfinished_exchange(context: &NodeContext) -> Option<MembershipStep> {
 /// accepted.
 async fn propose_planned(context: &NodeContext, command: Command) -> bool {
     let lost = match &command {
-        Command::MarkLost { node, .. } => Some(node.clone()),
+        Command::MarkLost { node, lease_epoch, .. } => {
+            // From here on the node gets no lease: nothing may renew what is about to be declared lost.
+            lock(&context.lease_issuer).close_epoch(node, *lease_epoch);
+            Some(node.clone())
+        }
         _ => None,
     };
     let proposal = Proposal {

@@ -74,6 +74,10 @@ impl NodeApi for NodeHandle {
         self.0.applied_state()
     }
 
+    fn refresh_reports(&self) -> BoxFuture<'_, ()> {
+        self.0.refresh_reports().boxed()
+    }
+
     fn watch_views(&self) -> watch::Receiver<Arc<ClusterView>> {
         let unwatched = self.0.views.receiver_count() == 0;
         let views = self.0.views.subscribe();
@@ -81,9 +85,8 @@ impl NodeApi for NodeHandle {
             // While nobody watched, the view was not updated.
             let (context, now, state) = (&self.0, self.0.now(), self.0.applied_state());
             let observed = context.observe_cluster(&state, now);
-            let next =
-                view_publisher::build_view(context, &state, &observed, &detect(&observed, &state), now);
-            context.views.send_replace(Arc::new(next));
+            view_publisher::publish_view(context, &state, &observed, &detect(&observed, &state));
+            context.control_wakeup.notify_one();
         }
         views
     }
@@ -127,10 +130,14 @@ impl NodeApi for NodeHandle {
     }
 
     fn preview_commands(&self, commands: Vec<Command>) -> BoxFuture<'_, Result<Preview, SubmitError>> {
-        let state = self.0.applied_state();
-        let observed = self.0.observe_cluster(&state, self.0.now());
-        let verdicts = detect(&observed, &state);
-        futures::future::ready(Ok(plan::preview_commands(&state, &observed, &verdicts, &commands))).boxed()
+        async move {
+            self.0.refresh_reports().await;
+            let state = self.0.applied_state();
+            let observed = self.0.observe_cluster(&state, self.0.now());
+            let verdicts = detect(&observed, &state);
+            Ok(plan::preview_commands(&state, &observed, &verdicts, &commands))
+        }
+        .boxed()
     }
 
     fn test_fencing(&self, node: NodeId) -> BoxFuture<'_, Result<Vec<FenceTest>, SubmitError>> {

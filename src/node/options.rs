@@ -7,6 +7,9 @@ use quorate_core::view::ClusterKind;
 
 use crate::transport::AddressOverrides;
 
+/// Where this is set, the nodes of a demo do not encrypt on loopback. Other nodes do not read it.
+pub const PLAIN_DEMO_VARIABLE: &str = "QUORATE_DEMO_PLAIN";
+
 /// Everything a node is started with.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
@@ -24,4 +27,6 @@ pub struct NodeOptions {
     pub hold: Option<std::sync::Arc<std::os::fd::OwnedFd>>,
     /// Addresses to dial instead of the published ones, for a demo.
     pub address_overrides: AddressOverrides,
+    /// Dials other nodes on this host without TLS, for a demo that measures what TLS costs.
+    pub is_plain_on_loopback: bool,
 }

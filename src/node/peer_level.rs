@@ -5,10 +5,18 @@ use quorate_core::level::FeatureLevel;
 use tonic::metadata::MetadataMap;
 
 const LEVEL_HEADER: &str = "quorate-level";
+/// No level stands for this: nothing that is stored depends on it.
+const OMITS_USAGE_HEADER: &str = "quorate-omits-usage";
 
 /// Writes this node's level.
 pub(super) fn write_level(metadata: &mut MetadataMap) {
     metadata.insert(LEVEL_HEADER, i32::from(FeatureLevel::NEWEST.0).into());
+    metadata.insert(OMITS_USAGE_HEADER, 1.into());
+}
+
+/// Can the other end be told whether this node is watched?
+pub(super) fn can_omit_usage(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(OMITS_USAGE_HEADER)
 }
 
 /// The other end's level, as far as this release knows it.

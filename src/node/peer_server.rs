@@ -75,6 +75,9 @@ impl Cluster for UrgentCallServer {
 
     async fn register(&self, request: Request<Packet>) -> Result<Response<Packet>, Status> {
         let register: AdmissionRequest = decode_packet(request.get_ref())?;
+        if let Err(refusal) = reach::address_announcement::check_still_member(&self.0, request.metadata()) {
+            return Ok(Response::new(encode_packet(&Err::<AdmissionReply, _>(refusal))));
+        }
         reach::address_announcement::note_new_address(&self.0, request.metadata(), &register);
         let AdmissionRequest { cluster, admission } = register;
         Ok(Response::new(encode_packet(&register_node(&self.0, &cluster, admission).await)))

@@ -27,6 +27,7 @@ use crate::host_usage::HostUsageSampler;
 use crate::layout::DataLayout;
 use crate::local_discovery::NodeLockFile;
 use crate::node::context::NodeContext;
+use crate::node::context::onlookers::Onlookers;
 use crate::node::context::replicated_state::ReplicatedState;
 use crate::node::control_loop;
 use crate::node::effects::{deleted_data, fencing};
@@ -225,6 +226,9 @@ fn build_node(
         detours,
         epochs.clone(),
     );
+    if options.is_plain_on_loopback {
+        dialer.tls().skip_on_loopback();
+    }
     for (id, endpoints) in &members {
         dialer.set_endpoints(id.0, endpoints);
     }
@@ -306,7 +310,10 @@ fn build_node(
         kv_log: kv,
         state_hashes: hashes,
         views: watch::channel(Arc::new(view_publisher::initial_view(&identity.node, options.cluster_kind))).0,
+        view_builder: Mutex::default(),
+        onlookers: Onlookers::default(),
         node_reports: Mutex::default(),
+        planned: watch::Sender::default(),
         reach: Mutex::default(),
         lease_holder: Mutex::new(LeaseHolder::new(boot.clone(), stored, held_until, host::boot_now())),
         lease_issuer: Mutex::new(LeaseIssuer::default()),

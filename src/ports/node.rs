@@ -177,6 +177,9 @@ pub trait NodeApi: Send + Sync + 'static {
     /// State as applied here, which may be behind.
     fn applied_state(&self) -> Arc<State>;
 
+    /// Fetches the loads of other nodes, which a node gets only while somebody looks. Waits a moment at most.
+    fn refresh_reports(&self) -> BoxFuture<'_, ()>;
+
     /// Every new view, at most about ten a second; a slow reader gets the latest. Views are made only while somebody
     /// holds a receiver.
     fn watch_views(&self) -> watch::Receiver<Arc<ClusterView>>;

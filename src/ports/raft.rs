@@ -80,9 +80,6 @@ pub trait PeerSender: Send + Sync + 'static {
     /// answers may come in another order.
     fn send_append(&self, message: Bytes, within: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
-    /// Sends an append on the same stream that needs no answer, and gets none; lost where the stream is down.
-    fn send_one_way(&self, message: Bytes);
-
     /// Sends one request, beside the stream.
     fn send_call(
         &self,

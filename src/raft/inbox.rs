@@ -28,12 +28,20 @@ pub struct RaftInbox {
     cluster: ClusterId,
     raft: Raft,
     contact_times: Arc<ContactTimes>,
+    /// For so long after a leader was heard, no other is voted for.
+    leader_lease_ms: u64,
 }
 
 impl RaftInbox {
     /// The inbox of node `id`, which notes each accepted append in `marks`.
-    pub fn new(id: u64, cluster: ClusterId, raft: Raft, marks: Arc<ContactTimes>) -> Self {
-        Self { id, cluster, raft, contact_times: marks }
+    pub fn new(
+        id: u64,
+        cluster: ClusterId,
+        raft: Raft,
+        marks: Arc<ContactTimes>,
+        leader_lease_ms: u64,
+    ) -> Self {
+        Self { id, cluster, raft, contact_times: marks, leader_lease_ms }
     }
 }
 
@@ -45,7 +53,12 @@ fn stopped_error(error: impl ToString) -> InboxError {
     InboxError::Stopped(error.to_string())
 }
 
-async fn answer_call(raft: Raft, call: PeerCall, message: Bytes) -> Result<Bytes, InboxError> {
+async fn answer_call(
+    raft: Raft,
+    call: PeerCall,
+    message: Bytes,
+    is_leader_back: bool,
+) -> Result<Bytes, InboxError> {
     match call {
         PeerCall::Vote | PeerCall::PreVote => {
             let request = VoteRequestV1::decode(&message).map_err(unreadable_error)?.into();
@@ -53,7 +66,10 @@ async fn answer_call(raft: Raft, call: PeerCall, message: Bytes) -> Result<Bytes
                 PeerCall::PreVote => raft.pre_vote(request).await,
                 PeerCall::Vote | PeerCall::TransferLeader | PeerCall::ConfirmTerm => raft.vote(request).await,
             };
-            Ok(VoteResponseV1::from(&answer.map_err(stopped_error)?).encode())
+            let mut answer = answer.map_err(stopped_error)?;
+            // The library never restores the lease of a leader that was given up by mistake (`early_election`).
+            answer.vote_granted &= !(call == PeerCall::PreVote && is_leader_back);
+            Ok(VoteResponseV1::from(&answer).encode())
         }
         PeerCall::TransferLeader => {
             let transfer = TransferRequestV1::decode(&message).map_err(unreadable_error)?.into();
@@ -92,7 +108,9 @@ impl PeerInbox for RaftInbox {
     }
 
     fn receive_call(&self, call: PeerCall, message: Bytes) -> BoxFuture<'static, Result<Bytes, InboxError>> {
-        Box::pin(answer_call(self.raft.clone(), call, message))
+        let is_leader_back =
+            self.contact_times.is_leader_back(boot_now_ms().saturating_sub(self.leader_lease_ms));
+        Box::pin(answer_call(self.raft.clone(), call, message, is_leader_back))
     }
 
     fn receive_snapshot(&self, head: Bytes, body: Bytes) -> BoxFuture<'static, Result<Bytes, InboxError>> {

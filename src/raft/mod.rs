@@ -6,6 +6,7 @@ mod acks;
 mod batch_queue;
 mod codec;
 mod commit_coalescing;
+mod early_election;
 mod handle;
 mod heartbeats;
 mod inbox;

@@ -90,16 +90,6 @@ impl RaftPeers {
         self.flush_signal.notify_waiters();
     }
 
-    /// Tells these peers that the leader of `vote` lives. Only for a leader that a quorum has just acknowledged, since
-    /// these heartbeats are not answered.
-    pub fn send_one_way_heartbeats(&self, vote: VoteV1, peers: impl Iterator<Item = u64>) {
-        let message = AppendRequestV1 { vote, previous: None, committed: None, entries: Vec::new() }.encode();
-        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        for link in peers.filter_map(|id| links.get(&id)) {
-            link.send_one_way(message.clone());
-        }
-    }
-
     /// The link to a peer that is reached at these endpoints.
     pub fn make_link(&self, peer: u64, member: &MemberEndpoints) -> Arc<dyn PeerSender> {
         let link = self.net.sender_to(peer, &member.endpoints);

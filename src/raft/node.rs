@@ -25,6 +25,7 @@ use crate::raft::storage::log_store;
 use crate::raft::storage::log_store::LogThread;
 use crate::raft::storage::sled_backend::SledBackend;
 use crate::raft::{heartbeats, proposal_queue, read_index};
+use crate::ticks::next_tick;
 
 /// How often the log's growth is looked at.
 const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -250,7 +251,8 @@ async fn start_raft(
     runtime.spawn(read_index::serve_reads(shared.clone(), waiting));
     runtime.spawn(heartbeats::send_heartbeats(shared.clone(), shared.standing.clone()));
     runtime.spawn(snapshot_on_growth(raft.clone(), grown, limits.snapshot_bytes));
-    let inbox = Arc::new(RaftInbox::new(id, cluster, raft, shared.contact_times.clone()));
+    let inbox =
+        Arc::new(RaftInbox::new(id, cluster, raft, shared.contact_times.clone(), timing.election_max_ms));
     Ok((RaftHandle { shared, proposer, reads, runtime }, inbox, log))
 }
 
@@ -278,7 +280,7 @@ fn build_config(cluster: &ClusterId, timing: RaftIntervals, limits: RaftLimits) 
 /// Takes snapshots by size; the library takes those by number of entries.
 async fn snapshot_on_growth(raft: Raft, grown: Arc<AtomicU64>, limit: u64) {
     loop {
-        tokio::time::sleep(GROWTH_CHECK_INTERVAL).await;
+        tokio::time::sleep_until(next_tick(GROWTH_CHECK_INTERVAL)).await;
         if grown.load(Ordering::Relaxed) > limit {
             grown.store(0, Ordering::Relaxed);
             if raft.trigger().snapshot().await.is_err() {

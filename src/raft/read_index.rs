@@ -16,10 +16,11 @@ use tokio::sync::{mpsc, oneshot};
 use crate::ports::PeerCall;
 use crate::raft::codec::{VoteV1, WireFormat};
 use crate::raft::handle::{NotLeading, RaftShared};
-use crate::raft::heartbeats::answer_interval_ms;
+use crate::raft::heartbeats::idle_interval_ms;
 use crate::raft::inbox::boot_now_ms;
 use crate::raft::status::RaftRole;
 use crate::raft::types::{StoredMembership, TypeConfig};
+use crate::ticks::next_tick;
 
 type ReadResult = Result<u64, NotLeading>;
 /// A caller that waits for a round.
@@ -35,8 +36,11 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn serve_reads(shared: Arc<RaftShared>, mut waiting: mpsc::Receiver<ReadWaiter>) {
     let mut waiters = Vec::new();
     loop {
-        let received =
-            tokio::time::timeout(IDLE_ROUND_INTERVAL, waiting.recv_many(&mut waiters, usize::MAX >> 1)).await;
+        let received = tokio::time::timeout_at(
+            next_tick(IDLE_ROUND_INTERVAL),
+            waiting.recv_many(&mut waiters, usize::MAX >> 1),
+        )
+        .await;
         match received {
             Ok(0) => return,
             Ok(_) => {}
@@ -65,7 +69,8 @@ fn needs_idle_round(shared: &RaftShared) -> bool {
         let status = shared.status.borrow();
         (status.role == RaftRole::Leader, status.term)
     };
-    let within = IDLE_ROUND_INTERVAL.as_millis() as u64;
+    // Asked at ticks, and the last round began a moment after its own.
+    let within = IDLE_ROUND_INTERVAL.as_millis() as u64 * 9 / 10;
     leads
         && shared
             .contact_times
@@ -150,7 +155,7 @@ async fn has_quorum_accepted(
     began: u64,
 ) -> bool {
     let (acks, sets) = (&shared.contact_times.acks, membership.get_joint_config());
-    let within = Duration::from_millis(answer_interval_ms(&shared.timing) + shared.timing.heartbeat_ms * 2);
+    let within = Duration::from_millis(idle_interval_ms(&shared.timing) + shared.timing.heartbeat_ms * 2);
     let waiting = async {
         loop {
             let news = acks.wait_for_ack();

@@ -150,6 +150,8 @@ impl RaftStanding {
 /// never.
 #[derive(Debug, Default)]
 pub struct ContactTimes {
+    /// When this node last gave up a leader whose process seemed gone.
+    gave_up_at: AtomicU64,
     /// When a leader was last heard.
     pub leader_heard: AtomicU64,
     /// When the last append came that was accepted: its sender leads since then at least.
@@ -165,6 +167,17 @@ pub struct ContactTimes {
 }
 
 impl ContactTimes {
+    /// Notes that the leader's process seems gone.
+    pub fn note_leader_given_up(&self, now: u64) {
+        self.gave_up_at.store(now, Ordering::Relaxed);
+    }
+
+    /// Was a leader heard after one was given up, and not before `since`?
+    pub fn is_leader_back(&self, since: u64) -> bool {
+        let gave_up_at = self.gave_up_at.load(Ordering::Relaxed);
+        gave_up_at > 0 && self.append_accepted_at() > gave_up_at.max(since)
+    }
+
     /// When a leader was last heard, this node included.
     pub fn leader_heard_at(&self) -> u64 {
         self.leader_heard.load(Ordering::Relaxed)

@@ -229,6 +229,15 @@ impl Dialer {
         }
     }
 
+    /// Does the host of `peer` say at each of its addresses that nothing listens there?
+    pub async fn is_refusing(&self, peer: u64) -> bool {
+        let attempts =
+            self.endpoints(peer).into_iter().map(|at| dial_endpoint(at, self.0.address_overrides.clone()));
+        let outcomes = tokio::time::timeout(self.0.max_silence, futures::future::join_all(attempts)).await;
+        let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+        outcomes.is_ok_and(|all| !all.is_empty() && all.iter().all(|one| one.as_ref().is_err_and(is_refused)))
+    }
+
     /// Notes that a call was answered.
     pub(super) fn record_answered(&self, peer: u64, lane: TrafficClass) {
         lock(&self.0.unanswered_calls).remove(&(peer, lane));

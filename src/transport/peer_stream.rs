@@ -15,6 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
 use crate::ports::{PeerCall, PeerError, PeerNetwork, PeerSender};
+use crate::ticks::aligned_interval;
 use crate::transport::dial::{Dialer, TrafficClass};
 use crate::transport::proto::peer_client::PeerClient;
 use crate::transport::proto::{CallKind, CallRequest, Chunk, Frame};
@@ -42,15 +43,12 @@ type PeerAnswer = oneshot::Sender<Result<Bytes, PeerError>>;
 struct StreamJob {
     kind: CallKind,
     message: Bytes,
-    /// None where nobody waits for one.
-    answer: Option<PeerAnswer>,
+    answer: PeerAnswer,
 }
 
 impl StreamJob {
     fn fail(self, error: PeerError) {
-        if let Some(answer) = self.answer {
-            drop(answer.send(Err(error)));
-        }
+        drop(self.answer.send(Err(error)));
     }
 }
 
@@ -121,7 +119,7 @@ impl PeerStream {
         within: Duration,
     ) -> impl Future<Output = Result<Bytes, PeerError>> + Send + use<> {
         let (answer, outcome) = oneshot::channel();
-        let sent = self.jobs.try_send(StreamJob { kind, message, answer: Some(answer) });
+        let sent = self.jobs.try_send(StreamJob { kind, message, answer });
         let peer = self.peer;
         async move {
             if let Err(error) = sent {
@@ -139,10 +137,6 @@ impl PeerStream {
 impl PeerSender for PeerStream {
     fn send_append(&self, message: Bytes, within: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         Box::pin(self.send_on_stream(CallKind::Unspecified, message, within))
-    }
-
-    fn send_one_way(&self, message: Bytes) {
-        drop(self.jobs.try_send(StreamJob { kind: CallKind::Tell, message, answer: None }));
     }
 
     fn send_call(
@@ -302,7 +296,7 @@ struct StreamSession<'a> {
 
 impl StreamSession<'_> {
     fn send_job(&mut self, job: StreamJob) {
-        if job.answer.as_ref().is_some_and(PeerAnswer::is_closed) {
+        if job.answer.is_closed() {
             return;
         }
         if self.pending.len() >= MAX_QUEUED {
@@ -314,7 +308,7 @@ impl StreamSession<'_> {
         let body = job.message.clone();
         match self.out.try_send(Frame { id, body, error: String::new(), kind: job.kind.into() }) {
             Ok(()) => {
-                self.pending.extend(job.answer.map(|answer| (id, (answer, Instant::now()))));
+                self.pending.insert(id, (job.answer, Instant::now()));
             }
             Err(error) => {
                 let reason = format!("its stream has {error}");
@@ -350,8 +344,7 @@ impl StreamSession<'_> {
         let (peer, silence) = (self.peer, dialer.state().max_silence * STUCK_FACTOR);
         let (epochs, opened) = (&dialer.state().local_epoch, self.opened_in);
         let mut heard = Instant::now();
-        let mut check = tokio::time::interval(silence / 4);
-        check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut check = aligned_interval(silence / 4);
         loop {
             tokio::select! {
                 frame = inbound.message() => match frame {

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::Context;
@@ -199,12 +200,18 @@ pub struct TlsDialer {
     connector: Arc<Mutex<Option<(u64, TlsConnector)>>>,
     /// The addresses of nodes that encrypt: they are spoken to in no other way.
     encrypting: Arc<Mutex<BTreeSet<String>>>,
+    skips_loopback: Arc<AtomicBool>,
 }
 
 impl TlsDialer {
     /// For the cluster with this secret.
     pub fn new(secret: ClusterSecret) -> Self {
-        Self { secret, connector: Arc::default(), encrypting: Arc::default() }
+        Self { secret, connector: Arc::default(), encrypting: Arc::default(), skips_loopback: Arc::default() }
+    }
+
+    /// Leaves connections within this host unencrypted from now on.
+    pub fn skip_on_loopback(&self) {
+        self.skips_loopback.store(true, Ordering::Relaxed);
     }
 
     fn connector(&self) -> io::Result<TlsConnector> {
@@ -254,6 +261,9 @@ impl TlsDialer {
         target: &str,
     ) -> io::Result<MaybeTlsStream> {
         stream.set_nodelay(true)?;
+        if self.skips_loopback.load(Ordering::Relaxed) && is_loopback(stream.peer_addr()?.ip()) {
+            return Ok(Either::Left(stream));
+        }
         let name = ServerName::try_from(NODE_NAME).map_err(io::Error::other)?;
         match self.connector()?.connect(name, stream).await {
             Ok(stream) => Ok(Either::Right(Box::new(stream.into()))),

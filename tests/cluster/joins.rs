@@ -169,6 +169,21 @@ fn a_voter_is_found_again_at_another_address_and_one_that_left_joins_anew() {
     all_vote(&cluster);
 }
 
+#[test]
+fn a_node_that_was_removed_while_it_moved_is_not_admitted_by_telling_its_new_address() {
+    let mut cluster = Cluster::formed(3);
+    cluster.kill(2);
+    cluster.done(0, &["leave", "n3", "--wait"]);
+    cluster.members[2].bind = free_ports(1)[0];
+    cluster.append(2, "");
+    cluster.start(2, &[]);
+    await_some("its new address is refused", || {
+        let log = std::fs::read_to_string(cluster.data(2).join("quorate.log")).unwrap_or_default();
+        if log.contains("this node has left the cluster") { Ok(()) } else { Err(log) }
+    });
+    assert_eq!(cluster_nodes(&cluster).unwrap().len(), 2);
+}
+
 fn cluster_nodes(cluster: &Cluster) -> Result<Vec<serde_json::Value>, String> {
     Ok(cluster.json(0, &["nodes"])?["items"].as_array().unwrap().clone())
 }

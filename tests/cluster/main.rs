@@ -17,6 +17,7 @@ mod encryption;
 mod ended_work;
 mod fencing;
 mod files;
+mod growth;
 mod health;
 mod holders;
 mod hostile;

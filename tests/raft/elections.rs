@@ -90,3 +90,22 @@ fn a_leader_that_loses_one_of_its_followers_keeps_its_place_and_its_term() {
     one_leader_is_left(&cluster);
     assert_eq!(cluster.leader(), leader);
 }
+
+#[test]
+fn a_follower_that_gives_up_a_living_leader_does_not_depose_it() {
+    let cluster = Cluster::of(3);
+    let leader = cluster.write("before");
+    let term = cluster.nodes[&leader].status().term;
+    // One after the other: whoever has heard the leader again stands by it.
+    for mistaken in others(3, leader).repeat(2) {
+        let node = &cluster.nodes[&mistaken];
+        cluster.runtime.block_on(node.handle().give_up_leader(leader));
+        // Nothing is written: a log that is behind would lose the vote anyway.
+        let asked = quorate::host::boot_now();
+        cluster.wait("the leader is heard again", |_| {
+            node.status().leader_heard.filter(|heard| heard.0 > asked.0 + TIMING.heartbeat_ms)
+        });
+    }
+    assert_eq!(cluster.write("after"), leader);
+    assert_eq!(cluster.nodes[&leader].status().term, term);
+}

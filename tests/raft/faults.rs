@@ -96,12 +96,6 @@ impl PeerSender for FaultyLink {
         self.pass(Duration::from_millis(200), || self.inner.send_append(message, within))
     }
 
-    fn send_one_way(&self, message: Bytes) {
-        if !self.faults.lost(self.me, self.peer) {
-            self.inner.send_one_way(message);
-        }
-    }
-
     fn send_call(&self, call: PeerCall, message: Bytes, within: Duration) -> Answer {
         if call == PeerCall::ConfirmTerm && self.faults.mute.lock().unwrap().contains(&self.me) {
             return self.lose(within);

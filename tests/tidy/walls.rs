@@ -33,7 +33,7 @@ fn is_module(src: &str, name: &str) -> bool {
 fn rank(module: &str) -> u8 {
     match module {
         "state" => 1,
-        "plan_report" => 2,
+        "plan_report" | "changes" => 2,
         "sim" => 4,
         _ if DECIDERS.contains(&module) => 3,
         _ => 0,
@@ -58,7 +58,7 @@ fn core_imports_only_downwards_and_its_deciders_never_one_another() {
             }
         }
     }
-    none_of(breaches, "words <- state <- plan_report <- detect, plan, reconcile, view <- sim");
+    none_of(breaches, "words <- state <- plan_report, changes <- detect, plan, reconcile, view <- sim");
 }
 
 #[test]

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{NodeId, Segment};
+use crate::ids::{Endpoint, NodeId, Segment};
 use crate::observation::Observed;
 use crate::reach::{KnownRow, LinkReport};
+use crate::sorted::SortedLookup;
 use crate::state::State;
 use crate::units::{BootMs, Millis};
 
@@ -47,7 +48,7 @@ impl BrokenLink<'_> {
 /// The matrix of one observer at one moment.
 pub(super) struct Matrix<'a> {
     pub nodes: Vec<&'a NodeId>,
-    segments: Vec<BTreeSet<&'a Segment>>,
+    endpoints: Vec<&'a [Endpoint]>,
     rows: Vec<Option<&'a KnownRow>>,
     broken_links: BTreeMap<(NodeIndex, NodeIndex), Vec<BrokenLink<'a>>>,
     patience: Millis,
@@ -58,30 +59,27 @@ impl<'a> Matrix<'a> {
     /// Of the rows that are not older than `patience`.
     pub fn new(observed: &'a Observed, state: &'a State, patience: Millis) -> Self {
         let nodes: Vec<&NodeId> = state.nodes.keys().collect();
-        let places: BTreeMap<&NodeId, NodeIndex> =
-            nodes.iter().enumerate().map(|(at, node)| (*node, at)).collect();
-        let segments = state.nodes.values().map(|record| {
-            record.facts.endpoints.iter().map(|endpoint| &endpoint.segment).collect::<BTreeSet<_>>()
-        });
+        let endpoints = state.nodes.values().map(|record| record.facts.endpoints.as_slice()).collect();
+        let mut known_rows = SortedLookup::new(&observed.reach.rows);
         let fresh = |row: &&KnownRow| observed.now.duration_since(row.at) <= patience;
         let rows: Vec<Option<&KnownRow>> =
-            nodes.iter().map(|node| observed.reach.rows.get(*node).filter(fresh)).collect();
+            nodes.iter().map(|node| known_rows.advance_to(node).filter(fresh)).collect();
         let mut bad: BTreeMap<(NodeIndex, NodeIndex), Vec<BrokenLink<'_>>> = BTreeMap::new();
         for (from, row) in rows.iter().enumerate() {
             let Some(row) = row.filter(|row| !row.calm) else { continue };
             let age = observed.now.duration_since(row.at);
             for link in row.row.links.iter().filter(|link| !link.ok) {
-                if let Some(to) = places.get(&link.to) {
-                    bad.entry((from, *to)).or_default().push(BrokenLink { report: link, row_age: age });
+                if let Ok(to) = nodes.binary_search(&&link.to) {
+                    bad.entry((from, to)).or_default().push(BrokenLink { report: link, row_age: age });
                 }
             }
         }
-        Self { segments: segments.collect(), nodes, rows, broken_links: bad, patience, now: observed.now }
+        Self { endpoints, nodes, rows, broken_links: bad, patience, now: observed.now }
     }
 
     /// The place of a node.
     pub fn index_of(&self, node: &NodeId) -> Option<NodeIndex> {
-        self.nodes.iter().position(|other| *other == node)
+        self.nodes.binary_search(&node).ok()
     }
 
     /// Is the node's own row known and recent?
@@ -101,18 +99,20 @@ impl<'a> Matrix<'a> {
 
     /// The segments that join two nodes by their addresses; where they share none, all of both.
     pub fn common_segments(&self, a: NodeIndex, b: NodeIndex) -> Vec<&'a Segment> {
-        let shared: Vec<&Segment> = self.segments[a].intersection(&self.segments[b]).copied().collect();
-        if shared.is_empty() { self.segments[a].union(&self.segments[b]).copied().collect() } else { shared }
+        let [a, b] =
+            [a, b].map(|node| self.endpoints[node].iter().map(|at| &at.segment).collect::<BTreeSet<_>>());
+        let shared: Vec<&Segment> = a.intersection(&b).copied().collect();
+        if shared.is_empty() { a.union(&b).copied().collect() } else { shared }
     }
 
     /// All segments.
     pub fn all_segments(&self) -> BTreeSet<&'a Segment> {
-        self.segments.iter().flatten().copied().collect()
+        self.endpoints.iter().copied().flatten().map(|at| &at.segment).collect()
     }
 
     /// Has a node an address there?
     pub fn has_address_on(&self, node: NodeIndex, segment: &Segment) -> bool {
-        self.segments[node].contains(segment)
+        self.endpoints[node].iter().any(|at| at.segment == *segment)
     }
 
     /// The cells of one node towards another that do not work.

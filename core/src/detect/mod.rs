@@ -15,16 +15,24 @@ use std::collections::BTreeMap;
 
 use crate::ids::NodeId;
 use crate::observation::{NodeVerdict, Observed, Verdicts};
+use crate::sorted::SortedLookup;
 use crate::state::{NodeRecord, NodeStanding, State};
 use matrix::Matrix;
 
 /// A verdict on every admitted node, and on the links between them.
 pub fn detect(observed: &Observed, state: &State) -> Verdicts {
     let doubt = silence::explain_self_doubt(observed, state);
+    let mut reports = SortedLookup::new(&observed.nodes);
     let nodes: BTreeMap<NodeId, NodeVerdict> = state
         .nodes
         .iter()
-        .map(|(node, record)| (node.clone(), judge_node(observed, state, node, record, doubt.as_deref())))
+        .map(|(node, record)| {
+            let heard = reports.advance_to(node).filter(|_| !record.is_lost());
+            match heard.is_some_and(|heard| silence::is_in_touch(observed, state, heard)) {
+                true => (node.clone(), NodeVerdict::Alive),
+                false => (node.clone(), judge_node(observed, state, node, record, doubt.as_deref())),
+            }
+        })
         .collect();
     let matrix = Matrix::new(observed, state, silence::suspect_timeout(observed, state));
     let split = partition::find_partition(&matrix, observed, state);
@@ -33,8 +41,7 @@ pub fn detect(observed: &Observed, state: &State) -> Verdicts {
         links.extend(partition::judge_partition(&matrix, observed, split));
         links.extend(links::judge_links(&matrix, &split.own_side));
     }
-    let of = |node: &NodeId| nodes.get(node).cloned().unwrap_or(NodeVerdict::Alive);
-    links.extend(partition::judge_remaining_nodes(observed, state, &matrix, split.as_ref(), of));
+    links.extend(partition::judge_remaining_nodes(observed, state, &matrix, split.as_ref(), &nodes));
     // The sort keeps the order within a kind.
     links.sort_by_key(|verdict| verdict.kind);
     let sides = partition::list_sides(observed, state, &matrix, split.as_ref());

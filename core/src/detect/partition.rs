@@ -1,7 +1,7 @@
 //! Finds the sides of a split: the observer's own by its rows, the others by when they fell silent. An observer that
 //! hears nobody suspects itself first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::detect::matrix::{Matrix, NodeIndex};
 use crate::detect::messages::{format_nodes, format_seconds};
@@ -213,7 +213,7 @@ pub(super) fn judge_remaining_nodes(
     state: &State,
     matrix: &Matrix<'_>,
     split: Option<&Partition>,
-    verdict: impl Fn(&NodeId) -> NodeVerdict,
+    verdicts: &BTreeMap<NodeId, NodeVerdict>,
 ) -> Vec<LinkVerdict> {
     let told = |node: &NodeId| {
         let at = matrix.index_of(node);
@@ -224,9 +224,10 @@ pub(super) fn judge_remaining_nodes(
         })
     };
     let mut found = Vec::new();
-    for node in state.nodes.keys().filter(|node| **node != observed.me && !told(node)) {
-        let (kind, evidence) = match verdict(node) {
+    for (node, verdict) in verdicts {
+        let (kind, evidence) = match verdict.clone() {
             NodeVerdict::Alive => continue,
+            _ if *node == observed.me || told(node) => continue,
             NodeVerdict::Suspect { because, .. } => (LinkVerdictKind::NodeSuspect, because),
             NodeVerdict::Lost { because } => (LinkVerdictKind::NodeDown, because),
         };
@@ -255,12 +256,11 @@ pub(super) fn list_sides(
     matrix: &Matrix<'_>,
     split: Option<&Partition>,
 ) -> Vec<PartitionSide> {
-    let votes = |node: &NodeId| {
-        state.nodes.get(node).is_some_and(|record| observed.raft.voters.contains(&record.raft_id))
-    };
+    let voters = state.nodes.iter().filter(|(_, record)| observed.raft.voters.contains(&record.raft_id));
+    let voters: Vec<&NodeId> = voters.map(|(node, _)| node).collect();
     let all = observed.raft.voters.len();
     let side = |nodes: Vec<NodeId>, mine: bool, observed: bool| {
-        let voters = nodes.iter().filter(|node| votes(node)).count();
+        let voters = voters.iter().filter(|voter| nodes.binary_search(voter).is_ok()).count();
         PartitionSide { voters: voters as u32, majority: voters * 2 > all, mine, observed, nodes }
     };
     let Some(split) = split else {

@@ -4,7 +4,7 @@
 use super::accusers;
 use crate::detect::messages;
 use crate::ids::NodeId;
-use crate::observation::{NodeVerdict, Observed};
+use crate::observation::{NodeVerdict, Observed, ReceivedReport};
 use crate::state::State;
 use crate::units::{BootMs, Millis};
 
@@ -21,6 +21,12 @@ pub(super) fn suspect_timeout(observed: &Observed, state: &State) -> Millis {
 /// The silence from which a node is lost: a lease, and the delay of the observer's own timers.
 fn lost_timeout(observed: &Observed, state: &State) -> Millis {
     state.cluster.settings.terms.lease + observed.reach.timer_delay
+}
+
+/// Was it heard, and did an answer reach it, so recently that nothing else has to be looked at?
+pub(super) fn is_in_touch(observed: &Observed, state: &State, heard: &ReceivedReport) -> bool {
+    observed.now.duration_since(heard.received_at.min(heard.answer_advanced_at))
+        < suspect_timeout(observed, state)
 }
 
 /// The verdict on a node that is not committed lost.

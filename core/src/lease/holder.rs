@@ -135,7 +135,7 @@ impl LeaseHolder {
         if before.is_some_and(|lease| lease.terms.number > answer.terms.number) {
             return None;
         }
-        // Newer terms may end the lease sooner. A node that reports the newer terms must not use the older ones.
+        // Newer timings may end the lease sooner. A node that reports the newer terms must not use the older ones.
         let same_terms = before.filter(|lease| lease.terms.number == answer.terms.number);
         let lease = Lease {
             epoch: answer.lease_epoch,

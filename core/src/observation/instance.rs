@@ -87,6 +87,11 @@ pub enum InstancePhase {
 }
 
 impl InstanceReport {
+    /// Does it run, and pass its health check if it has one?
+    pub fn is_healthy(&self) -> bool {
+        self.phase == InstancePhase::Running && self.health.is_good()
+    }
+
     /// Is it known that it ran by its token? While all of its starts failed, it did not.
     pub fn has_run(&self) -> bool {
         match self.phase {

@@ -2,6 +2,7 @@
 //! heartbeats and never through the log.
 
 mod instance;
+mod slot_reports;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use crate::spec::ExecutorKind;
 use crate::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
 
 pub use instance::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, RunEnd, STATE_FOLDER_NOTE};
+pub use slot_reports::{SlotReport, SlotReports};
 
 /// Everything a node reports with a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +46,7 @@ pub struct NodeReport {
     /// What each executor can do here.
     pub executors: Vec<ExecutorFact>,
     /// Every slot the guard knows of, by slot.
-    pub slots: BTreeMap<SlotId, SlotReport>,
+    pub slots: SlotReports,
     /// State copies under way or finished here.
     pub transfers: Vec<TransferReport>,
     /// Its part in fencing others.
@@ -64,15 +66,6 @@ pub struct GuardReport {
     pub armed: bool,
     /// Why they have not, if so.
     pub unarmed: Option<Unavailable>,
-}
-
-/// One slot as the guard of a node knows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SlotReport {
-    /// The highest token ever accepted for it, kept on disk before it is acknowledged.
-    pub highest_token: Token,
-    /// Its instance, unless it was seen to be gone with its cgroup or process group empty.
-    pub instance: Option<InstanceReport>,
 }
 
 /// The load of a host.

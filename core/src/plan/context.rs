@@ -1,26 +1,42 @@
 //! The context of one pass of the planner: its inputs, sums that are needed often, and the plan so far. It answers
 //! questions such as whether a node is heard or an instance may be stopped, and decides nothing.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use crate::changes::ChangeTracker;
 use crate::command::{Command, OperationStep};
 use crate::ids::{NodeId, OperationId, ServiceName, SlotId, Token};
 use crate::observation::{InstancePhase, InstanceReport, NodeVerdict, Observed, ReceivedReport, Verdicts};
-use crate::plan::placement::ReservedCapacity;
+use crate::plan::capacity::{ClaimedCapacity, ReservedCapacity};
+use crate::plan::ranking::NodeRankings;
 use crate::plan_report::{Plan, Refusal, Subject, WaitCause, Waiting};
 use crate::state::{
     Claim, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, NodeRecord, Operation, OperationKind,
-    ServiceRecord, SlotRecord, State,
+    ServiceRecord, SlotRecord, State, slot_range,
 };
 use crate::units::Millis;
+
+/// What a pass looks at.
+#[derive(Clone, Copy)]
+pub(super) enum PlanScope<'a> {
+    /// These slots, which are all there are, and every node: it takes no shortcut.
+    Full(&'a BTreeSet<SlotId>),
+    /// What is not steady.
+    Unsteady(&'a ChangeTracker),
+}
 
 /// One pass of the planner.
 pub(super) struct PlanContext<'a> {
     pub state: &'a State,
     pub observed: &'a Observed,
     pub verdicts: &'a Verdicts,
+    scope: PlanScope<'a>,
+    /// Filled as placement asks for them.
+    pub rankings: RefCell<NodeRankings<'a>>,
     /// What is free on each node, with this pass's own grants counted.
-    pub reserved: ReservedCapacity,
+    pub reserved: ReservedCapacity<'a>,
     /// Slots that a running migration is moving.
     pub migrations: BTreeMap<SlotId, OperationId>,
     /// Slots for which this pass begins a migration.
@@ -42,12 +58,18 @@ pub(super) struct PlanContext<'a> {
     /// Where this pass grants a slot.
     pub grants: BTreeMap<SlotId, NodeId>,
     /// Why no node takes a slot.
-    pub refusals: BTreeMap<SlotId, Vec<(NodeId, Refusal)>>,
+    pub refusals: BTreeMap<SlotId, Arc<[(NodeId, Refusal)]>>,
     pub plan: Plan,
 }
 
 impl<'a> PlanContext<'a> {
-    pub fn new(state: &'a State, observed: &'a Observed, verdicts: &'a Verdicts) -> Self {
+    pub fn new(
+        state: &'a State,
+        observed: &'a Observed,
+        verdicts: &'a Verdicts,
+        scope: PlanScope<'a>,
+        claimed: &'a ClaimedCapacity,
+    ) -> Self {
         let mut moving = BTreeMap::new();
         let mut fencing = BTreeMap::new();
         for (id, operation) in state.operations.iter().filter(|(_, operation)| operation.ended.is_none()) {
@@ -65,7 +87,9 @@ impl<'a> PlanContext<'a> {
             state,
             observed,
             verdicts,
-            reserved: ReservedCapacity::new(state),
+            scope,
+            rankings: RefCell::default(),
+            reserved: ReservedCapacity::new(state, claimed),
             migrations: moving,
             planned_moves: BTreeSet::new(),
             fences: fencing,
@@ -78,6 +102,37 @@ impl<'a> PlanContext<'a> {
             grants: BTreeMap::new(),
             refusals: BTreeMap::new(),
             plan: Plan { revision: state.revision, ..Plan::default() },
+        }
+    }
+
+    pub fn is_full_pass(&self) -> bool {
+        matches!(self.scope, PlanScope::Full(_))
+    }
+
+    /// The slots about which there may be something to decide or to explain.
+    pub fn open_slots(&self) -> &'a BTreeSet<SlotId> {
+        match self.scope {
+            PlanScope::Full(all) => all,
+            PlanScope::Unsteady(tracker) => tracker.unsteady_slots(),
+        }
+    }
+
+    /// The same, with their records.
+    pub fn open_records(&self) -> impl Iterator<Item = (&'a SlotId, &'a SlotRecord)> + use<'a> {
+        let state = self.state;
+        self.open_slots().iter().filter_map(|slot| Some((slot, state.slots.get(slot)?)))
+    }
+
+    /// Is the node known to be alive, heard in its boot and in possession of its lease?
+    pub fn is_known_steady(&self, node: &NodeId) -> bool {
+        matches!(self.scope, PlanScope::Unsteady(tracker) if !tracker.unsteady_nodes().contains(node))
+    }
+
+    /// The nodes whose report may name a slot, in order.
+    pub fn possible_reporters(&self, slot: &SlotId) -> Vec<&'a NodeId> {
+        match self.scope {
+            PlanScope::Full(_) => self.observed.nodes.keys().collect(),
+            PlanScope::Unsteady(tracker) => tracker.reporters_of(slot).iter().collect(),
         }
     }
 
@@ -257,9 +312,7 @@ impl<'a> PlanContext<'a> {
         &self,
         service: &ServiceName,
     ) -> impl Iterator<Item = (&'a SlotId, &'a SlotRecord)> + use<'a> {
-        let first = SlotId { service: service.clone(), ordinal: 0 };
-        let last = SlotId { service: service.clone(), ordinal: u32::MAX };
-        self.state.slots.range(first..=last)
+        self.state.slots.range(slot_range(service))
     }
 
     pub fn slot_claims(&self, slot: &SlotId) -> &'a [Claim] {
@@ -300,9 +353,7 @@ impl<'a> PlanContext<'a> {
         claim.stop.is_none()
             && self.is_alive(&claim.node)
             && self.last_contact(&claim.node).is_some_and(|heard| !heard.report.wants_rejoin)
-            && self
-                .reported_instance(slot, claim)
-                .is_some_and(|instance| instance.phase == InstancePhase::Running && instance.health.is_good())
+            && self.reported_instance(slot, claim).is_some_and(InstanceReport::is_healthy)
     }
 
     /// Does the node's newest report say what runs there now? Not if it came before the node was let in or this node led,

@@ -119,7 +119,7 @@ fn move_claim(
         return ctx.report_operation_waiting(id, slot, WaitCause::Throttled { detail }, None);
     }
     if let Some(service) = ctx.service_record(&slot.service).filter(|_| ctx.is_held_back(slot, claim)) {
-        let detail = describe_held_back(slot, claim, service);
+        let detail = describe_held_back(ctx, slot, claim, service);
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator { detail }, None);
     }
     if has_nothing_to_move(ctx, slot, claim) && ctx.reserve_token(slot) {
@@ -192,7 +192,8 @@ fn reserve_move(
         excluded_node: Some(&drain.node),
         ..PlacementRequest::anywhere(slot, &service.spec)
     };
-    let choice = choose_node(ctx, &request).map_err(|refusals| WaitCause::NoNodeFits { refusals })?;
+    let choice =
+        choose_node(ctx, &request).map_err(|refusals| WaitCause::NoNodeFits { refusals: refusals.into() })?;
     // Counted until the migration itself chooses, in the next pass.
     ctx.reserved.reserve_instance(slot, &choice.node, &service.spec);
     ctx.planned_moves.insert(slot.clone());

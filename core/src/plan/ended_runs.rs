@@ -4,11 +4,11 @@
 use crate::command::{Command, RunVerdict};
 use crate::ids::SlotId;
 use crate::level::FeatureLevel;
-use crate::observation::{ExitKind, InstancePhase, InstanceReport, RunEnd};
+use crate::observation::{ExitKind, InstancePhase, InstanceReport, Observed, RunEnd};
 use crate::plan::context::PlanContext;
 use crate::plan::placement::{PlacementRequest, choose_node};
 use crate::spec::{ServiceSpec, Workload};
-use crate::state::{Claim, ServiceRecord, SlotRuns};
+use crate::state::{Claim, ServiceRecord, SlotRuns, State};
 use crate::units::{Millis, WallMs};
 
 /// So many failures in a row on one node, and another one takes over.
@@ -86,13 +86,47 @@ pub(super) fn record_ended_runs(ctx: &mut PlanContext<'_>) {
     if ctx.state.level < FeatureLevel(4) {
         return;
     }
-    for (slot, record) in ctx.state.slots.iter() {
+    for (slot, record) in ctx.open_records() {
         let Some(service) = ctx.service_record(&slot.service) else { continue };
         for claim in &record.claims {
             let Some(instance) = ctx.reported_instance(slot, claim) else { continue };
             if let Some(ended) = ReportedEnd::from_report(instance) {
                 record_run(ctx, slot, service, claim, instance, &ended);
             }
+        }
+    }
+}
+
+/// Has a running instance told of an earlier run whose end is still to be written down?
+pub(super) fn has_unrecorded_end(state: &State, observed: &Observed, slot: &SlotId) -> bool {
+    state.slots.get(slot).into_iter().flat_map(|record| &record.claims).any(|claim| {
+        let reported = observed.nodes.get(&claim.node).and_then(|heard| heard.report.slots.get(slot));
+        let ended = reported.and_then(|known| ReportedEnd::from_report(known.instance.as_ref()?));
+        ended.is_some_and(|ended| is_record_due(state, slot, claim, &ended, RunVerdict::Restarts))
+    })
+}
+
+fn is_record_due(
+    state: &State,
+    slot: &SlotId,
+    claim: &Claim,
+    ended: &ReportedEnd,
+    verdict: RunVerdict,
+) -> bool {
+    let newest = state.runs.get(slot);
+    // What another claim of the slot did later says more, whichever version it ran: two claims that fail would replace
+    // each other's record for ever.
+    if newest.is_some_and(|newest| (newest.token, newest.run) > (claim.token, ended.run)) {
+        return false;
+    }
+    match newest.filter(|known| known.version == claim.version && known.token == claim.token) {
+        None => true,
+        Some(told) if told.run == ended.run => {
+            told.verdict == RunVerdict::Restarts && verdict != RunVerdict::Restarts
+        }
+        Some(known) => {
+            let recent = ended.at.0.abs_diff(known.at.0) < RECORD_INTERVAL.0;
+            !recent || verdict != RunVerdict::Restarts || ended.is_kill()
         }
     }
 }
@@ -105,28 +139,13 @@ fn record_run(
     instance: &InstanceReport,
     ended: &ReportedEnd,
 ) {
-    let newest = ctx.state.runs.get(slot);
-    // What another claim of the slot did later says more, whichever version it ran: two claims that fail would replace
-    // each other's record for ever.
-    if newest.is_some_and(|newest| (newest.token, newest.run) > (claim.token, ended.run)) {
-        return;
-    }
-    let known = newest.filter(|known| known.version == claim.version);
+    let known = ctx.state.runs.get(slot).filter(|known| known.version == claim.version);
     let failures = ended.count_failures(known, claim, service.spec_of(claim.version));
     let verdict = match instance.phase.may_run() {
         true => RunVerdict::Restarts,
         false => judge_end(ctx, slot, service, claim, ended, failures),
     };
-    let told = known.filter(|known| (known.token, known.run) == (claim.token, ended.run));
-    let due = match told {
-        Some(told) => told.verdict == RunVerdict::Restarts && verdict != RunVerdict::Restarts,
-        None => {
-            let recent = known.is_some_and(|known| {
-                known.token == claim.token && ended.at.0.abs_diff(known.at.0) < RECORD_INTERVAL.0
-            });
-            !recent || verdict != RunVerdict::Restarts || ended.is_kill()
-        }
-    };
+    let due = is_record_due(ctx.state, slot, claim, ended, verdict);
     if !due || (verdict == RunVerdict::LeavesNode && !ctx.reserve_token(slot)) {
         return;
     }

@@ -1,17 +1,20 @@
 //! Finds the evidence that ends claims. There are five kinds, each looked for in what was observed, and a checklist
 //! shows where each stands.
 
+use std::collections::BTreeSet;
+
 use crate::command::Command;
 use crate::ids::SlotId;
 use crate::observation::{Observed, SlotReport, Verdicts};
-use crate::plan::context::PlanContext;
+use crate::plan::capacity::ClaimedCapacity;
+use crate::plan::context::{PlanContext, PlanScope};
 use crate::plan_report::EvidenceItem;
 use crate::state::{Claim, Evidence, NodeRecord, State};
 use crate::units::Millis;
 
 /// Ends every claim that something proves over.
 pub(super) fn end_proven_claims(ctx: &mut PlanContext<'_>) {
-    for (slot, record) in ctx.state.slots.iter() {
+    for (slot, record) in ctx.open_records() {
         for claim in &record.claims {
             if let Some(evidence) = find_evidence(ctx, slot, claim) {
                 // Ending an old claim takes nothing from a slot that another one stands for.
@@ -130,8 +133,12 @@ pub fn evidence_checklist(
     slot: &SlotId,
     claim: &Claim,
 ) -> Vec<EvidenceItem> {
-    let verdicts = Verdicts::default();
-    evidence_items(&PlanContext::new(state, observed, &verdicts), slot, claim)
+    let (verdicts, no_slots, claimed) = (Verdicts::default(), BTreeSet::new(), ClaimedCapacity::default());
+    evidence_items(
+        &PlanContext::new(state, observed, &verdicts, PlanScope::Full(&no_slots), &claimed),
+        slot,
+        claim,
+    )
 }
 
 pub(super) fn evidence_items(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Vec<EvidenceItem> {

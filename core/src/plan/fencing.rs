@@ -118,7 +118,7 @@ fn fence_automatically(ctx: &mut PlanContext<'_>, node: &NodeId) {
     ctx.push_command(Command::Fence { node: node.clone(), reason });
 }
 
-fn exclusive_slot_on<'a>(ctx: &PlanContext<'a>, node: &'a NodeId) -> Option<&'a SlotId> {
+fn exclusive_slot_on<'a>(ctx: &PlanContext<'a>, node: &NodeId) -> Option<&'a SlotId> {
     let exclusive = |slot: &&SlotId| ctx.service_record(&slot.service).is_some_and(|s| s.exclusive);
     ctx.state.claims_on_node(node).map(|(slot, _)| slot).find(exclusive)
 }

@@ -2,19 +2,30 @@
 //! slots that are not exclusive and whose node is lost. The most important are placed first.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::Command;
 use crate::ids::{NodeId, OperationId, ServiceName, SlotId};
+use crate::observation::KeptFolder;
 use crate::plan::context::PlanContext;
 use crate::plan::placement::{PlacementChoice, PlacementRequest, choose_node};
 use crate::plan::{preemption, recovery};
 use crate::plan_report::{Subject, WaitCause};
 use crate::state::{Claim, EndedClaim, OperationKind, ServiceRecord};
 
+/// What nodes keep of deleted services, by slot.
+type KeptFolders<'a> = BTreeMap<&'a SlotId, Vec<(&'a NodeId, &'a KeptFolder)>>;
+
 /// Grants what can be granted.
 pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
-    let mut services: Vec<(&ServiceName, &ServiceRecord)> = ctx.state.services.iter().collect();
+    let open: Vec<&SlotId> = ctx.open_slots().iter().collect();
+    let mut services: Vec<(&ServiceName, &ServiceRecord, &[&SlotId])> = open
+        .chunk_by(|one, next| one.service == next.service)
+        .filter_map(|slots| Some((&slots[0].service, ctx.service_record(&slots[0].service)?, slots)))
+        .collect();
+    if services.is_empty() {
+        return;
+    }
     // At equal priority, services with a running rollout come first: the others must not take the room of the slots that
     // it has just stopped.
     let rolling_services: BTreeSet<&ServiceName> = ctx
@@ -24,25 +35,33 @@ pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
             _ => None,
         })
         .collect();
-    services.sort_by_key(|(name, service)| {
+    services.sort_by_key(|(name, service, _)| {
         (Reverse(service.spec.priority), !rolling_services.contains(name), *name)
     });
-    for (name, service) in services {
-        if let Some(why) = explain_duplicate_claims(ctx, name, service) {
-            for slot in wanted_slots(name, service)
-                .filter(|slot| can_grant_slot(ctx, slot, service))
-                .collect::<Vec<_>>()
-            {
-                ctx.report_waiting(Subject::Slot(slot), WaitCause::Other { detail: why.clone() }, None);
+    let mut kept = KeptFolders::new();
+    for (node, data) in &ctx.observed.deleted_data {
+        data.folders.iter().for_each(|folder| kept.entry(&folder.slot).or_default().push((node, folder)));
+    }
+    for (name, service, slots) in services {
+        let duplicates = explain_duplicate_claims(ctx, name, service);
+        // Slots that are nowhere are alike: what refused the one before refuses the next.
+        let mut last_refusals = None;
+        for &slot in slots {
+            if !can_grant_slot(ctx, slot, service) {
+                continue;
             }
-            continue;
-        }
-        for slot in wanted_slots(name, service) {
-            if can_grant_slot(ctx, &slot, service)
-                && ctx.migration_since_switchover(&slot).is_none()
-                && !report_recovery_wait(ctx, &slot, service)
+            if let Some(detail) = duplicates.clone() {
+                ctx.report_waiting(Subject::Slot(slot.clone()), WaitCause::Other { detail }, None);
+            } else if ctx.migration_since_switchover(slot).is_none()
+                && !report_recovery_wait(ctx, slot, service)
             {
-                place_slot(ctx, &slot, service);
+                let is_nowhere =
+                    !ctx.is_full_pass() && ctx.slot_claims(slot).is_empty() && !ctx.is_moving(slot);
+                match last_refusals.filter(|_| is_nowhere) {
+                    Some(refusals) => drop(ctx.refusals.insert(slot.clone(), refusals)),
+                    None => place_slot(ctx, slot, service, &kept),
+                }
+                last_refusals = ctx.refusals.get(slot).filter(|_| is_nowhere).cloned();
             }
         }
     }
@@ -86,11 +105,10 @@ pub(super) fn explain_duplicate_claims(
     name: &ServiceName,
     service: &ServiceRecord,
 ) -> Option<String> {
-    let (slot, record) =
-        ctx.slots_of(name).find(|(_, record)| service.exclusive && record.claims.len() > 1)?;
+    let slot = ctx.state.slots.find_doubled(name).filter(|_| service.exclusive)?;
     Some(format!(
         "{name} became exclusive while {slot} had {} instances: none starts until one is left",
-        record.claims.len()
+        ctx.slot_claims(slot).len()
     ))
 }
 
@@ -102,11 +120,11 @@ fn report_recovery_wait(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &Serv
     true
 }
 
-fn place_slot(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceRecord) {
+fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRecord, kept: &KeptFolders<'a>) {
     let same_raft_id =
         |end: &&EndedClaim| ctx.node_record(&end.node).is_some_and(|record| record.raft_id == end.raft_id);
     let last_ended = ctx.state.slots.get(slot).and_then(|record| record.last_ended.as_ref());
-    let earlier = if last_ended.is_none() { find_earlier_data(ctx, slot) } else { None };
+    let earlier = if last_ended.is_none() { find_earlier_data(ctx, slot, kept) } else { None };
     let request = PlacementRequest {
         previous_node: last_ended
             .filter(same_raft_id)
@@ -131,7 +149,7 @@ fn place_slot(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceRecord)
             Some(detail) => {
                 ctx.report_waiting(Subject::Slot(slot.clone()), WaitCause::Other { detail }, None);
             }
-            None => drop(ctx.refusals.insert(slot.clone(), refusals)),
+            None => drop(ctx.refusals.insert(slot.clone(), refusals.into())),
         },
     }
 }
@@ -144,14 +162,16 @@ struct EarlierData<'a> {
 }
 
 /// The newest data that any node has of a slot that was never granted, as far as it is in State.
-fn find_earlier_data<'a>(ctx: &PlanContext<'a>, slot: &SlotId) -> Option<EarlierData<'a>> {
-    let kept = ctx.observed.deleted_data.iter().flat_map(move |(node, kept)| {
-        let folders = kept.folders.iter().filter(move |folder| folder.slot == *slot);
-        folders.map(move |folder| (folder.token, node, Some(folder.path.as_str())))
-    });
+fn find_earlier_data<'a>(
+    ctx: &PlanContext<'a>,
+    slot: &SlotId,
+    kept: &KeptFolders<'a>,
+) -> Option<EarlierData<'a>> {
+    let kept = kept.get(slot).into_iter().flatten();
+    let kept = kept.map(|(node, folder)| (folder.token, *node, Some(folder.path.as_str())));
     // A node that has yet to put them aside reports the slot itself.
-    let reported = ctx.observed.nodes.iter().filter_map(|(node, heard)| {
-        let report = heard.report.slots.get(slot)?;
+    let reported = ctx.possible_reporters(slot).into_iter().filter_map(|node| {
+        let report = ctx.last_contact(node)?.report.slots.get(slot)?;
         Some((report.highest_token, node, None))
     });
     let newest = kept

@@ -14,8 +14,8 @@ const MAX_KEYS_PER_COMMAND: usize = 256;
 /// When the leader first saw each put that has a time to live.
 #[derive(Debug, Clone, Default)]
 pub struct TtlClock {
-    /// The State it was last compared with.
-    seen_revision: Option<Revision>,
+    /// The hash of the keys that it last looked at.
+    seen_keys: Option<u64>,
     /// By key: the put, and when it runs out.
     puts: BTreeMap<Vec<u8>, (Revision, BootMs)>,
     /// The same by time.
@@ -24,10 +24,10 @@ pub struct TtlClock {
 
 impl TtlClock {
     fn track_puts(&mut self, state: &State, now: BootMs) {
-        if self.seen_revision == Some(state.revision) {
+        if self.seen_keys == Some(state.kv.hash()) {
             return;
         }
-        self.seen_revision = Some(state.revision);
+        self.seen_keys = Some(state.kv.hash());
         let mut known = std::mem::take(&mut self.puts);
         self.due.clear();
         for (key, record) in state.kv.iter() {

@@ -2,6 +2,7 @@
 //! if nobody else can. It changes slowly, so that a flapping link does not move leadership back and forth.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use crate::ids::NodeId;
 use crate::plan::context::PlanContext;
@@ -19,7 +20,7 @@ pub(super) fn next_transfer(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
     let diverged = ctx.verdicts.diverged.contains_key(me);
     let is_fenced = ctx.forced_fence(me).is_some();
     let must_go = own.witness || own.leaving || deaf || diverged || is_fenced;
-    let heirs = ctx.state.nodes.iter().filter(|(node, record)| *node != me && can_lead(ctx, node, record));
+    let heirs = ctx.state.nodes.iter().filter(|(node, record)| can_lead(ctx, node, record) && *node != me);
     // Whoever is fenced has to be replaced, if need be for a while by one that is leaving or by another witness.
     let heirs = heirs.filter(|(_, record)| is_fenced || !record.leaving);
     if must_go {
@@ -80,7 +81,9 @@ fn can_reach(known: &KnownRow, to: &NodeId) -> bool {
 /// How many other nodes it reaches; nothing where its row is not known.
 fn count_reached(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize> {
     let known = recent_row(ctx, node)?;
-    Some(ctx.state.nodes.keys().filter(|to| can_reach(known, to)).count())
+    let reached: BTreeSet<&NodeId> =
+        known.row.links.iter().filter(|link| link.ok).map(|link| &link.to).collect();
+    Some(reached.into_iter().filter(|to| ctx.state.nodes.contains_key(to)).count())
 }
 
 /// Where nothing is known, it is assumed that it can.

@@ -14,6 +14,8 @@ use crate::state::NodeRecord;
 const MAX_VOTERS: usize = 5;
 /// A learner that lacks more entries than this is not made a voter yet, and a voter that does is not made leader.
 const MAX_VOTER_LAG: u64 = 100;
+/// The highest standing: that of a voter that is not lost.
+const GOOD_VOTER: u8 = 3;
 
 pub(super) fn plan_membership(ctx: &mut PlanContext<'_>) {
     let raft = &ctx.observed.raft;
@@ -30,8 +32,11 @@ pub(super) fn is_voter(ctx: &PlanContext<'_>, id: RaftId) -> bool {
     ctx.observed.raft.voters.contains(&id)
 }
 
-fn is_member(ctx: &PlanContext<'_>, id: RaftId) -> bool {
-    is_voter(ctx, id) || ctx.observed.raft.learners.contains(&id)
+/// Ids in order, to be searched.
+fn sort_ids(ids: impl Iterator<Item = RaftId>) -> Vec<RaftId> {
+    let mut ids: Vec<RaftId> = ids.collect();
+    ids.sort_unstable();
+    ids
 }
 
 /// Has the node left: nothing runs there any more, and no move could still bring something? After a recovery it stays
@@ -46,10 +51,11 @@ fn has_departed(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> bo
 /// Every admitted node gets the log: a lost one could not come back without it, nor could a leaving one report what it
 /// runs. A node that a recovery left behind gets none, because its old data would be taken for a member's.
 fn next_learner(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
+    let members = sort_ids(ctx.observed.raft.voters.iter().chain(&ctx.observed.raft.learners).copied());
     let outside = |(node, record): &(&NodeId, &NodeRecord)| {
         let stays = !has_departed(ctx, node, record);
         let wanted = stays && record.proof().is_none() && !ctx.state.is_left_behind(record);
-        wanted && !is_member(ctx, record.raft_id)
+        wanted && members.binary_search(&record.raft_id).is_err()
     };
     let (_, record) = ctx.state.nodes.iter().filter(outside).min_by_key(|(_, record)| record.is_lost())?;
     Some(MembershipStep::AddLearner(record.raft_id))
@@ -81,10 +87,11 @@ fn voter_standing(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> 
         return None;
     }
     match (is_voter(ctx, record.raft_id), record.is_lost()) {
-        (true, false) => Some(3),
+        (true, false) => Some(GOOD_VOTER),
         (true, true) => Some(1),
         (false, false) => {
-            let ready = is_member(ctx, record.raft_id) && ctx.is_alive(node) && ctx.heard_recently(node);
+            let is_learner = ctx.observed.raft.learners.contains(&record.raft_id);
+            let ready = is_learner && ctx.is_alive(node) && ctx.heard_recently(node);
             (ready && is_caught_up(ctx, record)).then_some(2)
         }
         (false, true) => None,
@@ -121,7 +128,13 @@ fn choose_voters<'a>(
     staying: &[(&'a NodeId, &'a NodeRecord)],
     seats: usize,
 ) -> Vec<(&'a NodeId, &'a NodeRecord)> {
-    let mut left: Vec<(u8, &NodeId, &NodeRecord)> = staying
+    // While the voters in good standing fill all seats, no learner has to be looked at.
+    let is_seated = |(node, record): &&(&NodeId, &NodeRecord)| {
+        is_voter(ctx, record.raft_id) && voter_standing(ctx, node, record) == Some(GOOD_VOTER)
+    };
+    let seated: Vec<_> = staying.iter().filter(is_seated).copied().collect();
+    let candidates = if seated.len() >= seats { &seated } else { staying };
+    let mut left: Vec<(u8, &NodeId, &NodeRecord)> = candidates
         .iter()
         .filter_map(|(node, record)| Some((voter_standing(ctx, node, record)?, *node, *record)))
         .collect();
@@ -177,11 +190,10 @@ fn has_majority_following(ctx: &PlanContext<'_>, voters: &BTreeSet<RaftId>) -> b
 /// The next member to remove: one that is no node any more, has left, or was left behind by a recovery.
 fn next_removal(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
     let raft = &ctx.observed.raft;
-    let gone = |id: &&RaftId| {
-        ctx.state
-            .node_by_raft_id(**id)
-            .is_none_or(|(node, record)| has_departed(ctx, node, record) || ctx.state.is_left_behind(record))
-    };
-    let id = raft.learners.iter().find(|id| !raft.voters.contains(id) && gone(id));
+    let nodes = ctx.state.nodes.iter();
+    let staying =
+        nodes.filter(|(node, record)| !has_departed(ctx, node, record) && !ctx.state.is_left_behind(record));
+    let staying = sort_ids(staying.map(|(_, record)| record.raft_id));
+    let id = raft.learners.iter().find(|id| !raft.voters.contains(id) && staying.binary_search(id).is_err());
     id.map(|id| MembershipStep::Remove(*id))
 }

@@ -164,7 +164,7 @@ fn explain_obsolete_move(ctx: &PlanContext<'_>, it: &RunningMigration<'_>) -> Op
         }
         Some(_) if ctx.is_lost(source) => Some(format!("{source} is lost: failover decides where it goes")),
         Some(claim) if ctx.is_held_back(it.slot(), claim) => {
-            Some(describe_held_back(it.slot(), claim, it.service))
+            Some(describe_held_back(ctx, it.slot(), claim, it.service))
         }
         Some(claim) if claim.stop.is_some() => Some(format!("{} is stopped on {source} anyway", it.slot())),
         Some(claim) if it.service.spec_of(claim.version).state_dir != it.service.spec.state_dir => {
@@ -175,10 +175,21 @@ fn explain_obsolete_move(ctx: &PlanContext<'_>, it: &RunningMigration<'_>) -> Op
 }
 
 /// Why an instance of an older version is not moved: its slot would start again in the newer one.
-pub(super) fn describe_held_back(slot: &SlotId, claim: &Claim, service: &ServiceRecord) -> String {
+pub(super) fn describe_held_back(
+    ctx: &PlanContext<'_>,
+    slot: &SlotId,
+    claim: &Claim,
+    service: &ServiceRecord,
+) -> String {
+    let why = match ctx.state.find_rollout_failure(service) {
+        Some(_) => "which does not stay up: deploy the earlier file, or a mended one, first".to_owned(),
+        None => format!(
+            "whose rollout did not finish: quorate restart {} finishes it, or deploy the earlier file",
+            slot.service
+        ),
+    };
     format!(
-        "{slot} runs version {}, and a move would start version {}, which does not stay up: deploy the earlier file, or \
-         a mended one, first",
+        "{slot} runs version {}, and a move would start version {}, {why}",
         claim.version, service.version
     )
 }
@@ -224,7 +235,7 @@ fn choose_target(ctx: &mut PlanContext<'_>, it: &RunningMigration<'_>, wanted: O
             // A node that is only away may soon be back; everything else stays until somebody changes it.
             let hope = refusals.iter().any(|(_, refusal)| matches!(refusal, Refusal::NotAlive(_)));
             if hope || it.record.parent.is_some() {
-                return it.report_waiting(ctx, WaitCause::NoNodeFits { refusals });
+                return it.report_waiting(ctx, WaitCause::NoNodeFits { refusals: refusals.into() });
             }
             let others = refusals.iter().filter(|(node, _)| node != source);
             let why: Vec<String> = others.map(|(node, refusal)| format!("{node}: {refusal}")).collect();

@@ -1,7 +1,8 @@
 //! Decides what the leader should propose next, and explains what everything else waits for. It is one pure pass over
-//! State and the observations. The commands are proposed in order, and the next pass sees their results. Only
-//! [`TtlClock`] is kept between passes.
+//! State and the observations. The commands are proposed in order, and the next pass sees their results. What
+//! [`Planner`] keeps between passes saves work and changes no decision.
 
+mod capacity;
 mod context;
 mod drain;
 mod ended_runs;
@@ -19,9 +20,11 @@ mod nodes;
 mod placement;
 mod preemption;
 mod preview;
+mod ranking;
 mod recovery;
 mod rollback;
 mod rollout;
+mod siblings;
 mod surplus_claims;
 mod waiting;
 
@@ -31,14 +34,56 @@ pub use last_look::{PendingFenceAttempt, explain_withheld_fence};
 pub use nodes::{DIVERGED, check_attestation, check_leaving, heard_by};
 pub use preview::{NOT_FORESEEN, preview_commands};
 
-use crate::observation::{Observed, Verdicts};
-use crate::plan::context::PlanContext;
+use crate::changes::{ChangeTracker, SlotInterest};
+use crate::ids::SlotId;
+use crate::observation::{Observed, SlotReport, Verdicts};
+use crate::plan::capacity::ClaimedCapacity;
+use crate::plan::context::{PlanContext, PlanScope};
 use crate::plan_report::Plan;
 use crate::state::State;
 
-/// The next commands, the waiting report and the next step of Raft's membership.
+/// The next commands, the waiting report and the next step of Raft's membership, by a look at every slot and, for each
+/// placement, at every node. This is what a [`Planner`] has to come to; the simulator compares the two.
 pub fn plan(state: &State, observed: &Observed, verdicts: &Verdicts) -> Plan {
-    let mut ctx = PlanContext::new(state, observed, verdicts);
+    let wanted = state.services.iter().flat_map(|(name, service)| grants::wanted_slots(name, service));
+    let slots = state.slots.keys().cloned().chain(wanted).collect();
+    let claimed = ClaimedCapacity::from_state(state);
+    run_pass(PlanContext::new(state, observed, verdicts, PlanScope::Full(&slots), &claimed))
+}
+
+/// Makes the plans of [`plan`], at the cost of what changed since its last one and what is not steady.
+#[derive(Debug, Clone, Default)]
+pub struct Planner {
+    tracker: ChangeTracker,
+    claimed: ClaimedCapacity,
+}
+
+impl Planner {
+    /// See [`plan`].
+    pub fn next_plan(&mut self, state: &State, observed: &Observed, verdicts: &Verdicts) -> Plan {
+        let changes = self.tracker.find_changes::<Self>(state, observed, verdicts);
+        changes.claiming_nodes.iter().for_each(|node| self.claimed.recount_node(state, node));
+        run_pass(PlanContext::new(
+            state,
+            observed,
+            verdicts,
+            PlanScope::Unsteady(&self.tracker),
+            &self.claimed,
+        ))
+    }
+}
+
+impl SlotInterest for Planner {
+    fn is_same_report(one: &SlotReport, other: &SlotReport) -> bool {
+        one.is_same_status(other)
+    }
+
+    fn needs_attention(state: &State, observed: &Observed, slot: &SlotId) -> bool {
+        ended_runs::has_unrecorded_end(state, observed, slot)
+    }
+}
+
+fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     // First of all: a run that ended in time is not to be taken for one that was interrupted.
     ended_runs::record_ended_runs(&mut ctx);
     // Before the rejoins: they make a node's proof void.

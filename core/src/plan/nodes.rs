@@ -24,6 +24,10 @@ pub(super) fn plan_node_changes(ctx: &mut PlanContext<'_>) {
         ctx.report_waiting(Subject::Node(node.clone()), WaitCause::Operator { detail }, None);
     }
     for (node, record) in ctx.state.nodes.iter() {
+        let is_staying = !record.leaving && record.is_settled() && !ctx.state.is_left_behind(record);
+        if is_staying && ctx.is_known_steady(node) && !ctx.fences.contains_key(node) {
+            continue;
+        }
         let going = !record.is_lost()
             && (mark_lost_for_fence(ctx, node, record) || mark_lost_by_verdict(ctx, node, record));
         if !going {

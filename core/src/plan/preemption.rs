@@ -3,14 +3,13 @@
 
 use std::cmp::Reverse;
 
-use super::placement::resources_of;
+use super::capacity::resources_of;
 use crate::command::Command;
 use crate::ids::{NodeId, SlotId};
 use crate::plan::context::PlanContext;
 use crate::plan_report::Refusal;
 use crate::spec::{Priority, Resources};
 use crate::state::{Claim, ServiceRecord};
-use crate::units::{CpuMillis, MemoryMib};
 
 /// A node where stopping these would make room.
 struct PreemptionPlan<'a> {
@@ -40,6 +39,9 @@ pub(super) fn make_room(
     service: &ServiceRecord,
     refusals: &[(NodeId, Refusal)],
 ) -> Option<String> {
+    if !ctx.is_full_pass() && !has_room_to_gain(ctx, service.spec.priority) {
+        return None;
+    }
     // Capacity is checked last, so a node that refuses only for that would take the slot. Nothing is stopped to free a
     // port or a unit of the host: the refusal names the instance that has it, and people decide.
     let full = refusals.iter().filter(|(_, why)| matches!(why, Refusal::Cpu(..) | Refusal::Memory(..)));
@@ -69,6 +71,12 @@ pub(super) fn make_room(
     Some(format!("room is made on {node}: {} {end} first", stopping.join(", ")))
 }
 
+/// Is anything less important, or on its way out? In a full cluster this saves a look at every claim in every pass.
+fn has_room_to_gain(ctx: &PlanContext<'_>, priority: Priority) -> bool {
+    ctx.state.services.values().any(|service| service.spec.priority < priority)
+        || ctx.open_records().any(|(slot, record)| !record.claims.is_empty() && !ctx.is_wanted(slot))
+}
+
 fn plan_preemption<'a>(
     ctx: &PlanContext<'a>,
     service: &ServiceRecord,
@@ -77,8 +85,9 @@ fn plan_preemption<'a>(
     let record = ctx.node_record(node)?;
     let coming = claims_freeing_room(ctx, node, service.spec.priority)
         .map(|(slot, claim)| resources_of(ctx.state, slot, claim));
-    let lacking = ctx.reserved.missing_resources(node, record.facts.capacity, service.spec.resources);
-    let lacking = coming.fold(lacking, subtract_resources);
+    let needed = ctx.reserved.reserved_on(node).resources.saturating_add(service.spec.resources);
+    let lacking = needed.saturating_sub(record.facts.capacity);
+    let lacking = coming.fold(lacking, Resources::saturating_sub);
     let mut victims: Vec<Victim<'a>> = ctx
         .state
         .claims_on_node(node)
@@ -93,14 +102,14 @@ fn plan_preemption<'a>(
     victims.sort_by_key(|v| (v.priority, Reverse((v.resources.cpu, v.resources.memory)), v.slot));
     let mut left = lacking;
     let enough = (0..=victims.len()).find(|&count| {
-        left = victims[..count].last().map_or(left, |victim| subtract_resources(left, victim.resources));
+        left = victims[..count].last().map_or(left, |victim| left.saturating_sub(victim.resources));
         left == Resources::default()
     })?;
     victims.truncate(enough);
     // Leaves out instances whose stop is not needed, the most important first.
     for at in (0..victims.len()).rev() {
         let others = victims.iter().enumerate().filter(|(other, _)| *other != at).map(|(_, v)| v.resources);
-        if others.fold(lacking, subtract_resources) == Resources::default() {
+        if others.fold(lacking, Resources::saturating_sub) == Resources::default() {
             victims.remove(at);
         }
     }
@@ -118,11 +127,4 @@ fn claims_freeing_room<'a>(
         ctx.is_wanted(slot) && ctx.service_record(&slot.service).is_some_and(|s| s.spec.priority >= priority)
     };
     ctx.state.claims_on_node(node).filter(move |(slot, claim)| ctx.is_stopping(slot, claim) && !returns(slot))
-}
-
-fn subtract_resources(from: Resources, resources: Resources) -> Resources {
-    Resources {
-        cpu: CpuMillis(from.cpu.0.saturating_sub(resources.cpu.0)),
-        memory: MemoryMib(from.memory.0.saturating_sub(resources.memory.0)),
-    }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::plan;
+use super::Planner;
 use crate::command::{Actor, Command, OperationStep, Proposal};
 use crate::event::describe_placement;
 use crate::evidence::Evidence;
@@ -184,7 +184,7 @@ impl Forecast {
     fn from_state(mut state: State, observed: &Observed, verdicts: &Verdicts) -> Self {
         let before = state.clone();
         let mut course = Forecast::default();
-        let mut seen = observed.clone();
+        let (mut seen, mut planner) = (observed.clone(), Planner::default());
         let (mut after, mut jumps, mut leaders) = (Millis(0), 0, 0);
         for round in 0..=MAX_ROUNDS {
             if round == MAX_ROUNDS {
@@ -192,7 +192,7 @@ impl Forecast {
                 course.waiting.push(NOT_FORESEEN.to_owned());
                 break;
             }
-            let next = plan(&state, &seen, &forecast_verdicts(&before, &state, verdicts, after));
+            let next = planner.next_plan(&state, &seen, &forecast_verdicts(&before, &state, verdicts, after));
             if next.commands.is_empty() {
                 // A leader does not carry out what concerns itself: the next one continues.
                 let heir = next_leader(&state, &next).filter(|_| leaders < MAX_LEADER_CHANGES);

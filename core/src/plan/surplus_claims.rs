@@ -7,7 +7,7 @@ use crate::plan::context::PlanContext;
 use crate::state::{Claim, ServiceRecord, SlotRecord};
 
 pub(super) fn stop_surplus_claims(ctx: &mut PlanContext<'_>) {
-    for (slot, record) in ctx.state.slots.iter() {
+    for (slot, record) in ctx.open_records() {
         let Some(service) = ctx.service_record(&slot.service) else { continue };
         let is_wanted = ctx.is_wanted(slot);
         // A migration would wait for a start that never comes there.

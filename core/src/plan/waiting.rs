@@ -6,7 +6,6 @@ use super::placement::{PlacementRequest, choose_node};
 use crate::ids::{NodeId, SlotId};
 use crate::observation::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeVerdict};
 use crate::plan::context::PlanContext;
-use crate::plan::grants::wanted_slots;
 use crate::plan_report::{Subject, WaitCause};
 use crate::spec::ServiceSpec;
 use crate::state::{Claim, ServiceRecord};
@@ -14,19 +13,13 @@ use crate::units::Millis;
 
 /// Explains every slot that is not as it should be.
 pub(super) fn explain_waiting_slots(ctx: &mut PlanContext<'_>) {
-    for (name, service) in ctx.state.services.iter() {
-        for slot in wanted_slots(name, service) {
-            if ctx.is_wanted(&slot)
-                && !ctx.slot_claims(&slot).iter().any(|claim| ctx.is_healthy(&slot, claim))
-            {
-                explain_slot(ctx, &slot, service);
-            }
-        }
-        for (slot, record) in ctx.slots_of(name) {
-            let surplus = if ctx.is_wanted(slot) { &[][..] } else { record.claims.as_slice() };
-            for claim in surplus {
-                explain_claim(ctx, slot, service, claim);
-            }
+    for slot in ctx.open_slots() {
+        let Some(service) = ctx.service_record(&slot.service) else { continue };
+        let claims = ctx.slot_claims(slot);
+        if !ctx.is_wanted(slot) {
+            claims.iter().for_each(|claim| explain_claim(ctx, slot, service, claim));
+        } else if !claims.iter().any(|claim| ctx.is_healthy(slot, claim)) {
+            explain_slot(ctx, slot, service);
         }
     }
 }

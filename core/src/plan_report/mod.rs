@@ -5,6 +5,7 @@ mod messages;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -108,7 +109,7 @@ pub enum WaitCause {
     /// No node can take the slot; each with its reason.
     NoNodeFits {
         /// Every node with why not.
-        refusals: Vec<(NodeId, Refusal)>,
+        refusals: Arc<[(NodeId, Refusal)]>,
     },
     /// An older claim has not ended; lists what would end it.
     Evidence {

@@ -263,7 +263,7 @@ fn report() -> NodeReport {
         guard: GuardReport { armed: true, answering: true, ..GuardReport::default() },
         usage: NodeUsage::default(),
         executors: Vec::new(),
-        slots: BTreeMap::new(),
+        slots: Default::default(),
         transfers: Vec::new(),
         fencing: Default::default(),
     }

@@ -59,6 +59,16 @@ fn a_plan_that_says_nothing_is_found() {
 }
 
 #[test]
+fn a_plan_that_differs_from_a_full_pass_is_found() {
+    let invariant = "working_by_changes_equals_a_full_pass";
+    finds_in(
+        &without_disasters(PlantedBugs::with_bug(BugKind::SilentPlan).judged_only_by(invariant)),
+        3,
+        &[invariant],
+    );
+}
+
+#[test]
 fn a_copy_that_stops_for_nobody_is_found() {
     finds(BugKind::IdlePreemption, 3, &["preemption_is_only_downward"]);
 }

@@ -178,6 +178,26 @@ pub struct Resources {
     pub memory: MemoryMib,
 }
 
+impl Resources {
+    /// Both together.
+    #[must_use]
+    pub fn saturating_add(self, other: Self) -> Self {
+        Self {
+            cpu: CpuMillis(self.cpu.0.saturating_add(other.cpu.0)),
+            memory: MemoryMib(self.memory.0.saturating_add(other.memory.0)),
+        }
+    }
+
+    /// What is left without the other, or nothing.
+    #[must_use]
+    pub fn saturating_sub(self, other: Self) -> Self {
+        Self {
+            cpu: CpuMillis(self.cpu.0.saturating_sub(other.cpu.0)),
+            memory: MemoryMib(self.memory.0.saturating_sub(other.memory.0)),
+        }
+    }
+}
+
 /// Where a service may run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Placement {

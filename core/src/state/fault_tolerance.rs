@@ -5,7 +5,7 @@ use crate::state::State;
 impl State {
     /// Why no node may be lost without losing the cluster, if that is so.
     pub fn fault_tolerance(&self) -> Option<String> {
-        let staying: Vec<_> = self.nodes.iter().filter(|(_, record)| !record.leaving).collect();
+        let staying: Vec<_> = self.nodes.iter().filter(|(_, record)| !record.leaving).take(3).collect();
         match staying.as_slice() {
             [] => None,
             [(only, _)] => {

@@ -10,6 +10,9 @@ impl State {
     /// Everything that must never be so, in words; empty when all is well.
     pub fn check_invariants(&self) -> Vec<String> {
         let mut wrong: Vec<String> = self.slots.keys().flat_map(|slot| self.check_slot(slot)).collect();
+        if !self.slots.is_consistent() {
+            wrong.push("the slots by node differ from the claims".to_owned());
+        }
         wrong.extend(self.check_nodes());
         wrong.extend(self.check_operations());
         let unknown = self.runs.keys().filter(|slot| !self.services.contains_key(&slot.service));

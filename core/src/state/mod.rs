@@ -16,6 +16,7 @@ mod records;
 mod runs;
 mod secret_change;
 mod service_files;
+mod slot_table;
 mod table;
 mod tokens;
 
@@ -39,6 +40,7 @@ pub use records::{
 };
 pub use runs::SlotRuns;
 pub use secret_change::SecretChange;
+pub use slot_table::{SlotTable, slot_range};
 pub use table::RecordTable;
 pub use tokens::TokenRecord;
 
@@ -61,7 +63,7 @@ pub struct State {
     /// All services.
     pub services: RecordTable<ServiceName, ServiceRecord>,
     /// All slots that are wanted or claimed, or were claimed while their service lives.
-    pub slots: RecordTable<SlotId, SlotRecord>,
+    pub slots: SlotTable,
     /// Running and recent operations.
     pub operations: RecordTable<OperationId, Operation>,
     /// The key-value store.
@@ -203,7 +205,7 @@ impl State {
             cluster: ClusterRecord::default(),
             nodes: RecordTable::new(),
             services: RecordTable::new(),
-            slots: RecordTable::new(),
+            slots: SlotTable::default(),
             operations: RecordTable::new(),
             kv: RecordTable::new(),
             clients: RecordTable::new(),
@@ -254,9 +256,25 @@ impl State {
     /// All claims on one node, by slot.
     pub fn claims_on_node<'a>(&'a self, node: &NodeId) -> impl Iterator<Item = (&'a SlotId, &'a Claim)> {
         self.slots
-            .iter()
+            .claimed_by(node)
+            .filter_map(|id| Some((id, self.slots.get(id)?)))
             .flat_map(|(id, slot)| slot.claims.iter().map(move |claim| (id, claim)))
             .filter(move |(_, claim)| claim.node == *node)
+    }
+
+    /// Why the rollout to the newest version of a service failed, if it did and is still remembered.
+    pub fn find_rollout_failure(&self, service: &ServiceRecord) -> Option<&str> {
+        let (rollout, operation) =
+            self.operations.values().rev().find_map(|operation| match &operation.kind {
+                OperationKind::Rollout(rollout) if rollout.service == service.spec.name => {
+                    Some((rollout, operation))
+                }
+                _ => None,
+            })?;
+        match &operation.ended.as_ref()?.result {
+            OperationResult::Failed(why) if rollout.version == service.version => Some(why),
+            _ => None,
+        }
     }
 
     /// The node with this number in Raft.

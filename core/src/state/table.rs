@@ -5,6 +5,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -18,10 +19,16 @@ pub struct RecordTable<K: Ord + Clone, V: Clone> {
 
 /// A record with its hash. Shared between copies of a table, so that changing one record never copies
 /// its neighbours, however large.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 struct HashedRecord<V> {
     hash: u64,
     value: V,
+}
+
+impl<V: PartialEq> PartialEq for HashedRecord<V> {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other) || (self.hash == other.hash && self.value == other.value)
+    }
 }
 
 /// Most records take no more bytes.
@@ -96,6 +103,18 @@ impl<K: Ord + Clone + Serialize, V: Clone + Serialize> RecordTable<K, V> {
         self.map.iter().map(|(key, _)| &**key)
     }
 
+    /// The keys whose record came, went or changed since an earlier copy, in order. What both share is skipped.
+    pub fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a K>
+    where
+        V: PartialEq,
+    {
+        earlier.map.diff(&self.map).map(|change| match change {
+            DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => {
+                &**key
+            }
+        })
+    }
+
     /// How many records there are.
     pub fn len(&self) -> usize {
         self.map.len()
@@ -148,6 +167,28 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_change_of_a_large_table_is_found_and_nothing_else() {
+        let mut table: RecordTable<u64, u64> = (0..3_000).map(|key| (key * 2, 0)).collect();
+        for round in 0..150_u64 {
+            let earlier = table.clone();
+            let first = hash_of(&round) % 6_000;
+            // Neighbours, which split and merge pieces of the map, and keys from all over it.
+            let scattered = (0..round % 4).map(|at| hash_of(&(round, at)) % 6_000);
+            let mut keys: Vec<u64> = (first..first + round % 50).chain(scattered).collect();
+            for key in &keys {
+                match round % 3 {
+                    0 => drop(table.remove(key)),
+                    _ => table.insert(*key, round % 2),
+                }
+            }
+            keys.sort_unstable();
+            keys.dedup();
+            keys.retain(|key| earlier.get(key) != table.get(key));
+            assert_eq!(table.changed_keys(&earlier).copied().collect::<Vec<_>>(), keys, "round {round}");
+        }
+    }
 
     #[test]
     fn the_running_hash_depends_on_the_records_alone() {

@@ -3,15 +3,16 @@
 
 use std::collections::BTreeMap;
 
+use crate::changes::ChangeTracker;
 use crate::ids::{NodeId, OperationId, SlotId};
 use crate::lease::Lease;
 use crate::observation::{InstanceReport, NodeVerdict, Observed, ReceivedReport, Verdicts};
 use crate::plan_report::{EvidenceItem, Subject, WaitCause, Waiting};
-use crate::spec::Resources;
 use crate::state::{Claim, NodeRecord, OperationKind, ServiceRecord, State};
-use crate::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
+use crate::units::{BootMs, Millis, WallMs};
 use crate::view::messages;
 use crate::view::model::{ClusterKind, ClusterView};
+use crate::view::totals::{GrantedByNode, GrantedTotals};
 
 /// Everything that one node knows at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -38,15 +39,14 @@ pub struct ViewInput<'a> {
     pub previous: Option<&'a ClusterView>,
 }
 
-/// Exclusive slots of one node that are named.
-const MAX_EXCLUSIVE: usize = 16;
-
 /// The input with sums that several parts need.
 pub(super) struct ViewContext<'a> {
     pub(super) input: &'a ViewInput<'a>,
     pub(super) state: &'a State,
-    granted: BTreeMap<&'a NodeId, GrantedTotals>,
-    exclusive_by_node: BTreeMap<&'a NodeId, Vec<&'a SlotId>>,
+    pub(super) tracker: &'a ChangeTracker,
+    granted: &'a GrantedByNode,
+    /// The nodes that are probed from here: does any link to them work?
+    probed: BTreeMap<&'a NodeId, bool>,
     blocked_by_node: BTreeMap<&'a NodeId, Vec<(&'a SlotId, &'a [EvidenceItem])>>,
     move_by_slot: BTreeMap<&'a SlotId, OperationId>,
     /// How the viewer's side gets a quorum again, while it has too few voters for one.
@@ -64,32 +64,16 @@ pub(super) enum OtherSide {
     CannotDecide,
 }
 
-/// What is reserved on a node.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct GrantedTotals {
-    pub(super) claims: u32,
-    pub(super) reserved: Resources,
-}
-
 impl<'a> ViewContext<'a> {
-    pub(super) fn new(look: &'a ViewInput<'a>) -> Self {
-        let mut given: BTreeMap<&NodeId, GrantedTotals> = BTreeMap::new();
-        let mut exclusive: BTreeMap<&NodeId, Vec<&SlotId>> = BTreeMap::new();
-        for (slot, record) in look.state.slots.iter() {
-            let Some(service) = look.state.services.get(&slot.service) else { continue };
-            for claim in &record.claims {
-                let wanted = service.spec_of(claim.version).resources;
-                let sum = given.entry(&claim.node).or_default();
-                sum.claims += 1;
-                let slots = exclusive.entry(&claim.node).or_default();
-                if service.exclusive && slots.len() < MAX_EXCLUSIVE {
-                    slots.push(slot);
-                }
-                sum.reserved = Resources {
-                    cpu: CpuMillis(sum.reserved.cpu.0.saturating_add(wanted.cpu.0)),
-                    memory: MemoryMib(sum.reserved.memory.0.saturating_add(wanted.memory.0)),
-                };
-            }
+    pub(super) fn new(
+        look: &'a ViewInput<'a>,
+        granted: &'a GrantedByNode,
+        tracker: &'a ChangeTracker,
+    ) -> Self {
+        let mut probed: BTreeMap<&NodeId, bool> = BTreeMap::new();
+        for link in look.observed.reach.rows.get(&look.observed.me).into_iter().flat_map(|own| &own.row.links)
+        {
+            *probed.entry(&link.to).or_default() |= link.ok;
         }
         let mut blocked: BTreeMap<&NodeId, Vec<(&SlotId, &[EvidenceItem])>> = BTreeMap::new();
         for (subject, lines) in look.waiting {
@@ -103,8 +87,9 @@ impl<'a> ViewContext<'a> {
         Self {
             input: look,
             state: look.state,
-            granted: given,
-            exclusive_by_node: exclusive,
+            tracker,
+            granted,
+            probed,
             blocked_by_node: blocked,
             move_by_slot: running_moves(look.state),
             quorum_advice: None,
@@ -112,8 +97,8 @@ impl<'a> ViewContext<'a> {
     }
 
     /// What is exclusive of what a node was given, bounded.
-    pub(super) fn exclusive_slots(&self, node: &NodeId) -> &[&'a SlotId] {
-        self.exclusive_by_node.get(node).map_or(&[], Vec::as_slice)
+    pub(super) fn exclusive_slots(&self, node: &NodeId) -> &'a [SlotId] {
+        self.granted.exclusive_slots(node)
     }
 
     pub(super) fn me(&self) -> &'a NodeId {
@@ -121,12 +106,17 @@ impl<'a> ViewContext<'a> {
     }
 
     pub(super) fn granted_to(&self, node: &NodeId) -> GrantedTotals {
-        self.granted.get(node).copied().unwrap_or_default()
+        self.granted.totals_of(node)
     }
 
     /// The slots that wait for proof about a node, each with the leader's evidence checklist.
     pub(super) fn slots_blocked_by(&self, node: &NodeId) -> &[(&'a SlotId, &'a [EvidenceItem])] {
         self.blocked_by_node.get(node).map_or(&[], Vec::as_slice)
+    }
+
+    /// The nodes about which slots wait for proof.
+    pub(super) fn blocking_nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.blocked_by_node.keys().copied()
     }
 
     /// The migration that moves a slot now.
@@ -229,16 +219,13 @@ impl<'a> ViewContext<'a> {
         self.last_report(node).map(|heard| heard.answered_at.unwrap_or(heard.received_at) + self.lease_span())
     }
 
-    /// Is a node reached by a probe or, where none goes there, heard itself? A report tells of the past for a whole
+    /// Is a node of State reached by a probe or, where none goes there, heard itself? A report tells of the past for a whole
     /// lease; a probe notices within two heartbeats.
     pub(super) fn can_reach(&self, node: &NodeId) -> bool {
-        let own = self.input.observed.reach.rows.get(self.me());
-        let mut ways =
-            own.into_iter().flat_map(|own| &own.row.links).filter(|link| &link.to == node).peekable();
-        match ways.peek() {
-            Some(_) => ways.any(|link| link.ok),
-            None => self.is_seen(node),
-        }
+        self.probed
+            .get(node)
+            .copied()
+            .unwrap_or_else(|| !self.tracker.unsteady_nodes().contains(node) || self.is_seen(node))
     }
 
     /// Does the leader that the viewer knows decide, as far as can be told here?

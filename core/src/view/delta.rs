@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{NodeId, Revision};
+use crate::ids::{NodeId, OperationId, Revision, ServiceName};
+use crate::sorted::join_sorted;
 use crate::units::WallMs;
 use crate::view::links::LinksView;
 use crate::view::model::{
@@ -17,11 +20,11 @@ use crate::view::model::{
 /// An item's kind and key.
 pub type ItemKey = (String, String);
 
-/// All items of a view, encoded, by kind and key.
+/// Items of a view, encoded, by kind and key.
 pub type ViewItems = BTreeMap<ItemKey, Vec<u8>>;
 
 /// What is left of a view without its lists.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct ViewHead {
     me: NodeId,
     revision: Revision,
@@ -50,15 +53,51 @@ pub enum ItemError {
     },
 }
 
-/// Cuts a view into items.
-pub fn split_view(view: &ClusterView) -> ViewItems {
+/// What has to be sent to somebody who has `old`, or nothing yet, for them to have `new`; an empty value means gone. Rows
+/// that both share are not looked at.
+pub fn diff_views(old: Option<&ClusterView>, new: &ClusterView, hides_secrets: bool) -> ViewItems {
     let mut items = ViewItems::new();
-    let mut put = |kind: &str, key: String, json: Option<Vec<u8>>| {
-        if let Some(json) = json {
-            items.insert((kind.to_owned(), key), json);
+    let mut put = |kind: &str, key: String, json: Vec<u8>| drop(items.insert((kind.to_owned(), key), json));
+    let head = head_of(new);
+    if old.is_none_or(|old| head_of(old) != head) {
+        put("head", String::new(), encode_item(&head));
+    }
+    if old.is_none_or(|old| old.links != new.links) {
+        put("links", String::new(), encode_item(&new.links));
+    }
+    if old.is_none_or(|old| old.sightings != new.sightings) {
+        put("sightings", String::new(), encode_item(&new.sightings));
+    }
+    for (name, node) in changed_rows(old.map(|old| &old.nodes), &new.nodes) {
+        put("node", name.to_string(), node.map(encode_item).unwrap_or_default());
+    }
+    for (name, service) in changed_rows(old.map(|old| &old.services), &new.services) {
+        let encode = |row: &ServiceView| {
+            if hides_secrets { encode_item(&row.without_secrets()) } else { encode_item(row) }
+        };
+        put("service", name.to_string(), service.map(encode).unwrap_or_default());
+    }
+    for (key, instance) in changed_rows(old.map(|old| &old.instances), &new.instances) {
+        put("instance", key.clone(), instance.map(encode_item).unwrap_or_default());
+    }
+    for (id, operation) in changed_rows(old.map(|old| &old.operations), &new.operations) {
+        put("operation", format!("{:020}", id.0), operation.map(encode_item).unwrap_or_default());
+    }
+    if old.is_none_or(|old| old.events != new.events) {
+        let (before, now) = (old.map(number_events).unwrap_or_default(), number_events(new));
+        for ((revision, number), _, event) in join_sorted(&before, &now).filter(|(_, old, new)| old != new) {
+            put(
+                "event",
+                format!("{:020}.{number:06}", revision.0),
+                event.map(encode_item).unwrap_or_default(),
+            );
         }
-    };
-    let head = ViewHead {
+    }
+    items
+}
+
+fn head_of(view: &ClusterView) -> ViewHead {
+    ViewHead {
         me: view.me.clone(),
         revision: view.revision,
         at: view.at,
@@ -66,109 +105,108 @@ pub fn split_view(view: &ClusterView) -> ViewItems {
         standing: view.standing.clone(),
         verdict: view.verdict.clone(),
         countdowns: view.countdowns.clone(),
-    };
-    put("head", String::new(), encode_item(&head));
-    put("links", String::new(), encode_item(&view.links));
-    put("sightings", String::new(), encode_item(&view.sightings));
-    for (name, node) in &view.nodes {
-        put("node", name.to_string(), encode_item(node));
-    }
-    for (name, service) in &view.services {
-        put("service", name.to_string(), encode_item(service));
-    }
-    for (key, instance) in &view.instances {
-        put("instance", key.clone(), encode_item(instance));
-    }
-    for (id, operation) in &view.operations {
-        put("operation", format!("{:020}", id.0), encode_item(operation));
-    }
-    // Several events may share a revision; a counter within it keeps them apart and in order.
-    let mut last = (Revision(0), 0);
-    for event in &view.events {
-        last = if event.revision == last.0 { (last.0, last.1 + 1) } else { (event.revision, 0) };
-        put("event", format!("{:020}.{:06}", last.0.0, last.1), encode_item(event));
-    }
-    items
-}
-
-/// What has to be sent to somebody who has `old` for them to have `new`; an empty value means gone.
-pub fn diff_items(old: &ViewItems, new: &ViewItems) -> ViewItems {
-    let gone = old.keys().filter(|key| !new.contains_key(*key)).map(|key| (key.clone(), Vec::new()));
-    let set = new
-        .iter()
-        .filter(|(key, value)| old.get(*key) != Some(*value))
-        .map(|(key, value)| (key.clone(), value.clone()));
-    gone.chain(set).collect()
-}
-
-/// Takes changes in.
-pub fn apply_changes(items: &mut ViewItems, changes: ViewItems) {
-    for (key, value) in changes {
-        if value.is_empty() {
-            items.remove(&key);
-        } else {
-            items.insert(key, value);
-        }
     }
 }
 
-/// Puts a view together again.
-pub fn assemble_view(items: &ViewItems) -> Result<ClusterView, ItemError> {
-    let head_key = ("head".to_owned(), String::new());
-    let head: ViewHead = decode_item(&head_key, items.get(&head_key).ok_or(ItemError::NoHead)?)?;
-    let mut view = ClusterView {
-        me: head.me,
-        revision: head.revision,
-        at: head.at,
-        cluster: head.cluster,
-        standing: head.standing,
-        verdict: head.verdict,
-        countdowns: head.countdowns,
-        nodes: imbl::OrdMap::new(),
-        services: imbl::OrdMap::new(),
-        instances: imbl::OrdMap::new(),
-        operations: imbl::OrdMap::new(),
-        events: Vec::new(),
-        sightings: Vec::new(),
-        links: LinksView::default(),
-    };
-    for (key, json) in items {
+/// The rows that are new or changed, and the keys of those that are gone.
+fn changed_rows<'a, K: Ord, T: Eq>(
+    old: Option<&'a OrdMap<K, Arc<T>>>,
+    new: &'a OrdMap<K, Arc<T>>,
+) -> Vec<(&'a K, Option<&'a T>)> {
+    let Some(old) = old else { return new.iter().map(|(key, row)| (key, Some(&**row))).collect() };
+    let changes = old.diff(new).map(|change| match change {
+        DiffItem::Add(key, row) | DiffItem::Update { new: (key, row), .. } => (key, Some(&**row)),
+        DiffItem::Remove(key, _) => (key, None),
+    });
+    changes.collect()
+}
+
+/// Several events may share a revision; a counter within it keeps them apart and in order.
+fn number_events(view: &ClusterView) -> BTreeMap<(Revision, usize), &Arc<EventView>> {
+    let revisions = view.events.chunk_by(|one, next| one.revision == next.revision);
+    revisions
+        .flat_map(|events| events.iter().enumerate())
+        .map(|(at, event)| ((event.revision, at), event))
+        .collect()
+}
+
+/// Puts views together again, and reads each item once.
+#[derive(Debug, Default)]
+pub struct ViewAssembler {
+    head: Option<ViewHead>,
+    links: LinksView,
+    sightings: Vec<Arc<EventView>>,
+    nodes: OrdMap<NodeId, Arc<NodeView>>,
+    services: OrdMap<ServiceName, Arc<ServiceView>>,
+    instances: OrdMap<String, Arc<InstanceView>>,
+    operations: OrdMap<OperationId, Arc<OperationView>>,
+    events: OrdMap<String, Arc<EventView>>,
+}
+
+impl ViewAssembler {
+    /// Takes in one item of [`diff_views`].
+    pub fn apply_item(&mut self, key: &ItemKey, json: &[u8]) -> Result<(), ItemError> {
         match key.0.as_str() {
-            "links" => view.links = decode_item(key, json)?,
-            "sightings" => view.sightings = decode_item(key, json)?,
-            "node" => {
-                let node: Arc<NodeView> = decode_item(key, json)?;
-                view.nodes.insert(node.name.clone(), node);
-            }
-            "service" => {
-                let service: Arc<ServiceView> = decode_item(key, json)?;
-                view.services.insert(service.name.clone(), service);
-            }
-            "instance" => {
-                let instance: Arc<InstanceView> = decode_item(key, json)?;
-                view.instances.insert(key.1.clone(), instance);
-            }
-            "operation" => {
-                let operation: Arc<OperationView> = decode_item(key, json)?;
-                view.operations.insert(operation.id, operation);
-            }
-            "event" => view.events.push(decode_item::<Arc<EventView>>(key, json)?),
-            // The head is read already; kinds of a later release are not this one's to judge.
+            "head" => self.head = Some(decode_item(key, json)?),
+            "links" => self.links = decode_item(key, json)?,
+            "sightings" => self.sightings = decode_item(key, json)?,
+            "node" => apply_row(&mut self.nodes, key.1.parse().ok(), key, json)?,
+            "service" => apply_row(&mut self.services, key.1.parse().ok(), key, json)?,
+            "instance" => apply_row(&mut self.instances, Some(key.1.clone()), key, json)?,
+            "operation" => apply_row(&mut self.operations, key.1.parse().ok().map(OperationId), key, json)?,
+            "event" => apply_row(&mut self.events, Some(key.1.clone()), key, json)?,
+            // Kinds of a later release are not this one's to judge.
             _ => {}
         }
+        Ok(())
     }
-    Ok(view)
+
+    /// The view that the items so far make.
+    pub fn to_view(&self) -> Result<ClusterView, ItemError> {
+        let head = self.head.clone().ok_or(ItemError::NoHead)?;
+        Ok(ClusterView {
+            me: head.me,
+            revision: head.revision,
+            at: head.at,
+            cluster: head.cluster,
+            standing: head.standing,
+            verdict: head.verdict,
+            countdowns: head.countdowns,
+            nodes: self.nodes.clone(),
+            services: self.services.clone(),
+            instances: self.instances.clone(),
+            operations: self.operations.clone(),
+            events: self.events.values().cloned().collect(),
+            sightings: self.sightings.clone(),
+            links: self.links.clone(),
+        })
+    }
 }
 
-fn encode_item<T: Serialize>(value: &T) -> Option<Vec<u8>> {
-    // Plain data always encodes; an item that would not is left out rather than ending the watch.
-    serde_json::to_vec(value).ok()
+fn apply_row<K: Ord + Clone, T: DeserializeOwned>(
+    rows: &mut OrdMap<K, Arc<T>>,
+    id: Option<K>,
+    key: &ItemKey,
+    json: &[u8],
+) -> Result<(), ItemError> {
+    let id = id.ok_or_else(|| unreadable_item(key, "its key is no name"))?;
+    if json.is_empty() {
+        rows.remove(&id);
+    } else {
+        rows.insert(id, decode_item(key, json)?);
+    }
+    Ok(())
+}
+
+fn encode_item<T: Serialize>(value: &T) -> Vec<u8> {
+    // Plain data always encodes; a row that would not counts as gone rather than ending the watch.
+    serde_json::to_vec(value).unwrap_or_default()
 }
 
 fn decode_item<T: DeserializeOwned>(key: &ItemKey, json: &[u8]) -> Result<T, ItemError> {
-    serde_json::from_slice(json).map_err(|error| ItemError::Unreadable {
-        kind: key.0.clone(),
-        key: key.1.clone(),
-        because: error.to_string(),
-    })
+    serde_json::from_slice(json).map_err(|error| unreadable_item(key, &error.to_string()))
+}
+
+fn unreadable_item(key: &ItemKey, because: &str) -> ItemError {
+    ItemError::Unreadable { kind: key.0.clone(), key: key.1.clone(), because: because.to_owned() }
 }

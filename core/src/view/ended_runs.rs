@@ -6,7 +6,7 @@ use crate::command::RunVerdict;
 use crate::exit_advice::{AdvisedRun, advise_on_end, advise_on_report};
 use crate::ids::SlotId;
 use crate::observation::{InstanceReport, RunEnd};
-use crate::state::{OperationKind, OperationResult, ServiceRecord, SlotRuns};
+use crate::state::{ServiceRecord, SlotRuns};
 use crate::units::Millis;
 use crate::view::context::ViewContext;
 use std::sync::Arc;
@@ -113,17 +113,8 @@ pub(super) fn describe_failures(sight: &ViewContext<'_>, slot: &SlotId) -> Optio
 
 /// Why the newest version of a service was not rolled out everywhere, if it does not live.
 pub(super) fn failed_rollout(sight: &ViewContext<'_>, service: &ServiceRecord) -> Option<String> {
-    let newest = sight.state.operations.iter().rev().find_map(|(_, operation)| match &operation.kind {
-        OperationKind::Rollout(rollout) if rollout.service == service.spec.name => Some((rollout, operation)),
-        _ => None,
-    })?;
-    let (rollout, operation) = newest;
-    match &operation.ended.as_ref()?.result {
-        OperationResult::Failed(why) if rollout.version == service.version => {
-            Some(format!("the rollout to version {} failed: {why}", rollout.version))
-        }
-        _ => None,
-    }
+    let why = sight.state.find_rollout_failure(service)?;
+    Some(format!("the rollout to version {} failed: {why}", service.version))
 }
 
 /// The ways out of a rollout that failed.

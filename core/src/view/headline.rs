@@ -9,6 +9,7 @@ use crate::units::Millis;
 use crate::view::context::{OtherSide, ViewContext};
 use crate::view::messages::{format_count, join_with_and, round_to_seconds};
 use crate::view::model::{ClusterView, Headline, NodeState, NodeView, ServiceView};
+use crate::view::totals::ServiceTotals;
 use crate::view::{releases, work};
 
 /// How the planner's alarm begins about a node whose State differs from that of the others.
@@ -41,7 +42,11 @@ impl HeadlinePart {
 }
 
 /// Of a view that is complete but for its verdict.
-pub(super) fn build_headline(sight: &ViewContext<'_>, view: &ClusterView) -> Headline {
+pub(super) fn build_headline(
+    sight: &ViewContext<'_>,
+    view: &ClusterView,
+    totals: &ServiceTotals,
+) -> Headline {
     if view.cluster.id.0.is_empty() {
         let sentence = format!("{} belongs to no cluster yet: bootstrap one here, or join one", view.me);
         return Headline { level: Severity::Warning, word: "no cluster".to_owned(), sentence };
@@ -62,8 +67,8 @@ pub(super) fn build_headline(sight: &ViewContext<'_>, view: &ClusterView) -> Hea
         links_part(view),
         Some(nodes_part(sight, view)),
         alarm_part(view),
-        divergence_part(sight, view),
-        Some(services_part(view)),
+        divergence_part(sight),
+        Some(services_part(view, totals)),
     ];
     let mut parts: Vec<HeadlinePart> = single.into_iter().flatten().collect();
     parts.extend(work::describe_operations(sight, view).into_iter().map(|(level, sentence)| {
@@ -184,8 +189,10 @@ fn alarm_part(view: &ClusterView) -> Option<HeadlinePart> {
 }
 
 /// Nodes whose State differs from that of the others.
-fn divergence_part(sight: &ViewContext<'_>, view: &ClusterView) -> Option<HeadlinePart> {
-    let waiting = view.nodes.keys().flat_map(|node| sight.current_waits(&Subject::Node(node.clone())));
+fn divergence_part(sight: &ViewContext<'_>) -> Option<HeadlinePart> {
+    let of_node =
+        |subject: &&Subject| matches!(subject, Subject::Node(node) if sight.state.nodes.contains_key(node));
+    let waiting = sight.input.waiting.keys().filter(of_node).flat_map(|node| sight.current_waits(node));
     let alarms = waiting.filter_map(|waiting| match waiting.cause {
         WaitCause::Operator { detail } if detail.starts_with(DIVERGED_PREFIX) => Some(detail),
         _ => None,
@@ -193,13 +200,9 @@ fn divergence_part(sight: &ViewContext<'_>, view: &ClusterView) -> Option<Headli
     alarms.map(|detail| HeadlinePart::new(Severity::Critical, detail)).next()
 }
 
-fn services_part(view: &ClusterView) -> HeadlinePart {
-    let mut bad: Vec<&ServiceView> = view
-        .services
-        .values()
-        .map(AsRef::as_ref)
-        .filter(|service| service.verdict.level >= Severity::Warning)
-        .collect();
+fn services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
+    let mut bad: Vec<&Arc<ServiceView>> =
+        totals.troubled.iter().filter_map(|name| view.services.get(name)).collect();
     bad.sort_by(|one, two| {
         two.verdict
             .level
@@ -207,7 +210,7 @@ fn services_part(view: &ClusterView) -> HeadlinePart {
             .then(two.priority.cmp(&one.priority))
             .then(one.name.cmp(&two.name))
     });
-    let Some(worst) = bad.first() else { return healthy_services_part(view) };
+    let Some(worst) = bad.first() else { return healthy_services_part(view, totals) };
     let more = match bad.len() - 1 {
         0 => String::new(),
         more => format!(
@@ -230,13 +233,8 @@ fn services_part(view: &ClusterView) -> HeadlinePart {
 }
 
 /// Nothing is wrong with any service; some may be on their way.
-fn healthy_services_part(view: &ClusterView) -> HeadlinePart {
-    let all = || view.services.values();
-    let moving = all().any(|service| service.replicas.healthy < service.replicas.wanted);
-    let (healthy, wanted) = all().fold((0, 0), |(healthy, wanted), service| {
-        let replicas = service.replicas;
-        (healthy + replicas.healthy.min(replicas.wanted), wanted + replicas.wanted)
-    });
+fn healthy_services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
+    let ServiceTotals { healthy, wanted, .. } = *totals;
     let sentence = match view.services.len() {
         0 => "No service is deployed".to_owned(),
         total => format!(
@@ -245,7 +243,7 @@ fn healthy_services_part(view: &ClusterView) -> HeadlinePart {
             format_count(wanted as usize, "instance", "instances")
         ),
     };
-    match moving {
+    match healthy < wanted {
         true => HeadlinePart { level: Severity::Notice, word: "moving", sentence },
         false => HeadlinePart::new(Severity::Ok, sentence),
     }

@@ -350,24 +350,16 @@ fn describe_present_state(
 }
 
 /// What still runs on a node that is heard, under no claim that stands: its node is stopping it.
-pub(super) fn unclaimed_views(sight: &ViewContext<'_>) -> Vec<InstanceView> {
-    let mut rows = Vec::new();
-    for (node, heard) in &sight.input.observed.nodes {
+pub(super) fn unclaimed_views(sight: &ViewContext<'_>, slot: &SlotId) -> Vec<InstanceView> {
+    let claims = sight.state.slots.get(slot).map_or(&[][..], |record| &record.claims);
+    let rows = sight.tracker.reporters_of(slot).iter().filter_map(|node| {
+        let report = sight.last_report(node)?.report.slots.get(slot)?.instance.as_ref()?;
+        let is_stray = report.phase.may_run() && !claims.iter().any(|claim| claim.token == report.id.token);
         // An old report tells nothing of now: what ended such a claim knew better.
-        if sight.input.observed.now.duration_since(heard.received_at) > sight.lease_span() {
-            continue;
-        }
-        for (slot, known) in &heard.report.slots {
-            let Some(report) = known.instance.as_ref().filter(|report| report.phase.may_run()) else {
-                continue;
-            };
-            let claims = sight.state.slots.get(slot).map_or(&[][..], |record| &record.claims);
-            if !claims.iter().any(|claim| claim.token == report.id.token) {
-                rows.push(unclaimed_view(sight, node, slot, report));
-            }
-        }
-    }
-    rows
+        (is_stray && sight.time_since_heard(node)? <= sight.lease_span())
+            .then(|| unclaimed_view(sight, node, slot, report))
+    });
+    rows.collect()
 }
 
 fn unclaimed_view(

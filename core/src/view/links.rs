@@ -2,6 +2,7 @@
 //! that a healthy cluster has nothing new to show.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -146,20 +147,19 @@ impl<'de> Deserialize<'de> for Rtt {
 
 pub(super) fn links_view(sight: &ViewContext<'_>, standing: &QuorumStatus) -> LinksView {
     let reach = &sight.input.observed.reach;
-    let mut rows: Vec<LinkRow> = reach.rows.values().flat_map(|known| link_rows(sight, known)).collect();
-    let mut segments: Vec<String> = rows.iter().map(|row| row.segment.clone()).collect();
-    segments.sort();
-    segments.dedup();
-    let all = rows.len();
+    let cells = reach.rows.values().flat_map(|known| known.row.links.iter().map(move |link| (known, link)));
+    let mut cells: Vec<(&KnownRow, &LinkReport)> = cells.collect();
+    let segments: BTreeSet<&str> = cells.iter().map(|(_, link)| link.segment.as_str()).collect();
+    let all = cells.len();
     if all > MAX_LINK_ROWS {
-        rows.sort_by_key(|row| (row.ok, !row.observed));
-        rows.truncate(MAX_LINK_ROWS);
-        rows.sort_by(|a, b| (&a.from, &a.to, &a.segment).cmp(&(&b.from, &b.to, &b.segment)));
+        cells.sort_by_key(|(known, link)| (link.ok, known.row.from != *sight.me()));
+        cells.truncate(MAX_LINK_ROWS);
+        cells.sort_by_key(|(known, link)| (&known.row.from, &link.to, &link.segment));
     }
     LinksView {
-        segments,
-        left_out: (all - rows.len()) as u64,
-        rows,
+        segments: segments.into_iter().map(str::to_owned).collect(),
+        left_out: (all - cells.len()) as u64,
+        rows: cells.into_iter().map(|(known, link)| link_row(sight, known, link)).collect(),
         arbiters: reach.rows.values().flat_map(|known| arbiter_rows(sight, known)).collect(),
         sides: side_views(sight, standing),
         verdicts: verdict_views(sight),
@@ -171,30 +171,28 @@ fn whole_seconds_ms(length: Millis) -> u64 {
     length.0 / 1_000 * 1_000
 }
 
-fn link_rows<'a>(sight: &'a ViewContext<'_>, known: &'a KnownRow) -> impl Iterator<Item = LinkRow> + 'a {
+fn link_row(sight: &ViewContext<'_>, known: &KnownRow, link: &LinkReport) -> LinkRow {
     let age = sight.input.observed.now.duration_since(known.at);
     let mine = known.row.from == *sight.me();
-    known.row.links.iter().map(move |link| {
-        let LinkReport { to, segment, ok, fault, rtt_us, loss_percent, misses, .. } = link;
-        let since = |at: &Millis| (*at + age).0;
-        let good = link.last_good.map(|at| if *ok { whole_seconds_ms(at + age) } else { since(&at) });
-        LinkRow {
-            from: known.row.from.clone(),
-            to: to.clone(),
-            segment: segment.to_string(),
-            ok: *ok,
-            fault: *fault,
-            rtt_ms: rtt_us.map(Rtt),
-            loss: *loss_percent,
-            misses: *misses,
-            last_good_ms: good,
-            heard_ms: link.heard.as_ref().filter(|_| !ok).map(since),
-            down_ms: (!ok).then(|| since(&link.state_age)),
-            changes_ms: link.changes.iter().map(since).collect(),
-            age_ms: whole_seconds_ms(age),
-            observed: mine,
-        }
-    })
+    let LinkReport { to, segment, ok, fault, rtt_us, loss_percent, misses, .. } = link;
+    let since = |at: &Millis| (*at + age).0;
+    let good = link.last_good.map(|at| if *ok { whole_seconds_ms(at + age) } else { since(&at) });
+    LinkRow {
+        from: known.row.from.clone(),
+        to: to.clone(),
+        segment: segment.to_string(),
+        ok: *ok,
+        fault: *fault,
+        rtt_ms: rtt_us.map(Rtt),
+        loss: *loss_percent,
+        misses: *misses,
+        last_good_ms: good,
+        heard_ms: link.heard.as_ref().filter(|_| !ok).map(since),
+        down_ms: (!ok).then(|| since(&link.state_age)),
+        changes_ms: link.changes.iter().map(since).collect(),
+        age_ms: whole_seconds_ms(age),
+        observed: mine,
+    }
 }
 
 fn arbiter_rows<'a>(

@@ -1,6 +1,7 @@
 //! Builds the view that people see, as plain data: everything a node knows, turned into rows with a sentence each. It
 //! decides nothing; what waits and what comes next is the planner's report.
 
+mod builder;
 mod context;
 mod countdowns;
 mod deleted;
@@ -28,19 +29,19 @@ mod services;
 #[cfg(test)]
 mod tests;
 mod text;
+mod totals;
 mod why;
 mod without_secrets;
 mod work;
 
 use std::sync::Arc;
 
-use imbl::OrdMap;
-
 pub use crate::event::Severity;
 pub use crate::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
 pub use crate::reach::LinkFault;
 pub use crate::view::context::ViewInput;
 pub use crate::view::fence_terms::{FenceTerms, fence_terms};
+pub use builder::ViewBuilder;
 pub use deleted::{describe_deletion, format_days, left_data};
 pub use encryption::{encrypts, is_beyond_loopback, unencrypted_nodes};
 pub use fencing::{FenceMethodView, FenceRunView, FenceTestView, FencingView, MissingToolView};
@@ -60,30 +61,17 @@ pub use text::{clean_line, clean_lines, is_unsafe_in_terminal};
 pub use why::{explain_subject, explain_subjects};
 
 use crate::event::EventRecord;
-use crate::ids::ServiceName;
+use crate::view::builder::ViewRows;
 use crate::view::context::ViewContext;
 
 /// Everything there is to see, from one node, at one moment.
 pub fn view(look: &ViewInput<'_>) -> ClusterView {
-    let mut sight = ViewContext::new(look);
-    let state = look.state;
-    let old = look.previous;
-    let standing = quorum_status::quorum_status(&sight);
-    sight.quorum_advice = quorum_status::advise_regaining_quorum(&sight, &standing);
-    let (instances, by_service) = build_instance_rows(&sight, old);
-    let nodes = state.nodes.iter().map(|(id, record)| {
-        let row = nodes::node_view(&sight, id, record, &standing);
-        (id.clone(), reuse_unchanged(row, old.and_then(|old| old.nodes.get(id))))
-    });
-    let services = state.services.iter().map(|(name, record)| {
-        let copies = by_service.get(name).map_or(&[][..], Vec::as_slice);
-        let row = services::service_view(&sight, name, record, copies, &standing);
-        (name.clone(), reuse_unchanged(row, old.and_then(|old| old.services.get(name))))
-    });
-    let operations = state.operations.iter().map(|(id, operation)| {
-        let row = operations::operation_view(&sight, *id, operation);
-        (*id, reuse_unchanged(row, old.and_then(|old| old.operations.get(id))))
-    });
+    ViewBuilder::default().next_view(look)
+}
+
+/// Adds to the rows what is made anew for every view.
+fn complete_view(sight: &ViewContext<'_>, standing: QuorumStatus, rows: &ViewRows) -> ClusterView {
+    let (look, state) = (sight.input, sight.state);
     let mut view = ClusterView {
         me: sight.me().clone(),
         revision: state.revision,
@@ -106,45 +94,18 @@ pub fn view(look: &ViewInput<'_>) -> ClusterView {
             level: state.level,
         },
         verdict: Headline { level: Severity::Warning, word: String::new(), sentence: String::new() },
-        countdowns: countdowns::list_countdowns(&sight, &standing),
-        sightings: local_events::local_events(&sight, &standing),
-        nodes: nodes.collect(),
-        services: services.collect(),
-        operations: operations.collect(),
-        links: links::links_view(&sight, &standing),
-        instances,
+        countdowns: countdowns::list_countdowns(sight, &standing),
+        sightings: local_events::local_events(sight, &standing),
+        nodes: rows.nodes.clone(),
+        services: rows.services.clone(),
+        operations: rows.operations.clone(),
+        links: links::links_view(sight, &standing),
+        instances: rows.instances.clone(),
         events: event_views(look),
         standing,
     };
-    view.verdict = headline::build_headline(&sight, &view);
+    view.verdict = headline::build_headline(sight, &view, &rows.totals);
     view
-}
-
-type InstanceRows = OrdMap<String, Arc<InstanceView>>;
-type InstancesByService = std::collections::BTreeMap<ServiceName, Vec<Arc<InstanceView>>>;
-
-fn build_instance_rows(
-    sight: &ViewContext<'_>,
-    old: Option<&ClusterView>,
-) -> (InstanceRows, InstancesByService) {
-    let (mut rows, mut by_service) = (InstanceRows::new(), InstancesByService::new());
-    let claimed =
-        sight.state.slots.iter().flat_map(|(slot, record)| instances::slot_views(sight, slot, record));
-    for row in claimed.chain(instances::unclaimed_views(sight)) {
-        let key = row.id.clone().unwrap_or_else(|| row.slot.clone());
-        let row = reuse_unchanged(row, old.and_then(|old| old.instances.get(&key)));
-        by_service.entry(row.service.clone()).or_default().push(row.clone());
-        rows.insert(key, row);
-    }
-    (rows, by_service)
-}
-
-/// The row as it was, if it is still the same: those who compare find that out at once.
-fn reuse_unchanged<T: PartialEq>(row: T, old: Option<&Arc<T>>) -> Arc<T> {
-    match old {
-        Some(old) if **old == row => old.clone(),
-        Some(_) | None => Arc::new(row),
-    }
 }
 
 /// Events are only ever added: the old view's are kept.

@@ -7,7 +7,7 @@ use crate::plan_report::{Subject, WaitCause};
 use crate::spec::ServiceSpec;
 use crate::state::{
     FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationKind, OperationResult,
-    RolloutRecord,
+    RolloutRecord, slot_range,
 };
 use crate::units::{Millis, WallMs};
 use crate::view::context::ViewContext;
@@ -191,12 +191,10 @@ fn rollout_row(
     rollout: &RolloutRecord,
     blank: OperationView,
 ) -> OperationView {
-    let first = SlotId { service: rollout.service.clone(), ordinal: 0 };
-    let last = SlotId { service: rollout.service.clone(), ordinal: u32::MAX };
     let older = sight
         .state
         .slots
-        .range(first..=last)
+        .range(slot_range(&rollout.service))
         .flat_map(|(_, slot)| &slot.claims)
         .filter(|claim| claim.version < rollout.version)
         .count() as u64;

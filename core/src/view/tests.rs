@@ -240,7 +240,7 @@ fn heard(name: &str, state: &State) -> ReceivedReport {
         guard: GuardReport { pid: 101, twin_pid: 102, answering: true, armed: true, unarmed: None },
         usage: NodeUsage::default(),
         executors: Vec::new(),
-        slots: BTreeMap::new(),
+        slots: Default::default(),
         transfers: Vec::new(),
         fencing: Default::default(),
     };
@@ -457,7 +457,7 @@ fn a_slot_that_fits_nowhere_names_every_node_with_its_reason() {
         (id("n2"), Refusal::Cordoned),
         (id("n3"), Refusal::Cordoned),
     ];
-    s.waits(Subject::Slot(slot("big/0")), WaitCause::NoNodeFits { refusals }, None);
+    s.waits(Subject::Slot(slot("big/0")), WaitCause::NoNodeFits { refusals: refusals.into() }, None);
     let view = s.view(None);
     insta::assert_snapshot!(format!("{}\n{}", text(&view), why_text(&view, "big/0")));
 }

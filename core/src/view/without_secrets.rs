@@ -8,10 +8,14 @@ impl ClusterView {
     /// The same, with what service files may hold of secrets hidden.
     #[must_use]
     pub fn without_secrets(&self) -> Self {
-        let services = self.services.iter().map(|(name, service)| {
-            let spec = Arc::new(service.spec.without_secrets());
-            (name.clone(), Arc::new(ServiceView { spec, ..ServiceView::clone(service) }))
-        });
+        let services =
+            self.services.iter().map(|(name, service)| (name.clone(), Arc::new(service.without_secrets())));
         Self { services: services.collect(), ..self.clone() }
+    }
+}
+
+impl ServiceView {
+    pub(super) fn without_secrets(&self) -> Self {
+        Self { spec: Arc::new(self.spec.without_secrets()), ..self.clone() }
     }
 }

@@ -100,7 +100,8 @@ pub(super) fn describe_cordoned_nodes(sight: &ViewContext<'_>, view: &ClusterVie
         let record = sight.state.nodes.get(&node.name);
         record.is_some_and(|record| record.cordoned && !record.is_lost()) && !drains(node)
     };
-    let nodes: Vec<&NodeView> = view.nodes.values().map(AsRef::as_ref).filter(closed).collect();
+    let nodes: Vec<&NodeView> =
+        view.nodes.values().map(AsRef::as_ref).filter(|node| !node.schedulable).filter(closed).collect();
     if nodes.len() > MAX_NAMED {
         let names = nodes.iter().take(MAX_NAMED).map(|node| node.name.to_string());
         let more = format!("{} more", nodes.len() - MAX_NAMED);

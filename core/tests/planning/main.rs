@@ -5,6 +5,7 @@ mod detect;
 mod ended_runs;
 mod failover;
 mod fencing;
+mod large;
 mod leadership;
 mod left_data;
 mod machines;

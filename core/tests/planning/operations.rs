@@ -406,3 +406,18 @@ fn a_copy_whose_guard_is_silent_is_not_taken_for_a_failed_one() {
     let stopped: Vec<SlotId> = world.plan().commands.iter().filter_map(stops).collect();
     assert_eq!(stopped, [slot("web/2")]);
 }
+
+#[test]
+fn a_drain_after_a_cancelled_rollout_does_not_blame_the_new_version() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.deploy("name: db\n");
+    world.settle();
+    world.ask(Command::Restart { service: slot("db/0").service });
+    world.ask(Command::CancelOperation { operation: OperationId(1) });
+    world.ask(Command::Drain { node: node(&world.at("db/0")), max_in_flight: 1 });
+    let waits = world.waits("db/0");
+    assert!(
+        matches!(&waits[..], [WaitCause::Operator { detail }] if detail.contains("quorate restart db finishes it")),
+        "{waits:?}"
+    );
+}

@@ -1,6 +1,7 @@
 //! A small world for tests: State changed only by `apply`, nodes that obey it at once, and a clock that is
 //! turned by hand. Plans are made by the real `detect` and `plan`; a refused planner command fails the test.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use quorate_core::observation::{
     InstanceUsage, LIVE_MIGRATION_PREFIX, MissingTool, NodeReport, NodeUsage, Observed, RaftObserved,
     ReceivedReport, SlotReport, TransferOutcome, TransferReport, Unavailable,
 };
-use quorate_core::plan::plan;
+use quorate_core::plan::{Planner, plan};
 use quorate_core::plan_report::{Plan, Subject, WaitCause};
 use quorate_core::reach::{KnownRow, LinkReport, ReachRow, Reachability};
 use quorate_core::settings::{ClusterSettings, SettingChange};
@@ -53,6 +54,7 @@ pub struct World {
     pub sick: BTreeSet<NodeId>,
     /// Every command that a plan made, in order.
     pub log: Vec<Command>,
+    planner: RefCell<Planner>,
 }
 
 impl World {
@@ -85,6 +87,7 @@ impl World {
             copies: true,
             sick: BTreeSet::new(),
             log: Vec::new(),
+            planner: RefCell::default(),
         };
         let settings = ClusterSettings::default();
         let bootstrap =
@@ -213,7 +216,10 @@ impl World {
     }
 
     pub fn plan(&self) -> Plan {
-        plan(&self.state, &self.observed, &detect(&self.observed, &self.state))
+        let verdicts = detect(&self.observed, &self.state);
+        let made = self.planner.borrow_mut().next_plan(&self.state, &self.observed, &verdicts);
+        assert_eq!(made, plan(&self.state, &self.observed, &verdicts), "a full pass decides otherwise");
+        made
     }
 
     /// One plan, applied in one entry: what it proposed.
@@ -335,7 +341,7 @@ impl World {
         report.wants_rejoin = record.is_lost() || record.boot != report.boot || !record.is_settled();
         let claims: Vec<(&SlotId, &Claim)> =
             self.state.claims_on_node(id).filter(|(_, claim)| claim.boot == report.boot).collect();
-        for (slot, known) in &mut report.slots {
+        for (slot, known) in report.slots.iter_mut() {
             if record.inventory == InventoryStatus::Unheard {
                 break;
             }
@@ -526,7 +532,7 @@ fn empty_report(id: &NodeId, boot: BootId) -> NodeReport {
         guard: GuardReport { answering: true, ..GuardReport::default() },
         usage: NodeUsage::default(),
         executors: vec![process()],
-        slots: BTreeMap::new(),
+        slots: Default::default(),
         transfers: Vec::new(),
         fencing: Default::default(),
     }

@@ -2,6 +2,7 @@
 //! across an await.
 
 pub(super) mod node_reports;
+pub(super) mod onlookers;
 pub(super) mod reach_state;
 pub(super) mod replicated_state;
 
@@ -16,7 +17,7 @@ use quorate_core::lease::{Lease, LeaseHolder, LeaseIssuer};
 use quorate_core::observation::{NodeReport, Observed, RaftObserved};
 use quorate_core::state::State;
 use quorate_core::units::BootMs;
-use quorate_core::view::ClusterView;
+use quorate_core::view::{ClusterView, ViewBuilder};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::host;
@@ -57,7 +58,12 @@ pub(super) struct NodeContext {
     pub(super) kv_log: Arc<KvLog>,
     pub(super) state_hashes: RecentStateHashes,
     pub(super) views: watch::Sender<Arc<ClusterView>>,
+    /// Held for as long as a view takes.
+    pub(super) view_builder: Mutex<ViewBuilder>,
+    pub(super) onlookers: onlookers::Onlookers,
     pub(super) node_reports: Mutex<NodeReports>,
+    /// As leader: told after each plan, so that watched nodes get what changed at once.
+    pub(super) planned: watch::Sender<()>,
     pub(super) reach: Mutex<reach::ReachState>,
     pub(super) lease_holder: Mutex<LeaseHolder>,
     /// As leader: decides which nodes may get a lease. Made anew with each leadership.
@@ -183,7 +189,7 @@ impl NodeContext {
             guard: seen.guard,
             usage: seen.usage,
             executors: seen.executors,
-            slots: seen.slots,
+            slots: seen.slots.into(),
             transfers: seen.transfers,
             fencing: seen.fencing,
         }

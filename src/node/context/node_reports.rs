@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use quorate_core::ids::{LeaseEpoch, NodeId, RaftId, Revision, SlotId};
+use quorate_core::ids::{LeaseEpoch, NodeId, RaftId, SlotId};
 use quorate_core::level::FeatureLevel;
 use quorate_core::observation::{DeletedData, NodeReport, Observed, RaftObserved, ReceivedReport, StateHash};
 use quorate_core::plan_report::{Subject, Waiting};
@@ -18,6 +18,9 @@ use crate::node::peers::protocol::LeaderReport;
 /// So long a leader has to go on saying that it does not know this node.
 const REMOVAL_CONFIRMATION_TIME: Millis = Millis(3_000);
 
+/// Of a longer waiting report a node gets the rest when somebody looks there.
+const MAX_UNWATCHED_WAITING: usize = 200;
+
 /// The leader's waiting report with a number that rises with each change.
 #[derive(Debug, Clone, Default)]
 pub struct WaitingReport {
@@ -25,20 +28,20 @@ pub struct WaitingReport {
     pub waiting: Arc<BTreeMap<Subject, Vec<Waiting>>>,
     /// Counts changes.
     pub version: u64,
-    /// When it was made or received, on this node's clock.
-    pub at: BootMs,
 }
 
 /// All reports, and who sent them.
 #[derive(Debug, Default)]
 pub struct NodeReports {
     heard: OrdMap<NodeId, ReceivedReport>,
-    versions: BTreeMap<NodeId, u64>,
+    versions: BTreeMap<NodeId, ReportVersions>,
     version: u64,
     /// When each node was first seen in State with its present disk and lease epoch: no answer could reach it
     /// while it was lost, so nothing before its rejoin counts against it.
     known_since: OrdMap<NodeId, BootMs>,
     incarnations: BTreeMap<NodeId, (RaftId, LeaseEpoch)>,
+    /// The hash of State's nodes, the number of reports and whether this node led, when they were last compared.
+    checked_nodes: Option<(u64, usize, bool)>,
     /// The process that speaks for each node, as the leader knows it.
     processes: BTreeMap<NodeId, u64>,
     /// The feature level of that process: it may be of an older release again before State knows.
@@ -58,18 +61,39 @@ pub struct NodeReports {
     pub leader_quorum_age: Option<Millis>,
 }
 
+/// When a node's report last changed, by a number that rises with each report.
+#[derive(Debug, Default, Clone, Copy)]
+struct ReportVersions {
+    status: u64,
+    loads: u64,
+}
+
 /// What one heartbeat stream has been sent already.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct StreamCursor {
-    reports_version: u64,
-    waiting_version: u64,
+    reports: ReportVersions,
+    waiting_version: Option<u64>,
+    /// Was the waiting report cut short?
+    lacks_waiting: bool,
+    /// Counts the nodes whose loads were sent in turn.
+    turn: usize,
+}
+
+/// Which reports a node is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReportDetail {
+    /// All that came since the last time.
+    Everything,
+    /// Those whose status changed.
+    Changes,
+    /// Those, and one more in turn: a node that is cut off shows what it last heard, which should not be hours old.
+    Unwatched,
 }
 
 impl NodeReports {
     /// Takes in a report that came from the node itself. True when something but its counters and load changed.
     pub fn receive_report(&mut self, report: NodeReport, now: BootMs) -> bool {
         let before = self.heard.get(&report.node);
-        let woke = before.is_none_or(|heard| needs_new_decision(&heard.report, &report));
         let echo_rose = match before {
             Some(heard)
                 if heard.report.pid == report.pid && report.last_answered <= heard.report.last_answered =>
@@ -84,18 +108,23 @@ impl NodeReports {
             answered_at: answered,
             answer_advanced_at: echo_rose,
             report,
-        });
-        woke
+        })
     }
 
-    /// Stores a report; if it shows anything new, it is passed on.
-    fn store_report(&mut self, heard: ReceivedReport) {
+    /// Stores a report, to be passed on. True if its status changed.
+    fn store_report(&mut self, heard: ReceivedReport) -> bool {
         let node = heard.report.node.clone();
-        if self.heard.get(&node).is_none_or(|before| has_visible_change(&before.report, &heard.report)) {
-            self.version += 1;
-            self.versions.insert(node.clone(), self.version);
+        let is_same = self.heard.get(&node).is_some_and(|before| before.report.is_same_status(&heard.report));
+        self.version += 1;
+        let versions = self.versions.entry(node.clone()).or_default();
+        versions.loads = self.version;
+        // What an earlier leader passed on to this node may not have reached the others.
+        let is_news = !is_same || versions.status == 0;
+        if is_news {
+            versions.status = self.version;
         }
         self.heard.insert(node, heard);
+        is_news
     }
 
     /// Notes the process that opens a stream for a node. Refused while another one speaks for it: two processes with
@@ -158,9 +187,8 @@ impl NodeReports {
 
     /// Notes that a node was given a lease.
     pub fn record_lease(&mut self, node: &NodeId, now: BootMs) {
-        if let Some(heard) = self.heard.get(node) {
-            let heard = ReceivedReport { answered_at: Some(now), ..heard.clone() };
-            self.heard.insert(node.clone(), heard);
+        if let Some(heard) = self.heard.get_mut(node) {
+            heard.answered_at = Some(now);
         }
     }
 
@@ -209,66 +237,80 @@ impl NodeReports {
             self.heard.insert(node, heard);
         }
         for (node, age, answered) in news.ages {
-            if let Some(heard) = self.heard.get(&node) {
-                let report = heard.report.clone();
-                let (received, answered) = (ago(age), answered.map(ago));
-                self.heard.insert(
-                    node,
-                    ReceivedReport {
-                        received_at: received,
-                        answered_at: answered,
-                        answer_advanced_at: received,
-                        report,
-                    },
-                );
+            if let Some(heard) = self.heard.get_mut(&node) {
+                (heard.received_at, heard.answer_advanced_at) = (ago(age), ago(age));
+                heard.answered_at = answered.map(ago);
             }
         }
         if let Some(waiting) = news.waiting {
-            self.set_waiting(waiting, now);
+            self.set_waiting(waiting);
         }
     }
 
-    /// Sets the waiting report, with a new version if more changed than its countdowns.
-    pub fn set_waiting(&mut self, waiting: BTreeMap<Subject, Vec<Waiting>>, now: BootMs) {
-        if *self.waiting.waiting != waiting {
-            self.waiting.version += 1;
-            self.waiting.waiting = Arc::new(waiting);
-        }
-        self.waiting.at = now;
+    /// Sets a waiting report that differs from the last.
+    pub fn set_waiting(&mut self, waiting: BTreeMap<Subject, Vec<Waiting>>) {
+        self.waiting = WaitingReport { waiting: Arc::new(waiting), version: self.waiting.version + 1 };
     }
 
-    /// The reports that a stream has not been sent yet.
+    /// The reports that a stream has not been sent yet. When each node was last heard goes to all: a node that is to fence
+    /// another looks at that first.
     pub fn build_leader_report(
         &self,
         cursor: &mut StreamCursor,
         to: &NodeId,
+        detail: ReportDetail,
         now: BootMs,
-        revision: Revision,
-        quorum_ack_age: Option<Millis>,
     ) -> LeaderReport {
-        let fresh =
-            |node: &NodeId| self.versions.get(node).is_some_and(|&version| version > cursor.reports_version);
-        let reports = self.heard.iter().filter(|(node, _)| *node != to && fresh(node));
-        let news = LeaderReport {
-            revision,
-            reports: reports.map(|(_, heard)| heard.report.clone()).collect(),
-            ages: self
-                .heard
-                .iter()
-                .map(|(node, heard)| {
-                    (
-                        node.clone(),
-                        now.duration_since(heard.received_at),
-                        heard.answered_at.map(|at| now.duration_since(at)),
-                    )
-                })
-                .collect(),
-            waiting: (self.waiting.version > cursor.waiting_version).then(|| (*self.waiting.waiting).clone()),
-            quorum_ack_age,
-            rows: Vec::new(),
+        cursor.turn += 1;
+        let in_turn = cursor.turn % self.versions.len().max(1);
+        let is_due = |at: usize, versions: &ReportVersions| match detail {
+            _ if versions.status > cursor.reports.status => true,
+            ReportDetail::Everything => versions.loads > cursor.reports.loads,
+            ReportDetail::Changes => false,
+            ReportDetail::Unwatched => at == in_turn,
         };
-        *cursor = StreamCursor { reports_version: self.version, waiting_version: self.waiting.version };
-        news
+        let due = self
+            .versions
+            .iter()
+            .enumerate()
+            .filter(|(at, (node, versions))| is_due(*at, versions) && *node != to);
+        let reports = due.filter_map(|(_, (node, _))| Some(self.heard.get(node)?.report.clone())).collect();
+        cursor.reports.status = self.version;
+        if detail == ReportDetail::Everything {
+            cursor.reports.loads = self.version;
+        }
+        let ages = self.heard.iter().map(|(node, heard)| {
+            (
+                node.clone(),
+                now.duration_since(heard.received_at),
+                heard.answered_at.map(|at| now.duration_since(at)),
+            )
+        });
+        LeaderReport {
+            reports,
+            ages: ages.collect(),
+            waiting: self.take_unsent_waiting(cursor, detail),
+            ..LeaderReport::default()
+        }
+    }
+
+    fn take_unsent_waiting(
+        &self,
+        cursor: &mut StreamCursor,
+        detail: ReportDetail,
+    ) -> Option<BTreeMap<Subject, Vec<Waiting>>> {
+        let WaitingReport { waiting, version } = &self.waiting;
+        let (is_long, is_new) =
+            (waiting.len() > MAX_UNWATCHED_WAITING, Some(*version) > cursor.waiting_version);
+        let count = match detail {
+            ReportDetail::Everything if is_new || cursor.lacks_waiting => waiting.len(),
+            // A long one waits for the next heartbeat.
+            ReportDetail::Changes if is_new && !is_long => waiting.len(),
+            ReportDetail::Unwatched if is_new => MAX_UNWATCHED_WAITING,
+            _ => return None,
+        };
+        (cursor.waiting_version, cursor.lacks_waiting) = (Some(*version), count < waiting.len());
+        Some(waiting.iter().take(count).map(|(subject, lines)| (subject.clone(), lines.clone())).collect())
     }
 
     /// The observations that core decides on.
@@ -295,7 +337,10 @@ impl NodeReports {
     }
 
     /// Takes in which nodes State has, and forgets the others.
-    pub fn update_known_nodes(&mut self, me: &NodeId, state: &State, now: BootMs) {
+    pub fn update_known_nodes(&mut self, me: &NodeId, is_leader: bool, state: &State, now: BootMs) {
+        if self.checked_nodes == Some((state.nodes.hash(), self.heard.len(), is_leader)) {
+            return;
+        }
         for (node, record) in state.nodes.iter() {
             let present = (record.raft_id, record.lease_epoch);
             if self.incarnations.get(node) != Some(&present) {
@@ -304,8 +349,9 @@ impl NodeReports {
             }
         }
         let gone = |node: &&NodeId| *node != me && !state.nodes.contains_key(node);
-        let gone: Vec<NodeId> =
-            self.heard.keys().chain(self.incarnations.keys()).filter(gone).cloned().collect();
+        // A follower may hear of a node before its State does, and is sent that report only once.
+        let reported = self.heard.keys().filter(|_| is_leader);
+        let gone: Vec<NodeId> = reported.chain(self.incarnations.keys()).filter(gone).cloned().collect();
         for node in gone {
             self.heard.remove(&node);
             self.known_since.remove(&node);
@@ -316,40 +362,14 @@ impl NodeReports {
             self.state_hashes.remove(&node);
             self.deleted_data.remove(&node);
         }
+        self.checked_nodes = Some((state.nodes.hash(), self.heard.len(), is_leader));
     }
-}
-
-/// Did something change that the control loop should act on at once?
-fn needs_new_decision(old: &NodeReport, new: &NodeReport) -> bool {
-    let phases = |report: &NodeReport| -> Vec<_> {
-        let instance = |slot: &quorate_core::observation::SlotReport| {
-            slot.instance.as_ref().map(|i| (i.id.clone(), i.phase.clone(), i.health, i.restarts, i.pid))
-        };
-        report.slots.iter().map(|(id, slot)| (id.clone(), slot.highest_token, instance(slot))).collect()
-    };
-    (old.boot != new.boot || old.lease_epoch != new.lease_epoch || old.wants_rejoin != new.wants_rejoin)
-        || (old.pid != new.pid || old.guard != new.guard || old.executors != new.executors)
-        || old.transfers.iter().map(|t| (t.operation, t.pass, &t.outcome)).ne(new.transfers.iter().map(|t| (t.operation, t.pass, &t.outcome)))
-        || old.fencing != new.fencing
-        || phases(old) != phases(new)
-        // A rejoin waits for a report of a revision; nothing else looks at it.
-        || (new.wants_rejoin && old.revision != new.revision)
-}
-
-/// Did anything change that is shown?
-fn has_visible_change(old: &NodeReport, new: &NodeReport) -> bool {
-    let bare = |report: &NodeReport| {
-        let mut bare = report.clone();
-        (bare.heartbeat, bare.last_answered) = (0, 0);
-        bare
-    };
-    bare(old) != bare(new)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::ids::BootId;
+    use quorate_core::ids::{BootId, OperationId, Revision};
     use quorate_core::observation::{FencingReport, GuardReport, NodeUsage};
 
     const NOW: BootMs = BootMs(10_000);
@@ -371,7 +391,7 @@ mod tests {
             guard: GuardReport::default(),
             usage: NodeUsage::default(),
             executors: Vec::new(),
-            slots: BTreeMap::new(),
+            slots: Default::default(),
             transfers: Vec::new(),
             fencing: FencingReport::default(),
         }
@@ -379,7 +399,7 @@ mod tests {
 
     /// The nodes whose reports a follower is sent next.
     fn passed(sightings: &NodeReports, cursor: &mut StreamCursor) -> Vec<u32> {
-        let news = sightings.build_leader_report(cursor, &node("n2"), NOW, Revision(20), None);
+        let news = sightings.build_leader_report(cursor, &node("n2"), ReportDetail::Changes, NOW);
         news.reports.iter().map(|report| report.pid).collect()
     }
 
@@ -392,6 +412,46 @@ mod tests {
         assert!(passed(&sightings, &mut cursor).is_empty());
         assert!(sightings.receive_report(report(3, 8), NOW));
         assert_eq!(passed(&sightings, &mut cursor), [8]);
+    }
+
+    #[test]
+    fn loads_go_to_watched_nodes_and_to_others_one_at_a_time() {
+        let (mut reports, mut cursor) = (NodeReports::default(), StreamCursor::default());
+        let mut count_sent = |beat: u32, detail| {
+            for number in 0..10 {
+                let usage = NodeUsage { load_centi: beat, ..NodeUsage::default() };
+                let revision = Revision(beat.into());
+                reports.receive_report(
+                    NodeReport {
+                        node: node(&format!("m{number}")),
+                        usage,
+                        revision,
+                        ..report(beat.into(), 7)
+                    },
+                    NOW,
+                );
+            }
+            reports.build_leader_report(&mut cursor, &node("n2"), detail, NOW).reports.len()
+        };
+        assert_eq!(count_sent(1, ReportDetail::Unwatched), 10);
+        assert_eq!(count_sent(2, ReportDetail::Unwatched), 1);
+        assert_eq!(count_sent(3, ReportDetail::Changes), 0);
+        assert_eq!(count_sent(4, ReportDetail::Everything), 10);
+    }
+
+    #[test]
+    fn the_rest_of_a_long_waiting_report_comes_when_somebody_looks() {
+        let (mut reports, mut cursor) = (NodeReports::default(), StreamCursor::default());
+        reports.set_waiting((0..300).map(|id| (Subject::Operation(OperationId(id)), Vec::new())).collect());
+        let details = [
+            ReportDetail::Unwatched,
+            ReportDetail::Unwatched,
+            ReportDetail::Everything,
+            ReportDetail::Everything,
+        ];
+        let sent = details
+            .map(|detail| reports.take_unsent_waiting(&mut cursor, detail).map(|waiting| waiting.len()));
+        assert_eq!(sent, [Some(MAX_UNWATCHED_WAITING), None, Some(300), None]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Which nodes reach which: the links that this node probes, the rows that all nodes report, and how late this node's
 //! timers run. Does no IO; holds plain values for those who do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_core::ids::{BootId, NodeId, Segment};
@@ -173,14 +173,22 @@ impl ReachState {
         news
     }
 
-    /// The rows that a stream has not been sent, for the leader to pass on.
-    pub fn all_unsent_rows(
+    /// The rows that a stream has not been sent, for the leader to pass on. A node gets those of the nodes that it reaches
+    /// with their probes; they are sent again only where somebody watches.
+    pub fn rows_to_pass_on(
         &self,
         sent_rows: &mut SentRows,
         to: &NodeId,
+        is_watched: bool,
         now: BootMs,
     ) -> Vec<(Arc<ReachRow>, Millis)> {
-        self.rows.take_unsent(sent_rows, to, now)
+        let mut rows = self.rows.take_unsent(sent_rows, to, now);
+        if let Some(own) = self.rows.get(to).filter(|_| !is_watched) {
+            let reached: BTreeSet<&NodeId> =
+                own.links.iter().filter(|link| link.ok).map(|link| &link.to).collect();
+            rows.retain(|(row, _)| !reached.contains(&row.from));
+        }
+        rows
     }
 
     /// This node's own row, if it is newer than `after`.
@@ -212,7 +220,11 @@ impl ReachState {
         let tried = self.links.iter().filter(|(_, way)| way.has_verdict());
         let pattern: Vec<bool> = tried.clone().map(|(_, way)| way.is_up()).collect();
         let turned = self.last_own_row.as_ref().is_none_or(|(_, before)| *before != pattern);
-        let old = self.last_own_row.as_ref().is_none_or(|(at, _)| now.duration_since(*at) >= terms.heartbeat);
+        // Asked at ticks, which come a moment early or late.
+        let old = self
+            .last_own_row
+            .as_ref()
+            .is_none_or(|(at, _)| now.duration_since(*at).0 >= terms.heartbeat.0 * 9 / 10);
         if !turned && !old {
             return false;
         }

@@ -56,6 +56,11 @@ impl KvLog {
         Self { recent: Mutex::default(), newest: watch::channel(Revision(0)).0 }
     }
 
+    /// Told of each entry that changes a key.
+    pub(in crate::node) fn subscribe_changes(&self) -> watch::Receiver<Revision> {
+        self.newest.subscribe()
+    }
+
     fn push(&self, batch: KvBatch) {
         let revision = batch.0;
         {
@@ -123,12 +128,21 @@ impl KvLog {
 }
 
 /// A hash of each table of State that decisions rest on: all but keys, answers and events.
-pub(in crate::node) type TableHashes = [u64; 5];
+pub(in crate::node) type TableHashes = [u64; 8];
 
 /// See [`TableHashes`].
 pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
     let settings = state.cluster.settings_changed.0;
-    [state.nodes.hash(), state.services.hash(), state.slots.hash(), state.operations.hash(), settings]
+    [
+        state.nodes.hash(),
+        state.services.hash(),
+        state.slots.hash(),
+        state.operations.hash(),
+        state.runs.hash(),
+        settings,
+        state.level.0.into(),
+        state.requires_encryption.into(),
+    ]
 }
 
 /// State as the rest of the node reads it. A copy is made only once somebody reads it: as long as there is one, a

@@ -12,7 +12,7 @@ use quorate_core::ids::{NodeId, SlotId};
 use quorate_core::observation::{DeletedData, KeptFolder, NodeUsage};
 use quorate_core::state::State;
 use quorate_core::units::{BootMs, Millis, WallMs};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, sleep};
 
 use crate::beneath::OpenFolder;
 use crate::executors::Instances;
@@ -20,6 +20,7 @@ use crate::host;
 use crate::layout::{DataLayout, LeftData};
 use crate::node::context::{NodeContext, lock};
 use crate::ports::{ExecutorError, Guard};
+use crate::ticks::aligned_interval;
 
 /// Between two looks at what is kept.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,8 +71,7 @@ impl DeletedDataStore {
 
 /// Looks after what is kept until the node ends.
 pub(in crate::node) async fn tend_deleted_data(context: Arc<NodeContext>) {
-    let mut every = interval(LOOK_INTERVAL);
-    every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut every = aligned_interval(LOOK_INTERVAL);
     while !*context.stopping.borrow() {
         every.tick().await;
         look_once(&context).await;

@@ -13,13 +13,14 @@ use quorate_core::observation::{FenceAttemptReport, FenceOutcome, FenceTest};
 use quorate_core::plan::{PendingFenceAttempt, explain_withheld_fence};
 use quorate_core::state::State;
 use quorate_core::units::Millis;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, sleep};
 
 use crate::fencing::{find_missing_tools, with_agent_timeouts};
 use crate::host;
 use crate::node::context::{NodeContext, lock};
 use crate::node::leader::proposals;
 use crate::ports::SubmitError;
+use crate::ticks::aligned_interval;
 
 /// Fencings that are remembered after they ended.
 const MAX_FENCE_REPORTS: usize = 32;
@@ -87,8 +88,7 @@ fn record_report(context: &NodeContext, report: FenceAttemptReport) {
 /// Checks for what the methods of other nodes need here, until the node ends. What this node's own agents say of the time
 /// they take is told to the others with its methods.
 pub(in crate::node) async fn survey_fence_tools(context: Arc<NodeContext>) {
-    let mut every = interval(SURVEY_INTERVAL);
-    every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut every = aligned_interval(SURVEY_INTERVAL);
     while !*context.stopping.borrow() {
         every.tick().await;
         let own = with_agent_timeouts(context.options.config.fencing.clone()).await;

@@ -68,7 +68,7 @@ pub(super) struct LocalWork {
     pub(super) fencing: Mutex<FencingReport>,
     running_effects: Mutex<BTreeSet<String>>,
     /// The runtime for work that may take long.
-    runtime: tokio::runtime::Handle,
+    pub(super) runtime: tokio::runtime::Handle,
 }
 
 impl LocalWork {

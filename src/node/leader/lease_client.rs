@@ -16,6 +16,7 @@ use crate::node::leader::lease_server;
 use crate::node::peer_level;
 use crate::node::peers::client::{classify_failure, encode_packet, member_calls};
 use crate::node::peers::protocol::{FromLeader, HeartbeatHello, ToLeader, decode_message};
+use crate::ticks::next_tick;
 use crate::transport::TrafficClass;
 
 /// How long the leader may take to accept the stream.
@@ -37,8 +38,28 @@ pub(in crate::node) async fn send_heartbeats(context: Arc<NodeContext>) {
             Some(id) => beats.send_to_leader(id).await,
             None => drop(timeout(RETRY_DELAY, standing.changed()).await),
         }
+        context.onlookers.is_held_back.send_replace(false);
         if standing.has_changed().is_err() || *context.stopping.borrow() {
             return;
+        }
+    }
+}
+
+/// An open stream, and what the leader at its other end understands.
+struct LeaderStream {
+    up: mpsc::Sender<ToLeader>,
+    down: mpsc::Receiver<FromLeader>,
+    level: FeatureLevel,
+    can_omit_usage: bool,
+}
+
+/// Has Raft elect another leader at once if the process of this one is gone. A process that ends closes its connections
+/// and its port in any order, so it is looked for more than once.
+async fn check_leader_process(context: Arc<NodeContext>, leader: u64) {
+    for wait_ms in [0, 3, 20] {
+        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        if context.dialer.is_refusing(leader).await {
+            return context.raft.give_up_leader(leader).await;
         }
     }
 }
@@ -50,7 +71,8 @@ struct LeaseClient {
 impl LeaseClient {
     /// Sends heartbeats to one leader until another leads or this one no longer answers.
     async fn send_to_leader(&self, leader: u64) {
-        let opened = if leader == self.context.raft_id.0 {
+        let is_own = leader == self.context.raft_id.0;
+        let opened = if is_own {
             let (up, from) = mpsc::channel(16);
             let (to, down) = mpsc::channel(16);
             tokio::spawn(lease_server::serve_heartbeat_stream(
@@ -59,11 +81,11 @@ impl LeaseClient {
                 from,
                 to,
             ));
-            Some((up, down, FeatureLevel::FIRST))
+            Some(LeaderStream { up, down, level: FeatureLevel::FIRST, can_omit_usage: true })
         } else {
             self.open_stream(leader).await
         };
-        let Some((up, mut down, level)) = opened else {
+        let Some(LeaderStream { up, mut down, level, can_omit_usage }) = opened else {
             tokio::time::sleep(RETRY_DELAY).await;
             return;
         };
@@ -74,11 +96,12 @@ impl LeaseClient {
         let (mut heard, mut row_sent_at) = (Instant::now(), BootMs(0));
         let (mut sent, mut next) = (None::<Instant>, Instant::now());
         // What the leader knows of the data that are kept here.
-        let mut told = None;
+        let mut sent_deleted_data = None;
+        let mut told_watched = (!can_omit_usage).then_some(true);
         loop {
             // Terms change while a stream is open, and a new node does not know its cluster's yet.
             let terms = self.context.applied_state().cluster.settings.terms;
-            let (interval, patience) =
+            let (interval, leader_timeout) =
                 (duration_or_default(terms.heartbeat.0), duration_or_default(terms.lease.0));
             next = sent.map_or(next, |sent| next.min(sent + interval));
             tokio::select! {
@@ -98,7 +121,10 @@ impl LeaseClient {
                         heard = Instant::now();
                         self.receive_message(message);
                     }
-                    None => return tokio::time::sleep(RETRY_DELAY).await,
+                    None => {
+                        tokio::spawn(check_leader_process(self.context.clone(), leader));
+                        return tokio::time::sleep(RETRY_DELAY).await;
+                    }
                 },
                 changed = standing.changed() => {
                     if changed.is_err() || standing.borrow_and_update().leader.is_some_and(|id| id != leader) {
@@ -106,7 +132,7 @@ impl LeaseClient {
                     }
                 }
                 () = sleep_until(next) => {
-                    if heard.elapsed() > patience {
+                    if heard.elapsed() > leader_timeout {
                         self.context.dialer.reset_connection(leader, TrafficClass::Heartbeat);
                         return;
                     }
@@ -120,38 +146,38 @@ impl LeaseClient {
                     let hashes = (level > FeatureLevel::FIRST).then(|| {
                         ToLeader::StateHashes(self.context.state_hashes.hashes_to_report())
                     });
-                    let kept = self.context.local_work.deleted.latest();
-                    let news = (level > FeatureLevel::FIRST && told.as_ref() != Some(&kept))
-                        .then(|| ToLeader::DeletedData(kept.clone()));
-                    told = Some(kept);
+                    let deleted_data = self.context.local_work.deleted.latest();
+                    let news = (level > FeatureLevel::FIRST && sent_deleted_data.as_ref() != Some(&deleted_data))
+                        .then(|| ToLeader::DeletedData(deleted_data.clone()));
+                    sent_deleted_data = Some(deleted_data);
                     let beat = ToLeader::Heartbeat(Box::new(self.context.next_heartbeat()));
-                    for message in row.map(ToLeader::ReachRow).into_iter().chain(hashes).chain(news).chain([beat]) {
-                        if timeout(patience, up.send(message)).await.map_or(true, |sent| sent.is_err()) {
+                    let is_watched = !can_omit_usage || (!is_own && self.context.is_watched());
+                    let watched = (Some(is_watched) != told_watched).then_some(ToLeader::Watched(is_watched));
+                    told_watched = Some(is_watched);
+                    if !is_watched && !is_own {
+                        self.context.onlookers.is_held_back.send_replace(true);
+                    }
+                    let first = watched.into_iter().chain(row.map(ToLeader::ReachRow));
+                    for message in first.chain(hashes).chain(news).chain([beat]) {
+                        if timeout(leader_timeout, up.send(message)).await.map_or(true, |sent| sent.is_err()) {
                             return;
                         }
                     }
-                    let now = Instant::now();
-                    (sent, next) = (Some(now), now + interval);
+                    (sent, next) = (Some(Instant::now()), next_tick(interval));
                 }
                 () = self.context.early_heartbeat.notified() => next = next.min(Instant::now() + GATHER_DELAY),
             }
         }
     }
 
-    /// Opens a stream to another node; says which feature level that node has.
-    async fn open_stream(
-        &self,
-        leader: u64,
-    ) -> Option<(mpsc::Sender<ToLeader>, mpsc::Receiver<FromLeader>, FeatureLevel)> {
+    /// Opens a stream to another node.
+    async fn open_stream(&self, leader: u64) -> Option<LeaderStream> {
         let mut client = member_calls(&self.context.dialer, leader);
         let (up, from) = mpsc::channel::<ToLeader>(16);
         let mut packets = tonic::Request::new(ReceiverStream::new(from).map(|up| encode_packet(&up)));
         peer_level::write_level(packets.metadata_mut());
-        let (mut stream, level) = match timeout(OPEN_TIMEOUT, client.heartbeat(packets)).await {
-            Ok(Ok(answer)) => {
-                let level = peer_level::read_level(answer.metadata());
-                (answer.into_inner(), level)
-            }
+        let (headers, mut stream, _) = match timeout(OPEN_TIMEOUT, client.heartbeat(packets)).await {
+            Ok(Ok(answer)) => answer.into_parts(),
             Ok(Err(status)) => {
                 tracing::debug!(leader, error = %classify_failure(&leader.to_string(), &status), "no heartbeat stream");
                 return None;
@@ -171,7 +197,12 @@ impl LeaseClient {
                 }
             }
         });
-        Some((up, down, level))
+        Some(LeaderStream {
+            up,
+            down,
+            level: peer_level::read_level(&headers),
+            can_omit_usage: peer_level::can_omit_usage(&headers),
+        })
     }
 
     fn build_hello(&self) -> HeartbeatHello {
@@ -212,7 +243,11 @@ impl LeaseClient {
                     *news
                 };
                 sightings.receive_leader_report(&me, news, now);
+                if !leads && self.context.views.receiver_count() > 0 {
+                    self.context.control_wakeup.notify_one();
+                }
             }
+            FromLeader::CaughtUp => drop(self.context.onlookers.is_held_back.send_replace(false)),
             FromLeader::LeaseAnswer(answer) => {
                 let state = self.context.applied_state();
                 let own = state.nodes.get(self.context.node_id()).map(|record| record.lease_standing());
@@ -222,10 +257,10 @@ impl LeaseClient {
                     self.context.local_work.renew_lease(renewal, answer.terms, lifts_deadlines);
                 }
             }
-            FromLeader::DeletedData(kept) => {
+            FromLeader::DeletedData(deleted_data) => {
                 if !self.context.is_leader() {
                     let me = self.context.node_id();
-                    lock(&self.context.node_reports).replace_deleted_data(me, kept);
+                    lock(&self.context.node_reports).replace_deleted_data(me, deleted_data);
                 }
             }
             FromLeader::Refused(_) | FromLeader::Removed => {}

@@ -8,14 +8,13 @@ use std::time::Duration;
 use quorate_core::ids::NodeId;
 use quorate_core::lease::PendingHeartbeat;
 use quorate_core::level::FeatureLevel;
-use quorate_core::reach;
 use quorate_core::units::{BootMs, Millis};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::node::context::node_reports::StreamCursor;
 use crate::node::context::{NodeContext, lock};
-use crate::node::peers::protocol::{FromLeader, HeartbeatHello, LeaderReport, ToLeader};
+use crate::node::leader::report_feed::ReportFeed;
+use crate::node::peers::protocol::{FromLeader, HeartbeatHello, ToLeader};
 use crate::raft::NotLeading;
 
 /// How long a node that opens a stream may take to say who it is.
@@ -169,11 +168,27 @@ pub(in crate::node) async fn serve_heartbeat_stream(
         drop(to.send(if was_removed { FromLeader::Removed } else { FromLeader::Refused(why) }).await);
         return;
     }
-    let (mut cursor, mut sent_rows) = (StreamCursor::default(), reach::SentRows::default());
-    let mut sent_deleted = 0;
-    while let Some(up) = from.recv().await {
+    let (mut feed, mut planned) = (ReportFeed::new(hello.node.clone(), level), context.planned.subscribe());
+    loop {
+        let up = tokio::select! {
+            up = from.recv() => up,
+            // Not while earlier messages wait: a lease must find room behind them.
+            Ok(()) = planned.changed(), if feed.wants_changes() && to.capacity() > to.max_capacity() / 2 => {
+                send_all(&to, feed.take_changes(&context)).await;
+                continue;
+            }
+        };
+        let Some(up) = up else { return };
         let report = match up {
             ToLeader::Heartbeat(report) => report,
+            ToLeader::Watched(is_watched) => {
+                feed.set_watched(is_watched);
+                if is_watched && context.is_leader() {
+                    send_all(&to, feed.answer_heartbeat(&context).into_iter().chain([FromLeader::CaughtUp]))
+                        .await;
+                }
+                continue;
+            }
             ToLeader::ReachRow(row) if row.from == hello.node => {
                 let terms = context.applied_state().cluster.settings.terms;
                 lock(&context.reach).accept_rows(&hello.node, vec![(row, Millis(0))], context.now(), terms);
@@ -210,31 +225,20 @@ pub(in crate::node) async fn serve_heartbeat_stream(
             heartbeat: report.heartbeat,
         };
         let request = PendingLease { heartbeat: asked, reply: to.clone() };
-        let (now, state) = (context.now(), context.applied_state());
-        let quorum_ack_age = context.raft_status.borrow().quorum_ack_age(now);
-        let rows = lock(&context.reach).all_unsent_rows(&mut sent_rows, &hello.node, now);
-        let news = {
-            let mut sightings = lock(&context.node_reports);
-            if sightings.receive_report(*report, now) {
-                context.control_wakeup.notify_one();
-            }
-            LeaderReport {
-                rows,
-                ..sightings.build_leader_report(&mut cursor, &hello.node, now, state.revision, quorum_ack_age)
-            }
-        };
-        let kept = lock(&context.node_reports).deleted_data_since(sent_deleted);
-        if let Some((version, kept)) = kept.filter(|_| level > FeatureLevel::FIRST) {
-            sent_deleted = version;
-            if to.send(FromLeader::DeletedData(kept)).await.is_err() {
-                return;
-            }
+        if lock(&context.node_reports).receive_report(*report, context.now()) {
+            context.control_wakeup.notify_one();
         }
-        if to.send(FromLeader::Report(Box::new(news))).await.is_err()
-            || context.pending_leases.send(request).await.is_err()
-        {
+        send_all(&to, feed.answer_heartbeat(&context)).await;
+        if to.is_closed() || context.pending_leases.send(request).await.is_err() {
             return;
         }
+    }
+}
+
+/// A stream that has ended is noticed by the caller.
+async fn send_all(to: &mpsc::Sender<FromLeader>, messages: impl IntoIterator<Item = FromLeader>) {
+    for message in messages {
+        drop(to.send(message).await);
     }
 }
 

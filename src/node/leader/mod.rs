@@ -4,3 +4,4 @@ pub(super) mod lease_client;
 pub(super) mod lease_server;
 pub(super) mod proposal_stream;
 pub(super) mod proposals;
+mod report_feed;

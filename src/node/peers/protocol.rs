@@ -86,6 +86,8 @@ pub enum ToLeader {
     StateHashes(Vec<StateHash>),
     /// What it keeps of deleted services, whenever that changed. Only for a leader that knows level 4.
     DeletedData(Arc<DeletedData>),
+    /// Whether somebody watches there, whenever that changed. Only for a leader that can hold back loads.
+    Watched(bool),
 }
 
 /// What the leader sends to a node.
@@ -101,6 +103,8 @@ pub enum FromLeader {
     DeletedData(BTreeMap<NodeId, Arc<DeletedData>>),
     /// The sender is no node of the cluster any more: the stream ends. Only for nodes that know level 4.
     Removed,
+    /// All that was held back has been sent: the answer to `Watched(true)`.
+    CaughtUp,
 }
 
 /// What the leader passes on: only what changed since the last of the same stream.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_core::ids::Endpoint;
+use quorate_core::ids::{Endpoint, RaftId};
 use quorate_core::units::Millis;
 use tokio::time::timeout;
 use tonic::Request;
@@ -100,14 +100,35 @@ async fn tell_address(context: &NodeContext, address: &str) -> Told {
     }
 }
 
+fn read_raft_id(metadata: &MetadataMap) -> Option<u64> {
+    metadata.get(RAFT_ID_HEADER)?.to_str().ok()?.parse().ok()
+}
+
+/// Refuses the new address of a node that was removed before it could tell it: that would admit it again, under a number
+/// that its data do not have.
+pub(in crate::node) fn check_still_member(
+    context: &NodeContext,
+    metadata: &MetadataMap,
+) -> Result<(), PeerRefusal> {
+    let state = context.applied_state();
+    match read_raft_id(metadata) {
+        Some(id) if id < state.cluster.next_raft_id && state.node_by_raft_id(RaftId(id)).is_none() => {
+            Err(PeerRefusal::Refused {
+                because: "this node has left the cluster".to_owned(),
+                remedy: "let it join again with a new token".to_owned(),
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Another member says where it is reached. With a leader the cluster decides whether that is so.
 pub(in crate::node) fn note_new_address(
     context: &NodeContext,
     metadata: &MetadataMap,
     request: &AdmissionRequest,
 ) {
-    let id = metadata.get(RAFT_ID_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-    let Some(id) = id else { return };
+    let Some(id) = read_raft_id(metadata) else { return };
     let status = context.raft_status.borrow();
     let has_leader =
         status.leader_heard.is_some_and(|at| host::boot_now().duration_since(at) < LEADER_SILENCE);

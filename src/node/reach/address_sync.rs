@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_core::ids::{Endpoint, RaftId};
+use quorate_core::ids::Endpoint;
 use quorate_core::level::FeatureLevel;
 use quorate_core::state::{RaftTiming, State};
 use tokio::sync::Mutex;
@@ -22,21 +22,15 @@ pub(in crate::node) struct AddressSync {
     context: Arc<NodeContext>,
     members: Arc<RaftMembers>,
     saved_timing: Option<RaftTiming>,
-    /// The nodes whose addresses are known to encrypt or not.
-    releases: Vec<(RaftId, String)>,
+    /// The hash of the nodes whose addresses are known to encrypt or not.
+    seen_nodes: Option<u64>,
     /// Held by the change that is under way.
     turn: Arc<Mutex<()>>,
 }
 
 impl AddressSync {
     pub(in crate::node) fn new(context: Arc<NodeContext>) -> Self {
-        Self {
-            context,
-            members: Arc::default(),
-            saved_timing: None,
-            releases: Vec::new(),
-            turn: Arc::default(),
-        }
+        Self { context, members: Arc::default(), saved_timing: None, seen_nodes: None, turn: Arc::default() }
     }
 
     pub(in crate::node) fn sync_addresses(&mut self, state: &State) {
@@ -58,9 +52,7 @@ impl AddressSync {
 
     /// Each node since release 0.2 encrypts.
     fn note_encrypting_nodes(&mut self, state: &State) {
-        let releases = state.nodes.values().map(|record| (record.raft_id, record.facts.release.clone()));
-        let releases: Vec<_> = releases.collect();
-        if releases == self.releases {
+        if self.seen_nodes.replace(state.nodes.hash()) == Some(state.nodes.hash()) {
             return;
         }
         let encrypting = state
@@ -72,7 +64,6 @@ impl AddressSync {
             facts.endpoints.iter().map(Endpoint::address).chain([facts.api_address.clone()])
         });
         self.context.dialer.tls().set_encrypting(addresses.collect());
-        self.releases = releases;
     }
 
     /// As leader: changes the address of a node that listens elsewhere now.
@@ -80,8 +71,8 @@ impl AddressSync {
         if !self.context.is_leader() || self.context.raft_status.borrow().members.is_changing() {
             return;
         }
-        let moved = self.members.endpoints.iter().find_map(|(id, endpoints)| {
-            let (_, record) = state.node_by_raft_id(RaftId(*id))?;
+        let moved = state.nodes.values().find_map(|record| {
+            let (id, endpoints) = self.members.endpoints.get_key_value(&record.raft_id.0)?;
             let now = &record.facts.endpoints;
             (now != endpoints && !now.is_empty()).then(|| (*id, now.clone()))
         });

@@ -23,6 +23,7 @@ pub(super) use crate::node::context::reach_state::ReachState;
 pub(super) use crate::node::reach::probe_server::answer_probes;
 
 use crate::node::context::{NodeContext, lock};
+use crate::ticks::next_tick;
 
 /// The shortest and the longest time between two probes of a link, as long as there are few links.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
@@ -52,7 +53,7 @@ pub(super) async fn probe_links(context: Arc<NodeContext>) {
         let interval = probe_interval(&context);
         sleep_until(due).await;
         let late = due.elapsed();
-        due = Instant::now() + interval;
+        due = next_tick(interval);
         let state = context.applied_state();
         let targets = link_targets(&context, &state);
         tasks.retain(|target, task| {

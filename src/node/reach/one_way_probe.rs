@@ -1,4 +1,4 @@
-//! A datagram beside each ping. It needs no answer, so it shows that a link works in its direction, where a lost ping
+//! A datagram beside each ping, once pings go unanswered. It shows that a link works in its direction, where a lost ping
 //! shows only that it does not work in both. It never makes a link good or bad, it only tells more of a bad one.
 
 use std::sync::Arc;

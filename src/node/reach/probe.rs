@@ -24,6 +24,7 @@ use crate::node::peers::proto::cluster_client::ClusterClient;
 use crate::node::peers::protocol::{decode_message, encode_message};
 use crate::node::reach::one_way_probe::OneWayProbe;
 use crate::node::reach::protocol::{Ping, Pong};
+use crate::ticks::next_tick;
 
 /// The longest wait for an answer, however slow the link.
 const MAX_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -109,6 +110,7 @@ impl LinkProbe {
         };
         // There is room: nothing was sent yet. The first ping goes along, whether an answer will come or not.
         drop(up.try_send(hello));
+        self.send_datagram();
         self.send_ping(&up);
         let packets = ReceiverStream::new(pings).map(|ping| encode_packet(&ping));
         match timeout(self.answer_timeout() * 2, ClusterClient::new(channel).reach(packets)).await {
@@ -149,6 +151,8 @@ impl LinkProbe {
                         // The answers may have come and not been read: no node is blamed for that.
                         waiting.values_mut().for_each(|sent| *sent += late);
                     }
+                    // A ping leaves a moment after its tick, and is overdue at a later one all the same.
+                    let within = within.saturating_sub(interval / 10);
                     let overdue =
                         waiting.iter().find(|(_, sent)| sent.elapsed() >= within).map(|(at, _)| *at);
                     if let Some(number) = overdue {
@@ -158,7 +162,11 @@ impl LinkProbe {
                             return LinkFault::Silent;
                         }
                     }
-                    due = Instant::now() + interval;
+                    due = next_tick(interval);
+                    // While pings are answered, they show all that a datagram would.
+                    if !waiting.is_empty() || self.lost_in_a_row > 0 {
+                        self.send_datagram();
+                    }
                     if !self.send_ping(&up) {
                         return self.record_broken_stream(LinkFault::Silent);
                     }
@@ -170,7 +178,6 @@ impl LinkProbe {
 
     fn send_ping(&mut self, up: &mpsc::Sender<Ping>) -> bool {
         self.last_number += 1;
-        self.send_datagram();
         let (context, to) = (&self.context, &self.target.node);
         let rows =
             lock(&context.reach).unsent_rows(&mut self.sent_rows, context.node_id(), to, context.now());

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
 use crate::host;
 use crate::host_usage::HostUsageSampler;
 use crate::node::context::{NodeContext, lock};
+use crate::ticks::aligned_interval;
 
 /// Between two samples of the host's load.
 const LOAD_INTERVAL: Duration = Duration::from_secs(4);
@@ -16,8 +17,7 @@ const MEMORY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Samples the host's load until the node ends.
 pub(in crate::node) async fn sample_usage(context: Arc<NodeContext>, mut probe: HostUsageSampler) {
-    let mut every = interval(LOAD_INTERVAL);
-    every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut every = aligned_interval(LOAD_INTERVAL);
     while !*context.stopping.borrow() {
         every.tick().await;
         match probe.sample() {

@@ -10,7 +10,7 @@ use quorate_core::ids::NodeId;
 use quorate_core::observation::{Observed, RaftObserved, Verdicts};
 use quorate_core::reach::Reachability;
 use quorate_core::state::State;
-use quorate_core::units::{BootMs, Millis};
+use quorate_core::units::Millis;
 use quorate_core::view::{ClusterKind, ClusterView, ViewInput, view};
 use tokio::time::Instant;
 
@@ -20,45 +20,29 @@ use crate::node::context::{NodeContext, lock};
 /// Two views are at least this far apart.
 const MIN_VIEW_GAP: Duration = Duration::from_millis(100);
 
-/// Makes and publishes views.
-pub(in crate::node) struct ViewPublisher {
-    context: Arc<NodeContext>,
+/// Says when a view is due.
+#[derive(Default)]
+pub(in crate::node) struct ViewPace {
     last_published: Option<Instant>,
     /// A change came too soon after the last view, so the next one is due.
     postponed: bool,
 }
 
-impl ViewPublisher {
-    pub(in crate::node) fn new(context: Arc<NodeContext>) -> Self {
-        Self { context, last_published: None, postponed: false }
-    }
-
+impl ViewPace {
     /// The time until a postponed view is due.
     pub(in crate::node) fn time_until_due(&self) -> Option<Duration> {
         self.last_published.filter(|_| self.postponed).map(|last| MIN_VIEW_GAP.saturating_sub(last.elapsed()))
     }
 
-    pub(in crate::node) fn publish_view(
-        &mut self,
-        state: &State,
-        observed: &Observed,
-        verdicts: &Verdicts,
-        now: BootMs,
-    ) {
-        let watched = self.context.views.receiver_count() > 0;
+    /// True if a view is to be made now.
+    pub(in crate::node) fn take_turn(&mut self, context: &NodeContext) -> bool {
+        let watched = context.views.receiver_count() > 0;
         self.postponed = watched && self.last_published.is_some_and(|last| last.elapsed() < MIN_VIEW_GAP);
-        if !watched || self.postponed {
-            return;
+        let is_due = watched && !self.postponed;
+        if is_due {
+            self.last_published = Some(Instant::now());
         }
-        self.last_published = Some(Instant::now());
-        let next = build_view(&self.context, state, observed, verdicts, now);
-        self.context.views.send_if_modified(|last| {
-            let changed = **last != next;
-            if changed {
-                *last = Arc::new(next);
-            }
-            changed
-        });
+        is_due
     }
 }
 
@@ -88,14 +72,14 @@ pub(in crate::node) fn initial_view(me: &NodeId, kind: ClusterKind) -> ClusterVi
     })
 }
 
-/// The view from this node at this moment.
-pub(in crate::node) fn build_view(
+/// Publishes the view from this node at this moment.
+pub(in crate::node) fn publish_view(
     context: &NodeContext,
     state: &State,
     observed: &Observed,
     verdicts: &Verdicts,
-    now: BootMs,
-) -> ClusterView {
+) {
+    let (mut builder, now) = (lock(&context.view_builder), observed.now);
     let (waiting, heard) = {
         let sightings = lock(&context.node_reports);
         (sightings.waiting.clone(), sightings.leader_heard)
@@ -103,7 +87,11 @@ pub(in crate::node) fn build_view(
     let waiting_age =
         if context.is_leader() { Millis(0) } else { now.duration_since(heard.unwrap_or(context.started_at)) };
     let previous = context.views.borrow().clone();
-    view(&ViewInput {
+    if previous.revision > state.revision && previous.cluster.epoch == state.cluster.epoch {
+        // Another thread was quicker, with a newer State.
+        return;
+    }
+    let next = builder.next_view(&ViewInput {
         state,
         observed,
         verdicts,
@@ -114,5 +102,8 @@ pub(in crate::node) fn build_view(
         at: host::wall_now(),
         kind: context.options.cluster_kind,
         previous: Some(&previous),
-    })
+    });
+    if *previous != next {
+        context.views.send_replace(Arc::new(next));
+    }
 }

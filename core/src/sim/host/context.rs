@@ -246,6 +246,10 @@ pub(in crate::sim) struct SimContext {
 }
 
 impl SimContext {
+    pub(in crate::sim) fn has_planted_bugs(&self) -> bool {
+        self.planted_bugs != PlantedBugs::default()
+    }
+
     pub(in crate::sim) fn has_bug(&self, plant: BugKind) -> bool {
         self.planted_bugs.has_bug(plant)
     }

@@ -13,7 +13,7 @@ use crate::ids::{NodeId, Revision};
 use crate::lease::{LeaseIssuer, PendingHeartbeat};
 use crate::level::FeatureLevel;
 use crate::observation::{Observed, RaftObserved, ReceivedReport, StateHash};
-use crate::plan::{PendingFenceAttempt, TtlClock, explain_withheld_fence, plan, plan_key_expiry};
+use crate::plan::{PendingFenceAttempt, Planner, TtlClock, explain_withheld_fence, plan_key_expiry};
 use crate::plan_report::{MembershipStep, Plan};
 use crate::reach::Reachability;
 use crate::sim::CoverageEvent;
@@ -44,6 +44,7 @@ pub(in crate::sim) struct LeaderMemory {
     lease_issuer: LeaseIssuer,
     /// The entry with the last plan, while it is not decided.
     plan_in_flight: Option<u64>,
+    planner: Planner,
     ttl_clock: TtlClock,
     pub(in crate::sim) planned_at: Option<BootMs>,
     has_news: bool,
@@ -60,6 +61,7 @@ impl LeaderMemory {
             hashes: BTreeMap::new(),
             lease_issuer: LeaseIssuer::default(),
             plan_in_flight: None,
+            planner: Planner::default(),
             ttl_clock: TtlClock::default(),
             planned_at: None,
             has_news: true,
@@ -333,10 +335,10 @@ impl SimNode {
         let observed =
             bug_effects::distort_observed(ctx, &self.state, seen.clone(), host.wall_clock_at(ctx.now_us));
         let verdicts = detect(&observed, &self.state);
-        let mut made = plan(&self.state, &observed, &verdicts);
+        let Some(leading) = self.leader_memory.as_mut() else { return };
+        let mut made = leading.planner.next_plan(&self.state, &observed, &verdicts);
         bug_effects::distort_plan(ctx, &self.state, &mut made);
         ctx.record_plan(&self.state, seen, &made);
-        let Some(leading) = self.leader_memory.as_mut() else { return };
         leading.planned_at = Some(now);
         leading.has_news = false;
         made.commands.extend(plan_key_expiry(&self.state, &mut leading.ttl_clock, now));

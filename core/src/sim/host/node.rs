@@ -286,7 +286,7 @@ impl SimNode {
             },
             usage: NodeUsage::default(),
             executors: host.facts.executors.clone(),
-            slots: self.inventory.clone().unwrap_or_default(),
+            slots: self.inventory.clone().unwrap_or_default().into(),
             transfers: self.transfers.clone(),
             fencing: FencingReport { attempts: self.fencing.clone(), ..FencingReport::default() },
         }

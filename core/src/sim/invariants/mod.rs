@@ -11,6 +11,7 @@ mod evidence;
 mod excused_hosts;
 mod explained;
 mod finished_work;
+mod full_pass;
 mod healthy_minimum;
 mod lease;
 mod liveness;
@@ -79,6 +80,8 @@ pub(super) enum TrueEvent {
     Answered { ask: usize, first: Option<Answer>, answer: Answer },
 }
 
+const SAME_AS_FULL_PASS: &str = "working_by_changes_equals_a_full_pass";
+
 /// Says what was broken, if anything was.
 type CheckResult = Result<(), String>;
 
@@ -94,6 +97,7 @@ pub(super) struct InvariantCheckers {
     fence_attempts: one_fence::FenceAttemptChecker,
     critical: critical::CriticalChecker,
     finished_work: finished_work::FinishedWorkChecker,
+    full_pass: full_pass::FullPassChecker,
     /// The revisions that the last recovery certainly keeps, and where the recovery itself is.
     last_fork: (Revision, Revision),
     /// The only invariant that is judged, if a test says so.
@@ -116,6 +120,7 @@ impl InvariantCheckers {
             fence_attempts: one_fence::FenceAttemptChecker::default(),
             critical: critical::CriticalChecker::default(),
             finished_work: finished_work::FinishedWorkChecker::default(),
+            full_pass: full_pass::FullPassChecker::default(),
             last_fork: (Revision(0), Revision(0)),
             only_invariant: only,
         }
@@ -173,6 +178,11 @@ impl InvariantCheckers {
                 self.name_breach("preemption_is_only_downward", downward)?;
                 let kept = self.minimum.check_plan(state, observed, plan, hosts, ctx.now_us);
                 self.name_breach("an_operation_never_breaks_a_minimum", kept)?;
+                // Planted bugs change plans, and each is there for a checker of its own to find.
+                if !ctx.has_planted_bugs() || self.only_invariant == Some(SAME_AS_FULL_PASS) {
+                    let same = self.full_pass.check_plan(state, observed, plan);
+                    self.name_breach(SAME_AS_FULL_PASS, same)?;
+                }
             }
             _ => {}
         }

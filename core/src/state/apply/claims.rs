@@ -1,7 +1,6 @@
 //! Claims: granted with a new token, told to stop, and ended by evidence alone. This is where an exclusive slot is kept
 //! from having two.
 
-use super::services::slots_of;
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::command::Command;
 use crate::event::Event;
@@ -118,16 +117,11 @@ impl EntryApplier<'_> {
                 "that claim ends by evidence first",
             ));
         }
-        if service.exclusive {
-            let doubled = slots_of(self.state, &slot.service)
-                .into_iter()
-                .find(|slot| self.state.slots.get(slot).is_some_and(|record| record.claims.len() > 1));
-            if let Some(doubled) = doubled {
-                return Err(refused(
-                    format!("{} became exclusive while {doubled} still has several copies", slot.service),
-                    "each of its slots comes down to one copy first",
-                ));
-            }
+        if let Some(doubled) = self.state.slots.find_doubled(&slot.service).filter(|_| service.exclusive) {
+            return Err(refused(
+                format!("{} became exclusive while {doubled} still has several copies", slot.service),
+                "each of its slots comes down to one copy first",
+            ));
         }
         Ok(())
     }

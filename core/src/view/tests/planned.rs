@@ -75,7 +75,7 @@ fn a_rollout_that_cannot_end_is_stuck_and_not_healthy() {
     assert_eq!(s.state.operations.len(), 1, "a rollout is under way");
     for name in ["api/2", "api/3"] {
         let refusals = vec![(id("n1"), Refusal::Cpu(CpuMillis(4_000), CpuMillis(500)))];
-        s.waits(Subject::Slot(slot(name)), WaitCause::NoNodeFits { refusals }, None);
+        s.waits(Subject::Slot(slot(name)), WaitCause::NoNodeFits { refusals: refusals.into() }, None);
     }
     let view = s.view(None);
     assert_eq!((view.verdict.level, view.verdict.word.as_str()), (Severity::Warning, "stuck"));
@@ -94,7 +94,7 @@ fn a_drain_that_cannot_go_on_says_what_holds_it() {
     assert_eq!((told.level, told.word.as_str()), (Severity::Notice, "moving"));
     assert!(told.sentence.contains("n2 is being drained: 0 of 1 instance moved"), "{}", told.sentence);
     let refusals = vec![(id("n1"), Refusal::Cpu(CpuMillis(4_000), CpuMillis(500)))];
-    s.waits(Subject::Slot(slot("db/0")), WaitCause::NoNodeFits { refusals }, None);
+    s.waits(Subject::Slot(slot("db/0")), WaitCause::NoNodeFits { refusals: refusals.into() }, None);
     let told = s.view(None).verdict;
     assert_eq!((told.level, told.word.as_str()), (Severity::Warning, "stuck"), "{}", told.sentence);
     assert!(told.sentence.contains("db/0 fits on no other node"), "{}", told.sentence);
@@ -134,7 +134,7 @@ fn what_fits_nowhere_else_stays_only_on_a_node_that_is_there() {
     s.deploy("web", "exclusive: false");
     s.runs("web/0", "n2", InstancePhase::Running, Health::Healthy);
     let refusals = vec![(id("n3"), Refusal::Witness)];
-    s.waits(Subject::Slot(slot("web/0")), WaitCause::NoNodeFits { refusals }, None);
+    s.waits(Subject::Slot(slot("web/0")), WaitCause::NoNodeFits { refusals: refusals.into() }, None);
     let actions = |s: &Scene| -> Vec<String> {
         let view = s.view(None);
         view.countdowns.iter().filter(|row| row.subject == "web/0").map(|row| row.action.clone()).collect()

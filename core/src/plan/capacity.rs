@@ -1,0 +1,144 @@
+//! What is reserved on each node. Capacity is counted by claims that have not ended, never by use.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::ids::{NodeId, ServiceName, SlotId};
+use crate::plan_report::Refusal;
+use crate::spec::{Resources, ServiceSpec};
+use crate::state::{Claim, MigrationRecord, OperationKind, State};
+use crate::units::{CpuMillis, MemoryMib};
+
+/// What is reserved on one node.
+#[derive(Debug, Clone)]
+pub(super) struct NodeReservation {
+    pub resources: Resources,
+    pub instances: u32,
+    /// The slots whose instance uses something of which a host has only one: a port, or a unit of the host.
+    host_exclusive: Vec<(SlotId, Arc<ServiceSpec>)>,
+}
+
+static NOTHING_RESERVED: NodeReservation = NodeReservation {
+    resources: Resources { cpu: CpuMillis(0), memory: MemoryMib(0) },
+    instances: 0,
+    host_exclusive: Vec::new(),
+};
+
+/// What the claims in State reserve, by node.
+#[derive(Debug, Clone, Default)]
+pub(super) struct ClaimedCapacity(BTreeMap<NodeId, NodeReservation>);
+
+/// What is reserved in one pass: by claims, by running migrations, and by what the pass itself decides.
+#[derive(Debug)]
+pub(super) struct ReservedCapacity<'a> {
+    claimed: &'a ClaimedCapacity,
+    /// Nodes on which more is reserved than is claimed.
+    raised: BTreeMap<NodeId, NodeReservation>,
+    /// Instances that are about to come, by ordinal and node.
+    incoming: BTreeMap<ServiceName, Vec<(u32, NodeId)>>,
+    /// The node of each of them, in the order in which they were reserved.
+    pub history: Vec<NodeId>,
+}
+
+/// What a claim's instance reserves on its node.
+pub(super) fn resources_of(state: &State, slot: &SlotId, claim: &Claim) -> Resources {
+    spec_of(state, slot, claim).map_or_else(Resources::default, |spec| spec.resources)
+}
+
+/// The spec from which a claim's instance was started.
+fn spec_of<'a>(state: &'a State, slot: &SlotId, claim: &Claim) -> Option<&'a Arc<ServiceSpec>> {
+    state.services.get(&slot.service).map(|service| service.spec_of(claim.version))
+}
+
+impl ClaimedCapacity {
+    /// Sums up all claims.
+    pub fn from_state(state: &State) -> Self {
+        let mut claimed = Self::default();
+        for (slot, record) in state.slots.iter() {
+            record.claims.iter().for_each(|claim| claimed.add_claim(state, slot, claim));
+        }
+        claimed
+    }
+
+    /// Sums up the claims of one node anew.
+    pub fn recount_node(&mut self, state: &State, node: &NodeId) {
+        self.0.remove(node);
+        state.claims_on_node(node).for_each(|(slot, claim)| self.add_claim(state, slot, claim));
+    }
+
+    fn add_claim(&mut self, state: &State, slot: &SlotId, claim: &Claim) {
+        let reserved = self.0.entry(claim.node.clone()).or_insert_with(|| NOTHING_RESERVED.clone());
+        match spec_of(state, slot, claim) {
+            Some(spec) => reserved.add_instance(slot, spec),
+            None => reserved.instances += 1,
+        }
+    }
+
+    fn claimed_on(&self, node: &NodeId) -> &NodeReservation {
+        self.0.get(node).unwrap_or(&NOTHING_RESERVED)
+    }
+}
+
+impl<'a> ReservedCapacity<'a> {
+    /// The claims, and what running migrations reserve at both ends.
+    pub fn new(state: &State, claimed: &'a ClaimedCapacity) -> Self {
+        let mut reserved =
+            Self { claimed, raised: BTreeMap::new(), incoming: BTreeMap::new(), history: Vec::new() };
+        for operation in state.operations.values().filter(|operation| operation.ended.is_none()) {
+            if let OperationKind::Migration(migration) = &operation.kind {
+                reserved.reserve_migration(state, migration);
+            }
+        }
+        reserved
+    }
+
+    /// A migration needs its target free until the grant, and its source free until nothing can come back.
+    fn reserve_migration(&mut self, state: &State, migration: &MigrationRecord) {
+        let Some(service) = state.services.get(&migration.slot.service) else { return };
+        let claims = state.slots.get(&migration.slot).map_or(&[][..], |slot| slot.claims.as_slice());
+        for node in [migration.target.as_ref(), Some(&migration.source)].into_iter().flatten() {
+            if !claims.iter().any(|claim| claim.node == *node) {
+                self.reserve_instance(&migration.slot, node, &service.spec);
+            }
+        }
+    }
+
+    /// Reserves room for an instance that is about to come.
+    pub fn reserve_instance(&mut self, slot: &SlotId, node: &NodeId, spec: &Arc<ServiceSpec>) {
+        let reserved =
+            self.raised.entry(node.clone()).or_insert_with(|| self.claimed.claimed_on(node).clone());
+        reserved.add_instance(slot, spec);
+        self.incoming.entry(slot.service.clone()).or_default().push((slot.ordinal, node.clone()));
+        self.history.push(node.clone());
+    }
+
+    pub fn reserved_on(&self, node: &NodeId) -> &NodeReservation {
+        self.raised.get(node).unwrap_or_else(|| self.claimed.claimed_on(node))
+    }
+
+    /// The instances of a service that are about to come, by ordinal and node.
+    pub fn incoming_of(&self, service: &ServiceName) -> &[(u32, NodeId)] {
+        self.incoming.get(service).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl NodeReservation {
+    fn add_instance(&mut self, slot: &SlotId, spec: &Arc<ServiceSpec>) {
+        self.resources = self.resources.saturating_add(spec.resources);
+        self.instances += 1;
+        if spec.workload.needs_exclusive_resource() {
+            self.host_exclusive.push((slot.clone(), spec.clone()));
+        }
+    }
+
+    /// What this instance needs for itself and another slot already uses here. The slot's own claim does not count: it
+    /// ends before the instance starts again.
+    pub fn find_collision(&self, slot: &SlotId, spec: &ServiceSpec) -> Option<Refusal> {
+        if !spec.workload.needs_exclusive_resource() {
+            return None;
+        }
+        self.host_exclusive.iter().filter(|(other, _)| other != slot).find_map(|(other, theirs)| {
+            spec.workload.describe_collision(&theirs.workload).map(|what| Refusal::Taken(what, other.clone()))
+        })
+    }
+}

@@ -1,0 +1,143 @@
+//! Finds the best node for a slot without rating every node again. Services that need the same share a ranking of the
+//! nodes, in which only those are rated anew that got an instance since. The rules are those of `placement`.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::ids::{NodeId, ServiceName, SlotId};
+use crate::plan::context::PlanContext;
+use crate::plan::placement::{NodeRater, PlacementRequest, Score};
+use crate::plan::siblings::{SiblingInstances, zone_of};
+use crate::spec::ServiceSpec;
+use crate::state::NodeRecord;
+
+/// Rankings kept in one pass. A service that shares none costs one look at every node.
+const MAX_RANKINGS: usize = 16;
+
+/// The rankings of one pass, the one that was used last at the end.
+#[derive(Default)]
+pub(super) struct NodeRankings<'a> {
+    /// Of the service that was placed last.
+    siblings: Option<SiblingInstances<'a>>,
+    rankings: Vec<NodeRanking<'a>>,
+}
+
+/// The nodes as they suit a slot that has never been anywhere.
+struct NodeRanking<'a> {
+    /// The spec that it was made for.
+    spec: &'a ServiceSpec,
+    /// The nodes that could take it if they had room, with the score of those that have.
+    eligible: BTreeMap<&'a NodeId, (&'a NodeRecord, Option<Score<'a>>)>,
+    /// The instances in a zone count alike for all its nodes, so they are left out of these scores.
+    by_zone: BTreeMap<Option<&'a str>, BTreeSet<Score<'a>>>,
+    /// The service whose instances the scores count, and the nodes that have any.
+    service: ServiceName,
+    occupied: BTreeSet<&'a NodeId>,
+    /// How many of the pass's reservations the scores count.
+    reservations: usize,
+}
+
+/// Does every node suit both alike, but for their own instances?
+fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    let takes_from_host = |spec: &ServiceSpec| spec.workload.needs_exclusive_resource();
+    one.resources == other.resources
+        && one.placement == other.placement
+        && one.workload.executor_kind() == other.workload.executor_kind()
+        && (one.name == other.name || !(takes_from_host(one) || takes_from_host(other)))
+}
+
+impl<'a> NodeRankings<'a> {
+    /// The best score and how many nodes fit, for a request without conditions; `spec` is the one that it names.
+    pub fn find_best(
+        &mut self,
+        ctx: &PlanContext<'a>,
+        request: &PlacementRequest<'_>,
+        spec: &'a ServiceSpec,
+    ) -> Option<(Score<'a>, usize)> {
+        let service = &request.slot.service;
+        self.siblings.take_if(|siblings| siblings.service != *service);
+        let siblings = self.siblings.get_or_insert_with(|| SiblingInstances::new(ctx, service));
+        siblings.catch_up(ctx);
+
+        let new_slot = SlotId { service: service.clone(), ordinal: u32::MAX };
+        let new_request = PlacementRequest::anywhere(&new_slot, spec);
+        let rater = NodeRater::new(ctx, &new_request, siblings);
+        let mut ranking = match self.rankings.iter().rposition(|ranking| has_same_needs(ranking.spec, spec)) {
+            Some(at) => self.rankings.remove(at),
+            None => NodeRanking::new(&rater, spec),
+        };
+        ranking.catch_up(&rater);
+        let best = ranking.find_best(&NodeRater::new(ctx, request, siblings));
+        if self.rankings.len() == MAX_RANKINGS {
+            self.rankings.remove(0);
+        }
+        self.rankings.push(ranking);
+        best
+    }
+}
+
+impl<'a> NodeRanking<'a> {
+    fn new(rater: &NodeRater<'_, 'a>, spec: &'a ServiceSpec) -> Self {
+        let nodes = &rater.ctx.state.nodes;
+        let eligible = nodes.iter().filter(|(node, record)| rater.check_eligible(node, record).is_ok());
+        let mut ranking = Self {
+            spec,
+            eligible: eligible.map(|(node, record)| (node, (record, None))).collect(),
+            by_zone: BTreeMap::new(),
+            service: rater.siblings.service.clone(),
+            occupied: BTreeSet::new(),
+            reservations: rater.ctx.reserved.history.len(),
+        };
+        nodes.keys().for_each(|node| ranking.rate_again(rater, node));
+        ranking
+    }
+
+    /// Rates the nodes again that got an instance since, or whose score counts the instances of another service.
+    fn catch_up(&mut self, rater: &NodeRater<'_, 'a>) {
+        let history = &rater.ctx.reserved.history;
+        let mut outdated: Vec<&NodeId> = history[self.reservations..].iter().collect();
+        self.reservations = history.len();
+        if self.service != rater.siblings.service {
+            self.service = rater.siblings.service.clone();
+            outdated.extend(std::mem::take(&mut self.occupied));
+            outdated.extend(rater.siblings.occupied_nodes());
+        }
+        outdated.sort_unstable();
+        outdated.dedup();
+        outdated.into_iter().for_each(|node| self.rate_again(rater, node));
+    }
+
+    fn rate_again(&mut self, rater: &NodeRater<'_, 'a>, node: &NodeId) {
+        let Some((&node, (record, score))) = self.eligible.range_mut::<NodeId, _>(node..=node).next() else {
+            return;
+        };
+        let ranked = self.by_zone.entry(zone_of(record)).or_default();
+        if let Some(old) = score {
+            ranked.remove(old);
+        }
+        *score =
+            rater.rate_node(node, record).ok().map(|score| Score { instances_in_zone: Reverse(0), ..score });
+        ranked.extend(*score);
+        if rater.siblings.find_other_on(node, rater.request.slot.ordinal).is_some() {
+            self.occupied.insert(node);
+        }
+    }
+
+    /// The best is the highest of some zone, or a node that this slot is on, last ran on or avoids.
+    fn find_best(&self, rater: &NodeRater<'_, 'a>) -> Option<(Score<'a>, usize)> {
+        let known = rater.nodes_known_to_slot();
+        let firsts = self.by_zone.iter().filter_map(|(zone, ranked)| {
+            let first = ranked.iter().rev().find(|score| !known.contains(score.id.0))?;
+            let in_zone = rater.siblings.count_others_in(*zone, rater.request.slot.ordinal);
+            Some(Score { instances_in_zone: Reverse(in_zone), ..*first })
+        });
+        let mut best = firsts.max();
+        let mut fitting: usize = self.by_zone.values().map(BTreeSet::len).sum();
+        for (node, (record, ranked)) in known.iter().filter_map(|node| self.eligible.get_key_value(*node)) {
+            let score = rater.rate_node(node, record).ok();
+            fitting = fitting + usize::from(score.is_some()) - usize::from(ranked.is_some());
+            best = best.max(score);
+        }
+        best.map(|score| (score, fitting))
+    }
+}

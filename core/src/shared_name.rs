@@ -1,0 +1,103 @@
+//! The text of a name. Names are the keys of nearly every map, so copying and comparing them is much of what a pass
+//! costs: copies share the text, and most comparisons do not have to read it.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use serde::{Serialize, Serializer};
+
+const HEAD_BYTES: usize = 8;
+
+/// Orders, prints and is stored like its text.
+#[derive(Clone)]
+pub struct SharedName {
+    /// The first bytes, filled up with zeros, as a number of the same order.
+    head: u64,
+    text: Arc<str>,
+}
+
+impl SharedName {
+    pub fn new(text: &str) -> Self {
+        let mut head = [0; HEAD_BYTES];
+        head.iter_mut().zip(text.bytes()).for_each(|(to, byte)| *to = byte);
+        Self { head: u64::from_be_bytes(head), text: text.into() }
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+}
+
+impl Ord for SharedName {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        if self.head != other.head {
+            self.head.cmp(&other.head)
+        } else if self.text.len() <= HEAD_BYTES || Arc::ptr_eq(&self.text, &other.text) {
+            self.text.len().cmp(&other.text.len())
+        } else {
+            self.text.cmp(&other.text)
+        }
+    }
+}
+
+impl PartialOrd for SharedName {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for SharedName {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for SharedName {}
+
+impl Hash for SharedName {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.text.hash(hasher);
+    }
+}
+
+impl fmt::Debug for SharedName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.text.fmt(f)
+    }
+}
+
+impl Serialize for SharedName {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_order_like_their_texts() {
+        let texts = [
+            "a",
+            "B",
+            "n1",
+            "n10",
+            "n2",
+            "service",
+            "service-",
+            "service-1",
+            "service-10",
+            "service-2",
+            "servicez",
+        ];
+        for (one, other) in texts.iter().flat_map(|one| texts.map(|other| (*one, other))) {
+            assert_eq!(SharedName::new(one).cmp(&SharedName::new(other)), one.cmp(other), "{one}, {other}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! A node that is only played, for benchmarks: it joins a real cluster and sends its leader real heartbeats, but has no
+//! log, no address and runs nothing.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use quorate_core::command::NodeAdmission;
+use quorate_core::ids::ClusterId;
+use quorate_core::observation::NodeReport;
+use quorate_core::reach::ReachRow;
+use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+
+use crate::node::peer_level;
+use crate::node::peers::client::{PeerClients, decode_packet, encode_packet, member_calls};
+use crate::node::peers::protocol::{
+    AdmissionReply, AdmissionRequest, FromLeader, HeartbeatHello, PeerRefusal, ToLeader,
+};
+use crate::transport::{AddressOverrides, ClusterSecret, Dialer, TlsDialer};
+
+/// A busy leader is waited for.
+const MAX_SILENCE: Duration = Duration::from_secs(60);
+/// Larger messages are no answers to heartbeats, and are counted without being read.
+const MAX_ANSWER_BYTES: usize = 256;
+
+/// What went over the heartbeat streams of played nodes.
+#[derive(Debug, Default)]
+pub struct HeartbeatTraffic {
+    /// Bytes of the messages to the leader.
+    pub to_leader: AtomicU64,
+    /// Bytes of the messages from it.
+    pub from_leader: AtomicU64,
+}
+
+/// A node that a cluster has admitted.
+pub struct PlayedNode {
+    hello: HeartbeatHello,
+    dialer: Dialer,
+    leader: u64,
+    heartbeat_interval: Duration,
+}
+
+impl PlayedNode {
+    /// Joins the cluster whose leader listens for nodes at `address`.
+    pub async fn join(
+        address: &str,
+        cluster: ClusterId,
+        secret: ClusterSecret,
+        admission: NodeAdmission,
+    ) -> anyhow::Result<Self> {
+        let clients =
+            PeerClients::new(secret.clone(), AddressOverrides::default(), TlsDialer::new(secret.clone()));
+        let request = AdmissionRequest { cluster: cluster.clone(), admission: admission.clone() };
+        let reply = clients.urgent_calls(address)?.register(encode_packet(&request)).await?;
+        let reply: Result<AdmissionReply, PeerRefusal> = decode_packet(reply.get_ref())?;
+        let AdmissionReply { raft_id, members, settings, .. } =
+            reply.map_err(|why| anyhow!("not admitted: {why:?}"))?;
+        let (leader, endpoints) = members
+            .iter()
+            .find(|(_, endpoints)| endpoints.iter().any(|endpoint| endpoint.address() == address))
+            .with_context(|| format!("no member listens at {address}"))?;
+        let dialer = Dialer::new(cluster.clone(), raft_id.0, secret, MAX_SILENCE);
+        dialer.set_endpoints(leader.0, endpoints);
+        let NodeAdmission { machine, disk, boot, facts, .. } = admission;
+        Ok(Self {
+            hello: HeartbeatHello {
+                cluster,
+                node: facts.node,
+                raft_id,
+                disk,
+                machine,
+                boot,
+                process_nonce: 1,
+            },
+            dialer,
+            leader: leader.0,
+            heartbeat_interval: Duration::from_millis(settings.terms.heartbeat.0),
+        })
+    }
+
+    /// Sends what `observe` gives with each heartbeat, as a node does that nobody watches. Ends only with an error.
+    pub async fn send_heartbeats(
+        self,
+        observe: impl Fn() -> (NodeReport, ReachRow),
+        traffic: Arc<HeartbeatTraffic>,
+    ) -> anyhow::Result<()> {
+        let (up, packets) = mpsc::unbounded_channel();
+        let mut request = tonic::Request::new(UnboundedReceiverStream::new(packets));
+        peer_level::write_level(request.metadata_mut());
+        let answer = member_calls(&self.dialer, self.leader).heartbeat(request).await?;
+        let send = |message: ToLeader| {
+            let packet = encode_packet(&message);
+            traffic.to_leader.fetch_add(packet.body.len() as u64, Ordering::Relaxed);
+            up.send(packet).context("the leader ended the stream")
+        };
+        send(ToLeader::Hello(Box::new(self.hello)))?;
+        if peer_level::can_omit_usage(answer.metadata()) {
+            send(ToLeader::Watched(false))?;
+        }
+        let (mut down, mut beats) = (answer.into_inner(), interval(self.heartbeat_interval));
+        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut heartbeat, mut last_answered) = (0, 0);
+        loop {
+            tokio::select! {
+                _ = beats.tick() => {
+                    heartbeat += 1;
+                    let (report, row) = observe();
+                    send(ToLeader::ReachRow(Arc::new(row)))?;
+                    send(ToLeader::Heartbeat(Box::new(NodeReport { heartbeat, last_answered, ..report })))?;
+                }
+                packet = down.message() => {
+                    let packet = packet?.context("the leader ended the stream")?;
+                    traffic.from_leader.fetch_add(packet.body.len() as u64, Ordering::Relaxed);
+                    match (packet.body.len() <= MAX_ANSWER_BYTES).then(|| decode_packet(&packet)).transpose()? {
+                        Some(FromLeader::LeaseAnswer(answer)) => last_answered = answer.heartbeat,
+                        Some(FromLeader::Refused(why)) => bail!("the leader refused a played node: {why}"),
+                        _ => {}
+                    }
+                }
+            }
+        }
+    }
+}
