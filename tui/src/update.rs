@@ -107,7 +107,7 @@ fn finish_request(app: &mut App, id: u64, outcome: Result<String, String>) {
         Ok(text) => app.show_notice(Severity::Ok, format!("accepted: {what}: {text}")),
         Err(why) => {
             let again = if app.draft_spec.is_some() && kind == RequestKind::Deploy {
-                " (d has your text)"
+                " (d opens your draft again)"
             } else {
                 ""
             };

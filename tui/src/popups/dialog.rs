@@ -20,8 +20,8 @@ use crate::msg::{CockpitRequest, DemoAction};
 use crate::popups::why::push_section;
 use crate::theme::TextRole;
 
-/// How long a typed name counts.
-const ARMED_FOR_MS: u64 = 15_000;
+/// For how long ctrl-x confirms once the input is complete.
+const CONFIRM_WINDOW_MS: u64 = 15_000;
 
 /// One thing that is done on confirmation, and nothing else is.
 #[derive(Debug, Clone, PartialEq)]
@@ -126,7 +126,7 @@ impl Dialog {
 
     /// Milliseconds for which ctrl-x still confirms.
     pub fn armed_left_ms(&self, now_ms: u64) -> Option<u64> {
-        let left = (self.armed_at_ms? + ARMED_FOR_MS).saturating_sub(now_ms);
+        let left = (self.armed_at_ms? + CONFIRM_WINDOW_MS).saturating_sub(now_ms);
         (left > 0).then_some(left)
     }
 }

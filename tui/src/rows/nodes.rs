@@ -22,13 +22,19 @@ pub(crate) const COLUMNS: &[Column<NodeView>] = &[
         |n, _| Cell::plain(n.instances.to_string()),
         |n| descending_key(u64::from(n.instances)),
     ),
-    text_column("CPU", 12, 3, |n, ctx| share_cell(n, cpu_share(n), ctx), |n| descending_key(cpu_share(n))),
+    text_column(
+        "CPU",
+        12,
+        3,
+        |n, ctx| share_cell(n, cpu_percent(n), ctx),
+        |n| descending_key(cpu_percent(n)),
+    ),
     text_column(
         "MEMORY",
         12,
         3,
-        |n, ctx| share_cell(n, memory_share(n), ctx),
-        |n| descending_key(memory_share(n)),
+        |n, ctx| share_cell(n, memory_percent(n), ctx),
+        |n| descending_key(memory_percent(n)),
     ),
     text_column(
         "RESERVED",
@@ -37,7 +43,7 @@ pub(crate) const COLUMNS: &[Column<NodeView>] = &[
         |n, _| Cell::plain(format_reserved(n)),
         |n| descending_key(n.resources.reserved.memory.0),
     ),
-    number_column("DISK", 5, 8, disk_cell, |n| descending_key(disk_share(n))),
+    number_column("DISK", 5, 8, disk_cell, |n| descending_key(disk_percent(n))),
     number_column("LOAD", 5, 9, load_cell, |n| descending_key(u64::from(n.resources.usage.load_centi))),
     text_column("SCHEDULABLE", 11, 5, schedulable_cell, |n| ascending_key(u64::from(n.schedulable))),
     text_column("WHY", 0, 0, why_cell, |n| text_key(&n.why.verdict)),
@@ -118,16 +124,16 @@ fn lease_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
     }
 }
 
-pub(crate) fn cpu_share(n: &NodeView) -> u64 {
+pub(crate) fn cpu_percent(n: &NodeView) -> u64 {
     let u = &n.resources.usage;
     format::percent_of(u64::from(u.cpu_used.0), u64::from(u.cpu_total.0))
 }
 
-pub(crate) fn memory_share(n: &NodeView) -> u64 {
+pub(crate) fn memory_percent(n: &NodeView) -> u64 {
     format::percent_of(n.resources.usage.memory_used.0, n.resources.usage.memory_total.0)
 }
 
-pub(crate) fn disk_share(n: &NodeView) -> u64 {
+pub(crate) fn disk_percent(n: &NodeView) -> u64 {
     format::percent_of(n.resources.usage.disk_used.0, n.resources.usage.disk_total.0)
 }
 
@@ -162,7 +168,7 @@ pub(crate) fn format_reserved(n: &NodeView) -> String {
 }
 
 fn disk_cell(n: &NodeView, _: &CellContext<'_>) -> Cell {
-    let share = disk_share(n);
+    let share = disk_percent(n);
     Cell::new(format!("{share}%"), share_role(share))
 }
 

@@ -90,16 +90,16 @@ fn summary_lines(
     };
     let of = |a: String, b: String| format!("{a} of {b}");
     let mut bars =
-        bar("cpu", nodes::cpu_share(n), of(format::cpu_cores(u.cpu_used), format::cpu_cores(u.cpu_total)));
+        bar("cpu", nodes::cpu_percent(n), of(format::cpu_cores(u.cpu_used), format::cpu_cores(u.cpu_total)));
     bars.extend(bar(
         "memory",
-        nodes::memory_share(n),
+        nodes::memory_percent(n),
         of(format::memory_size(u.memory_used), format::memory_size(u.memory_total)),
     ));
     if width >= 110 {
         bars.extend(bar(
             "disk",
-            nodes::disk_share(n),
+            nodes::disk_percent(n),
             of(format::memory_size(u.disk_used), format::memory_size(u.disk_total)),
         ));
     }

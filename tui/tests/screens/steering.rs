@@ -258,7 +258,11 @@ fn a_spec_is_validated_while_it_is_typed_planned_after_a_pause_and_deployed_afte
         }
         other => panic!("{other:?}"),
     }
-    assert!(cockpit.screen().contains("rejected: stale revision (d has your text)"), "{}", cockpit.screen());
+    assert!(
+        cockpit.screen().contains("rejected: stale revision (d opens your draft again)"),
+        "{}",
+        cockpit.screen()
+    );
 }
 
 #[test]
