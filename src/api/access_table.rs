@@ -20,6 +20,7 @@ const ACTS: [(Act, &[&str]); 10] = [
             "/quorate.v1.ClusterService/RaftStatus",
             "/quorate.v1.ViewService/Get",
             "/quorate.v1.ViewService/Watch",
+            "/quorate.v1.ViewService/GetOutlook",
             "/quorate.v1.AccessService/GetCaller",
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         ],
@@ -29,6 +30,7 @@ const ACTS: [(Act, &[&str]); 10] = [
         &[
             "/quorate.v1.ServiceService/DeployService",
             "/quorate.v1.ServiceService/PlanService",
+            "/quorate.v1.ServiceService/PlanChanges",
             "/quorate.v1.ServiceService/StopService",
             "/quorate.v1.ServiceService/StartService",
             "/quorate.v1.ServiceService/RestartService",

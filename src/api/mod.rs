@@ -17,6 +17,7 @@ mod read;
 mod services;
 mod stream_limit;
 mod views;
+mod what_if;
 mod write;
 
 use std::sync::Arc;

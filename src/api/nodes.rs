@@ -52,6 +52,11 @@ fn check_reason(text: String, what: &str) -> Result<String, ApiError> {
     Ok(text)
 }
 
+pub(super) fn drain_command(node: &str, max_in_flight: u32) -> Result<Command, ApiError> {
+    let max_in_flight = if max_in_flight == 0 { DEFAULT_IN_FLIGHT } else { max_in_flight };
+    Ok(Command::Drain { node: parse_node_name(node)?, max_in_flight })
+}
+
 #[tonic::async_trait]
 impl NodeService for NodesApi {
     async fn register_node(
@@ -109,13 +114,7 @@ impl NodeService for NodesApi {
         request: Request<DrainNodeRequest>,
     ) -> Result<Response<WriteResponse>, Status> {
         let DrainNodeRequest { node, max_in_flight, options } = request.into_inner();
-        let max_in_flight = if max_in_flight == 0 { DEFAULT_IN_FLIGHT } else { max_in_flight };
-        write::submit_for_response(
-            &*self.0,
-            options,
-            Command::Drain { node: parse_node_name(&node)?, max_in_flight },
-        )
-        .await
+        write::submit_for_response(&*self.0, options, drain_command(&node, max_in_flight)?).await
     }
 
     async fn uncordon_node(

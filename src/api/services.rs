@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt};
 use quorate_core::command::Command;
 use quorate_core::ids::{OperationId, ServiceName, SlotId};
+use quorate_core::plan_report::Preview;
 use quorate_core::units::WallMs;
 use quorate_core::view::{ClusterView, explain_subjects};
 use tonic::{Request, Response, Status};
@@ -15,10 +16,10 @@ use super::proto::service_service_server::ServiceService;
 use super::proto::{
     CancelOperationRequest, DeployServiceRequest, GetRequest, ListInstancesResponse, ListOperationsResponse,
     ListRequest, ListServicesResponse, LogNote, LogsRequest, LogsResponse, MigrateServiceRequest,
-    PlanResponse, RunStart, ScaleServiceRequest, Service, ServiceRequest, WhyRequest, WhyResponse,
-    WriteResponse,
+    PlanChangesRequest, PlanResponse, RunStart, ScaleServiceRequest, Service, ServiceRequest, WhyRequest,
+    WhyResponse, WriteResponse,
 };
-use super::{deploy, not_found_error, read, write};
+use super::{deploy, not_found_error, read, what_if, write};
 use crate::api::stream_limit::StreamLimit;
 use crate::ports::{InstanceLogPart, InstanceLogSelection, InstanceLogStart, NodeApi};
 
@@ -46,6 +47,17 @@ fn find_slot(view: &ClusterView, text: &str) -> Result<SlotId, ApiError> {
     Ok(SlotId { service: service.name.clone(), ordinal: 0 })
 }
 
+impl ServicesApi {
+    /// What would be refused is an error, as it would be if it were asked for.
+    async fn preview_commands(&self, commands: Vec<Command>) -> Result<Preview, ApiError> {
+        let preview = self.0.preview_commands(commands).await?;
+        match &preview.rejected {
+            Some(rejection) => Err(ApiError::from_rejection(rejection, preview.revision)),
+            None => Ok(preview),
+        }
+    }
+}
+
 #[tonic::async_trait]
 impl ServiceService for ServicesApi {
     async fn deploy_service(
@@ -67,11 +79,16 @@ impl ServiceService for ServicesApi {
         let changes = specs.iter().flat_map(|spec| deploy::list_changes(&state, spec)).collect();
         let notes = state.notes_on_services(&specs);
         let commands = specs.into_iter().map(|spec| Command::Deploy { spec }).collect();
-        let preview = self.0.preview_commands(commands).await.map_err(ApiError::from)?;
-        if let Some(rejection) = &preview.rejected {
-            return Err(ApiError::from_rejection(rejection, preview.revision).into());
-        }
+        let preview = self.preview_commands(commands).await?;
         Ok(Response::new(PlanResponse { changes, notes, ..read::plan_to_proto(preview) }))
+    }
+
+    async fn plan_changes(
+        &self,
+        request: Request<PlanChangesRequest>,
+    ) -> Result<Response<PlanResponse>, Status> {
+        let preview = self.preview_commands(what_if::parse_changes(request.get_ref())?).await?;
+        Ok(Response::new(read::plan_to_proto(preview)))
     }
 
     async fn start_service(

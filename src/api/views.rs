@@ -8,9 +8,12 @@ use quorate_core::view::ClusterView;
 use quorate_core::view::delta::{ItemError, ViewAssembler, ViewItems, diff_views};
 use tonic::{Request, Response, Status};
 
+use super::error::ApiError;
 use super::proto::view_service_server::ViewService;
-use super::proto::{GetViewRequest, View, ViewChange, ViewItem, WatchViewRequest};
-use super::read;
+use super::proto::{
+    GetOutlookRequest, GetOutlookResponse, GetViewRequest, View, ViewChange, ViewItem, WatchViewRequest,
+};
+use super::{read, what_if};
 use crate::api::stream_limit::StreamLimit;
 use crate::ports::{Caller, NodeApi};
 
@@ -25,6 +28,15 @@ impl ViewService for ViewsApi {
     async fn get(&self, request: Request<GetViewRequest>) -> Result<Response<View>, Status> {
         let (view, origin) = read::load_view(&*self.0, request.into_inner().local).await?;
         Ok(Response::new(View { origin: Some(origin), json: read::to_json(&view).into() }))
+    }
+
+    async fn get_outlook(
+        &self,
+        request: Request<GetOutlookRequest>,
+    ) -> Result<Response<GetOutlookResponse>, Status> {
+        let outlook =
+            self.0.build_outlook(what_if::parse_query(request.get_ref())?).await.map_err(ApiError::from)?;
+        Ok(Response::new(GetOutlookResponse { json: read::to_json(&outlook).into() }))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<ViewChange, Status>> + Send>>;

@@ -17,7 +17,7 @@ use quorate_core::plan;
 use quorate_core::plan_report::Preview;
 use quorate_core::spec::SpecDefaults;
 use quorate_core::state::{Answer, State};
-use quorate_core::view::ClusterView;
+use quorate_core::view::{ClusterView, LogProgressView, Outlook, OutlookQuery};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -29,7 +29,7 @@ use crate::node::leader::{lease_server, proposals};
 use crate::node::peer_server;
 use crate::node::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
 use crate::node::recovery::{enter_epoch, fence_without_quorum};
-use crate::node::reporting::{audit_trail, view_publisher};
+use crate::node::reporting::{audit_trail, outlook, view_publisher};
 use crate::ports::{
     FenceWithoutQuorum, FenceWithoutQuorumResult, InstanceLogSelection, InstanceLogStream, KvChanges,
     NodeApi, RaftMember, RaftView, RecoveryAgreement, SubmitError,
@@ -135,7 +135,18 @@ impl NodeApi for NodeHandle {
             let state = self.0.applied_state();
             let observed = self.0.observe_cluster(&state, self.0.now());
             let verdicts = detect(&observed, &state);
-            Ok(plan::preview_commands(&state, &observed, &verdicts, &commands))
+            let preview = move || plan::preview_commands(&state, &observed, &verdicts, &commands);
+            tokio::task::spawn_blocking(preview).await.map_err(|_| SubmitError::Stopping)
+        }
+        .boxed()
+    }
+
+    fn build_outlook(&self, query: OutlookQuery) -> BoxFuture<'_, Result<Outlook, SubmitError>> {
+        async move {
+            let RaftView { last_log: last, committed, applied, snapshot, members, .. } = self.raft_view();
+            let lag = members.into_iter().filter_map(|member| member.node.zip(member.lag)).collect();
+            let log = LogProgressView { last, committed, applied, snapshot, lag };
+            Ok(Outlook { log, ..outlook::build_outlook(self.0.clone(), query).await? })
         }
         .boxed()
     }

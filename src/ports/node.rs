@@ -14,7 +14,7 @@ use quorate_core::observation::FenceTest;
 use quorate_core::plan_report::Preview;
 use quorate_core::spec::SpecDefaults;
 use quorate_core::state::{Answer, KvChange, State};
-use quorate_core::view::ClusterView;
+use quorate_core::view::{ClusterView, Outlook, OutlookQuery};
 use tokio::sync::watch;
 
 use super::{InstanceLogSelection, InstanceLogStream};
@@ -197,6 +197,9 @@ pub trait NodeApi: Send + Sync + 'static {
 
     /// What commands would lead to, on State as applied here; proposes nothing.
     fn preview_commands(&self, commands: Vec<Command>) -> BoxFuture<'_, Result<Preview, SubmitError>>;
+
+    /// Recent loads and health as seen from here, and what the death of each node would lead to.
+    fn build_outlook(&self, query: OutlookQuery) -> BoxFuture<'_, Result<Outlook, SubmitError>>;
 
     /// Asks every fence device of a node for the power state, from this node; switches nothing.
     fn test_fencing(&self, node: NodeId) -> BoxFuture<'_, Result<Vec<FenceTest>, SubmitError>>;

@@ -381,12 +381,15 @@ impl<'a> Fields<'a> {
         &self.field
     }
 
-    /// Notes that a key is missing.
+    /// Notes that a key is missing, or stands there without a value.
     pub fn report_missing<T>(&self, key: &str, remedy: &str) -> Option<T> {
-        let place = self.field.position();
+        let (place, fault) = match self.entries.iter().find(|entry| entry.key == key) {
+            Some(entry) => (entry.place, "has no value"),
+            None => (self.field.position(), "is missing"),
+        };
         let path =
             if self.field.path.is_empty() { key.to_owned() } else { format!("{}.{key}", self.field.path) };
-        self.field.report_error_at(place, path, format!("the key {key} is missing"), remedy.to_owned());
+        self.field.report_error_at(place, path, format!("the key {key} {fault}"), remedy.to_owned());
         None
     }
 }

@@ -408,8 +408,10 @@ impl<'a> PlanContext<'a> {
         }
         let missing: Vec<String> =
             others().filter(|(id, _)| !is_in_order(id)).map(|(id, _)| id.to_string()).collect();
+        let noun = if minimum == 1 { "instance" } else { "instances" };
+        let verb = if missing.len() == 1 { "is" } else { "are" };
         Err(format!(
-            "{minimum} healthy copies of {} must stay, and {} is not healthy now",
+            "{minimum} healthy {noun} of {} must stay, and {} {verb} not healthy now",
             slot.service,
             missing.join(", ")
         ))

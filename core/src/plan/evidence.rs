@@ -100,13 +100,13 @@ fn silence_evidence(
 }
 
 /// By the stricter of the terms in force and those the node may still hold.
-fn silence_wait(state: &State, claim: &Claim, record: &NodeRecord) -> Millis {
+pub(super) fn silence_wait(state: &State, claim: &Claim, record: &NodeRecord) -> Millis {
     let in_force = state.cluster.settings.terms.silence_wait(claim.grace);
     in_force.max(record.held.silence_wait(claim.grace))
 }
 
 /// Why silence proves nothing for this claim, if it does not.
-fn explain_useless_silence(state: &State, claim: &Claim, record: &NodeRecord) -> Option<String> {
+pub(super) fn explain_useless_silence(state: &State, claim: &Claim, record: &NodeRecord) -> Option<String> {
     let because = if !record.is_settled() {
         "since the recovery only its own report, a fence or an attestation counts"
     } else if claim.critical {

@@ -4,7 +4,7 @@
 use crate::command::{Command, OperationStep};
 use crate::fencing::{FenceAction, FenceMethod};
 use crate::ids::{NodeId, OperationId, SlotId};
-use crate::observation::{FenceAttemptReport, FenceOutcome};
+use crate::observation::{FenceAttemptReport, FenceOutcome, ReceivedReport};
 use crate::plan::context::PlanContext;
 use crate::plan_report::{Subject, WaitCause};
 use crate::state::{FencePhase, FenceRecord, NodeRecord, Operation, OperationKind, OperationResult};
@@ -91,14 +91,18 @@ impl<'a> PlanContext<'a> {
     fn choose_fencer(&self, target: &NodeId, method: &FenceMethod) -> Option<NodeId> {
         let me = &self.observed.me;
         let able = |node: &NodeId| {
-            let missing = self.last_contact(node).map_or(&[][..], |heard| &heard.report.fencing.missing);
-            let mut needs = method.required_tools().into_iter();
-            node != target && self.is_alive(node) && !needs.any(|tool| missing.iter().any(|m| m.tool == tool))
+            node != target && self.is_alive(node) && has_tools_for(self.last_contact(node), method)
         };
         let others = self.state.nodes.iter().map(|(node, _)| node);
         let first = std::iter::once(me).chain(others).find(|node| able(node));
         first.or_else(|| Some(me).filter(|me| !self.is_lost(me) && *me != target)).cloned()
     }
+}
+
+/// Does a node miss nothing that this method needs, as far as it has said?
+pub(super) fn has_tools_for(heard: Option<&ReceivedReport>, method: &FenceMethod) -> bool {
+    let missing = heard.map_or(&[][..], |heard| &heard.report.fencing.missing);
+    !method.required_tools().into_iter().any(|tool| missing.iter().any(|it| it.tool == tool))
 }
 
 fn fence_automatically(ctx: &mut PlanContext<'_>, node: &NodeId) {

@@ -97,7 +97,7 @@ pub(super) fn forecast_verdicts(
     next
 }
 
-fn complete_node_work(state: &State, node: &NodeId, report: &mut NodeReport) {
+pub(super) fn complete_node_work(state: &State, node: &NodeId, report: &mut NodeReport) {
     report.revision = state.revision;
     for (slot, claim) in state.claims_on_node(node).filter(|(_, claim)| claim.boot == report.boot) {
         let known = report.slots.get(slot);

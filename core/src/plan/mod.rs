@@ -16,6 +16,7 @@ mod leadership;
 mod live_migration;
 mod membership;
 mod migration;
+mod node_loss;
 mod nodes;
 mod placement;
 mod preemption;

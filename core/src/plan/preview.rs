@@ -105,7 +105,7 @@ fn displaced_instances(
 }
 
 /// Another node that is to run the slot.
-fn find_other_instance(state: &State, slot: &SlotId, node: &NodeId) -> Option<NodeId> {
+pub(super) fn find_other_instance(state: &State, slot: &SlotId, node: &NodeId) -> Option<NodeId> {
     let mut claims = state.slots.get(slot)?.claims.iter();
     claims.find(|claim| claim.node != *node && claim.stop.is_none()).map(|claim| claim.node.clone())
 }
@@ -122,7 +122,11 @@ fn describe_quorum_without(state: &State, observed: &Observed, node: &NodeId) ->
     }
 }
 
-fn apply_commands(state: &mut State, actor: &Actor, commands: &[Command]) -> Vec<Result<(), Rejection>> {
+pub(super) fn apply_commands(
+    state: &mut State,
+    actor: &Actor,
+    commands: &[Command],
+) -> Vec<Result<(), Rejection>> {
     let proposals: Vec<Proposal> = commands
         .iter()
         .map(|command| Proposal {

@@ -3,6 +3,10 @@
 
 mod messages;
 
+mod node_loss;
+
+pub use node_loss::{FailoverTrigger, LostInstance, NodeLoss};
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;

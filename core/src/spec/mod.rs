@@ -39,7 +39,7 @@ use crate::level::FeatureLevel;
 use crate::spec::health_check::STORED_START_PERIOD;
 use crate::units::{CpuMillis, MemoryMib, Millis};
 
-pub use crate::document::{DocumentError as SpecError, DocumentErrors as SpecErrors, decode_text};
+pub use crate::document::{DocumentError as SpecError, DocumentErrors as SpecErrors, KeyDoc, decode_text};
 pub use crate::spec::canonical::{FieldChange, diff_services};
 pub(crate) use crate::spec::field_values::PRIORITY_NAMES;
 pub use crate::spec::field_values::{parse_signal, signal_name};

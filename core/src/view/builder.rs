@@ -9,11 +9,12 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use crate::changes::{ChangeTracker, Changes, SlotInterest};
-use crate::ids::{NodeId, OperationId, RaftId, ServiceName, SlotId};
+use crate::ids::{NodeId, OperationId, RaftId, Revision, ServiceName, SlotId};
 use crate::observation::{DeletedData, Observed, ReceivedReport, SlotReport};
 use crate::plan_report::Subject;
 use crate::settings::ClusterSettings;
 use crate::state::{Operation, OperationKind, RecordTable, State, slot_range};
+use crate::view::change_log::{ChangeView, list_changes};
 use crate::view::context::{ViewContext, ViewInput};
 use crate::view::model::{ClusterView, InstanceView, NodeView, OperationView, QuorumStatus, ServiceView};
 use crate::view::totals::{GrantedByNode, ServiceTotals};
@@ -40,6 +41,9 @@ pub(super) struct ViewRows {
     pub instances: OrdMap<String, Arc<InstanceView>>,
     pub operations: OrdMap<OperationId, Arc<OperationView>>,
     pub totals: ServiceTotals,
+    pub changes: Vec<Arc<ChangeView>>,
+    /// The newest event and the hashes of the tables that they were folded from.
+    folded_from: (Option<Revision>, [u64; 3]),
     by_slot: BTreeMap<SlotId, Vec<Arc<InstanceView>>>,
     seen_operations: RecordTable<OperationId, Operation>,
     seen_reports: OrdMap<NodeId, ReceivedReport>,
@@ -115,6 +119,7 @@ impl ViewBuilder {
             changes.slots.extend(rows.by_slot.keys().cloned());
             changes.services.extend(rows.services.keys().cloned());
         }
+        rows.update_changes(state);
         rows.update_operations(&sight, &mut changes);
         for slot in changes.slots.union(tracker.unsteady_slots()) {
             rows.update_slot(&sight, slot);
@@ -132,6 +137,14 @@ impl ViewBuilder {
 }
 
 impl ViewRows {
+    fn update_changes(&mut self, state: &State) {
+        let tables = [state.operations.hash(), state.services.hash(), state.slots.hash()];
+        let source = (state.events.last().map(|event| event.revision), tables);
+        if std::mem::replace(&mut self.folded_from, source) != source {
+            self.changes = list_changes(state);
+        }
+    }
+
     /// Also adds the subjects of the operations that changed to `changes`: their rows name them.
     fn update_operations(&mut self, sight: &ViewContext<'_>, changes: &mut Changes) {
         let all = &sight.state.operations;
@@ -151,7 +164,7 @@ impl ViewRows {
             OperationKind::Rollout(rollout) => {
                 changes.slots.range(slot_range(&rollout.service)).next().is_some()
             }
-            OperationKind::Drain(drain) => changes.claiming_nodes.contains(&drain.node),
+            OperationKind::Drain(_) => false,
             OperationKind::Fence(fence) => changes.nodes.contains(&fence.node),
         };
         outdated.extend(all.iter().filter(|(_, operation)| is_outdated(operation)).map(|(id, _)| *id));

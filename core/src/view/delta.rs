@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{NodeId, OperationId, Revision, ServiceName};
 use crate::sorted::join_sorted;
 use crate::units::WallMs;
+use crate::view::change_log::ChangeView;
 use crate::view::links::LinksView;
 use crate::view::model::{
     ClusterSummary, ClusterView, Countdown, EventView, Headline, InstanceView, NodeView, OperationView,
@@ -65,6 +66,9 @@ pub fn diff_views(old: Option<&ClusterView>, new: &ClusterView, hides_secrets: b
     if old.is_none_or(|old| old.links != new.links) {
         put("links", String::new(), encode_item(&new.links));
     }
+    if old.is_none_or(|old| old.changes != new.changes) {
+        put("changes", String::new(), encode_item(&new.changes));
+    }
     if old.is_none_or(|old| old.sightings != new.sightings) {
         put("sightings", String::new(), encode_item(&new.sightings));
     }
@@ -109,7 +113,7 @@ fn head_of(view: &ClusterView) -> ViewHead {
 }
 
 /// The rows that are new or changed, and the keys of those that are gone.
-fn changed_rows<'a, K: Ord, T: Eq>(
+pub fn changed_rows<'a, K: Ord, T: Eq>(
     old: Option<&'a OrdMap<K, Arc<T>>>,
     new: &'a OrdMap<K, Arc<T>>,
 ) -> Vec<(&'a K, Option<&'a T>)> {
@@ -135,6 +139,7 @@ fn number_events(view: &ClusterView) -> BTreeMap<(Revision, usize), &Arc<EventVi
 pub struct ViewAssembler {
     head: Option<ViewHead>,
     links: LinksView,
+    changes: Vec<Arc<ChangeView>>,
     sightings: Vec<Arc<EventView>>,
     nodes: OrdMap<NodeId, Arc<NodeView>>,
     services: OrdMap<ServiceName, Arc<ServiceView>>,
@@ -148,6 +153,7 @@ impl ViewAssembler {
     pub fn apply_item(&mut self, key: &ItemKey, json: &[u8]) -> Result<(), ItemError> {
         match key.0.as_str() {
             "head" => self.head = Some(decode_item(key, json)?),
+            "changes" => self.changes = decode_item(key, json)?,
             "links" => self.links = decode_item(key, json)?,
             "sightings" => self.sightings = decode_item(key, json)?,
             "node" => apply_row(&mut self.nodes, key.1.parse().ok(), key, json)?,
@@ -179,6 +185,7 @@ impl ViewAssembler {
             events: self.events.values().cloned().collect(),
             sightings: self.sightings.clone(),
             links: self.links.clone(),
+            changes: self.changes.clone(),
         })
     }
 }

@@ -2,6 +2,7 @@
 //! decides nothing; what waits and what comes next is the planner's report.
 
 mod builder;
+mod change_log;
 mod context;
 mod countdowns;
 mod deleted;
@@ -14,6 +15,7 @@ mod fencing;
 mod follow;
 mod gaps;
 mod headline;
+mod history;
 mod instances;
 mod isolation_stops;
 mod links;
@@ -22,6 +24,7 @@ mod messages;
 mod model;
 mod nodes;
 mod operations;
+mod outlook;
 mod program_output;
 mod quorum_status;
 mod releases;
@@ -38,15 +41,18 @@ use std::sync::Arc;
 
 pub use crate::event::Severity;
 pub use crate::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
+pub use crate::plan_report::{FailoverTrigger, LostInstance, NodeLoss};
 pub use crate::reach::LinkFault;
 pub use crate::view::context::ViewInput;
 pub use crate::view::fence_terms::{FenceTerms, fence_terms};
 pub use builder::ViewBuilder;
+pub use change_log::{ChangeView, operator_name};
 pub use deleted::{describe_deletion, format_days, left_data};
 pub use encryption::{encrypts, is_beyond_loopback, unencrypted_nodes};
 pub use fencing::{FenceMethodView, FenceRunView, FenceTestView, FencingView, MissingToolView};
 pub use follow::{FollowedRun, ServiceFollower, ServiceProgress};
 pub use headline::has_left_cluster;
+pub use history::{ClusterHistory, SAMPLE_INTERVAL};
 pub use links::{ArbiterRow, LinkRow, LinkVerdictView, LinksView, Rtt, SideView};
 pub use messages::format_count;
 pub use model::{
@@ -55,6 +61,7 @@ pub use model::{
     NodeView, NoteView, OperationKindView, OperationView, QuorumStatus, RecoveryView, ReplicaCounts,
     ServiceView, VersionView, WaitingView,
 };
+pub use outlook::{LoadSample, LogProgressView, Outlook, OutlookQuery};
 pub use program_output::{EscapeFilter, OutputItem, OutputLine};
 pub use releases::{UpgradeStatus, upgrade_status};
 pub use text::{clean_line, clean_lines, is_unsafe_in_terminal};
@@ -102,6 +109,7 @@ fn complete_view(sight: &ViewContext<'_>, standing: QuorumStatus, rows: &ViewRow
         links: links::links_view(sight, &standing),
         instances: rows.instances.clone(),
         events: event_views(look),
+        changes: rows.changes.clone(),
         standing,
     };
     view.verdict = headline::build_headline(sight, &view, &rows.totals);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::change_log::ChangeView;
 use super::fencing::{FenceRunView, FencingView};
 use super::links::LinksView;
 use crate::event::Severity;
@@ -49,6 +50,9 @@ pub struct ClusterView {
     /// What happened here and is in no log: a side without quorum writes none. Oldest first, bounded; their
     /// revision is 0.
     pub sightings: Vec<Arc<EventView>>,
+    /// The events, folded by what caused them. Newest first, bounded; an older release has none.
+    #[serde(default)]
+    pub changes: Vec<Arc<ChangeView>>,
     /// Who reaches whom.
     pub links: LinksView,
 }
@@ -314,6 +318,9 @@ pub struct VersionView {
     pub by: String,
     /// `deploy`, `scale`, `restart`.
     pub cause: String,
+    /// What was wanted then, unless that is what is wanted now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec: Option<Arc<ServiceSpec>>,
 }
 
 /// Counts of instances.

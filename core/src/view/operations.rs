@@ -49,12 +49,13 @@ pub(super) fn operation_view(
     };
     let mut row = match &operation.kind {
         OperationKind::Drain(drain) => {
-            let left = u64::from(sight.granted_to(&drain.node).claims);
+            // What comes to the node after the drain is none of its business.
+            let left = if running { u64::from(sight.granted_to(&drain.node).claims) } else { 0 };
             let total = u64::from(drain.total).max(left);
             let worst = latest_drain_end(sight, operation, drain.max_in_flight, &drain.node);
             OperationView {
                 target: drain.node.to_string(),
-                done: if running { total - left } else { u64::from(drain.total) },
+                done: total - left,
                 total,
                 worst_case_end: running.then_some(worst),
                 ..blank

@@ -51,6 +51,7 @@ pub(super) fn service_view(
                 at: version.at,
                 by: version.by.clone(),
                 cause: version.cause.clone(),
+                spec: (version.spec != record.spec).then(|| version.spec.clone()),
             })
             .collect(),
     }

@@ -16,6 +16,11 @@ impl ClusterView {
 
 impl ServiceView {
     pub(super) fn without_secrets(&self) -> Self {
-        Self { spec: Arc::new(self.spec.without_secrets()), ..self.clone() }
+        let mut shown = self.clone();
+        let older = shown.versions.iter_mut().filter_map(|version| version.spec.as_mut());
+        for spec in older.chain([&mut shown.spec]) {
+            *spec = Arc::new(spec.without_secrets());
+        }
+        shown
     }
 }

@@ -123,8 +123,7 @@ fn describe_cordoning(sight: &ViewContext<'_>, node: &NodeId) -> String {
     let Some(begun) = begun else { return String::new() };
     let ago = format_ago(sight.wall_age(begun.at));
     match &begun.by {
-        // Where he did it from is told by the event.
-        Some(by) => format!(" ({}, {ago})", by.split(" (").next().unwrap_or(by)),
+        Some(by) => format!(" ({}, {ago})", super::operator_name(by)),
         None => format!(" ({ago})"),
     }
 }

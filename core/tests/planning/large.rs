@@ -13,7 +13,7 @@ use crate::world::{World, node, slot};
 
 const NODES: u64 = 14;
 
-fn draw_cluster(random: &mut Random) -> World {
+pub fn draw_cluster(random: &mut Random) -> World {
     let mut world = World::new(&["n0"]);
     for number in 1..NODES {
         world.admit(&format!("n{number}"), |admission| {
@@ -28,7 +28,7 @@ fn draw_cluster(random: &mut Random) -> World {
     world
 }
 
-fn draw_service(random: &mut Random, number: u64) -> String {
+pub fn draw_service(random: &mut Random, number: u64) -> String {
     let placement = random.pick(&[
         "",
         "",

@@ -11,6 +11,7 @@ mod left_data;
 mod machines;
 mod membership;
 mod operations;
+mod outlook;
 mod preemption;
 mod previews;
 mod random;

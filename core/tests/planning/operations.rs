@@ -408,12 +408,14 @@ fn a_copy_whose_guard_is_silent_is_not_taken_for_a_failed_one() {
 }
 
 #[test]
-fn a_drain_after_a_cancelled_rollout_does_not_blame_the_new_version() {
+fn a_drain_after_a_dropped_rollout_does_not_blame_the_new_version() {
     let mut world = World::new(&["n1", "n2"]);
     world.deploy("name: db\n");
     world.settle();
     world.ask(Command::Restart { service: slot("db/0").service });
-    world.ask(Command::CancelOperation { operation: OperationId(1) });
+    // At the first levels a stop ends the rollout, and a start does not take it up again.
+    world.ask(Command::StopService { service: slot("db/0").service });
+    world.deploy("name: db\n");
     world.ask(Command::Drain { node: node(&world.at("db/0")), max_in_flight: 1 });
     let waits = world.waits("db/0");
     assert!(

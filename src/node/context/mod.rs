@@ -1,6 +1,7 @@
 //! The state that the parts of a running node share. Each field has one writer; locks are held for moments and never
 //! across an await.
 
+mod loss_forecasts;
 pub(super) mod node_reports;
 pub(super) mod onlookers;
 pub(super) mod reach_state;
@@ -17,7 +18,7 @@ use quorate_core::lease::{Lease, LeaseHolder, LeaseIssuer};
 use quorate_core::observation::{NodeReport, Observed, RaftObserved};
 use quorate_core::state::State;
 use quorate_core::units::BootMs;
-use quorate_core::view::{ClusterView, ViewBuilder};
+use quorate_core::view::{ClusterHistory, ClusterView, ViewBuilder};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::host;
@@ -60,6 +61,8 @@ pub(super) struct NodeContext {
     pub(super) views: watch::Sender<Arc<ClusterView>>,
     /// Held for as long as a view takes.
     pub(super) view_builder: Mutex<ViewBuilder>,
+    pub(super) history: Mutex<ClusterHistory>,
+    pub(super) loss_forecasts: Arc<tokio::sync::Mutex<loss_forecasts::LossForecasts>>,
     pub(super) onlookers: onlookers::Onlookers,
     pub(super) node_reports: Mutex<NodeReports>,
     /// As leader: told after each plan, so that watched nodes get what changed at once.

@@ -4,4 +4,5 @@ pub(super) mod audit_trail;
 pub(super) mod health_endpoints;
 pub(super) mod host_upkeep;
 pub(super) mod node_facts;
+pub(super) mod outlook;
 pub(super) mod view_publisher;

@@ -1,0 +1,59 @@
+//! What the death of one node would lead to.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::NodeId;
+
+/// The planner's answer to "what if this node died now?".
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct NodeLoss {
+    /// Too few voters would be left: nothing would start elsewhere.
+    pub costs_quorum: bool,
+    /// What would stop, the worst off first.
+    pub instances: Vec<LostInstance>,
+}
+
+/// An instance that the death of a node would stop.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostInstance {
+    /// As `SERVICE/ORDINAL`.
+    pub slot: String,
+    /// Where it would start again, if anywhere.
+    pub to: Option<NodeId>,
+    /// Why nowhere; empty if it has a place.
+    pub obstacle: String,
+    /// What has to happen before it starts again.
+    pub after: FailoverTrigger,
+    /// Would its state folder stay behind?
+    pub leaves_data: bool,
+}
+
+/// What lets an instance start elsewhere, from the harmless to the one that wakes somebody up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailoverTrigger {
+    /// It is not exclusive: the loss is enough.
+    Loss,
+    /// It runs on another node, and is stopped there for a more important one.
+    Preemption,
+    /// The node is fenced without being asked.
+    Fencing,
+    /// The node has been silent for so many milliseconds.
+    Silence(u64),
+    /// An operator fences the node, or attests that it is dead.
+    Operator,
+}
+
+impl LostInstance {
+    /// Would it run again without anybody's help?
+    pub fn is_replaced(&self) -> bool {
+        self.to.is_some() && self.after != FailoverTrigger::Operator
+    }
+}
+
+impl NodeLoss {
+    /// Would everything run again without anybody's help?
+    pub fn is_survived(&self) -> bool {
+        !self.costs_quorum && self.instances.iter().all(LostInstance::is_replaced)
+    }
+}

@@ -1,0 +1,250 @@
+//! Remembers ten minutes of loads and an hour of health, as one node saw them. Nothing is decided from it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::outlook::{LoadSample, Outlook, OutlookQuery};
+use crate::changes::{ChangeTracker, SlotInterest};
+use crate::event::{Event, Severity};
+use crate::ids::{NodeId, Revision, ServiceName, SlotId};
+use crate::observation::{
+    Health, InstancePhase, InstanceReport, NodeVerdict, Observed, SlotReport, Verdicts,
+};
+use crate::state::{OperationKind, State};
+use crate::units::{BootMs, CpuMillis, MemoryMib, Millis};
+
+/// Between two samples.
+pub const SAMPLE_INTERVAL: Millis = Millis(4_000);
+/// Samples in a graph of one, two, five and ten minutes. A young history takes the shortest that holds it.
+const GRAPH_SAMPLES: [u64; 4] = [15, 30, 75, 150];
+const MAX_SAMPLES: u64 = GRAPH_SAMPLES[3];
+/// A full graph moves on by a minute at a time: each move repaints all of it.
+const SCROLL_SAMPLES: u64 = 15;
+const SAMPLES_PER_PERIOD: u64 = 45;
+const HEALTH_PERIODS: u64 = 20;
+/// In a larger cluster the load of an instance is recorded from when somebody first asks for it.
+const MAX_RECORDED_SLOTS: usize = 1_000;
+
+/// What was recorded. Samples are numbered from the first.
+#[derive(Debug, Default)]
+pub struct ClusterHistory {
+    began_ms: Option<u64>,
+    newest: u64,
+    nodes: BTreeMap<NodeId, LoadSeries>,
+    slots: BTreeMap<SlotId, LoadSeries>,
+    /// For each period in which the cluster was seen: the services that were not well.
+    periods: BTreeMap<u64, BTreeMap<ServiceName, Severity>>,
+    /// The period in which each service was first seen.
+    first_seen: BTreeMap<ServiceName, u64>,
+    seen_revision: Option<Revision>,
+    tracker: ChangeTracker,
+}
+
+#[derive(Debug, Default)]
+struct LoadSeries(VecDeque<(u32, LoadSample)>);
+
+impl LoadSeries {
+    fn add_sample(&mut self, number: u64, cpu: CpuMillis, memory: MemoryMib, network_bps: u64) {
+        let narrow = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+        if self.0.len() as u64 >= MAX_SAMPLES {
+            self.0.pop_front();
+        }
+        self.0.push_back((
+            narrow(number),
+            LoadSample { cpu: cpu.0, memory: narrow(memory.0), network: narrow(network_bps / 1_024) },
+        ));
+    }
+
+    fn samples_between(&self, first: u64, last: u64) -> Vec<Option<LoadSample>> {
+        let mut samples = vec![None; (last + 1 - first) as usize];
+        for (number, sample) in self.0.iter().filter(|(number, _)| u64::from(*number) >= first) {
+            samples[(u64::from(*number) - first) as usize] = Some(*sample);
+        }
+        samples
+    }
+}
+
+impl SlotInterest for ClusterHistory {
+    fn is_same_report(one: &SlotReport, other: &SlotReport) -> bool {
+        one.is_same_status(other)
+    }
+
+    fn needs_attention(state: &State, _: &Observed, slot: &SlotId) -> bool {
+        has_failed_for_good(state, slot)
+    }
+}
+
+/// What a slot runs on the nodes that are heard.
+fn heard_instances<'a>(
+    state: &'a State,
+    observed: &'a Observed,
+    verdicts: &'a Verdicts,
+    slot: &'a SlotId,
+) -> impl Iterator<Item = &'a InstanceReport> {
+    let claims = state.slots.get(slot).into_iter().flat_map(|record| &record.claims);
+    claims.filter(|claim| is_heard(observed, verdicts, &claim.node)).filter_map(|claim| {
+        let instance = observed.nodes.get(&claim.node)?.report.slots.get(slot)?.instance.as_ref()?;
+        (instance.id.token == claim.token).then_some(instance)
+    })
+}
+
+fn is_heard(observed: &Observed, verdicts: &Verdicts, node: &NodeId) -> bool {
+    *node == observed.me || verdicts.nodes.get(node) == Some(&NodeVerdict::Alive)
+}
+
+impl ClusterHistory {
+    /// Takes the sample that was due at this moment. One is due every [`SAMPLE_INTERVAL`].
+    pub fn record_sample(&mut self, due: BootMs, state: &State, observed: &Observed, verdicts: &Verdicts) {
+        let since = due.0.saturating_sub(*self.began_ms.get_or_insert(due.0));
+        self.newest = self.newest.max((since + SAMPLE_INTERVAL.0 / 2) / SAMPLE_INTERVAL.0);
+        // Without a quorum behind the leader, reports are memories: the history has a gap there.
+        if observed.raft.quorum_ack_age.is_some_and(|age| age <= state.cluster.settings.terms.lease) {
+            self.record_loads(state, observed, verdicts);
+            self.record_health(state, observed, verdicts);
+        }
+    }
+
+    fn record_loads(&mut self, state: &State, observed: &Observed, verdicts: &Verdicts) {
+        self.nodes.retain(|node, _| state.nodes.contains_key(node));
+        for (node, heard) in observed.nodes.iter().filter(|(node, _)| is_heard(observed, verdicts, node)) {
+            let usage = heard.report.usage;
+            let network = usage.network_in_bps.saturating_add(usage.network_out_bps);
+            self.nodes.entry(node.clone()).or_default().add_sample(
+                self.newest,
+                usage.cpu_used,
+                usage.memory_used,
+                network,
+            );
+        }
+        self.slots.retain(|slot, _| state.slots.contains_key(slot));
+        if state.slots.len() <= MAX_RECORDED_SLOTS {
+            state.slots.keys().for_each(|slot| self.begin_series(slot));
+        }
+        for (slot, series) in &mut self.slots {
+            if let Some(InstanceReport { usage, .. }) =
+                heard_instances(state, observed, verdicts, slot).last()
+            {
+                series.add_sample(
+                    self.newest,
+                    usage.cpu,
+                    usage.memory,
+                    usage.network_in_bps.saturating_add(usage.network_out_bps),
+                );
+            }
+        }
+    }
+
+    fn begin_series(&mut self, slot: &SlotId) {
+        if !self.slots.contains_key(slot) {
+            if self.slots.len() >= 2 * MAX_RECORDED_SLOTS {
+                self.slots.pop_first();
+            }
+            self.slots.insert(slot.clone(), LoadSeries::default());
+        }
+    }
+
+    fn record_health(&mut self, state: &State, observed: &Observed, verdicts: &Verdicts) {
+        let period = self.newest / SAMPLES_PER_PERIOD;
+        for service in self.tracker.find_changes::<Self>(state, observed, verdicts).services {
+            if state.services.contains_key(&service) {
+                self.first_seen.entry(service).or_insert(period);
+            } else {
+                self.first_seen.remove(&service);
+            }
+        }
+        self.periods.retain(|old, _| old + HEALTH_PERIODS > period);
+        let troubles = self.periods.entry(period).or_default();
+        let mut note = |service: &ServiceName, level: Severity| {
+            let worst = troubles.entry(service.clone()).or_insert(level);
+            *worst = level.max(*worst);
+        };
+
+        // Most failovers are over between two samples; their events remain.
+        let seen = self.seen_revision.replace(state.revision).unwrap_or(state.revision);
+        for record in state.events.iter().rev().take_while(|record| record.revision > seen) {
+            if let Event::ClaimEnded { slot, .. } | Event::RunEnded { slot, .. } = &record.event {
+                note(&slot.service, record.severity().max(Severity::Notice));
+            }
+        }
+
+        let mut missing: BTreeMap<&ServiceName, u32> = BTreeMap::new();
+        let planned = services_in_operations(state);
+        for slot in self.tracker.unsteady_slots() {
+            if has_failed_for_good(state, slot)
+                || (state.is_slot_wanted(slot) && !is_up_or_coming(state, observed, verdicts, slot, seen))
+            {
+                *missing.entry(&slot.service).or_default() += 1;
+            }
+        }
+        for (service, count) in missing {
+            let is_down = state.services.get(service).is_some_and(|record| count >= record.wanted_count());
+            let level = if is_down { Severity::Critical } else { Severity::Warning };
+            note(service, if count == 1 && planned.contains(service) { Severity::Notice } else { level });
+        }
+    }
+
+    /// An outlook with the history of what is asked for.
+    pub fn look_back(&mut self, query: &OutlookQuery) -> Outlook {
+        query.slots.iter().for_each(|slot| self.begin_series(slot));
+        let samples = GRAPH_SAMPLES.into_iter().find(|samples| self.newest < *samples).unwrap_or(MAX_SAMPLES);
+        let first = (self.newest + 1).saturating_sub(samples).next_multiple_of(SCROLL_SAMPLES);
+        let shown = |series: &LoadSeries| series.samples_between(first, self.newest);
+        Outlook {
+            sample_ms: SAMPLE_INTERVAL.0,
+            graph_samples: samples as usize,
+            node_loads: query
+                .nodes
+                .iter()
+                .filter_map(|node| Some((node.clone(), shown(self.nodes.get(node)?))))
+                .collect(),
+            instance_loads: query
+                .slots
+                .iter()
+                .filter_map(|slot| Some((slot.to_string(), shown(self.slots.get(slot)?))))
+                .collect(),
+            health: query.services.iter().map(|service| (service.clone(), self.health_of(service))).collect(),
+            ..Outlook::default()
+        }
+    }
+
+    fn health_of(&self, service: &ServiceName) -> Vec<Option<Severity>> {
+        let health = |ago: u64| {
+            let period = (self.newest / SAMPLES_PER_PERIOD).checked_sub(ago)?;
+            let level = self.periods.get(&period)?.get(service).copied().unwrap_or(Severity::Ok);
+            (*self.first_seen.get(service)? <= period).then_some(level)
+        };
+        (0..HEALTH_PERIODS).rev().map(health).collect()
+    }
+}
+
+/// Is it healthy, in its first start, or only just asked for?
+fn is_up_or_coming(
+    state: &State,
+    observed: &Observed,
+    verdicts: &Verdicts,
+    slot: &SlotId,
+    seen: Revision,
+) -> bool {
+    let is_starting = |instance: &InstanceReport| match instance.phase {
+        InstancePhase::Starting => instance.restarts == 0,
+        InstancePhase::Running => instance.restarts == 0 && instance.health == Health::Starting,
+        _ => false,
+    };
+    state.slots.get(slot).is_none_or(|record| record.changed > seen)
+        || heard_instances(state, observed, verdicts, slot)
+            .any(|instance| instance.is_healthy() || is_starting(instance))
+}
+
+fn services_in_operations(state: &State) -> BTreeSet<&ServiceName> {
+    let running = state.operations.values().filter(|operation| operation.ended.is_none());
+    running
+        .filter_map(|operation| match &operation.kind {
+            OperationKind::Migration(migration) => Some(&migration.slot.service),
+            OperationKind::Rollout(rollout) => Some(&rollout.service),
+            OperationKind::Drain(_) | OperationKind::Fence(_) => None,
+        })
+        .collect()
+}
+
+fn has_failed_for_good(state: &State, slot: &SlotId) -> bool {
+    state.finished_run(slot).is_some_and(|run| !run.is_finished_well())
+}

@@ -1,0 +1,179 @@
+//! What the cockpit's first screen is made of: the forecast of a loss, the history, and the folded changes.
+
+use quorate_core::command::Command;
+use quorate_core::detect::detect;
+use quorate_core::plan::Planner;
+use quorate_core::units::{CpuMillis, Millis, WallMs};
+use quorate_core::view::{
+    ClusterHistory, ClusterKind, ClusterView, FailoverTrigger, NodeLoss, OutlookQuery, Severity, ViewInput,
+    view,
+};
+
+use crate::large::{draw_cluster, draw_service};
+use crate::random::Random;
+use crate::world::{World, node, slot};
+
+fn forecast(planner: &mut Planner, world: &World, name: &str) -> NodeLoss {
+    planner
+        .forecast_loss(&world.state, &world.observed, &detect(&world.observed, &world.state), &node(name))
+        .unwrap()
+}
+
+fn view_of(world: &World) -> ClusterView {
+    view(&ViewInput {
+        state: &world.state,
+        observed: &world.observed,
+        verdicts: &detect(&world.observed, &world.state),
+        waiting: &world.plan().waiting,
+        waiting_age: Millis(0),
+        removed: false,
+        lease: None,
+        at: WallMs(world.observed.now.0),
+        kind: ClusterKind::Real,
+        previous: None,
+    })
+}
+
+fn with_db_on_n2(more: &str) -> World {
+    let mut world = World::new(&["n1", "n2", "n3"]);
+    world.deploy(&format!("name: db\nexclusive: true\nplacement: {{affinity: [{{constraint: \"node == n2\", weight: 50}}]}}\n{more}"));
+    world.settle();
+    world
+}
+
+#[test]
+fn what_is_foretold_of_a_loss_is_what_happens() {
+    let (mut placed, mut homeless) = (0, 0);
+    for seed in 0..6 {
+        let (mut random, mut planner) = (Random(seed), Planner::default());
+        let mut world = draw_cluster(&mut random);
+        (0..6 + 3 * seed).for_each(|at| {
+            world.deploy(&format!("{}exclusive: {}\n", draw_service(&mut random, at), at % 2 == 0));
+        });
+        world.settle();
+        // One planner answers for all nodes, and must keep nothing of the death before.
+        assert!(!forecast(&mut planner, &world, "n0").costs_quorum);
+        let loss = forecast(&mut planner, &world, "n3");
+        assert_eq!(loss, forecast(&mut Planner::default(), &world, "n3"));
+        world.lose("n3");
+        world.settle();
+        world.ask(Command::AttestDead { node: node("n3"), reason: "seen".to_owned() });
+        world.settle();
+        for instance in loss.instances {
+            let claims = &world.state.slots.get(&slot(&instance.slot)).unwrap().claims;
+            assert_eq!(
+                claims.last().map(|claim| &claim.node),
+                instance.to.as_ref(),
+                "seed {seed}: {instance:?}"
+            );
+            *if instance.to.is_some() { &mut placed } else { &mut homeless } += 1;
+        }
+    }
+    assert!(placed > 0 && homeless > 0, "{placed} placed, {homeless} homeless");
+}
+
+#[test]
+fn a_loss_that_needs_an_operator_or_costs_the_quorum_is_not_survived() {
+    let loss = |world: &World| forecast(&mut Planner::default(), world, "n2");
+    let mut world = with_db_on_n2("");
+    assert_eq!(
+        (loss(&world).instances[0].after, loss(&world).is_survived()),
+        (FailoverTrigger::Operator, false)
+    );
+    world.facts("n2", |facts| facts.armed = true);
+    assert!(matches!(loss(&world).instances[0].after, FailoverTrigger::Silence(_)));
+
+    let mut world = with_db_on_n2("priority: critical\n");
+    world.facts("n2", |facts| facts.armed = true);
+    assert!(!loss(&world).is_survived());
+    world.fence_method("n2");
+    world.set("fencing.auto", "on");
+    assert_eq!(
+        (loss(&world).instances[0].after, loss(&world).is_survived()),
+        (FailoverTrigger::Fencing, true)
+    );
+    world.lose("n3");
+    assert!(loss(&world).costs_quorum);
+}
+
+#[test]
+fn history_keeps_ten_minutes_of_load_and_an_hour_of_health() {
+    let (mut world, mut history) = (with_db_on_n2(""), ClusterHistory::default());
+    let query = OutlookQuery {
+        nodes: vec![node("n2")],
+        services: vec![slot("db/0").service],
+        slots: vec![slot("db/0")],
+    };
+    let mut record = |world: &mut World, samples: u32| {
+        for _ in 0..samples {
+            world.pass(4_000);
+            history.record_sample(
+                world.observed.now,
+                &world.state,
+                &world.observed,
+                &detect(&world.observed, &world.state),
+            );
+        }
+        history.look_back(&query)
+    };
+    world.instance_on("n2", "db/0", |instance| instance.usage.cpu = CpuMillis(250));
+    let young = record(&mut world, 2);
+    assert_eq!((young.graph_samples, young.instance_loads["db/0"][1].unwrap().cpu), (15, 250));
+
+    record(&mut world, 48);
+    world.lose("n2");
+    let lost = record(&mut world, 3);
+    assert_eq!(lost.health[&query.services[0]][17..], [None, Some(Severity::Ok), Some(Severity::Critical)]);
+    assert_eq!(lost.node_loads[&node("n2")].last(), Some(&None));
+
+    world.ask(Command::AttestDead { node: node("n2"), reason: "seen".to_owned() });
+    world.settle();
+    let old = record(&mut world, 950);
+    assert_eq!(old.health[&query.services[0]], [Some(Severity::Ok); 20]);
+    assert!((136..=150).contains(&old.instance_loads["db/0"].iter().flatten().count()));
+}
+
+#[test]
+fn the_steps_of_one_cause_are_one_change() {
+    let mut world = with_db_on_n2("");
+    world.lose("n2");
+    world.ask(Command::AttestDead { node: node("n2"), reason: "seen".to_owned() });
+    world.settle();
+    let service = slot("db/0").service;
+    for command in [Command::Restart { service }, Command::Drain { node: node("n1"), max_in_flight: 1 }] {
+        world.ask(command);
+        world.settle();
+    }
+    let told: Vec<String> = view_of(&world)
+        .changes
+        .iter()
+        .map(|change| format!("{} | {}", change.what, change.outcome))
+        .collect();
+    let wanted = [
+        "drained n1 | 1 instance moved",
+        "restarted db | 1 of 1 replaced",
+        "n2 was attested dead: seen | ",
+        "n2 was lost | db/0 to n1",
+        "deployed db, version 1 | db/0 to n2",
+    ];
+    assert_eq!(told[..5], wanted);
+
+    world.ask(Command::Uncordon { node: node("n1") });
+    world.deploy("name: web\nreplicas: 6\n");
+    world.settle();
+    let drain =
+        view_of(&world).operations.values().find(|operation| operation.target == "n1").cloned().unwrap();
+    assert_eq!((drain.done, drain.total), (1, 1), "a drain does not change after its end");
+}
+
+#[test]
+fn a_viewer_sees_no_secret_of_an_older_version() {
+    let mut world = World::new(&["n1"]);
+    for password in ["first-password", "second-password"] {
+        world.ask(world.deploy_whole(&format!(
+            "name: web\nspec: {{command: [run], environment: {{KEY: {password}}}}}\n"
+        )));
+    }
+    let has_it = |view: ClusterView| serde_json::to_string(&view).unwrap().contains("first-password");
+    assert!(has_it(view_of(&world)) && !has_it(view_of(&world).without_secrets()));
+}

@@ -1,0 +1,79 @@
+//! What the death of each node would lead to, worked out while somebody asks and kept until the cluster changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_core::ids::{NodeId, RaftId};
+use quorate_core::observation::{NodeVerdict, Observed, Verdicts};
+use quorate_core::plan::Planner;
+use quorate_core::settings::ClusterSettings;
+use quorate_core::state::State;
+use quorate_core::view::{NodeLoss, Outlook};
+
+/// One question begins no further forecast after this; the next question goes on.
+const TIME_PER_QUESTION: Duration = Duration::from_millis(100);
+/// Engines and fence tools come and go without a trace in State, so each forecast is made again after this.
+const MAX_AGE: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(in crate::node) struct LossForecasts {
+    planner: Planner,
+    known: BTreeMap<NodeId, (Instant, Arc<NodeLoss>)>,
+    /// What they were last made from, and since when that holds.
+    source: Option<(ForecastSource, Instant)>,
+}
+
+#[derive(PartialEq)]
+struct ForecastSource {
+    tables: [u64; 3],
+    settings: ClusterSettings,
+    voters: Vec<RaftId>,
+    doubted: Vec<NodeId>,
+}
+
+impl LossForecasts {
+    /// Adds the forecasts to an outlook. Those of the `wanted` nodes are made first, and given in full.
+    pub fn complete_outlook(
+        &mut self,
+        outlook: &mut Outlook,
+        wanted: &[NodeId],
+        state: &State,
+        observed: &Observed,
+        verdicts: &Verdicts,
+    ) {
+        let began = Instant::now();
+        let doubted = verdicts.nodes.iter().filter(|(_, verdict)| **verdict != NodeVerdict::Alive);
+        let source = ForecastSource {
+            tables: [state.nodes.hash(), state.services.hash(), state.slots.hash()],
+            settings: state.cluster.settings.clone(),
+            voters: observed.raft.voters.clone(),
+            doubted: doubted.map(|(node, _)| node.clone()).collect(),
+        };
+        self.source.take_if(|(old, _)| *old != source);
+        let changed = self.source.get_or_insert((source, began)).1;
+        let is_alive = |node: &NodeId| state.nodes.get(node).is_some_and(|record| !record.is_lost());
+        self.known.retain(|node, _| is_alive(node));
+
+        let made = |node| self.known.get(node).map(|(made, _)| *made);
+        let mut due: Vec<_> =
+            state.nodes.keys().filter(|node| is_alive(node)).map(|node| (made(node), node)).collect();
+        due.retain(|(made, _)| made.is_none_or(|made| made < changed || made + MAX_AGE < began));
+        due.sort_by_cached_key(|(made, node)| (*made >= Some(changed), !wanted.contains(node), *made));
+        for (made, node) in due {
+            if began.elapsed() < TIME_PER_QUESTION {
+                let loss = self.planner.forecast_loss(state, observed, verdicts, node);
+                self.known.extend(loss.map(|loss| (node.clone(), (began, Arc::new(loss)))));
+            } else if made < Some(changed) {
+                outlook.outdated_losses.push(node.clone());
+            }
+        }
+        outlook.outdated_losses.sort();
+        for (node, (_, loss)) in &self.known {
+            let worst = || {
+                Arc::new(NodeLoss { instances: loss.instances.iter().take(1).cloned().collect(), ..**loss })
+            };
+            outlook.losses.insert(node.clone(), if wanted.contains(node) { loss.clone() } else { worst() });
+        }
+    }
+}
