@@ -11,44 +11,41 @@ Set TypingSpeed 60ms
 
 Type "quorate demo"
 Enter
-Wait+Screen@120s /HEALTHY/
+Wait+Screen@120s /Any one node may die/
+Sleep 5s
+
+# A service with 300 MiB of state moves to the next column, after the plan.
+Type "jj"
+Sleep 2s
+Type "m"
+Right
+Wait+Screen@30s /moves from/
+Sleep 3s
+Type "y"
+Wait+Screen@120s /MiB copied/
 Sleep 3s
 
-# The nodes, and one of them killed with -9.
+# The nodes, and one of them killed with -9: its fencing, and its services somewhere else.
 Type "2"
-Wait+Screen@30s /holds its lease/
-Sleep 1s
-Type "/n1"
+Wait+Screen@30s /IF IT DIED NOW/
+Sleep 3s
+Type "1:kill n1"
 Enter
-Type "K"
-Wait+Screen@30s /kill -9 this node/
-Sleep 1s
-Type "k"
 Wait+Screen@30s /kill node n1 of the demo/
 Sleep 3s
 Type "y"
-
-# Its verdict, its fencing, and its services somewhere else.
-Type "1"
-Wait+Screen@60s /n1 is lost/
-Sleep 3s
-Type "4"
-Wait+Screen@60s /ended/
-Sleep 3s
+Wait+Screen@60s /n1 dead/
+Sleep 5s
 
 # Back again.
-Type "2"
-Type "K"
-Wait+Screen@30s /start a killed node/
-Type "r"
-Wait+Screen@60s /restart node n1/
-Type "1"
-Wait+Screen@60s /All 3 nodes are alive/
+Type ":restart n1"
+Enter
+Wait+Screen@30s /restart node n1/
+Type "y"
+Wait+Screen@60s /came back/
 Sleep 3s
 
-# What a question looks like, and the end of the demo with all it started.
-Type "3"
-Wait+Screen@30s /batch/
+# Why something runs, and the end of the demo with all it started.
 Type "w"
 Wait+Screen@30s /BECAUSE/
 Sleep 3s

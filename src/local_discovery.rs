@@ -108,6 +108,11 @@ pub fn config_home() -> Option<PathBuf> {
     directories::ProjectDirs::from("", "", "quorate").map(|dirs| dirs.config_dir().to_path_buf())
 }
 
+/// Where the cockpit keeps the operator's place, if this account has a home.
+pub fn cockpit_memory_file() -> Option<PathBuf> {
+    config_home().map(|_| state_home().join("cockpit.json"))
+}
+
 /// Is this a node's data directory?
 pub fn is_node_dir(dir: &Path) -> bool {
     dir.join("identity").exists()

@@ -98,6 +98,7 @@ if required netns; then
 fi
 command -v ip >/dev/null && command -v nft >/dev/null || absent netns "ip or nft is missing; install iproute2 and nftables"
 [ "$(id -u)" = 0 ] || absent netns "only root may make network namespaces"
+command -v tmux >/dev/null || apt_install tmux || { echo "tests/all.sh: tmux is missing; install it" >&2; exit 1; }
 has_faketime() { compgen -G "/usr/lib/*/faketime/libfaketime.so.1" >/dev/null; }
 if { required faketime || [ "$ci" = true ]; } && ! has_faketime; then
   apt_install libfaketime || true

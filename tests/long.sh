@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The long forms of five tests. Two run on real hosts with real cuts: root, iproute2 and nftables are needed.
+# The long forms of six tests. Two run on real hosts with real cuts: root, iproute2 and nftables are needed.
 #
 #   tests/long.sh seeds [COUNT]               simulated clusters, from a seed that is drawn now; 10,000 clusters
 #   tests/long.sh rounds [ROUNDS]             a cluster split three to two, with random timings; 50 rounds
@@ -7,6 +7,7 @@
 #   tests/long.sh upgrades [ROUNDS]           a cluster at work, changed from the released program to this one and back;
 #                                             10 rounds
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
+#   tests/long.sh keys [SECONDS]              drawn keys, clicks, pastes and sizes in the cockpit; 3600 seconds
 #
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own; QUORATE_KEEP=1 keeps the
 # folder of a run that failed.
@@ -39,6 +40,12 @@ case "${1:-}" in
     export QUORATE_DEPLOYS="${2:-200}"
     binary=cluster part=
     test=deploy_wait::what_deploy_wait_says_is_what_an_observer_of_the_processes_sees
+    ;;
+  keys)
+    export QUORATE_SECONDS="${2:-3600}" QUORATE_SEED="${QUORATE_SEED:-$RANDOM}"
+    QUORATE_ROUNDS=500 cargo test --workspace --test screens -- drawn::
+    binary=cockpit part=
+    test=attached::drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal
     ;;
   *)
     sed -n 's/^# \{0,1\}//p' "$0" | sed 1d >&2

@@ -2,6 +2,8 @@
 //! write when its leader is killed; how much a start takes on top of the engine's own time; and what idle nodes and large
 //! clusters take. Machines are noisy, so the rounds of both are interleaved and the ratio is what counts.
 
+mod cockpit;
+mod cockpit_terminal;
 mod cpu_meter;
 mod etcd;
 mod failover;
@@ -26,6 +28,7 @@ use quorate_core::state::limits;
 use quorate_core::units::Millis;
 use serde::Serialize;
 
+pub use self::cockpit::BenchCockpitArgs;
 use self::load::{KvCall, LoadRound};
 use self::quorate_cluster::{ClusterProgram, QuorateCluster};
 use self::report::{BenchTarget, KvReport};
@@ -53,6 +56,8 @@ pub enum BenchCommand {
     Cluster(BenchClusterArgs),
     /// The processor time of three nodes that have nothing to do
     Idle(IdleArgs),
+    /// The cockpit: frames over a large cluster; answers to keys and idle bytes on a terminal
+    Cockpit(BenchCockpitArgs),
 }
 
 /// How large the played cluster is.
@@ -248,6 +253,9 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
             let report = runtime
                 .block_on(failover::measure_failover(&args.profile, args.rounds, program).boxed_local())?;
             print_report(&report, output, failover::FailoverReport::format_text)
+        }
+        BenchCommand::Cockpit(args) => {
+            print_report(&cockpit::measure_cockpit(&args)?, output, cockpit::CockpitReport::format_text)
         }
         BenchCommand::Scale(args) => {
             let sizes: Vec<usize> = args.nodes.iter().map(|&nodes| nodes.into()).collect();

@@ -21,6 +21,13 @@ pub(super) fn median(all: &[f64]) -> f64 {
     sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or_default()
 }
 
+/// The median and the 99th percentile.
+pub(super) fn percentiles(mut all: Vec<f64>) -> [f64; 2] {
+    all.sort_by(f64::total_cmp);
+    [50, 99]
+        .map(|percent| all.get((all.len() * percent).div_ceil(100).saturating_sub(1)).copied().unwrap_or(0.0))
+}
+
 /// The measurements of the key-value benchmark.
 pub(super) struct KvReport {
     size: usize,

@@ -130,7 +130,7 @@ fn measure_size(nodes: usize, per_node: usize) -> anyhow::Result<ScaleRow> {
     })
 }
 
-fn to_ms(took: Duration) -> f64 {
+pub(super) fn to_ms(took: Duration) -> f64 {
     took.as_secs_f64() * 1_000.0
 }
 
@@ -143,7 +143,11 @@ fn median_ms(times: usize, mut work: impl FnMut()) -> f64 {
     median(&took.collect::<Vec<_>>())
 }
 
-fn view_of(cluster: &ModelCluster, builder: &mut ViewBuilder, previous: Option<&ClusterView>) -> ClusterView {
+pub(super) fn view_of(
+    cluster: &ModelCluster,
+    builder: &mut ViewBuilder,
+    previous: Option<&ClusterView>,
+) -> ClusterView {
     let verdicts = detect(&cluster.observed, &cluster.state);
     builder.next_view(&ViewInput {
         state: &cluster.state,
@@ -209,13 +213,13 @@ fn measure_reconcile(cluster: &ModelCluster) -> f64 {
 
 /// The leader's time for one change.
 #[derive(Default)]
-struct LeaderWork {
+pub(super) struct LeaderWork {
     planning: Duration,
     applying: Duration,
 }
 
 /// Plans and applies until nothing is left to do; the nodes that were granted something report it.
-fn settle_cluster(cluster: &mut ModelCluster) -> anyhow::Result<LeaderWork> {
+pub(super) fn settle_cluster(cluster: &mut ModelCluster) -> anyhow::Result<LeaderWork> {
     let mut work = LeaderWork::default();
     for _ in 0..MOST_PASSES {
         let begun = Instant::now();

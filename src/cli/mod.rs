@@ -56,6 +56,12 @@ pub struct Cli {
     /// Open the cockpit over the cluster of the node there (HOST:PORT of its gRPC port)
     #[arg(long, value_name = "ENDPOINT", value_delimiter = ',')]
     attach: Vec<String>,
+    /// Open a cockpit from which nothing can be changed
+    #[arg(long)]
+    read_only: bool,
+    /// Print a screen of the cockpit as plain lines, for pipes and screen readers
+    #[arg(long, value_name = "SCREEN", num_args = 0..=1, default_missing_value = "home", value_parser = quorate_tui::PLAIN_SCREENS)]
+    plain: Option<String>,
     #[command(subcommand)]
     command: Option<CliCommand>,
 }
@@ -234,9 +240,20 @@ pub fn run() -> ExitCode {
 }
 
 fn run_command(cli: Cli, token: Option<OsString>) -> Result<u8, ApiError> {
-    let Cli { global, attach, command } = cli;
+    let Cli { mut global, attach, read_only, plain, command } = cli;
     match command {
-        None => open_cockpit(global, attach),
+        None => {
+            global.endpoint.extend(attach);
+            match plain.as_deref().or(crate::cockpit::local_node::is_dumb_terminal().then_some("home")) {
+                Some(screen) => block_on(show::print_plain(&global, screen).boxed_local()).map(|()| 0),
+                None => open_cockpit(&global, read_only),
+            }
+        }
+        Some(_) if read_only || plain.is_some() => Err(ApiError::new(
+            ErrorCode::Usage,
+            "--read-only and --plain are for the cockpit, not for a command",
+            "leave out the command, or the option",
+        )),
         Some(CliCommand::Local(command)) => run_local_command(command, global, token),
         Some(CliCommand::Ask(command)) => {
             // Behind a pointer, or all of it would be compiled once for each way in which a runtime can run it.
@@ -317,12 +334,12 @@ fn parse_service_name(text: &str) -> Result<String, String> {
 }
 
 /// Opens the cockpit: over the nodes that are named, or over this host's own node.
-fn open_cockpit(mut global: GlobalArgs, attach: Vec<String>) -> Result<u8, ApiError> {
-    global.endpoint.extend(attach);
+fn open_cockpit(global: &GlobalArgs, is_read_only: bool) -> Result<u8, ApiError> {
     let is_elsewhere = global.context.is_some()
         || (!local_discovery::is_node_dir(&local_discovery::default_data_dir())
             && login::KnownCluster::newest().is_some());
-    if global.endpoint.is_empty() && (global.data_dir.is_some() || !is_elsewhere) {
+    // Who only looks starts no node.
+    if !is_read_only && global.endpoint.is_empty() && (global.data_dir.is_some() || !is_elsewhere) {
         let dir = global.data_dir.clone().unwrap_or_else(local_discovery::default_data_dir);
         // A mistyped name must not make a cluster: only the default directory is made if it is missing.
         let own = global.data_dir.is_none() || local_discovery::is_node_dir(&dir);
@@ -330,7 +347,7 @@ fn open_cockpit(mut global: GlobalArgs, attach: Vec<String>) -> Result<u8, ApiEr
             return crate::cockpit::local_node::attach_to_local_node(&dir).map(|()| 0);
         }
     }
-    let (endpoints, secret) = client::resolve_access(&global)?;
+    let (endpoints, secret) = client::resolve_access(global)?;
     let secret = secret.ok_or_else(|| {
         ApiError::new(
             ErrorCode::Denied,
@@ -338,7 +355,7 @@ fn open_cockpit(mut global: GlobalArgs, attach: Vec<String>) -> Result<u8, ApiEr
             "name its file with --secret-file, or a node's directory with --data-dir",
         )
     })?;
-    crate::cockpit::local_node::attach_to_nodes(endpoints, secret).map(|()| 0)
+    crate::cockpit::local_node::attach_to_nodes(endpoints, secret, is_read_only).map(|()| 0)
 }
 
 async fn run_cluster_command(global: &GlobalArgs, command: ClusterCommand) -> Result<(), ApiError> {
@@ -429,6 +446,34 @@ mod tests {
         assert_eq!(parse_count("12"), Ok(12));
         for wrong in ["+2", "2.5", "", "two", "99999999999"] {
             assert!(parse_count(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_lines_that_the_cockpit_shows_are_commands_and_a_reason_stays_text() {
+        use quorate_core::command::Command;
+        let (node, slot): (quorate_core::ids::NodeId, SlotId) =
+            ("n1".parse().unwrap(), "web/0".parse().unwrap());
+        let reason = "-it's $(echo off) \"now\"";
+        for command in [
+            Command::Drain { node: node.clone(), max_in_flight: 2 },
+            Command::Cordon { node: node.clone(), on: true },
+            Command::Uncordon { node: node.clone() },
+            Command::Fence { node: node.clone(), reason: reason.to_owned() },
+            Command::AttestDead { node: node.clone(), reason: reason.to_owned() },
+            Command::Scale { service: slot.service.clone(), replicas: 5 },
+            Command::DeployServices { specs: Vec::new() },
+            Command::CancelOperation { operation: quorate_core::ids::OperationId(7) },
+            Command::Migrate { slot, to: Some(node), parent: None },
+        ] {
+            let line = quorate_tui::shell_line(&command).unwrap();
+            let words = std::process::Command::new("sh")
+                .args(["-c", &format!("printf '%s\\n' {line}")])
+                .output()
+                .unwrap();
+            let words = String::from_utf8(words.stdout).unwrap();
+            assert!(Cli::try_parse_from(words.lines()).is_ok(), "{line}");
+            assert_eq!(words.contains("--reason"), words.contains(reason), "{line}");
         }
     }
 

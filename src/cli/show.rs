@@ -83,6 +83,21 @@ pub(super) async fn fetch_view(client: &mut ApiClient, local: bool) -> Result<Fe
     Ok(FetchedView { view, source, age_ms: origin.age_ms })
 }
 
+/// A screen of the cockpit as lines. Like the cockpit it works without a quorum, and without an outlook.
+pub(super) async fn print_plain(global: &super::GlobalArgs, screen: &str) -> Result<(), ApiError> {
+    let client = &mut ApiClient::from_options(global)?;
+    let view = fetch_view(client, true).await?.view;
+    let nodes = view.nodes.keys().take(quorate_tui::PLAIN_LOSSES).map(ToString::to_string).collect();
+    let request = &proto::GetOutlookRequest { nodes, ..Default::default() };
+    let outlook = client
+        .call(
+            |connection| async move { ViewServiceClient::new(connection).get_outlook(request.clone()).await },
+        )
+        .await;
+    let outlook = outlook.ok().and_then(|answer| serde_json::from_slice(&answer.json).ok());
+    print(&quorate_tui::plain_text(screen, &view, &outlook.unwrap_or_default()))
+}
+
 pub(super) async fn print_list(
     client: &mut ApiClient,
     output: OutputFormat,

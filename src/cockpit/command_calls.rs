@@ -4,11 +4,12 @@ use quorate_core::command::Command;
 use tonic::{Response, Status};
 
 use crate::api::proto::node_service_client::NodeServiceClient;
+use crate::api::proto::planned_change::Change;
 use crate::api::proto::service_service_client::ServiceServiceClient;
 use crate::api::proto::{
     AttestNodeRequest, CancelOperationRequest, CordonNodeRequest, DeployServiceRequest, DrainNodeRequest,
-    FenceNodeRequest, LeaveNodeRequest, MigrateServiceRequest, ScaleServiceRequest, ServiceRequest,
-    UncordonNodeRequest, WriteOptions, WriteResponse,
+    FenceNodeRequest, LeaveNodeRequest, MigrateServiceRequest, PlanChangesRequest, PlannedChange,
+    ScaleServiceRequest, ServiceRequest, UncordonNodeRequest, WriteOptions, WriteResponse,
 };
 use crate::cockpit::node_channel::NodeChannel;
 
@@ -104,4 +105,34 @@ pub(super) async fn call_api(
         }
     };
     answer.map(Response::into_inner)
+}
+
+/// Asks what these commands would lead to.
+pub(super) fn plan_request(commands: &[Command]) -> PlanChangesRequest {
+    let change = |command: &Command| {
+        Some(match command {
+            Command::Drain { node, max_in_flight } => Change::Drain(DrainNodeRequest {
+                node: node.to_string(),
+                max_in_flight: *max_in_flight,
+                options: None,
+            }),
+            Command::Migrate { slot, to, .. } => Change::Migrate(MigrateServiceRequest {
+                slot: slot.to_string(),
+                to: to.iter().map(ToString::to_string).collect(),
+                options: None,
+            }),
+            Command::Restart { service } => {
+                Change::Restart(ServiceRequest { service: service.to_string(), options: None })
+            }
+            Command::Scale { service, replicas } => Change::Scale(ScaleServiceRequest {
+                service: service.to_string(),
+                replicas: *replicas,
+                options: None,
+            }),
+            _ => return None,
+        })
+    };
+    PlanChangesRequest {
+        changes: commands.iter().map(|command| PlannedChange { change: change(command) }).collect(),
+    }
 }

@@ -14,13 +14,14 @@ use crate::local_discovery::unreadable_dir_error;
 use crate::node::background::{NewNode, find_running_node, stop_node};
 
 /// Attaches to nodes that run elsewhere.
-pub fn attach_to_nodes(endpoints: Vec<String>, secret: String) -> Result<(), ApiError> {
+pub fn attach_to_nodes(endpoints: Vec<String>, secret: String, is_read_only: bool) -> Result<(), ApiError> {
     let ended = show_cockpit(CockpitOptions {
         endpoints,
         secret,
         demo: None,
         status_line: None,
         leaving_ends_all: false,
+        is_read_only,
     })?;
     if ended == CockpitExit::StopNode {
         println!(
@@ -52,6 +53,7 @@ pub fn attach_to_local_node(dir: &Path) -> Result<(), ApiError> {
         demo: None,
         status_line: None,
         leaving_ends_all: false,
+        is_read_only: false,
     };
     match show_cockpit(attach)? {
         CockpitExit::StopNode => {
@@ -74,15 +76,20 @@ pub fn attach_to_local_node(dir: &Path) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// Can the terminal do no more than print lines?
+pub fn is_dumb_terminal() -> bool {
+    std::io::stdout().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term == "dumb")
+}
+
 /// An error where there is no terminal to draw on.
 pub fn check_terminal() -> Result<(), ApiError> {
-    if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
+    if std::io::stdin().is_terminal() && std::io::stdout().is_terminal() && !is_dumb_terminal() {
         return Ok(());
     }
     Err(ApiError::new(
         ErrorCode::Usage,
         "the cockpit needs a terminal",
-        "for scripts there are `quorate status -o json` and the other commands",
+        "`quorate --plain` prints its screens as lines; for scripts there are `quorate status -o json` and the other commands",
     ))
 }
 

@@ -1,5 +1,6 @@
 //! The output of one instance or of all instances of a service, cut into lines. Does not know where it is shown.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,14 +37,19 @@ pub(super) struct LogSelection {
 
 /// Feeds lines until the output ends or its task is aborted.
 pub(super) async fn follow_logs(attached: Arc<AttachedNode>, feed: Feed, wanted: LogSelection) {
-    let slots = matching_slots(&attached, &wanted.slot);
-    let mut running: FuturesUnordered<_> = slots
-        .into_iter()
-        .map(|slot| follow_slot(&attached, &feed, LogSelection { slot, ..wanted.clone() }))
-        .collect();
-    let mut ended = Vec::new();
-    while let Some(why) = running.next().await {
-        ended.push(why);
+    let (mut followed, mut running, mut ended) = (BTreeSet::new(), FuturesUnordered::new(), Vec::new());
+    loop {
+        // A service that is scaled up has more to follow.
+        for slot in
+            matching_slots(&attached, &wanted.slot).into_iter().filter(|slot| followed.insert(slot.clone()))
+        {
+            running.push(follow_slot(&attached, &feed, LogSelection { slot, ..wanted.clone() }));
+        }
+        match timeout(RETRY_INTERVAL, running.next()).await {
+            Ok(Some(why)) => ended.push(why),
+            Ok(None) => break,
+            Err(_) => {}
+        }
     }
     ended.sort();
     ended.dedup();
@@ -53,13 +59,19 @@ pub(super) async fn follow_logs(attached: Arc<AttachedNode>, feed: Feed, wanted:
 fn matching_slots(attached: &AttachedNode, wanted: &str) -> Vec<String> {
     let view = attached.latest_view().filter(|_| !wanted.contains('/'));
     let copies = view.map(|view| {
-        let of = view.instances.values().filter(|instance| instance.service.as_str() == wanted);
+        let of = view
+            .instances
+            .range(format!("{wanted}/")..)
+            .map(|(_, instance)| instance)
+            .take_while(|instance| instance.service.as_str() == wanted);
         let mut slots: Vec<String> = of.map(|instance| instance.slot.clone()).collect();
         slots.sort();
         slots.dedup();
         slots
     });
-    copies.filter(|slots| !slots.is_empty()).unwrap_or_else(|| vec![wanted.to_owned()])
+    copies
+        .filter(|slots| !slots.is_empty())
+        .unwrap_or_else(|| vec![if wanted.contains('/') { wanted.to_owned() } else { format!("{wanted}/0") }])
 }
 
 /// How far a slot's output was read.
@@ -74,13 +86,29 @@ struct LogProgress {
 /// Follows one slot; asks another node when its node does not answer. Says why the output ended.
 async fn follow_slot(attached: &AttachedNode, feed: &Feed, wanted: LogSelection) -> String {
     let mut progress = LogProgress { cutter: LineCutter::new(MAX_LINE_BYTES), next: None, has_shown: false };
+    let mut has_explained = false;
     loop {
         let Ok(Some(line)) = timeout(ATTACH_TIMEOUT, attached.wait_for_channel()).await else {
+            if wanted.follow {
+                continue;
+            }
             return "no node answers".to_owned();
         };
         match read_logs(line, feed, &wanted, &mut progress).await {
             Ok(()) => return format!("the output of {} ends here", wanted.slot),
-            Err(error) if error.code == ErrorCode::Unreachable && wanted.follow => {
+            // The attached node or the instance's own has died, or the instance has yet to start.
+            Err(error)
+                if wanted.follow
+                    && ![ErrorCode::Denied, ErrorCode::Usage, ErrorCode::NotFound].contains(&error.code) =>
+            {
+                if error.code == ErrorCode::Rejected && !std::mem::replace(&mut has_explained, true) {
+                    let text = format!("\u{1b}[2m-- waiting: {} --\u{1b}[0m", error.message);
+                    feed.send(Msg::LogLines {
+                        stream: wanted.stream,
+                        lines: vec![LogLine { slot: wanted.slot.clone(), stderr: false, text }],
+                        ended: None,
+                    });
+                }
                 sleep(RETRY_INTERVAL).await;
             }
             Err(error) => return error.to_string(),

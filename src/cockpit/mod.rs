@@ -7,6 +7,7 @@
 //! ```
 
 mod command_calls;
+mod desktop;
 pub mod local_node;
 mod log_stream;
 pub mod node_channel;
@@ -24,6 +25,7 @@ use quorate_tui::{
     Cockpit, CockpitExit, CockpitRequest, CockpitSettings, DemoAction, Feed, Msg, TerminalEnv,
 };
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::error::ApiError;
 use crate::cockpit::requests::RequestSender;
@@ -50,6 +52,8 @@ pub struct CockpitOptions {
     pub status_line: Option<tokio::sync::watch::Receiver<String>>,
     /// Does closing the cockpit end the cluster, as in a demo?
     pub leaving_ends_all: bool,
+    /// Is nothing to be changed from it?
+    pub is_read_only: bool,
 }
 
 /// A cockpit on this process's terminal; restores the terminal when dropped.
@@ -61,7 +65,12 @@ struct CockpitTerminal {
 /// too.
 pub async fn run(attach: CockpitOptions) -> anyhow::Result<CockpitExit> {
     let first = attach.endpoints.first().context("no node is known to attach to")?;
-    let settings = load_settings(first, attach.leaving_ends_all)?;
+    let settings = CockpitSettings {
+        leaving_ends_all: attach.leaving_ends_all,
+        is_read_only: attach.is_read_only,
+        ..load_settings(first)?
+    };
+    let preferences = settings.preferences.clone();
     let secret = SecretInterceptor::new(ClusterSecret::new(&attach.secret)?);
     let (outs, wanted) = threads::channel();
     let cockpit = Cockpit::start(settings, outs).context("cannot take the terminal")?;
@@ -69,6 +78,8 @@ pub async fn run(attach: CockpitOptions) -> anyhow::Result<CockpitExit> {
     let mut screen = CockpitTerminal { cockpit: Some(cockpit) };
     let attached = Arc::new(AttachedNode::new(attach.endpoints, secret));
     let watching = tokio::spawn(view_stream::follow_views(attached.clone(), feed.clone()));
+    let _reloading =
+        AbortOnDropHandle::new(tokio::spawn(user_config::follow_config(preferences, feed.clone())));
     let telling = attach.status_line.map(|line| tokio::spawn(forward_status_line(line, feed.clone())));
     let mut wanted = forward_requests(wanted)?;
     let mut asks = RequestSender::new(attached, feed, attach.demo);
@@ -84,18 +95,16 @@ pub async fn run(attach: CockpitOptions) -> anyhow::Result<CockpitExit> {
 }
 
 /// The cockpit's settings: the operator's config, and this terminal.
-fn load_settings(attached_to: &str, leaving_ends_all: bool) -> Result<CockpitSettings, ApiError> {
-    let wishes = UserConfig::load()?;
-    let mut surroundings = TerminalEnv::from_env();
-    if surroundings.theme.is_empty() {
-        surroundings.theme.clone_from(&wishes.theme);
-    }
-    let (keys, attached_to) = (wishes.into_key_bindings(), attached_to.to_owned());
+fn load_settings(attached_to: &str) -> Result<CockpitSettings, ApiError> {
     Ok(CockpitSettings {
-        terminal_env: surroundings,
-        key_overrides: keys,
-        attached_to,
-        leaving_ends_all,
+        terminal_env: TerminalEnv::from_env(),
+        preferences: UserConfig::load()?.into_preferences(),
+        preferences_path: user_config::config_path()
+            .unwrap_or_else(|| "cockpit.toml".into())
+            .display()
+            .to_string(),
+        memory: desktop::load_memory(),
+        attached_to: attached_to.to_owned(),
         ..CockpitSettings::default()
     })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_core::command::Command;
 use quorate_core::ids::{NodeId, Revision};
-use quorate_core::view::Severity;
+use quorate_core::view::{Outlook, OutlookQuery, Severity};
 use quorate_tui::{
     CockpitRequest, DisplacedSlot, Feed, FenceForecast, ForecastLine, LogRequest, Msg, PlanPreview,
     PreviewLine,
@@ -15,15 +15,18 @@ use quorate_tui::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::{Code, Response, Status};
 
 use crate::api::error::{ApiError, ErrorCode};
 use crate::api::proto::node_service_client::NodeServiceClient;
 use crate::api::proto::service_service_client::ServiceServiceClient;
+use crate::api::proto::view_service_client::ViewServiceClient;
 use crate::api::proto::{
     self, DeployServiceRequest, FenceNodeRequest, PlanResponse, RequestId, TestFenceRequest, WriteOptions,
 };
-use crate::cockpit::view_stream::AttachedNode;
-use crate::cockpit::{DemoRequest, command_calls, log_stream};
+use crate::cockpit::node_channel::NodeChannel;
+use crate::cockpit::view_stream::{AttachedNode, MAX_VIEW_BYTES};
+use crate::cockpit::{DemoRequest, command_calls, desktop, log_stream};
 
 /// How long an answer may take, over every retry.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -70,6 +73,24 @@ impl RequestSender {
                     feed.send(Msg::PlanPreview { id, outcome });
                 });
             }
+            CockpitRequest::PreviewCommands { id, commands } => {
+                tokio::spawn(async move {
+                    let request = command_calls::plan_request(&commands);
+                    let plan = ask_node(&attached, ANSWER_TIMEOUT, |line| async move {
+                        ServiceServiceClient::new(line).plan_changes(request).await
+                    })
+                    .await;
+                    feed.send(Msg::PlanPreview {
+                        id,
+                        outcome: plan.map(plan_to_preview).map_err(|error| error.to_string()),
+                    });
+                });
+            }
+            CockpitRequest::Outlook(query) => {
+                tokio::spawn(async move { feed.send(Msg::Outlook(fetch_outlook(&attached, &query).await)) });
+            }
+            CockpitRequest::Copy(text) => desktop::copy_through_tmux(text, feed),
+            CockpitRequest::Remember(memory) => desktop::save_memory(&memory),
             CockpitRequest::ForecastFence { id, node } => {
                 tokio::spawn(async move {
                     let outcome = preview_fence(&attached, &node).await.map_err(|error| error.to_string());
@@ -89,7 +110,8 @@ impl RequestSender {
                     feed,
                     log_stream::LogSelection { stream, slot, tail, follow },
                 ));
-                self.logs.insert(stream, task.abort_handle());
+                // What is not followed ends by itself.
+                self.logs.extend(follow.then(|| (stream, task.abort_handle())));
                 while self.logs.len() > MAX_LOG_STREAMS
                     && let Some((_, oldest)) = self.logs.pop_first()
                 {
@@ -119,7 +141,7 @@ impl RequestSender {
             }
             // These end the cockpit, which draws on its own terminal; and nothing is simulated here.
             CockpitRequest::ControlSimulation(_)
-            | CockpitRequest::Copy(_)
+            | CockpitRequest::Repaint
             | CockpitRequest::Leave
             | CockpitRequest::StopNode => {}
         }
@@ -151,15 +173,7 @@ async fn submit_command(
     let mut last = ApiError::new(ErrorCode::Unreachable, "no node answers", "it was not sent; try again");
     while let Ok(Some(line)) = timeout_at(deadline, attached.wait_for_channel()).await {
         match timeout_at(deadline, command_calls::call_api(line, command, options.clone())).await {
-            Ok(Ok(answer)) => {
-                let revision = answer.revision;
-                let operation = answer.operation;
-                return Ok(match (answer.changed, operation) {
-                    (false, _) => format!("it was so already, revision {revision}"),
-                    (true, 0) => format!("revision {revision}"),
-                    (true, _) => format!("operation {operation}, revision {revision}"),
-                });
-            }
+            Ok(Ok(answer)) => return Ok(if answer.changed { "" } else { "it was so already" }.to_owned()),
             Ok(Err(status)) => last = ApiError::from_status(&status),
             Err(_) => {
                 let remedy = "look at the events before asking again";
@@ -174,29 +188,52 @@ async fn submit_command(
     Err(last)
 }
 
-async fn preview_deploy(attached: &AttachedNode, spec: String) -> Result<PlanPreview, ApiError> {
-    let nobody = || ApiError::new(ErrorCode::Unreachable, "no node answers", "");
-    let ask = async {
-        let line = attached.wait_for_channel().await.ok_or_else(nobody)?;
-        let request = DeployServiceRequest { spec, ..DeployServiceRequest::default() };
-        let answer = ServiceServiceClient::new(line).plan_service(request).await;
-        answer.map_err(|status| ApiError::from_status(&status))
+/// Makes one call that changes nothing.
+async fn ask_node<T, F: Future<Output = Result<Response<T>, Status>>>(
+    attached: &AttachedNode,
+    within: Duration,
+    call: impl FnOnce(NodeChannel) -> F,
+) -> Result<T, ApiError> {
+    match timeout(within, async { Some(call(attached.wait_for_channel().await?).await) }).await {
+        Ok(Some(Ok(answer))) => Ok(answer.into_inner()),
+        Ok(Some(Err(status))) if status.code() == Code::Unimplemented => {
+            Err(ApiError::new(ErrorCode::Failed, "the node runs an older release", ""))
+        }
+        Ok(Some(Err(status))) => Err(ApiError::from_status(&status)),
+        Ok(None) | Err(_) => Err(ApiError::new(ErrorCode::Unreachable, "no node answers", "")),
+    }
+}
+
+async fn fetch_outlook(attached: &AttachedNode, query: &OutlookQuery) -> Result<Arc<Outlook>, String> {
+    let request = proto::GetOutlookRequest {
+        nodes: query.nodes.iter().map(ToString::to_string).collect(),
+        services: query.services.iter().map(ToString::to_string).collect(),
+        slots: query.slots.iter().map(ToString::to_string).collect(),
     };
-    let answer = timeout(ANSWER_TIMEOUT, ask).await.map_err(|_| nobody())??;
-    Ok(plan_to_preview(answer.into_inner()))
+    let call = |line| async move {
+        ViewServiceClient::new(line).max_decoding_message_size(MAX_VIEW_BYTES).get_outlook(request).await
+    };
+    let answer = ask_node(attached, ANSWER_TIMEOUT, call).await.map_err(|error| error.to_string())?;
+    serde_json::from_slice(&answer.json).map_err(|error| error.to_string())
+}
+
+async fn preview_deploy(attached: &AttachedNode, spec: String) -> Result<PlanPreview, ApiError> {
+    let request = DeployServiceRequest { spec, ..DeployServiceRequest::default() };
+    ask_node(attached, ANSWER_TIMEOUT, |line| async move {
+        ServiceServiceClient::new(line).plan_service(request).await
+    })
+    .await
+    .map(plan_to_preview)
 }
 
 /// What fencing a node would lead to, as the planner says.
 async fn preview_fence(attached: &AttachedNode, node: &NodeId) -> Result<FenceForecast, ApiError> {
-    let nobody = || ApiError::new(ErrorCode::Unreachable, "no node answers", "");
-    let ask = async {
-        let line = attached.wait_for_channel().await.ok_or_else(nobody)?;
-        let request =
-            FenceNodeRequest { node: node.to_string(), reason: "it is asked for".into(), options: None };
-        let answer = NodeServiceClient::new(line).plan_fence(request).await;
-        answer.map_err(|status| ApiError::from_status(&status))
-    };
-    let plan = timeout(ANSWER_TIMEOUT, ask).await.map_err(|_| nobody())??.into_inner();
+    let request =
+        FenceNodeRequest { node: node.to_string(), reason: "it is asked for".into(), options: None };
+    let plan = ask_node(attached, ANSWER_TIMEOUT, |line| async move {
+        NodeServiceClient::new(line).plan_fence(request).await
+    })
+    .await?;
     let loss = |loss: proto::Loss| DisplacedSlot {
         slot: loss.slot,
         priority: loss.priority,
@@ -221,16 +258,11 @@ async fn preview_fence(attached: &AttachedNode, node: &NodeId) -> Result<FenceFo
 
 /// Asks the fence devices of a node for its power state, and gives their answers in one line.
 async fn test_fence_devices(attached: &AttachedNode, node: &NodeId) -> Result<String, ApiError> {
-    let nobody = || ApiError::new(ErrorCode::Unreachable, "no node answers", "");
-    let ask = async {
-        let line = attached.wait_for_channel().await.ok_or_else(nobody)?;
-        let request = TestFenceRequest { node: node.to_string() };
-        NodeServiceClient::new(line)
-            .test_fence(request)
-            .await
-            .map_err(|status| ApiError::from_status(&status))
-    };
-    let answer = timeout(FENCE_TEST_TIMEOUT, ask).await.map_err(|_| nobody())??.into_inner();
+    let request = TestFenceRequest { node: node.to_string() };
+    let answer = ask_node(attached, FENCE_TEST_TIMEOUT, |line| async move {
+        NodeServiceClient::new(line).test_fence(request).await
+    })
+    .await?;
     let said = answer.tests.iter().map(|test| match test.error.as_str() {
         "" => format!("{}: power is {}", test.method, test.power),
         error => format!("{}: FAILED: {error}", test.method),
@@ -238,18 +270,27 @@ async fn test_fence_devices(attached: &AttachedNode, node: &NodeId) -> Result<St
     Ok(format!("by {}: {}", answer.by, said.collect::<Vec<_>>().join("; ")))
 }
 
-/// A plan as the editor shows it: what changes, what follows, what would wait.
+/// A plan as editor and dialogs show it: first what would wait, then what follows. A move is one line, not three.
 fn plan_to_preview(plan: PlanResponse) -> PlanPreview {
-    let line = |level, text: String| PreviewLine { level, text };
-    let changes = plan.changes.into_iter().map(|change| {
-        let text = match (change.old.as_str(), change.new.as_str()) {
-            ("", new) => format!("{}: {} = {new}", change.service, change.path),
-            (old, "") => format!("{}: {} = {old} is removed", change.service, change.path),
-            (old, new) => format!("{}: {} {old} -> {new}", change.service, change.path),
-        };
-        line(Severity::Notice, text)
+    let moved: Vec<&str> =
+        plan.actions.iter().filter_map(|text| Some(text.split_once(" moves from ")?.0)).collect();
+    let is_step_of_move = |text: &str| {
+        [" stops on ", " starts on "]
+            .iter()
+            .any(|step| text.split_once(step).is_some_and(|(slot, _)| moved.contains(&slot)))
+    };
+    let waiting = plan.waiting.iter().chain(&plan.notes).map(|text| (Severity::Warning, text));
+    let actions = plan.actions.iter().filter(|text| !is_step_of_move(text) && !text.ends_with(" is done"));
+    let actions = actions.map(|text| {
+        (
+            if text.contains(" fails: ") || text.contains(" is undone: ") {
+                Severity::Warning
+            } else {
+                Severity::Ok
+            },
+            text,
+        )
     });
-    let actions = plan.actions.into_iter().map(|text| line(Severity::Ok, text));
-    let waiting = plan.waiting.into_iter().map(|text| line(Severity::Warning, text));
-    PlanPreview { revision: Revision(plan.revision), lines: changes.chain(actions).chain(waiting).collect() }
+    let lines = waiting.chain(actions).map(|(level, text)| PreviewLine { level, text: text.clone() });
+    PlanPreview { revision: Revision(plan.revision), lines: lines.collect() }
 }

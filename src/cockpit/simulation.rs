@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use crate::api::error::ApiError;
 use crate::cockpit::local_node::{check_terminal, wait_for_end_signal};
-use crate::cockpit::{CockpitTerminal, load_settings};
+use crate::cockpit::{CockpitTerminal, desktop, load_settings};
 
 /// Between two views.
 const FRAME_INTERVAL: Duration = Duration::from_millis(50);
@@ -35,8 +35,7 @@ pub fn play_simulation(seed: u64, options: &SimOptions, what: &str) -> Result<Op
     check_terminal()?;
     let shown = || -> anyhow::Result<Option<SimOutcome>> {
         let (outs, wanted) = threads::channel();
-        let cockpit =
-            Cockpit::start(load_settings(what, false)?, outs).context("cannot take the terminal")?;
+        let cockpit = Cockpit::start(load_settings(what)?, outs).context("cannot take the terminal")?;
         let player = SimulationPlayer::new(Playback::new(seed, options), what, cockpit.feed());
         let mut screen = CockpitTerminal { cockpit: Some(cockpit) };
         let (done, mut over) = tokio::sync::oneshot::channel();
@@ -145,7 +144,7 @@ impl SimulationPlayer {
                     Err("this cluster is simulated: nothing that is asked here reaches it".to_owned());
                 self.feed.send(Msg::CommandResult { id, outcome });
             }
-            CockpitRequest::PreviewPlan { id, .. } => {
+            CockpitRequest::PreviewPlan { id, .. } | CockpitRequest::PreviewCommands { id, .. } => {
                 let outcome = Err("a simulated cluster plans for itself alone".to_owned());
                 self.feed.send(Msg::PlanPreview { id, outcome });
             }
@@ -157,9 +156,14 @@ impl SimulationPlayer {
                 let ended = Some("simulated processes write nothing".to_owned());
                 self.feed.send(Msg::LogLines { stream, lines: Vec::new(), ended });
             }
+            CockpitRequest::Outlook(_) => {
+                self.feed.send(Msg::Outlook(Err("this is a simulation".to_owned())));
+            }
+            CockpitRequest::Copy(text) => desktop::copy_through_tmux(text, self.feed.clone()),
+            CockpitRequest::Remember(memory) => desktop::save_memory(&memory),
             // The cockpit ends by itself, and draws on its own terminal.
             CockpitRequest::Logs(LogRequest::Close { .. })
-            | CockpitRequest::Copy(_)
+            | CockpitRequest::Repaint
             | CockpitRequest::Leave
             | CockpitRequest::StopNode => {}
         }

@@ -1,9 +1,12 @@
-//! The operator's settings for every cockpit: theme and keys, from `cockpit.toml` in Quorate's XDG config folder. A
+//! The operator's settings for every cockpit: theme, mouse and keys, from `cockpit.toml` in Quorate's XDG config folder. A
 //! file that cannot be used is an error that names the place in it; a missing file means the defaults.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use quorate_core::spec::decode_text;
+use quorate_tui::{Feed, Msg, Preferences};
 use serde::Deserialize;
 
 use crate::api::error::{ApiError, ErrorCode};
@@ -17,7 +20,8 @@ const MAX_CONFIG_BYTES: u64 = 64 << 10;
 #[serde(deny_unknown_fields, default)]
 pub(super) struct UserConfig {
     /// A built-in theme's name; `QUORATE_THEME` overrides it.
-    pub(super) theme: String,
+    theme: String,
+    mouse: Option<bool>,
     /// Commands by name, each with the keys that replace its built-in ones.
     keys: BTreeMap<String, KeyBindings>,
 }
@@ -30,10 +34,27 @@ enum KeyBindings {
     Several(Vec<String>),
 }
 
+/// Where the file is, if this account has a home.
+pub(super) fn config_path() -> Option<PathBuf> {
+    config_home().map(|home| home.join("cockpit.toml"))
+}
+
+/// Tells the cockpit whenever the file says something else than before. Editors replace files, so it is read by its name.
+pub(super) async fn follow_config(known: Preferences, feed: Feed) {
+    let mut known = Ok(known);
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let now = UserConfig::load().map(UserConfig::into_preferences).map_err(|error| error.message);
+        if std::mem::replace(&mut known, now.clone()) != now && !feed.send(Msg::Preferences(now)) {
+            return;
+        }
+    }
+}
+
 impl UserConfig {
     /// Loads the config file of this account.
     pub(super) fn load() -> Result<Self, ApiError> {
-        config_home().map_or_else(|| Ok(Self::default()), |home| Self::load_from(&home.join("cockpit.toml")))
+        config_path().map_or_else(|| Ok(Self::default()), |path| Self::load_from(&path))
     }
 
     fn load_from(path: &Path) -> Result<Self, ApiError> {
@@ -48,20 +69,22 @@ impl UserConfig {
             }
             Ok(_) | Err(_) => {}
         }
-        let text = std::fs::read_to_string(path)
+        let bytes = std::fs::read(path)
             .map_err(|error| wrong(format!("{} cannot be read: {error}", path.display())))?;
+        let text = decode_text(&bytes).map_err(|error| wrong(format!("cockpit.toml: {error}")))?;
         toml::from_str(&text).map_err(|error| {
-            wrong(format!("{} is no cockpit file: {}", path.display(), error.to_string().trim()))
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            wrong(format!("cockpit.toml, line {}: {}", before.matches('\n').count() + 1, error.message()))
         })
     }
 
-    /// Commands and their keys, as the cockpit takes them.
-    pub(super) fn into_key_bindings(self) -> Vec<(String, Vec<String>)> {
+    pub(super) fn into_preferences(self) -> Preferences {
         let list = |keys| match keys {
             KeyBindings::One(key) => vec![key],
             KeyBindings::Several(keys) => keys,
         };
-        self.keys.into_iter().map(|(name, keys)| (name, list(keys))).collect()
+        let key_overrides = self.keys.into_iter().map(|(name, keys)| (name, list(keys))).collect();
+        Preferences { theme: self.theme, without_mouse: self.mouse == Some(false), key_overrides }
     }
 }
 
@@ -78,9 +101,11 @@ mod tests {
 
     #[test]
     fn keys_are_one_or_several_and_a_theme_is_named() {
-        let wishes = of("theme = \"light\"\n[keys]\ndrain = \"ctrl-d\"\nfence = [\"F\", \"g f\"]\n").unwrap();
-        assert_eq!(wishes.theme, "light");
-        let keys = wishes.into_key_bindings();
+        let config =
+            of("\u{feff}theme = \"light\"\r\n[keys]\ndrain = \"ctrl-d\"\nfence = [\"F\", \"g f\"]\n")
+                .unwrap();
+        assert_eq!(config.theme, "light");
+        let keys = config.into_preferences().key_overrides;
         assert_eq!(keys[0], ("drain".to_owned(), vec!["ctrl-d".to_owned()]));
         assert_eq!(keys[1], ("fence".to_owned(), vec!["F".to_owned(), "g f".to_owned()]));
     }
@@ -93,8 +118,14 @@ mod tests {
     }
 
     #[test]
-    fn no_file_is_no_wish() {
+    fn no_file_means_the_defaults() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(UserConfig::load_from(&dir.path().join("none.toml")).unwrap().into_key_bindings().is_empty());
+        assert!(
+            UserConfig::load_from(&dir.path().join("none.toml"))
+                .unwrap()
+                .into_preferences()
+                .key_overrides
+                .is_empty()
+        );
     }
 }

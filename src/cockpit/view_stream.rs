@@ -5,24 +5,27 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate_core::access::Role;
 use quorate_core::view::ClusterView;
 use quorate_core::view::delta::ViewAssembler;
 use quorate_tui::{ClusterConnection, Feed, Msg};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::error::ApiError;
-use crate::api::proto::WatchViewRequest;
+use crate::api::proto::access_service_client::AccessServiceClient;
 use crate::api::proto::view_service_client::ViewServiceClient;
+use crate::api::proto::{GetCallerRequest, WatchViewRequest};
 use crate::cockpit::node_channel::{NodeChannel, connect_node};
 use crate::transport::SecretInterceptor;
 
 /// A view of the largest cluster there may be comes in pieces smaller than this.
-const MAX_VIEW_BYTES: usize = 16 << 20;
+pub(super) const MAX_VIEW_BYTES: usize = 16 << 20;
 /// A node that accepts the call but sends nothing is given up for the next.
 const FIRST_VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two rounds in which no node answered.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const LEARN_INTERVAL: Duration = Duration::from_secs(5);
 /// No cluster has more addresses.
 const MAX_ENDPOINTS: usize = 2_000;
 
@@ -120,7 +123,7 @@ async fn follow_node(
     let mut client = ViewServiceClient::new(line.clone()).max_decoding_message_size(MAX_VIEW_BYTES);
     let mut stream =
         client.watch(WatchViewRequest {}).await.map_err(|s| ApiError::from_status(&s))?.into_inner();
-    let mut assembler = ViewAssembler::default();
+    let (mut assembler, mut learnt) = (ViewAssembler::default(), None::<(usize, Instant)>);
     loop {
         let next = stream.message();
         let change = if *told {
@@ -133,15 +136,29 @@ async fn follow_node(
         let Some(view) = change.apply_to(&mut assembler)?.map(Arc::new) else { continue };
         if !*told {
             *told = true;
+            tokio::spawn(report_role(line.clone(), feed.clone()));
             attached.channel.send_replace(Some(line.clone()));
             feed.send(Msg::Connection(ClusterConnection::Attached {
                 to: format!("{} ({endpoint})", view.me),
             }));
         }
-        attached.learn_endpoints(&view);
+        // Each address is compared with all that are known: not ten times a second.
+        if learnt.is_none_or(|(nodes, at)| nodes != view.nodes.len() || at.elapsed() > LEARN_INTERVAL) {
+            attached.learn_endpoints(&view);
+            learnt = Some((view.nodes.len(), Instant::now()));
+        }
         attached.view.send_replace(Some(view.clone()));
         if !feed.send(Msg::View(view)) {
             return Ok(());
         }
+    }
+}
+
+/// A node of a release without roles names none.
+async fn report_role(line: NodeChannel, feed: Feed) {
+    if let Ok(caller) = AccessServiceClient::new(line).get_caller(GetCallerRequest {}).await
+        && let Some((_, role)) = Role::ALL.into_iter().find(|(name, _)| *name == caller.get_ref().role)
+    {
+        feed.send(Msg::Role(role));
     }
 }

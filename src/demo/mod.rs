@@ -73,6 +73,9 @@ struct DemoStartArgs {
     /// Without the cockpit: print one line of JSON when all is healthy, and wait for the end
     #[arg(long)]
     headless: bool,
+    /// Services whose load moves, and one with 300 MiB of state [default with the cockpit, outside of scenarios]
+    #[arg(long)]
+    busy: bool,
     /// Deploy nothing
     #[arg(long)]
     without_services: bool,
@@ -173,6 +176,7 @@ async fn run_demo(args: DemoStartArgs, output: OutputFormat) -> anyhow::Result<(
     let wanted = DemoOptions {
         nodes: args.nodes.or(scenario.as_ref().map(|scenario| scenario.nodes)).unwrap_or(3),
         services: !args.without_services,
+        is_busy: args.busy || (!args.headless && scenario.is_none()),
         direct: args.direct,
         fencing: scenario.as_ref().map(|scenario| scenario.fencing.clone()).unwrap_or_default(),
         profile: args.profile.clone(),

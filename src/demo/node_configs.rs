@@ -163,18 +163,34 @@ fn quote_path(path: &Path) -> anyhow::Result<String> {
 /// How many ports [`services_yaml`] uses.
 pub(super) const SERVICE_PORT_COUNT: usize = 2;
 
-/// The services of the demo, one of each priority, as YAML documents.
-pub(super) fn services_yaml(ports: &[u16]) -> anyhow::Result<String> {
+/// The services of the demo, one of each priority, as YAML documents. Those of a busy demo have a load, and a fifth
+/// has enough state for its migration to be watched.
+pub(super) fn services_yaml(ports: &[u16], is_busy: bool) -> anyhow::Result<String> {
     let [db, worker, ..] = ports else {
         anyhow::bail!("the demo's services need {SERVICE_PORT_COUNT} ports")
     };
     let program = quote_path(&std::env::current_exe()?)?;
+    let [db_wave, web_wave, worker_wave, batch_wave] =
+        [70, 45, 100, 160].map(|seconds| if is_busy { format!(", --wave={seconds}") } else { String::new() });
+    let files = format!(
+        r"---
+name: files
+priority: normal
+replicas: 1
+exclusive: true
+spec: {{command: [{program}, workload, --state-size=300]}}
+state: {{dir: data}}
+resources: {{cpu: 0.1, memory_mib: 400}}
+stop: {{grace: 3s}}
+"
+    );
+    let files = if is_busy { files.as_str() } else { "" };
     Ok(format!(
         r#"name: db
 priority: critical
 replicas: 1
 exclusive: true
-spec: {{command: [{program}, workload, --http, "127.0.0.1:{db}"]}}
+spec: {{command: [{program}, workload, --http, "127.0.0.1:{db}"{db_wave}]}}
 state: {{dir: data}}
 resources: {{cpu: 0.2, memory_mib: 64}}
 health: {{http: {{port: {db}, path: /healthz}}}}
@@ -184,7 +200,7 @@ name: web
 priority: high
 replicas: 2
 exclusive: false
-spec: {{command: [{program}, workload, --http, "127.0.0.1:0"]}}
+spec: {{command: [{program}, workload, --http, "127.0.0.1:0"{web_wave}]}}
 resources: {{cpu: 0.1, memory_mib: 32}}
 placement: {{spread: prefer}}
 health: {{exec: {{command: [{program}, workload, --check]}}, interval: 3s, timeout: 2s}}
@@ -194,7 +210,7 @@ name: worker
 priority: normal
 replicas: 1
 exclusive: true
-spec: {{command: [{program}, workload, --http, "127.0.0.1:{worker}"]}}
+spec: {{command: [{program}, workload, --http, "127.0.0.1:{worker}"{worker_wave}]}}
 state: {{dir: data}}
 resources: {{cpu: 0.1, memory_mib: 32}}
 health: {{http: {{port: {worker}, path: /healthz}}}}
@@ -204,10 +220,10 @@ name: batch
 priority: low
 replicas: 1
 exclusive: false
-spec: {{command: [{program}, workload]}}
+spec: {{command: [{program}, workload{batch_wave}]}}
 resources: {{cpu: 0.1, memory_mib: 32}}
 stop: {{grace: 1s}}
-"#
+{files}"#
     ))
 }
 
@@ -243,12 +259,12 @@ mod tests {
 
     #[test]
     fn the_services_are_one_of_each_priority() {
-        let text = services_yaml(&[1, 2]).unwrap();
+        let text = services_yaml(&[1, 2], false).unwrap();
         let specs =
             parse_services(&text, &SpecDefaults::default()).unwrap_or_else(|errors| panic!("{errors}"));
         let mut priorities: Vec<_> = specs.iter().map(|spec| spec.priority).collect();
         priorities.dedup();
         assert_eq!(priorities.len(), 4);
-        assert!(services_yaml(&[1]).is_err());
+        assert!(services_yaml(&[1], false).is_err());
     }
 }

@@ -39,6 +39,8 @@ pub(super) struct DemoOptions {
     pub nodes: u8,
     /// Deploy services?
     pub services: bool,
+    /// Do they have a load?
+    pub is_busy: bool,
     /// Do without the relay? Then no link can be cut.
     pub direct: bool,
     /// The nodes' fencing settings.
@@ -135,6 +137,7 @@ impl RunningDemo {
             demo: Some(self.accept_cockpit_requests(sender)),
             status_line: line,
             leaving_ends_all: true,
+            is_read_only: false,
         })
     }
 
@@ -171,7 +174,7 @@ impl RunningDemo {
     }
 
     async fn deploy_services(&mut self, deadline: Instant) -> anyhow::Result<()> {
-        let text = node_configs::services_yaml(&self.service_ports)?;
+        let text = node_configs::services_yaml(&self.service_ports, self.options.is_busy)?;
         let defaults = quorate_core::spec::SpecDefaults::default();
         let specs = quorate_core::spec::parse_services(&text, &defaults)
             .map_err(|errors| anyhow::anyhow!("{errors}"))?;

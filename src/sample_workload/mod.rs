@@ -2,6 +2,8 @@
 //! health page, and a record of its life from which overlaps can be computed. Knows nothing of the cluster
 //! but what its environment says.
 
+mod load;
+
 use std::env;
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -44,6 +46,12 @@ pub struct WorkloadArgs {
     /// Hold this much memory
     #[arg(long, value_name = "MIB")]
     pub memory: Option<usize>,
+    /// Use processor and memory in waves of this many seconds
+    #[arg(long, value_name = "S")]
+    pub wave: Option<f64>,
+    /// Keep this much in the state folder
+    #[arg(long, value_name = "MIB", requires = "state")]
+    pub state_size: Option<u32>,
     /// Ask the running instance of the same environment for its health instead, wherever it listens
     #[arg(long)]
     pub check: bool,
@@ -97,6 +105,14 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
     // Every page is touched, so that it is really used.
     let held = vec![1_u8; args.memory.unwrap_or(0) << 20];
     println!("{} started with the counter at {}", record.identity_value("QUORATE_INSTANCE"), counter.value);
+    if let Some((folder, mib)) = args.state.as_deref().zip(args.state_size)
+        && let Err(error) = load::fill_state(folder, mib)
+    {
+        print_progress(&format!("goes on without its {mib} MiB of state: {error}"));
+    }
+    if let Some(period) = args.wave.map(to_duration) {
+        std::thread::spawn(move || load::make_waves(period));
+    }
     let (ready, crash) = (since(args.slow_start).unwrap_or(begun), since(args.crash_after));
     let unhealthy = since(args.unhealthy_after);
     let mut listener = None;

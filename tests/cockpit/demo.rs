@@ -28,7 +28,7 @@ fn the_demo_draws_three_healthy_nodes_and_is_left_only_when_confirmed() {
     let dir = home.path().canonicalize().unwrap().join("demo");
     let mut screen = Screen::of(&["demo", "--dir", dir.to_str().unwrap()], home.path());
     screen.until("three nodes are alive and quorum is said", UP, |text| {
-        ["n1", "n2", "n3"].iter().all(|node| text.contains(node)) && text.matches("alive").count() >= 3
+        ["n1", "n2", "n3"].iter().all(|node| text.contains(node)) && text.contains("All 3 nodes are alive")
     });
     assert!(screen.taken(), "it draws on a screen of its own");
     assert!(screen.text().contains("DEMO"), "never to be taken for a real cluster:\n{}", screen.text());

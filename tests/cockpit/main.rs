@@ -1,5 +1,6 @@
 //! The cockpit as an operator has it: the real program in a real pseudo-terminal.
 
+mod attached;
 mod demo;
 mod own;
 mod screen;

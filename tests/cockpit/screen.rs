@@ -12,13 +12,20 @@ pub struct Screen {
     drawn: Arc<Mutex<vt100::Parser>>,
     keys: Box<dyn Write + Send>,
     child: Box<dyn Child + Send + Sync>,
-    _master: Box<dyn MasterPty + Send>,
+    master: Box<dyn MasterPty + Send>,
 }
 
 impl Screen {
     /// Starts the program with these arguments; `home` keeps everything it writes by default.
     pub fn of(arguments: &[&str], home: &Path) -> Self {
-        let mut command = CommandBuilder::new(env!("CARGO_BIN_EXE_quorate"));
+        Self::through(&[], arguments, home)
+    }
+
+    /// The same behind other words for `env`: variables, or a program that starts it.
+    pub fn through(before: &[&str], arguments: &[&str], home: &Path) -> Self {
+        let mut command = CommandBuilder::new("env");
+        command.args(before);
+        command.arg(env!("CARGO_BIN_EXE_quorate"));
         command.args(arguments);
         Self::with(command, home, (80, 24))
     }
@@ -36,7 +43,9 @@ impl Screen {
     fn with(mut command: CommandBuilder, home: &Path, (cols, rows): (u16, u16)) -> Self {
         let size = PtySize { rows, cols, pixel_width: 0, pixel_height: 0 };
         let pair = native_pty_system().openpty(size).unwrap();
-        for name in ["QUORATE_ENDPOINT", "QUORATE_DATA_DIR", "QUORATE_SECRET_FILE", "NO_COLOR"] {
+        for name in
+            ["QUORATE_ENDPOINT", "QUORATE_DATA_DIR", "QUORATE_SECRET_FILE", "NO_COLOR", "TMUX", "COLORFGBG"]
+        {
             command.env_remove(name);
         }
         command.env("TERM", "xterm-256color");
@@ -59,7 +68,7 @@ impl Screen {
             }
         });
         let keys = pair.master.take_writer().unwrap();
-        Self { drawn, keys, child, _master: pair.master }
+        Self { drawn, keys, child, master: pair.master }
     }
 
     /// What is on it now.
@@ -80,6 +89,22 @@ impl Screen {
             assert!(Instant::now() < deadline, "not within {within:?}: {what}; drawn is\n{}", self.text());
             std::thread::sleep(Duration::from_millis(20));
         }
+    }
+
+    /// Waits until this is drawn.
+    #[track_caller]
+    pub fn shows(&self, text: &str) {
+        self.until(text, Duration::from_secs(60), |drawn| drawn.contains(text));
+    }
+
+    /// Looks at more than the text: colours, modes.
+    pub fn inspect<T>(&self, look: impl FnOnce(&vt100::Screen) -> T) -> T {
+        look(self.drawn.lock().unwrap().screen())
+    }
+
+    /// Tells the program of another size. What it draws is still read at the first.
+    pub fn resize(&self, cols: u16, rows: u16) {
+        self.master.resize(PtySize { rows, cols, pixel_width: 0, pixel_height: 0 }).unwrap();
     }
 
     /// Presses keys.

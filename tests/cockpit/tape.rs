@@ -21,6 +21,7 @@ fn read(tape: &str) -> Result<Vec<Step>, String> {
         match word {
             "Output" | "Require" | "Set" | "Sleep" => {}
             "Enter" => steps.push(Step::Keys("\r".to_owned())),
+            "Right" => steps.push(Step::Keys("\x1b[C".to_owned())),
             "Escape" => steps.push(Step::Keys("\x1b".to_owned())),
             "Type" => {
                 let text =

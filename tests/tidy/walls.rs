@@ -12,7 +12,7 @@ const DECIDERS: [&str; 4] = ["detect", "plan", "reconcile", "view"];
 const ADAPTERS: [&str; 8] =
     ["raft", "transport", "api", "executors", "guard", "fencing", "host_usage", "telemetry"];
 /// What the cockpit may see of core.
-const COCKPIT_SEES: [&str; 5] = ["view", "command", "spec", "ids", "units"];
+const COCKPIT_SEES: [&str; 6] = ["view", "command", "access", "spec", "ids", "units"];
 
 /// The modules from the crate's root to a file: `plan/placement.rs` is `[plan, placement]`.
 fn modules_of(path: &str, src: &str) -> Vec<String> {
@@ -97,7 +97,7 @@ fn the_cockpit_sees_only_the_view_and_the_words() {
             }
         }
     }
-    none_of(breaches, "tui imports core's view, command, spec, ids and units, and does no IO");
+    none_of(breaches, "tui imports core's view, command, access, spec, ids and units, and does no IO");
 }
 
 #[test]

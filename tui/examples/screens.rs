@@ -26,8 +26,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (width, height) = size.split_once('x').ok_or(usage)?;
     let (width, height) = (width.parse()?, height.parse()?);
     let (mut cockpit, rest) = match rest {
-        [first, rest @ ..] if first == "ascii" => (keys::Keys::ascii(view, width, height), rest),
-        rest => (keys::Keys::over(view, width, height), rest),
+        [first, rest @ ..] if first == "ascii" => (keys::Keys::ascii(view.clone(), width, height), rest),
+        rest => (keys::Keys::over(view.clone(), width, height), rest),
     };
     for key in rest {
         match key.split_once(':') {
@@ -44,6 +44,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
         }
     }
-    println!("{}", cockpit.screen());
+    println!("{}", cockpit.looks_out(&view).screen());
     Ok(())
 }

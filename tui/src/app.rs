@@ -4,17 +4,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_core::access::Role;
 use quorate_core::ids::{NodeId, ServiceName};
 use quorate_core::spec::SpecDefaults;
 use quorate_core::view::{
-    ClusterView, InstanceView, NodeState, NodeView, OperationView, ServiceView, Severity,
+    ClusterKind, ClusterView, InstanceView, NodeState, NodeView, OperationView, Outlook, ServiceView,
+    Severity,
 };
+use serde::{Deserialize, Serialize};
 
+use crate::board::Board;
 use crate::keymap::{Chord, Keymap};
 use crate::log_pane::LogPane;
+use crate::memory::CockpitMemory;
 use crate::msg::ClusterConnection;
 use crate::popups::Popup;
-use crate::rows::CellContext;
+use crate::preferences::Preferences;
+use crate::queries::QueryState;
+use crate::rows::{self, CellContext, RowSubject};
 use crate::table_model::{TableId, TableModel, TableScope};
 use crate::theme::{TerminalEnv, Theme, ThemeError};
 
@@ -23,8 +30,14 @@ use crate::theme::{TerminalEnv, Theme, ThemeError};
 pub struct CockpitSettings {
     /// What the terminal can do.
     pub terminal_env: TerminalEnv,
-    /// Keys in place of the built-in ones: a command's name and its keys, such as `drain` and `ctrl-d`.
-    pub key_overrides: Vec<(String, Vec<String>)>,
+    /// What the operator's file says.
+    pub preferences: Preferences,
+    /// Where that file is, for the help.
+    pub preferences_path: String,
+    /// What the last cockpit left.
+    pub memory: CockpitMemory,
+    /// Is nothing to be changed from here, whatever the cluster would allow?
+    pub is_read_only: bool,
     /// The node that views will come from, as the first screen names it.
     pub attached_to: String,
     /// Does leaving stop the node and all it started, as in a demo?
@@ -34,7 +47,7 @@ pub struct CockpitSettings {
 }
 
 /// Where the operator is.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ScreenId {
     Overview,
     Nodes,
@@ -46,6 +59,7 @@ pub(crate) enum ScreenId {
     Logs,
     Links,
     Fencing,
+    Raft,
 }
 
 /// A part of a screen that can have the focus.
@@ -109,6 +123,26 @@ pub struct App {
     /// A spec that was submitted and not accepted yet.
     pub(crate) draft_spec: Option<String>,
     next_id: u64,
+    pub(crate) board: Board,
+    pub(crate) outlook: Arc<Outlook>,
+    pub(crate) queries: QueryState,
+    /// Known once the cluster has said it.
+    pub(crate) role: Option<Role>,
+    /// What the command that is being begun is about, if that was typed or picked.
+    pub(crate) named_subject: Option<RowSubject>,
+    /// The command line of the last act.
+    pub(crate) last_shell_line: String,
+    /// Nodes and services that are not as they should be.
+    pub(crate) alerts: Vec<RowSubject>,
+    /// Does the first screen show an incident instead of the board?
+    pub(crate) is_incident: bool,
+    /// Until then the rows for a bad verdict and its remedies stay, so that the screen does not jump.
+    pub(crate) unsettled_until_ms: u64,
+    /// Until then rows keep their order, since somebody is moving among them.
+    pub(crate) order_held_until_ms: u64,
+    /// Are lists shown as bare tables, without cards and details?
+    pub(crate) is_wide: bool,
+    pub(crate) is_mouse_toggled: bool,
 }
 
 /// A request that waits for its answer.
@@ -117,6 +151,7 @@ pub(crate) struct OpenRequest {
     pub kind: RequestKind,
     /// How messages name it.
     pub what: String,
+    pub shell_line: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,6 +163,7 @@ pub(crate) enum RequestKind {
 
 /// Older answers than this many are not waited for any more.
 const MAX_OPEN_REQUESTS: usize = 256;
+const UNSETTLED_MS: u64 = 10_000;
 const NOTICE_MS: u64 = 8_000;
 /// The next key ends a message that could be read for this long.
 const READ_NOTICE_MS: u64 = 1_000;
@@ -138,9 +174,9 @@ const STALE_DATA_MS: u64 = 5_000;
 
 impl App {
     /// A cockpit that has seen nothing yet.
-    pub fn new(settings: CockpitSettings) -> Result<App, ThemeError> {
-        let theme = Theme::for_terminal(&settings.terminal_env)?;
-        let (keymap, problems) = Keymap::new(&settings.key_overrides);
+    pub fn new(mut settings: CockpitSettings) -> Result<App, ThemeError> {
+        settings.memory.theme.take_if(|_| !settings.terminal_env.theme.is_empty());
+        let (theme, keymap) = (Theme::for_terminal("", &settings.terminal_env)?, Keymap::default());
         let mut app = App {
             view: None,
             held_view: None,
@@ -163,11 +199,74 @@ impl App {
             open_requests: BTreeMap::new(),
             draft_spec: None,
             next_id: 1,
+            board: Board::default(),
+            outlook: Arc::default(),
+            queries: QueryState::default(),
+            role: None,
+            named_subject: None,
+            last_shell_line: String::new(),
+            alerts: Vec::new(),
+            is_incident: false,
+            unsettled_until_ms: 0,
+            order_held_until_ms: 0,
+            is_wide: false,
+            is_mouse_toggled: false,
         };
-        if !problems.is_empty() {
-            app.show_notice(Severity::Warning, format!("keys: {}", problems.join("; ")));
-        }
+        app.apply_theme()?;
+        app.apply_keys();
         Ok(app)
+    }
+
+    /// Shows a view from now on.
+    pub(crate) fn show_view(&mut self, view: Arc<ClusterView>) {
+        let (before, was_incident) = (self.view.replace(view.clone()), self.is_incident);
+        self.received_ms = self.now_ms;
+        let is_in_doubt = |node: &Arc<NodeView>| node.state == NodeState::Lost && node.instances > 0;
+        self.is_incident =
+            self.is_partitioned() || !view.standing.quorum || view.nodes.values().any(is_in_doubt);
+        if self.is_incident || view.verdict.level == Severity::Critical {
+            self.unsettled_until_ms = self.now_ms + UNSETTLED_MS;
+        }
+        if was_incident != self.is_incident && self.location.screen == ScreenId::Overview {
+            self.location.focus = 0;
+        }
+        let nodes = view.nodes.values().filter(|node| rows::nodes::alert_level(node) >= Severity::Warning);
+        let services = view.services.values().filter(|service| service.verdict.level >= Severity::Warning);
+        self.alerts = nodes
+            .map(|node| RowSubject::Node(node.name.clone()))
+            .chain(services.map(|service| RowSubject::Service(service.name.clone())))
+            .collect();
+        match &before {
+            None => self.restore_place(&view),
+            Some(old) if old.me != view.me && view.cluster.kind != ClusterKind::Sim => {
+                self.show_notice(
+                    Severity::Warning,
+                    format!("{} does not answer; this is {}'s view now", old.me, view.me),
+                );
+            }
+            Some(_) => {}
+        }
+        self.board.follow_view(before.as_deref(), &view);
+        self.rebuild_tables(self.now_ms < self.order_held_until_ms);
+    }
+
+    /// Is the board on screen?
+    pub(crate) fn is_home(&self) -> bool {
+        self.location.screen == ScreenId::Overview && !self.is_incident
+    }
+
+    /// Does the cursor stand on the board?
+    pub(crate) fn is_on_board(&self) -> bool {
+        self.focused_pane() == Pane::Table(TableId::Board)
+    }
+
+    pub(crate) fn table_mut(&mut self, id: TableId) -> &mut TableModel {
+        self.tables.entry(id).or_insert_with(|| TableModel::new(id))
+    }
+
+    /// The rows of a table before its filter.
+    pub(crate) fn count_rows(&self, id: TableId) -> u16 {
+        self.tables.get(&id).map_or(0, |table| table.total_rows.min(10_000) as u16)
     }
 
     /// Tells the time: milliseconds on a clock that only goes forward.
@@ -199,9 +298,10 @@ impl App {
     }
 
     /// Notes a request that waits for an answer; returns its number.
-    pub(crate) fn register_request(&mut self, kind: RequestKind, what: String) -> u64 {
+    pub(crate) fn register_request(&mut self, kind: RequestKind, what: String, shell_line: String) -> u64 {
         let id = self.next_request_id();
-        self.open_requests.insert(id, OpenRequest { kind, what });
+        self.last_shell_line.clone_from(&shell_line);
+        self.open_requests.insert(id, OpenRequest { kind, what, shell_line });
         while self.open_requests.len() > MAX_OPEN_REQUESTS {
             self.open_requests.pop_first();
         }
@@ -239,6 +339,8 @@ impl App {
     /// The panes of the screen, in the order of the tab key.
     pub(crate) fn screen_panes(&self) -> Vec<Pane> {
         let tables: &[TableId] = match self.location.screen {
+            ScreenId::Overview if !self.is_incident => &[TableId::Board, TableId::Running, TableId::Changes],
+            ScreenId::Raft => return vec![Pane::Facts],
             // What a small screen leaves out of an incident has no focus either.
             ScreenId::Overview if self.is_partitioned() && self.size.1 < ROOMY_HEIGHT => {
                 &[TableId::Countdowns, TableId::Timeline, TableId::Running]
@@ -290,13 +392,18 @@ impl App {
 
     /// Is the cluster split, so that the first screen shows only that?
     pub(crate) fn is_partitioned(&self) -> bool {
-        // A node that is proven off is no other side, however nobody reaches it.
-        let off = |node: &NodeId| self.find_node(node).is_some_and(|node| node.state == NodeState::Fenced);
-        let apart = |view: &ClusterView| {
-            view.links.sides.len() > 1
-                && view.links.sides.iter().any(|side| !side.mine && !side.nodes.iter().all(off))
+        let Some(view) = &self.view else { return false };
+        let is_split = !view.standing.quorum
+            || view.links.verdicts.iter().any(|verdict| verdict.kind == "clean_partition");
+        // A node that is proven off is no other side, nor is a single one that is lost and holds nothing.
+        let is_off = |node: &NodeId| {
+            self.find_node(node).is_some_and(|node| {
+                node.state == NodeState::Fenced
+                    || (node.state == NodeState::Lost && node.instances == 0 && !is_split)
+            })
         };
-        self.view.as_ref().is_some_and(|view| apart(view))
+        view.links.sides.len() > 1
+            && view.links.sides.iter().any(|side| !side.mine && !side.nodes.iter().all(is_off))
     }
 
     pub(crate) fn table_scope(&self) -> TableScope {
@@ -316,26 +423,31 @@ impl App {
 
     pub(crate) fn focused_table_mut(&mut self) -> Option<&mut TableModel> {
         match self.focused_pane() {
-            Pane::Table(id) => Some(self.tables.entry(id).or_insert_with(|| TableModel::new(id))),
+            Pane::Table(id) => Some(self.table_mut(id)),
             _ => None,
         }
     }
 
     /// Rebuilds the tables of this screen from the view.
     pub(crate) fn refresh_tables(&mut self) {
+        self.rebuild_tables(false);
+    }
+
+    fn rebuild_tables(&mut self, keeps_order: bool) {
         let Some(view) = self.view.clone() else { return };
         let about = self.table_scope();
         let mut panes = self.screen_panes();
-        if self.location.screen == ScreenId::Overview {
+        if self.location.screen == ScreenId::Overview && self.is_incident {
             // The first screen counts rows of tables that may have no focus.
             panes.extend([Pane::Table(TableId::TopNodes), Pane::Table(TableId::TopServices)]);
         }
         for pane in panes {
             if let Pane::Table(id) = pane {
                 let ctx = self.cell_context(&view);
-                self.tables.entry(id).or_insert_with(|| TableModel::new(id)).refresh_rows(&about, &ctx);
+                self.table_mut(id).refresh_rows(&about, &ctx, keeps_order);
             }
         }
+        self.refresh_board();
     }
 
     /// What holds where a spec says nothing: a service that is there keeps its number of instances.

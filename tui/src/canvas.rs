@@ -1,13 +1,14 @@
 //! Where screens are drawn: a buffer with a theme, in which nothing can be written outside. Knows
 //! lines, rules and boxes, not what they say.
 
-use ratatui::buffer::Buffer;
+use ratatui::buffer::{Buffer, Cell};
 use ratatui::layout::{Position, Rect};
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::format;
+use crate::mouse::ClickTarget;
 use crate::theme::{Glyphs, TextRole, Theme};
 
 /// A buffer, a theme, and what was done.
@@ -18,11 +19,31 @@ pub(crate) struct Canvas<'a> {
     pub rows_built: usize,
     /// Where the terminal's cursor goes, when something is typed.
     pub cursor: Option<Position>,
+    /// What a click means where; the later lies over the earlier.
+    pub click_areas: Vec<(Rect, ClickTarget)>,
 }
 
 impl<'a> Canvas<'a> {
     pub fn new(buf: &'a mut Buffer, theme: &'a Theme) -> Canvas<'a> {
-        Canvas { buf, theme, rows_built: 0, cursor: None }
+        Canvas { buf, theme, rows_built: 0, cursor: None, click_areas: Vec::new() }
+    }
+
+    pub fn on_click(&mut self, area: Rect, target: ClickTarget) {
+        self.click_areas.push((area, target));
+    }
+
+    /// Writes the parts into the first row, each with what a click on it means.
+    pub fn draw_buttons(
+        &mut self,
+        mut area: Rect,
+        parts: impl IntoIterator<Item = (Line<'static>, Option<ClickTarget>)>,
+    ) {
+        for (line, target) in parts {
+            let here;
+            (here, area) = split_left(area, line.width() as u16, 0);
+            self.draw_line(here, 0, &line);
+            self.click_areas.extend(target.map(|target| (split_top(here, 1).0, target)));
+        }
     }
 
     pub fn glyphs(&self) -> Glyphs {
@@ -60,12 +81,11 @@ impl<'a> Canvas<'a> {
     /// Paints an area blank in a role.
     pub fn fill_area(&mut self, area: Rect, role: TextRole) {
         let area = area.intersection(self.buf.area);
-        let style = self.style_for(role);
-        for position in area.positions() {
-            if let Some(cell) = self.buf.cell_mut(position) {
-                cell.reset();
-                cell.set_style(style);
-            }
+        let mut blank = Cell::EMPTY;
+        blank.set_style(self.style_for(role));
+        for row in area.rows().filter(|row| !row.is_empty()) {
+            let start = self.buf.index_of(row.x, row.y);
+            self.buf.content[start..start + usize::from(row.width)].fill(blank.clone());
         }
     }
 
@@ -113,7 +133,7 @@ impl<'a> Canvas<'a> {
         let fill = g.horizontal.repeat(inner.saturating_sub(title.width() + 1));
         let top = Line::from(vec![
             self.styled_span(format!("{}{}", g.corners[0], g.horizontal), role),
-            self.styled_span(title, role),
+            self.styled_span(title, if role == TextRole::Rule { TextRole::Title } else { role }),
             self.styled_span(format!("{fill}{}", g.corners[1]), role),
         ]);
         self.draw_line(area, 0, &top);
@@ -160,4 +180,15 @@ pub(crate) fn split_left(area: Rect, width: u16, gap: u16) -> (Rect, Rect) {
 pub(crate) fn centered_area(area: Rect, width: u16, height: u16) -> Rect {
     let (width, height) = (width.min(area.width), height.min(area.height));
     Rect { x: area.x + (area.width - width) / 2, y: area.y + (area.height - height) / 2, width, height }
+}
+
+/// What is above the last `height` rows of an area, and those rows.
+pub(crate) fn split_bottom(area: Rect, height: u16) -> (Rect, Rect) {
+    split_top(area, area.height.saturating_sub(height))
+}
+
+/// An area without so many columns at its left and one at its right.
+pub(crate) fn indent_area(area: Rect, columns: u16) -> Rect {
+    let inner = split_left(area, columns, 0).1;
+    Rect { width: inner.width.saturating_sub(1), ..inner }
 }

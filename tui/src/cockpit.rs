@@ -2,17 +2,17 @@
 //! them; a panic gives the terminal back and is reported; the process lives on.
 
 use std::cell::RefCell;
-use std::io;
+use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 use std::sync::mpsc::Sender;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossterm::event::{self, Event, KeyEventKind};
+use crossterm::event::{self, Event, KeyEventKind, MouseButton, MouseEventKind};
 
 use crate::app::{App, CockpitSettings};
-use crate::draw::draw;
+use crate::background::{AnswerFilter, BACKGROUND_QUERY, can_be_asked};
 use crate::feed::Feed;
 use crate::msg::{CockpitRequest, Msg};
 use crate::terminal::{Painter, TerminalSession};
@@ -24,6 +24,9 @@ const THREAD_NAME: &str = "cockpit";
 const FRAME_INTERVAL: Duration = Duration::from_millis(34);
 /// How soon the key reader sees that it is to end.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The first paint waits so long for the terminal to name its background, so that a light one does not flash dark.
+const BACKGROUND_WAIT: Duration = Duration::from_millis(20);
 
 /// How the cockpit ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,6 +120,10 @@ fn run_on_terminal(mut app: App, feed: &Feed, outs: &Sender<CockpitRequest>) -> 
     let session = TerminalSession::enter(&mut io::stdout())?;
     let keys = spawn_key_reader(feed.clone())?;
     update(&mut app, Msg::Resize(columns, rows));
+    if can_be_asked(&app.settings.terminal_env.term) {
+        io::stdout().write_all(BACKGROUND_QUERY.as_bytes()).and_then(|()| io::stdout().flush())?;
+        feed.wait_for_terminal(BACKGROUND_WAIT);
+    }
     let painter = Painter::new(io::stdout(), columns, rows);
     let ended = catch_panics(|| run_loop(app, painter, feed, outs));
     drop(session);
@@ -128,78 +135,83 @@ fn run_on_terminal(mut app: App, feed: &Feed, outs: &Sender<CockpitRequest>) -> 
 
 fn spawn_key_reader(feed: Feed) -> io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("cockpit-keys".into()).spawn(move || {
+        let mut filter = AnswerFilter::default();
         while !feed.is_closed() {
-            let message = match event::poll(KEY_POLL_INTERVAL)
-                .and_then(|some| if some { event::read().map(Some) } else { Ok(None) })
-            {
-                Ok(Some(Event::Key(key))) if key.kind != KeyEventKind::Release => Msg::Key(key),
-                Ok(Some(Event::Paste(text))) => Msg::Paste(text),
-                Ok(Some(Event::Resize(columns, rows))) => Msg::Resize(columns, rows),
-                Ok(_) => continue,
-                Err(error) => {
-                    feed.close_with_error(error.to_string());
-                    return;
-                }
-            };
-            feed.send(message);
+            let messages =
+                match event::poll(KEY_POLL_INTERVAL).and_then(|some| some.then(event::read).transpose()) {
+                    Ok(Some(Event::Key(key))) if key.kind != KeyEventKind::Release => filter.filter_key(key),
+                    Ok(Some(Event::Paste(text))) => vec![Msg::Paste(text)],
+                    Ok(Some(Event::Resize(columns, rows))) => vec![Msg::Resize(columns, rows)],
+                    Ok(Some(Event::Mouse(mouse))) => match mouse.kind {
+                        MouseEventKind::Down(MouseButton::Left) => vec![Msg::Click(mouse.column, mouse.row)],
+                        MouseEventKind::ScrollUp => vec![Msg::Wheel { is_up: true }],
+                        MouseEventKind::ScrollDown => vec![Msg::Wheel { is_up: false }],
+                        _ => continue,
+                    },
+                    Ok(_) => filter.release_keys(),
+                    Err(error) => return feed.close_with_error(error.to_string()),
+                };
+            for message in messages {
+                feed.send(message);
+            }
         }
     })
 }
 
 /// Takes messages, changes the app, paints; until somebody wants to end it.
-fn run_loop<W: io::Write>(
+fn run_loop<W: Write>(
     mut app: App,
     mut painter: Painter<W>,
     feed: &Feed,
     outs: &Sender<CockpitRequest>,
 ) -> io::Result<CockpitExit> {
     let begun = Instant::now();
-    let mut background = Instant::now();
-    let tmux = std::env::var_os("TMUX").is_some();
+    let (mut background, mut deadline) = (begun, Some(begun));
     loop {
-        app.set_now(elapsed_ms(begun));
-        let mut frame = painter.blank_frame();
-        let drawn = draw(&app, &mut frame);
-        if painter.paint_frame(frame, drawn.cursor)? {
-            background = Instant::now() + FRAME_INTERVAL;
-        }
-        let deadline = app.next_tick_in_ms().map(|ms| Instant::now() + Duration::from_millis(ms.max(1)));
-        let mut messages = feed.take_messages(background, deadline);
+        let messages = feed.take_messages(background, deadline);
         if feed.is_closed() {
             return Ok(feed.terminal_error().map_or(CockpitExit::Stopped, CockpitExit::TerminalFailed));
         }
         app.set_now(elapsed_ms(begun));
-        messages.push(Msg::Tick);
-        for message in messages {
+        for message in messages.into_iter().chain([Msg::Tick]) {
             if let Msg::Resize(columns, rows) = message {
                 painter.resize(columns, rows);
             }
-            for out in update(&mut app, message) {
-                let ended = match &out {
-                    CockpitRequest::Copy(text) => {
-                        painter.copy_to_clipboard(text, tmux)?;
-                        continue;
-                    }
-                    CockpitRequest::Leave => Some(CockpitExit::Left),
-                    CockpitRequest::StopNode => Some(CockpitExit::StopNode),
-                    CockpitRequest::Submit { .. }
-                    | CockpitRequest::PreviewPlan { .. }
-                    | CockpitRequest::ForecastFence { .. }
-                    | CockpitRequest::TestFence { .. }
-                    | CockpitRequest::Logs(_)
-                    | CockpitRequest::ControlDemoNode { .. }
-                    | CockpitRequest::ControlSimulation(_) => None,
-                };
-                // Whoever listened is gone: so is the reason to go on.
-                if outs.send(out).is_err() {
-                    return Ok(ended.unwrap_or(CockpitExit::Stopped));
-                }
-                if let Some(ended) = ended {
+            for request in update(&mut app, message) {
+                if let Some(ended) = pass_on(request, &app, &mut painter, outs)? {
                     return Ok(ended);
                 }
             }
         }
+        if painter.paint_app(&app)? {
+            background = Instant::now() + FRAME_INTERVAL;
+        }
+        if app.take_queries().into_iter().any(|query| outs.send(query).is_err()) {
+            return Ok(CockpitExit::Stopped);
+        }
+        deadline = app.next_tick_in_ms().map(|ms| Instant::now() + Duration::from_millis(ms.max(1)));
     }
+}
+
+/// Does what of a request concerns the terminal, and hands it on. Says whether the cockpit ends with it.
+fn pass_on<W: Write>(
+    request: CockpitRequest,
+    app: &App,
+    painter: &mut Painter<W>,
+    outs: &Sender<CockpitRequest>,
+) -> io::Result<Option<CockpitExit>> {
+    let mut ended = None;
+    match &request {
+        CockpitRequest::Copy(text) => painter.copy_to_clipboard(text)?,
+        CockpitRequest::Repaint => painter.resize(app.size.0, app.size.1),
+        CockpitRequest::Leave => ended = Some(CockpitExit::Left),
+        CockpitRequest::StopNode => ended = Some(CockpitExit::StopNode),
+        _ => {}
+    }
+    let last = ended.as_ref().map(|_| CockpitRequest::Remember(app.current_memory()));
+    // Whoever listened is gone: so is the reason to go on.
+    let is_heard = [request].into_iter().chain(last).all(|request| outs.send(request).is_ok());
+    Ok(ended.or((!is_heard).then_some(CockpitExit::Stopped)))
 }
 
 fn elapsed_ms(begun: Instant) -> u64 {
@@ -215,7 +227,7 @@ mod tests {
     /// A terminal that breaks, as a panel's bug would.
     struct Breaking;
 
-    impl io::Write for Breaking {
+    impl Write for Breaking {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             panic!("a panel broke");
         }

@@ -1,6 +1,8 @@
 //! The registry of commands: name, keys, where each applies, how it is confirmed, and its help text. Keys, footer,
 //! menus, palette and help are all made from it; `update` carries the commands out.
 
+use quorate_core::access::Act;
+
 use crate::command_table::ALL;
 use crate::theme::TextRole;
 
@@ -66,6 +68,16 @@ pub(crate) enum UiCommand {
     Logs,
     Links,
     Fencing,
+    Raft,
+    Alerts,
+    Left,
+    Right,
+    Wide,
+    WhatIf,
+    Rollback,
+    Mouse,
+    Repaint,
+    CopyShellLine,
     NextPane,
     PreviousPane,
     Down,
@@ -124,6 +136,24 @@ pub(crate) enum UiCommand {
     DemoRestart,
 }
 
+impl UiCommand {
+    /// What the cluster has to allow for it.
+    pub fn required_act(self) -> Act {
+        use UiCommand as C;
+        match self {
+            C::Deploy | C::Edit | C::Scale | C::Restart | C::Stop | C::Start | C::Delete | C::Rollback => {
+                Act::ChangeServices
+            }
+            C::Migrate | C::Drain | C::Cordon | C::Uncordon | C::Cancel => Act::MoveWork,
+            C::Fence | C::TestFence => Act::FenceByDevice,
+            C::Attest => Act::Attest,
+            _ if entry_of(self).confirmation == Confirmation::ReadOnly => Act::Look,
+            // Stopping this node, and what is done to the nodes of a demo.
+            _ => Act::ChangeMembers,
+        }
+    }
+}
+
 /// One command.
 #[derive(Debug)]
 pub(crate) struct CommandEntry {
@@ -143,6 +173,21 @@ pub(crate) struct CommandEntry {
 }
 
 impl CommandEntry {
+    /// Is it about a node and nothing else?
+    pub fn needs_node(&self) -> bool {
+        self.any_of & (NODE | SERVICE) == NODE
+    }
+
+    /// What people call it. Names are in their files and stay; `quit` would be taken for leaving.
+    pub fn typed_name(&self) -> &'static str {
+        match self.cmd {
+            UiCommand::Overview => "home",
+            UiCommand::Quit => "stop-node",
+            UiCommand::Uncordon => "uncordon",
+            _ => self.name,
+        }
+    }
+
     pub fn is_available_in(&self, context: u16) -> bool {
         self.any_of & (context | ANY) != 0
             && self.all_of & context == self.all_of

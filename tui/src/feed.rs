@@ -40,7 +40,15 @@ impl Feed {
         if queue.closed {
             return false;
         }
-        queue.urgent |= matches!(msg, Msg::Key(_) | Msg::Paste(_) | Msg::Resize(..));
+        queue.urgent |= matches!(
+            msg,
+            Msg::Key(_)
+                | Msg::Paste(_)
+                | Msg::Resize(..)
+                | Msg::Click(..)
+                | Msg::Wheel { .. }
+                | Msg::Background { .. }
+        );
         if matches!(msg, Msg::View(_)) {
             queue.messages.retain(|old| !matches!(old, Msg::View(_)));
         }
@@ -75,6 +83,11 @@ impl Feed {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.lock().closed
+    }
+
+    /// Waits until the terminal has sent something, for so long at most.
+    pub(crate) fn wait_for_terminal(&self, most: Duration) {
+        drop(self.shared.wake.wait_timeout_while(self.lock(), most, |queue| !queue.urgent));
     }
 
     /// Waits for messages until `deadline` and takes all there are. Messages that are not from the

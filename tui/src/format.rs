@@ -18,6 +18,24 @@ pub(crate) fn time_span(ms: u64) -> String {
     }
 }
 
+/// How long something took: `0.4 s`, `2:10`.
+pub(crate) fn time_taken(ms: u64) -> String {
+    if ms < 60_000 { format!("{:.1} s", ms.max(100) as f64 / 1_000.0) } else { time_span(ms) }
+}
+
+/// The first few names, and how many more there are.
+pub(crate) fn name_some<T: ToString>(names: &[T]) -> String {
+    let mut named: Vec<String> =
+        names.iter().take(if names.len() > 4 { 3 } else { 4 }).map(ToString::to_string).collect();
+    if names.len() > named.len() {
+        named.push(format!("{} more", names.len() - named.len()));
+    }
+    match named.split_last() {
+        Some((last, others @ [_, ..])) => format!("{} and {last}", others.join(", ")),
+        _ => named.concat(),
+    }
+}
+
 /// Time still to go, rounded up so that it reaches zero when it happens.
 pub(crate) fn time_left(ms: u64) -> String {
     if ms == 0 { "now".to_owned() } else { time_span(ms.saturating_add(999)) }
@@ -32,6 +50,11 @@ pub(crate) fn time_ago(ms: u64) -> String {
 pub(crate) fn clock_time(at: WallMs) -> String {
     let s = at.0 / 1_000 % 86_400;
     format!("{:02}:{:02}:{:02}Z", s / 3_600, s / 60 % 60, s % 60)
+}
+
+/// The time of day, with the day unless it is within the last 24 hours.
+pub(crate) fn past_time(at: WallMs, now: WallMs) -> String {
+    if now.0.saturating_sub(at.0) < 86_400_000 { clock_time(at) } else { date_time(at) }
 }
 
 /// The day and time in UTC.
@@ -85,13 +108,7 @@ pub(crate) fn percent_of(part: u64, whole: u64) -> u64 {
 
 /// `1 node`, `3 nodes`.
 pub(crate) fn count_noun(n: usize, what: &str) -> String {
-    if n == 1 {
-        format!("1 {what}")
-    } else if what.ends_with("copy") {
-        format!("{n} {}ies", &what[..what.len() - 1])
-    } else {
-        format!("{n} {what}s")
-    }
+    if n == 1 { format!("1 {what}") } else { format!("{n} {what}s") }
 }
 
 /// Cuts a text to a number of columns and marks that it was cut.
@@ -113,6 +130,14 @@ pub(crate) fn fit_width(text: &str, columns: usize, mark: &str) -> String {
         out.push_str(mark);
     }
     out
+}
+
+/// Cuts a name in its middle: hosts are told apart by the ends of theirs.
+pub(crate) fn fit_name(name: &str, columns: usize, mark: &str) -> String {
+    if name.len() <= columns || !name.is_ascii() {
+        return fit_width(name, columns, mark);
+    }
+    fit_width(name, columns.div_ceil(2), mark) + &name[name.len() - columns / 2..]
 }
 
 /// Breaks a text at spaces into lines of at most so many columns; longer words are split.
@@ -170,7 +195,7 @@ mod tests {
     #[test]
     fn sizes_and_counts_read_well() {
         assert_eq!([0, 999, 1_536, 430_000_000].map(byte_size), ["0B", "999B", "1.5K", "410M"]);
-        assert_eq!((count_noun(1, "node"), count_noun(2, "copy")), ("1 node".into(), "2 copies".into()));
+        assert_eq!((count_noun(1, "node"), count_noun(2, "node")), ("1 node".into(), "2 nodes".into()));
         assert_eq!(cpu_cores(CpuMillis(250)), "0.25");
     }
 

@@ -61,9 +61,22 @@ impl Chord {
         let mut chars = rest.chars();
         let single = match (chars.next(), chars.next()) {
             (Some(c), None) => Some(KeyCode::Char(c)),
+            (Some('f' | 'F'), Some(_)) => rest[1..].parse().ok().map(KeyCode::F),
             _ => None,
         };
         named.or(single).map(|code| Chord { code, ctrl, alt })
+    }
+
+    /// Stands for a click or a choice from a list, neither of which confirms anything.
+    pub const ENTER: Chord = Chord { code: KeyCode::Enter, ctrl: false, alt: false };
+
+    /// Which line of a numbered list it chooses, from 0.
+    pub fn line_number(self) -> Option<usize> {
+        (self.code.as_char()?.to_digit(10)? as usize).checked_sub(1)
+    }
+
+    pub fn is_any_of(self, names: &[&str]) -> bool {
+        names.iter().any(|name| self.is_key(name))
     }
 
     pub fn is_key(self, name: &str) -> bool {
@@ -92,7 +105,7 @@ struct KeyBinding {
 }
 
 /// All bindings.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Keymap {
     bindings: Vec<KeyBinding>,
 }
@@ -117,7 +130,10 @@ impl Keymap {
             }
         }
         let mut bindings: Vec<KeyBinding> = Vec::new();
-        for entry in ALL {
+        // The first binding of a key wins, and the operator's own have to, also over a key that a later release brings.
+        let mut entries: Vec<&CommandEntry> = ALL.iter().collect();
+        entries.sort_by_key(|entry| !overrides.iter().any(|(name, _)| name == entry.name));
+        for entry in entries {
             let custom = overrides.iter().rev().find(|(name, _)| name == entry.name);
             let texts: Vec<String> = match custom {
                 Some((_, keys)) => keys.clone(),
@@ -165,6 +181,14 @@ impl Keymap {
     pub fn single_key(&self, cmd: UiCommand) -> Option<Chord> {
         let mut own = self.bindings.iter().filter(|b| b.entry.cmd == cmd);
         own.find_map(|b| <[Chord; 1]>::try_from(b.keys.as_slice()).ok()).map(|[key]| key)
+    }
+
+    /// The key of a command for a sentence, or how it is typed if it has none.
+    pub fn name_key(&self, cmd: UiCommand) -> String {
+        self.keys_for(cmd)
+            .into_iter()
+            .next()
+            .unwrap_or_else(|| format!(":{}", commands::entry_of(cmd).typed_name()))
     }
 
     /// The keys of a command, as text; the first is what the footer shows.

@@ -6,6 +6,8 @@
 
 mod actions;
 mod app;
+mod background;
+mod board;
 mod canvas;
 mod cockpit;
 mod command_table;
@@ -13,20 +15,31 @@ mod commands;
 mod draw;
 mod feed;
 mod filter;
+mod footer;
 mod format;
+mod header;
 mod input;
 mod keymap;
 mod log_pane;
+mod loss_text;
+mod memory;
+mod mouse;
 mod msg;
+mod navigation;
+mod plain;
 mod popups;
+mod preferences;
 mod program_style;
+mod queries;
 mod rows;
 mod screens;
+mod shell_line;
 mod summary;
 mod table_model;
 mod target;
 mod terminal;
 mod theme;
+mod typed_command;
 mod update;
 mod widgets;
 
@@ -35,9 +48,14 @@ pub use app::{App, CockpitSettings};
 pub use commands::command_reference;
 pub use draw::{DrawResult, draw};
 pub use feed::Feed;
+pub use memory::CockpitMemory;
 pub use msg::{
     ClusterConnection, CockpitRequest, DemoAction, DisplacedSlot, FenceForecast, ForecastLine, LogLine,
     LogRequest, Msg, PlanPreview, PreviewLine, SimAction,
 };
+pub use plain::{PLAIN_LOSSES, PLAIN_SCREENS, plain_text};
+pub use preferences::Preferences;
+pub use shell_line::shell_line;
+pub use terminal::Painter;
 pub use theme::{ColorDepth, TerminalEnv, Theme, ThemeError};
 pub use update::update;

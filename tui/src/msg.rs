@@ -3,9 +3,13 @@
 use std::sync::Arc;
 
 use crossterm::event::KeyEvent;
+use quorate_core::access::Role;
 use quorate_core::command::Command;
 use quorate_core::ids::{NodeId, Revision};
-use quorate_core::view::{ClusterView, Severity};
+use quorate_core::view::{ClusterView, Outlook, OutlookQuery, Severity};
+
+use crate::memory::CockpitMemory;
+use crate::preferences::Preferences;
 
 /// An event for the cockpit.
 #[derive(Debug, Clone)]
@@ -14,6 +18,26 @@ pub enum Msg {
     Key(KeyEvent),
     /// Text was pasted.
     Paste(String),
+    /// The left button was pressed in this column and row.
+    Click(u16, u16),
+    /// The wheel was turned.
+    Wheel {
+        /// Away from the operator?
+        is_up: bool,
+    },
+    /// The terminal has named its background.
+    Background {
+        /// Is it a light one?
+        is_light: bool,
+    },
+    /// The operator's file changed: what it says now, or what is wrong with it.
+    Preferences(Result<Preferences, String>),
+    /// What the cluster lets this cockpit do.
+    Role(Role),
+    /// The answer to [`CockpitRequest::Outlook`], or why there is none.
+    Outlook(Result<Arc<Outlook>, String>),
+    /// Something did not work that no answer is waited for.
+    Warning(String),
     /// The terminal has so many columns and rows.
     Resize(u16, u16),
     /// The cluster looks like this now. Worth sending every second even when nothing changed: its age is
@@ -178,6 +202,19 @@ pub enum CockpitRequest {
         /// The spec's text.
         spec: String,
     },
+    /// Ask the planner what drains, moves, restarts or scalings would do.
+    PreviewCommands {
+        /// Comes back in [`Msg::PlanPreview`].
+        id: u64,
+        /// Taken together.
+        commands: Vec<Command>,
+    },
+    /// Ask for the history of what is on screen, and for what the loss of each node would lead to.
+    Outlook(OutlookQuery),
+    /// Keep this for the next start.
+    Remember(CockpitMemory),
+    /// Paint the whole terminal again.
+    Repaint,
     /// Ask the planner what fencing a node would lead to.
     ForecastFence {
         /// Comes back in [`Msg::FenceForecast`].

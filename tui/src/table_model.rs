@@ -6,13 +6,16 @@ use std::sync::Arc;
 
 use quorate_core::ids::{NodeId, ServiceName};
 use quorate_core::view::{ClusterView, EventView};
+use serde::{Deserialize, Serialize};
 
 use crate::filter::Filter;
-use crate::rows::{self, CellContext, RowKind, TableRow};
+use crate::rows::{self, CellContext, RowKind, SortKey, TableRow};
 
 /// Every table there is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum TableId {
+    Board,
+    Changes,
     Countdowns,
     TopNodes,
     TopServices,
@@ -31,11 +34,17 @@ pub(crate) enum TableId {
 }
 
 impl TableId {
+    /// At the top of such a table the newest row is looked at, whichever that is; of what is ahead, the soonest.
+    pub fn is_newest_first(self) -> bool {
+        matches!(self.row_kind(), RowKind::Events | RowKind::Countdowns | RowKind::Changes)
+    }
+
     pub fn row_kind(self) -> RowKind {
         match self {
             TableId::Countdowns => RowKind::Countdowns,
             TableId::TopNodes | TableId::Nodes => RowKind::Nodes,
-            TableId::TopServices | TableId::Services => RowKind::Services,
+            TableId::Board | TableId::TopServices | TableId::Services => RowKind::Services,
+            TableId::Changes => RowKind::Changes,
             TableId::NodeInstances | TableId::ServiceInstances => RowKind::Instances,
             TableId::Running | TableId::Operations => RowKind::Operations,
             TableId::Timeline | TableId::Events | TableId::NodeEvents | TableId::ServiceEvents => {
@@ -70,6 +79,10 @@ pub(crate) struct TableModel {
     pub rows: Vec<TableRow>,
     /// Rows before the filter.
     pub total_rows: usize,
+    /// The first row on screen when one was clicked: rows must not move away under the mouse.
+    pub pinned_top: Option<usize>,
+    /// Columns that were scrolled out to the left.
+    pub hidden_columns: usize,
 }
 
 impl TableModel {
@@ -85,6 +98,8 @@ impl TableModel {
             marked: BTreeSet::new(),
             rows: Vec::new(),
             total_rows: 0,
+            pinned_top: None,
+            hidden_columns: 0,
         }
     }
 
@@ -94,7 +109,7 @@ impl TableModel {
     }
 
     /// Takes the rows of a view; the selection stays on its object while that exists.
-    pub fn refresh_rows(&mut self, about: &TableScope, ctx: &CellContext<'_>) {
+    pub fn refresh_rows(&mut self, about: &TableScope, ctx: &CellContext<'_>, keeps_order: bool) {
         let mut rows = build_rows(self.id, about, ctx.view);
         self.total_rows = rows.len();
         if !self.parsed_filter.is_empty() {
@@ -107,9 +122,15 @@ impl TableModel {
                 rows.reverse();
             }
         }
+        if keeps_order
+            && !self.id.is_newest_first()
+            && !rows.iter().zip(&self.rows).all(|(new, old)| new.is_same_object(old))
+        {
+            let places: BTreeMap<String, usize> = self.rows.iter().map(TableRow::id).zip(0..).collect();
+            rows.sort_by_cached_key(|row| places.get(&row.id()).copied().unwrap_or(usize::MAX));
+        }
         self.rows = rows;
-        // At the top of the events the newest one is looked at, whichever that is; of what is ahead, the soonest.
-        let newest = self.cursor == 0 && matches!(self.id.row_kind(), RowKind::Events | RowKind::Countdowns);
+        let newest = self.cursor == 0 && self.id.is_newest_first();
         let id = self.selected_id.as_ref().filter(|_| !newest);
         let found = id.and_then(|id| self.rows.iter().position(|row| row.has_id(id)));
         self.select_row(found.unwrap_or(self.cursor));
@@ -121,7 +142,8 @@ impl TableModel {
 
     pub fn select_row(&mut self, at: usize) {
         self.cursor = at.min(self.rows.len().saturating_sub(1));
-        self.selected_id = self.rows.get(self.cursor).map(TableRow::id);
+        // A filter that is half typed may match nothing.
+        self.selected_id = self.rows.get(self.cursor).map(TableRow::id).or(self.selected_id.take());
     }
 
     pub fn move_cursor(&mut self, by: isize) {
@@ -141,14 +163,25 @@ impl TableModel {
         self.move_cursor(1);
     }
 
-    /// Next column to sort by; after the last one the table's own order again.
-    pub fn sort_by_next_column(&mut self) {
-        let columns = self.id.row_kind().column_headers().len();
-        self.sort = match self.sort {
-            None => Some((0, false)),
-            Some((at, _)) if at + 1 < columns => Some((at + 1, false)),
-            Some(_) => None,
-        };
+    /// The rows on a screen with room for so many. The cursor stays in the middle where it can.
+    pub fn visible_rows(&self, height: usize) -> std::ops::Range<usize> {
+        let pinned = self.pinned_top.filter(|top| (*top..top + height).contains(&self.cursor));
+        let top = pinned
+            .unwrap_or(self.cursor.saturating_sub(height / 2))
+            .min(self.rows.len().saturating_sub(height));
+        top..self.rows.len().min(top + height)
+    }
+
+    /// Sorts by a column; by the same one again, the other way round.
+    pub fn sort_by_column(&mut self, column: Option<usize>) {
+        self.sort = column.map(|column| (column, self.sort == Some((column, false))));
+    }
+
+    /// Do the values of the sorted column fall from top to bottom?
+    pub fn is_descending(&self) -> bool {
+        self.sort.zip(self.rows.first()).is_some_and(|((column, reversed), row)| {
+            matches!(row.sort_key(column), SortKey::Descending(_)) != reversed
+        })
     }
 
     pub fn reverse_sort(&mut self) {
@@ -180,7 +213,8 @@ fn build_rows(id: TableId, about: &TableScope, view: &ClusterView) -> Vec<TableR
             list.sort_by_cached_key(|n| rows::nodes::default_order(n));
             list.into_iter().map(TableRow::Node).collect()
         }
-        TableId::TopServices | TableId::Services => {
+        TableId::Changes => view.changes.iter().cloned().map(TableRow::Change).collect(),
+        TableId::Board | TableId::TopServices | TableId::Services => {
             let mut list: Vec<_> = view.services.values().cloned().collect();
             list.sort_by_cached_key(|s| rows::services::default_order(s));
             list.into_iter().map(TableRow::Service).collect()

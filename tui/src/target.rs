@@ -1,12 +1,14 @@
 //! What commands are about: the row under the cursor, the nodes that it stands for, and which of the commands that
 //! apply there would do something. Only those are shown anywhere. Changes nothing.
 
+use quorate_core::access::Role;
 use quorate_core::ids::NodeId;
 use quorate_core::view::{
     ClusterKind, ClusterView, InstanceState, InstanceView, NodeState, NodeView, OperationKindView,
     ServiceView, fence_terms,
 };
 
+use crate::actions::earlier_versions;
 use crate::app::{App, Pane, ScreenId};
 use crate::commands::{self, Confirmation, UiCommand};
 use crate::draw;
@@ -15,11 +17,22 @@ use crate::rows::{RowSubject, TableRow};
 use crate::table_model::TableId;
 
 impl App {
-    /// What commands are about: the subject of an open `why`, else the row under the cursor, else the object of a
+    /// What commands are about: what was named, else the subject of an open `why`, else the row under the cursor, else the object of a
     /// detail screen.
     pub(crate) fn current_subject(&self) -> RowSubject {
+        if let Some(named) = &self.named_subject {
+            return named.clone();
+        }
         if let Some(Popup::Why(why)) = self.popups.last() {
             return why.subject.clone();
+        }
+        self.subject_under_cursor()
+    }
+
+    /// The same, whatever lies over the screen.
+    pub(crate) fn subject_under_cursor(&self) -> RowSubject {
+        if self.is_on_board() {
+            return self.board_subject();
         }
         let Some(view) = &self.view else { return RowSubject::Nothing };
         match (self.current_row().map(|row| row.subject(view)), &self.location.screen) {
@@ -32,12 +45,27 @@ impl App {
     }
 
     /// The row under the cursor. The details beside a list are those of its row.
-    fn current_row(&self) -> Option<&TableRow> {
+    pub(crate) fn current_row(&self) -> Option<&TableRow> {
         let table = match self.focused_pane() {
             Pane::Fences => self.tables.get(&TableId::Fencing),
             _ => self.focused_table(),
         };
         table?.current_row()
+    }
+
+    fn has_named_subject(&self) -> bool {
+        self.named_subject.is_some() || matches!(self.popups.last(), Some(Popup::Why(_)))
+    }
+
+    /// Why this cockpit may not do it at all.
+    pub(crate) fn explain_denial(&self, cmd: UiCommand) -> Option<String> {
+        let needed = cmd.required_act().required_role();
+        if self.settings.is_read_only && needed > Role::Viewer {
+            return Some("this cockpit is read-only".to_owned());
+        }
+        self.role
+            .filter(|role| *role < needed)
+            .map(|role| format!("it takes the role {needed}, and yours is {role}"))
     }
 
     /// Do keys reach the screen, or something that lies over it?
@@ -47,8 +75,8 @@ impl App {
 
     /// The marked objects, or the one that commands are about.
     pub(crate) fn selected_subjects(&self) -> Vec<RowSubject> {
-        let asks_why = matches!(self.popups.last(), Some(Popup::Why(_)));
-        match (&self.view, self.focused_table().filter(|table| !table.marked.is_empty() && !asks_why)) {
+        let is_named = self.has_named_subject() || (self.is_on_board() && self.board.cursor.is_on_node);
+        match (&self.view, self.focused_table().filter(|table| !table.marked.is_empty() && !is_named)) {
             (Some(view), Some(table)) => table.selected_rows().iter().map(|row| row.subject(view)).collect(),
             _ => vec![self.current_subject()],
         }
@@ -57,14 +85,14 @@ impl App {
     /// Where the operator is, as the registry asks for it.
     pub(crate) fn command_context(&self) -> u16 {
         let mut context = self.command_context_of(&self.current_subject());
-        if matches!(self.focused_pane(), Pane::Table(_)) {
+        if matches!(self.focused_pane(), Pane::Table(_) | Pane::Versions) {
             context |= commands::LIST;
         }
         if self.screen_panes().len() > 1 {
             context |= commands::PANES;
         }
-        if self.location.screen == ScreenId::Logs && !matches!(self.popups.last(), Some(Popup::Why(_))) {
-            let kept = commands::ANY | commands::PANES | commands::SIM;
+        if self.location.screen == ScreenId::Logs && !self.has_named_subject() {
+            let kept = commands::ANY | commands::PANES | commands::SIM | commands::DEMO;
             return context & kept | commands::LOG;
         }
         context
@@ -95,8 +123,12 @@ impl App {
         let Some(view) = &self.view else { return Vec::new() };
         let instances: Vec<&InstanceView> = match subject {
             RowSubject::Instance(key) => self.find_instance(key).into_iter().collect(),
-            RowSubject::Service(name) => service_instances(view, name.as_str()).collect(),
-            RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => Vec::new(),
+            RowSubject::Service(name) if !self.alerts.is_empty() => {
+                service_instances(view, name.as_str()).collect()
+            }
+            RowSubject::Service(_) | RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => {
+                Vec::new()
+            }
         };
         let waits = |instance: &&InstanceView| {
             let evidence = &instance.why.evidence;
@@ -143,6 +175,15 @@ impl App {
             RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => false,
         };
         match cmd {
+            _ if self.explain_denial(cmd).is_some() => false,
+            UiCommand::Rollback => {
+                view.standing.quorum
+                    && self
+                        .service_under(subject)
+                        .is_some_and(|service| earlier_versions(service).next().is_some())
+            }
+            UiCommand::WhatIf => view.standing.quorum && any_node(&|node| node.state < NodeState::Lost),
+            UiCommand::OpenDetail if self.is_on_board() && self.board.is_on_group() => true,
             UiCommand::Overview => self.location.screen != ScreenId::Overview,
             UiCommand::Nodes => self.location.screen != ScreenId::Nodes,
             UiCommand::Services => self.location.screen != ScreenId::Services,
@@ -194,7 +235,7 @@ impl App {
         self.service_under(subject).is_some_and(|service| service.stopped && !service.deleting)
     }
 
-    fn service_under(&self, subject: &RowSubject) -> Option<&ServiceView> {
+    pub(crate) fn service_under(&self, subject: &RowSubject) -> Option<&ServiceView> {
         match subject {
             RowSubject::Service(name) => self.find_service(name),
             RowSubject::Instance(key) => {
@@ -208,9 +249,17 @@ impl App {
     /// under the cursor shows.
     pub(crate) fn command_label(&self, cmd: UiCommand, subject: &RowSubject) -> String {
         let entry = commands::entry_of(cmd);
-        let plain = matches!(self.current_row(), Some(TableRow::Node(_) | TableRow::Fencing(_)))
-            || matches!(self.location.screen, ScreenId::Node(_));
-        let same = plain && *subject == self.current_subject() && matches!(subject, RowSubject::Node(_));
+        if cmd == UiCommand::Leave && self.settings.leaving_ends_all {
+            return "end demo".to_owned();
+        }
+        // Of a link, which end is meant is asked.
+        let plain =
+            matches!(self.current_row(), Some(TableRow::Node(_) | TableRow::Fencing(_) | TableRow::Link(_)))
+                || matches!(self.location.screen, ScreenId::Node(_));
+        let same = plain
+            && self.popups.is_empty()
+            && *subject == self.current_subject()
+            && matches!(subject, RowSubject::Node(_));
         if entry.any_of & commands::NODE == 0 || entry.confirmation == Confirmation::ReadOnly || same {
             return entry.footer_text.to_owned();
         }

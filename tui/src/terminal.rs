@@ -1,19 +1,26 @@
 //! The real terminal: taken over and always given back; a frame's changes written in one go inside a
-//! synchronized update, and nothing at all where nothing changed. Knows no app, only buffers.
+//! synchronized update, and nothing at all where nothing changed.
 
 use std::io::{self, Write};
 
 use crossterm::event::{DisableBracketedPaste, EnableBracketedPaste};
+use crossterm::style::Print;
 use crossterm::terminal::{self as tty, BeginSynchronizedUpdate, Clear, ClearType, EndSynchronizedUpdate};
 use crossterm::{cursor, queue};
 use ratatui::backend::{Backend, CrosstermBackend};
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 
+use crate::app::App;
+use crate::draw::draw;
 use crate::theme::TerminalEnv;
 
 /// Terminals refuse longer clipboard texts.
 const MAX_CLIPBOARD_BYTES: usize = 50_000;
+
+/// Clicks and the wheel, in SGR encoding. Without motion, which would wake the cockpit all the time.
+const MOUSE_ON: &str = "\x1b[?1000h\x1b[?1006h";
+const MOUSE_OFF: &str = "\x1b[?1006l\x1b[?1000l";
 
 /// The terminal while it is ours; gives it back when dropped, however that comes about.
 pub(crate) struct TerminalSession;
@@ -36,6 +43,7 @@ impl Drop for TerminalSession {
             out,
             EndSynchronizedUpdate,
             DisableBracketedPaste,
+            Print(MOUSE_OFF),
             cursor::Show,
             tty::LeaveAlternateScreen
         );
@@ -46,31 +54,49 @@ impl Drop for TerminalSession {
 
 /// Brings what is on the terminal up to a buffer.
 #[derive(Debug)]
-pub(crate) struct Painter<W> {
+pub struct Painter<W> {
     out: W,
     shown: Buffer,
     cursor: Option<Position>,
     /// The next frame starts from a cleared screen.
     needs_clear: bool,
+    has_mouse: bool,
 }
 
 impl<W: Write> Painter<W> {
+    /// For a terminal of this size.
     pub fn new(out: W, columns: u16, rows: u16) -> Painter<W> {
-        Painter { out, shown: Buffer::empty(terminal_area(columns, rows)), cursor: None, needs_clear: true }
+        Painter {
+            out,
+            shown: Buffer::empty(terminal_area(columns, rows)),
+            cursor: None,
+            needs_clear: true,
+            has_mouse: false,
+        }
     }
 
-    pub fn resize(&mut self, columns: u16, rows: u16) {
+    /// Draws the app, and writes what differs; says whether anything did.
+    pub fn paint_app(&mut self, app: &App) -> io::Result<bool> {
+        if std::mem::replace(&mut self.has_mouse, app.has_mouse()) != self.has_mouse {
+            self.out.write_all(if self.has_mouse { MOUSE_ON } else { MOUSE_OFF }.as_bytes())?;
+            self.out.flush()?;
+        }
+        let mut frame = self.blank_frame();
+        let drawn = draw(app, &mut frame);
+        self.paint_frame(frame, drawn.cursor)
+    }
+
+    pub(crate) fn resize(&mut self, columns: u16, rows: u16) {
         self.shown = Buffer::empty(terminal_area(columns, rows));
         self.needs_clear = true;
     }
 
     /// A blank buffer of the terminal's size.
-    pub fn blank_frame(&self) -> Buffer {
+    fn blank_frame(&self) -> Buffer {
         Buffer::empty(self.shown.area)
     }
 
-    /// Writes what differs; says whether anything did.
-    pub fn paint_frame(&mut self, next: Buffer, cursor: Option<Position>) -> io::Result<bool> {
+    fn paint_frame(&mut self, next: Buffer, cursor: Option<Position>) -> io::Result<bool> {
         let changes = self.shown.diff(&next);
         if changes.is_empty() && cursor == self.cursor && !self.needs_clear {
             return Ok(false);
@@ -96,16 +122,14 @@ impl<W: Write> Painter<W> {
         Ok(true)
     }
 
-    /// Puts text into the terminal's clipboard, through tmux where that is between.
-    pub fn copy_to_clipboard(&mut self, text: &str, tmux: bool) -> io::Result<()> {
+    /// Puts text into the terminal's clipboard.
+    pub(crate) fn copy_to_clipboard(&mut self, text: &str) -> io::Result<()> {
         let cut = (0..=text.len().min(MAX_CLIPBOARD_BYTES))
             .rev()
             .find(|at| text.is_char_boundary(*at))
             .unwrap_or(0);
         let body = format!("\x1b]52;c;{}\x07", encode_base64(&text.as_bytes()[..cut]));
-        let sequence =
-            if tmux { format!("\x1bPtmux;{}\x1b\\", body.replace('\x1b', "\x1b\x1b")) } else { body };
-        self.out.write_all(sequence.as_bytes())?;
+        self.out.write_all(body.as_bytes())?;
         self.out.flush()
     }
 }
@@ -141,6 +165,11 @@ impl TerminalEnv {
             locale: locale.unwrap_or_default(),
             theme: var("QUORATE_THEME"),
             ascii: !var("QUORATE_ASCII").is_empty(),
+            is_light: var("COLORFGBG")
+                .rsplit(';')
+                .next()
+                .and_then(|ground| ground.parse().ok())
+                .map(|ground: u8| matches!(ground, 7 | 15)),
         }
     }
 }
@@ -178,8 +207,8 @@ mod tests {
             ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]
         );
         let mut painter = Painter::new(Vec::new(), 1, 1);
-        painter.copy_to_clipboard("hi", true)?;
-        assert_eq!(painter.out, b"\x1bPtmux;\x1b\x1b]52;c;aGk=\x07\x1b\\");
+        painter.copy_to_clipboard("hi")?;
+        assert_eq!(painter.out, b"\x1b]52;c;aGk=\x07");
         Ok(())
     }
 }

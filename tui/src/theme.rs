@@ -5,11 +5,15 @@ use ratatui::style::{Color, Modifier, Style};
 use serde::Deserialize;
 
 /// The themes inside the binary.
-const EMBEDDED: [&str; 4] = [
+const EMBEDDED: [&str; 8] = [
     include_str!("../../themes/dark.toml"),
     include_str!("../../themes/light.toml"),
     include_str!("../../themes/contrast.toml"),
     include_str!("../../themes/safe.toml"),
+    include_str!("../../themes/paper.toml"),
+    include_str!("../../themes/frost.toml"),
+    include_str!("../../themes/ember.toml"),
+    include_str!("../../themes/dusk.toml"),
 ];
 
 /// What a piece of text means; the theme decides what that looks like.
@@ -62,6 +66,8 @@ pub struct TerminalEnv {
     pub theme: String,
     /// `QUORATE_ASCII` is set and not empty.
     pub ascii: bool,
+    /// Is its background light? `None` until that is known.
+    pub is_light: Option<bool>,
 }
 
 impl TerminalEnv {
@@ -102,6 +108,11 @@ pub(crate) struct Glyphs {
     pub cut: &'static str,
     pub child: &'static str,
     pub separator: &'static str,
+    pub arrow: &'static str,
+    pub dot: &'static str,
+    pub steady: &'static str,
+    /// A cell of a graph, filled by eighths.
+    pub levels: [char; 9],
 }
 
 const UNICODE_GLYPHS: Glyphs = Glyphs {
@@ -111,7 +122,7 @@ const UNICODE_GLYPHS: Glyphs = Glyphs {
     critical: "✗",
     horizontal: "─",
     vertical: "│",
-    corners: ["┌", "┐", "└", "┘"],
+    corners: ["╭", "╮", "╰", "╯"],
     cursor: "›",
     marked: "▪",
     full: "█",
@@ -121,6 +132,10 @@ const UNICODE_GLYPHS: Glyphs = Glyphs {
     cut: "…",
     child: "└",
     separator: "│",
+    arrow: "→",
+    dot: "·",
+    steady: "━",
+    levels: [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'],
 };
 
 const ASCII_GLYPHS: Glyphs = Glyphs {
@@ -140,7 +155,15 @@ const ASCII_GLYPHS: Glyphs = Glyphs {
     cut: "~",
     child: "`",
     separator: "|",
+    arrow: ">",
+    dot: ".",
+    steady: "=",
+    levels: [' ', '_', '_', '-', '-', '=', '=', '#', '#'],
 };
+
+/// For text that is read aloud: every glyph stands beside a word that says the same.
+pub(crate) const WITHOUT_GLYPHS: Glyphs =
+    Glyphs { ok: "", notice: "", warning: "", critical: "", full: "", empty: "", child: "", ..ASCII_GLYPHS };
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -252,10 +275,19 @@ impl Theme {
         Ok(Theme { name: file.name, light: file.light, depth, styles, glyphs })
     }
 
-    /// The theme the surroundings ask for.
-    pub fn for_terminal(around: &TerminalEnv) -> Result<Theme, ThemeError> {
-        let wanted = if around.theme.is_empty() { "dark" } else { around.theme.as_str() };
-        Theme::find_built_in(wanted, around.color_depth(), around.has_unicode())
+    /// A built-in theme as this terminal can show it; without a name, the one that suits its background.
+    pub fn for_terminal(name: &str, terminal: &TerminalEnv) -> Result<Theme, ThemeError> {
+        let find = |name: &str| Theme::find_built_in(name, terminal.color_depth(), terminal.has_unicode());
+        let suited = if terminal.is_light == Some(true) { "light" } else { "dark" };
+        let mut theme = match name.trim().to_lowercase().as_str() {
+            "" | "auto" => find(suited)?,
+            name => find(name)?,
+        };
+        // With sixteen colours most themes draw on the terminal's own background, and would vanish on the wrong one.
+        if theme.style_for(TextRole::Base).bg.is_none() && terminal.is_light == Some(!theme.light) {
+            theme.styles = find(suited)?.styles;
+        }
+        Ok(theme)
     }
 
     /// A built-in theme.
@@ -278,12 +310,11 @@ impl Theme {
             .collect()
     }
 
-    /// The built-in theme after this one, for the same terminal.
-    pub(crate) fn next_built_in(&self) -> Theme {
-        let names = Theme::built_in_names();
+    /// The name of the built-in theme after this one.
+    pub(crate) fn next_name(&self) -> String {
+        let mut names = Theme::built_in_names();
         let at = names.iter().position(|name| *name == self.name).map_or(0, |at| (at + 1) % names.len());
-        let unicode = self.glyphs == UNICODE_GLYPHS;
-        Theme::find_built_in(&names[at], self.depth, unicode).unwrap_or_else(|_| self.clone())
+        names.swap_remove(at)
     }
 
     /// Its name.
@@ -294,6 +325,11 @@ impl Theme {
     /// Made for a light background?
     pub fn is_light(&self) -> bool {
         self.light
+    }
+
+    /// Are there enough colours for a faint background behind text of any role?
+    pub(crate) fn has_shades(&self) -> bool {
+        matches!(self.depth, ColorDepth::Indexed | ColorDepth::TrueColor) && self.name != "contrast"
     }
 
     pub(crate) fn color_depth(&self) -> ColorDepth {
@@ -359,7 +395,7 @@ mod tests {
     #[test]
     fn every_built_in_theme_reads_and_differs_by_name() {
         let names = Theme::built_in_names();
-        assert_eq!(names, ["dark", "light", "contrast", "safe"]);
+        assert_eq!(names, ["dark", "light", "contrast", "safe", "paper", "frost", "ember", "dusk"]);
         assert!(
             Theme::find_built_in("light", ColorDepth::TrueColor, true).is_ok_and(|theme| theme.is_light())
         );
@@ -369,10 +405,50 @@ mod tests {
     #[test]
     fn without_colour_no_role_has_one_and_selection_still_shows() -> Result<(), ThemeError> {
         let around = TerminalEnv { no_color: true, term: "xterm-256color".into(), ..TerminalEnv::default() };
-        let theme = Theme::for_terminal(&around)?;
+        let theme = Theme::for_terminal("", &around)?;
         assert!(theme.styles.iter().all(|style| style.fg.is_none() && style.bg.is_none()));
         assert!(theme.style_for(TextRole::Selected).add_modifier.contains(Modifier::REVERSED));
         assert_eq!(theme.glyphs, ASCII_GLYPHS, "a locale that promises nothing gets ASCII");
+        Ok(())
+    }
+
+    /// As WCAG defines it.
+    fn luminance(color: Option<Color>) -> f64 {
+        let Some(Color::Rgb(r, g, b)) = color else { panic!("{color:?}") };
+        let [r, g, b] = [r, g, b]
+            .map(|c| f64::from(c) / 255.0)
+            .map(|c| if c <= 0.04045 { c / 12.92 } else { ((c + 0.055) / 1.055).powf(2.4) });
+        0.2126 * r + 0.7152 * g + 0.0722 * b
+    }
+
+    #[test]
+    fn all_text_of_every_theme_stands_out_from_its_background() -> Result<(), ThemeError> {
+        for name in Theme::built_in_names() {
+            let theme = Theme::find_built_in(&name, ColorDepth::TrueColor, true)?;
+            for (role, style) in
+                theme.styles.iter().enumerate().filter(|(role, _)| *role != TextRole::Rule as usize)
+            {
+                let style = theme.style_for(TextRole::Base).patch(*style);
+                let ratio = (luminance(style.fg) + 0.05) / (luminance(style.bg) + 0.05);
+                assert!(ratio.max(1.0 / ratio) >= 4.5, "{name}, role {role}: {ratio}");
+            }
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn no_theme_writes_white_or_yellow_on_a_white_terminal_of_sixteen_colours() -> Result<(), ThemeError> {
+        let white = TerminalEnv { term: "xterm".into(), is_light: Some(true), ..TerminalEnv::default() };
+        for name in Theme::built_in_names() {
+            let theme = Theme::for_terminal(&name, &white)?;
+            for style in theme.styles.map(|style| theme.style_for(TextRole::Base).patch(style)) {
+                assert!(
+                    style.bg.is_some()
+                        || !matches!(style.fg, Some(Color::White | Color::Yellow | Color::LightYellow)),
+                    "{name}"
+                );
+            }
+        }
         Ok(())
     }
 
@@ -396,6 +472,9 @@ mod tests {
                 glyphs.cut,
                 glyphs.child,
                 glyphs.separator,
+                glyphs.arrow,
+                glyphs.dot,
+                glyphs.steady,
             ];
             for glyph in all.iter().chain(&glyphs.corners) {
                 assert_eq!(glyph.width(), 1, "{glyph:?}");

@@ -1,110 +1,81 @@
 //! Changes the cockpit's memory: a message comes in, requests go out. Popups and actions change it too, called from
 //! here. Pure: it is told the time, and it sends nothing itself.
 
-use crossterm::event::{KeyEvent, KeyEventKind};
+use crossterm::event::{KeyCode, KeyEvent, KeyEventKind};
 use quorate_core::view::Severity;
 
 use crate::actions;
-use crate::app::{App, Location, OpenRequest, Pane, RequestKind, ScreenId};
+use crate::app::{App, OpenRequest, RequestKind, ScreenId};
 use crate::command_table::ALL;
 use crate::commands::{self, UiCommand};
 use crate::input::TextInput;
 use crate::keymap::{Chord, KeyMatch};
 use crate::log_pane::SearchDirection;
-use crate::msg::{ClusterConnection, CockpitRequest, LogRequest, Msg, SimAction};
+use crate::msg::{CockpitRequest, LogRequest, Msg, SimAction};
+use crate::navigation::{
+    change_table, go_back, go_to_screen, half_page, move_cursor, move_focus, move_sideways, open_selected,
+};
 use crate::popups::help::Help;
 use crate::popups::palette::Palette;
+use crate::popups::picker::{self, Picker};
 use crate::popups::prompt::{Prompt, PromptKind};
-use crate::popups::why::WhyPopup;
 use crate::popups::{self, Popup};
 use crate::rows::{RowSubject, TableRow};
-use crate::{draw, summary};
+use crate::{mouse, summary};
 
-/// Screens that are remembered for the way back.
-const MAX_HISTORY: usize = 32;
 /// Old lines asked for when a log is opened.
 const LOG_TAIL_LINES: u32 = 1_000;
 
 /// Takes a message; returns what others have to do.
 pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
     match msg {
-        Msg::Key(key) if key.kind == KeyEventKind::Release => Vec::new(),
-        Msg::Key(key) => on_key(app, key),
-        Msg::Paste(text) => {
-            popups::paste_text(app, &text);
-            Vec::new()
-        }
+        Msg::Key(key) if key.kind == KeyEventKind::Release => {}
+        Msg::Key(key) => return on_key(app, key),
+        Msg::Click(column, row) => return mouse::on_click(app, column, row),
+        Msg::Wheel { is_up } => return mouse::on_wheel(app, is_up),
+        Msg::Paste(text) => popups::paste_text(app, &text),
         Msg::Resize(columns, rows) => {
-            app.size = (columns, rows);
-            Vec::new()
+            app.size = (columns.min(1_000), rows.min(1_000));
+            app.refresh_board();
         }
+        Msg::Background { is_light } => {
+            app.settings.terminal_env.is_light = Some(is_light);
+            // The names were checked when they were read.
+            drop(app.apply_theme());
+        }
+        Msg::Preferences(Ok(preferences)) => app.replace_preferences(preferences),
+        Msg::Preferences(Err(why)) | Msg::Warning(why) => app.show_notice(Severity::Warning, why),
+        Msg::Role(role) => app.role = Some(role),
         Msg::View(view) => {
             if app.frozen {
                 app.held_view = Some(view);
             } else {
-                app.view = Some(view);
-                app.received_ms = app.now_ms;
-                app.refresh_tables();
+                app.show_view(view);
             }
-            popups::fence::refresh_forecast(app)
+            return popups::fence::refresh_forecast(app);
         }
-        Msg::Connection(connection) => {
-            if matches!(connection, ClusterConnection::Attached { .. }) && connection != app.connection {
-                reopen_logs(app, connection)
-            } else {
-                app.connection = connection;
-                Vec::new()
-            }
+        Msg::Outlook(outcome) => app.receive_outlook(outcome),
+        Msg::Connection(connection) => app.connection = connection,
+        Msg::Banner(line) => app.banner = line,
+        Msg::LogLines { stream, lines, ended } if app.logs.stream == Some(stream) => {
+            app.logs.append_lines(lines, ended);
         }
-        Msg::Banner(line) => {
-            app.banner = line;
-            Vec::new()
-        }
-        Msg::LogLines { stream, lines, ended } => {
-            if app.logs.stream == Some(stream) {
-                app.logs.append_lines(lines, ended);
-            }
-            Vec::new()
-        }
-        Msg::PlanPreview { id, outcome } => {
-            if let Some(Popup::Editor(editor)) =
-                app.popups.iter_mut().rev().find(|p| matches!(p, Popup::Editor(_)))
-                && editor.open_request == Some(id)
-            {
-                editor.open_request = None;
-                editor.plan = Some(outcome);
-            }
-            app.open_requests.remove(&id);
-            Vec::new()
-        }
-        Msg::FenceForecast { id, outcome } => {
-            popups::fence::receive_forecast(app, id, outcome);
-            app.open_requests.remove(&id);
-            Vec::new()
-        }
-        Msg::CommandResult { id, outcome } => {
-            finish_request(app, id, outcome);
-            Vec::new()
-        }
-        Msg::Tick => ask_planner_if_due(app),
+        Msg::LogLines { stream, lines, ended } => app.queries.receive_last_lines(stream, lines, ended),
+        Msg::PlanPreview { id, outcome } => popups::receive_plan(app, id, &outcome),
+        Msg::FenceForecast { id, outcome } => popups::fence::receive_forecast(app, id, outcome),
+        Msg::CommandResult { id, outcome } => finish_request(app, id, outcome),
+        Msg::Tick => return ask_planner_if_due(app),
     }
-}
-
-/// A new connection knows nothing of the log that was followed over the old one.
-fn reopen_logs(app: &mut App, connection: ClusterConnection) -> Vec<CockpitRequest> {
-    let first = matches!(app.connection, ClusterConnection::Connecting { .. });
-    app.connection = connection;
-    if first || app.logs.target.is_empty() || app.logs.end_reason.is_some() {
-        return Vec::new();
-    }
-    open_logs(app, app.logs.target.clone())
+    Vec::new()
 }
 
 fn finish_request(app: &mut App, id: u64, outcome: Result<String, String>) {
-    let Some(OpenRequest { what, kind }) = app.open_requests.remove(&id) else { return };
+    let Some(OpenRequest { what, kind, shell_line }) = app.open_requests.remove(&id) else { return };
     match outcome {
-        Ok(text) if text.is_empty() => app.show_notice(Severity::Ok, format!("accepted: {what}")),
-        Ok(text) => app.show_notice(Severity::Ok, format!("accepted: {what}: {text}")),
+        Ok(text) if text.is_empty() => {
+            app.show_notice(Severity::Ok, format!("accepted: {what}   $ {shell_line}"));
+        }
+        Ok(text) => app.show_notice(Severity::Ok, format!("{what}: {text}   $ {shell_line}")),
         Err(why) => {
             let again = if app.draft_spec.is_some() && kind == RequestKind::Deploy {
                 " (d opens your draft again)"
@@ -127,7 +98,7 @@ fn ask_planner_if_due(app: &mut App) -> Vec<CockpitRequest> {
         _ => None,
     };
     let Some(spec) = due else { return popups::fence::refresh_forecast(app) };
-    let id = app.register_request(RequestKind::Other, "the plan".into());
+    let id = app.next_request_id();
     if let Some(Popup::Editor(editor)) = app.popups.last_mut() {
         editor.open_request = Some(id);
     }
@@ -142,29 +113,37 @@ impl App {
         {
             return Some(100);
         }
+        if self.queries.is_postponed {
+            return Some(100);
+        }
         let armed = matches!(self.popups.last(), Some(Popup::Dialog(dialog)) if dialog.armed_left_ms(self.now_ms).is_some());
         let timed = armed || self.notice.is_some() || self.view.is_some();
         timed.then_some(1_000 - self.view_age_ms() % 1_000)
     }
 }
 
-fn on_key(app: &mut App, key: KeyEvent) -> Vec<CockpitRequest> {
+pub(crate) fn on_key(app: &mut App, key: KeyEvent) -> Vec<CockpitRequest> {
     let chord = Chord::from(key);
     app.expire_read_notice();
-    if chord.is_key("ctrl-z") {
-        app.show_notice(Severity::Notice, "ctrl-z is off here; q leaves");
+    if chord.is_key("ctrl-z") && !matches!(app.popups.last(), Some(Popup::Editor(_))) {
+        app.show_notice(
+            Severity::Notice,
+            format!("ctrl-z is off here; {} leaves", app.keymap.name_key(UiCommand::Leave)),
+        );
         return Vec::new();
     }
     if !app.popups.is_empty() {
-        return popups::on_key(app, key);
+        return popups::on_key(app, if chord.is_key("ctrl-c") { KeyCode::Esc.into() } else { key });
     }
     if !app.pending_keys.is_empty() && chord.is_key("esc") {
         app.pending_keys.clear();
         return Vec::new();
     }
     app.pending_keys.push(chord);
-    let context = app.command_context();
-    match app.keymap.match_keys(&app.pending_keys, context) {
+    // The keys for nodes work everywhere: where none is selected, they ask for one.
+    let contexts = [0, commands::NODE].map(|more| app.command_context() | more);
+    let mut found = contexts.into_iter().map(|context| app.keymap.match_keys(&app.pending_keys, context));
+    match found.find(|found| *found != KeyMatch::NoMatch).unwrap_or(KeyMatch::NoMatch) {
         KeyMatch::Prefix => Vec::new(),
         KeyMatch::Command(cmd) => {
             app.pending_keys.clear();
@@ -172,24 +151,83 @@ fn on_key(app: &mut App, key: KeyEvent) -> Vec<CockpitRequest> {
         }
         KeyMatch::NoMatch => {
             let keys: Vec<String> = app.pending_keys.iter().map(ToString::to_string).collect();
-            app.pending_keys.clear();
+            let elsewhere = app.command_context() | commands::SERVICE | commands::OPERATION;
+            let text = match app.keymap.match_keys(&std::mem::take(&mut app.pending_keys), elsewhere) {
+                KeyMatch::Command(cmd) => format!("{}: {}", keys.join(" "), describe_needed_subject(cmd)),
+                _ => format!("{} does nothing here", keys.join(" ")),
+            };
             app.show_notice(
                 Severity::Notice,
-                format!("{} does nothing here; ? lists the keys", keys.join(" ")),
+                format!("{text}; {} lists the keys", app.keymap.name_key(UiCommand::Help)),
             );
             Vec::new()
         }
     }
 }
 
-/// Does a command, if it applies where the operator is.
+fn describe_needed_subject(cmd: UiCommand) -> String {
+    let entry = commands::entry_of(cmd);
+    let place = [
+        (commands::SERVICE, "on a service"),
+        (commands::OPERATION, "on an operation"),
+        (commands::LOG, "in a log"),
+    ];
+    let place = place
+        .into_iter()
+        .find(|(context, _)| entry.any_of & context != 0)
+        .map_or("in a list", |(_, place)| place);
+    format!("{} works only {place}", entry.typed_name())
+}
+
+/// Does a command on something that was named or picked.
+pub(crate) fn run_on_subject(app: &mut App, cmd: UiCommand, subject: RowSubject) -> Vec<CockpitRequest> {
+    app.named_subject = Some(subject);
+    let requests = run_command(app, cmd, Chord::ENTER);
+    app.named_subject = None;
+    requests
+}
+
+/// Does a command, if it applies where the operator is; one for nodes asks which, where that is not clear.
 pub(crate) fn run_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
     let entry = commands::entry_of(cmd);
-    if !entry.is_available_in(app.command_context()) {
-        app.show_notice(Severity::Notice, format!("{} does not apply here", entry.name));
+    let is_available = entry.is_available_in(app.command_context());
+    let is_on_link = matches!(app.current_row(), Some(TableRow::Link(_))) && app.popups.is_empty();
+    if let Some(why) = app.explain_denial(cmd) {
+        app.show_notice(Severity::Warning, format!("cannot {}: {why}", entry.typed_name()));
+    } else if entry.needs_node() && app.named_subject.is_none() && (!is_available || is_on_link) {
+        picker::ask_for_subject(app, cmd);
+    } else if is_available {
+        return dispatch_command(app, cmd, by);
+    } else {
+        app.show_notice(Severity::Notice, describe_needed_subject(cmd));
+    }
+    Vec::new()
+}
+
+fn copy_text(app: &mut App, what: &str, text: String) -> Vec<CockpitRequest> {
+    if text.is_empty() {
+        app.show_notice(Severity::Notice, format!("there is no {what} to copy yet"));
         return Vec::new();
     }
+    app.show_notice(Severity::Notice, format!("{what} copied"));
+    vec![CockpitRequest::Copy(text)]
+}
+
+fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
     match cmd {
+        UiCommand::Raft => go_to_screen(app, ScreenId::Raft),
+        UiCommand::Alerts => Picker::of_alerts(app).open_or_say(app, "nothing needs a look"),
+        UiCommand::Left => move_sideways(app, -1),
+        UiCommand::Right => move_sideways(app, 1),
+        UiCommand::Wide => app.is_wide = !app.is_wide,
+        UiCommand::Repaint => return vec![CockpitRequest::Repaint],
+        UiCommand::Mouse => {
+            app.is_mouse_toggled = !app.is_mouse_toggled;
+            app.show_notice(
+                Severity::Notice,
+                if app.has_mouse() { "mouse on" } else { "mouse off: the terminal selects text" },
+            );
+        }
         UiCommand::Overview => go_to_screen(app, ScreenId::Overview),
         UiCommand::Nodes => go_to_screen(app, ScreenId::Nodes),
         UiCommand::Services => go_to_screen(app, ScreenId::Services),
@@ -206,38 +244,37 @@ pub(crate) fn run_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Cockp
         UiCommand::PageUp => move_cursor(app, -half_page(app)),
         UiCommand::Top => move_cursor(app, isize::MIN / 2),
         UiCommand::Bottom => move_cursor(app, isize::MAX / 2),
-        UiCommand::OpenDetail => open_selected(app),
+        UiCommand::OpenDetail => return open_selected(app),
         UiCommand::Back => go_back(app),
         UiCommand::Filter => open_filter_prompt(app),
-        UiCommand::Sort => change_table(app, |table| table.sort_by_next_column()),
+        UiCommand::Sort => Picker::of_columns(app).open_or_say(app, "there is nothing to sort here"),
         UiCommand::SortReverse => change_table(app, |table| table.reverse_sort()),
         UiCommand::Mark => change_table(app, |table| table.toggle_mark()),
         UiCommand::Unmark => change_table(app, |table| table.marked.clear()),
-        UiCommand::Why => {
-            let subject = app.current_subject();
-            app.popups.push(Popup::Why(WhyPopup { subject, scroll: 0 }));
-        }
+        UiCommand::Why | UiCommand::WhatIf => popups::why::open_answer(app, app.current_subject()),
         UiCommand::Palette => {
-            let palette = Palette::new(app);
+            let palette = Palette::new(app, TextInput::default());
             app.popups.push(Popup::Palette(palette));
         }
         UiCommand::Help => {
             let context = app.command_context();
-            let here = ALL.iter().filter(|entry| entry.is_available_in(context) && app.can_run(entry.cmd));
+            let asks_for_node = |entry: &commands::CommandEntry| {
+                entry.needs_node() && !picker::list_subjects(app, entry.cmd).is_empty()
+            };
+            let here = ALL.iter().filter(|entry| app.can_run(entry.cmd) || asks_for_node(entry));
             let here = here.map(|entry| entry.cmd).collect();
             app.popups.push(Popup::Help(Help { context, available: here, scroll: 0 }));
         }
         UiCommand::FreezeView => toggle_freeze(app),
-        UiCommand::Theme => {
-            app.theme = app.theme.next_built_in();
-            app.show_notice(Severity::Notice, format!("theme {}", app.theme.name()));
-        }
+        UiCommand::Theme => app.choose_theme(app.theme.next_name()),
         UiCommand::CopySummary => {
-            let Some(view) = &app.view else { return Vec::new() };
-            let summary = summary::summarize_cluster(view);
-            app.show_notice(Severity::Notice, "summary copied");
-            return vec![CockpitRequest::Copy(summary)];
+            return copy_text(
+                app,
+                "summary",
+                app.view.as_deref().map(summary::summarize_cluster).unwrap_or_default(),
+            );
         }
+        UiCommand::CopyShellLine => return copy_text(app, "command line", app.last_shell_line.clone()),
         UiCommand::Leave => return actions::leave_cockpit(app, by),
         UiCommand::SimPause => return vec![CockpitRequest::ControlSimulation(SimAction::Pause)],
         UiCommand::SimStep => return vec![CockpitRequest::ControlSimulation(SimAction::Step)],
@@ -261,6 +298,7 @@ pub(crate) fn run_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Cockp
         UiCommand::SearchPrevious => search_logs(app, SearchDirection::Newer),
         UiCommand::Deploy
         | UiCommand::Edit
+        | UiCommand::Rollback
         | UiCommand::Scale
         | UiCommand::Restart
         | UiCommand::Stop
@@ -285,98 +323,6 @@ pub(crate) fn run_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Cockp
     Vec::new()
 }
 
-/// Goes to a screen; the way back stays known.
-pub(crate) fn go_to_screen(app: &mut App, screen: ScreenId) {
-    if app.location.screen == screen {
-        return;
-    }
-    let before = std::mem::replace(&mut app.location, Location::new(screen));
-    app.history.push(before);
-    if app.history.len() > MAX_HISTORY {
-        app.history.remove(0);
-    }
-    app.refresh_tables();
-}
-
-fn move_focus(app: &mut App, by: isize) {
-    let panes = app.screen_panes();
-    // An empty pane cannot have the focus, so start from the pane that has it.
-    let from = panes.iter().position(|pane| *pane == app.focused_pane()).unwrap_or_default();
-    let steps =
-        (1..=panes.len() as isize).map(|step| (from as isize + by * step).rem_euclid(panes.len() as isize));
-    if let Some(next) = steps.map(|at| at as usize).find(|at| draw::can_focus(app, panes[*at])) {
-        app.location.focus = next;
-    }
-    app.location.scroll = 0;
-}
-
-fn half_page(app: &App) -> isize {
-    isize::try_from(app.size.1 / 2).unwrap_or(1).max(1)
-}
-
-fn move_cursor(app: &mut App, by: isize) {
-    match app.focused_pane() {
-        Pane::Table(_) => {
-            if let Some(table) = app.focused_table_mut() {
-                table.move_cursor(by);
-            }
-        }
-        Pane::Log => app.logs.scroll_by(by.saturating_neg()),
-        Pane::Facts | Pane::Fences | Pane::Spec | Pane::Versions => {
-            let most = draw::count_text_lines(app).saturating_sub(1);
-            app.location.scroll = app.location.scroll.saturating_add_signed(by).min(most);
-        }
-    }
-}
-
-fn change_table(app: &mut App, change: impl FnOnce(&mut crate::table_model::TableModel)) {
-    if let Some(table) = app.focused_table_mut() {
-        change(table);
-    }
-    app.refresh_tables();
-}
-
-fn open_selected(app: &mut App) {
-    let subject = app.current_subject();
-    let is_event =
-        matches!(app.focused_table().and_then(|table| table.current_row()), Some(TableRow::Event(_)));
-    match subject {
-        RowSubject::Node(node) => go_to_screen(app, ScreenId::Node(node)),
-        RowSubject::Service(service) => go_to_screen(app, ScreenId::Service(service)),
-        RowSubject::Instance(key) if is_event => {
-            let service = app.find_instance(&key).map(|i| ScreenId::Service(i.service.clone()));
-            match service.filter(|service| *service != app.location.screen) {
-                Some(service) => go_to_screen(app, service),
-                None => {
-                    app.popups.push(Popup::Why(WhyPopup { subject: RowSubject::Instance(key), scroll: 0 }));
-                }
-            }
-        }
-        subject @ (RowSubject::Instance(_) | RowSubject::Operation(_)) => {
-            app.popups.push(Popup::Why(WhyPopup { subject, scroll: 0 }));
-        }
-        RowSubject::Nothing => {}
-    }
-}
-
-fn go_back(app: &mut App) {
-    if let Some(table) = app.focused_table_mut()
-        && (!table.filter.is_empty() || !table.marked.is_empty())
-    {
-        table.set_filter("");
-        table.marked.clear();
-        app.refresh_tables();
-        return;
-    }
-    if let Some(place) = app.history.pop() {
-        app.location = place;
-        app.refresh_tables();
-    } else if app.location.screen != ScreenId::Overview {
-        app.location = Location::new(ScreenId::Overview);
-        app.refresh_tables();
-    }
-}
-
 fn open_filter_prompt(app: &mut App) {
     if let Some(table) = app.focused_table() {
         let before = table.filter.clone();
@@ -388,9 +334,7 @@ fn open_filter_prompt(app: &mut App) {
 fn toggle_freeze(app: &mut App) {
     app.frozen = !app.frozen;
     if let (false, Some(view)) = (app.frozen, app.held_view.take()) {
-        app.view = Some(view);
-        app.received_ms = app.now_ms;
-        app.refresh_tables();
+        app.show_view(view);
     }
 }
 

@@ -3,13 +3,15 @@
 
 mod nodes;
 mod services;
+mod versions;
 
 use quorate_core::command::Command;
 use quorate_core::ids::{NodeId, ServiceName};
-use quorate_core::view::{ClusterView, Countdown, Severity};
+use quorate_core::view::{ClusterView, Countdown, OperationKindView, Severity};
 
 pub(crate) use crate::actions::nodes::ask_about_node;
-pub(crate) use crate::actions::services::{ask_migrate, ask_scale, build_deploy_dialog};
+pub(crate) use crate::actions::services::{ask_migrate, ask_scale, build_deploy_dialog, choose_target};
+pub(crate) use crate::actions::versions::{ask_rollback, describe_rollback, earlier_versions};
 
 use crate::actions::nodes::instances_on;
 use crate::app::{App, RequestKind, ScreenId};
@@ -20,6 +22,7 @@ use crate::msg::{CockpitRequest, DemoAction};
 use crate::popups::Popup;
 use crate::popups::dialog::{ConfirmedAction, Dialog};
 use crate::rows::RowSubject;
+use crate::shell_line::shell_line;
 use crate::theme::TextRole;
 
 /// Starts a command that changes something.
@@ -29,6 +32,7 @@ pub(crate) fn begin_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Coc
         UiCommand::Edit => services::edit_service(app),
         UiCommand::Scale => services::prompt_scale(app),
         UiCommand::Migrate => services::pick_migration(app),
+        UiCommand::Rollback => versions::pick_version(app, by),
         UiCommand::Restart => services::ask_about_services(app, cmd, by),
         UiCommand::Stop => services::ask_about_services(app, cmd, by),
         UiCommand::Start => services::ask_about_services(app, cmd, by),
@@ -76,7 +80,11 @@ fn selected_services(app: &App) -> Vec<ServiceName> {
 }
 
 fn command_action(what: impl Into<String>, command: Command) -> ConfirmedAction {
-    ConfirmedAction::Command { what: what.into(), command: Box::new(command) }
+    ConfirmedAction::Command {
+        what: what.into(),
+        shell_line: shell_line(&command).unwrap_or_default(),
+        command: Box::new(command),
+    }
 }
 
 /// What will be done, one line for each command.
@@ -161,13 +169,20 @@ fn ask_cancel(app: &mut App, by: Chord) {
     }
     let what = format!("cancel {} of {}", crate::rows::operations::kind_name(o.kind), o.target);
     let about = vec![o.target.clone()];
+    let service = o
+        .target
+        .parse()
+        .ok()
+        .and_then(|name| app.find_service(&name))
+        .filter(|_| o.kind == OperationKindView::Rollout);
+    let back = service.map(versions::describe_cancelled_rollout).unwrap_or_default();
     let dialog = Dialog::new(
         format!("CANCEL operation {id}"),
         Confirmation::PressY,
         by,
         vec![command_action(what, Command::CancelOperation { operation: id })],
     );
-    ask_confirmation(app, dialog, &about, "begin it again");
+    ask_confirmation(app, dialog.with_section("WHAT COMES BACK", back), &about, "begin it again");
 }
 
 fn ask_quit(app: &mut App, by: Chord) {
@@ -215,9 +230,12 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
         // Kept until it is accepted, so that a refusal costs no typing.
         app.draft_spec = Some(editor.text());
     }
+    // The answer that it was begun from would hide what follows.
+    app.popups.pop_if(|popup| matches!(popup, Popup::Why(_)));
     for action in dialog.actions {
+        let line = action.to_shell_line(&reason).unwrap_or_default();
         let (what, command) = match action {
-            ConfirmedAction::Command { what, command } => (what, command),
+            ConfirmedAction::Command { what, command, .. } => (what, command),
             ConfirmedAction::Fence(node) => {
                 (format!("fence node {node}"), Box::new(Command::Fence { node, reason: reason.clone() }))
             }
@@ -226,8 +244,11 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
                 Box::new(Command::AttestDead { node, reason: reason.clone() }),
             ),
             ConfirmedAction::Demo(action, node) => {
-                let id = app
-                    .register_request(RequestKind::Other, format!("{} node {node}", action.control_name()));
+                let id = app.register_request(
+                    RequestKind::Other,
+                    format!("{} node {node}", action.control_name()),
+                    line,
+                );
                 outs.push(CockpitRequest::ControlDemoNode { id, action, node });
                 continue;
             }
@@ -241,7 +262,7 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
             }
         };
         let kind = if from_editor { RequestKind::Deploy } else { RequestKind::Other };
-        let id = app.register_request(kind, what.clone());
+        let id = app.register_request(kind, what.clone(), line);
         app.show_notice(Severity::Notice, format!("asked: {what}"));
         outs.push(CockpitRequest::Submit { id, command, expected_revision: expected });
     }
@@ -260,7 +281,8 @@ pub(crate) fn show_logs(app: &mut App) -> Vec<CockpitRequest> {
     };
     slot.map_or_else(Vec::new, |slot| {
         let outs = crate::update::open_logs(app, slot);
-        crate::update::go_to_screen(app, ScreenId::Logs);
+        app.popups.clear();
+        crate::navigation::go_to_screen(app, ScreenId::Logs);
         outs
     })
 }

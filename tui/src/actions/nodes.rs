@@ -14,7 +14,7 @@ use crate::keymap::Chord;
 use crate::msg::{CockpitRequest, DemoAction};
 use crate::popups::Popup;
 use crate::popups::dialog::{ConfirmedAction, Dialog};
-use crate::popups::node_picker::Picker;
+use crate::popups::picker::Picker;
 use crate::popups::why;
 use crate::rows::RowSubject;
 use crate::theme::TextRole;
@@ -37,10 +37,7 @@ pub(super) fn ask_drain(app: &mut App, by: Chord) {
         let exclusive =
             here.iter().filter(|i| view.services.get(&i.service).is_some_and(|s| s.exclusive)).count();
         notes.push((
-            format!(
-                "{node}: {} move, {exclusive} of them exclusive",
-                format::count_noun(here.len(), "instance")
-            ),
+            format!("{node} has {}, {exclusive} exclusive", format::count_noun(here.len(), "instance")),
             TextRole::Base,
         ));
     }
@@ -64,7 +61,7 @@ pub(super) fn ask_drain(app: &mut App, by: Chord) {
     );
 }
 
-/// Cordoning is harmless and easy to undo, so one node is cordoned at once; several are listed first.
+/// Cordoning is harmless and easy to undo, so its key cordons one node at once. Enter and a click never do.
 pub(super) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitRequest> {
     let nodes = selected_nodes(app);
     let one = |node: &NodeId| {
@@ -81,7 +78,7 @@ pub(super) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitReque
     let drains = !on && nodes.iter().any(|node| is_draining(app, node));
     let title = if on { "CORDON" } else { "UNCORDON" };
     let dialog = Dialog::new(title, Confirmation::PressY, by, actions);
-    if nodes.len() > 1 || drains {
+    if nodes.len() > 1 || drains || by == Chord::ENTER {
         let about: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         ask_confirmation(
             app,
@@ -108,7 +105,8 @@ fn is_draining(app: &App, node: &NodeId) -> bool {
 fn impact_lines(view: &ClusterView, node: &NodeView) -> Vec<(String, TextRole)> {
     let here = instances_on(view, &node.name);
     let exclusive = |i: &&&InstanceView| view.services.get(&i.service).is_some_and(|s| s.exclusive);
-    let mut out = vec![(format!("{} there", format::count_noun(here.len(), "instance")), TextRole::Base)];
+    let mut out =
+        vec![(format!("{} on {}", format::count_noun(here.len(), "instance"), node.name), TextRole::Base)];
     for i in here.iter().filter(exclusive).take(6) {
         out.push((format!("exclusive: {} ({}): {}", i.slot, i.priority, i.why.verdict), TextRole::Warning));
     }
@@ -145,7 +143,7 @@ pub(super) fn ask_about_target(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<
     match (nodes.as_slice(), app.view.clone()) {
         ([node], _) => return ask_about_node(app, cmd, node, by),
         ([_, ..], Some(view)) if chosen.len() == 1 => {
-            app.popups.push(Popup::Picker(Picker::of_nodes(cmd, &nodes, &view)));
+            app.popups.push(Popup::Picker(Picker::of_blocking_nodes(cmd, &nodes, &view)));
         }
         _ => app.show_notice(Severity::Warning, "one node at a time: unmark the others (U)"),
     }
@@ -214,7 +212,11 @@ pub(super) fn test_fence(app: &mut App) -> Vec<CockpitRequest> {
         app.show_notice(Severity::Warning, format!("{node} has no fence method to test"));
         return Vec::new();
     }
-    let id = app.register_request(RequestKind::Other, format!("test the fence devices of {node}"));
+    let id = app.register_request(
+        RequestKind::Other,
+        format!("test the fence devices of {node}"),
+        format!("quorate fence {node} --test"),
+    );
     app.show_notice(Severity::Notice, format!("asked the fence devices of {node} for its power state"));
     vec![CockpitRequest::TestFence { id, node }]
 }
@@ -229,18 +231,21 @@ pub(super) fn control_demo_nodes(app: &mut App, action: DemoAction, by: Chord) -
     };
     let mut dialog =
         Dialog::new(format!("DEMO {}", action.control_name().to_uppercase()), confirmation, by, actions);
-    if confirmation == Confirmation::Immediate && nodes.len() == 1 {
+    if confirmation == Confirmation::Immediate && nodes.len() == 1 && by != Chord::ENTER {
         return run_confirmed(app, dialog);
     }
     dialog.confirmation = Confirmation::PressY;
-    for node in nodes.iter().filter_map(|name| view.nodes.get(name)) {
-        dialog = dialog.with_section(&format!("BLAST RADIUS of {}", node.name), impact_lines(&view, node));
+    for node in
+        nodes.iter().filter_map(|name| view.nodes.get(name)).filter(|_| confirmation == Confirmation::PressY)
+    {
+        dialog = dialog.with_section("BLAST RADIUS", impact_lines(&view, node));
     }
     let about: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let undo = match action {
-        DemoAction::Freeze => "K t thaws it",
-        DemoAction::Cut => "K h connects it again",
-        DemoAction::Kill | DemoAction::Thaw | DemoAction::Heal | DemoAction::Restart => "K r starts it again",
+        DemoAction::Freeze => "K t thaws it; once the cluster has fenced it, K r starts it again",
+        DemoAction::Cut => "K h connects it again; once the cluster has fenced it, K r starts it again",
+        DemoAction::Kill => "K r starts it again",
+        DemoAction::Thaw | DemoAction::Heal | DemoAction::Restart => "K has the faults",
     };
     ask_confirmation(app, dialog, &about, undo);
     Vec::new()

@@ -15,9 +15,9 @@ use crate::input::TextInput;
 use crate::keymap::Chord;
 use crate::msg::PlanPreview;
 use crate::popups::Popup;
-use crate::popups::dialog::{ConfirmedAction, Dialog};
+use crate::popups::dialog::{BoardMove, ConfirmedAction, Dialog};
 use crate::popups::editor::{self, Editor};
-use crate::popups::node_picker::Picker;
+use crate::popups::picker::Picker;
 use crate::popups::prompt::{Prompt, PromptKind};
 use crate::rows::RowSubject;
 use crate::target;
@@ -50,11 +50,14 @@ pub(crate) fn build_deploy_dialog(
         app.show_notice(Severity::Warning, "there is no view of the cluster yet");
         return None;
     };
-    let one = |spec: &ServiceSpec| {
-        let count = format::count_noun(spec.replicas as usize, "instance");
-        format!("{} ({count}, {})", spec.name, spec.priority)
+    let what =
+        format!("deploy {}", format::name_some(&specs.iter().map(|spec| &spec.name).collect::<Vec<_>>()));
+    let known: Vec<ServiceSpec> =
+        specs.iter().filter(|spec| view.services.contains_key(&spec.name)).cloned().collect();
+    let undo = match known.is_empty() {
+        true => format!("{} deletes it", app.keymap.name_key(UiCommand::Delete)),
+        false => format!("{} goes back to the version before", app.keymap.name_key(UiCommand::Rollback)),
     };
-    let what = format!("deploy {}", specs.iter().map(one).collect::<Vec<_>>().join(", "));
     // Several are deployed all or none.
     let command = match specs {
         [spec] => Command::Deploy { spec: Arc::new(spec.clone()) },
@@ -64,9 +67,9 @@ pub(crate) fn build_deploy_dialog(
     let what = describe_actions(&dialog);
     dialog = dialog
         .with_section("WILL BE DONE", what)
-        .with_section("CHANGES", editor::describe_changes(specs, Some(&view)))
-        .with_section("PLAN", editor::plan_lines(plan, &app.theme))
-        .with_section("UNDO", vec![("edit the service back; its versions are kept".into(), TextRole::Base)]);
+        .with_section("CHANGES", editor::describe_changes(&known, Some(&view)))
+        .with_section("UNDO", vec![(undo, TextRole::Base)]);
+    dialog.plan = plan.cloned();
     // The commands are bound to the revision of the preview: if State has changed since, they are refused.
     let planned = plan.and_then(|plan| plan.as_ref().ok()).map(|preview| preview.revision);
     dialog.expected_revision = Some(planned.unwrap_or(view.revision));
@@ -119,15 +122,30 @@ pub(super) fn pick_migration(app: &mut App) {
         }
         RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => Vec::new(),
     };
-    let picker = match found.as_slice() {
-        [] => {
-            app.show_notice(Severity::Notice, "nothing of it runs, so there is nothing to move");
-            return;
-        }
-        [one] => one.slot.parse().ok().map(|slot| Picker::of_targets(slot, one.node.clone(), &view)),
-        [one, ..] => view.services.get(&one.service).map(|service| Picker::of_instances(service, &view)),
-    };
-    app.popups.extend(picker.map(Popup::Picker));
+    match found.as_slice() {
+        [] => app.show_notice(Severity::Notice, "nothing of it runs, so there is nothing to move"),
+        [one] => one.slot.parse().into_iter().for_each(|slot| choose_target(app, slot, one.node.clone())),
+        [one, ..] => app.popups.extend(
+            view.services
+                .get(&one.service)
+                .map(|service| Popup::Picker(Picker::of_instances(service, &view))),
+        ),
+    }
+}
+
+/// On the board the arrows choose the node; elsewhere a list does.
+pub(crate) fn choose_target(app: &mut App, slot: SlotId, from: Option<NodeId>) {
+    if is_moved_on_board(app, &slot) {
+        ask_migrate(app, slot, from, None, Chord::ENTER);
+    } else if let Some(view) = &app.view {
+        app.popups.push(Popup::Picker(Picker::of_targets(slot, from, view)));
+    }
+}
+
+fn is_moved_on_board(app: &App, slot: &SlotId) -> bool {
+    let is_selected =
+        app.service_under(&app.subject_under_cursor()).is_some_and(|service| service.name == slot.service);
+    app.is_on_board() && app.board.has_all_nodes() && app.popups.is_empty() && is_selected
 }
 
 pub(crate) fn ask_migrate(app: &mut App, slot: SlotId, from: Option<NodeId>, to: Option<NodeId>, by: Chord) {
@@ -144,14 +162,17 @@ pub(crate) fn ask_migrate(app: &mut App, slot: SlotId, from: Option<NodeId>, to:
             (None, false) => "it has no state to copy".to_owned(),
         };
         notes.push((how, TextRole::Base));
-        notes.push(("not healthy there: it is rolled back to where it is now".to_owned(), TextRole::Base));
+        notes.push(("if it is not healthy there, it comes back".to_owned(), TextRole::Base));
     }
     let about = vec![slot.to_string(), slot.service.to_string()];
     let undo = "cancel the operation (x) while it runs; move it back afterwards";
-    let title = format!("MIGRATE {slot}");
+    let title = format!("MOVE {slot}");
+    let board_move =
+        is_moved_on_board(app, &slot).then(|| BoardMove { slot: slot.clone(), from, to: to.clone() });
     let action =
         command_action(format!("move {slot}{source} {target}"), Command::Migrate { slot, to, parent: None });
-    let dialog = Dialog::new(title, Confirmation::PressY, by, vec![action]).with_section("HOW", notes);
+    let mut dialog = Dialog::new(title, Confirmation::PressY, by, vec![action]).with_section("HOW", notes);
+    dialog.board_move = board_move;
     ask_confirmation(app, dialog, &about, undo);
 }
 
@@ -169,7 +190,9 @@ pub(super) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
     }
     let (verb, undo): (&str, &str) = match cmd {
         UiCommand::Restart => ("restart", "none: the old instances are gone; the spec stays as it is"),
-        UiCommand::Delete => ("delete", "deploy it again from its file"),
+        UiCommand::Delete => {
+            ("delete", "none for its spec, which is forgotten: to keep that, stop it instead")
+        }
         UiCommand::Start => ("start", "stop it again"),
         _ => ("stop", "start it again (a)"),
     };
@@ -194,7 +217,11 @@ pub(super) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
             UiCommand::Start => count(found.map_or(0, |service| service.spec.replicas)),
             _ => format!("{} running", count(found.map_or(0, |service| service.replicas.running))),
         };
-        Some(command_action(format!("{verb} {service} ({what})"), command))
+        Some(ConfirmedAction::Command {
+            what: format!("{verb} {service} ({what})"),
+            shell_line: format!("quorate {verb} {service}"),
+            command: Box::new(command),
+        })
     };
     let actions: Vec<ConfirmedAction> = names.iter().filter_map(one).collect();
     let about: Vec<String> = names.iter().map(ToString::to_string).collect();

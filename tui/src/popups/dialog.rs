@@ -3,21 +3,22 @@
 
 use crossterm::event::KeyEvent;
 use quorate_core::command::Command;
-use quorate_core::ids::{NodeId, Revision};
+use quorate_core::ids::{NodeId, Revision, SlotId};
 use quorate_core::view::Severity;
 use ratatui::layout::Rect;
-use ratatui::text::Line;
+use ratatui::text::{Line, Span};
 
-use super::{Popup, fence};
+use super::{Popup, editor, fence};
 use crate::actions;
 use crate::app::App;
-use crate::canvas::{Canvas, centered_area, split_top};
+use crate::canvas::{Canvas, centered_area, split_bottom, split_top};
 use crate::commands::Confirmation;
 use crate::format;
 use crate::input::TextInput;
 use crate::keymap::Chord;
-use crate::msg::{CockpitRequest, DemoAction};
+use crate::msg::{CockpitRequest, DemoAction, PlanPreview};
 use crate::popups::why::push_section;
+use crate::shell_line::shell_line;
 use crate::theme::TextRole;
 
 /// For how long ctrl-x confirms once the input is complete.
@@ -28,6 +29,7 @@ const CONFIRM_WINDOW_MS: u64 = 15_000;
 pub(crate) enum ConfirmedAction {
     Command {
         what: String,
+        shell_line: String,
         command: Box<Command>,
     },
     /// Needs the reason that is typed.
@@ -36,6 +38,31 @@ pub(crate) enum ConfirmedAction {
     Demo(DemoAction, NodeId),
     Leave,
     StopNode,
+}
+
+impl ConfirmedAction {
+    pub fn to_shell_line(&self, reason: &str) -> Option<String> {
+        match self {
+            Self::Command { shell_line, .. } => Some(shell_line.clone()),
+            Self::Fence(node) => {
+                shell_line(&Command::Fence { node: node.clone(), reason: reason.to_owned() })
+            }
+            Self::Attest(node) => {
+                shell_line(&Command::AttestDead { node: node.clone(), reason: reason.to_owned() })
+            }
+            Self::Demo(action, node) => Some(format!("quorate demo ctl {} {node}", action.control_name())),
+            Self::Leave | Self::StopNode => None,
+        }
+    }
+}
+
+/// A move whose target the arrows choose among the board's columns.
+#[derive(Debug, Clone)]
+pub(crate) struct BoardMove {
+    pub slot: SlotId,
+    pub from: Option<NodeId>,
+    /// `None` leaves it to the planner.
+    pub to: Option<NodeId>,
 }
 
 /// A dialog.
@@ -62,6 +89,10 @@ pub(crate) struct Dialog {
     pub from_editor: bool,
     /// For a fencing: what the planner makes of it.
     pub fence: Option<fence::FenceQuestion>,
+    /// The number under which the planner was asked what it leads to, and the answer.
+    pub plan_id: Option<u64>,
+    pub plan: Option<Result<PlanPreview, String>>,
+    pub board_move: Option<BoardMove>,
     /// Why it cannot be confirmed, whatever is typed.
     refusal: Option<String>,
 }
@@ -89,6 +120,9 @@ impl Dialog {
             from_editor: false,
             fence: None,
             refusal: None,
+            plan_id: None,
+            plan: None,
+            board_move: None,
         }
     }
 
@@ -97,6 +131,26 @@ impl Dialog {
             self.sections.push((heading.to_owned(), items));
         }
         self
+    }
+
+    /// The question for the planner, while it has no answer and there is anything to plan.
+    pub fn plan_request(&self, id: u64) -> Option<CockpitRequest> {
+        let (mut commands, mut specs) = (Vec::new(), Vec::new());
+        for action in self.actions.iter().filter(|_| self.plan.is_none()) {
+            let ConfirmedAction::Command { command, .. } = action else { continue };
+            match &**command {
+                Command::Drain { .. }
+                | Command::Migrate { .. }
+                | Command::Restart { .. }
+                | Command::Scale { .. } => commands.push((**command).clone()),
+                Command::Deploy { spec } => specs.push(spec.to_yaml()),
+                Command::DeployServices { specs: all } => specs.extend(all.iter().map(|spec| spec.to_yaml())),
+                _ => {}
+            }
+        }
+        let deployment =
+            (!specs.is_empty()).then(|| CockpitRequest::PreviewPlan { id, spec: specs.join("---\n") });
+        deployment.or((!commands.is_empty()).then_some(CockpitRequest::PreviewCommands { id, commands }))
     }
 
     fn needs_typing(&self) -> bool {
@@ -135,6 +189,16 @@ pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> V
     let chord = Chord::from(key);
     if chord.is_key("esc") || (!dialog.needs_typing() && (chord.is_key("n") || chord.is_key("q"))) {
         app.show_notice(Severity::Notice, "nothing was done");
+        return Vec::new();
+    }
+    let step = isize::from(chord.is_any_of(&["right", "l", "L"]))
+        - isize::from(chord.is_any_of(&["left", "h", "H"]));
+    if let Some(BoardMove { slot, from, to }) = dialog.board_move.take_if(|_| step != 0) {
+        let nodes: Vec<&NodeId> = app.board.columns.iter().map(|column| &column.nodes[0]).collect();
+        let at = nodes.iter().position(|node| Some(*node) == to.as_ref().or(from.as_ref())).unwrap_or(0);
+        let next = nodes.get((at as isize + step).rem_euclid(nodes.len().max(1) as isize) as usize);
+        let to = next.copied().filter(|next| Some(*next) != from.as_ref()).cloned();
+        actions::ask_migrate(app, slot, from, to, dialog.opened_by);
         return Vec::new();
     }
     dialog.refusal = fence::explain_refusal(app, &dialog);
@@ -196,6 +260,9 @@ fn type_into(dialog: &mut Dialog, key: KeyEvent, chord: Chord) {
 }
 
 fn dialog_width(columns: u16, dialog: &Dialog) -> u16 {
+    if dialog.board_move.is_some() {
+        return columns;
+    }
     let most = if dialog.fence.is_some() { 140 } else { 100 };
     most.min(columns.saturating_sub(2))
 }
@@ -207,19 +274,57 @@ fn dialog_lines(app: &App, dialog: &Dialog) -> Vec<Line<'static>> {
         lines.extend(fence::question_lines(app, question, inside));
     }
     for (heading, items) in &dialog.sections {
-        push_section(&mut lines, &app.theme, inside, heading, items);
+        push_labelled(&mut lines, app, inside, heading, items);
+        if heading == "WILL BE DONE" && (dialog.plan.is_some() || dialog.plan_request(0).is_some()) {
+            push_labelled(
+                &mut lines,
+                app,
+                inside,
+                "PLAN",
+                &editor::plan_lines(dialog.plan.as_ref(), &app.theme),
+            );
+        }
     }
-    let moved =
-        app.view.as_ref().filter(|view| dialog.expected_revision.is_some_and(|at| at < view.revision));
-    if let Some(view) = moved {
-        let text = format!(
-            "read at revision {}, now {}: refused if this changed since",
-            revision_number(dialog),
-            view.revision
-        );
-        push_section(&mut lines, &app.theme, inside, "", &[(text, TextRole::Dim)]);
+    let commands =
+        dialog.actions.iter().filter_map(|action| action.to_shell_line(dialog.reason.text().trim()));
+    push_labelled(
+        &mut lines,
+        app,
+        inside,
+        "IN A SHELL",
+        &commands.map(|line| (line, TextRole::Accent)).collect::<Vec<_>>(),
+    );
+    let newest = app.view.as_ref().and_then(|view| view.events.last()).map(|event| event.revision);
+    if dialog.expected_revision.is_some() && dialog.expected_revision < newest {
+        let text = "the cluster changed since this was read: it is refused if that concerns it";
+        push_labelled(&mut lines, app, inside, "", &[(text.to_owned(), TextRole::Dim)]);
     }
     lines
+}
+
+/// Adds items with their heading at the left of the first; a long heading has a line of its own.
+fn push_labelled(
+    out: &mut Vec<Line<'static>>,
+    app: &App,
+    width: usize,
+    mut heading: &str,
+    items: &[(String, TextRole)],
+) {
+    const LABEL_WIDTH: usize = 12;
+    let mut lines = Vec::new();
+    push_section(&mut lines, &app.theme, width.saturating_sub(LABEL_WIDTH), "", items);
+    let label = |text: &str| Span::styled(format!("{text:LABEL_WIDTH$}"), app.theme.style_for(TextRole::Dim));
+    if heading.len() > LABEL_WIDTH {
+        out.push(label(std::mem::take(&mut heading)).into());
+    }
+    out.extend(lines.into_iter().map(|line| {
+        Line::from(vec![label(std::mem::take(&mut heading)), Span::styled(line.to_string(), line.style)])
+    }));
+}
+
+/// The rows at the bottom that the dialog of a move on the board takes.
+pub(crate) fn docked_height(screen_height: u16) -> u16 {
+    (screen_height / 2).min(15)
 }
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dialog) {
@@ -228,8 +333,11 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dial
     let height = (lines.len() as u16 + foot + 2).min(area.height);
     let role =
         if dialog.confirmation >= Confirmation::TypeName { TextRole::Critical } else { TextRole::Warning };
-    let inner =
-        canvas.draw_box(centered_area(area, dialog_width(area.width, dialog), height), &dialog.title, role);
+    let place = match dialog.board_move {
+        Some(_) => split_bottom(area, docked_height(area.height)).1,
+        None => centered_area(area, dialog_width(area.width, dialog), height),
+    };
+    let inner = canvas.draw_box(place, &dialog.title, role);
     let (top, bottom) = split_top(inner, inner.height.saturating_sub(foot));
     let over = lines.len().saturating_sub(usize::from(top.height));
     let scroll = dialog.scroll.min(over);
@@ -244,10 +352,6 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dial
     draw_foot(canvas, bottom, app, dialog);
 }
 
-fn revision_number(dialog: &Dialog) -> u64 {
-    dialog.expected_revision.map_or(0, |revision| revision.0)
-}
-
 fn foot_height(dialog: &Dialog) -> u16 {
     match dialog.confirmation {
         Confirmation::TypeNameAndReason => 3,
@@ -258,7 +362,11 @@ fn foot_height(dialog: &Dialog) -> u16 {
 
 fn draw_foot(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dialog) {
     if !dialog.needs_typing() {
+        let (arrows, choose) =
+            if dialog.board_move.is_some() { ("left right", ": choose the node     ") } else { ("", "") };
         let line = Line::from(vec![
+            canvas.styled_span(arrows, TextRole::Key),
+            canvas.styled_span(choose, TextRole::Base),
             canvas.styled_span("y", TextRole::Key),
             canvas.styled_span(": yes, do it     ", TextRole::Base),
             canvas.styled_span("esc", TextRole::Key),

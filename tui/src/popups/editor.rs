@@ -2,28 +2,33 @@
 //! do. A dialog has to be confirmed before anything is submitted.
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use quorate_core::spec::{self, ServiceSpec, SpecDefaults, SpecErrors};
+use quorate_core::spec::{self, KeyDoc, ServiceSpec, SpecDefaults, SpecErrors};
 use quorate_core::view::{ClusterView, Severity};
 use ratatui::layout::Rect;
-use ratatui::style::Style;
+use ratatui::style::{Modifier, Style};
 use ratatui::text::Line;
 use ratatui::widgets::Widget;
 use tui_textarea::TextArea;
 
-use super::{Popup, why::push_section};
+use super::{Popup, completion::complete_key, why::push_section};
 use crate::actions;
 use crate::app::App;
-use crate::canvas::{Canvas, split_left, split_top};
+use crate::canvas::{Canvas, split_bottom, split_left, split_top};
 use crate::format;
 use crate::keymap::Chord;
 use crate::msg::{CockpitRequest, PlanPreview};
 use crate::rows::{level_glyph, level_role};
 use crate::theme::{TextRole, Theme};
+use crate::widgets::yaml_colours::colour_yaml;
 
 /// The planner is asked once typing has paused this long.
 const TYPING_PAUSE_MS: u64 = 300;
 /// The parser's own limit is far higher; nobody types this much.
 const MAX_BYTES: usize = 256 * 1024;
+
+/// Marks the cell into which the terminal's own cursor goes; it is never painted.
+const CURSOR_MARK: Modifier = Modifier::RAPID_BLINK;
+const KEY_HINTS: &str = "tab completes  ctrl-z undo  ctrl-y redo  ctrl-a select all  ctrl-n to error";
 
 /// What a new service starts from.
 pub(crate) const TEMPLATE: &str = "\
@@ -65,7 +70,8 @@ impl Editor {
         area.set_style(theme.style_for(TextRole::Base));
         area.set_line_number_style(theme.style_for(TextRole::Dim));
         area.set_cursor_line_style(Style::new());
-        area.set_cursor_style(theme.style_for(TextRole::Selected));
+        area.set_cursor_style(Style::new().add_modifier(CURSOR_MARK));
+        area.set_selection_style(theme.style_for(TextRole::Selected));
         Editor {
             title: title.into(),
             area,
@@ -119,6 +125,27 @@ impl Editor {
         self.parsed.is_ok().then(|| self.text())
     }
 
+    fn possible_keys(&self) -> Option<(String, Vec<&'static KeyDoc>)> {
+        let cursor = self.area.cursor();
+        complete_key(self.area.lines(), cursor.0, cursor.1)
+    }
+
+    /// Says whether the text changed.
+    fn edit_text(&mut self, key: KeyEvent) -> bool {
+        let ctrl = key.modifiers.contains(KeyModifiers::CONTROL);
+        match key.code {
+            KeyCode::Char('z') if ctrl => self.area.undo(),
+            KeyCode::Char('y') if ctrl => self.area.redo(),
+            KeyCode::Tab => match self.possible_keys().and_then(|(begun, keys)| {
+                keys.first()?.name().strip_prefix(&begun).filter(|_| !begun.is_empty())
+            }) {
+                Some(rest) => self.area.insert_str(format!("{rest}: ")),
+                None => self.area.input(key),
+            },
+            _ => self.area.input(key),
+        }
+    }
+
     fn jump_to_error(&mut self) {
         if let Err(errors) = &self.parsed
             && let Some(error) = errors.0.first()
@@ -142,12 +169,13 @@ pub(crate) fn on_key(app: &mut App, mut editor: Box<Editor>, key: KeyEvent) -> V
             );
         }
         KeyCode::Char('s') if ctrl => return submit_spec(app, editor, Chord::from(key)),
+        KeyCode::Char('a') if ctrl => editor.area.select_all(),
         KeyCode::Char('n') if ctrl => editor.jump_to_error(),
         _ => {
             editor.discard_armed = false;
             let room =
                 editor.text().len() < MAX_BYTES || matches!(key.code, KeyCode::Backspace | KeyCode::Delete);
-            if room && editor.area.input(key) {
+            if room && editor.edit_text(key) {
                 editor.check_text(app.now_ms, &app.spec_defaults());
             }
         }
@@ -212,7 +240,7 @@ pub(crate) fn plan_lines(
 ) -> Vec<(String, TextRole)> {
     match plan {
         None => vec![("asking the planner".into(), TextRole::Dim)],
-        Some(Err(why)) => vec![(format!("the planner could not be asked: {why}"), TextRole::Warning)],
+        Some(Err(why)) => vec![(format!("no plan: {why}"), TextRole::Warning)],
         Some(Ok(preview)) if preview.lines.is_empty() => vec![("nothing to do".into(), TextRole::Dim)],
         Some(Ok(preview)) => preview
             .lines
@@ -225,8 +253,9 @@ pub(crate) fn plan_lines(
 }
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, editor: &Editor) {
-    let title = format!("{}   ctrl-s deploys, ctrl-n first error, esc leaves", editor.title);
-    let inner = canvas.draw_box(area, &title, TextRole::Accent);
+    let title = format!("{}   ctrl-s deploys, esc leaves", editor.title);
+    let (inner, hints) = split_bottom(canvas.draw_box(area, &title, TextRole::Accent), 1);
+    canvas.draw_text(hints, 0, KEY_HINTS, TextRole::Dim);
     let (text, side) = if inner.width >= 96 {
         split_left(inner, inner.width * 11 / 20, 2)
     } else {
@@ -238,7 +267,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, editor: &Edit
     match &editor.parsed {
         Err(errors) => {
             let items: Vec<_> = errors.0.iter().map(|e| (e.to_string(), TextRole::Critical)).collect();
-            push_section(&mut lines, canvas.theme, width, &format!("{} WRONG", items.len()), &items);
+            push_section(&mut lines, canvas.theme, width, &format::count_noun(items.len(), "error"), &items);
         }
         Ok(specs) => {
             push_section(
@@ -257,6 +286,27 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, editor: &Edit
             );
         }
     }
+    if let Some((begun, keys)) = editor.possible_keys() {
+        let describe = |doc: &KeyDoc| {
+            format::fit_width(
+                &format!("{}: {}", doc.name(), doc.meaning),
+                width.saturating_sub(4),
+                canvas.glyphs().cut,
+            )
+        };
+        let keys: Vec<_> = keys.into_iter().map(|doc| (describe(doc), TextRole::Notice)).collect();
+        // Half a key is no error yet.
+        if !begun.is_empty() && !keys.is_empty() {
+            lines.clear();
+        }
+        push_section(
+            &mut lines,
+            canvas.theme,
+            width,
+            if begun.is_empty() { "KEYS HERE" } else { "TAB TAKES THE FIRST" },
+            &keys,
+        );
+    }
     canvas.draw_lines(side, &lines, 0);
 }
 
@@ -266,6 +316,9 @@ fn draw_text(canvas: &mut Canvas<'_>, area: Rect, editor: &Editor) {
         return;
     }
     editor.area.render(area, canvas.buf);
+    colour_yaml(canvas, area);
+    canvas.cursor = area.positions().find(|at| canvas.buf[*at].modifier.contains(CURSOR_MARK));
+    canvas.buf.set_style(area, Style::new().remove_modifier(CURSOR_MARK));
     if let Err(errors) = &editor.parsed {
         mark_errors(canvas, area, editor, errors);
     }

@@ -10,7 +10,7 @@ use unicode_width::UnicodeWidthStr;
 use super::Popup;
 use super::dialog::Dialog;
 use super::why::push_section;
-use crate::app::{App, RequestKind};
+use crate::app::App;
 use crate::format;
 use crate::msg::{CockpitRequest, DisplacedSlot, FenceForecast};
 use crate::theme::{TextRole, Theme};
@@ -43,7 +43,7 @@ pub(crate) struct FenceQuestion {
 
 /// Sends the first request to the planner.
 pub(crate) fn ask_planner(app: &mut App, node: &NodeId) -> (FenceQuestion, CockpitRequest) {
-    let id = app.register_request(RequestKind::Other, format!("what fencing {node} leads to"));
+    let id = app.next_request_id();
     let question = FenceQuestion {
         node: node.clone(),
         open_request: Some(id),
@@ -74,7 +74,7 @@ pub(crate) fn refresh_forecast(app: &mut App) -> Vec<CockpitRequest> {
         return Vec::new();
     }
     let node = question.node.clone();
-    let id = app.register_request(RequestKind::Other, format!("what fencing {node} leads to"));
+    let id = app.next_request_id();
     if let Some(Popup::Dialog(dialog)) = app.popups.last_mut()
         && let Some(question) = &mut dialog.fence
     {
@@ -323,9 +323,6 @@ fn forecast_lines(app: &App, question: &FenceQuestion) -> Vec<(String, TextRole)
         .collect();
     if list.len() > MAX_FORECAST_LINES {
         out.push((format!("and {} more", list.len() - MAX_FORECAST_LINES), TextRole::Dim));
-    }
-    if out.is_empty() {
-        out.push(("nothing about it happens by itself".into(), TextRole::Dim));
     }
     out
 }

@@ -65,7 +65,14 @@ fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequ
     match &prompt.kind {
         PromptKind::Filter { .. } => Vec::new(),
         PromptKind::Search { .. } => {
-            if !prompt.input.text().is_empty() && !app.logs.move_to_match(SearchDirection::Older) {
+            let is_there = app
+                .logs
+                .lines
+                .iter()
+                .nth_back(app.logs.lines_below)
+                .is_some_and(|line| app.logs.is_search_match(line));
+            if !prompt.input.text().is_empty() && !is_there && !app.logs.move_to_match(SearchDirection::Older)
+            {
                 app.show_notice(Severity::Notice, format!("no older line with {:?}", prompt.input.text()));
             }
             Vec::new()

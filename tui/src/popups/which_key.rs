@@ -5,10 +5,11 @@ use ratatui::text::Line;
 
 use crate::app::App;
 use crate::canvas::Canvas;
+use crate::mouse::ClickTarget;
 use crate::theme::TextRole;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
-    let following = app.keymap.next_keys(&app.pending_keys, app.command_context());
+    let following = app.keymap.next_keys(&app.pending_keys, app.command_context() | crate::commands::NODE);
     let lines: Vec<Line<'static>> = following
         .iter()
         .map(|(chord, entry)| {
@@ -24,4 +25,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     let keys: Vec<String> = app.pending_keys.iter().map(ToString::to_string).collect();
     let inner = canvas.draw_box(corner, &format!("{} ...   esc", keys.join(" ")), TextRole::Accent);
     canvas.draw_lines(inner, &lines, 0);
+    for (row, (_, entry)) in inner.rows().zip(following) {
+        canvas.on_click(row, ClickTarget::Command(entry.cmd));
+    }
 }

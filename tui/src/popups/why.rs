@@ -7,10 +7,12 @@ use ratatui::text::Line;
 
 use super::{Popup, scroll_by_key};
 use crate::app::App;
-use crate::canvas::{Canvas, centered_area, split_top};
+use crate::canvas::{Canvas, centered_area, split_bottom};
 use crate::commands::{self, BLOCKED, UiCommand, key_role};
 use crate::format;
 use crate::keymap::Chord;
+use crate::loss_text;
+use crate::mouse::ClickTarget;
 use crate::msg::CockpitRequest;
 use crate::rows::{RowSubject, instances, operations};
 use crate::theme::{TextRole, Theme};
@@ -23,32 +25,37 @@ pub(crate) struct WhyPopup {
     pub scroll: usize,
 }
 
-/// What may help where something waits; a key of each works in the answer itself.
-const REMEDIES: [UiCommand; 6] = [
-    UiCommand::Fence,
-    UiCommand::Attest,
-    UiCommand::Uncordon,
-    UiCommand::Cancel,
-    UiCommand::Edit,
-    UiCommand::ShowLogs,
+pub(crate) fn open_answer(app: &mut App, subject: RowSubject) {
+    app.popups.push(Popup::Why(WhyPopup { subject, scroll: 0 }));
+}
+
+/// What may help where something waits, the harmless first, each with what it costs.
+const REMEDIES: [(UiCommand, &str); 9] = [
+    (UiCommand::Start, "runs it again as it was"),
+    (UiCommand::Uncordon, "lets instances be placed there again"),
+    (UiCommand::Rollback, "replaces its instances with an earlier version"),
+    (UiCommand::Edit, "change what it runs or needs; you see the plan first"),
+    (UiCommand::Scale, "want fewer instances, or more"),
+    (UiCommand::Cancel, "stops it, and undoes what can be undone"),
+    (UiCommand::Fence, "safe: powers the node off, and proves it"),
+    (UiCommand::Attest, "your word: if you are wrong, a service runs twice"),
+    (UiCommand::ShowLogs, "see what it printed"),
 ];
 
-/// The ways out for a subject, each with its key and what it does.
-fn available_remedies(app: &App, subject: &RowSubject) -> Vec<(UiCommand, Chord, String)> {
-    let context = app.command_context_of(subject);
-    let well = is_healthy(app, subject);
-    let offered = REMEDIES.into_iter().filter(|cmd| {
+/// The ways out for a subject, each with what it costs.
+fn available_remedies(app: &App, subject: &RowSubject) -> Vec<(UiCommand, &'static str)> {
+    let (context, well) = (app.command_context_of(subject), is_healthy(app, subject));
+    let offered = REMEDIES.into_iter().filter(|(cmd, _)| {
         let helps = match cmd {
             UiCommand::Fence | UiCommand::Attest => !well,
             // Another spec frees nothing that is blocked.
-            UiCommand::Edit => !well && context & BLOCKED == 0,
+            UiCommand::Edit | UiCommand::Scale | UiCommand::Rollback => !well && context & BLOCKED == 0,
+            UiCommand::ShowLogs => context & BLOCKED == 0,
             _ => true,
         };
         helps && commands::entry_of(*cmd).is_available_in(context) && app.can_run_on(*cmd, subject)
     });
-    offered
-        .filter_map(|cmd| Some((cmd, app.keymap.single_key(cmd)?, app.command_label(cmd, subject))))
-        .collect()
+    offered.collect()
 }
 
 /// Is there nothing to get out of?
@@ -66,24 +73,24 @@ fn is_healthy(app: &App, subject: &RowSubject) -> bool {
 }
 
 pub(crate) fn on_key(app: &mut App, mut why: WhyPopup, chord: Chord) -> Vec<CockpitRequest> {
-    let way = available_remedies(app, &why.subject).into_iter().find(|(_, key, _)| *key == chord);
-    if let Some((cmd, ..)) = way {
+    let remedies = available_remedies(app, &why.subject);
+    let numbered = chord.line_number().and_then(|at| remedies.get(at));
+    if let Some(&(cmd, _)) =
+        numbered.or(remedies.iter().find(|(cmd, _)| app.keymap.single_key(*cmd) == Some(chord)))
+    {
         // What follows is about the subject of this answer, and comes back to it.
         app.popups.push(Popup::Why(why));
-        let outs = update::run_command(app, cmd, chord);
-        if cmd == UiCommand::ShowLogs {
-            app.popups.clear();
-        }
-        return outs;
+        return update::run_command(app, cmd, Chord::ENTER);
     }
     let area = popup_area(app.size);
     let width = usize::from(area.width.saturating_sub(4));
-    let lines = answer_lines(app, &why.subject, width).len();
+    let lines = answer_lines(app, &why.subject, width).len() + remedies.len() + 1;
     if let Some(scroll) = scroll_by_key(why.scroll, chord, usize::from(area.height.saturating_sub(3)), lines)
     {
         why.scroll = scroll;
         app.popups.push(Popup::Why(why));
-    } else if !["esc", "q", "w", "enter"].iter().any(|name| chord.is_key(name)) {
+    } else if !chord.is_any_of(&["esc", "q", "w", "p", "enter"]) {
+        app.show_notice(Severity::Notice, format!("{chord} does nothing in this answer; esc closes it"));
         app.popups.push(Popup::Why(why));
     }
     Vec::new()
@@ -97,23 +104,33 @@ fn popup_area(size: (u16, u16)) -> Rect {
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, why: &WhyPopup) {
     let full = popup_area(app.size).intersection(area);
     let lines = answer_lines(app, &why.subject, usize::from(full.width.saturating_sub(4)));
-    let height = full.height.min(lines.len() as u16 + 3);
-    let inner = canvas.draw_box(Rect { height, ..full }, &popup_title(app, &why.subject), TextRole::Accent);
-    let (text, foot) = split_top(inner, inner.height.saturating_sub(1));
+    let remedies = available_remedies(app, &why.subject);
+    let foot_height = remedies.len() as u16 + u16::from(!remedies.is_empty()) + 1;
+    let height = full.height.min(lines.len().min(1_000) as u16 + foot_height + 2);
+    let inner = canvas.draw_box(
+        centered_area(full, full.width, height),
+        &popup_title(app, &why.subject),
+        TextRole::Accent,
+    );
+    let (text, foot) = split_bottom(inner, foot_height);
     canvas.draw_lines(text, &lines, why.scroll);
-    let mut spans = Vec::new();
-    let mut add = |key: String, word: String, role: TextRole| {
-        spans.push(canvas.styled_span(key, role));
-        spans.push(canvas.styled_span(format!(" {word}   "), TextRole::Dim));
+    let (ways, keys) = split_bottom(foot, 1);
+    canvas.draw_text(ways, 0, "WHAT YOU CAN DO", TextRole::Title);
+    for (row, (number, (cmd, cost))) in ways.rows().skip(1).zip((1..).zip(remedies)) {
+        let line = Line::from(vec![
+            canvas.styled_span(format!("  {number}  {} ", app.keymap.name_key(cmd)), key_role(cmd)),
+            canvas.styled_span(format!("{:<10}  ", app.command_label(cmd, &why.subject)), TextRole::Title),
+            canvas.styled_span(cost, TextRole::Dim),
+        ]);
+        canvas.draw_buttons(row, [(line, Some(ClickTarget::Command(cmd)))]);
+    }
+    let more = lines.len().saturating_sub(why.scroll + usize::from(text.height));
+    let scroll = if more > 0 {
+        format!("j/k scroll ({})   ", format::count_noun(more, "more line"))
+    } else {
+        String::new()
     };
-    for (cmd, key, word) in available_remedies(app, &why.subject) {
-        add(key.to_string(), word, key_role(cmd));
-    }
-    if lines.len() > usize::from(text.height) {
-        add("j/k".to_owned(), "scroll".to_owned(), TextRole::Key);
-    }
-    add("esc".to_owned(), "closes".to_owned(), TextRole::Key);
-    canvas.draw_line(foot, 0, &Line::from(spans));
+    canvas.draw_text(keys, 0, &format!("{scroll}esc closes"), TextRole::Dim);
 }
 
 fn popup_title(app: &App, subject: &RowSubject) -> String {
@@ -129,7 +146,7 @@ fn popup_title(app: &App, subject: &RowSubject) -> String {
 }
 
 /// The answer as lines; empty subjects and vanished ones say so.
-fn answer_lines(app: &App, subject: &RowSubject, width: usize) -> Vec<Line<'static>> {
+pub(crate) fn answer_lines(app: &App, subject: &RowSubject, width: usize) -> Vec<Line<'static>> {
     let answer = match subject {
         RowSubject::Node(node) => app.find_node(node).map(|n| &*n.why),
         RowSubject::Service(service) => app.find_service(service).map(|s| &*s.why),
@@ -141,10 +158,20 @@ fn answer_lines(app: &App, subject: &RowSubject, width: usize) -> Vec<Line<'stat
         }
         RowSubject::Nothing => None,
     };
-    answer.map_or_else(
-        || missing_lines(&app.theme),
-        |answer| explanation_lines(answer, &app.theme, app.view_age_ms(), width),
-    )
+    let Some(answer) = answer else { return missing_lines(&app.theme) };
+    let mut lines = explanation_lines(answer, &app.theme, app.view_age_ms(), width);
+    if let RowSubject::Node(node) = subject
+        && app.view.as_ref().is_some_and(|view| view.standing.quorum)
+    {
+        push_section(
+            &mut lines,
+            &app.theme,
+            width,
+            "IF IT DIED NOW",
+            &loss_text::describe_loss(&app.outlook, node),
+        );
+    }
+    lines
 }
 
 fn missing_lines(theme: &Theme) -> Vec<Line<'static>> {
@@ -166,7 +193,9 @@ pub(crate) fn push_section(
         out.push(Line::styled(heading.to_owned(), theme.style_for(TextRole::Title)));
     }
     for (text, role) in items {
-        for (at, part) in format::wrap_text(text, width.saturating_sub(4)).into_iter().enumerate() {
+        for (at, part) in
+            format::wrap_text(&format::clean(text), width.saturating_sub(4)).into_iter().enumerate()
+        {
             let inset = if at == 0 { "  " } else { "    " };
             out.push(Line::styled(format!("{inset}{part}"), theme.style_for(*role)));
         }
@@ -210,27 +239,32 @@ fn explanation_lines(answer: &Answer, theme: &Theme, age_ms: u64, width: usize) 
 fn operation_lines(o: &OperationView, app: &App, width: usize) -> Vec<Line<'static>> {
     let mut out = Vec::new();
     let theme = &app.theme;
-    let what = format!("{} of {}: {}", operations::kind_name(o.kind), o.target, o.phase);
+    let what = format!("{} of {}: {}", operations::kind_name(o.kind), o.target, operations::phase_name(o));
     push_section(&mut out, theme, width, "", &[(what, TextRole::Accent)]);
     let mut facts =
         vec![(format!("asked for by {} at {}", o.by, format::date_time(o.begun_at)), TextRole::Base)];
     if let Some(to) = &o.to {
         facts.push((format!("to {to}"), TextRole::Base));
     }
-    if o.total > 0 {
+    if o.total > 0 && o.result.is_none() {
         facts.push((format!("{} of {} done", o.done, o.total), TextRole::Base));
     }
-    if o.bytes_total > 0 {
+    if o.bytes_total > 0 && o.result.is_none() {
         let (done, all) = (format::byte_size(o.bytes), format::byte_size(o.bytes_total));
         facts.push((format!("{done} of {all} copied at {}/s", format::byte_size(o.rate)), TextRole::Base));
     }
     push_section(&mut out, theme, width, "", &facts);
     let blocked: Vec<_> =
         o.blocked.iter().map(|b| (format!("- {}: {}", b.what, b.why), TextRole::Warning)).collect();
-    push_section(&mut out, theme, width, "BLOCKED", &blocked);
+    push_section(&mut out, theme, width, "WAITS", &blocked);
+    let mut steps: Vec<_> = o
+        .history
+        .iter()
+        .map(|note| (format!("{} {}", format::clock_time(note.at), note.text), TextRole::Dim))
+        .collect();
     let mut next = Vec::new();
     match (&o.result, o.eta_ms) {
-        (Some(result), _) => next.push((format!("it ended: {result}"), TextRole::Base)),
+        (Some(result), _) => steps.push((format!("it ended: {result}"), TextRole::Base)),
         (None, Some(ms)) => {
             next.push((
                 format!("done in about {}", format::time_left(ms.saturating_sub(app.view_age_ms()))),
@@ -243,5 +277,6 @@ fn operation_lines(o: &OperationView, app: &App, width: usize) -> Vec<Line<'stat
         next.push((format!("at the latest {}", format::clock_time(end)), TextRole::Notice));
     }
     push_section(&mut out, theme, width, "NEXT", &next);
+    push_section(&mut out, theme, width, "STEPS", &steps);
     out
 }

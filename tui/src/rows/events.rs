@@ -1,6 +1,6 @@
 //! The columns of events.
 
-use quorate_core::view::{EventView, Severity};
+use quorate_core::view::{EventView, Severity, operator_name};
 
 use super::{
     Cell, CellContext, Column, descending_key, level_glyph, level_role, number_column, text_column, text_key,
@@ -29,7 +29,7 @@ fn revision_cell(e: &EventView, _: &CellContext<'_>) -> Cell {
 }
 
 fn author_cell(e: &EventView, _: &CellContext<'_>) -> Cell {
-    Cell::new(e.by.clone().unwrap_or_else(|| "-".into()), TextRole::Dim)
+    Cell::new(e.by.as_deref().map_or("-", operator_name), TextRole::Dim)
 }
 
 fn event_cell(e: &EventView, ctx: &CellContext<'_>) -> Cell {

@@ -18,7 +18,7 @@ pub(crate) const COLUMNS: &[Column<NodeView>] = &[
     text_column("METHODS", 18, 0, methods_cell, |n| text_key(describe_levels(&n.fencing))),
     text_column("FENCERS", 9, 3, able_nodes_cell, |n| ascending_key(count_able_nodes(&n.fencing) as u64)),
     text_column("TEST", 12, 1, test_cell, |n| text_key(worst_test(&n.fencing).1)),
-    number_column("HOLDS", 5, 4, exclusive_cell, |n| descending_key(n.fencing.exclusive.len() as u64)),
+    number_column("EXCLUSIVE", 9, 4, exclusive_cell, |n| descending_key(n.fencing.exclusive.len() as u64)),
     text_column("FENCING", 0, 0, fencing_cell, |n| {
         text_key(n.fencing.waiting.as_deref().unwrap_or_default())
     }),

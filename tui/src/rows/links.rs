@@ -54,7 +54,12 @@ fn state_cell(l: &LinkRow, ctx: &CellContext<'_>) -> Cell {
         (true, 0..3) => ("ok", Severity::Ok),
         (true, _) => ("unsteady", Severity::Warning),
     };
-    level_cell(word, level, l.observed && (ctx.certain || !l.ok), ctx)
+    level_cell(word, level, if l.ok { ctx.certain && is_current(l) } else { l.observed }, ctx)
+}
+
+/// Is it seen from here, or has its node just said so?
+pub(crate) fn is_current(l: &LinkRow) -> bool {
+    l.observed || l.age_ms <= 2 * format::FRESH_MS
 }
 
 fn loss_cell(l: &LinkRow, _: &CellContext<'_>) -> Cell {

@@ -1,6 +1,7 @@
 //! What tables are made of: rows that share the view's records, and for each kind its columns. Knows
 //! what a cell says and how rows order, not where they are drawn.
 
+pub(crate) mod changes;
 pub(crate) mod countdowns;
 pub(crate) mod events;
 pub(crate) mod fencing;
@@ -14,7 +15,8 @@ use std::sync::Arc;
 
 use quorate_core::ids::{NodeId, OperationId, ServiceName};
 use quorate_core::view::{
-    ClusterView, Countdown, EventView, InstanceView, LinkRow, NodeView, OperationView, ServiceView, Severity,
+    ChangeView, ClusterView, Countdown, EventView, InstanceView, LinkRow, NodeView, OperationView,
+    ServiceView, Severity,
 };
 
 use crate::theme::{Glyphs, TextRole};
@@ -51,6 +53,7 @@ impl Cell {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SortKey {
     Number(u64),
+    Descending(std::cmp::Reverse<u64>),
     Text(String),
 }
 
@@ -101,6 +104,7 @@ pub(crate) struct ColumnHeader {
 /// Which kind of rows a table has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RowKind {
+    Changes,
     Countdowns,
     Nodes,
     Services,
@@ -114,6 +118,7 @@ pub(crate) enum RowKind {
 /// One row; sharing, never copying, what the view holds.
 #[derive(Debug, Clone)]
 pub(crate) enum TableRow {
+    Change(Arc<ChangeView>),
     Countdown(Arc<Countdown>),
     Node(Arc<NodeView>),
     Service(Arc<ServiceView>),
@@ -151,6 +156,7 @@ fn column_headers<T>(columns: &[Column<T>]) -> Vec<ColumnHeader> {
 impl RowKind {
     pub fn column_headers(self) -> Vec<ColumnHeader> {
         match self {
+            RowKind::Changes => column_headers(changes::COLUMNS),
             RowKind::Countdowns => column_headers(countdowns::COLUMNS),
             RowKind::Nodes => column_headers(nodes::COLUMNS),
             RowKind::Services => column_headers(services::COLUMNS),
@@ -167,6 +173,7 @@ impl TableRow {
     /// What stays the same while the object does.
     pub fn id(&self) -> String {
         match self {
+            TableRow::Change(c) => format!("{} {}", c.revision, c.subject),
             TableRow::Countdown(c) => format!("{} {}", c.subject, c.action),
             TableRow::Node(n) | TableRow::Fencing(n) => n.name.to_string(),
             TableRow::Service(s) => s.name.to_string(),
@@ -183,14 +190,26 @@ impl TableRow {
             TableRow::Node(n) | TableRow::Fencing(n) => n.name.as_str() == id,
             TableRow::Service(s) => s.name.as_str() == id,
             TableRow::Instance(i) => i.id.as_deref().unwrap_or(&i.slot) == id,
-            TableRow::Countdown(_) | TableRow::Operation(_) | TableRow::Event(_) | TableRow::Link(_) => {
-                self.id() == id
+            TableRow::Change(_)
+            | TableRow::Countdown(_)
+            | TableRow::Operation(_)
+            | TableRow::Event(_)
+            | TableRow::Link(_) => self.id() == id,
+        }
+    }
+
+    pub fn is_same_object(&self, other: &TableRow) -> bool {
+        match (self, other) {
+            (TableRow::Service(one), TableRow::Service(other)) => {
+                Arc::ptr_eq(one, other) || one.name == other.name
             }
+            _ => self.has_id(&other.id()),
         }
     }
 
     pub fn cell(&self, column: usize, ctx: &CellContext<'_>) -> Cell {
         match self {
+            TableRow::Change(c) => (changes::COLUMNS[column].cell)(c, ctx),
             TableRow::Countdown(c) => (countdowns::COLUMNS[column].cell)(c, ctx),
             TableRow::Node(n) => (nodes::COLUMNS[column].cell)(n, ctx),
             TableRow::Service(s) => (services::COLUMNS[column].cell)(s, ctx),
@@ -204,6 +223,7 @@ impl TableRow {
 
     pub fn sort_key(&self, column: usize) -> SortKey {
         match self {
+            TableRow::Change(c) => (changes::COLUMNS[column].sort_key)(c),
             TableRow::Countdown(c) => (countdowns::COLUMNS[column].sort_key)(c),
             TableRow::Node(n) => (nodes::COLUMNS[column].sort_key)(n),
             TableRow::Service(s) => (services::COLUMNS[column].sort_key)(s),
@@ -217,6 +237,7 @@ impl TableRow {
 
     pub fn subject(&self, view: &ClusterView) -> RowSubject {
         match self {
+            TableRow::Change(c) => parse_subject(&c.subject, view),
             TableRow::Countdown(c) => parse_subject(&c.subject, view),
             TableRow::Node(n) | TableRow::Fencing(n) => RowSubject::Node(n.name.clone()),
             TableRow::Service(s) => RowSubject::Service(s.name.clone()),
@@ -237,7 +258,8 @@ pub(crate) fn parse_subject(text: &str, view: &ClusterView) -> RowSubject {
     {
         return RowSubject::Operation(id);
     }
-    if let Ok(node) = last.parse::<NodeId>()
+    if !text.starts_with("service ")
+        && let Ok(node) = last.parse::<NodeId>()
         && view.nodes.contains_key(&node)
     {
         return RowSubject::Node(node);
@@ -291,7 +313,7 @@ pub(crate) fn level_cell(word: &str, level: Severity, observed: bool, ctx: &Cell
 
 /// Highest first where a number sorts rows.
 pub(crate) fn descending_key(n: u64) -> SortKey {
-    SortKey::Number(u64::MAX - n)
+    SortKey::Descending(std::cmp::Reverse(n))
 }
 
 pub(crate) fn ascending_key(n: u64) -> SortKey {

@@ -11,8 +11,8 @@ use crate::theme::{Glyphs, TextRole};
 
 pub(crate) const COLUMNS: &[Column<NodeView>] = &[
     text_column("STATE", 10, 0, state_cell, |n| descending_key(alert_level(n) as u64)),
-    text_column("NODE", 10, 0, name_cell, |n| text_key(&n.name)),
-    text_column("RAFT", 16, 1, raft_cell, |n| descending_key(u64::from(n.leader) * 2 + u64::from(n.voter))),
+    text_column("NODE", 6, 0, name_cell, |n| text_key(&n.name)),
+    text_column("RAFT", 7, 1, raft_cell, |n| descending_key(u64::from(n.leader) * 2 + u64::from(n.voter))),
     number_column("LAST SEEN", 9, 4, heard_cell, |n| descending_key(n.heard_ms.unwrap_or(u64::MAX))),
     number_column("LEASE", 6, 6, lease_cell, |n| ascending_key(n.lease_left_ms)),
     number_column(
@@ -52,28 +52,29 @@ pub(crate) const COLUMNS: &[Column<NodeView>] = &[
 pub(crate) fn state_name(n: &NodeView) -> &'static str {
     match n.state {
         NodeState::Alive if n.isolated => "isolated",
+        NodeState::Alive if n.witness => "witness",
         NodeState::Alive if n.drained => "drained",
         NodeState::Alive if !n.schedulable => "cordoned",
         NodeState::Alive => "alive",
         NodeState::Suspect => "suspect",
         NodeState::Lost => "lost",
-        NodeState::Fenced => "fenced",
+        NodeState::Fenced => "dead",
     }
 }
 
 pub(crate) fn alert_level(n: &NodeView) -> Severity {
     match n.state {
         NodeState::Alive if n.isolated => Severity::Critical,
-        NodeState::Alive if n.schedulable => Severity::Ok,
+        NodeState::Alive if n.schedulable || n.witness => Severity::Ok,
         NodeState::Alive => Severity::Notice,
-        NodeState::Suspect | NodeState::Fenced => Severity::Warning,
-        NodeState::Lost => Severity::Critical,
+        NodeState::Suspect => Severity::Warning,
+        NodeState::Lost | NodeState::Fenced => Severity::Critical,
     }
 }
 
 /// Worst first.
 pub(crate) fn default_order(n: &NodeView) -> (SortKey, SortKey) {
-    (descending_key(alert_level(n) as u64), text_key(&n.name))
+    (descending_key(alert_level(n).max(Severity::Notice) as u64), text_key(&n.name))
 }
 
 pub(crate) fn state_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {

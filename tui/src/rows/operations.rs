@@ -1,20 +1,30 @@
 //! The columns of operations: how far they are, what blocks them, when they end.
 
-use quorate_core::view::{OperationKindView, OperationView, Severity};
+use quorate_core::view::{OperationKindView, OperationView, Severity, operator_name};
 
 use super::{Cell, CellContext, Column, ascending_key, descending_key, number_column, text_column, text_key};
 use crate::format;
 use crate::theme::TextRole;
 
 pub(crate) const COLUMNS: &[Column<OperationView>] = &[
-    number_column("ID", 5, 3, |o, _| Cell::new(o.id.to_string(), TextRole::Dim), |o| descending_key(o.id.0)),
-    text_column("KIND", 11, 0, kind_cell, |o| ascending_key(o.kind as u64)),
-    text_column("TARGET", 15, 0, target_cell, |o| text_key(&o.target)),
-    text_column("PHASE", 12, 0, phase_cell, |o| text_key(&o.phase)),
-    text_column("PROGRESS", 19, 1, progress_cell, |o| ascending_key(percent_done(o).unwrap_or(0))),
+    number_column("ID", 3, 7, |o, _| Cell::new(o.id.to_string(), TextRole::Dim), |o| descending_key(o.id.0)),
+    text_column("KIND", 9, 0, kind_cell, |o| ascending_key(o.kind as u64)),
+    text_column("TARGET", 10, 0, target_cell, |o| text_key(&o.target)),
+    text_column("PHASE", 10, 0, phase_cell, |o| text_key(&o.phase)),
+    text_column("PROGRESS", 17, 1, progress_cell, |o| ascending_key(percent_done(o).unwrap_or(0))),
     number_column("RATE", 7, 4, rate_cell, |o| descending_key(o.rate)),
     number_column("LEFT", 6, 2, time_left_cell, |o| ascending_key(o.eta_ms.unwrap_or(u64::MAX))),
-    text_column("BY", 8, 5, |o, _| Cell::new(&*o.by, TextRole::Dim), |o| text_key(&o.by)),
+    text_column(
+        "BEGUN",
+        9,
+        6,
+        |o, _| Cell::new(format::clock_time(o.begun_at), TextRole::Dim),
+        |o| descending_key(o.begun_at.0),
+    ),
+    number_column("TOOK", 6, 2, time_taken_cell, |o| {
+        descending_key(o.ended_at.map_or(0, |end| end.0.saturating_sub(o.begun_at.0)))
+    }),
+    text_column("BY", 5, 5, |o, _| Cell::new(operator_name(&o.by), TextRole::Dim), |o| text_key(&o.by)),
     text_column("NOTE", 0, 0, note_cell, |o| text_key(note_text(o))),
 ];
 
@@ -31,9 +41,29 @@ pub(crate) fn is_running(o: &OperationView) -> bool {
     o.result.is_none()
 }
 
+/// Does it wait for something else than its own next step? A move that has its target copies, stops and starts.
+fn is_held_up(o: &OperationView) -> bool {
+    !o.blocked.is_empty() && (o.kind != OperationKindView::Migration || o.phase == "planned")
+}
+
+/// Its phase, or how it ended.
+pub(crate) fn phase_name(o: &OperationView) -> &str {
+    match o.result.as_deref().and_then(|result| result.split(':').next()) {
+        Some("not needed any more") => "stopped",
+        ended => ended.unwrap_or(&o.phase),
+    }
+}
+
+fn time_taken_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
+    match o.ended_at {
+        Some(end) => Cell::new(format::time_taken(end.0.saturating_sub(o.begun_at.0)), TextRole::Dim),
+        None => Cell::plain(format::time_span(ctx.view.at.0.saturating_sub(o.begun_at.0))),
+    }
+}
+
 pub(crate) fn alert_level(o: &OperationView) -> Severity {
     match &o.result {
-        None if !o.blocked.is_empty() => Severity::Warning,
+        None if is_held_up(o) => Severity::Warning,
         None => Severity::Notice,
         Some(result) if result == "done" => Severity::Ok,
         Some(result) if result.starts_with("failed") => Severity::Critical,
@@ -50,7 +80,10 @@ pub(crate) fn default_order(o: &OperationView, parent_runs: bool) -> (bool, std:
 
 /// How much is done, in percent, where that is known.
 pub(crate) fn percent_done(o: &OperationView) -> Option<u64> {
-    if o.bytes_total > 0 {
+    if let Some(result) = &o.result {
+        // How far one got that was given up is not recorded.
+        (result == "done").then_some(100)
+    } else if o.bytes_total > 0 {
         Some(format::percent_of(o.bytes, o.bytes_total).min(100))
     } else if o.total > 0 {
         Some(format::percent_of(o.done, o.total).min(100))
@@ -71,13 +104,18 @@ fn target_cell(o: &OperationView, _: &CellContext<'_>) -> Cell {
 fn phase_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
     let stuck =
         !o.blocked.is_empty() && is_running(o) && o.done >= o.total.saturating_sub(o.blocked.len() as u64);
-    super::level_cell(if stuck { "BLOCKED" } else { &o.phase }, alert_level(o), true, ctx)
+    super::level_cell(
+        if stuck && is_held_up(o) { "BLOCKED" } else { phase_name(o) },
+        alert_level(o),
+        true,
+        ctx,
+    )
 }
 
 fn progress_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
     let Some(share) = percent_done(o) else { return Cell::new("-", TextRole::Dim) };
     let bar = super::nodes::format_gauge(share, 8, ctx.glyphs);
-    let counted = o.total > 1 && o.bytes_total == 0;
+    let counted = o.total > 1 && o.kind != OperationKindView::Migration;
     let steps = if counted { format!(" {}/{}", o.done, o.total) } else { String::new() };
     Cell::new(format!("{bar}{steps}"), if is_running(o) { TextRole::Notice } else { TextRole::Dim })
 }
@@ -99,9 +137,8 @@ fn time_left_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
 
 pub(crate) fn note_text(o: &OperationView) -> String {
     if let Some(result) = &o.result {
-        return o
-            .ended_at
-            .map_or_else(|| result.clone(), |at| format!("{result} at {}", format::clock_time(at)));
+        let copied = (o.bytes > 0).then(|| format!("{} copied", format::byte_size(o.bytes)));
+        return result.split_once(": ").map(|(_, why)| why.to_owned()).or(copied).unwrap_or_default();
     }
     match o.blocked.first() {
         Some(b) if o.blocked.len() > 1 => format!("{}: {} (and {} more)", b.what, b.why, o.blocked.len() - 1),
@@ -111,6 +148,6 @@ pub(crate) fn note_text(o: &OperationView) -> String {
 }
 
 fn note_cell(o: &OperationView, _: &CellContext<'_>) -> Cell {
-    let role = if o.blocked.is_empty() || !is_running(o) { TextRole::Dim } else { TextRole::Warning };
+    let role = if !is_held_up(o) || !is_running(o) { TextRole::Dim } else { TextRole::Warning };
     Cell::new(note_text(o), role)
 }

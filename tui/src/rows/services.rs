@@ -1,11 +1,13 @@
 //! The columns of services.
 
+use std::cmp::Reverse;
+
 use quorate_core::spec::Priority;
 use quorate_core::view::{ServiceView, Severity};
 
 use super::{
-    Cell, CellContext, Column, SortKey, ascending_key, descending_key, level_cell, number_column,
-    text_column, text_key,
+    Cell, CellContext, Column, ascending_key, descending_key, level_cell, number_column, text_column,
+    text_key,
 };
 use crate::theme::TextRole;
 
@@ -23,7 +25,7 @@ pub(crate) const COLUMNS: &[Column<ServiceView>] = &[
     text_column("EXCLUSIVE", 9, 5, exclusive_cell, |s| ascending_key(u64::from(!s.exclusive))),
     text_column("EXECUTOR", 8, 6, |s, _| Cell::plain(s.executor.to_string()), |s| text_key(s.executor)),
     number_column("VER", 4, 4, |s, _| Cell::plain(s.version.to_string()), |s| descending_key(s.version.0)),
-    text_column("NODES", 12, 2, |s, _| Cell::plain(nodes_text(s)), |s| text_key(nodes_text(s))),
+    text_column("NODES", 12, 0, |s, _| Cell::plain(nodes_text(s)), |s| text_key(nodes_text(s))),
     text_column("WHY", 0, 0, why_cell, |s| text_key(&s.verdict.sentence)),
 ];
 
@@ -31,10 +33,9 @@ pub(crate) fn alert_level(s: &ServiceView) -> Severity {
     s.verdict.level
 }
 
-/// Worst first, then the more important.
-pub(crate) fn default_order(s: &ServiceView) -> (SortKey, SortKey) {
-    let rank = 10 * alert_level(s) as u64 + s.priority as u64;
-    (descending_key(rank), text_key(&s.name))
+/// Worst first, then the more important. Planned work moves no row.
+pub(crate) fn default_order(s: &ServiceView) -> Reverse<(Severity, Priority)> {
+    Reverse((alert_level(s).max(Severity::Notice), s.priority))
 }
 
 pub(crate) fn priority_cell(priority: Priority) -> Cell {
@@ -51,7 +52,7 @@ fn state_cell(s: &ServiceView, ctx: &CellContext<'_>) -> Cell {
     level_cell(&s.verdict.word, alert_level(s), ctx.certain, ctx)
 }
 
-fn instances_cell(s: &ServiceView, _: &CellContext<'_>) -> Cell {
+pub(crate) fn instances_cell(s: &ServiceView, _: &CellContext<'_>) -> Cell {
     let r = s.replicas;
     let role = if r.healthy >= r.wanted { TextRole::Base } else { TextRole::Warning };
     Cell::new(format!("{}/{}", r.healthy, r.wanted), role)
@@ -62,7 +63,7 @@ fn exclusive_cell(s: &ServiceView, _: &CellContext<'_>) -> Cell {
 }
 
 pub(crate) fn nodes_text(s: &ServiceView) -> String {
-    let names: Vec<String> = s.nodes.iter().map(ToString::to_string).collect();
+    let names: Vec<&str> = s.nodes.iter().map(|node| node.as_str()).collect();
     if names.is_empty() { "-".to_owned() } else { names.join(" ") }
 }
 

@@ -1,4 +1,4 @@
-//! The first screen: what will happen by itself, nodes, services with the worst first, operations, events. While the
+//! The first screen in an incident: what will happen by itself, nodes, services with the worst first, operations, events. While the
 //! cluster is split: the sides, what stops and why, fencing, the timeline. The most important panes get their rows
 //! first.
 
@@ -25,14 +25,12 @@ struct PaneRows {
     most: u16,
 }
 
-fn count_rows(app: &App, id: TableId) -> u16 {
-    app.tables.get(&id).map_or(0, |table| u16::try_from(table.total_rows).unwrap_or(u16::MAX))
-}
+const NO_ROWS: PaneRows = PaneRows { least: 0, most: 0 };
 
 /// Rule, header and this many rows, none at all where there is nothing.
 fn pane_rows(count: u16, least: u16, most: u16) -> PaneRows {
     if count == 0 {
-        return PaneRows { least: 0, most: 0 };
+        return NO_ROWS;
     }
     PaneRows { least: count.min(least) + 2, most: count.min(most).saturating_add(2) }
 }
@@ -84,7 +82,7 @@ fn draw_partition(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluster
 }
 
 /// What stops and why by its deadline, fencing and the timeline; services and nodes where there is room.
-fn draw_incident(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
+fn draw_split(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
     let ctx = app.cell_context(view);
     let area = draw_partition(canvas, area, app, view);
     let beside = area.width >= INCIDENT_TWO_COLUMN_WIDTH;
@@ -92,21 +90,30 @@ fn draw_incident(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterV
     let fencing = fencing_summary::fencing_lines(canvas, view, app.view_age_ms(), usize::from(width));
     let fence_rows = u16::try_from(fencing.len()).unwrap_or(u16::MAX);
     let tall = table::row_height(RowKind::Countdowns, area.width);
-    let soon = pane_rows(count_rows(app, TableId::Countdowns).saturating_mul(tall), 2 * tall, 12 * tall);
-    let happened = pane_rows(count_rows(app, TableId::Timeline).max(1), 3, u16::MAX);
+    let soon = pane_rows(app.count_rows(TableId::Countdowns).saturating_mul(tall), 2 * tall, 12 * tall);
+    let happened = pane_rows(app.count_rows(TableId::Timeline).max(1), 3, u16::MAX);
     let fence = PaneRows { least: fence_rows.min(3) + 1, most: fence_rows.saturating_add(1) };
     let roomy = app.size.1 >= ROOMY_HEIGHT;
     let listed = |id: TableId, most: u16| match roomy {
-        true => pane_rows(count_rows(app, id), 3, most),
-        false => PaneRows { least: 0, most: 0 },
+        true => pane_rows(app.count_rows(id), 3, most),
+        false => NO_ROWS,
     };
     let (services, nodes) = (listed(TableId::TopServices, 30), listed(TableId::TopNodes, 9));
-    let running = pane_rows(count_rows(app, TableId::Running), 1, 4);
-    let running = if roomy { running } else { PaneRows { least: 0, most: 0 } };
+    let running = pane_rows(app.count_rows(TableId::Running), 1, 4);
+    let running = if roomy { running } else { NO_ROWS };
     let heights = if beside {
-        let both =
-            PaneRows { least: fence.least.max(happened.least), most: fence.most.max(happened.most.min(14)) };
-        share_rows(&[soon, both, services, nodes, running], area.height)
+        let both = PaneRows { least: fence.least.max(happened.least), most: u16::MAX };
+        let lists =
+            PaneRows { least: services.least.max(nodes.least), most: services.most.max(nodes.most).min(12) };
+        let parts = share_rows(&[soon, lists, NO_ROWS, both], area.height);
+        let running = running.most.min(parts[3].saturating_sub(both.least));
+        // Fencing comes before the lists where there is no room for both.
+        let parts = if parts[3] < both.least {
+            share_rows(&[soon, NO_ROWS, NO_ROWS, both], area.height)
+        } else {
+            parts
+        };
+        vec![parts[0], parts[3] - running, parts[1], 0, running]
     } else {
         let parts = share_rows(&[soon, fence, happened, services, nodes, running], area.height);
         vec![parts[0], parts[1] + parts[2], parts[3], parts[4], parts[5]]
@@ -144,7 +151,11 @@ fn draw_incident(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterV
         (heights[4], TableId::Running, "4 UNDER WAY"),
     ] {
         let (here, below) = split_top(rest, height);
-        if here.height > 1 {
+        if here.height > 1 && beside && id == TableId::TopServices {
+            let (left, right) = split_left(here, here.width / 2, 2);
+            draw_table_pane(canvas, left, app, &ctx, id, title, "");
+            draw_table_pane(canvas, right, app, &ctx, TableId::TopNodes, "2 NODES", "");
+        } else if here.height > 1 {
             draw_table_pane(canvas, here, app, &ctx, id, title, "");
         }
         rest = below;
@@ -153,20 +164,20 @@ fn draw_incident(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterV
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
     if app.is_partitioned() {
-        return draw_incident(canvas, area, app, view);
+        return draw_split(canvas, area, app, view);
     }
     let ctx = app.cell_context(view);
     let nodes = PaneRows {
-        least: count_rows(app, TableId::TopNodes).clamp(1, 3) + 2,
-        ..pane_rows(count_rows(app, TableId::TopNodes), 3, 9)
+        least: app.count_rows(TableId::TopNodes).clamp(1, 3) + 2,
+        ..pane_rows(app.count_rows(TableId::TopNodes), 3, 9)
     };
     let nodes = PaneRows { most: nodes.most.max(nodes.least), ..nodes };
-    let services = count_rows(app, TableId::TopServices);
+    let services = app.count_rows(TableId::TopServices);
     let services = PaneRows { least: services.clamp(1, 5) + 2, most: services.max(1).saturating_add(2) };
     let tall = table::row_height(RowKind::Countdowns, area.width);
-    let soon = pane_rows(count_rows(app, TableId::Countdowns).saturating_mul(tall), 3 * tall, 8 * tall);
-    let running = pane_rows(count_rows(app, TableId::Running), 2, 8);
-    let events = pane_rows(count_rows(app, TableId::Timeline).max(1), 2, u16::MAX);
+    let soon = pane_rows(app.count_rows(TableId::Countdowns).saturating_mul(tall), 3 * tall, 8 * tall);
+    let running = pane_rows(app.count_rows(TableId::Running), 2, 8);
+    let events = pane_rows(app.count_rows(TableId::Timeline).max(1), 2, u16::MAX);
     let heights = if area.width >= TWO_COLUMN_WIDTH {
         let both = PaneRows { least: nodes.least.max(services.least), most: nodes.most.max(services.most) };
         share_rows(&[soon, both, running, events], area.height)

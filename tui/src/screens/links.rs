@@ -1,6 +1,8 @@
 //! Who reaches whom: the sides, what the detector makes of it, a matrix for each segment where there is room, and
 //! every directed pair as a table.
 
+use std::collections::BTreeSet;
+
 use quorate_core::ids::NodeId;
 use quorate_core::view::{ClusterView, LinkVerdictView};
 use ratatui::layout::Rect;
@@ -30,7 +32,12 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
             break;
         }
         let lines = link_matrix::matrix_lines(canvas, view, Some(segment), age, (rest.width, tall - 1));
-        rest = draw_section(canvas, rest, &format!("SEGMENT {segment}: round trips in ms"), &lines);
+        rest = draw_section(
+            canvas,
+            rest,
+            &format!("SEGMENT {segment}: round trips in ms{}", foresee_failure(view, segment)),
+            &lines,
+        );
     }
     let arbiters = arbiter_lines(canvas, view, age);
     if !arbiters.is_empty() {
@@ -70,8 +77,11 @@ fn verdict_lines(canvas: &Canvas<'_>, view: &ClusterView, age_ms: u64, width: us
         out.push(Line::from(canvas.styled_span(" nothing is wrong between the nodes", TextRole::Dim)));
     }
     for verdict in &view.links.verdicts {
-        let text =
-            format::fit_width(&format!(" {}", describe_verdict(verdict, age_ms)), width, canvas.glyphs().cut);
+        let text = format::fit_width(
+            &format!(" {}", describe_verdict(verdict, view, age_ms)),
+            width,
+            canvas.glyphs().cut,
+        );
         out.push(Line::from(canvas.styled_span(text, TextRole::Warning)));
         for evidence in &verdict.evidence {
             for part in
@@ -85,7 +95,19 @@ fn verdict_lines(canvas: &Canvas<'_>, view: &ClusterView, age_ms: u64, width: us
 }
 
 /// A verdict with its sides, its age and who says so.
-pub(crate) fn describe_verdict(verdict: &LinkVerdictView, age_ms: u64) -> String {
+pub(crate) fn describe_verdict(verdict: &LinkVerdictView, view: &ClusterView, age_ms: u64) -> String {
+    if let (Some(state), Some([node])) =
+        (verdict.kind.strip_prefix("node_"), verdict.sides.last().map(Vec::as_slice))
+    {
+        // By the same clock as the node's own row.
+        let since = view.nodes.get(node).and_then(|node| node.heard_ms).unwrap_or(verdict.since_ms);
+        let witnesses = match verdict.accusers.as_slice() {
+            [] => String::new(),
+            [one] => format!(" (says {one})"),
+            all => format!(" ({} agree)", format::name_some(all)),
+        };
+        return format!("{node} is {state} for {}{witnesses}", format::time_span(since + age_ms));
+    }
     let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(" ");
     let sides: Vec<String> = verdict.sides.iter().map(|side| format!("{{{}}}", list(side))).collect();
     let segment = verdict.segment.as_ref().map_or_else(String::new, |name| format!(" on {name}"));
@@ -116,4 +138,24 @@ fn arbiter_lines(canvas: &Canvas<'_>, view: &ClusterView, age_ms: u64) -> Vec<Li
         )
     };
     view.links.arbiters.iter().map(row).collect()
+}
+
+/// Who would lose whom without this segment, by the links that work now.
+fn foresee_failure(view: &ClusterView, segment: &str) -> String {
+    let pairs = |is_on_it: bool| -> BTreeSet<(&NodeId, &NodeId)> {
+        view.links
+            .rows
+            .iter()
+            .filter(|row| row.ok && (row.segment == segment) == is_on_it)
+            .map(|row| (&row.from, &row.to))
+            .collect()
+    };
+    let (here, elsewhere) = (pairs(true), pairs(false));
+    let cut: Vec<String> = here.difference(&elsewhere).map(|(from, to)| format!("{from} to {to}")).collect();
+    match cut.len() {
+        _ if here.is_empty() || view.links.left_out > 0 => String::new(),
+        0 => "; if it failed, every link has another way".to_owned(),
+        _ if elsewhere.is_empty() => "; if it failed, every node would be alone".to_owned(),
+        _ => format!("; if it failed, no way would be left from {}", format::name_some(&cut)),
+    }
 }

@@ -41,22 +41,26 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
         canvas.draw_text(inner, 0, text, TextRole::Dim);
         return;
     }
-    let newest = log.lines.len() - log.lines_below;
-    let mut rows: Vec<Line<'_>> = Vec::new();
-    // From the last line up: a long one takes several rows, and the newest is shown whole.
-    for at in (0..newest).rev().take(usize::from(inner.height)) {
-        let mut wrapped = wrap_line(canvas, app, &log.lines[at], usize::from(inner.width));
-        wrapped.reverse();
-        rows.extend(wrapped);
-        if rows.len() >= usize::from(inner.height) {
-            break;
+    let (height, current) = (usize::from(inner.height), log.lines.len().saturating_sub(log.lines_below + 1));
+    // A line that was found stands in the middle, with what follows it.
+    let is_found = log.is_search_match(&log.lines[current]);
+    let wrap = |at: usize| {
+        let mut rows = wrap_line(canvas, app, &log.lines[at], usize::from(inner.width));
+        if is_found && at == current {
+            rows[0].spans[0] = canvas.styled_span(format!("{} ", canvas.glyphs().cursor), TextRole::Selected);
         }
-    }
-    rows.truncate(usize::from(inner.height));
+        rows
+    };
+    let after: Vec<Line<'_>> = (current + 1..log.lines.len()).flat_map(wrap).take(height).collect();
+    let above = height - if is_found { after.len().min(height / 2) } else { 0 };
+    // From that line up: a long one takes several rows, and the newest is shown whole.
+    let mut rows: Vec<Line<'_>> =
+        (0..=current).rev().flat_map(|at| wrap(at).into_iter().rev()).take(above).collect();
+    rows.reverse();
+    rows.extend(after);
+    rows.truncate(height);
     canvas.rows_built += rows.len();
-    for (row, line) in rows.iter().rev().enumerate() {
-        canvas.draw_line(inner, row as u16, line);
-    }
+    canvas.draw_lines(inner, &rows, 0);
 }
 
 /// A line of output on as many rows as it needs, with the instance that wrote it where there are several.

@@ -5,7 +5,7 @@ use quorate_core::view::{ClusterView, NodeView, encrypts, is_beyond_loopback};
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 
-use super::draw_table_pane;
+use super::{draw_table_pane, draw_table_with_details};
 use crate::app::{App, Pane};
 use crate::canvas::{Canvas, split_top};
 use crate::format;
@@ -52,7 +52,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
                 (false, false) => "nothing runs there; nothing new is placed there either (u uncordons)",
                 (false, true) => "nothing runs there yet",
             };
-            draw_table_pane(canvas, rest, app, &ctx, TableId::NodeInstances, "INSTANCES", empty);
+            draw_table_with_details(canvas, rest, app, &ctx, TableId::NodeInstances, "INSTANCES", empty);
         }
     }
 }

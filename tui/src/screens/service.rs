@@ -5,7 +5,8 @@ use quorate_core::view::{ClusterView, ServiceView};
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 
-use super::draw_table_pane;
+use super::{draw_table_pane, draw_table_with_details};
+use crate::actions::describe_rollback;
 use crate::app::{App, Pane};
 use crate::canvas::{Canvas, split_left, split_top};
 use crate::format;
@@ -13,6 +14,7 @@ use crate::popups::why::{next_step_lines, push_section};
 use crate::rows::{CellContext, level_cell, level_role, services};
 use crate::table_model::TableId;
 use crate::theme::TextRole;
+use crate::widgets::details::draw_spec;
 
 /// From here on the spec stands beside the instances.
 const TWO_COLUMN_WIDTH: u16 = 150;
@@ -54,11 +56,11 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         }
         _ => {
             let empty = if s.stopped {
-                "stopped by an operator: e, then ctrl-s starts it"
+                "stopped by an operator: a starts it"
             } else {
                 "it wants no instance (S scales it)"
             };
-            draw_table_pane(canvas, rest, app, &ctx, TableId::ServiceInstances, "INSTANCES", empty);
+            draw_table_with_details(canvas, rest, app, &ctx, TableId::ServiceInstances, "INSTANCES", empty);
         }
     }
 }
@@ -98,27 +100,29 @@ fn summary_lines(
     out
 }
 
-fn draw_spec(canvas: &mut Canvas<'_>, area: Rect, s: &ServiceView, scroll: usize, focused: bool) {
-    let inner = canvas.draw_rule(area, "SPEC", "e edits", focused);
-    let style = canvas.style_for(TextRole::Base);
-    let text = s.spec.to_yaml();
-    let lines: Vec<Line<'_>> = text.lines().map(|line| Line::styled(format!("  {line}"), style)).collect();
-    canvas.draw_lines(inner, &lines, scroll);
-}
-
-fn draw_versions(canvas: &mut Canvas<'_>, area: Rect, s: &ServiceView, scroll: usize) {
+fn draw_versions(canvas: &mut Canvas<'_>, area: Rect, s: &ServiceView, selected: usize) {
     let inner = canvas.draw_rule(area, "VERSIONS, newest first", "", true);
-    let lines: Vec<Line<'static>> = s
-        .versions
-        .iter()
-        .map(|v| {
-            Line::from(vec![
-                canvas.styled_span(format!("  {:<5}", v.version.to_string()), TextRole::Title),
-                canvas.styled_span(format!("{}  ", format::date_time(v.at)), TextRole::Dim),
-                canvas.styled_span(format!("{:<8}", v.cause), TextRole::Base),
-                canvas.styled_span(format!("by {}", v.by), TextRole::Dim),
-            ])
-        })
-        .collect();
-    canvas.draw_lines(inner, &lines, scroll);
+    let (list, below) = split_top(inner, (s.versions.len() as u16 + 1).min(inner.height * 2 / 3));
+    let skip = (selected + 1).saturating_sub(usize::from(list.height));
+    for (row, (at, v)) in list.rows().zip(s.versions.iter().enumerate().skip(skip)) {
+        let cursor = if at == selected { canvas.glyphs().cursor } else { " " };
+        let text =
+            format!("{cursor} {:<5}{}  {:<8}by {}", v.version.0, format::date_time(v.at), v.cause, v.by);
+        canvas.draw_text(
+            row,
+            0,
+            &format::clean(&text),
+            if at == selected { TextRole::Selected } else { TextRole::Base },
+        );
+    }
+    let mut lines = Vec::new();
+    let changes = s.versions.get(selected).map(|version| describe_rollback(s, version)).unwrap_or_default();
+    push_section(
+        &mut lines,
+        canvas.theme,
+        usize::from(area.width),
+        " GOING BACK TO IT (enter) WOULD CHANGE",
+        &changes,
+    );
+    canvas.draw_lines(below, &lines, 0);
 }

@@ -8,7 +8,7 @@ use unicode_width::UnicodeWidthStr;
 
 use crate::canvas::Canvas;
 use crate::format;
-use crate::rows::links::format_rtt;
+use crate::rows::links::{format_rtt, is_current};
 use crate::theme::TextRole;
 
 /// Wide enough for `down 0:59?`.
@@ -105,7 +105,13 @@ pub(crate) fn matrix_lines(
         let me = if **from == view.me { " me" } else { "" };
         let name = format::fit_width(&format!("{from}{me}"), lead, canvas.glyphs().cut);
         let mut spans = vec![canvas.styled_span(format!(" {name:lead$} "), TextRole::Title)];
-        spans.extend(names[..shown].iter().map(|to| matrix_cell(canvas, view, segment, age_ms, from, to)));
+        let rows: Vec<&LinkRow> = view
+            .links
+            .rows
+            .iter()
+            .filter(|row| row.from == **from && segment.is_none_or(|name| row.segment == name))
+            .collect();
+        spans.extend(names[..shown].iter().map(|to| matrix_cell(canvas, view, &rows, age_ms, from, to)));
         out.push(Line::from(spans));
     }
     out
@@ -114,16 +120,17 @@ pub(crate) fn matrix_lines(
 fn matrix_cell(
     canvas: &Canvas<'_>,
     view: &ClusterView,
-    segment: Option<&str>,
+    rows: &[&LinkRow],
     age_ms: u64,
     from: &NodeId,
     to: &NodeId,
 ) -> Span<'static> {
-    let of =
-        |row: &&LinkRow| row.from == *from && row.to == *to && segment.is_none_or(|name| row.segment == name);
-    let ways: Vec<&LinkRow> = view.links.rows.iter().filter(of).collect();
+    let of = |row: &&LinkRow| row.to == *to;
+    let ways: Vec<&LinkRow> = rows.iter().copied().filter(of).collect();
     let good = ways.iter().filter(|row| row.ok).count();
-    let seen = ways.iter().any(|row| row.observed);
+    let seen = ways.iter().any(|row| {
+        row.observed || (view.standing.quorum && view.links.verdicts.is_empty() && is_current(row))
+    });
     let doubt = if seen { "" } else { "?" };
     let (text, role) = if from == to {
         (".".to_owned(), TextRole::Dim)

@@ -1,5 +1,9 @@
 //! Parts that several screens draw.
 
+pub(crate) mod board_grid;
+pub(crate) mod details;
 pub(crate) mod fencing_summary;
+pub(crate) mod graph;
 pub(crate) mod link_matrix;
 pub(crate) mod table;
+pub(crate) mod yaml_colours;

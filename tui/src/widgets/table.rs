@@ -7,7 +7,8 @@ use unicode_width::UnicodeWidthStr;
 
 use crate::canvas::{Canvas, split_top};
 use crate::format;
-use crate::rows::{CellContext, ColumnHeader, RowKind, TableRow};
+use crate::mouse::ClickTarget;
+use crate::rows::{Cell, CellContext, ColumnHeader, RowKind, TableRow};
 use crate::table_model::TableModel;
 use crate::theme::TextRole;
 
@@ -15,6 +16,7 @@ use crate::theme::TextRole;
 pub(crate) const TWO_LINE_BELOW_WIDTH: u16 = 110;
 /// From this width on a countdown's reason need not be cut either.
 const WIDE_COUNTDOWN_WIDTH: u16 = 170;
+const MAX_COLUMN_WIDTH: usize = 60;
 /// Cursor and mark.
 const GUTTER: u16 = 2;
 
@@ -36,15 +38,15 @@ pub(crate) fn draw_titled(
 }
 
 /// Position, filter, order and marks in a few words.
-fn describe_table(table: &TableModel, ctx: &CellContext<'_>) -> String {
+pub(crate) fn describe_table(table: &TableModel, ctx: &CellContext<'_>) -> String {
     let mut parts = Vec::new();
     if !table.filter.is_empty() {
         parts.push(format!("/{} {} of {}", table.filter, table.rows.len(), table.total_rows));
     } else if table.total_rows > 0 {
         parts.push(format!("{}/{}", table.cursor + 1, table.total_rows));
     }
-    if let Some((column, reversed)) = table.sort {
-        let arrow = if reversed { ctx.glyphs.down } else { ctx.glyphs.up };
+    if let Some((column, _)) = table.sort {
+        let arrow = if table.is_descending() { ctx.glyphs.down } else { ctx.glyphs.up };
         let name = table.id.row_kind().column_headers().get(column).map_or("", |head| head.title);
         parts.push(format!("by {} {arrow}", name.to_ascii_lowercase()));
     }
@@ -78,38 +80,19 @@ pub(crate) fn draw(
         }
         return;
     }
-    let kind = table.id.row_kind();
-    let mut heads = kind.column_headers();
-    let tall = row_height(kind, area.width);
-    if tall == 2 {
-        // The second line says the rest.
-        heads.truncate(5);
-        heads[4].width = 0;
-    }
-    if kind == RowKind::Countdowns && area.width >= WIDE_COUNTDOWN_WIDTH {
-        for (column, width) in [(1, 20), (3, 16), (4, 28), (5, 60)] {
-            heads[column].width = width;
-        }
-    }
-    let (room, least_rest) = (area.width.saturating_sub(GUTTER), min_rest_width(kind));
-    let narrow = shorten_titles(&heads, kind);
-    if fit_columns(&narrow, room, least_rest).len() > fit_columns(&heads, room, least_rest).len() {
-        heads = narrow;
-    }
-    let shown = fit_columns(&heads, room, least_rest);
-    let body = if area.height > 1 {
-        let (top, body) = split_top(area, 1);
-        draw_header(canvas, top, &heads, &shown, table);
-        body
-    } else {
-        area
-    };
-    let height = usize::from(body.height / tall);
-    // The cursor stays in the middle where it can, so that what surrounds it is seen.
-    let skip = table.cursor.saturating_sub(height / 2).min(table.rows.len().saturating_sub(height));
-    for (row, at) in (skip..table.rows.len().min(skip + height)).enumerate() {
+    let tall = row_height(table.id.row_kind(), area.width);
+    let (top, body) = split_top(area, u16::from(area.height > 1));
+    let visible = table.visible_rows(usize::from(body.height / tall));
+    let columns = table.id.row_kind().column_headers().len();
+    let cells_of = |row: &TableRow| (0..columns).map(|column| row.cell(column, ctx)).collect();
+    let cells: Vec<Vec<Cell>> = table.rows[visible.clone()].iter().map(cells_of).collect();
+    let (heads, shown) = lay_out_columns(table, &cells, area.width);
+    draw_header(canvas, top, &heads, &shown, table);
+    for (row, at) in visible.clone().enumerate() {
         canvas.rows_built += 1;
-        let line = row_line(canvas, table, at, &heads, &shown, ctx, focused);
+        let line = row_line(canvas, table, at, &heads, &shown, &cells[row], focused);
+        let target = ClickTarget::Row { table: table.id, at, top: visible.start };
+        canvas.on_click(Rect { y: body.y + row as u16 * tall, height: tall, ..body }, target);
         let row = row as u16 * tall;
         canvas.draw_line(body, row, &line);
         if let (2, TableRow::Countdown(c)) = (tall, &table.rows[at]) {
@@ -124,6 +107,54 @@ pub(crate) fn draw(
     }
 }
 
+/// The columns, and of those that are shown the widths. Each is as wide as what is on screen needs, where there is room.
+fn lay_out_columns(
+    table: &TableModel,
+    cells: &[Vec<Cell>],
+    width: u16,
+) -> (Vec<ColumnHeader>, Vec<(usize, u16)>) {
+    let (kind, room) = (table.id.row_kind(), width.saturating_sub(GUTTER));
+    let mut heads = kind.column_headers();
+    let needed = |column: usize| {
+        cells.iter().map(|row| row[column].text.width().min(MAX_COLUMN_WIDTH) as u16).max().unwrap_or(0)
+    };
+    if row_height(kind, width) == 2 {
+        // The second line says the rest.
+        heads.truncate(5);
+        heads[4].width = 0;
+    }
+    if kind == RowKind::Countdowns && width >= WIDE_COUNTDOWN_WIDTH {
+        for (column, width) in [(1, 20), (3, 16), (4, 28), (5, 60)] {
+            heads[column].width = width;
+        }
+    }
+    // A state never loses a letter.
+    for (column, head) in
+        heads.iter_mut().enumerate().filter(|(_, head)| ["STATE", "PHASE", "RAFT"].contains(&head.title))
+    {
+        head.width = head.width.max(needed(column));
+    }
+    let last = heads.len() - 1;
+    // While all is well the last column is empty, and the first to go.
+    let least_rest = min_rest_width(kind).min(needed(last));
+    let hidden = table.hidden_columns.min(last);
+    let fit = |heads: &[ColumnHeader]| fit_columns(&heads[hidden..], room, least_rest);
+    let narrow = shorten_titles(&heads, kind);
+    if fit(&narrow).len() > fit(&heads).len() {
+        heads = narrow;
+    }
+    let mut shown: Vec<(usize, u16)> =
+        fit(&heads).into_iter().map(|(column, width)| (column + hidden, width)).collect();
+    if let Some(((_, rest), others)) = shown.split_last_mut().filter(|((column, _), _)| *column == last) {
+        for (column, width) in others {
+            let more = needed(*column).saturating_sub(*width).min(rest.saturating_sub(least_rest));
+            (*width, *rest) = (*width + more, *rest - more);
+        }
+    }
+    shown.retain(|(column, _)| *column != last || least_rest > 0);
+    (heads, shown)
+}
+
 fn draw_header(
     canvas: &mut Canvas<'_>,
     area: Rect,
@@ -131,15 +162,24 @@ fn draw_header(
     shown: &[(usize, u16)],
     table: &TableModel,
 ) {
-    let mut spans = vec![Span::raw("  ")];
+    let (glyphs, mut x) = (canvas.glyphs(), area.x + GUTTER);
+    let mut spans =
+        vec![canvas.styled_span(if table.hidden_columns > 0 { "< " } else { "  " }, TextRole::Accent)];
     for (column, width) in shown {
         let head = heads[*column];
-        let sorted = table.sort.is_some_and(|(at, _)| at == *column);
-        let role = if sorted { TextRole::Accent } else { TextRole::Dim };
-        spans.push(
-            canvas.styled_span(pad_text(head.title, *width, head.align_right, canvas.glyphs().cut), role),
+        let (arrow, role) = match table.sort.filter(|(at, _)| at == column) {
+            Some(_) => (if table.is_descending() { glyphs.down } else { glyphs.up }, TextRole::Accent),
+            None => (" ", TextRole::Dim),
+        };
+        spans.push(canvas.styled_span(
+            pad_text(&format!("{}{arrow}", head.title), width + 1, head.align_right, glyphs.cut),
+            role,
+        ));
+        canvas.on_click(
+            Rect { x, width: *width, ..area }.intersection(area),
+            ClickTarget::Column(table.id, *column),
         );
-        spans.push(Span::raw(" "));
+        x += width + 1;
     }
     canvas.draw_line(area, 0, &Line::from(spans));
 }
@@ -150,7 +190,7 @@ fn row_line(
     at: usize,
     heads: &[ColumnHeader],
     shown: &[(usize, u16)],
-    ctx: &CellContext<'_>,
+    cells: &[Cell],
     focused: bool,
 ) -> Line<'static> {
     let row = &table.rows[at];
@@ -162,7 +202,7 @@ fn row_line(
         canvas.styled_span(if marked { g.marked } else { " " }, TextRole::Accent),
     ];
     for (column, width) in shown {
-        let cell = row.cell(*column, ctx);
+        let cell = &cells[*column];
         spans.push(canvas.styled_span(
             pad_text(&format::clean(&cell.text), *width, heads[*column].align_right, g.cut),
             cell.role,
@@ -172,7 +212,7 @@ fn row_line(
     Line::from(spans)
 }
 
-fn pad_text(text: &str, width: u16, right: bool, cut: &str) -> String {
+pub(crate) fn pad_text(text: &str, width: u16, right: bool, cut: &str) -> String {
     let width = usize::from(width);
     let text = format::fit_width(text, width, cut);
     let fill = " ".repeat(width - text.width().min(width));
@@ -189,7 +229,7 @@ fn min_rest_width(kind: RowKind) -> u16 {
     match kind {
         RowKind::Nodes | RowKind::Services | RowKind::Instances | RowKind::Fencing => 30,
         RowKind::Events => 44,
-        RowKind::Countdowns => 22,
+        RowKind::Countdowns | RowKind::Changes => 22,
         RowKind::Operations | RowKind::Links => 12,
     }
 }
@@ -248,7 +288,7 @@ mod tests {
             fit_columns(&heads, width, 18).iter().map(|(at, _)| heads[*at].title).collect()
         };
         assert_eq!(titles(300).len(), heads.len());
-        assert_eq!(titles(60), ["STATE", "NODE", "RAFT", "WHY"]);
+        assert_eq!(titles(47), ["STATE", "NODE", "RAFT", "WHY"]);
         for width in 0..200 {
             let sum: u16 = fit_columns(&heads, width, 18).iter().map(|(_, width)| width + 1).sum();
             assert!(width < 60 || sum <= width + 1, "{width}: {sum}");
@@ -262,8 +302,8 @@ mod tests {
         let titles = |heads: &[ColumnHeader], width: u16| -> Vec<&str> {
             fit_columns(heads, width, 30).iter().map(|(at, _)| heads[*at].title).collect()
         };
-        assert_eq!(titles(&narrow, 78), ["STATE", "NODE", "RAFT", "INST", "WHY"]);
-        assert_eq!(titles(&heads, 78), ["STATE", "NODE", "RAFT", "WHY"]);
+        assert_eq!(titles(&narrow, 65), ["STATE", "NODE", "RAFT", "INST", "WHY"]);
+        assert_eq!(titles(&heads, 65), ["STATE", "NODE", "RAFT", "WHY"]);
     }
 
     #[test]

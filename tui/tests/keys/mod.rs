@@ -63,6 +63,16 @@ impl Keys {
         self
     }
 
+    /// The node answers the question for an outlook, if one is due.
+    pub fn looks_out(&mut self, view: &ClusterView) -> &mut Keys {
+        for request in self.app.take_queries() {
+            if let CockpitRequest::Outlook(query) = request {
+                self.take(Msg::Outlook(Ok(Arc::new(crate::fixtures::outlook(view, &query)))));
+            }
+        }
+        self
+    }
+
     pub fn take(&mut self, msg: Msg) {
         self.app.set_now(self.now_ms);
         self.outs.extend(update(&mut self.app, msg));
@@ -78,8 +88,16 @@ impl Keys {
         self.take(Msg::Tick);
     }
 
-    /// A key by name, or `type:TEXT`.
+    /// A key by name, `type:TEXT`, or `click:TEXT` for a click where that first stands.
     pub fn press(&mut self, name: &str) -> &mut Keys {
+        if let Some(text) = name.strip_prefix("click:") {
+            let screen = self.screen();
+            let found = screen.lines().zip(0..).find_map(|(line, row)| {
+                Some(Msg::Click(line.split_once(text)?.0.chars().count() as u16, row))
+            });
+            self.take(found.unwrap_or_else(|| panic!("no {text:?} to click on:\n{screen}")));
+            return self;
+        }
         if let Some(text) = name.strip_prefix("type:") {
             for c in text.chars() {
                 self.take(Msg::Key(KeyEvent::new(KeyCode::Char(c), KeyModifiers::NONE)));
@@ -98,6 +116,8 @@ impl Keys {
             "space" => KeyCode::Char(' '),
             "up" => KeyCode::Up,
             "down" => KeyCode::Down,
+            "left" => KeyCode::Left,
+            "right" => KeyCode::Right,
             "pagedown" => KeyCode::PageDown,
             "backspace" => KeyCode::Backspace,
             other => KeyCode::Char(other.chars().next().expect("a key")),

@@ -40,9 +40,17 @@ fn assert_works(view: fn() -> ClusterView, journey: &[&str], screen: &str, key: 
     cockpit.outs.clear();
     cockpit.press(key);
     let after = cockpit.screen();
-    let refused = ["does nothing here", "does not apply here", "nothing of it runs", "cannot be cancelled"];
+    let refused = [
+        "does nothing here",
+        "works only",
+        "fits no",
+        "cannot be cancelled",
+        "in this answer",
+        "nothing of it runs",
+    ];
     assert!(
-        !refused.iter().any(|words| after.contains(words)) && (after != screen || !cockpit.outs.is_empty()),
+        !refused.iter().any(|words| after.contains(words) && !screen.contains(words))
+            && (after != screen || !cockpit.outs.is_empty()),
         "{key} is shown after {journey:?} and does nothing there:\n{screen}\n{after}"
     );
 }
@@ -124,9 +132,15 @@ fn judge(view: fn() -> ClusterView, journey: &[&str], screen: &str, seen: &mut S
     let journey: Vec<&str> = journey.iter().copied().chain(["w"]).collect();
     let mut cockpit = Keys::over(view(), SIZE.0, SIZE.1);
     let screen = cockpit.all(&journey).screen();
-    let foot = screen.split(['│', '\n']).find(|part| part.contains("esc closes")).expect("the answer's foot");
+    let ways = screen
+        .lines()
+        .skip_while(|row| !row.contains("WHAT YOU CAN DO"))
+        .skip(1)
+        .take_while(|row| !row.contains("esc closes"));
     assert!(!screen.contains("q leave"), "keys of the screen are shown below an answer:\n{screen}");
-    keys_in(foot).iter().for_each(|key| assert_works(view, &journey, &screen, key));
+    ways.filter_map(|row| row.split_once("│   "))
+        .flat_map(|(_, way)| way.split_whitespace().take(2))
+        .for_each(|key| assert_works(view, &journey, &screen, key));
 }
 
 #[test]
@@ -145,7 +159,7 @@ fn fencing_what_is_blocked_means_the_node_that_blocks_it_and_names_it() {
     }
     let mut well = Keys::over(fixtures::healthy(), 120, 40);
     well.press("F");
-    assert!(well.screen().contains("F does nothing here"), "nothing blocks it:\n{}", well.screen());
+    assert!(well.screen().contains("FENCE which node"), "nothing blocks it:\n{}", well.screen());
 }
 
 #[test]

@@ -1,9 +1,12 @@
 //! What the operator sees, driven by keys over views made by hand, at three sizes; and that no size and
 //! no screen ever panics.
 
+mod drawn;
 #[path = "../fixtures/mod.rs"]
 mod fixtures;
+mod hands;
 mod hints;
+mod home;
 #[path = "../keys/mod.rs"]
 mod keys;
 mod steering;
@@ -17,7 +20,7 @@ const SIZES: [(u16, u16); 3] = [(80, 24), (120, 40), (200, 50)];
 fn shown(name: &str, view: impl Fn() -> ClusterView, pressed: &[&str]) {
     for (width, height) in SIZES {
         let mut cockpit = Keys::over(view(), width, height);
-        cockpit.all(pressed);
+        cockpit.all(pressed).looks_out(&view());
         insta::assert_snapshot!(format!("{name}_{width}x{height}"), cockpit.screen());
     }
 }
@@ -44,7 +47,7 @@ fn the_overview_without_quorum_is_never_calm() {
     assert!(cockpit.screen().contains("✓ HEALTHY:"));
     cockpit.wait(9_000);
     assert!(cockpit.screen().contains("HEALTHY?:"), "old data is not called healthy:\n{}", cockpit.screen());
-    assert!(cockpit.screen().contains("• running?"));
+    assert!(cockpit.screen().contains("web/0?"));
 }
 
 #[test]
@@ -62,7 +65,7 @@ fn a_node_that_is_proven_off_is_no_split() {
         fixtures::edit_node(&mut view, name, |n| n.state = quorate_core::view::NodeState::Fenced);
     }
     let screen = Keys::over(view, 120, 40).screen();
-    assert!(!screen.contains("SIDES") && screen.contains("WHAT WILL HAPPEN BY ITSELF"), "{screen}");
+    assert!(!screen.contains("SIDES") && screen.contains("n1 dead"), "{screen}");
 }
 
 #[test]
@@ -222,6 +225,10 @@ fn no_size_and_no_screen_ever_panics() {
         &["4"],
         &["5"],
         &["6"],
+        &["9"],
+        &["m", "right"],
+        &["k"],
+        &["3", "o"],
         &["7"],
         &["8"],
         &["8", "tab", "j"],
@@ -238,7 +245,8 @@ fn no_size_and_no_screen_ever_panics() {
     ];
     let troubled: &[&[&str]] = &[&[], &["7"], &["8"], &["8", "tab", "j"], &["2", "F"]];
     type Journeys<'a> = &'a [&'a [&'a str]];
-    let views: [(fn() -> ClusterView, Journeys<'_>); 4] = [
+    let views: [(fn() -> ClusterView, Journeys<'_>); 5] = [
+        (fixtures::drain, journeys),
         (fixtures::lost, journeys),
         (fixtures::empty, journeys),
         (fixtures::split, troubled),
@@ -249,7 +257,7 @@ fn no_size_and_no_screen_ever_panics() {
     for (view, journeys) in views {
         for journey in journeys {
             let mut cockpit = Keys::over(view(), 80, 24);
-            cockpit.all(journey);
+            cockpit.all(journey).looks_out(&view());
             cockpit.foresees(Ok(fixtures::foresight(9_999)));
             for width in widths {
                 // Wide and high at once only at the very end: what is small is what breaks.

@@ -234,7 +234,7 @@ fn a_spec_is_validated_while_it_is_typed_planned_after_a_pause_and_deployed_afte
     cockpit.take(Msg::PlanPreview { id, outcome: Ok(PlanPreview { revision: Revision(900), lines }) });
     assert!(cockpit.screen().contains("hello/0 starts on n1") && cockpit.screen().contains("+ hello: new"));
     cockpit.all(&["type:x: "]);
-    assert!(cockpit.screen().contains("WRONG"), "{}", cockpit.screen());
+    assert!(cockpit.screen().contains("1 error"), "{}", cockpit.screen());
     cockpit.press("ctrl-s");
     assert!(cockpit.outs.is_empty() && cockpit.screen().contains("not a service yet"));
     cockpit.all(&["backspace", "backspace", "backspace"]);
@@ -351,7 +351,7 @@ fn a_held_picture_stands_still_until_it_is_let_go() {
     let mut cockpit = Keys::over(fixtures::healthy(), 120, 40);
     cockpit.press("z");
     cockpit.take(Msg::View(std::sync::Arc::new(fixtures::lost())));
-    assert!(cockpit.screen().contains("FROZEN") && cockpit.screen().contains("HEALTHY"));
+    assert!(cockpit.screen().contains("PICTURE HELD") && cockpit.screen().contains("HEALTHY"));
     cockpit.press("z");
     assert!(cockpit.screen().contains("DEGRADED"));
 }

@@ -1,0 +1,161 @@
+//! What the cockpit takes: a frame of each screen over a large cluster in memory, and on a terminal over a demo the first
+//! picture, the answer to a key and the bytes while nobody types.
+
+use std::fmt::Write;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use crossterm::event::KeyCode;
+use quorate_core::detect::detect;
+use quorate_core::plan::Planner;
+use quorate_core::units::{BootMs, Millis};
+use quorate_core::view::{ClusterHistory, SAMPLE_INTERVAL, ViewBuilder};
+use quorate_tui::{App, CockpitRequest, CockpitSettings, Msg, Painter, TerminalEnv, update};
+use serde::Serialize;
+
+use super::cockpit_terminal::{SCREEN_SIZE, TerminalFigures, measure_terminals};
+use super::model_cluster::{ModelCluster, age_report, node_name, report_of};
+use super::report::percentiles;
+use super::scale::{settle_cluster, to_ms, view_of};
+use crate::output_format::print_progress;
+
+const INSTANCES_PER_NODE: usize = 50;
+const FRAMES: usize = 300;
+
+/// How to measure the cockpit.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  quorate bench cockpit")]
+pub struct BenchCockpitArgs {
+    /// Nodes of the cluster in memory, with 50 instances each
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..=2_000))]
+    nodes: u16,
+    /// For how long idle bytes are counted; 0s measures frames alone
+    #[arg(long, default_value = "60s", value_name = "TIME")]
+    time: Millis,
+    /// The build of Quorate that runs on the terminal [default: this one]
+    #[arg(long, value_name = "FILE")]
+    pub program: Option<PathBuf>,
+}
+
+#[derive(Debug, Serialize)]
+struct FrameFigures {
+    screen: &'static str,
+    /// From a key to the encoded bytes: median and 99th percentile.
+    frame_ms: [f64; 2],
+    /// Taking in a view in which one node's loads changed.
+    view_ms: [f64; 2],
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct CockpitReport {
+    nodes: u16,
+    frames: Vec<FrameFigures>,
+    /// What the node takes to answer "if it died now" for one node.
+    forecast_ms: f64,
+    terminals: Vec<TerminalFigures>,
+}
+
+impl CockpitReport {
+    pub(super) fn format_text(&self) -> String {
+        let mut text =
+            format!("{:<18}  frame p50   p99   new view p50   p99 (ms)\n", format!("{} nodes", self.nodes));
+        for FrameFigures { screen, frame_ms: [frame, slow_frame], view_ms: [view, slow_view] } in &self.frames
+        {
+            let _ = writeln!(text, "{screen:<18}{frame:>11.2}{slow_frame:>6.2}{view:>15.2}{slow_view:>6.2}");
+        }
+        let _ = writeln!(text, "the forecast of one node's death: {:.1} ms", self.forecast_ms);
+        if !self.terminals.is_empty() {
+            text.push_str(
+                "\non a terminal          first paint  first data  key p50   p99 (ms)  idle bytes a second\n",
+            );
+        }
+        for TerminalFigures { name, first_paint_ms, first_data_ms, key_ms: [key, slow_key], idle_bytes_s } in
+            &self.terminals
+        {
+            let _ = writeln!(
+                text,
+                "{name:<23}{first_paint_ms:>11.0}{first_data_ms:>12.0}{key:>9.2}{slow_key:>6.2}{idle_bytes_s:>26.1}"
+            );
+        }
+        text
+    }
+}
+
+pub(super) fn measure_cockpit(args: &BenchCockpitArgs) -> anyhow::Result<CockpitReport> {
+    print_progress(&format!("{} nodes with {INSTANCES_PER_NODE} instances each", args.nodes));
+    let mut cluster = ModelCluster::new(args.nodes.into())?;
+    cluster.report_all(None);
+    cluster.deploy(usize::from(args.nodes) * INSTANCES_PER_NODE)?;
+    settle_cluster(&mut cluster)?;
+    let (frames, forecast_ms) = measure_frames(cluster)?;
+    let program = args.program.clone().map_or_else(std::env::current_exe, Ok)?;
+    let terminals = if args.time.0 == 0 {
+        Vec::new()
+    } else {
+        measure_terminals(&program, Duration::from_millis(args.time.0))?
+    };
+    Ok(CockpitReport { nodes: args.nodes, frames, forecast_ms, terminals })
+}
+
+fn time_work<T>(took: &mut Vec<f64>, work: impl FnOnce() -> T) -> T {
+    let begun = Instant::now();
+    let done = work();
+    took.push(to_ms(begun.elapsed()));
+    done
+}
+
+fn measure_frames(mut cluster: ModelCluster) -> anyhow::Result<(Vec<FrameFigures>, f64)> {
+    let verdicts = detect(&cluster.observed, &cluster.state);
+    let (mut history, mut planner, mut forecasts) =
+        (ClusterHistory::default(), Planner::default(), Vec::new());
+    (0..150).for_each(|at| {
+        history.record_sample(BootMs(at * SAMPLE_INTERVAL.0), &cluster.state, &cluster.observed, &verdicts);
+    });
+    let mut forecast = |node| {
+        time_work(&mut forecasts, || {
+            planner.forecast_loss(&cluster.state, &cluster.observed, &verdicts, node)
+        })
+    };
+    // All nodes are alike, so the forecasts of a few stand in for the others.
+    let some: Vec<_> =
+        cluster.state.nodes.keys().take(11).filter_map(|node| forecast(node).map(Arc::new)).collect();
+
+    let terminal_env =
+        TerminalEnv { colorterm: "truecolor".into(), locale: "C.UTF-8".into(), ..TerminalEnv::default() };
+    let mut app = App::new(CockpitSettings { terminal_env, ..CockpitSettings::default() })?;
+    let (mut painter, mut builder) =
+        (Painter::new(std::io::sink(), SCREEN_SIZE.0, SCREEN_SIZE.1), ViewBuilder::default());
+    update(&mut app, Msg::Resize(SCREEN_SIZE.0, SCREEN_SIZE.1));
+    let (mut figures, mut view, mut now_ms) =
+        (Vec::new(), Arc::new(view_of(&cluster, &mut builder, None)), 0);
+    update(&mut app, Msg::View(view.clone()));
+    for (screen, key) in [("home", '1'), ("nodes", '2'), ("services", '3'), ("events", '5')] {
+        update(&mut app, Msg::Key(KeyCode::Char(key).into()));
+        let (mut frames, mut views) = (Vec::new(), Vec::new());
+        for frame in 0..FRAMES {
+            now_ms += 100;
+            app.set_now(now_ms);
+            let report = report_of(&cluster.state, &node_name(frame % cluster.state.nodes.len()));
+            cluster.receive_report(age_report(&report, BootMs(now_ms)));
+            view = Arc::new(view_of(&cluster, &mut builder, Some(&view)));
+            time_work(&mut views, || update(&mut app, Msg::View(view.clone())));
+            for request in app.take_queries() {
+                if let CockpitRequest::Outlook(query) = request {
+                    let mut outlook = history.look_back(&query);
+                    outlook.losses =
+                        cluster.state.nodes.keys().cloned().zip(some.iter().cloned().cycle()).collect();
+                    update(&mut app, Msg::Outlook(Ok(Arc::new(outlook))));
+                }
+            }
+            time_work(&mut frames, || {
+                update(&mut app, Msg::Key(KeyCode::Down.into()));
+                painter.paint_app(&app)
+            })?;
+        }
+        figures.push(FrameFigures { screen, frame_ms: percentiles(frames), view_ms: percentiles(views) });
+    }
+    Ok((figures, percentiles(forecasts)[0]))
+}

@@ -1,0 +1,65 @@
+//! What the cockpit does on the operator's own host: it keeps their place for the next start, and copies through tmux.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use quorate_tui::{CockpitMemory, Feed, Msg};
+
+use crate::local_discovery::cockpit_memory_file;
+
+const MAX_MEMORY_BYTES: u64 = 1 << 20;
+
+/// A file that is missing or damaged costs the place, and nothing else.
+pub(super) fn load_memory() -> CockpitMemory {
+    let file = cockpit_memory_file().and_then(|path| File::open(path).ok());
+    file.and_then(|file| serde_json::from_reader(io::BufReader::new(file.take(MAX_MEMORY_BYTES))).ok())
+        .unwrap_or_default()
+}
+
+/// A home that cannot be written to is no reason to bother anybody.
+pub(super) fn save_memory(memory: &CockpitMemory) {
+    if let Some(path) = cockpit_memory_file() {
+        let new = path.with_extension(format!("{:x}", rand::random::<u64>()));
+        if write_new(&new, memory).and_then(|()| fs::rename(&new, &path)).is_err() {
+            drop(fs::remove_file(new));
+        }
+    }
+}
+
+fn write_new(path: &Path, memory: &CockpitMemory) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?
+        .write_all(&serde_json::to_vec(memory)?)
+}
+
+/// With its default settings tmux drops what programs send to the clipboard, but sends its own buffers there.
+pub(super) fn copy_through_tmux(text: String, feed: Feed) {
+    if std::env::var_os("TMUX").is_none() {
+        return;
+    }
+    std::thread::spawn(move || {
+        let mut command = Command::new("tmux");
+        command
+            .args(["load-buffer", "-w", "-"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let copied = command.spawn().and_then(|mut tmux| {
+            let written = tmux.stdin.take().map_or(Ok(()), |mut input| input.write_all(text.as_bytes()));
+            written.and(tmux.wait())
+        });
+        if !copied.is_ok_and(|status| status.success()) {
+            feed.send(Msg::Warning(
+                "tmux did not take the text; it needs version 3.2, or: tmux set -g set-clipboard on"
+                    .to_owned(),
+            ));
+        }
+    });
+}

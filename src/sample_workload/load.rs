@@ -1,0 +1,46 @@
+//! Gives the workload something to show: a load that rises and falls, and state that takes a while to copy.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const STEP: Duration = Duration::from_millis(200);
+/// At the top of a wave: the share of a core, and the memory.
+const MAX_CPU_SHARE: f64 = 0.09;
+const MAX_MIB: f64 = 16.0;
+
+/// Uses processor and memory in waves of this length, for ever.
+pub(super) fn make_waves(period: Duration) {
+    // Instances of one service are not to rise and fall together.
+    let (began, offset) = (Instant::now(), rand::random::<f64>());
+    let (mut held, mut waves) = (Vec::new(), 0);
+    loop {
+        let phase = offset + began.elapsed().div_duration_f64(period.max(STEP));
+        let height = 0.5 - 0.5 * (phase * std::f64::consts::TAU).cos();
+        held.resize_with((height * MAX_MIB) as usize, || vec![1_u8; 1 << 20]);
+        let (step, busy) = (Instant::now(), STEP.mul_f64(height * MAX_CPU_SHARE));
+        while step.elapsed() < busy {
+            std::hint::black_box(&held);
+        }
+        if phase as u64 > waves {
+            waves += 1;
+            println!("wave {waves} of load is over");
+        }
+        std::thread::sleep(STEP - busy);
+    }
+}
+
+/// Writes a file of this size into the state folder, unless a migration brought it along.
+pub(super) fn fill_state(folder: &Path, mib: u32) -> std::io::Result<()> {
+    let path = folder.join("filling");
+    if fs::metadata(&path).is_ok_and(|found| found.len() == u64::from(mib) << 20) {
+        println!("found its {mib} MiB of state");
+        return Ok(());
+    }
+    let (mut file, block) = (File::create(&path)?, vec![b'q'; 1 << 20]);
+    // On a full disk the nodes need the room more.
+    (0..mib).try_for_each(|_| file.write_all(&block)).inspect_err(|_| drop(fs::remove_file(&path)))?;
+    println!("wrote {mib} MiB of state");
+    Ok(())
+}

@@ -1,0 +1,191 @@
+//! Cockpits that come and go over a demo that stays.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::screen::Screen;
+
+const SOON: Duration = Duration::from_secs(60);
+/// Esc as terminals with an unambiguous encoding send it: it cannot fuse with the next key.
+const ESC: &str = "\x1b[27u";
+
+struct HeadlessDemo {
+    child: Child,
+    dir: String,
+    home: tempfile::TempDir,
+}
+
+impl HeadlessDemo {
+    fn start() -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().join("demo").to_str().unwrap().to_owned();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.args(["demo", "--headless", "--direct", "--profile", "default", "--dir", &dir]);
+        let mut demo =
+            Self { child: command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap(), dir, home };
+        assert!(BufReader::new(demo.child.stdout.as_mut().unwrap()).lines().next().is_some());
+        demo
+    }
+
+    fn run(&self, arguments: &[&str]) -> String {
+        let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+            .env("QUORATE_DATA_DIR", &self.dir)
+            .args(arguments)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn attach(&self, before: &[&str], arguments: &[&str]) -> Screen {
+        let screen =
+            Screen::through(before, &[&["--data-dir", &self.dir], arguments].concat(), self.home.path());
+        screen.shows("voters");
+        screen
+    }
+}
+
+impl Drop for HeadlessDemo {
+    fn drop(&mut self) {
+        // Closes its input, which ends it.
+        drop(self.child.wait());
+    }
+}
+
+#[test]
+fn home_foretells_a_death_and_the_log_follows_the_instance_through_it() {
+    let demo = HeadlessDemo::start();
+    let mut screen = demo.attach(&[], &[]);
+    screen.shows("Any one node may die");
+    screen.press(":drain n2\r");
+    screen.shows("moves from n2 to");
+    screen.press(ESC);
+    screen.shows("if n1 dies: starts on");
+    let foretold = screen.text().split_once("if n1 dies: starts on ").unwrap().1[..2].to_owned();
+    assert!(
+        demo.run(&["--plain"])
+            .contains(&format!("If n1 died now: db/0 starts on {foretold} once n1 is fenced"))
+    );
+
+    // The cockpit is attached to n1 too.
+    screen.press("l");
+    screen.shows("with the counter");
+    demo.run(&["demo", "ctl", "kill", "n1"]);
+    screen.shows("n1 does not answer; this is");
+    screen.until("the next run is in the same log", SOON, |text| {
+        text.matches("started with the counter").count() == 2
+    });
+    screen.press("1");
+    for text in [&format!("db/0 runs on {foretold}"), "n1 dead", "n1 was lost, fenced", "quorum is lost"] {
+        screen.shows(text);
+    }
+}
+
+#[test]
+fn it_adapts_to_the_terminal_reads_its_file_again_and_remembers_the_place() {
+    let demo = HeadlessDemo::start();
+    let mut screen = demo.attach(&[], &["--read-only"]);
+    let has_mouse =
+        |screen: &Screen| screen.inspect(|it| it.mouse_protocol_mode() != vt100::MouseProtocolMode::None);
+    let ground = |screen: &Screen| screen.inspect(|it| it.cell(2, 0).unwrap().bgcolor());
+    let dark = ground(&screen);
+    screen.press("\x1b]11;rgb:fdfd/cccc/dddd\x1b\\");
+    screen.until("it turns light", SOON, |_| ground(&screen) != dark);
+    screen.press("D");
+    screen.shows("cannot drain: this cockpit is read-only");
+    screen.press("\x1b[<0;20;4M\x1b[<65;20;9M");
+    screen.shows("› ✓ healthy   web");
+    assert!(has_mouse(&screen));
+
+    let config = demo.home.path().join("config/quorate");
+    std::fs::create_dir_all(&config).unwrap();
+    std::fs::write(config.join("cockpit.toml"), "mouse = false\ntheme = dark\n").unwrap();
+    screen.shows("cockpit.toml, line 2");
+    std::fs::write(config.join("cockpit.toml"), "mouse = false\ntheme = 'dark'\n").unwrap();
+    screen.until("the file holds", SOON, |_| ground(&screen) == dark && !has_mouse(&screen));
+    screen.press(":q\r");
+    assert_eq!(screen.ended(SOON), 0);
+    demo.attach(&[], &[]).shows("› ✓ healthy   web");
+
+    let mut dumb = Screen::through(&["TERM=dumb"], &["--data-dir", &demo.dir], demo.home.path());
+    dumb.shows("change the cluster was created");
+    assert_eq!(dumb.ended(SOON), 0);
+}
+
+#[test]
+fn a_copy_arrives_in_a_tmux_with_default_settings() {
+    let demo = HeadlessDemo::start();
+    let socket = format!("{}.tmux", demo.dir);
+    let mut screen = demo.attach(
+        &["tmux", "-S", &socket, "-f", "/dev/null", "set", "-g", "exit-unattached", "on", ";", "new-session"],
+        &[],
+    );
+    screen.press("y");
+    screen.until("tmux has it", SOON, |_| {
+        Command::new("tmux")
+            .args(["-S", &socket, "show-buffer"])
+            .output()
+            .unwrap()
+            .stdout
+            .windows(7)
+            .any(|word| word == b"sees it")
+    });
+}
+
+/// Everything is pressed but what confirms, leaves, or acts by one key. `QUORATE_SECONDS` makes it long.
+#[test]
+fn drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal() {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse::<u64>().unwrap());
+    let (seed, seconds) = (number("QUORATE_SEED", 1), number("QUORATE_SECONDS", 12));
+    println!("seed {seed}");
+    let (demo, mut random) = (HeadlessDemo::start(), StdRng::seed_from_u64(seed));
+    let config = demo.home.path().join("config/quorate");
+    std::fs::create_dir_all(&config).unwrap();
+    std::fs::write(config.join("cockpit.toml"), "[keys]\nleave = []\npalette = []\nhelp = []\n").unwrap();
+    let count_acts = || demo.run(&["events", "-o", "json"]).matches("cockpit@").count();
+    let letters = "1123456789jjkgGhLwplmmdeSRrsaXDFAxoOUfnK!/YzWMTQ é{#\r\r\t\x7f\x13\x01\x1a\x0c"
+        .chars()
+        .map(String::from);
+    let sequences = [
+        "\x1b[A",
+        "\x1b[B",
+        "\x1b[C",
+        "\x1b[D",
+        "\x1b[Z",
+        "\x1b[200~y\r\x18cy\x1b[201~",
+        "\x1b]11;rgb:cccc/cccc/cccc\x07",
+    ];
+    let keys: Vec<String> = letters.chain(sequences.into_iter().chain([ESC; 9]).map(String::from)).collect();
+    let terminals =
+        ["TERM=xterm-256color", "TERM=linux", "TERM=vt100", "TERM=xterm-direct", "NO_COLOR=1", "LANG=C"];
+    let mut sent = 0;
+    for terminal in terminals {
+        let (mut screen, begun) = (demo.attach(&[terminal], &[]), Instant::now());
+        while begun.elapsed() < Duration::from_secs(seconds) / terminals.len() as u32 {
+            let most = *[(6, 6), (40, 20), (140, 50), (140, 50), (500, 200)].choose(&mut random).unwrap();
+            let (x, y) = (random.random_range(1..=most.0), random.random_range(1..=most.1));
+            match random.random_range(0..40) {
+                0 => screen.resize(x, y),
+                1..4 => screen.press(&format!("\x1b[<{};{x};{y}M", [0, 64, 65].choose(&mut random).unwrap())),
+                _ => screen.press(keys.choose(&mut random).unwrap()),
+            }
+            sent += 1;
+            // The pace of a hand.
+            std::thread::sleep(Duration::from_millis(if seconds > 60 { 80 } else { 5 }));
+        }
+        screen.resize(80, 24);
+        screen.press(&format!("{}%", ESC.repeat(6)));
+        screen.shows("% does nothing here");
+        assert_eq!(count_acts(), 0, "seed {seed}, {terminal}");
+    }
+    println!("{sent} keys, clicks, pastes and sizes");
+    std::fs::remove_dir_all(demo.home.path().join("state")).unwrap();
+    let mut screen = demo.attach(&[], &[]);
+    screen.press("2c");
+    screen.until("an act would have been counted", SOON, |_| count_acts() == 1);
+}

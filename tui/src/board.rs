@@ -1,0 +1,287 @@
+//! The board of the first screen: services are rows, nodes are columns, and nodes that have no column of their own are
+//! grouped. Knows which instances are in which cell and where the cursor is; only the rows near it are worked out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::ids::{NodeId, ServiceName};
+use quorate_core::view::delta::changed_rows;
+use quorate_core::view::{ClusterView, NodeView, ServiceView, Severity};
+use serde::{Deserialize, Serialize};
+
+use crate::app::App;
+use crate::rows::{RowSubject, TableRow, instances};
+use crate::table_model::TableId;
+use crate::target::service_instances;
+
+const MIN_COLUMN_WIDTH: u16 = 11;
+const MAX_COLUMN_WIDTH: u16 = 48;
+/// `100/100` and a space.
+pub(crate) const COUNT_WIDTH: u16 = 8;
+pub(crate) const HOUR_WIDTH: u16 = 20;
+/// The cursor visits so many instances of a cell one by one.
+const MAX_VISITED: usize = 4;
+
+/// Where the cursor is within the selected row, or above all rows.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BoardCursor {
+    /// A node of its column; `None` on the name of the service.
+    pub node: Option<NodeId>,
+    /// Which of the cell's instances.
+    pub nth: usize,
+    pub is_on_node: bool,
+}
+
+/// One node, or a group of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct BoardColumn {
+    pub title: String,
+    /// Never empty.
+    pub nodes: Vec<NodeId>,
+}
+
+/// The instances of one service in one column.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct BoardCell {
+    /// Of the first few, as the view has them.
+    pub keys: Vec<String>,
+    pub count: usize,
+    pub worst: Option<Severity>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Board {
+    pub cursor: BoardCursor,
+    pub columns: Vec<BoardColumn>,
+    pub name_width: u16,
+    pub priority_width: u16,
+    pub column_width: u16,
+    pub has_hour: bool,
+    /// The groups that were opened, the innermost last.
+    pub opened: Vec<BoardColumn>,
+    /// The width that the columns were made for; `None` once the nodes or the open group changed.
+    made_for: Option<u16>,
+    longest_name: usize,
+    column_of: BTreeMap<NodeId, usize>,
+    cells: BTreeMap<ServiceName, Vec<BoardCell>>,
+    keys_by_node: BTreeMap<NodeId, BTreeSet<String>>,
+}
+
+impl BoardColumn {
+    pub fn single_node(&self) -> Option<&NodeId> {
+        self.nodes.first().filter(|_| self.nodes.len() == 1)
+    }
+}
+
+impl Board {
+    /// Forgets what the new view has made wrong.
+    pub fn follow_view(&mut self, old: Option<&ClusterView>, new: &ClusterView) {
+        for (name, node) in changed_rows(old.map(|old| &old.nodes), &new.nodes) {
+            if old.and_then(|old| old.nodes.get(name)).map(|node| zone_of(node)) != node.map(zone_of) {
+                self.made_for = None;
+            }
+        }
+        for (name, _) in changed_rows(old.map(|old| &old.services), &new.services) {
+            if name.as_str().len() > self.longest_name {
+                (self.longest_name, self.made_for) = (name.as_str().len(), None);
+            }
+        }
+        for (key, now) in changed_rows(old.map(|old| &old.instances), &new.instances) {
+            let before = old.and_then(|old| old.instances.get(key)).map(AsRef::as_ref);
+            let [was, is] =
+                [before, now].map(|row| row.map(|row| (row.node.as_ref(), instances::alert_level(row))));
+            let Some(instance) = now.or(before).filter(|_| was != is) else { continue };
+            self.cells.remove(&instance.service);
+            if let Some(keys) = was.and_then(|(node, _)| self.keys_by_node.get_mut(node?)) {
+                keys.remove(key);
+            }
+            if let Some((Some(node), _)) = is {
+                self.keys_by_node.entry(node.clone()).or_default().insert(key.clone());
+            }
+        }
+    }
+
+    /// The keys of the instances on a node.
+    pub fn keys_on(&self, node: &NodeId) -> impl Iterator<Item = &String> + use<'_> {
+        self.keys_by_node.get(node).into_iter().flatten()
+    }
+
+    pub fn cell_at(&self, service: &ServiceName, column: usize) -> Option<&BoardCell> {
+        self.cells.get(service)?.get(column)
+    }
+
+    pub fn cursor_column(&self) -> Option<usize> {
+        self.column_of.get(self.cursor.node.as_ref()?).copied()
+    }
+
+    pub fn is_on_group(&self) -> bool {
+        self.cursor_column().is_some_and(|at| self.columns[at].nodes.len() > 1)
+    }
+
+    /// Does every node of the cluster have a column?
+    pub fn has_all_nodes(&self) -> bool {
+        self.opened.is_empty() && self.columns.len() == self.column_of.len()
+    }
+
+    pub fn open_group(&mut self) {
+        self.opened.extend(self.cursor_column().map(|at| self.columns[at].clone()));
+        self.made_for = None;
+    }
+
+    /// False if none was open.
+    pub fn close_group(&mut self) -> bool {
+        self.made_for = None;
+        self.opened.pop().is_some()
+    }
+
+    fn make_columns(&mut self, view: &ClusterView, width: u16) {
+        let mut nodes: Vec<&NodeView> = match self.opened.last() {
+            Some(group) => {
+                group.nodes.iter().filter_map(|node| view.nodes.get(node)).map(AsRef::as_ref).collect()
+            }
+            None => view.nodes.values().map(AsRef::as_ref).collect(),
+        };
+        nodes.sort_by_key(|node| natural_order(node.name.as_str()));
+        // What runs where is the last to go: first the hour, then the priorities.
+        self.name_width = (self.longest_name.min(usize::from(width / 5)) as u16).max(8) + 3;
+        let wanted = MIN_COLUMN_WIDTH
+            * if nodes.len() > usize::from(width / MIN_COLUMN_WIDTH) { 5 } else { nodes.len() as u16 };
+        let spare = width.saturating_sub(self.name_width + COUNT_WIDTH + wanted);
+        self.has_hour = width >= 100 && spare >= HOUR_WIDTH + 10;
+        let hour = if self.has_hour { HOUR_WIDTH } else { 0 };
+        self.priority_width = match spare - hour {
+            35.. => 20,
+            10.. => 10,
+            _ => 0,
+        };
+        self.name_width = self.name_width.max(17_u16.saturating_sub(self.priority_width));
+        let room = width.saturating_sub(self.name_width + self.priority_width + COUNT_WIDTH + hour);
+        self.columns = group_nodes(&nodes, usize::from(room / MIN_COLUMN_WIDTH).max(2));
+        self.column_width = (room / self.columns.len().max(1) as u16).min(MAX_COLUMN_WIDTH);
+        let numbered = self.columns.iter().enumerate();
+        self.column_of = numbered
+            .flat_map(|(at, column)| column.nodes.iter().map(move |node| (node.clone(), at)))
+            .collect();
+        self.cells.clear();
+        self.made_for = Some(width);
+    }
+
+    fn fill_row(&mut self, view: &ClusterView, service: &ServiceName) {
+        self.cells.entry(service.clone()).or_insert_with(|| {
+            let mut cells = vec![BoardCell::default(); self.columns.len()];
+            for instance in service_instances(view, service.as_str()) {
+                let Some(at) = instance.node.as_ref().and_then(|node| self.column_of.get(node)) else {
+                    continue;
+                };
+                let cell = &mut cells[*at];
+                (cell.count, cell.worst) =
+                    (cell.count + 1, cell.worst.max(Some(instances::alert_level(instance))));
+                if cell.keys.len() < MAX_VISITED && self.columns[*at].nodes.len() == 1 {
+                    cell.keys.push(instance.id.as_ref().unwrap_or(&instance.slot).clone());
+                }
+            }
+            cells
+        });
+    }
+}
+
+fn zone_of(node: &NodeView) -> Option<&str> {
+    node.labels.get("zone").map(String::as_str)
+}
+
+/// `n2` before `n10`.
+fn natural_order(name: &str) -> (&str, usize, &str) {
+    (name.trim_end_matches(|c: char| c.is_ascii_digit()), name.len(), name)
+}
+
+/// At most so many columns: a node each, else a zone each, else a range of names each.
+fn group_nodes(nodes: &[&NodeView], most: usize) -> Vec<BoardColumn> {
+    let mut zones: BTreeMap<Option<&str>, Vec<&NodeView>> = BTreeMap::new();
+    nodes.iter().for_each(|node| zones.entry(zone_of(node)).or_default().push(node));
+    let column = |title: String, nodes: &[&NodeView]| BoardColumn {
+        title: if let [one] = nodes { one.name.to_string() } else { crate::format::clean(&title) },
+        nodes: nodes.iter().map(|node| node.name.clone()).collect(),
+    };
+    if nodes.len() > most && (2..=most).contains(&zones.len()) {
+        let title =
+            |zone: Option<&str>| zone.map_or_else(|| "no zone".to_owned(), |zone| format!("zone {zone}"));
+        return zones.iter().map(|(zone, nodes)| column(title(*zone), nodes)).collect();
+    }
+    nodes
+        .chunks(nodes.len().div_ceil(most).max(1))
+        .map(|nodes| column(format!("{}..", nodes[0].name), nodes))
+        .collect()
+}
+
+impl App {
+    /// The services that may be on screen.
+    pub(crate) fn services_near_cursor(&self) -> impl Iterator<Item = &ServiceView> {
+        let rows = self.tables.get(&TableId::Board).into_iter().flat_map(|table| {
+            let height = usize::from(self.size.1);
+            table.rows[table.cursor.saturating_sub(height)..].iter().take(2 * height)
+        });
+        rows.filter_map(|row| if let TableRow::Service(service) = row { Some(&**service) } else { None })
+    }
+
+    pub(crate) fn refresh_board(&mut self) {
+        let Some(view) = self.view.clone().filter(|_| self.is_home()) else { return };
+        let mut board = std::mem::take(&mut self.board);
+        if board.made_for != Some(self.size.0) {
+            board.make_columns(&view, self.size.0);
+        }
+        self.services_near_cursor().for_each(|service| board.fill_row(&view, &service.name));
+        if board.cursor_column().is_none() {
+            board.cursor.node = board
+                .columns
+                .first()
+                .filter(|_| board.cursor.is_on_node)
+                .map(|column| column.nodes[0].clone());
+        }
+        self.board = board;
+    }
+
+    fn board_service(&self) -> Option<&ServiceView> {
+        match self.tables.get(&TableId::Board)?.current_row()? {
+            TableRow::Service(service) if !self.board.cursor.is_on_node => Some(service),
+            _ => None,
+        }
+    }
+
+    /// A node, an instance, or where a cell has none, the service.
+    pub(crate) fn board_subject(&self) -> RowSubject {
+        let (board, column) = (&self.board, self.board.cursor_column());
+        let Some(service) = self.board_service() else {
+            let node =
+                column.and_then(|at| board.columns[at].single_node()).filter(|_| board.cursor.is_on_node);
+            return node.cloned().map_or(RowSubject::Nothing, RowSubject::Node);
+        };
+        let cell = column.and_then(|at| board.cell_at(&service.name, at));
+        let key = cell.and_then(|cell| cell.keys.get(board.cursor.nth).or(cell.keys.last()));
+        key.cloned().map_or_else(|| RowSubject::Service(service.name.clone()), RowSubject::Instance)
+    }
+
+    /// The nodes are the row above the first service.
+    pub(crate) fn move_down_board(&mut self, by: isize) {
+        let was_on_node = self.board.cursor.is_on_node;
+        let table = self.table_mut(TableId::Board);
+        let is_on_node = by < 0 && (was_on_node || table.cursor == 0);
+        table.move_cursor(if was_on_node { (by - 1).max(0) } else { by });
+        (self.board.cursor.is_on_node, self.board.cursor.nth) = (is_on_node, 0);
+        self.refresh_board();
+    }
+
+    pub(crate) fn move_along_board(&mut self, by: isize) {
+        let (board, service) = (&self.board, self.board_service());
+        let mut stops: Vec<(Option<usize>, usize)> = service.map(|_| (None, 0)).into_iter().collect();
+        for at in 0..board.columns.len() {
+            let count = service
+                .and_then(|service| board.cell_at(&service.name, at))
+                .map_or(0, |cell| cell.keys.len());
+            stops.extend((0..count.max(1)).map(|nth| (Some(at), nth)));
+        }
+        let from = stops.iter().rposition(|stop| *stop <= (board.cursor_column(), board.cursor.nth));
+        if let Some((column, nth)) = stops.get(from.map_or(0, |from| from.saturating_add_signed(by))) {
+            let node = column.map(|at| board.columns[at].nodes[0].clone());
+            self.board.cursor = BoardCursor { node, nth: *nth, is_on_node: service.is_none() };
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! What stands above every screen: where the operator stands, the verdict, and the names of the screens.
+
+use quorate_core::view::{ClusterKind, ClusterView, Severity};
+use ratatui::layout::Rect;
+use ratatui::text::Line;
+use unicode_width::UnicodeWidthStr;
+
+use crate::app::{App, ROOMY_HEIGHT, ScreenId};
+use crate::canvas::{Canvas, split_left, split_top};
+use crate::commands::{self, UiCommand};
+use crate::mouse::ClickTarget;
+use crate::msg::ClusterConnection;
+use crate::rows::{level_glyph, level_role};
+use crate::theme::TextRole;
+use crate::{format, loss_text, screens};
+
+pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
+    let s = &view.standing;
+    let role = if s.quorum { TextRole::Header } else { TextRole::Alert };
+    canvas.fill_area(area, role);
+    let kind = match view.cluster.kind {
+        ClusterKind::Real => "",
+        ClusterKind::Demo => "DEMO ",
+        ClusterKind::Sim => "SIM ",
+    };
+    let leads = if s.leader.as_ref() == Some(&view.me) {
+        match s.quorum_ack_age_ms.map(|ms| ms + app.view_age_ms()) {
+            Some(ms) if s.quorum && ms < format::FRESH_MS => ", leader".to_owned(),
+            Some(ms) => format!(", leader? (quorum ack {} ago)", format::time_span(ms)),
+            None => ", leader? (no quorum ack)".to_owned(),
+        }
+    } else {
+        let doubt = if s.quorum { "" } else { "? (not heard)" };
+        s.leader
+            .as_ref()
+            .map_or_else(|| ", no leader".to_owned(), |leader| format!(", leader {leader}{doubt}"))
+    };
+    let right = status_words(app, view, area.width);
+    let right_width = right.iter().map(|(text, _)| text.width() + 2).sum::<usize>();
+    let sep = canvas.glyphs().separator;
+    let side = if s.quorum || s.sentence.contains("NO QUORUM") { "" } else { "NO QUORUM: " };
+    let long = format!(" {kind}{} {sep} on {}{leads} {sep} {side}{}", view.cluster.name, view.me, s.sentence);
+    // Where it is cut, it is the role that goes: whether this side decides comes first.
+    let short = format!(
+        " {kind}{} {sep} on {} {sep} {} {}/{} voters{}",
+        view.cluster.name,
+        view.me,
+        if s.quorum { "quorum" } else { "NO QUORUM" },
+        s.voters_heard,
+        s.voters,
+        if s.quorum { &leads } else { "" }
+    );
+    let room = usize::from(area.width).saturating_sub(right_width);
+    let mut lefts = vec![long, short];
+    if view.nodes.len() == 1 && view.cluster.kind == ClusterKind::Real {
+        let join = format!("{sep} others join by `quorate join-token`");
+        let leaderless = format!(
+            " {} {sep} on {} {sep} {}/{} voters {join}",
+            view.cluster.name, view.me, s.voters_heard, s.voters
+        );
+        let with = |left: &String| format!("{left} {join}");
+        lefts = vec![with(&lefts[0]), with(&lefts[1]), leaderless, lefts.swap_remove(1)];
+    }
+    lefts.push(format!(
+        " {kind}{} {}/{} on {}",
+        if s.quorum { "quorum" } else { "NO QUORUM" },
+        s.voters_heard,
+        s.voters,
+        view.me
+    ));
+    let left = lefts.iter().find(|left| left.width() <= room).or(lefts.last()).map_or("", String::as_str);
+    canvas.draw_text(area, 0, &format::clean(left), role);
+    let right = right.into_iter().map(|(text, cmd)| {
+        let role = if cmd.is_some() { TextRole::Alert } else { role };
+        (Line::from(canvas.styled_span(format!(" {text} "), role)), cmd.map(ClickTarget::Command))
+    });
+    let right: Vec<_> = right.collect();
+    canvas.draw_buttons(split_left(area, room.max(left.width()) as u16, 0).1, right);
+}
+
+/// What stands at the right of line 1, each with the command that a click on it means.
+fn status_words(app: &App, view: &ClusterView, width: u16) -> Vec<(String, Option<UiCommand>)> {
+    let button = |text: String, cmd| {
+        (
+            if app.is_screen_active() { format!("{text} ({})", app.keymap.name_key(cmd)) } else { text },
+            Some(cmd),
+        )
+    };
+    let mut words = Vec::new();
+    if !app.alerts.is_empty() {
+        words.push(button(format!("ALERTS {}", app.alerts.len()), UiCommand::Alerts));
+    }
+    let role = if app.settings.is_read_only {
+        Some("READ-ONLY".to_owned())
+    } else {
+        app.role.map(|role| role.to_string())
+    };
+    words.extend(role.map(|role| (role, None)));
+    // Lists have no clock, so that they cost no byte while nothing changes.
+    if app.location.screen == ScreenId::Overview && width >= 100 && view.cluster.kind != ClusterKind::Sim {
+        let time = format::clock_time(view.at);
+        words.push((if app.is_incident { time } else { format!("{}Z", &time[..5]) }, None));
+    }
+    words.push(match app.data_age_ms(view) {
+        _ if app.frozen => button("PICTURE HELD".to_owned(), UiCommand::FreezeView),
+        age if age < format::FRESH_MS || (age < 2 * format::FRESH_MS && app.is_certain(view)) => {
+            ("live".to_owned(), None)
+        }
+        age => (format!("data {} old", format::time_span(age)), None),
+    });
+    words
+}
+
+/// The sentence before any table, and above it whatever keeps it from being trusted.
+fn headline_lines(canvas: &Canvas<'_>, app: &App, view: &ClusterView, area: Rect) -> Vec<Line<'static>> {
+    let (mut out, width) = (Vec::new(), usize::from(area.width));
+    let age = format::time_span(app.data_age_ms(view));
+    let broken = match &app.connection {
+        ClusterConnection::Attached { .. } | ClusterConnection::Connecting { .. } => None,
+        ClusterConnection::Lost { from, why } => {
+            Some(format!("LOST {from}: {why}; what you see is {age} old"))
+        }
+        ClusterConnection::Switching { from, to } => {
+            Some(format!("LOST {from}, asking {to}; what you see is {age} old"))
+        }
+    };
+    if let Some(text) = broken {
+        let text =
+            format::fit_width(&format!(" {} {text}", canvas.glyphs().critical), width, canvas.glyphs().cut);
+        out.push(Line::styled(text, canvas.style_for(TextRole::Alert)));
+    }
+    let v = &view.verdict;
+    let (level, word) = match (v.level, view.standing.quorum) {
+        (Severity::Ok | Severity::Notice | Severity::Warning, false) => {
+            (Severity::Critical, format!("no quorum, {}", v.word))
+        }
+        (level, _) => (level, v.word.clone()),
+    };
+    let role =
+        if level == Severity::Ok && !app.is_certain(view) { TextRole::Inferred } else { level_role(level) };
+    let doubt = if app.is_certain(view) || level > Severity::Ok { "" } else { "?" };
+    let shown = if doubt.is_empty() { level } else { Severity::Notice };
+    let head = format!(" {} {}{doubt}: ", level_glyph(shown, canvas.glyphs()), word.to_uppercase());
+    let inset = " ".repeat(3);
+    let text = format!("{}{}", head.trim_start(), format::clean(&v.sentence));
+    let most = usize::from(area.height).saturating_sub(out.len()).max(1);
+    let mut parts = format::wrap_text(&text, width.saturating_sub(4));
+    if parts.len() > most {
+        parts.truncate(most);
+        parts[most - 1].push_str(canvas.glyphs().cut);
+    }
+    for (at, part) in parts.into_iter().enumerate() {
+        let lead = if at == 0 { " ".to_owned() } else { inset.clone() };
+        out.push(Line::styled(format!("{lead}{part}"), canvas.style_for(role)));
+    }
+    if let Some(link) = view
+        .links
+        .verdicts
+        .first()
+        .filter(|link| !app.is_partitioned() && (app.is_incident || !link.kind.starts_with("node_")))
+    {
+        let because = link.evidence.first().map_or_else(String::new, |e| format!(": {}", format::clean(e)));
+        let text = format!("{}{because}", screens::links::describe_verdict(link, view, app.view_age_ms()));
+        let text = format::fit_width(&text, width.saturating_sub(3), canvas.glyphs().cut);
+        out.push(Line::styled(format!("   {text}"), canvas.style_for(TextRole::Warning)));
+    }
+    out
+}
+
+/// Draws the verdict into a fixed number of rows, so that nothing below jumps. Returns what is left.
+pub(crate) fn draw_verdict(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) -> Rect {
+    let height = if area.height < 9 { 1 } else { 2 + u16::from(app.now_ms < app.unsettled_until_ms) };
+    let (top, rest) = split_top(area, height);
+    let lines = headline_lines(canvas, app, view, top);
+    canvas.draw_lines(top, &lines, 0);
+    let is_shown = app.is_home() && app.is_certain(view);
+    if let Some((text, role)) = is_shown.then(|| loss_text::judge_all_losses(&app.outlook, view)).flatten() {
+        canvas.draw_text(top, lines.len() as u16, &format!("   {}", format::clean(&text)), role);
+    }
+    rest
+}
+
+/// The screens with their keys, where a row can be spared. Returns what is left.
+pub(crate) fn draw_tabs(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect {
+    use UiCommand as C;
+    let is_crowded =
+        app.is_incident && app.location.screen == ScreenId::Overview && app.size.1 < ROOMY_HEIGHT;
+    if area.height < 16 || is_crowded {
+        return area;
+    }
+    let current = match app.location.screen {
+        ScreenId::Overview => C::Overview,
+        ScreenId::Nodes | ScreenId::Node(_) => C::Nodes,
+        ScreenId::Services | ScreenId::Service(_) => C::Services,
+        ScreenId::Operations => C::Operations,
+        ScreenId::Events => C::Events,
+        ScreenId::Logs => C::Logs,
+        ScreenId::Links => C::Links,
+        ScreenId::Fencing => C::Fencing,
+        ScreenId::Raft => C::Raft,
+    };
+    let gap = if area.width < 90 { "" } else { " " };
+    let tabs = [
+        C::Overview,
+        C::Nodes,
+        C::Services,
+        C::Operations,
+        C::Events,
+        C::Logs,
+        C::Links,
+        C::Fencing,
+        C::Raft,
+    ]
+    .map(|cmd| {
+        let (key, name) = if cmd == current {
+            (TextRole::Selected, TextRole::Selected)
+        } else {
+            (TextRole::Key, TextRole::Dim)
+        };
+        let spans = vec![
+            canvas.styled_span(format!(" {} ", app.keymap.name_key(cmd)), key),
+            canvas.styled_span(format!("{}{gap}", commands::entry_of(cmd).typed_name()), name),
+        ];
+        (Line::from(spans), Some(ClickTarget::Command(cmd)))
+    });
+    canvas.draw_buttons(area, tabs);
+    split_top(area, 1).1
+}

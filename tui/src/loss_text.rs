@@ -1,0 +1,99 @@
+//! "If this node died now", in words: for a cell, for a sentence about the whole cluster, and in full.
+
+use quorate_core::ids::NodeId;
+use quorate_core::view::{ClusterView, FailoverTrigger, LostInstance, NodeLoss, Outlook};
+
+use crate::format;
+use crate::theme::{Glyphs, TextRole};
+
+/// The most important thing, in ever fewer letters: the first that fits is shown.
+pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, TextRole) {
+    let exclusive = loss.instances.iter().find(|instance| instance.after != FailoverTrigger::Loss);
+    match (loss.instances.first(), exclusive) {
+        _ if loss.costs_quorum => (
+            ["quorum is lost", "no quorum", "quorum"]
+                .map(|what| format!("{} {what}", glyphs.critical))
+                .into(),
+            TextRole::Critical,
+        ),
+        (None, _) => (vec!["nothing stops".to_owned(), "nothing".to_owned()], TextRole::Dim),
+        (Some(worst), _) if !worst.is_replaced() => {
+            let how = if worst.to.is_some() {
+                [" waits for you", " waits", ""]
+            } else {
+                [" fits nowhere", " down", ""]
+            };
+            (how.map(|how| format!("{} {}{how}", glyphs.warning, worst.slot)).into(), TextRole::Warning)
+        }
+        (Some(first), exclusive) => {
+            let describe = |it: &LostInstance| {
+                format!("{} {} {}", it.slot, glyphs.arrow, it.to.as_ref().map_or("", NodeId::as_str))
+            };
+            let all = loss.instances.iter().take(8).map(describe).collect::<Vec<_>>().join(", ");
+            let one = format!("{}, +{}", describe(exclusive.unwrap_or(first)), loss.instances.len() - 1);
+            (vec![all, one, "all fits".to_owned()], TextRole::Ok)
+        }
+    }
+}
+
+/// What becomes of one instance, without its name.
+pub(crate) fn describe_fate(instance: &LostInstance, dead: &NodeId) -> (String, TextRole) {
+    let Some(to) = &instance.to else {
+        let first = if instance.after == FailoverTrigger::Preemption { "gives up its room and " } else { "" };
+        return (format!("{first}stays down: {}", instance.obstacle), TextRole::Warning);
+    };
+    let when = match instance.after {
+        FailoverTrigger::Loss => "at once".to_owned(),
+        FailoverTrigger::Preemption => "after giving up its room".to_owned(),
+        FailoverTrigger::Fencing => format!("once {dead} is fenced"),
+        FailoverTrigger::Silence(ms) => format!("after {} of silence", format::time_taken(ms)),
+        FailoverTrigger::Operator => format!("only after you fence {dead} or attest that it is dead"),
+    };
+    let data = if instance.leaves_data { ", without its data" } else { "" };
+    (
+        format!("starts on {to} {when}{data}"),
+        if instance.is_replaced() { TextRole::Base } else { TextRole::Warning },
+    )
+}
+
+/// A line for each instance; none where it is not known.
+pub(crate) fn describe_loss(outlook: &Outlook, node: &NodeId) -> Vec<(String, TextRole)> {
+    let line = |instance: &LostInstance| {
+        let (fate, role) = describe_fate(instance, node);
+        (format!("{} {fate}", instance.slot), role)
+    };
+    match outlook.losses.get(node) {
+        None => Vec::new(),
+        Some(loss) if loss.costs_quorum => vec![(QUORUM_LOSS.to_owned(), TextRole::Critical)],
+        Some(loss) if loss.instances.is_empty() => vec![("nothing stops".to_owned(), TextRole::Dim)],
+        Some(loss) => loss.instances.iter().map(line).collect(),
+    }
+}
+
+pub(crate) const QUORUM_LOSS: &str = "quorum is lost: nothing starts elsewhere";
+
+/// May any one node die?
+pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<(String, TextRole)> {
+    let fatal: Vec<_> = outlook.losses.iter().filter(|(_, loss)| !loss.is_survived()).collect();
+    let names = format::name_some(&fatal.iter().map(|(node, _)| node).collect::<Vec<_>>());
+    let (open, all) = (outlook.outdated_losses.len(), view.nodes.len());
+    Some(match fatal.first() {
+        _ if outlook.losses.is_empty() || all == 1 => return None,
+        Some((node, loss)) => match loss.instances.first() {
+            Some(worst) => (
+                format!(
+                    "Do not lose {names}. Without {node}, {} {}",
+                    worst.slot,
+                    describe_fate(worst, node).0
+                ),
+                TextRole::Warning,
+            ),
+            None => (format!("Do not lose {names}. Without {node}, {QUORUM_LOSS}"), TextRole::Warning),
+        },
+        None if open > 0 => (
+            format!("May any one node die? So far yes: {} of {all} are checked.", all.saturating_sub(open)),
+            TextRole::Inferred,
+        ),
+        None => ("Any one node may die: all it runs starts elsewhere by itself.".to_owned(), TextRole::Dim),
+    })
+}

@@ -1,0 +1,82 @@
+//! The screens as plain lines, for pipes and screen readers: the cells of the same rows, each after its column's name.
+
+use std::fmt::Write;
+
+use quorate_core::view::{ClusterView, Outlook};
+
+use crate::rows::CellContext;
+use crate::table_model::{TableId, TableModel, TableScope};
+use crate::theme::WITHOUT_GLYPHS;
+use crate::{format, loss_text};
+
+/// Of the first so many nodes it is told in full what their death would lead to.
+pub const PLAIN_LOSSES: usize = 32;
+/// The names that [`plain_text`] knows.
+pub const PLAIN_SCREENS: [&str; 8] =
+    ["home", "nodes", "services", "instances", "operations", "events", "links", "fencing"];
+
+/// Where the operator stands, the verdict, and one screen.
+pub fn plain_text(screen: &str, view: &ClusterView, outlook: &Outlook) -> String {
+    let mut lines = vec![
+        format!("Cluster {}, seen from {}: {}.", view.cluster.name, view.me, view.standing.sentence),
+        format!("{}: {}.", view.verdict.word.to_uppercase(), view.verdict.sentence),
+    ];
+    let tables: &[(&str, TableId)] = match screen {
+        "nodes" => &[("Nodes", TableId::Nodes)],
+        "services" => &[("Services", TableId::Services)],
+        "instances" => &[("Instances", TableId::ServiceInstances)],
+        "operations" => &[("Operations", TableId::Operations)],
+        "events" => &[("Events", TableId::Events)],
+        "links" => &[("Links", TableId::Links)],
+        "fencing" => &[("Fencing", TableId::Fencing)],
+        _ => &[
+            ("What happens by itself", TableId::Countdowns),
+            ("Nodes", TableId::Nodes),
+            ("Services", TableId::Services),
+            ("Under way", TableId::Running),
+            ("Changes", TableId::Changes),
+        ],
+    };
+    lines.extend(
+        loss_text::judge_all_losses(outlook, view).filter(|_| view.standing.quorum).map(|(text, _)| text),
+    );
+    for (title, id) in tables {
+        let rows = describe_rows(*id, view);
+        if !rows.is_empty() || tables.len() == 1 {
+            lines.extend([String::new(), format!("{title}: {}", rows.len())].into_iter().chain(rows));
+        }
+        for node in
+            view.nodes.keys().take(PLAIN_LOSSES).filter(|_| *id == TableId::Nodes && view.standing.quorum)
+        {
+            lines.extend(
+                loss_text::describe_loss(outlook, node)
+                    .into_iter()
+                    .map(|(text, _)| format!("If {node} died now: {text}.")),
+            );
+        }
+    }
+    lines.iter().fold(String::new(), |mut text, line| {
+        let _ = writeln!(text, "{}", format::clean(line));
+        text
+    })
+}
+
+fn describe_rows(id: TableId, view: &ClusterView) -> Vec<String> {
+    let ctx = CellContext { view, age_ms: 0, certain: view.standing.quorum, glyphs: WITHOUT_GLYPHS };
+    let mut table = TableModel::new(id);
+    table.refresh_rows(&TableScope::All, &ctx, false);
+    let mut heads: Vec<_> = id.row_kind().column_headers().into_iter().enumerate().collect();
+    // Whoever listens wants to know first what a line is about.
+    if heads[0].1.title == "STATE" {
+        heads.swap(0, 1);
+    }
+    let describe = |row: &crate::rows::TableRow| {
+        let cells =
+            heads.iter().map(|(column, head)| (head.title.to_lowercase(), row.cell(*column, &ctx).text));
+        let said = cells
+            .filter(|(_, text)| !["", "-"].contains(&text.trim()))
+            .map(|(title, text)| format!("{title} {}", text.trim()));
+        said.collect::<Vec<_>>().join("; ")
+    };
+    table.rows.iter().map(describe).collect()
+}

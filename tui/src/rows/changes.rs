@@ -1,0 +1,38 @@
+//! The columns of changes: what people did and what broke.
+
+use quorate_core::view::{ChangeView, Severity};
+
+use super::{
+    Cell, CellContext, Column, descending_key, level_glyph, level_role, number_column, text_column, text_key,
+};
+use crate::format;
+use crate::theme::TextRole;
+
+pub(crate) const COLUMNS: &[Column<ChangeView>] = &[
+    text_column("TIME", 9, 0, time_cell, |c| descending_key(c.at.0)),
+    text_column("BY", 6, 0, author_cell, |c| text_key(c.by.as_deref().unwrap_or_default())),
+    text_column("CHANGE", 28, 0, change_cell, |c| text_key(&c.what)),
+    number_column(
+        "TOOK",
+        6,
+        1,
+        |c, _| Cell::new(c.took_ms.map(format::time_taken).unwrap_or_default(), TextRole::Dim),
+        |c| descending_key(c.took_ms.unwrap_or(0)),
+    ),
+    text_column("OUTCOME", 0, 0, |c, _| Cell::new(&*c.outcome, TextRole::Dim), |c| text_key(&c.outcome)),
+];
+
+fn time_cell(c: &ChangeView, ctx: &CellContext<'_>) -> Cell {
+    Cell::new(format::past_time(c.at, ctx.view.at), TextRole::Dim)
+}
+
+fn author_cell(c: &ChangeView, _: &CellContext<'_>) -> Cell {
+    c.by.as_ref().map_or_else(|| Cell::new("-", TextRole::Dim), |by| Cell::new(by, TextRole::Notice))
+}
+
+fn change_cell(c: &ChangeView, ctx: &CellContext<'_>) -> Cell {
+    match c.level {
+        Severity::Ok => Cell::plain(&*c.what),
+        level => Cell::new(format!("{} {}", level_glyph(level, ctx.glyphs), c.what), level_role(level)),
+    }
+}

@@ -1,0 +1,99 @@
+//! The nodes as cards with their loads and instances, and the links beside them. Too many for that are a table.
+
+use quorate_core::view::{ClusterView, NodeView, Severity};
+use ratatui::layout::Rect;
+use ratatui::text::Line;
+
+use super::draw_table_with_details;
+use crate::app::App;
+use crate::canvas::{Canvas, split_bottom, split_left, split_top};
+use crate::format;
+use crate::mouse::ClickTarget;
+use crate::rows::{CellContext, TableRow, level_role, nodes};
+use crate::table_model::TableId;
+use crate::theme::TextRole;
+use crate::widgets::graph::{self, LoadGraph, LoadKind};
+use crate::widgets::{board_grid, details, link_matrix, table};
+
+const MIN_CARD_HEIGHT: u16 = 5;
+const MAX_CARD_HEIGHT: u16 = 10;
+const MIN_CARD_WIDTH: u16 = 60;
+/// What a node in trouble gets on top.
+const TROUBLE_HEIGHT: u16 = 2;
+
+pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
+    let (ctx, Some(model)) = (&app.cell_context(view), app.tables.get(&TableId::Nodes)) else { return };
+    let count = model.rows.len() as u16;
+    if app.is_wide || count == 0 || count * MIN_CARD_HEIGHT >= area.height || area.width < MIN_CARD_WIDTH {
+        return draw_table_with_details(
+            canvas,
+            area,
+            app,
+            ctx,
+            TableId::Nodes,
+            "2 NODES",
+            "no node is known",
+        );
+    }
+    let beside = link_matrix::matrix_width(view).max(area.width / 3).min(area.width - MIN_CARD_WIDTH);
+    let (cards, side) = split_left(area, area.width - if beside < 40 { 0 } else { beside }, 1);
+    let title = format!("2 NODES, {}", graph::describe_span(&app.outlook));
+    let mut rest = canvas.draw_rule(cards, &title, &table::describe_table(model, ctx), true);
+
+    let listed =
+        || model.rows.iter().filter_map(|row| if let TableRow::Node(node) = row { Some(node) } else { None });
+    let troubled = listed().filter(|node| nodes::alert_level(node) > Severity::Ok).count() as u16;
+    let extra = TROUBLE_HEIGHT.min((rest.height - count * MIN_CARD_HEIGHT) / troubled.max(1));
+    let height = ((rest.height - troubled * extra) / count).min(MAX_CARD_HEIGHT);
+    for (at, node) in listed().enumerate() {
+        let level = nodes::alert_level(node);
+        let (card, below) = split_top(rest, height + if level > Severity::Ok { extra } else { 0 });
+        let signs = [
+            (at == model.cursor, canvas.glyphs().cursor),
+            (model.marked.contains(node.name.as_str()), canvas.glyphs().marked),
+        ];
+        let signs: String =
+            signs.iter().filter(|(is_shown, _)| *is_shown).flat_map(|(_, sign)| [*sign, " "]).collect();
+        let border = if level > Severity::Ok { level_role(level) } else { TextRole::Rule };
+        let title = format!("{signs}{}  {}", node.name, details::summarize_node(node, ctx));
+        let inner = canvas.draw_box(
+            card,
+            &title,
+            if at == model.cursor && level < Severity::Warning { TextRole::Accent } else { border },
+        );
+        draw_card(canvas, inner, app, node, ctx);
+        canvas.on_click(card, ClickTarget::Row { table: TableId::Nodes, at, top: 0 });
+        canvas.rows_built += 1;
+        rest = below;
+    }
+
+    let (links, below) = split_top(side, (view.nodes.len() as u16 + 3).min(side.height / 2));
+    let inner = canvas.draw_rule(links, "7 LINKS, round trips in ms", "", false);
+    let lines = link_matrix::matrix_lines(canvas, view, None, ctx.age_ms, (inner.width, inner.height));
+    canvas.draw_lines(inner, &lines, 0);
+    details::draw_reasons(canvas, if side.is_empty() { rest } else { below }, app);
+}
+
+fn draw_card(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ctx: &CellContext<'_>) {
+    let trouble = details::describe_trouble(node, ctx);
+    let (top, rest) = split_top(area, (trouble.len() as u16).min(TROUBLE_HEIGHT));
+    for (row, (text, role)) in top.rows().zip(trouble) {
+        canvas.draw_text(row, 0, &format::clean(&text), role);
+    }
+    let (bars, bottom) = split_bottom(rest, 1);
+    let graphs = [LoadKind::Cpu, LoadKind::Memory, LoadKind::Network]
+        .map(|kind| LoadGraph::of_nodes(&app.outlook, kind, &[node]));
+    graph::draw_labelled(canvas, bars, &graphs);
+    let mut spans =
+        vec![canvas.styled_span(format::count_noun(node.instances as usize, "instance"), TextRole::Dim)];
+    for instance in app
+        .board
+        .keys_on(&node.name)
+        .take(usize::from(area.width / 5))
+        .filter_map(|key| app.find_instance(key))
+    {
+        let (text, role) = board_grid::instance_label(&instance.slot, instance, ctx);
+        spans.push(canvas.styled_span(format!("  {text}"), role));
+    }
+    canvas.draw_line(bottom, 0, &Line::from(spans));
+}

@@ -1,0 +1,50 @@
+//! Raft as the attached node sees it: who votes, who leads, and how far the log is.
+
+use quorate_core::view::ClusterView;
+use ratatui::layout::Rect;
+
+use crate::app::App;
+use crate::canvas::{Canvas, indent_area, split_top};
+use crate::rows::nodes;
+use crate::theme::TextRole;
+
+pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
+    let (ctx, standing, log) = (app.cell_context(view), &view.standing, &app.outlook.log);
+    let inner = indent_area(canvas.draw_rule(area, &format!("9 RAFT as {} sees it", view.me), "", true), 2);
+    canvas.draw_text(
+        inner,
+        0,
+        &format!("term {}, recovery epoch {}; {}", standing.term, view.cluster.epoch, standing.sentence),
+        TextRole::Base,
+    );
+    let progress = match log.last {
+        0 => format!("applied up to entry {}", view.revision),
+        last => format!(
+            "log up to entry {last}, committed {}, applied {}, in the snapshot {}",
+            log.committed, log.applied, log.snapshot
+        ),
+    };
+    canvas.draw_text(inner, 1, &progress, TextRole::Base);
+
+    let names = view.nodes.keys().map(|name| name.as_str().len()).max().unwrap_or(0).max(4);
+    let line = |[node, state, role, id, weight, behind]: [&str; 6]| {
+        format!("{node:names$}  {state:11}{role:17}{id:>4}{weight:>8}  {behind}")
+    };
+    let behind = if log.lag.is_empty() { "BEHIND (the leader knows)" } else { "ENTRIES BEHIND" };
+    canvas.draw_text(inner, 3, &line(["NODE", "STATE", "ROLE", "ID", "WEIGHT", behind]), TextRole::Dim);
+    let mut members: Vec<_> = view.nodes.values().collect();
+    members.sort_by_key(|node| (!node.leader, !node.voter));
+    for (row, node) in split_top(inner, 4).1.rows().zip(members.into_iter().skip(app.location.scroll)) {
+        let (state, role) = (nodes::state_cell(node, &ctx), nodes::raft_cell(node, &ctx));
+        let behind = log.lag.get(&node.name).map_or_else(|| "-".to_owned(), u64::to_string);
+        let text = line([
+            node.name.as_str(),
+            &state.text,
+            &role.text,
+            &node.raft_id.0.to_string(),
+            &node.weight.to_string(),
+            &behind,
+        ]);
+        canvas.draw_text(row, 0, &text, if state.role == TextRole::Ok { role.role } else { state.role });
+    }
+}

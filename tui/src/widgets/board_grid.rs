@@ -1,0 +1,349 @@
+//! Draws the board: the nodes with their loads and what their death would cost, and below them a row for each service.
+
+use quorate_core::ids::NodeId;
+use quorate_core::view::{InstanceView, NodeState, NodeView, ServiceView, Severity};
+use ratatui::layout::Rect;
+use ratatui::text::Line;
+use unicode_width::UnicodeWidthStr;
+
+use super::graph::{LoadGraph, LoadKind, describe_span};
+use super::table::{describe_table, pad_text};
+use crate::app::App;
+use crate::board::{BoardColumn, BoardCursor, COUNT_WIDTH, HOUR_WIDTH};
+use crate::canvas::{Canvas, split_bottom, split_left, split_top};
+use crate::mouse::ClickTarget;
+use crate::popups::dialog::BoardMove;
+use crate::rows::{CellContext, TableRow, instances, level_glyph, level_role, nodes, services};
+use crate::table_model::{TableId, TableModel};
+use crate::theme::{Glyphs, TextRole};
+use crate::{format, loss_text};
+
+/// The board on one screen.
+pub(crate) struct BoardGrid<'a> {
+    pub app: &'a App,
+    pub ctx: &'a CellContext<'a>,
+    pub table: &'a TableModel,
+    /// The move that is being asked about.
+    pub moving: Option<&'a BoardMove>,
+}
+
+/// An instance as a cell names it: in brackets if it is exclusive, after a glyph unless all is well.
+pub(crate) fn instance_label(
+    name: &str,
+    instance: &InstanceView,
+    ctx: &CellContext<'_>,
+) -> (String, TextRole) {
+    let is_exclusive = ctx.view.services.get(&instance.service).is_some_and(|service| service.exclusive);
+    let name = if is_exclusive { format!("[{name}]") } else { name.to_owned() };
+    match instances::alert_level(instance) {
+        Severity::Ok if instance.observed && ctx.certain => (name, TextRole::Ok),
+        Severity::Ok => (format!("{name}?"), TextRole::Inferred),
+        level => (format!("{}{name}", level_glyph(level, ctx.glyphs)), level_role(level)),
+    }
+}
+
+fn first_fitting(texts: &[String], width: u16) -> &str {
+    texts.iter().find(|text| text.width() <= usize::from(width)).or(texts.last()).map_or("", String::as_str)
+}
+
+fn health_mark(level: Option<Severity>, glyphs: Glyphs) -> (&'static str, TextRole) {
+    match level {
+        None => (glyphs.dot, TextRole::Rule),
+        Some(Severity::Ok) => (glyphs.steady, TextRole::Ok),
+        Some(Severity::Notice) => ("~", TextRole::Notice),
+        Some(level) => (level_glyph(level, glyphs), level_role(level)),
+    }
+}
+
+impl BoardGrid<'_> {
+    /// Of the graphs of cpu and memory, and of the line below the nodes.
+    fn part_heights(&self) -> [u16; 3] {
+        match self.app.size.1 {
+            0..18 => [0, 0, 0],
+            18..30 => [1, 1, 0],
+            30..44 => [2, 1, 1],
+            _ => [3, 2, 1],
+        }
+    }
+
+    /// The rows that are no services.
+    pub fn head_height(&self) -> u16 {
+        3 + self.part_heights().iter().sum::<u16>()
+    }
+
+    /// The part of a row from a column on, without the gap to the next. After the last column come count and hour.
+    fn column_area(&self, row: Rect, at: usize) -> Rect {
+        let board = &self.app.board;
+        let rest =
+            split_left(row, board.name_width + board.priority_width + board.column_width * at as u16, 0).1;
+        let gap = if board.column_width < 16 { 1 } else { 2 };
+        if at < board.columns.len() {
+            split_left(rest, board.column_width.saturating_sub(gap), 0).0
+        } else {
+            rest
+        }
+    }
+
+    fn hour_area(&self, row: Rect) -> Rect {
+        let rest = split_left(self.column_area(row, self.app.board.columns.len()), COUNT_WIDTH - 1, 0).1;
+        split_left(rest, if self.app.board.has_hour { HOUR_WIDTH } else { 0 }, 0).0
+    }
+
+    pub fn draw(&self, canvas: &mut Canvas<'_>, area: Rect) {
+        let (app, board) = (self.app, &self.app.board);
+        let title = board.opened.last().map_or_else(
+            || "WHERE IT RUNS".to_owned(),
+            |group| format!("WHERE IT RUNS in {} (esc: back)", group.title),
+        );
+        let hint =
+            if app.is_on_board() && app.is_screen_active() { "arrows: instances and nodes  " } else { "" };
+        let inner = canvas.draw_rule(
+            area,
+            &title,
+            format!("{hint}{}", describe_table(self.table, self.ctx)).trim(),
+            app.is_on_board(),
+        );
+        let (head, body) = split_top(inner, self.head_height() - 1);
+        let visible = self.table.visible_rows(usize::from(body.height));
+        self.draw_head(canvas, head, visible.start);
+        if self.table.rows.is_empty() {
+            let unmatched = self.table.filter_error.as_deref().unwrap_or("no service matches; esc shows all");
+            let text =
+                if self.table.total_rows == 0 { "no service yet: press d to deploy one" } else { unmatched };
+            canvas.draw_text(body, 0, &format!("  {text}"), TextRole::Dim);
+        }
+        for (row, at) in body.rows().zip(visible.clone()) {
+            if let TableRow::Service(service) = &self.table.rows[at] {
+                canvas.rows_built += 1;
+                self.draw_service(canvas, row, service, (at, visible.start));
+            }
+        }
+    }
+
+    fn draw_head(&self, canvas: &mut Canvas<'_>, area: Rect, top: usize) {
+        let (board, [cpu, memory, _]) = (&self.app.board, self.part_heights());
+        let (names, rest) = split_top(area, 1);
+        let (cpu, rest) = split_top(rest, cpu);
+        let (memory, rest) = split_top(rest, memory);
+        let (losses, line) = split_top(rest, 1);
+        let span = format!("  cpu, {}", describe_span(&self.app.outlook));
+        for (part, label) in [(cpu, span.as_str()), (memory, "  memory"), (losses, "  if it died now")] {
+            canvas.draw_text(split_bottom(part, 1).1, 0, label, TextRole::Dim);
+        }
+        canvas.draw_text(self.hour_area(losses), 0, "last hour", TextRole::Dim);
+        canvas.draw_text(
+            line,
+            0,
+            &format!("  {}", canvas.glyphs().horizontal.repeat(usize::from(line.width.saturating_sub(3)))),
+            TextRole::Rule,
+        );
+        for (at, column) in board.columns.iter().enumerate() {
+            let members: Vec<&NodeView> =
+                column.nodes.iter().filter_map(|node| self.app.find_node(node)).collect();
+            self.draw_node_name(canvas, self.column_area(names, at), column, &members);
+            if board.cursor.is_on_node && board.cursor_column() == Some(at) && self.app.is_on_board() {
+                mark_cursor(canvas, self.column_area(names, at));
+            }
+            for (part, kind) in [(cpu, LoadKind::Cpu), (memory, LoadKind::Memory)] {
+                let (graph, part) =
+                    (LoadGraph::of_nodes(&self.app.outlook, kind, &members), self.column_area(part, at));
+                let (bars, figure) = split_left(part, part.width.saturating_sub(4), 0);
+                graph.draw(canvas, bars);
+                if let Some(share) = graph.percent_used() {
+                    let role = if share < 80 { graph.text_role() } else { nodes::share_role(share) };
+                    canvas.draw_text(split_bottom(figure, 1).1, 0, &format!("{share:>3}%"), role);
+                }
+            }
+            self.draw_loss(canvas, self.column_area(losses, at), &members);
+            let cursor = BoardCursor { node: column.nodes.first().cloned(), nth: 0, is_on_node: true };
+            canvas.on_click(
+                self.column_area(area, at),
+                ClickTarget::Cell { cursor, at: self.table.cursor, top },
+            );
+        }
+    }
+
+    fn draw_node_name(
+        &self,
+        canvas: &mut Canvas<'_>,
+        area: Rect,
+        column: &BoardColumn,
+        members: &[&NodeView],
+    ) {
+        let worst = members.iter().map(|node| nodes::alert_level(node)).max().unwrap_or(Severity::Ok);
+        let note = match members {
+            [node] if worst > Severity::Ok || node.witness => nodes::state_name(node).to_owned(),
+            [node] => if node.leader { "leader" } else { "" }.to_owned(),
+            _ if worst == Severity::Ok => members.len().to_string(),
+            _ => format!("{}{}", level_glyph(worst, canvas.glyphs()), members.len()),
+        };
+        // A name gives way to a state, but not to a role.
+        let room =
+            usize::from(area.width).saturating_sub(if worst > Severity::Ok { note.width() + 1 } else { 0 });
+        let name = canvas
+            .styled_span(format::fit_name(&column.title, room.max(2), canvas.glyphs().cut), TextRole::Title);
+        let note = canvas.styled_span(
+            format!(" {note}"),
+            if worst == Severity::Ok { TextRole::Dim } else { level_role(worst) },
+        );
+        canvas.draw_line(area, 0, &Line::from(vec![name, note]));
+    }
+
+    fn draw_loss(&self, canvas: &mut Canvas<'_>, area: Rect, members: &[&NodeView]) {
+        let outlook = &self.app.outlook;
+        let losses = members
+            .iter()
+            .filter(|node| node.state < NodeState::Lost)
+            .map(|node| outlook.losses.get(&node.name));
+        // Of a group, what is not survived counts first, then what is not known.
+        let (texts, role) =
+            match losses.min_by_key(|loss| loss.map_or(1, |loss| 2 * u8::from(loss.is_survived()))) {
+                None => return,
+                Some(None) => (vec!["?".to_owned()], TextRole::Inferred),
+                Some(Some(loss)) if members.len() > 1 && loss.is_survived() => {
+                    (vec!["any one may".to_owned(), "any one".to_owned()], TextRole::Ok)
+                }
+                Some(Some(loss)) => loss_text::summarize_loss(loss, canvas.glyphs()),
+            };
+        let is_outdated =
+            members.iter().any(|node| outlook.outdated_losses.binary_search(&node.name).is_ok());
+        if (is_outdated || !self.ctx.certain) && role != TextRole::Inferred {
+            return canvas.draw_text(
+                area,
+                0,
+                &format!("{}?", first_fitting(&texts, area.width.saturating_sub(1))),
+                TextRole::Inferred,
+            );
+        }
+        canvas.draw_text(
+            area,
+            0,
+            first_fitting(&texts, area.width),
+            if role == TextRole::Ok { TextRole::Base } else { role },
+        );
+    }
+
+    fn draw_service(
+        &self,
+        canvas: &mut Canvas<'_>,
+        row: Rect,
+        service: &ServiceView,
+        (at, top): (usize, usize),
+    ) {
+        let (board, glyphs) = (&self.app.board, canvas.glyphs());
+        let is_current = at == self.table.cursor && !board.cursor.is_on_node && self.app.is_on_board();
+        if is_current && canvas.theme.has_shades() {
+            canvas.restyle_area(row, TextRole::Input);
+        }
+        let (label, _) = split_left(row, board.name_width + board.priority_width - 1, 0);
+        canvas.draw_line(label, 0, &self.service_label(canvas, service));
+        if is_current && board.cursor_column().is_none() {
+            mark_cursor(canvas, split_left(label, 1, 0).1);
+        }
+        canvas.on_click(row, ClickTarget::Cell { cursor: BoardCursor::default(), at, top });
+        for (column, BoardColumn { nodes, .. }) in board.columns.iter().enumerate() {
+            let mut rest = self.column_area(row, column);
+            let labels = self.cell_labels(service, column, rest.width);
+            let selected = (is_current && board.cursor_column() == Some(column))
+                .then(|| board.cursor.nth.min(labels.len() - 1));
+            for (nth, (text, role)) in labels.iter().enumerate() {
+                let cursor = BoardCursor { node: nodes.first().cloned(), nth, is_on_node: false };
+                canvas.on_click(rest, ClickTarget::Cell { cursor, at, top });
+                let here;
+                (here, rest) = split_left(rest, text.width() as u16, 1);
+                canvas.draw_text(here, 0, text, *role);
+                if selected == Some(nth) {
+                    mark_cursor(canvas, here);
+                }
+            }
+        }
+        let count = services::instances_cell(service, self.ctx);
+        canvas.draw_text(
+            self.column_area(row, board.columns.len()),
+            0,
+            &format!("{:>5}", count.text),
+            count.role,
+        );
+        let hour = self.app.outlook.health.get(&service.name).into_iter().flatten();
+        for (cell, (mark, role)) in
+            self.hour_area(row).columns().zip(hour.map(|level| health_mark(*level, glyphs)))
+        {
+            let style = canvas.style_for(role);
+            canvas.buf[cell.as_position()].set_symbol(mark).set_style(style);
+        }
+    }
+
+    /// Its name, and its priority unless there is something more pressing to say.
+    fn service_label(&self, canvas: &Canvas<'_>, service: &ServiceView) -> Line<'static> {
+        let (board, glyphs) = (&self.app.board, canvas.glyphs());
+        let level = service.verdict.level;
+        let mark = if self.table.marked.contains(service.name.as_str()) { glyphs.marked } else { " " };
+        let name = pad_text(service.name.as_str(), board.name_width - 3, false, glyphs.cut);
+        let note = if level > Severity::Ok || service.replicas.running == 0 {
+            canvas.styled_span(&*service.verdict.word, level_role(level.max(Severity::Notice)))
+        } else {
+            let exclusive = if service.exclusive && board.priority_width > 10 { "exclusive" } else { "" };
+            canvas.styled_span(format!("{:<9}{exclusive}", service.priority.to_string()), TextRole::Dim)
+        };
+        Line::from(vec![
+            canvas.styled_span(
+                format!(" {mark}{name} "),
+                if level > Severity::Notice { level_role(level) } else { TextRole::Title },
+            ),
+            note,
+        ])
+    }
+
+    /// What is on its way to a node, or is about to be asked for.
+    fn arriving_label(&self, service: &ServiceView, node: &NodeId) -> Option<(String, TextRole)> {
+        let arrow = self.ctx.glyphs.arrow;
+        if self
+            .moving
+            .is_some_and(|moving| moving.slot.service == service.name && moving.to.as_ref() == Some(node))
+        {
+            return Some((format!("{arrow} here"), TextRole::Selected));
+        }
+        let mut running = self.app.tables.get(&TableId::Running)?.rows.iter().take(32);
+        running.find_map(|row| {
+            let TableRow::Operation(operation) = row else { return None };
+            let is_coming = operation.to.as_ref() == Some(node)
+                && operation.target.split_once('/')?.0 == service.name.as_str();
+            is_coming.then(|| (format!("{arrow} {}", operation.phase), TextRole::Notice))
+        })
+    }
+
+    /// The instances of a cell by name, else by ordinal, else counted. Never empty.
+    fn cell_labels(&self, service: &ServiceView, column: usize, width: u16) -> Vec<(String, TextRole)> {
+        let (board, glyphs) = (&self.app.board, self.ctx.glyphs);
+        let arriving =
+            board.columns[column].single_node().and_then(|node| self.arriving_label(service, node));
+        let Some(cell) = board.cell_at(&service.name, column).filter(|cell| cell.count > 0) else {
+            return vec![arriving.unwrap_or_else(|| (glyphs.dot.to_owned(), TextRole::Rule))];
+        };
+        for skipped in [0, service.name.as_str().len()].into_iter().filter(|_| cell.keys.len() == cell.count)
+        {
+            let found = cell.keys.iter().filter_map(|key| self.app.find_instance(key));
+            let labels: Vec<_> = found
+                .map(|it| instance_label(it.slot.get(skipped..).unwrap_or(&it.slot), it, self.ctx))
+                .chain(arriving.clone())
+                .collect();
+            if (1..=usize::from(width) + 1).contains(&labels.iter().map(|(text, _)| text.width() + 1).sum()) {
+                return labels;
+            }
+        }
+        let level = cell.worst.unwrap_or(Severity::Ok);
+        [(format!("{} {}", level_glyph(level, glyphs), cell.count), level_role(level))]
+            .into_iter()
+            .chain(arriving)
+            .collect()
+    }
+}
+
+/// Colours an area as selected, and sets the cursor's sign before it.
+fn mark_cursor(canvas: &mut Canvas<'_>, area: Rect) {
+    if !area.is_empty() && area.x > 0 {
+        let wider = Rect { x: area.x - 1, width: area.width + 2, ..area };
+        canvas.draw_text(wider, 0, canvas.glyphs().cursor, TextRole::Selected);
+        canvas.restyle_area(wider, TextRole::Selected);
+    }
+}

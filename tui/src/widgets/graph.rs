@@ -1,0 +1,159 @@
+//! A load over time, as bars that fill their area from the left: a new sample repaints one column, not all.
+
+use quorate_core::view::{LoadSample, NodeView, Outlook};
+use ratatui::layout::Rect;
+use ratatui::text::Line;
+
+use crate::canvas::{Canvas, split_left, split_top};
+use crate::format;
+use crate::theme::TextRole;
+
+/// What a graph shows of a sample.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LoadKind {
+    Cpu,
+    Memory,
+    Network,
+}
+
+impl LoadKind {
+    pub fn label_text(self) -> &'static str {
+        match self {
+            Self::Cpu => "cpu",
+            Self::Memory => "memory",
+            Self::Network => "network",
+        }
+    }
+
+    fn value_in(self, sample: LoadSample) -> u64 {
+        u64::from(match self {
+            Self::Cpu => sample.cpu,
+            Self::Memory => sample.memory,
+            Self::Network => sample.network,
+        })
+    }
+
+    fn format_value(self, value: u64) -> String {
+        match self {
+            Self::Cpu => format!("{:.2}", value as f64 / 1_000.0),
+            Self::Memory => format::byte_size(value.saturating_mul(1 << 20)),
+            Self::Network => format!("{}/s", format::byte_size(value.saturating_mul(1 << 10))),
+        }
+    }
+}
+
+/// One load over time.
+pub(crate) struct LoadGraph {
+    pub kind: LoadKind,
+    values: Vec<Option<u64>>,
+    /// How many values its width stands for.
+    room: usize,
+    /// What there is, or what was asked for; 0 where nothing limits it.
+    limit: u64,
+}
+
+/// The time that a graph's width stands for, such as `10 min`.
+pub(crate) fn describe_span(outlook: &Outlook) -> String {
+    match (outlook.graph_samples as u64).saturating_mul(outlook.sample_ms) / 60_000 {
+        0 => "now".to_owned(),
+        minutes => format!("{minutes} min"),
+    }
+}
+
+impl LoadGraph {
+    /// The sum of several series.
+    pub fn of_series(
+        outlook: &Outlook,
+        kind: LoadKind,
+        series: &[&Vec<Option<LoadSample>>],
+        limit: u64,
+    ) -> LoadGraph {
+        let sum_at = |at: usize| {
+            series
+                .iter()
+                .filter_map(|one| *one.get(at)?)
+                .map(|sample| kind.value_in(sample))
+                .reduce(u64::saturating_add)
+        };
+        let length = series.iter().map(|one| one.len()).max().unwrap_or(0);
+        LoadGraph {
+            kind,
+            values: (0..length).map(sum_at).collect(),
+            room: outlook.graph_samples.max(1),
+            limit,
+        }
+    }
+
+    /// Of a host, or of several together. Without a history it shows the present alone.
+    pub fn of_nodes(outlook: &Outlook, kind: LoadKind, nodes: &[&NodeView]) -> LoadGraph {
+        let usages = nodes.iter().filter(|node| node.observed).map(|node| node.resources.usage).map(
+            |usage| match kind {
+                LoadKind::Cpu => (u64::from(usage.cpu_used.0), u64::from(usage.cpu_total.0)),
+                LoadKind::Memory => (usage.memory_used.0, usage.memory_total.0),
+                LoadKind::Network => (usage.network_in_bps.saturating_add(usage.network_out_bps) >> 10, 0),
+            },
+        );
+        let (now, limit) = usages.reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1)).unzip();
+        match nodes.first().filter(|_| nodes.len() == 1).and_then(|node| outlook.node_loads.get(&node.name)) {
+            Some(series) => LoadGraph::of_series(outlook, kind, &[series], limit.unwrap_or(0)),
+            None => LoadGraph { kind, values: vec![now], room: 1, limit: limit.unwrap_or(0) },
+        }
+    }
+
+    fn newest_value(&self) -> Option<u64> {
+        self.values.last().copied().flatten()
+    }
+
+    pub fn percent_used(&self) -> Option<u64> {
+        self.newest_value().filter(|_| self.limit > 0).map(|now| format::percent_of(now, self.limit))
+    }
+
+    /// Such as `212M of 512M`.
+    pub fn describe_newest(&self) -> String {
+        match (self.newest_value().map(|now| self.kind.format_value(now)), self.limit) {
+            (None, _) => "-".to_owned(),
+            (Some(now), 0) => now,
+            (Some(now), limit) => format!("{now} of {}", self.kind.format_value(limit)),
+        }
+    }
+
+    pub fn text_role(&self) -> TextRole {
+        if self.kind == LoadKind::Memory { TextRole::Ok } else { TextRole::Notice }
+    }
+
+    pub fn draw(&self, canvas: &mut Canvas<'_>, area: Rect) {
+        let (area, glyphs) = (area.intersection(canvas.buf.area), canvas.glyphs());
+        let highest = self.values.iter().flatten().copied().max().unwrap_or(0);
+        // In steps, so that a new peak seldom repaints the rest.
+        let top = if highest <= self.limit { self.limit.max(1) } else { highest.next_power_of_two() };
+        let (style, unknown) = (canvas.style_for(self.text_role()), canvas.style_for(TextRole::Rule));
+        for (at, column) in area.columns().enumerate().filter(|_| !area.is_empty()) {
+            let [from, to] = [at, at + 1].map(|edge| edge * self.room / usize::from(area.width));
+            let Some(value) = self.values.iter().take(to.max(from + 1)).skip(from).flatten().max() else {
+                canvas.buf[(column.x, area.bottom() - 1)].set_symbol(glyphs.dot).set_style(unknown);
+                continue;
+            };
+            let mut eighths = (value * 8 * u64::from(area.height)).div_ceil(top).max(1) as usize;
+            for y in (area.top()..area.bottom()).rev().take(eighths.div_ceil(8)) {
+                canvas.buf[(column.x, y)].set_char(glyphs.levels[eighths.min(8)]).set_style(style);
+                eighths = eighths.saturating_sub(8);
+            }
+        }
+    }
+}
+
+/// Graphs side by side, each below its name and newest value.
+pub(crate) fn draw_labelled(canvas: &mut Canvas<'_>, mut area: Rect, graphs: &[LoadGraph]) {
+    let width = ((area.width + 2) / graphs.len().max(1) as u16).saturating_sub(2).min(60);
+    for graph in graphs {
+        let here;
+        (here, area) = split_left(area, width, 2);
+        let name = canvas.styled_span(format!("{} ", graph.kind.label_text()), TextRole::Dim);
+        canvas.draw_line(
+            here,
+            0,
+            &Line::from(vec![name, canvas.styled_span(graph.describe_newest(), graph.text_role())]),
+        );
+        graph.draw(canvas, split_top(here, 1).1);
+    }
+}

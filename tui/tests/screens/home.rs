@@ -1,0 +1,82 @@
+//! The board: its cursor, moving an instance by arrows, groups of nodes, and what it says of a node's death.
+
+use std::sync::Arc;
+
+use quorate_core::ids::Revision;
+use quorate_core::view::{FailoverTrigger, OutlookQuery, Severity};
+use quorate_tui::{CockpitRequest, LogLine, LogRequest, Msg, PlanPreview, PreviewLine};
+
+use crate::fixtures::{self, healthy, node_id};
+use crate::hands::{assert_shows, submitted_lines};
+use crate::keys::Keys;
+
+#[test]
+fn the_cursor_goes_over_instances_and_nodes_and_each_is_shown_in_depth() {
+    let mut cockpit = Keys::over(healthy(), 120, 35);
+    cockpit.all(&["j", "right", "right"]).looks_out(&healthy());
+    assert_shows(&cockpit, &["›web/1", "if n2 dies: starts on n1 at once"]);
+    assert_shows(cockpit.all(&["k", "k"]), &["›n2", "orders-db/0 starts on n1 once n2 is fenced"]);
+    assert_eq!(submitted_lines(cockpit.all(&["D", "y"])), ["quorate drain n2"]);
+}
+
+#[test]
+fn an_instance_is_moved_by_an_arrow_after_the_plan_of_that_very_move() {
+    let mut cockpit = Keys::over(healthy(), 80, 24);
+    let mut plan_after = |key| {
+        let asked = cockpit.press(key).app.take_queries().into_iter().find_map(|request| match request {
+            CockpitRequest::PreviewCommands { id, commands } => {
+                Some((id, quorate_tui::shell_line(&commands[0])?))
+            }
+            _ => None,
+        });
+        let (id, line) = asked.unwrap();
+        let lines = vec![PreviewLine { level: Severity::Ok, text: format!("plan of {line}.") }];
+        Msg::PlanPreview { id, outcome: Ok(PlanPreview { revision: Revision(812), lines }) }
+    };
+    let (earlier, wanted) = (plan_after("m"), plan_after("right"));
+    cockpit.take(wanted);
+    cockpit.take(earlier);
+    assert_shows(&cockpit, &["→ here", "plan of quorate migrate orders-db/0 --to n3."]);
+    assert!(submitted_lines(cockpit.all(&["enter", "m"])).is_empty());
+    assert_eq!(submitted_lines(cockpit.press("y")), ["quorate migrate orders-db/0 --to n3"]);
+}
+
+#[test]
+fn a_death_that_is_not_survived_or_not_checked_is_never_called_safe() {
+    let (mut cockpit, mut outlook) =
+        (Keys::over(healthy(), 120, 35), fixtures::outlook(&healthy(), &OutlookQuery::default()));
+    assert!(!cockpit.screen().contains("Any one node"));
+    outlook.outdated_losses.push(node_id("n3"));
+    cockpit.take(Msg::Outlook(Ok(Arc::new(outlook.clone()))));
+    assert_shows(&cockpit, &["2 of 3 are checked"]);
+    Arc::make_mut(outlook.losses.get_mut(&node_id("n2")).unwrap()).instances[0].after =
+        FailoverTrigger::Operator;
+    cockpit.take(Msg::Outlook(Ok(Arc::new(outlook))));
+    assert_shows(&cockpit, &["Do not lose n2", "! orders-db/0", "only after you fence n2"]);
+}
+
+#[test]
+fn many_nodes_are_groups_that_open_down_to_single_ones() {
+    let mut cockpit = Keys::over(fixtures::big(40, 200), 120, 35);
+    assert_shows(&cockpit, &["zone a 20", "zone b 20"]);
+    assert_shows(cockpit.all(&["right", "enter"]), &["WHERE IT RUNS in zone a", "n0001.."]);
+    assert_shows(cockpit.press("enter"), &["n0001 leader", "›svc-00000/0"]);
+    assert_shows(cockpit.all(&["esc", "esc"]), &["zone b 20"]);
+}
+
+#[test]
+fn the_board_follows_an_instance_and_shows_its_last_output() {
+    let (mut cockpit, mut view) = (Keys::over(healthy(), 120, 35), healthy());
+    let mut moved = (*view.instances.remove("orders-db/0@1.110").unwrap()).clone();
+    (moved.id, moved.node) = (Some("orders-db/0@1.900".into()), Some(node_id("n1")));
+    view.instances.insert("orders-db/0@1.900".into(), Arc::new(moved));
+    cockpit.take(Msg::View(Arc::new(view)));
+    for request in cockpit.press("right").app.take_queries() {
+        if let CockpitRequest::Logs(LogRequest::Open { stream, target: slot, .. }) = request {
+            let lines = vec![LogLine { slot, stderr: false, text: "checkpoint complete".into() }];
+            cockpit.take(Msg::LogLines { stream, lines, ended: Some(String::new()) });
+        }
+    }
+    assert_shows(&cockpit, &["›[orders-db/0]", "runs on n1", "checkpoint complete"]);
+    assert_eq!(cockpit.screen().matches("[orders-db/0]").count(), 1);
+}
