@@ -1,11 +1,12 @@
 //! Switches faults on, one after another, and runs core's tests with each until one notices it.
 
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::bail;
 
@@ -18,7 +19,8 @@ const SLOW_TESTS: [&str; 3] =
 /// The simulator's own tests look for planted bugs, which takes long and says nothing about these.
 const SIMULATOR: &str = "sim::";
 
-/// A fault may have a test go on for ever: so many times the usual duration is enough, and a while for a busy machine.
+/// A fault may have a test go on for ever: so many times the usual processor time is enough. By the clock, a busy
+/// machine would count as a test that noticed.
 const PATIENCE: u32 = 5;
 const LEAST_PATIENCE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -44,11 +46,10 @@ pub fn try_faults<'a>(
     let mut timed = Vec::new();
     for (program, arguments) in rounds {
         let round = Round { program, arguments, longest: Duration::MAX };
-        let begun = Instant::now();
-        if !passes(tree, &round, None)? {
+        let Some(took) = run_round(tree, &round, None)? else {
             bail!("{} fails without any fault: {:?}", program.name, round.arguments);
-        }
-        timed.push(Round { longest: (begun.elapsed() * PATIENCE).max(LEAST_PATIENCE), ..round });
+        };
+        timed.push(Round { longest: (took * PATIENCE).max(LEAST_PATIENCE), ..round });
     }
 
     let (next, unnoticed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
@@ -58,7 +59,7 @@ pub fn try_faults<'a>(
             while let Some(fault) = faults.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let mut noticed = false;
                 for round in &timed {
-                    noticed = noticed || !passes(tree, round, Some(fault.id))?;
+                    noticed = noticed || run_round(tree, round, Some(fault.id))?.is_none();
                 }
                 if !noticed {
                     println!("not noticed: {}", fault.name);
@@ -76,8 +77,8 @@ pub fn try_faults<'a>(
     Ok(unnoticed.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner()))
 }
 
-/// Do all tests of a round pass, and in time?
-fn passes(tree: &Path, round: &Round<'_>, fault: Option<usize>) -> anyhow::Result<bool> {
+/// The processor time that a round took, if all its tests pass, and in time.
+fn run_round(tree: &Path, round: &Round<'_>, fault: Option<usize>) -> anyhow::Result<Option<Duration>> {
     let mut command = Command::new(&round.program.path);
     command
         .args(&round.arguments)
@@ -85,7 +86,7 @@ fn passes(tree: &Path, round: &Round<'_>, fault: Option<usize>) -> anyhow::Resul
         .env("CARGO_MANIFEST_DIR", tree.join("core"))
         .env("INSTA_UPDATE", "no")
         .current_dir(tree.join("core"))
-        .stdout(Stdio::null())
+        .stdout(Stdio::piped())
         .stderr(Stdio::null());
     if let Some(fault) = fault {
         command.env("PLANTED_FAULT", fault.to_string());
@@ -93,17 +94,28 @@ fn passes(tree: &Path, round: &Round<'_>, fault: Option<usize>) -> anyhow::Resul
     wait(command.spawn()?, round.longest)
 }
 
-fn wait(mut tests: Child, longest: Duration) -> anyhow::Result<bool> {
-    let begun = Instant::now();
+fn wait(mut tests: Child, longest: Duration) -> anyhow::Result<Option<Duration>> {
+    let lines = tests.stdout.take().map(|out| BufReader::new(out).lines().map_while(Result::ok));
+    // The pipe closes after the first failure, which ends the tests.
+    thread::spawn(move || lines.into_iter().flatten().any(|line| line.ends_with("FAILED")));
     loop {
+        let took = processor_time(tests.id())?;
         if let Some(status) = tests.try_wait()? {
-            return Ok(status.success());
+            return Ok(status.success().then_some(took));
         }
-        if begun.elapsed() > longest {
+        if took > longest {
             tests.kill()?;
             tests.wait()?;
-            return Ok(false);
+            return Ok(None);
         }
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+/// Fields 14 and 15 of proc_pid_stat(5), in hundredths of a second.
+fn processor_time(pid: u32) -> anyhow::Result<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let ticks: u64 = fields.skip(11).take(2).map(str::parse::<u64>).sum::<Result<_, _>>()?;
+    Ok(Duration::from_millis(10 * ticks))
 }
