@@ -22,6 +22,9 @@ use crate::file_owners::{FileOwner, FileOwners};
 use crate::node::effects::state_transfer::StateDigest;
 use crate::node::peers::protocol::{EntryKind, StateEntry, StatePiece};
 
+/// A large file is synced piece by piece: Raft's log is on the same disk, and would wait behind all of it.
+const SYNC_BYTES: usize = 8 << 20;
+
 /// The attributes that an entry gets once it is written.
 struct Attributes {
     mode: u32,
@@ -72,7 +75,7 @@ pub(super) fn write_state(
     let mut draft = StateDraft { root, owners, file: None, folders: Vec::new(), current_folder: None };
     // Earlier releases send nothing about the state folder itself.
     draft.add_entry(plain_entry("", EntryKind::Folder, 0o755))?;
-    let mut digest = StateDigest::default();
+    let (mut digest, mut unsynced) = (StateDigest::default(), 0);
     while let Some(piece) = pieces.blocking_recv() {
         digest.add_piece(&piece);
         match piece {
@@ -88,7 +91,14 @@ pub(super) fn write_state(
                 draft.add_entry(plain_entry(&path, EntryKind::Link { to: to.into() }, 0))?;
             }
             StatePiece::Entry(entry) => draft.add_entry(entry)?,
-            StatePiece::Bytes(bytes) => draft.current_file()?.write_all(&bytes)?,
+            StatePiece::Bytes(bytes) => {
+                draft.current_file()?.write_all(&bytes)?;
+                unsynced += bytes.len();
+                if unsynced >= SYNC_BYTES {
+                    draft.current_file()?.sync_data()?;
+                    unsynced = 0;
+                }
+            }
             StatePiece::Hole(count) => {
                 let end = draft.current_file()?.seek(SeekFrom::Current(i64::try_from(count)?))?;
                 draft.current_file()?.set_len(end)?;
