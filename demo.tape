@@ -9,7 +9,7 @@ Set Height 760
 Set Padding 12
 Set TypingSpeed 60ms
 
-Type "quorate demo"
+Type "quorate demo --profile default"
 Enter
 Wait+Screen@120s /Any one node may die/
 Sleep 5s

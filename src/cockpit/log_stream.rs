@@ -20,6 +20,8 @@ use crate::cockpit::view_stream::AttachedNode;
 const MAX_LINE_BYTES: usize = 16 * 1024;
 /// Before the output is asked for again from another node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Each takes one of the streams that a node has for all its callers.
+const MAX_FOLLOWED: usize = 32;
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The output that is to be shown.
@@ -40,10 +42,20 @@ pub(super) async fn follow_logs(attached: Arc<AttachedNode>, feed: Feed, wanted:
     let (mut followed, mut running, mut ended) = (BTreeSet::new(), FuturesUnordered::new(), Vec::new());
     loop {
         // A service that is scaled up has more to follow.
-        for slot in
-            matching_slots(&attached, &wanted.slot).into_iter().filter(|slot| followed.insert(slot.clone()))
-        {
-            running.push(follow_slot(&attached, &feed, LogSelection { slot, ..wanted.clone() }));
+        for slot in matching_slots(&attached, &wanted.slot) {
+            if followed.len() > MAX_FOLLOWED || !followed.insert(slot.clone()) {
+                continue;
+            }
+            let one = LogSelection { slot, ..wanted.clone() };
+            if followed.len() > MAX_FOLLOWED {
+                send_remark(
+                    &feed,
+                    &one,
+                    &format!("only {MAX_FOLLOWED} instances are followed; open the others one by one"),
+                );
+            } else {
+                running.push(follow_slot(&attached, &feed, one));
+            }
         }
         match timeout(RETRY_INTERVAL, running.next()).await {
             Ok(Some(why)) => ended.push(why),
@@ -54,6 +66,15 @@ pub(super) async fn follow_logs(attached: Arc<AttachedNode>, feed: Feed, wanted:
     ended.sort();
     ended.dedup();
     feed.send(Msg::LogLines { stream: wanted.stream, lines: Vec::new(), ended: Some(ended.join("; ")) });
+}
+
+fn send_remark(feed: &Feed, wanted: &LogSelection, remark: &str) {
+    let line = LogLine {
+        slot: wanted.slot.clone(),
+        stderr: false,
+        text: format!("\u{1b}[2m-- {remark} --\u{1b}[0m"),
+    };
+    feed.send(Msg::LogLines { stream: wanted.stream, lines: vec![line], ended: None });
 }
 
 fn matching_slots(attached: &AttachedNode, wanted: &str) -> Vec<String> {
@@ -102,14 +123,14 @@ async fn follow_slot(attached: &AttachedNode, feed: &Feed, wanted: LogSelection)
                     && ![ErrorCode::Denied, ErrorCode::Usage, ErrorCode::NotFound].contains(&error.code) =>
             {
                 if error.code == ErrorCode::Rejected && !std::mem::replace(&mut has_explained, true) {
-                    let text = format!("\u{1b}[2m-- waiting: {} --\u{1b}[0m", error.message);
-                    feed.send(Msg::LogLines {
-                        stream: wanted.stream,
-                        lines: vec![LogLine { slot: wanted.slot.clone(), stderr: false, text }],
-                        ended: None,
-                    });
+                    send_remark(
+                        feed,
+                        &wanted,
+                        &format!("waiting: {}", error.message.trim_start_matches("rejected: ")),
+                    );
                 }
-                sleep(RETRY_INTERVAL).await;
+                sleep(if error.code == ErrorCode::Rejected { 4 * RETRY_INTERVAL } else { RETRY_INTERVAL })
+                    .await;
             }
             Err(error) => return error.to_string(),
         }
@@ -135,6 +156,9 @@ async fn read_logs(
     };
     let mut stream = ServiceServiceClient::new(line).logs(request).await.map_err(told)?.into_inner();
     while let Some(answer) = stream.message().await.map_err(told)? {
+        if progress.next.as_ref().is_some_and(|(node, _)| *node != answer.node) {
+            send_remark(feed, wanted, &format!("now on {}", answer.node));
+        }
         progress.next = Some((answer.node.clone(), answer.offset + answer.chunk.len() as u64));
         let records = progress.cutter.cut(&answer);
         let lines = shown_lines(&wanted.slot, records, &mut progress.has_shown);

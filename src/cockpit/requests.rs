@@ -44,6 +44,8 @@ pub(super) struct RequestSender {
     client: String,
     sequence: u64,
     logs: BTreeMap<u64, AbortHandle>,
+    /// Of the logs that are not followed, only the newest is of interest.
+    last_lines: Option<AbortHandle>,
 }
 
 impl RequestSender {
@@ -53,7 +55,7 @@ impl RequestSender {
         demo: Option<mpsc::Sender<DemoRequest>>,
     ) -> Self {
         let client = format!("cockpit-{:016x}", rand::random::<u64>());
-        Self { attached, feed, demo, client, sequence: 0, logs: BTreeMap::new() }
+        Self { attached, feed, demo, client, sequence: 0, logs: BTreeMap::new(), last_lines: None }
     }
 
     /// Begins a request; its answer goes to the feed.
@@ -110,8 +112,11 @@ impl RequestSender {
                     feed,
                     log_stream::LogSelection { stream, slot, tail, follow },
                 ));
-                // What is not followed ends by itself.
-                self.logs.extend(follow.then(|| (stream, task.abort_handle())));
+                if follow {
+                    self.logs.insert(stream, task.abort_handle());
+                } else if let Some(before) = self.last_lines.replace(task.abort_handle()) {
+                    before.abort();
+                }
                 while self.logs.len() > MAX_LOG_STREAMS
                     && let Some((_, oldest)) = self.logs.pop_first()
                 {

@@ -26,13 +26,14 @@ mod status;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use futures::FutureExt;
 use quorate_tui::CockpitExit;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::scenarios::DemoScenario;
@@ -220,11 +221,17 @@ async fn start_and_serve(
         let attach = demo.cockpit_attachment(sender, news.cockpit_line())?;
         AbortOnDropHandle::new(tokio::spawn(crate::cockpit::run(attach)))
     };
+    let mut last_failed = Vec::new();
     loop {
         let asked = tokio::select! {
             knock = knocks.recv() => Some(knock.context("the demo's door is closed")?),
             ended = &mut shown => return check_cockpit_end(ended?),
             () = wait_until(demo.next_step_time()) => None,
+            // The cockpit's line counts down to the next step.
+            () = sleep(Duration::from_secs(1)), if !args.headless && demo.next_step_time().is_some() => {
+                news.report_status(demo, &last_failed);
+                continue;
+            }
         };
         let done = async {
             match asked {
@@ -243,6 +250,7 @@ async fn start_and_serve(
         };
         if let Some(failed) = failed {
             news.report_status(demo, &failed);
+            last_failed = failed;
         }
     }
 }

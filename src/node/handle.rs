@@ -18,7 +18,7 @@ use quorate_core::plan_report::Preview;
 use quorate_core::spec::SpecDefaults;
 use quorate_core::state::{Answer, State};
 use quorate_core::view::{ClusterView, LogProgressView, Outlook, OutlookQuery};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::node::context::{NodeContext, lock};
@@ -36,6 +36,9 @@ use crate::ports::{
 };
 use crate::raft::{ChangeError, NotLeading};
 use crate::transport;
+
+/// Each preview takes a thread, and in a large cluster for long.
+static PREVIEW_TURNS: Semaphore = Semaphore::const_new(2);
 
 /// A handle on a running node.
 pub(super) struct NodeHandle(pub(super) Arc<NodeContext>);
@@ -131,11 +134,15 @@ impl NodeApi for NodeHandle {
 
     fn preview_commands(&self, commands: Vec<Command>) -> BoxFuture<'_, Result<Preview, SubmitError>> {
         async move {
+            let turn = PREVIEW_TURNS.acquire().await;
             self.0.refresh_reports().await;
             let state = self.0.applied_state();
             let observed = self.0.observe_cluster(&state, self.0.now());
             let verdicts = detect(&observed, &state);
-            let preview = move || plan::preview_commands(&state, &observed, &verdicts, &commands);
+            let preview = move || {
+                let _held = turn;
+                plan::preview_commands(&state, &observed, &verdicts, &commands)
+            };
             tokio::task::spawn_blocking(preview).await.map_err(|_| SubmitError::Stopping)
         }
         .boxed()

@@ -39,8 +39,13 @@ pub(super) fn fill_state(folder: &Path, mib: u32) -> std::io::Result<()> {
         return Ok(());
     }
     let (mut file, block) = (File::create(&path)?, vec![b'q'; 1 << 20]);
-    // On a full disk the nodes need the room more.
-    (0..mib).try_for_each(|_| file.write_all(&block)).inspect_err(|_| drop(fs::remove_file(&path)))?;
+    // Gently: the nodes of a demo share the disk. If it is full, they need the room more.
+    let write_block = |_| {
+        file.write_all(&block)
+            .and_then(|()| file.sync_data())
+            .inspect(|()| std::thread::sleep(Duration::from_millis(5)))
+    };
+    (0..mib).try_for_each(write_block).inspect_err(|_| drop(fs::remove_file(&path)))?;
     println!("wrote {mib} MiB of state");
     Ok(())
 }

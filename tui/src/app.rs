@@ -124,6 +124,10 @@ pub struct App {
     pub(crate) draft_spec: Option<String>,
     next_id: u64,
     pub(crate) board: Board,
+    /// The node that the first view came from: the one that is stopped from here.
+    pub(crate) first_node: Option<NodeId>,
+    /// Just deployed: the cursor goes to it when it appears, unless a key comes first.
+    pub(crate) awaited_service: Option<ServiceName>,
     pub(crate) outlook: Arc<Outlook>,
     pub(crate) queries: QueryState,
     /// Known once the cluster has said it.
@@ -200,6 +204,8 @@ impl App {
             draft_spec: None,
             next_id: 1,
             board: Board::default(),
+            first_node: None,
+            awaited_service: None,
             outlook: Arc::default(),
             queries: QueryState::default(),
             role: None,
@@ -246,6 +252,13 @@ impl App {
             }
             Some(_) => {}
         }
+        self.first_node.get_or_insert_with(|| view.me.clone());
+        if let Some(name) = self.awaited_service.take_if(|name| view.services.contains_key(name)) {
+            self.board.cursor.is_on_node = false;
+            [TableId::Board, TableId::Services]
+                .into_iter()
+                .for_each(|id| self.table_mut(id).selected_id = Some(name.to_string()));
+        }
         self.board.follow_view(before.as_deref(), &view);
         self.rebuild_tables(self.now_ms < self.order_held_until_ms);
     }
@@ -276,7 +289,8 @@ impl App {
     }
 
     /// A key was pressed: whatever was said before has been read.
-    pub(crate) fn expire_read_notice(&mut self) {
+    pub(crate) fn note_input(&mut self) {
+        self.awaited_service = None;
         self.expire_notice(READ_NOTICE_MS);
     }
 
@@ -339,6 +353,10 @@ impl App {
     /// The panes of the screen, in the order of the tab key.
     pub(crate) fn screen_panes(&self) -> Vec<Pane> {
         let tables: &[TableId] = match self.location.screen {
+            // A pane that may not be drawn gets no focus.
+            ScreenId::Overview if !self.is_incident && (self.is_wide || self.size.1 < 24) => {
+                &[TableId::Board]
+            }
             ScreenId::Overview if !self.is_incident => &[TableId::Board, TableId::Running, TableId::Changes],
             ScreenId::Raft => return vec![Pane::Facts],
             // What a small screen leaves out of an incident has no focus either.
@@ -440,6 +458,9 @@ impl App {
         if self.location.screen == ScreenId::Overview && self.is_incident {
             // The first screen counts rows of tables that may have no focus.
             panes.extend([Pane::Table(TableId::TopNodes), Pane::Table(TableId::TopServices)]);
+        }
+        if self.is_home() && panes.len() == 1 {
+            panes.extend([Pane::Table(TableId::Running), Pane::Table(TableId::Changes)]);
         }
         for pane in panes {
             if let Pane::Table(id) = pane {

@@ -166,6 +166,8 @@ impl Board {
     }
 
     fn fill_row(&mut self, view: &ClusterView, service: &ServiceName) {
+        // A glyph, and the brackets of an exclusive one.
+        let signs = if view.services.get(service).is_some_and(|service| service.exclusive) { 3 } else { 1 };
         self.cells.entry(service.clone()).or_insert_with(|| {
             let mut cells = vec![BoardCell::default(); self.columns.len()];
             for instance in service_instances(view, service.as_str()) {
@@ -177,6 +179,18 @@ impl Board {
                     (cell.count + 1, cell.worst.max(Some(instances::alert_level(instance))));
                 if cell.keys.len() < MAX_VISITED && self.columns[*at].nodes.len() == 1 {
                     cell.keys.push(instance.id.as_ref().unwrap_or(&instance.slot).clone());
+                }
+            }
+            // Where the instances are only counted, the cell stands for the service.
+            let room = usize::from(self.column_width.saturating_sub(1));
+            let shortest = |key: &String| {
+                key.split('@').next().unwrap_or(key).len().saturating_sub(service.as_str().len()) + 1
+            };
+            for cell in cells.iter_mut().filter(|cell| cell.count > 1) {
+                if cell.count > cell.keys.len()
+                    || cell.keys.iter().map(|key| shortest(key) + signs).sum::<usize>() > room
+                {
+                    cell.keys.clear();
                 }
             }
             cells
@@ -230,6 +244,8 @@ impl App {
         }
         self.services_near_cursor().for_each(|service| board.fill_row(&view, &service.name));
         if board.cursor_column().is_none() {
+            // A node that is gone does not hand the cursor to another.
+            board.cursor.is_on_node &= board.cursor.node.is_none();
             board.cursor.node = board
                 .columns
                 .first()
@@ -263,7 +279,7 @@ impl App {
     pub(crate) fn move_down_board(&mut self, by: isize) {
         let was_on_node = self.board.cursor.is_on_node;
         let table = self.table_mut(TableId::Board);
-        let is_on_node = by < 0 && (was_on_node || table.cursor == 0);
+        let is_on_node = by == -1 && (was_on_node || table.cursor == 0);
         table.move_cursor(if was_on_node { (by - 1).max(0) } else { by });
         (self.board.cursor.is_on_node, self.board.cursor.nth) = (is_on_node, 0);
         self.refresh_board();

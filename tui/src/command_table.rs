@@ -213,6 +213,15 @@ pub(crate) const ALL: &[CommandEntry] = &[
         "move an instance to another node",
     ),
     change_command(
+        UiCommand::Uncordon,
+        "undo",
+        &["u"],
+        NODE,
+        Confirmation::Immediate,
+        "uncordon",
+        "end the cordon and the drain of this node",
+    ),
+    change_command(
         UiCommand::Drain,
         "drain",
         &["D"],
@@ -301,15 +310,6 @@ pub(crate) const ALL: &[CommandEntry] = &[
         Confirmation::Immediate,
         "cordon",
         "place nothing new on this node",
-    ),
-    change_command(
-        UiCommand::Uncordon,
-        "undo",
-        &["u"],
-        NODE,
-        Confirmation::Immediate,
-        "uncordon",
-        "end the cordon and the drain of this node",
     ),
     change_command(
         UiCommand::Fence,

@@ -144,7 +144,10 @@ fn draw_selection(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluster
     };
     let next = next.into_iter().next().map_or_else(String::new, |(next, _)| format!("; next: {next}"));
     let width = usize::from(area.width.saturating_sub(4));
-    let lines = format::wrap_text(&format::clean(&format!("{text}{next}")), width);
+    let mut lines = format::wrap_text(&format::clean(&format!("{text}{next}")), width);
+    if lines.len() > 2 {
+        lines[1].push_str(canvas.glyphs().cut);
+    }
     let (above, below) = split_bottom(area, 2);
     let cursor = canvas.glyphs().cursor;
     for (row, line) in lines.iter().enumerate() {

@@ -12,7 +12,7 @@ use crate::format;
 use crate::keymap::Chord;
 use crate::mouse::ClickTarget;
 use crate::popups::Popup;
-use crate::rows::{level_glyph, level_role};
+use crate::rows::{RowSubject, level_glyph, level_role};
 use crate::theme::TextRole;
 
 /// What needs a name to be typed, and may be the way out.
@@ -39,11 +39,16 @@ fn key_line(canvas: &Canvas<'_>, key: &str, role: TextRole, word: &str) -> Line<
 
 /// A key with what it does; nothing where it would do nothing.
 fn key_hint(canvas: &Canvas<'_>, app: &App, cmd: UiCommand, word: &str) -> Option<Button> {
-    // On the board it asks for the node.
-    let asks = cmd == UiCommand::Drain
+    // On a service's row of the board, these ask for the node.
+    let mut nodes = app
+        .view
+        .iter()
+        .flat_map(|view| view.nodes.values())
+        .filter(|node| cmd == UiCommand::Drain || !node.schedulable);
+    let asks = matches!(cmd, UiCommand::Drain | UiCommand::Uncordon)
         && app.is_on_board()
         && !app.board.cursor.is_on_node
-        && app.can_run(UiCommand::Migrate);
+        && nodes.any(|node| app.can_run_on(cmd, &RowSubject::Node(node.name.clone())));
     let key = app.keymap.keys_for(cmd).into_iter().next().filter(|_| asks || app.can_run(cmd))?;
     Some((key_line(canvas, &key, commands::key_role(cmd), word), Some(ClickTarget::Command(cmd))))
 }
@@ -83,9 +88,13 @@ pub(crate) fn draw_remedies(canvas: &mut Canvas<'_>, area: Rect, app: &App, view
 fn demo_hint(canvas: &Canvas<'_>, app: &App) -> Option<Button> {
     let is_possible =
         app.command_context() & commands::DEMO != 0 && app.explain_denial(UiCommand::DemoKill).is_none();
+    let has_victim = matches!(app.alerts.first(), Some(RowSubject::Node(_)));
     let keys = app.keymap.name_key(UiCommand::DemoKill);
     let (first, _) = keys.split_once(' ').filter(|_| is_possible)?;
-    Some((key_line(canvas, first, TextRole::Key, "kill"), Chord::parse(first).map(ClickTarget::Menu)))
+    Some((
+        key_line(canvas, first, TextRole::Key, if has_victim { "revive" } else { "kill" }),
+        Chord::parse(first).map(ClickTarget::Menu),
+    ))
 }
 
 /// The keys that do something where the operator is. Whatever lies over the screen shows its own.

@@ -38,8 +38,17 @@ pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
     let right = status_words(app, view, area.width);
     let right_width = right.iter().map(|(text, _)| text.width() + 2).sum::<usize>();
     let sep = canvas.glyphs().separator;
-    let side = if s.quorum || s.sentence.contains("NO QUORUM") { "" } else { "NO QUORUM: " };
-    let long = format!(" {kind}{} {sep} on {}{leads} {sep} {side}{}", view.cluster.name, view.me, s.sentence);
+    let side = if s.sentence.contains("NO QUORUM") { "" } else { "NO QUORUM: " };
+    // With a quorum the node's own sentence has an age in it, which would be repainted all the time.
+    let long = match s.quorum {
+        true => format!(
+            " {kind}{} {sep} on {}{leads} {sep} quorum {}/{} voters, {} to spare",
+            view.cluster.name, view.me, s.voters_heard, s.voters, s.voters_spare
+        ),
+        false => {
+            format!(" {kind}{} {sep} on {}{leads} {sep} {side}{}", view.cluster.name, view.me, s.sentence)
+        }
+    };
     // Where it is cut, it is the role that goes: whether this side decides comes first.
     let short = format!(
         " {kind}{} {sep} on {} {sep} {} {}/{} voters{}",

@@ -18,7 +18,9 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
         ),
         (None, _) => (vec!["nothing stops".to_owned(), "nothing".to_owned()], TextRole::Dim),
         (Some(worst), _) if !worst.is_replaced() => {
-            let how = if worst.to.is_some() {
+            let how = if worst.to.is_some() && worst.is_untried {
+                [" gets an untried version", " at risk", ""]
+            } else if worst.to.is_some() {
                 [" waits for you", " waits", ""]
             } else {
                 [" fits nowhere", " down", ""]
@@ -30,8 +32,14 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
                 format!("{} {} {}", it.slot, glyphs.arrow, it.to.as_ref().map_or("", NodeId::as_str))
             };
             let all = loss.instances.iter().take(8).map(describe).collect::<Vec<_>>().join(", ");
-            let one = format!("{}, +{}", describe(exclusive.unwrap_or(first)), loss.instances.len() - 1);
-            (vec![all, one, "all fits".to_owned()], TextRole::Ok)
+            let one = describe(exclusive.filter(|_| !first.leaves_data).unwrap_or(first));
+            let all = if loss.unlisted > 0 { one.clone() } else { all };
+            let (sign, short) =
+                if first.leaves_data { (glyphs.notice, "no data") } else { (glyphs.ok, "all fits") };
+            (
+                [&all, &one, short].map(|text| format!("{sign} {text}")).into(),
+                if first.leaves_data { TextRole::Notice } else { TextRole::Ok },
+            )
         }
     }
 }
@@ -49,9 +57,10 @@ pub(crate) fn describe_fate(instance: &LostInstance, dead: &NodeId) -> (String, 
         FailoverTrigger::Silence(ms) => format!("after {} of silence", format::time_taken(ms)),
         FailoverTrigger::Operator => format!("only after you fence {dead} or attest that it is dead"),
     };
+    let version = if instance.is_untried { ", in a new version that is healthy nowhere" } else { "" };
     let data = if instance.leaves_data { ", without its data" } else { "" };
     (
-        format!("starts on {to} {when}{data}"),
+        format!("starts on {to} {when}{data}{version}"),
         if instance.is_replaced() { TextRole::Base } else { TextRole::Warning },
     )
 }
@@ -63,11 +72,20 @@ pub(crate) fn describe_loss(outlook: &Outlook, node: &NodeId) -> Vec<(String, Te
         (format!("{} {fate}", instance.slot), role)
     };
     match outlook.losses.get(node) {
+        _ if is_outdated(outlook, node) => vec![("being worked out".to_owned(), TextRole::Inferred)],
         None => Vec::new(),
         Some(loss) if loss.costs_quorum => vec![(QUORUM_LOSS.to_owned(), TextRole::Critical)],
         Some(loss) if loss.instances.is_empty() => vec![("nothing stops".to_owned(), TextRole::Dim)],
-        Some(loss) => loss.instances.iter().map(line).collect(),
+        Some(loss) => {
+            let more = (loss.unlisted > 0).then(|| (format!("and {} more", loss.unlisted), TextRole::Dim));
+            loss.instances.iter().map(line).chain(more).collect()
+        }
     }
+}
+
+/// Has the cluster changed since this node's loss was worked out?
+pub(crate) fn is_outdated(outlook: &Outlook, node: &NodeId) -> bool {
+    outlook.outdated_losses.binary_search(node).is_ok()
 }
 
 pub(crate) const QUORUM_LOSS: &str = "quorum is lost: nothing starts elsewhere";
@@ -75,7 +93,14 @@ pub(crate) const QUORUM_LOSS: &str = "quorum is lost: nothing starts elsewhere";
 /// May any one node die?
 pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<(String, TextRole)> {
     let fatal: Vec<_> = outlook.losses.iter().filter(|(_, loss)| !loss.is_survived()).collect();
-    let names = format::name_some(&fatal.iter().map(|(node, _)| node).collect::<Vec<_>>());
+    let names =
+        format::name_some(&fatal.iter().map(|(node, _)| node).collect::<Vec<_>>()).replace(" and ", " or ");
+    let with_data: Vec<&NodeId> = outlook
+        .losses
+        .iter()
+        .filter(|(_, loss)| loss.instances.iter().any(|it| it.leaves_data))
+        .map(|(node, _)| node)
+        .collect();
     let (open, all) = (outlook.outdated_losses.len(), view.nodes.len());
     Some(match fatal.first() {
         _ if outlook.losses.is_empty() || all == 1 => return None,
@@ -93,6 +118,10 @@ pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<
         None if open > 0 => (
             format!("May any one node die? So far yes: {} of {all} are checked.", all.saturating_sub(open)),
             TextRole::Inferred,
+        ),
+        None if !with_data.is_empty() => (
+            format!("Any one node may die, but data would stay behind on {}.", format::name_some(&with_data)),
+            TextRole::Notice,
         ),
         None => ("Any one node may die: all it runs starts elsewhere by itself.".to_owned(), TextRole::Dim),
     })

@@ -35,7 +35,7 @@ pub(crate) enum ClickTarget {
 
 pub(crate) fn on_click(app: &mut App, column: u16, row: u16) -> Vec<CockpitRequest> {
     let target = draw::find_click_target(app, Position::new(column, row));
-    app.expire_read_notice();
+    app.note_input();
     app.pending_keys.clear();
     let is_second = match target {
         None => false,

@@ -137,6 +137,13 @@ fn share_selection(app: &mut App) {
         }
         _ => return,
     };
+    if !app.is_on_board() {
+        match subject {
+            RowSubject::Node(node) if app.board.cursor.is_on_node => app.board.cursor.node = Some(node),
+            RowSubject::Node(_) => {}
+            _ => app.board.cursor.is_on_node = false,
+        }
+    }
     for id in tables {
         app.table_mut(id).selected_id = Some(name.clone());
     }

@@ -20,6 +20,7 @@ const MIN_GAP_MS: u64 = 200;
 const OUTLOOK_INTERVAL_MS: u64 = 2_000;
 /// Not more often, so that a talkative service does not keep a slow line busy.
 const LAST_LINES_INTERVAL_MS: u64 = 15_000;
+const ANSWER_TIMEOUT_MS: u64 = 20_000;
 const LAST_LINES: u32 = 4;
 const SAVE_INTERVAL_MS: u64 = 1_000;
 /// Of each kind; the API takes no more.
@@ -39,6 +40,8 @@ pub(crate) struct QueryState {
     /// They replace the shown ones once they are complete.
     coming_lines: LogPane,
     lines_asked_ms: u64,
+    /// The slot and the process that they were asked of.
+    lines_asked_of: (String, Option<u32>),
     saved: Option<(CockpitMemory, u64)>,
 }
 
@@ -48,7 +51,6 @@ impl QueryState {
             self.coming_lines.append_lines(lines, ended);
             if self.coming_lines.end_reason.is_some() {
                 self.last_lines = std::mem::take(&mut self.coming_lines);
-                self.coming_lines.target.clone_from(&self.last_lines.target);
             }
         }
     }
@@ -125,10 +127,13 @@ impl App {
     fn ask_for_outlook(&mut self) -> Option<CockpitRequest> {
         // Writes to the key-value store raise the revision, but make no event.
         let revision = self.view.as_ref()?.events.last().map(|event| event.revision).unwrap_or_default();
-        let query = self.build_query().filter(|_| !self.queries.awaits_outlook)?;
+        let query = self.build_query()?;
         if let Some((asked, at, when_ms)) = &self.queries.asked_outlook {
-            let is_changed = *asked != query || *at != revision || !self.outlook.outdated_losses.is_empty();
-            if !self.queries.is_due(is_changed, self.now_ms - when_ms, OUTLOOK_INTERVAL_MS) {
+            let (is_changed, since) = (*asked != query || *at != revision, self.now_ms - when_ms);
+            let interval = OUTLOOK_INTERVAL_MS / if self.outlook.outdated_losses.is_empty() { 1 } else { 4 };
+            if (self.queries.awaits_outlook && since < ANSWER_TIMEOUT_MS)
+                || !self.queries.is_due(is_changed, since, interval)
+            {
                 return None;
             }
         }
@@ -140,13 +145,13 @@ impl App {
     fn ask_for_last_lines(&mut self) -> Option<CockpitRequest> {
         let has_details =
             self.is_home() || matches!(self.location.screen, ScreenId::Node(_) | ScreenId::Service(_));
-        let target =
-            self.instances_under(&self.subject_under_cursor()).first().filter(|_| has_details)?.slot.clone();
-        let (is_changed, since) =
-            (self.queries.coming_lines.target != target, self.now_ms - self.queries.lines_asked_ms);
+        let instances = self.instances_under(&self.subject_under_cursor());
+        let run = instances.first().filter(|_| has_details).map(|first| (first.slot.clone(), first.pid))?;
+        let (is_changed, since, target) =
+            (self.queries.lines_asked_of != run, self.now_ms - self.queries.lines_asked_ms, run.0.clone());
         self.queries.is_due(is_changed, since, LAST_LINES_INTERVAL_MS).then(|| {
             let stream = self.next_request_id();
-            self.queries.lines_asked_ms = self.now_ms;
+            (self.queries.lines_asked_of, self.queries.lines_asked_ms) = (run, self.now_ms);
             self.queries.coming_lines.open_stream(stream, &target);
             CockpitRequest::Logs(LogRequest::Open { stream, target, tail: LAST_LINES, follow: false })
         })

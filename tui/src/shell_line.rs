@@ -12,8 +12,7 @@ pub fn shell_line(command: &Command) -> Option<String> {
         Command::AttestDead { node, reason } => {
             format!("attest {node} --dead --reason={}", quote_for_shell(reason))
         }
-        Command::Deploy { spec } => format!("deploy -f {}.yaml", spec.name),
-        Command::DeployServices { .. } => "deploy -f services.yaml".to_owned(),
+        Command::Deploy { .. } | Command::DeployServices { .. } => "deploy -f FILE_WITH_THIS_SPEC".to_owned(),
         Command::Scale { service, replicas } => format!("scale {service} {replicas}"),
         Command::Restart { service } => format!("restart {service}"),
         Command::StopService { service } => format!("stop {service}"),

@@ -19,7 +19,7 @@ use crate::{actions, navigation, update};
 const MAX_OFFERS: usize = 100;
 const ANY_SUBJECT: u16 = NODE | SERVICE | OPERATION;
 /// What hands from vim, k9s and the command line type.
-const ALIASES: [(UiCommand, &[&str]); 10] = [
+const ALIASES: [(UiCommand, &[&str]); 11] = [
     (UiCommand::Leave, &["q", "q!", "qa", "wq", "x", "quit", "exit"]),
     (UiCommand::Overview, &["overview"]),
     (UiCommand::Nodes, &["no", "node"]),
@@ -29,6 +29,7 @@ const ALIASES: [(UiCommand, &[&str]); 10] = [
     (UiCommand::Migrate, &["move", "mv"]),
     (UiCommand::ShowLogs, &["logs", "log"]),
     (UiCommand::Uncordon, &["undo", "undrain"]),
+    (UiCommand::Rollback, &["undo", "revert"]),
     (UiCommand::Help, &["h"]),
 ];
 
@@ -124,10 +125,17 @@ fn list_screens(app: &App, list: UiCommand) -> Vec<(&str, ScreenId)> {
     }
 }
 
+fn describe_command(entry: &CommandEntry) -> String {
+    match ALIASES.iter().find(|(cmd, _)| *cmd == entry.cmd) {
+        Some((_, aliases)) => format!("{} (also {})", entry.help, aliases.join(", ")),
+        None => entry.help.to_owned(),
+    }
+}
+
 fn offer_command(app: &App, entry: &CommandEntry) -> Offer {
     let (help, action) = match app.explain_denial(entry.cmd) {
         Some(why) => (why, OfferedAction::Refused),
-        None => (entry.help.to_owned(), OfferedAction::Run(entry.cmd)),
+        None => (describe_command(entry), OfferedAction::Run(entry.cmd)),
     };
     Offer { key: app.keymap.name_key(entry.cmd), ..new_offer(entry.typed_name().to_owned(), help, action) }
 }
@@ -182,10 +190,17 @@ fn offer_arguments(app: &App, entry: &CommandEntry, verb: &str, arguments: &[&st
 }
 
 fn find_named(app: &App, entry: &CommandEntry, name: &str) -> Option<RowSubject> {
+    // The others would hit the whole service.
+    let is_for_one = matches!(entry.cmd, UiCommand::Migrate | UiCommand::ShowLogs | UiCommand::Why);
     let candidates = [
         (SERVICE, name.parse().ok().map(RowSubject::Service)),
         (NODE, name.parse().ok().map(RowSubject::Node)),
-        (INSTANCE, rows::find_instance_key(name, app.view.as_ref()?).map(RowSubject::Instance)),
+        (
+            INSTANCE,
+            rows::find_instance_key(name, app.view.as_ref()?)
+                .filter(|_| is_for_one)
+                .map(RowSubject::Instance),
+        ),
         (OPERATION, name.parse().ok().map(RowSubject::Operation)),
     ];
     let mut taken = candidates
@@ -230,7 +245,7 @@ pub(crate) fn run_offer(app: &mut App, offer: Offer) -> Vec<CockpitRequest> {
         OfferedAction::Run(cmd) if commands::entry_of(cmd).is_available_in(app.command_context()) => {
             return update::run_command(app, cmd, Chord::ENTER);
         }
-        OfferedAction::Run(cmd) => picker::ask_for_subject(app, cmd),
+        OfferedAction::Run(cmd) => return picker::ask_for_subject(app, cmd),
         OfferedAction::RunOn(cmd, subject) => return update::run_on_subject(app, cmd, subject),
         OfferedAction::GoTo(screen) => navigation::go_to_screen(app, screen),
         OfferedAction::Scale(service, replicas) => actions::ask_scale(app, service, replicas, Chord::ENTER),

@@ -124,7 +124,7 @@ impl App {
 
 pub(crate) fn on_key(app: &mut App, key: KeyEvent) -> Vec<CockpitRequest> {
     let chord = Chord::from(key);
-    app.expire_read_notice();
+    app.note_input();
     if chord.is_key("ctrl-z") && !matches!(app.popups.last(), Some(Popup::Editor(_))) {
         app.show_notice(
             Severity::Notice,
@@ -195,7 +195,7 @@ pub(crate) fn run_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Cockp
     if let Some(why) = app.explain_denial(cmd) {
         app.show_notice(Severity::Warning, format!("cannot {}: {why}", entry.typed_name()));
     } else if entry.needs_node() && app.named_subject.is_none() && (!is_available || is_on_link) {
-        picker::ask_for_subject(app, cmd);
+        return picker::ask_for_subject(app, cmd);
     } else if is_available {
         return dispatch_command(app, cmd, by);
     } else {
@@ -270,7 +270,7 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::CopySummary => {
             return copy_text(
                 app,
-                "summary",
+                "summary of the cluster",
                 app.view.as_deref().map(summary::summarize_cluster).unwrap_or_default(),
             );
         }

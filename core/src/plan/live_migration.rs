@@ -95,7 +95,7 @@ pub(super) fn drive_live_arrival(ctx: &mut PlanContext<'_>, it: &RunningMigratio
     }
     let Some(claim) = it.granted_claim(target) else {
         if it.record.granted.is_some() {
-            return it.fail(ctx, format!("the claim on {target} ended: failover decides where it goes"));
+            return it.fail(ctx, format!("the instance on {target} ended: failover decides where it goes"));
         }
         if it.source_claim().is_some() {
             let because = format!("it moves to {target}");

@@ -85,7 +85,7 @@ impl<'a> RunningMigration<'a> {
                 self.fail(ctx, format!("{} runs on {} already", self.slot(), claim.node));
             }
             Some(claim) => {
-                let because = "it ends before the slot is granted again".to_owned();
+                let because = "it ends before it starts elsewhere".to_owned();
                 self.report_waiting(ctx, WaitCause::Stopping { node: claim.node.clone(), because });
             }
         }
@@ -141,7 +141,7 @@ pub(super) fn drive_migrations(ctx: &mut PlanContext<'_>) {
                 let claim = record.target.as_ref().and_then(|target| it.granted_claim(target));
                 match claim.filter(|claim| !ctx.is_ending(it.slot(), claim)) {
                     Some(_) => it.take_step(ctx, OperationStep::Finish),
-                    None => it.fail(ctx, "its new claim ended: failover decides where it goes"),
+                    None => it.fail(ctx, "its new instance ended: failover decides where it goes"),
                 }
             }
             MigrationPhase::Verifying => drive_verifying(ctx, &it),
@@ -326,7 +326,7 @@ fn drive_switchover(ctx: &mut PlanContext<'_>, it: &RunningMigration<'_>) {
         return drive_arrival(ctx, it, target, claim);
     }
     if it.record.granted.is_some() {
-        return it.fail(ctx, format!("the claim on {target} ended: failover decides where it goes"));
+        return it.fail(ctx, format!("the instance on {target} ended: failover decides where it goes"));
     }
     let unsaved = it.has_state() && it.record.passes < PASS_STOPPED;
     if ctx.is_lost(source) && (it.source_claim().is_some() || unsaved) {
@@ -373,7 +373,7 @@ fn drive_arrival(ctx: &mut PlanContext<'_>, it: &RunningMigration<'_>, target: &
 fn drive_verifying(ctx: &mut PlanContext<'_>, it: &RunningMigration<'_>) {
     let Some(target) = &it.record.target else { return it.roll_back(ctx, "no target was chosen") };
     let Some(claim) = it.granted_claim(target) else {
-        return it.fail(ctx, format!("the claim on {target} ended: failover decides where it goes"));
+        return it.fail(ctx, format!("the instance on {target} ended: failover decides where it goes"));
     };
     if let Some(why) = explain_rollback(ctx, it, target, claim) {
         return it.roll_back(ctx, why);
@@ -399,7 +399,7 @@ fn explain_rollback(
         return Some(format!("{target} is lost"));
     }
     if claim.stop.is_some() {
-        return Some(format!("the copy on {target} was told to stop"));
+        return Some(format!("the instance on {target} was told to stop"));
     }
     let instance = ctx.reported_instance(it.slot(), claim)?;
     explain_failed_start(instance, it.service.spec_of(claim.version))

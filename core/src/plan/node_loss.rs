@@ -13,7 +13,7 @@ use crate::command::{Actor, Command};
 use crate::ids::{NodeId, SlotId};
 use crate::observation::{NodeVerdict, Observed, Verdicts};
 use crate::plan_report::{FailoverTrigger, LostInstance, NodeLoss, Plan, Subject};
-use crate::state::{Claim, NodeRecord, State};
+use crate::state::{Claim, NodeRecord, State, slot_range};
 
 /// Enough for each priority to make room at the cost of the next.
 const MAX_ROUNDS: usize = 16;
@@ -31,7 +31,7 @@ impl Planner {
         let mut verdicts = verdicts.clone();
         verdicts.nodes.insert(node.clone(), NodeVerdict::Lost { because: Vec::new() });
         let Some(mut seen) = observe_without(state, observed, &verdicts, node) else {
-            return Some(NodeLoss { costs_quorum: true, instances: Vec::new() });
+            return Some(NodeLoss { costs_quorum: true, ..NodeLoss::default() });
         };
         let is_fenced = state.cluster.settings.fencing_auto && can_be_fenced(record, &seen, &verdicts);
         let mut stopped: BTreeMap<SlotId, FailoverTrigger> = state
@@ -61,7 +61,9 @@ impl Planner {
                 carry_out(&mut after, &mut seen, &plan.commands);
             }
         }
-        Some(NodeLoss { costs_quorum: false, instances: list_instances(&after, &plan, node, &stopped) })
+        let instances =
+            list_instances(&after, &plan, node, &stopped, |slot| is_untried(state, observed, slot));
+        Some(NodeLoss { instances, ..NodeLoss::default() })
     }
 }
 
@@ -79,7 +81,13 @@ fn observe_without(
     let voters = observed.raft.voters.iter().filter_map(|id| state.node_by_raft_id(*id));
     let left: Vec<&NodeId> =
         voters.map(|(voter, _)| voter).filter(|voter| is_alive(verdicts, voter)).collect();
-    let heir = left.first().filter(|_| left.len() * 2 > observed.raft.voters.len())?;
+    let is_cut = |from: &NodeId, to: &NodeId| {
+        let links = observed.reach.rows.get(from).into_iter().flat_map(|known| &known.row.links);
+        links.filter(|link| link.to == *to).map(|link| link.ok).max() == Some(false)
+    };
+    let count_votes =
+        |heir: &NodeId| left.iter().filter(|voter| !is_cut(heir, voter) && !is_cut(voter, heir)).count();
+    let heir = left.iter().find(|heir| count_votes(heir) * 2 > observed.raft.voters.len())?;
     let mut seen = as_leader(observed);
     seen.nodes.remove(node);
     if seen.me == *node {
@@ -88,12 +96,41 @@ fn observe_without(
     Some(seen)
 }
 
-/// Is there a level for whose every method some other node has the tools?
+/// Is there a level whose every method some other node has the tools for, and did not fail its last test?
 fn can_be_fenced(record: &NodeRecord, seen: &Observed, verdicts: &Verdicts) -> bool {
-    let has_fencer = |method| {
-        seen.nodes.iter().any(|(by, heard)| is_alive(verdicts, by) && has_tools_for(Some(heard), method))
+    let works = |place: (u32, u32), method| {
+        let tests = seen.nodes.values().flat_map(|heard| &heard.report.fencing.tests);
+        let last = tests
+            .filter(|test| test.target == record.facts.node && (test.level, test.method) == place)
+            .max_by_key(|test| test.at);
+        last.is_none_or(|test| test.power.is_ok())
+            && seen
+                .nodes
+                .iter()
+                .any(|(by, heard)| is_alive(verdicts, by) && has_tools_for(Some(heard), method))
     };
-    record.facts.fencing.iter().any(|level| !level.is_empty() && level.iter().all(has_fencer))
+    let mut levels = (0..).zip(&record.facts.fencing).filter(|(_, methods)| !methods.is_empty());
+    record.is_settled()
+        && levels.any(|(level, methods)| (0..).zip(methods).all(|(at, method)| works((level, at), method)))
+}
+
+/// A failover starts the newest version, also of a slot that a failed rollout has left on an older one.
+fn is_untried(state: &State, observed: &Observed, slot: &SlotId) -> bool {
+    let Some((service, own)) = state.services.get(&slot.service).zip(state.slots.get(slot)) else {
+        return false;
+    };
+    let shows_health = |slot: &SlotId, claim: &Claim| {
+        let instance =
+            observed.nodes.get(&claim.node).and_then(|heard| heard.report.slots.get(slot)?.instance.as_ref());
+        claim.version == service.version
+            && instance.is_some_and(|it| it.id.token == claim.token && it.is_healthy())
+    };
+    let is_other = |claim: &Claim| service.spec_of(claim.version).run_digest() != service.spec.run_digest();
+    own.claims.iter().any(|claim| claim.version < service.version && is_other(claim))
+        && !state
+            .slots
+            .range(slot_range(&slot.service))
+            .any(|(slot, record)| record.claims.iter().any(|claim| shows_health(slot, claim)))
 }
 
 fn find_trigger(
@@ -134,6 +171,7 @@ fn list_instances(
     plan: &Plan,
     node: &NodeId,
     stopped: &BTreeMap<SlotId, FailoverTrigger>,
+    is_untried: impl Fn(&SlotId) -> bool,
 ) -> Vec<LostInstance> {
     let wanted = stopped.iter().filter(|(slot, _)| end.is_slot_wanted(slot));
     let mut lost: Vec<_> = wanted
@@ -148,10 +186,19 @@ fn list_instances(
             let leaves_data = spec.state_dir.is_some();
             Some((
                 spec.priority,
-                LostInstance { slot: slot.to_string(), to, obstacle, after: *after, leaves_data },
+                LostInstance {
+                    slot: slot.to_string(),
+                    to,
+                    obstacle,
+                    after: *after,
+                    leaves_data,
+                    is_untried: is_untried(slot),
+                },
             ))
         })
         .collect();
-    lost.sort_by_key(|(priority, instance)| (instance.is_replaced(), Reverse(*priority)));
+    lost.sort_by_key(|(priority, instance)| {
+        (instance.is_replaced(), !instance.leaves_data, Reverse(*priority))
+    });
     lost.into_iter().map(|(_, instance)| instance).collect()
 }

@@ -50,11 +50,28 @@ pub fn preview_commands(
     let known: BTreeMap<&String, Millis> =
         anyway.actions.iter().rev().map(|action| (&action.what, action.after)).collect();
     let sooner = |action: &&ForecastAction| known.get(&action.what).is_none_or(|after| action.after < *after);
-    let waiting = then.waiting.iter().filter(|line| !anyway.waiting.contains(line));
+    // What is in trouble anyway fares a little differently after any change, which says nothing about that change.
+    let is_beside_the_point = |line: &str| {
+        line.split(' ').next().and_then(|word| word.parse::<SlotId>().ok()).is_some_and(|slot| {
+            let (waits, starts) = (
+                |it: &Forecast| it.wait_reasons.contains_key(&slot),
+                |it: &Forecast| it.starts.contains_key(&slot),
+            );
+            let fares_alike = (waits(&anyway), starts(&anyway)) == (waits(&then), starts(&then))
+                && (waits(&then) || starts(&then));
+            fares_alike && !commands.iter().any(|command| is_about(state, command, &slot))
+        })
+    };
+    let waiting =
+        then.waiting.iter().filter(|line| !anyway.waiting.contains(line) && !is_beside_the_point(line));
     let mut preview = Preview {
         revision: state.revision,
         actions: truncate_lines(
-            then.actions.iter().filter(sooner).map(|action| action.to_forecast_item().to_string()),
+            then.actions
+                .iter()
+                .filter(sooner)
+                .filter(|action| !is_beside_the_point(&action.what))
+                .map(|action| action.to_forecast_item().to_string()),
         ),
         waiting: truncate_lines(waiting.cloned()),
         otherwise: anyway.forecast_items(),
@@ -67,6 +84,20 @@ pub fn preview_commands(
         }
     }
     preview
+}
+
+/// Does the command name the slot's service or its node? One of another kind may be about anything.
+fn is_about(state: &State, command: &Command, slot: &SlotId) -> bool {
+    match command {
+        Command::Deploy { spec } => spec.name == slot.service,
+        Command::Scale { service, .. }
+        | Command::Restart { service }
+        | Command::Migrate { slot: SlotId { service, .. }, .. } => *service == slot.service,
+        Command::Drain { node, .. } | Command::Fence { node, .. } => {
+            state.slots.get(slot).is_some_and(|record| record.claims.iter().any(|claim| claim.node == *node))
+        }
+        _ => true,
+    }
 }
 
 /// The instances that lose this node, the most important first, each with where it goes.
@@ -238,8 +269,12 @@ impl Forecast {
     }
 
     fn record_waiting(&mut self, plan: &Plan) {
+        // An operation waits for what its node or its instance waits for: that is said once.
+        let is_operation = |subject: &Subject| matches!(subject, Subject::Operation(_));
+        let is_said =
+            |line| plan.waiting.iter().any(|(other, lines)| !is_operation(other) && lines.contains(line));
         for (subject, lines) in &plan.waiting {
-            for line in lines {
+            for line in lines.iter().filter(|line| !(is_operation(subject) && is_said(line))) {
                 self.waiting.push(format!("{subject} waits: {}", line.cause));
                 if let Subject::Slot(slot) = subject {
                     self.wait_reasons.entry(slot.clone()).or_insert_with(|| line.cause.to_string());

@@ -68,7 +68,7 @@ fn describe_cause(cause: &WaitCause) -> String {
 
 fn describe_evidence(node: &NodeId, then: Option<&NodeId>, holds: bool) -> String {
     let proof = if holds {
-        format!("its claim on {node} is proven ended and is being closed")
+        format!("it is proven stopped on {node}, and starts elsewhere next")
     } else {
         format!("nothing proves yet that it has stopped on {node}")
     };

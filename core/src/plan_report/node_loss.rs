@@ -11,6 +11,8 @@ pub struct NodeLoss {
     pub costs_quorum: bool,
     /// What would stop, the worst off first.
     pub instances: Vec<LostInstance>,
+    /// How many more there are than are listed.
+    pub unlisted: usize,
 }
 
 /// An instance that the death of a node would stop.
@@ -26,6 +28,8 @@ pub struct LostInstance {
     pub after: FailoverTrigger,
     /// Would its state folder stay behind?
     pub leaves_data: bool,
+    /// Would it start in a newer version that is healthy nowhere?
+    pub is_untried: bool,
 }
 
 /// What lets an instance start elsewhere, from the harmless to the one that wakes somebody up.
@@ -47,12 +51,12 @@ pub enum FailoverTrigger {
 impl LostInstance {
     /// Would it run again without anybody's help?
     pub fn is_replaced(&self) -> bool {
-        self.to.is_some() && self.after != FailoverTrigger::Operator
+        self.to.is_some() && !self.is_untried && self.after != FailoverTrigger::Operator
     }
 }
 
 impl NodeLoss {
-    /// Would everything run again without anybody's help?
+    /// Would everything run again without anybody's help, if not with its data?
     pub fn is_survived(&self) -> bool {
         !self.costs_quorum && self.instances.iter().all(LostInstance::is_replaced)
     }

@@ -164,12 +164,13 @@ impl ChangeView {
     /// Nothing for a rollout, which is told with its deployment, and for an operation that is forgotten.
     fn add_operation(&mut self, state: &State, id: OperationId) -> Option<()> {
         let operation = state.operations.get(&id)?;
+        let ending = if operation.ended.is_some() { "ed" } else { "ing" };
         let (what, if_done) = match &operation.kind {
             OperationKind::Rollout(_) => return None,
             OperationKind::Drain(drain) => {
                 self.subject = format!("node {}", drain.node);
                 (
-                    format!("drained {}", drain.node),
+                    format!("drain{ending} {}", drain.node),
                     format!("{} moved", format_count(drain.total as usize, "instance", "instances")),
                 )
             }
@@ -178,12 +179,12 @@ impl ChangeView {
                 let copied =
                     Some(migration.bytes >> 20).filter(|mib| *mib > 0).map(|mib| format!("{mib} MiB copied"));
                 (
-                    format!("moved {} from {}{to}", migration.slot, migration.source),
+                    format!("mov{ending} {} from {}{to}", migration.slot, migration.source),
                     copied.unwrap_or_default(),
                 )
             }
             OperationKind::Fence(fence) => {
-                (format!("fenced {}: {}", fence.node, operation.reason), "proven off".to_owned())
+                (format!("fenc{ending} {}: {}", fence.node, operation.reason), "proven off".to_owned())
             }
         };
         self.what = what;
@@ -244,6 +245,11 @@ impl ChangeView {
             steps.into_iter().filter_map(|(happened, step)| happened.then_some(step)).collect();
         self.what = format!("{lost} was lost{steps}");
         self.outcome = describe_places(&places);
+        if places.keys().any(|slot| {
+            state.services.get(&slot.service).is_some_and(|service| service.spec.state_dir.is_some())
+        }) {
+            self.outcome += &format!("; data stayed on {lost}");
+        }
         self.level = if back.is_some() { Severity::Warning } else { Severity::Critical };
     }
 }

@@ -21,6 +21,8 @@ const MAX_SAMPLES: u64 = GRAPH_SAMPLES[3];
 const SCROLL_SAMPLES: u64 = 15;
 const SAMPLES_PER_PERIOD: u64 = 45;
 const HEALTH_PERIODS: u64 = 20;
+/// A follower that nobody watches gets the loads of the others in turn. One that is older than this leaves a gap.
+const MAX_REPEATED_SAMPLES: u64 = 8;
 /// In a larger cluster the load of an instance is recorded from when somebody first asks for it.
 const MAX_RECORDED_SLOTS: usize = 1_000;
 
@@ -35,20 +37,31 @@ pub struct ClusterHistory {
     periods: BTreeMap<u64, BTreeMap<ServiceName, Severity>>,
     /// The period in which each service was first seen.
     first_seen: BTreeMap<ServiceName, u64>,
+    /// The last heartbeat that came of each node, and with which sample.
+    heartbeats: BTreeMap<NodeId, (u64, u64)>,
+    /// State at the last two samples. A slot that changed since the older one has had no time to start.
+    sampled_revisions: [Revision; 2],
     seen_revision: Option<Revision>,
     tracker: ChangeTracker,
 }
 
 #[derive(Debug, Default)]
-struct LoadSeries(VecDeque<(u32, LoadSample)>);
+struct LoadSeries {
+    samples: VecDeque<(u32, LoadSample)>,
+    /// With which sample it was last asked for.
+    last_wanted: u64,
+}
 
 impl LoadSeries {
     fn add_sample(&mut self, number: u64, cpu: CpuMillis, memory: MemoryMib, network_bps: u64) {
         let narrow = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
-        if self.0.len() as u64 >= MAX_SAMPLES {
-            self.0.pop_front();
+        if self.samples.back().is_some_and(|(last, _)| *last == narrow(number)) {
+            return;
         }
-        self.0.push_back((
+        if self.samples.len() as u64 >= MAX_SAMPLES {
+            self.samples.pop_front();
+        }
+        self.samples.push_back((
             narrow(number),
             LoadSample { cpu: cpu.0, memory: narrow(memory.0), network: narrow(network_bps / 1_024) },
         ));
@@ -56,7 +69,7 @@ impl LoadSeries {
 
     fn samples_between(&self, first: u64, last: u64) -> Vec<Option<LoadSample>> {
         let mut samples = vec![None; (last + 1 - first) as usize];
-        for (number, sample) in self.0.iter().filter(|(number, _)| u64::from(*number) >= first) {
+        for (number, sample) in self.samples.iter().filter(|(number, _)| u64::from(*number) >= first) {
             samples[(u64::from(*number) - first) as usize] = Some(*sample);
         }
         samples
@@ -96,6 +109,12 @@ impl ClusterHistory {
     pub fn record_sample(&mut self, due: BootMs, state: &State, observed: &Observed, verdicts: &Verdicts) {
         let since = due.0.saturating_sub(*self.began_ms.get_or_insert(due.0));
         self.newest = self.newest.max((since + SAMPLE_INTERVAL.0 / 2) / SAMPLE_INTERVAL.0);
+        self.sampled_revisions = [self.sampled_revisions[1], state.revision];
+        self.complete_sample(state, observed, verdicts);
+    }
+
+    /// Adds to the newest sample what has appeared since, so that nothing new is without a graph.
+    pub fn complete_sample(&mut self, state: &State, observed: &Observed, verdicts: &Verdicts) {
         // Without a quorum behind the leader, reports are memories: the history has a gap there.
         if observed.raft.quorum_ack_age.is_some_and(|age| age <= state.cluster.settings.terms.lease) {
             self.record_loads(state, observed, verdicts);
@@ -104,8 +123,18 @@ impl ClusterHistory {
     }
 
     fn record_loads(&mut self, state: &State, observed: &Observed, verdicts: &Verdicts) {
+        let mut stale = BTreeSet::new();
+        self.heartbeats.retain(|node, _| state.nodes.contains_key(node));
         self.nodes.retain(|node, _| state.nodes.contains_key(node));
         for (node, heard) in observed.nodes.iter().filter(|(node, _)| is_heard(observed, verdicts, node)) {
+            let last = self.heartbeats.entry(node.clone()).or_insert((u64::MAX, 0));
+            if last.0 != heard.report.heartbeat || *node == observed.me {
+                *last = (heard.report.heartbeat, self.newest);
+            }
+            if self.newest - last.1 > MAX_REPEATED_SAMPLES {
+                stale.insert(node);
+                continue;
+            }
             let usage = heard.report.usage;
             let network = usage.network_in_bps.saturating_add(usage.network_out_bps);
             self.nodes.entry(node.clone()).or_default().add_sample(
@@ -119,7 +148,13 @@ impl ClusterHistory {
         if state.slots.len() <= MAX_RECORDED_SLOTS {
             state.slots.keys().for_each(|slot| self.begin_series(slot));
         }
-        for (slot, series) in &mut self.slots {
+        let is_stale = |slot| {
+            state
+                .slots
+                .get(slot)
+                .is_some_and(|record| record.claims.iter().any(|claim| stale.contains(&claim.node)))
+        };
+        for (slot, series) in self.slots.iter_mut().filter(|(slot, _)| !is_stale(*slot)) {
             if let Some(InstanceReport { usage, .. }) =
                 heard_instances(state, observed, verdicts, slot).last()
             {
@@ -134,11 +169,12 @@ impl ClusterHistory {
     }
 
     fn begin_series(&mut self, slot: &SlotId) {
-        if !self.slots.contains_key(slot) {
-            if self.slots.len() >= 2 * MAX_RECORDED_SLOTS {
-                self.slots.pop_first();
-            }
-            self.slots.insert(slot.clone(), LoadSeries::default());
+        self.slots.entry(slot.clone()).or_default().last_wanted = self.newest;
+        if self.slots.len() > 2 * MAX_RECORDED_SLOTS
+            && let Some(unwanted) =
+                self.slots.iter().min_by_key(|(_, series)| series.last_wanted).map(|(slot, _)| slot.clone())
+        {
+            self.slots.remove(&unwanted);
         }
     }
 
@@ -170,7 +206,8 @@ impl ClusterHistory {
         let planned = services_in_operations(state);
         for slot in self.tracker.unsteady_slots() {
             if has_failed_for_good(state, slot)
-                || (state.is_slot_wanted(slot) && !is_up_or_coming(state, observed, verdicts, slot, seen))
+                || (state.is_slot_wanted(slot)
+                    && !is_up_or_coming(state, observed, verdicts, slot, self.sampled_revisions[0]))
             {
                 *missing.entry(&slot.service).or_default() += 1;
             }

@@ -40,7 +40,7 @@ fn link(to: &str, ok: bool, since: u64) -> LinkReport {
 }
 
 /// Each node tells whom it reaches; whoever is missing there has been out of reach for so long.
-fn tell(world: &mut World, reach: &[(&str, &[&str])], since: u64) {
+pub fn tell(world: &mut World, reach: &[(&str, &[&str])], since: u64) {
     let all: Vec<String> = world.state.nodes.keys().map(ToString::to_string).collect();
     for (from, reached) in reach {
         let others = all.iter().filter(|other| other != from);

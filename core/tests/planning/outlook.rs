@@ -2,6 +2,7 @@
 
 use quorate_core::command::Command;
 use quorate_core::detect::detect;
+use quorate_core::observation::FenceTest;
 use quorate_core::plan::Planner;
 use quorate_core::units::{CpuMillis, Millis, WallMs};
 use quorate_core::view::{
@@ -92,8 +93,41 @@ fn a_loss_that_needs_an_operator_or_costs_the_quorum_is_not_survived() {
         (loss(&world).instances[0].after, loss(&world).is_survived()),
         (FailoverTrigger::Fencing, true)
     );
+    let test = FenceTest {
+        target: node("n2"),
+        level: 0,
+        method: 0,
+        at: WallMs(1),
+        took: Millis(1),
+        power: Err("no answer".to_owned()),
+    };
+    world.reports("n1", |report| report.fencing.tests.push(test));
+    assert!(!loss(&world).is_survived(), "its device does not work");
     world.lose("n3");
     assert!(loss(&world).costs_quorum);
+}
+
+#[test]
+fn voters_that_do_not_reach_each_other_elect_nobody() {
+    let mut world = with_db_on_n2("");
+    crate::leadership::tell(&mut world, &[("n1", &["n2", "n3"]), ("n2", &["n1"]), ("n3", &["n1"])], 9_000);
+    assert_eq!(
+        ["n1", "n2"].map(|name| forecast(&mut Planner::default(), &world, name).costs_quorum),
+        [true, false]
+    );
+}
+
+#[test]
+fn a_failover_into_a_version_that_is_healthy_nowhere_is_not_called_safe() {
+    let mut world = World::new(&["n1", "n2", "n3"]);
+    for (program, is_safe) in [("good", true), ("broken", false)] {
+        world.ask(world.deploy_whole(&format!(
+            "name: web\nreplicas: 2\nexclusive: false\nspec: {{command: [{program}]}}\n"
+        )));
+        world.sick.extend(["n1", "n2", "n3"].map(node).into_iter().filter(|_| !is_safe));
+        world.settle();
+        assert_eq!(forecast(&mut Planner::default(), &world, &world.at("web/1")).is_survived(), is_safe);
+    }
 }
 
 #[test]

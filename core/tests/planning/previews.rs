@@ -185,3 +185,11 @@ fn a_key_is_removed_when_its_time_ran_out_and_only_if_nobody_put_it_again() {
     assert_eq!(plan_key_expiry(&world.state, &mut clock, BootMs(u64::MAX)), None);
     assert_eq!((clock.next_expiry(), world.state.revision > Revision(0)), (None, true));
 }
+
+#[test]
+fn what_waits_anyway_is_left_out_unless_the_change_is_about_it() {
+    let mut world = World::new(&["n1"]);
+    world.deploy("name: big\nresources: {cpu: 9}\n");
+    assert!(foresee(&world, world.deploy_command("name: web\nresources: {cpu: 1}\n")).waiting.is_empty());
+    assert_eq!(foresee(&world, world.deploy_command("name: big\nresources: {cpu: 8}\n")).waiting.len(), 1);
+}

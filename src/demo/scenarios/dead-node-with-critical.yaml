@@ -2,17 +2,17 @@
 name: dead-node-with-critical
 about: the node of a critical service dies; its service waits for proof, then starts elsewhere
 nodes: 3
-fencing: {delay: 12s}
+fencing: {delay: 25s}
 cast: {dead: runs db}
 steps:
   - after: 5s
     say: the process of $dead is killed
     do: [kill $dead]
     see: >-
-      $dead is lost within seconds; copies that are not exclusive start elsewhere at once; db reads
-      RUNNING-UNCONFIRMED, and `quorate why db` lists what would prove that it ended
-  - after: 18s
-    say: nothing more; fencing has waited for 12 s and comes now
+      $dead is lost within seconds; instances that are not exclusive start elsewhere at once; db reads
+      RUNNING-UNCONFIRMED, and `w` or `quorate why db` lists what would prove that it ended
+  - after: 25s
+    say: nothing more; fencing has waited for 25 s and comes now
     see: the fence device is asked, read back as off, and db starts on another node under a higher token
   - after: 10s
     say: $dead is started again

@@ -9,16 +9,19 @@ use quorate_core::observation::{NodeVerdict, Observed, Verdicts};
 use quorate_core::plan::Planner;
 use quorate_core::settings::ClusterSettings;
 use quorate_core::state::State;
+use quorate_core::units::WallMs;
 use quorate_core::view::{NodeLoss, Outlook};
 
 /// One question begins no further forecast after this; the next question goes on.
 const TIME_PER_QUESTION: Duration = Duration::from_millis(100);
 /// Engines and fence tools come and go without a trace in State, so each forecast is made again after this.
-const MAX_AGE: Duration = Duration::from_secs(30);
+const MAX_AGE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(in crate::node) struct LossForecasts {
     planner: Planner,
+    /// It rests four times as long as it worked, however many cockpits ask.
+    rests_until: Option<Instant>,
     known: BTreeMap<NodeId, (Instant, Arc<NodeLoss>)>,
     /// What they were last made from, and since when that holds.
     source: Option<(ForecastSource, Instant)>,
@@ -30,6 +33,9 @@ struct ForecastSource {
     settings: ClusterSettings,
     voters: Vec<RaftId>,
     doubted: Vec<NodeId>,
+    /// The sides of each trouble between nodes.
+    links: Vec<Vec<Vec<NodeId>>>,
+    last_fence_test: Option<WallMs>,
 }
 
 impl LossForecasts {
@@ -47,6 +53,13 @@ impl LossForecasts {
         let source = ForecastSource {
             tables: [state.nodes.hash(), state.services.hash(), state.slots.hash()],
             settings: state.cluster.settings.clone(),
+            links: verdicts.links.iter().map(|verdict| verdict.sides.clone()).collect(),
+            last_fence_test: observed
+                .nodes
+                .values()
+                .flat_map(|heard| &heard.report.fencing.tests)
+                .map(|test| test.at)
+                .max(),
             voters: observed.raft.voters.clone(),
             doubted: doubted.map(|(node, _)| node.clone()).collect(),
         };
@@ -60,10 +73,12 @@ impl LossForecasts {
             state.nodes.keys().filter(|node| is_alive(node)).map(|node| (made(node), node)).collect();
         due.retain(|(made, _)| made.is_none_or(|made| made < changed || made + MAX_AGE < began));
         due.sort_by_cached_key(|(made, node)| (*made >= Some(changed), !wanted.contains(node), *made));
+        let is_rested = self.rests_until.is_none_or(|until| until <= began);
         for (made, node) in due {
-            if began.elapsed() < TIME_PER_QUESTION {
+            if is_rested && began.elapsed() < TIME_PER_QUESTION {
                 let loss = self.planner.forecast_loss(state, observed, verdicts, node);
                 self.known.extend(loss.map(|loss| (node.clone(), (began, Arc::new(loss)))));
+                self.rests_until = Some(began + began.elapsed() * 5);
             } else if made < Some(changed) {
                 outlook.outdated_losses.push(node.clone());
             }
@@ -71,7 +86,11 @@ impl LossForecasts {
         outlook.outdated_losses.sort();
         for (node, (_, loss)) in &self.known {
             let worst = || {
-                Arc::new(NodeLoss { instances: loss.instances.iter().take(1).cloned().collect(), ..**loss })
+                Arc::new(NodeLoss {
+                    instances: loss.instances.iter().take(1).cloned().collect(),
+                    unlisted: loss.instances.len().saturating_sub(1),
+                    ..**loss
+                })
             };
             outlook.losses.insert(node.clone(), if wanted.contains(node) { loss.clone() } else { worst() });
         }

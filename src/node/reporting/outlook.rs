@@ -34,7 +34,7 @@ pub(in crate::node) async fn record_history(context: Arc<NodeContext>) {
     }
 }
 
-/// Questions take turns, so that many cockpits cost no more than one core.
+/// Questions take turns.
 pub(in crate::node) async fn build_outlook(
     context: Arc<NodeContext>,
     query: OutlookQuery,
@@ -43,8 +43,12 @@ pub(in crate::node) async fn build_outlook(
     let build = move || {
         let state = context.applied_state();
         let observed = context.observe_cluster(&state, context.now());
+        let verdicts = detect(&observed, &state);
+        if state.slots.len() <= MAX_INLINE_SLOTS {
+            lock(&context.history).complete_sample(&state, &observed, &verdicts);
+        }
         let mut outlook = lock(&context.history).look_back(&query);
-        forecasts.complete_outlook(&mut outlook, &query.nodes, &state, &observed, &detect(&observed, &state));
+        forecasts.complete_outlook(&mut outlook, &query.nodes, &state, &observed, &verdicts);
         outlook
     };
     tokio::task::spawn_blocking(build).await.map_err(|_| SubmitError::Stopping)

@@ -119,7 +119,10 @@ fn ask_confirmation_with(
     if let Some(view) = &app.view {
         dialog.expected_revision = Some(view.revision);
         dialog = dialog.with_section("IF YOU DO NOTHING", forecast_lines(view, about, age));
-        if !view.standing.quorum {
+        let is_write = |action: &ConfirmedAction| {
+            !matches!(action, ConfirmedAction::Demo(..) | ConfirmedAction::Leave | ConfirmedAction::StopNode)
+        };
+        if !view.standing.quorum && dialog.actions.iter().any(is_write) {
             let text = format!("no quorum from here: this will be refused ({})", view.standing.sentence);
             dialog.sections.insert(0, ("".into(), vec![(text, TextRole::Critical)]));
         }
@@ -187,7 +190,7 @@ fn ask_cancel(app: &mut App, by: Chord) {
 
 fn ask_quit(app: &mut App, by: Chord) {
     let here = match &app.view {
-        Some(view) => instances_on(view, &view.me).len(),
+        Some(view) => instances_on(view, app.first_node.as_ref().unwrap_or(&view.me)).len(),
         None => 0,
     };
     let all = app.settings.leaving_ends_all;
@@ -196,7 +199,8 @@ fn ask_quit(app: &mut App, by: Chord) {
         "all nodes and services of the demo end, nothing is left".to_owned()
     } else {
         format!(
-            "{} run on until their deadlines; to move them, drain this node before",
+            "on {}: {} run on until their deadlines; to move them, drain it before",
+            app.first_node.as_ref().map_or("this node", NodeId::as_str),
             format::count_noun(here, "instance")
         )
     };
@@ -229,6 +233,7 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
     {
         // Kept until it is accepted, so that a refusal costs no typing.
         app.draft_spec = Some(editor.text());
+        app.awaited_service = editor.parsed.iter().flatten().next().map(|spec| spec.name.clone());
     }
     // The answer that it was begun from would hide what follows.
     app.popups.pop_if(|popup| matches!(popup, Popup::Why(_)));

@@ -78,7 +78,9 @@ pub(super) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitReque
     let drains = !on && nodes.iter().any(|node| is_draining(app, node));
     let title = if on { "CORDON" } else { "UNCORDON" };
     let dialog = Dialog::new(title, Confirmation::PressY, by, actions);
-    if nodes.len() > 1 || drains || by == Chord::ENTER {
+    // The top row of events and changes is another one at any moment.
+    let is_plain = app.focused_table().is_none_or(|table| !table.id.is_newest_first());
+    if nodes.len() > 1 || drains || by == Chord::ENTER || !is_plain {
         let about: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         ask_confirmation(
             app,
@@ -238,14 +240,16 @@ pub(super) fn control_demo_nodes(app: &mut App, action: DemoAction, by: Chord) -
     for node in
         nodes.iter().filter_map(|name| view.nodes.get(name)).filter(|_| confirmation == Confirmation::PressY)
     {
-        dialog = dialog.with_section("BLAST RADIUS", impact_lines(&view, node));
+        dialog = dialog
+            .with_section("BLAST RADIUS", impact_lines(&view, node))
+            .with_section("THEN", crate::loss_text::describe_loss(&app.outlook, &node.name));
     }
     let about: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let undo = match action {
         DemoAction::Freeze => "K t thaws it; once the cluster has fenced it, K r starts it again",
         DemoAction::Cut => "K h connects it again; once the cluster has fenced it, K r starts it again",
         DemoAction::Kill => "K r starts it again",
-        DemoAction::Thaw | DemoAction::Heal | DemoAction::Restart => "K has the faults",
+        DemoAction::Thaw | DemoAction::Heal | DemoAction::Restart => "none is needed",
     };
     ask_confirmation(app, dialog, &about, undo);
     Vec::new()

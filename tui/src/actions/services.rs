@@ -156,7 +156,9 @@ pub(crate) fn ask_migrate(app: &mut App, slot: SlotId, from: Option<NodeId>, to:
     if let Some(s) = app.find_service(&slot.service) {
         let how = match (&s.spec.state_dir, s.exclusive) {
             (Some(dir), _) => {
-                format!("its state ({dir}) is copied first; it stops here before it starts there")
+                format!(
+                    "its state ({dir}) is copied, and again once it has stopped: it is down for that second copy"
+                )
             }
             (None, true) => "it stops here before it starts there".to_owned(),
             (None, false) => "it has no state to copy".to_owned(),

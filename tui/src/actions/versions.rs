@@ -1,4 +1,5 @@
-//! Going back to an earlier version of a service: its spec is deployed again, with today's number of instances.
+//! Going back to an earlier version of a service: its spec is deployed again, with today's number of instances
+//! unless that number is all that differs.
 
 use std::sync::Arc;
 
@@ -16,8 +17,10 @@ use crate::theme::TextRole;
 
 /// What going back to a version would deploy, unless that is what runs.
 fn restored_spec(service: &ServiceView, version: &VersionView) -> Option<ServiceSpec> {
-    let spec = ServiceSpec { replicas: service.spec.replicas, ..(**version.spec.as_ref()?).clone() };
-    (spec != *service.spec).then_some(spec)
+    let then = version.spec.as_deref()?;
+    [ServiceSpec { replicas: service.spec.replicas, ..then.clone() }, then.clone()]
+        .into_iter()
+        .find(|spec| *spec != *service.spec)
 }
 
 /// The versions that differ from today's, newest first.
@@ -62,13 +65,14 @@ pub(super) fn pick_version(app: &mut App, by: Chord) {
     ) {
         (Some(version), _) | (None, &[version]) => ask_rollback(app, &service, version, by),
         _ => Picker::of_versions(&service)
-            .open_or_say(app, &format!("{} has no earlier version that differs", service.name)),
+            .open_or_say(app, &format!("this node tells of no earlier spec of {}", service.name)),
     }
 }
 
 pub(crate) fn ask_rollback(app: &mut App, service: &ServiceView, version: &VersionView, by: Chord) {
     let Some(spec) = restored_spec(service, version) else { return };
-    let what = format!("deploy {} as it was in version {}", service.name, version.version);
+    let starts = if service.stopped { ", and start it" } else { "" };
+    let what = format!("deploy {} as it was in version {}{starts}", service.name, version.version);
     let action = command_action(what, Command::Deploy { spec: Arc::new(spec) });
     let dialog = Dialog::new(format!("ROLL BACK {}", service.name), Confirmation::PressY, by, vec![action]);
     let undo =

@@ -324,7 +324,7 @@ fn push_labelled(
 
 /// The rows at the bottom that the dialog of a move on the board takes.
 pub(crate) fn docked_height(screen_height: u16) -> u16 {
-    (screen_height / 2).min(15)
+    (screen_height / 2).min(12)
 }
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dialog) {
@@ -396,6 +396,9 @@ fn draw_foot(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dialog) {
         Some(ms) => {
             let left = format::time_left(ms);
             canvas.styled_span(format!(": yes, do it (armed for {left})     "), TextRole::Critical)
+        }
+        None if dialog.confirmation == Confirmation::TypeNameAndReason => {
+            canvas.styled_span(" works once name and reason are typed     ", TextRole::Dim)
         }
         None => canvas.styled_span(" works once armed     ", TextRole::Dim),
     });

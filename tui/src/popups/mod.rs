@@ -16,9 +16,10 @@ use crossterm::event::{KeyCode, KeyEvent};
 use ratatui::layout::Rect;
 
 use crate::app::App;
-use crate::canvas::Canvas;
+use crate::canvas::{Canvas, split_top};
 use crate::keymap::Chord;
 use crate::msg::{CockpitRequest, PlanPreview};
+use crate::theme::TextRole;
 
 /// One popup.
 #[derive(Debug)]
@@ -86,6 +87,13 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     for popup in &app.popups {
         canvas.cursor = None;
         canvas.click_areas.clear();
+        // What lies behind a box steps back, but for the verdict.
+        if !matches!(popup, Popup::Prompt(_))
+            && !matches!(popup, Popup::Dialog(dialog) if dialog.board_move.is_some())
+            && canvas.theme.has_shades()
+        {
+            canvas.restyle_area(split_top(area, 3).1, TextRole::Rule);
+        }
         match popup {
             Popup::Why(why) => why::draw(canvas, area, app, why),
             Popup::Help(help) => help::draw(canvas, area, app, help),

@@ -18,9 +18,10 @@ use crate::mouse::ClickTarget;
 use crate::msg::CockpitRequest;
 use crate::popups::Popup;
 use crate::rows::{RowSubject, TableRow, instances, level_role, nodes, operations};
+use crate::table_model::TableId;
 use crate::target;
 use crate::theme::TextRole;
-use crate::{navigation, update};
+use crate::update;
 
 /// What a choice leads to.
 #[derive(Debug, Clone)]
@@ -33,7 +34,7 @@ enum PickedAction {
     AskAboutNode(UiCommand, NodeId),
     Run(UiCommand, RowSubject),
     RollBack(ServiceName, VersionView),
-    Sort(Option<usize>),
+    Sort(TableId, Option<usize>),
 }
 
 /// One of the choices.
@@ -71,8 +72,8 @@ pub(crate) fn list_subjects(app: &App, cmd: UiCommand) -> Vec<RowSubject> {
     subjects
 }
 
-/// Asks what a command is about. On a link that is one of its ends.
-pub(crate) fn ask_for_subject(app: &mut App, cmd: UiCommand) {
+/// Asks what a command is about, unless only one thing can be meant. On a link that is one of its ends.
+pub(crate) fn ask_for_subject(app: &mut App, cmd: UiCommand) -> Vec<CockpitRequest> {
     let mut subjects = list_subjects(app, cmd);
     if let Some(TableRow::Link(link)) = app.current_row() {
         subjects.retain(
@@ -82,17 +83,27 @@ pub(crate) fn ask_for_subject(app: &mut App, cmd: UiCommand) {
     let entry = commands::entry_of(cmd);
     let verb = entry.typed_name().trim_start_matches("demo-");
     let kind = if entry.needs_node() { "node" } else { "one" };
-    let mut picker =
-        Picker::of_subjects(app, format!("{} which {kind}", verb.to_uppercase()), cmd, &subjects);
-    let near = app.board.cursor.node.clone().filter(|_| app.is_on_board()).map(RowSubject::Node);
     let is_repair = matches!(cmd, UiCommand::DemoRestart | UiCommand::DemoThaw | UiCommand::DemoHeal);
-    let likely = if is_repair { app.alerts.first() } else { near.as_ref() };
-    picker.selected = subjects.iter().position(|subject| Some(subject) == likely).unwrap_or(0);
+    let column = app.board.cursor.node.as_ref().filter(|_| app.is_on_board() && !app.board.is_on_group());
+    let is_likely = |subject: &RowSubject| match subject {
+        RowSubject::Node(name) if is_repair => app.find_node(name).is_some_and(|node| {
+            node.state != NodeState::Alive || !node.observed || (node.isolated && cmd == UiCommand::DemoHeal)
+        }),
+        RowSubject::Node(name) => Some(name) == column,
+        _ => false,
+    };
+    if subjects.iter().any(is_likely) {
+        subjects.retain(is_likely);
+    }
+    if let [only] = &subjects[..] {
+        return update::run_on_subject(app, cmd, only.clone());
+    }
     let has_quorum = app.view.as_ref().is_some_and(|view| view.standing.quorum);
-    picker.open_or_say(
-        app,
-        &if has_quorum { format!("{verb} fits no {kind} now") } else { format!("cannot {verb}: no quorum") },
-    );
+    let if_none =
+        if has_quorum { format!("{verb} fits no {kind} now") } else { format!("cannot {verb}: no quorum") };
+    Picker::of_subjects(app, format!("{} which {kind}", verb.to_uppercase()), cmd, &subjects)
+        .open_or_say(app, &if_none);
+    Vec::new()
 }
 
 /// Its name, how bad it is, and its state in a few words.
@@ -149,17 +160,19 @@ impl Picker {
     }
 
     pub fn of_columns(app: &App) -> Picker {
-        let choice = |name: &str, column| PickerChoice {
+        let choice = |table: TableId, name: &str, column| PickerChoice {
             name: name.to_lowercase(),
             level: Severity::Ok,
             text: String::new(),
-            action: PickedAction::Sort(column),
+            action: PickedAction::Sort(table, column),
         };
         let choices = app.focused_table().into_iter().flat_map(|table| {
             let heads = table.id.row_kind().column_headers().into_iter().enumerate();
-            heads
-                .map(|(column, head)| choice(head.title, Some(column)))
-                .chain([choice("default order", None)])
+            heads.map(|(column, head)| choice(table.id, head.title, Some(column))).chain([choice(
+                table.id,
+                "default order",
+                None,
+            )])
         });
         Picker { title: "SORT by".to_owned(), choices: choices.collect(), selected: 0 }
     }
@@ -297,7 +310,10 @@ fn run_picked(app: &mut App, next: PickedAction) -> Vec<CockpitRequest> {
             return actions::ask_about_node(app, cmd, &node, Chord::ENTER);
         }
         PickedAction::Run(cmd, subject) => return update::run_on_subject(app, cmd, subject),
-        PickedAction::Sort(column) => navigation::change_table(app, |table| table.sort_by_column(column)),
+        PickedAction::Sort(table, column) => {
+            app.table_mut(table).sort_by_column(column);
+            app.refresh_tables();
+        }
         PickedAction::RollBack(name, version) => {
             if let Some(service) = app.find_service(&name).cloned() {
                 actions::ask_rollback(app, &service, &version, Chord::ENTER);

@@ -37,7 +37,7 @@ const REMEDIES: [(UiCommand, &str); 9] = [
     (UiCommand::Edit, "change what it runs or needs; you see the plan first"),
     (UiCommand::Scale, "want fewer instances, or more"),
     (UiCommand::Cancel, "stops it, and undoes what can be undone"),
-    (UiCommand::Fence, "safe: powers the node off, and proves it"),
+    (UiCommand::Fence, "powers the whole node off; nothing runs twice"),
     (UiCommand::Attest, "your word: if you are wrong, a service runs twice"),
     (UiCommand::ShowLogs, "see what it printed"),
 ];
@@ -50,7 +50,13 @@ fn available_remedies(app: &App, subject: &RowSubject) -> Vec<(UiCommand, &'stat
             UiCommand::Fence | UiCommand::Attest => !well,
             // Another spec frees nothing that is blocked.
             UiCommand::Edit | UiCommand::Scale | UiCommand::Rollback => !well && context & BLOCKED == 0,
-            UiCommand::ShowLogs => context & BLOCKED == 0,
+            UiCommand::ShowLogs => {
+                context & BLOCKED == 0
+                    && app
+                        .instances_under(subject)
+                        .iter()
+                        .any(|it| it.node.is_some() || it.finished.is_some())
+            }
             _ => true,
         };
         helps && commands::entry_of(*cmd).is_available_in(context) && app.can_run_on(*cmd, subject)
@@ -115,7 +121,15 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, why: &WhyPopu
     let (text, foot) = split_bottom(inner, foot_height);
     canvas.draw_lines(text, &lines, why.scroll);
     let (ways, keys) = split_bottom(foot, 1);
-    canvas.draw_text(ways, 0, "WHAT YOU CAN DO", TextRole::Title);
+    let mut blocking = app
+        .target_nodes(&why.subject)
+        .into_iter()
+        .filter(|_| app.view.as_ref().is_some_and(|view| view.standing.quorum));
+    let wait = blocking.find_map(|node| {
+        let left = app.find_node(&node)?.fencing.expected_ms?.saturating_sub(app.view_age_ms());
+        Some(format!(", or just wait: {node} is fenced by itself in {}", format::time_span(left + 999)))
+    });
+    canvas.draw_text(ways, 0, &format!("WHAT YOU CAN DO{}", wait.unwrap_or_default()), TextRole::Title);
     for (row, (number, (cmd, cost))) in ways.rows().skip(1).zip((1..).zip(remedies)) {
         let line = Line::from(vec![
             canvas.styled_span(format!("  {number}  {} ", app.keymap.name_key(cmd)), key_role(cmd)),
@@ -163,13 +177,9 @@ pub(crate) fn answer_lines(app: &App, subject: &RowSubject, width: usize) -> Vec
     if let RowSubject::Node(node) = subject
         && app.view.as_ref().is_some_and(|view| view.standing.quorum)
     {
-        push_section(
-            &mut lines,
-            &app.theme,
-            width,
-            "IF IT DIED NOW",
-            &loss_text::describe_loss(&app.outlook, node),
-        );
+        let mut loss = loss_text::describe_loss(&app.outlook, node);
+        loss.extend(app.queries.outlook_error.iter().map(|why| (format!("not known: {why}"), TextRole::Dim)));
+        push_section(&mut lines, &app.theme, width, "IF IT DIED NOW", &loss);
     }
     lines
 }

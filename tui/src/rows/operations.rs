@@ -1,6 +1,9 @@
 //! The columns of operations: how far they are, what blocks them, when they end.
 
-use quorate_core::view::{OperationKindView, OperationView, Severity, operator_name};
+use quorate_core::ids::{ServiceName, Version};
+use quorate_core::view::{
+    ClusterView, OperationKindView, OperationView, ServiceView, Severity, operator_name,
+};
 
 use super::{Cell, CellContext, Column, ascending_key, descending_key, number_column, text_column, text_key};
 use crate::format;
@@ -41,9 +44,39 @@ pub(crate) fn is_running(o: &OperationView) -> bool {
     o.result.is_none()
 }
 
-/// Does it wait for something else than its own next step? A move that has its target copies, stops and starts.
-fn is_held_up(o: &OperationView) -> bool {
-    !o.blocked.is_empty() && (o.kind != OperationKindView::Migration || o.phase == "planned")
+/// Does it wait for something else than its own next step?
+fn is_held_up(o: &OperationView, view: &ClusterView) -> bool {
+    let is_moving = |o: &OperationView| is_running(o) && o.phase != "planned";
+    is_running(o)
+        && !o.blocked.is_empty()
+        && match o.kind {
+            OperationKindView::Migration => !is_moving(o),
+            OperationKindView::Drain => {
+                !view.operations.values().any(|child| child.parent == Some(o.id) && is_moving(child))
+            }
+            OperationKindView::Rollout => {
+                service_of(o, view).is_some_and(|service| service.verdict.level >= Severity::Warning)
+            }
+            OperationKindView::Fence => true,
+        }
+}
+
+fn service_of<'a>(o: &OperationView, view: &'a ClusterView) -> Option<&'a ServiceView> {
+    view.services.get(&o.target.parse::<ServiceName>().ok()?).map(AsRef::as_ref)
+}
+
+/// A rollout is cancelled by deploying the spec before it again: the version that this spec was.
+fn restored_version(o: &OperationView, view: &ClusterView) -> Option<Version> {
+    let versions = &service_of(o, view)
+        .filter(|_| o.kind == OperationKindView::Rollout && phase_name(o) == "stopped")?
+        .versions;
+    let next =
+        versions.iter().find(|version| Some(version.at) == o.ended_at && version.cause != "restart")?;
+    versions
+        .iter()
+        .find(|version| version.at < o.begun_at)
+        .filter(|before| before.spec == next.spec)
+        .map(|before| before.version)
 }
 
 /// Its phase, or how it ended.
@@ -63,7 +96,6 @@ fn time_taken_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
 
 pub(crate) fn alert_level(o: &OperationView) -> Severity {
     match &o.result {
-        None if is_held_up(o) => Severity::Warning,
         None => Severity::Notice,
         Some(result) if result == "done" => Severity::Ok,
         Some(result) if result.starts_with("failed") => Severity::Critical,
@@ -102,14 +134,11 @@ fn target_cell(o: &OperationView, _: &CellContext<'_>) -> Cell {
 }
 
 fn phase_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
-    let stuck =
-        !o.blocked.is_empty() && is_running(o) && o.done >= o.total.saturating_sub(o.blocked.len() as u64);
-    super::level_cell(
-        if stuck && is_held_up(o) { "BLOCKED" } else { phase_name(o) },
-        alert_level(o),
-        true,
-        ctx,
-    )
+    match restored_version(o, ctx.view) {
+        Some(_) => super::level_cell("cancelled", Severity::Notice, true, ctx),
+        None if is_held_up(o, ctx.view) => super::level_cell("BLOCKED", Severity::Warning, true, ctx),
+        None => super::level_cell(phase_name(o), alert_level(o), true, ctx),
+    }
 }
 
 fn progress_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
@@ -147,7 +176,8 @@ pub(crate) fn note_text(o: &OperationView) -> String {
     }
 }
 
-fn note_cell(o: &OperationView, _: &CellContext<'_>) -> Cell {
-    let role = if !is_held_up(o) || !is_running(o) { TextRole::Dim } else { TextRole::Warning };
-    Cell::new(note_text(o), role)
+fn note_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
+    let text = restored_version(o, ctx.view)
+        .map_or_else(|| note_text(o), |version| format!("back to the spec of version {version}"));
+    Cell::new(text, if is_held_up(o, ctx.view) { TextRole::Warning } else { TextRole::Dim })
 }

@@ -15,7 +15,7 @@ pub(crate) const COLUMNS: &[Column<ServiceView>] = &[
     text_column("STATE", 11, 0, state_cell, |s| descending_key(alert_level(s) as u64)),
     text_column(
         "SERVICE",
-        16,
+        12,
         0,
         |s, _| Cell::new(s.name.to_string(), TextRole::Title),
         |s| text_key(&s.name),

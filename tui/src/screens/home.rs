@@ -4,7 +4,7 @@ use quorate_core::view::ClusterView;
 use ratatui::layout::Rect;
 
 use super::draw_table_pane;
-use crate::app::App;
+use crate::app::{App, Pane};
 use crate::canvas::{Canvas, split_bottom, split_top};
 use crate::popups::{Popup, dialog};
 use crate::table_model::TableId;
@@ -25,7 +25,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let most = if moving.is_some() || app.is_wide || area.height < 16 {
         area.height
     } else {
-        area.height - (area.height * 2 / 5).max(8)
+        area.height - (area.height / 3).max(6)
     };
     let (board, rest) = split_top(area, wanted.min(most));
     grid.draw(canvas, board);
@@ -41,7 +41,15 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     details::draw(canvas, selected, app, ctx);
     // What is under way takes its rows from the changes, so that nothing above moves.
     let running = app.count_rows(TableId::Running);
-    let (under_way, changes) = split_top(rest, if running == 0 { 0 } else { running + 2 });
+    let (under_way, changes) = split_top(
+        rest,
+        if running == 0 || (app.focused_pane() == Pane::Table(TableId::Changes) && rest.height < running + 5)
+        {
+            0
+        } else {
+            running + 2
+        },
+    );
     draw_table_pane(canvas, under_way, app, ctx, TableId::Running, "UNDER WAY", "");
     if changes.height > 1 {
         draw_table_pane(

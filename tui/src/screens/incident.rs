@@ -168,7 +168,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     }
     let ctx = app.cell_context(view);
     let nodes = PaneRows {
-        least: app.count_rows(TableId::TopNodes).clamp(1, 3) + 2,
+        least: app.count_rows(TableId::TopNodes).clamp(1, if app.size.1 >= ROOMY_HEIGHT { 5 } else { 3 }) + 2,
         ..pane_rows(app.count_rows(TableId::TopNodes), 3, 9)
     };
     let nodes = PaneRows { most: nodes.most.max(nodes.least), ..nodes };

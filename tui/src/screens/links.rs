@@ -109,15 +109,15 @@ pub(crate) fn describe_verdict(verdict: &LinkVerdictView, view: &ClusterView, ag
         return format!("{node} is {state} for {}{witnesses}", format::time_span(since + age_ms));
     }
     let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(" ");
-    let sides: Vec<String> = verdict.sides.iter().map(|side| format!("{{{}}}", list(side))).collect();
+    let sides: Vec<String> = verdict.sides.iter().map(|side| list(side)).collect();
     let segment = verdict.segment.as_ref().map_or_else(String::new, |name| format!(" on {name}"));
     let since = format::time_span(verdict.since_ms.saturating_add(age_ms));
     let kind = verdict.kind.replace('_', " ").to_uppercase();
     let accusers = match verdict.accusers.len() {
         0 => String::new(),
-        _ => format!("; seen by {}", list(&verdict.accusers)),
+        _ => format!(" (seen by {})", format::name_some(&verdict.accusers)),
     };
-    format!("{kind}{segment} {} for {since}{accusers}", sides.join(" | "))
+    format!("{kind}{segment} for {since}: {}{accusers}", sides.join(" against "))
 }
 
 fn arbiter_lines(canvas: &Canvas<'_>, view: &ClusterView, age_ms: u64) -> Vec<Line<'static>> {

@@ -2,7 +2,7 @@
 
 use quorate_core::view::{ClusterView, NodeView, Severity};
 use ratatui::layout::Rect;
-use ratatui::text::Line;
+use ratatui::text::{Line, Span};
 
 use super::draw_table_with_details;
 use crate::app::App;
@@ -93,6 +93,10 @@ fn draw_card(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
         .filter_map(|key| app.find_instance(key))
     {
         let (text, role) = board_grid::instance_label(&instance.slot, instance, ctx);
+        if spans.iter().map(Span::width).sum::<usize>() + text.len() + 4 > usize::from(area.width) {
+            spans.push(canvas.styled_span(format!(" {}", canvas.glyphs().cut), TextRole::Dim));
+            break;
+        }
         spans.push(canvas.styled_span(format!("  {text}"), role));
     }
     canvas.draw_line(bottom, 0, &Line::from(spans));

@@ -14,7 +14,12 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     canvas.draw_text(
         inner,
         0,
-        &format!("term {}, recovery epoch {}; {}", standing.term, view.cluster.epoch, standing.sentence),
+        &format!(
+            "term {}, recovery epoch {}; {}",
+            standing.term,
+            view.cluster.epoch,
+            standing.sentence.split(';').next().unwrap_or_default()
+        ),
         TextRole::Base,
     );
     let progress = match log.last {

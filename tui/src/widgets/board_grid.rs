@@ -205,8 +205,7 @@ impl BoardGrid<'_> {
                 }
                 Some(Some(loss)) => loss_text::summarize_loss(loss, canvas.glyphs()),
             };
-        let is_outdated =
-            members.iter().any(|node| outlook.outdated_losses.binary_search(&node.name).is_ok());
+        let is_outdated = members.iter().any(|node| loss_text::is_outdated(outlook, &node.name));
         if (is_outdated || !self.ctx.certain) && role != TextRole::Inferred {
             return canvas.draw_text(
                 area,
@@ -262,7 +261,7 @@ impl BoardGrid<'_> {
             self.column_area(row, board.columns.len()),
             0,
             &format!("{:>5}", count.text),
-            count.role,
+            if count.role == TextRole::Base { TextRole::Dim } else { count.role },
         );
         let hour = self.app.outlook.health.get(&service.name).into_iter().flatten();
         for (cell, (mark, role)) in

@@ -169,15 +169,17 @@ fn describe_instances(
             }
             level => (instance.why.verdict.clone(), level_role(level)),
         });
-        let fate =
-            app.outlook.losses.get(node).filter(|_| ctx.certain && shown.len() <= 2).and_then(|loss| {
-                match loss.costs_quorum {
-                    true => Some((loss_text::QUORUM_LOSS.to_owned(), TextRole::Warning)),
-                    false => Some(loss_text::describe_fate(
-                        loss.instances.iter().find(|lost| lost.slot == instance.slot)?,
-                        node,
-                    )),
-                }
+        let fate = app
+            .outlook
+            .losses
+            .get(node)
+            .filter(|_| ctx.certain && shown.len() <= 2 && !loss_text::is_outdated(&app.outlook, node))
+            .and_then(|loss| match loss.costs_quorum {
+                true => Some((loss_text::QUORUM_LOSS.to_owned(), TextRole::Warning)),
+                false => Some(loss_text::describe_fate(
+                    loss.instances.iter().find(|lost| lost.slot == instance.slot)?,
+                    node,
+                )),
             });
         sentences.extend(fate.map(|(fate, role)| {
             (format!("if {node} dies: {fate}"), if role == TextRole::Base { TextRole::Notice } else { role })

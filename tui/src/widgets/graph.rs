@@ -86,17 +86,24 @@ impl LoadGraph {
 
     /// Of a host, or of several together. Without a history it shows the present alone.
     pub fn of_nodes(outlook: &Outlook, kind: LoadKind, nodes: &[&NodeView]) -> LoadGraph {
-        let usages = nodes.iter().filter(|node| node.observed).map(|node| node.resources.usage).map(
-            |usage| match kind {
+        let usages = nodes
+            .iter()
+            .filter(|node| node.observed || nodes.len() == 1)
+            .map(|node| node.resources.usage)
+            .map(|usage| match kind {
                 LoadKind::Cpu => (u64::from(usage.cpu_used.0), u64::from(usage.cpu_total.0)),
                 LoadKind::Memory => (usage.memory_used.0, usage.memory_total.0),
                 LoadKind::Network => (usage.network_in_bps.saturating_add(usage.network_out_bps) >> 10, 0),
-            },
-        );
+            });
         let (now, limit) = usages.reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1)).unzip();
         match nodes.first().filter(|_| nodes.len() == 1).and_then(|node| outlook.node_loads.get(&node.name)) {
             Some(series) => LoadGraph::of_series(outlook, kind, &[series], limit.unwrap_or(0)),
-            None => LoadGraph { kind, values: vec![now], room: 1, limit: limit.unwrap_or(0) },
+            None => LoadGraph {
+                kind,
+                values: vec![now.filter(|_| nodes.iter().any(|node| node.observed))],
+                room: 1,
+                limit: limit.unwrap_or(0),
+            },
         }
     }
 

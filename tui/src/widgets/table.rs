@@ -151,7 +151,7 @@ fn lay_out_columns(
             (*width, *rest) = (*width + more, *rest - more);
         }
     }
-    shown.retain(|(column, _)| *column != last || least_rest > 0);
+    shown.retain(|(column, width)| *column != last || (least_rest > 0 && *width >= least_rest.min(12)));
     (heads, shown)
 }
 
@@ -230,7 +230,8 @@ fn min_rest_width(kind: RowKind) -> u16 {
         RowKind::Nodes | RowKind::Services | RowKind::Instances | RowKind::Fencing => 30,
         RowKind::Events => 44,
         RowKind::Countdowns | RowKind::Changes => 22,
-        RowKind::Operations | RowKind::Links => 12,
+        RowKind::Operations => 24,
+        RowKind::Links => 12,
     }
 }
 
@@ -238,11 +239,9 @@ fn min_rest_width(kind: RowKind) -> u16 {
 fn shorten_titles(heads: &[ColumnHeader], kind: RowKind) -> Vec<ColumnHeader> {
     let shorten = |head: &ColumnHeader| {
         let (title, width) = match head.title {
-            "INSTANCES" if kind == RowKind::Nodes => ("INST", 4),
-            "INSTANCES" => ("INST", 6),
+            "INSTANCES" if kind == RowKind::Nodes => ("RUNS", 4),
+            "INSTANCES" => ("READY", 6),
             "LAST SEEN" => ("SEEN", 6),
-            "SCHEDULABLE" => ("SCHED", 8),
-            "EXCLUSIVE" => ("EXCL", 4),
             _ => (head.title, head.width),
         };
         ColumnHeader { title, width, ..*head }
@@ -302,7 +301,7 @@ mod tests {
         let titles = |heads: &[ColumnHeader], width: u16| -> Vec<&str> {
             fit_columns(heads, width, 30).iter().map(|(at, _)| heads[*at].title).collect()
         };
-        assert_eq!(titles(&narrow, 65), ["STATE", "NODE", "RAFT", "INST", "WHY"]);
+        assert_eq!(titles(&narrow, 65), ["STATE", "NODE", "RAFT", "RUNS", "WHY"]);
         assert_eq!(titles(&heads, 65), ["STATE", "NODE", "RAFT", "WHY"]);
     }
 

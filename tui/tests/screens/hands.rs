@@ -187,3 +187,18 @@ fn plain_lines_have_the_words_of_the_screen_and_no_drawing() {
         cockpit.press("W");
     }
 }
+
+#[test]
+fn a_column_is_sorted_in_the_table_it_was_picked_for() {
+    let mut cockpit = Keys::over(fixtures::drain(), 120, 35);
+    cockpit.all(&["tab", "o"]).take(Msg::View(Arc::new(healthy())));
+    cockpit.press("9").take(Msg::View(Arc::new(fixtures::drain())));
+    assert_shows(&cockpit, &["by took"]);
+}
+
+#[test]
+fn starting_a_node_of_the_demo_needs_no_quorum() {
+    let mut cockpit = Keys::over(fixtures::no_quorum(), 120, 35);
+    assert_shows(cockpit.all(&[":", "type:restart n1", "enter"]), &["restart node n1"]);
+    assert!(!cockpit.screen().contains("will be refused"));
+}
