@@ -61,7 +61,22 @@ impl<'a> Canvas<'a> {
     /// Writes one line into row `row` of an area, cut at its right edge.
     pub fn draw_line(&mut self, area: Rect, row: u16, line: &Line<'_>) {
         let Some(row) = row_area(area.intersection(self.buf.area), row) else { return };
-        self.buf.set_line(row.x, row.y, line, row.width);
+        let mut x = row.x;
+        for span in &line.spans {
+            let (style, room) = (line.style.patch(span.style), usize::from(row.right() - x));
+            // Nearly all text needs no search for graphemes, which would be the largest part of a frame.
+            if room > 0 && span.content.chars().all(|c| matches!(c, ' '..='~' | '─'..='▟')) {
+                let start = self.buf.index_of(x, row.y);
+                for (cell, letter) in
+                    self.buf.content[start..start + room].iter_mut().zip(span.content.chars())
+                {
+                    cell.set_char(letter).set_style(style);
+                    x += 1;
+                }
+            } else {
+                x = self.buf.set_stringn(x, row.y, &span.content, room, style).0;
+            }
+        }
     }
 
     /// Writes a text into row `row`; a cut shows.

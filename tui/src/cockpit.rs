@@ -26,7 +26,7 @@ const FRAME_INTERVAL: Duration = Duration::from_millis(34);
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The first paint waits so long for the terminal to name its background, so that a light one does not flash dark.
-const BACKGROUND_WAIT: Duration = Duration::from_millis(20);
+const BACKGROUND_WAIT: Duration = Duration::from_millis(10);
 
 /// How the cockpit ended.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -49,7 +49,7 @@ impl Confirmation {
     pub fn help_text(self) -> &'static str {
         match self {
             Confirmation::ReadOnly => "",
-            Confirmation::Immediate => "at once",
+            Confirmation::Immediate => "at once on its row",
             Confirmation::PressY => "asks: y",
             Confirmation::TypeName => "asks: type the name",
             Confirmation::TypeNameAndReason => "asks: name, reason, ctrl-x",

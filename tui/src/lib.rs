@@ -17,6 +17,7 @@ mod feed;
 mod filter;
 mod footer;
 mod format;
+mod frame_diff;
 mod header;
 mod input;
 mod keymap;

@@ -249,6 +249,9 @@ impl App {
     /// under the cursor shows.
     pub(crate) fn command_label(&self, cmd: UiCommand, subject: &RowSubject) -> String {
         let entry = commands::entry_of(cmd);
+        if cmd == UiCommand::Follow && self.logs.is_following() {
+            return "hold".to_owned();
+        }
         if cmd == UiCommand::Leave && self.settings.leaving_ends_all {
             return "end demo".to_owned();
         }

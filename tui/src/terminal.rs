@@ -4,15 +4,15 @@
 use std::io::{self, Write};
 
 use crossterm::event::{DisableBracketedPaste, EnableBracketedPaste};
-use crossterm::style::Print;
+use crossterm::style::{Attribute, Print, SetAttribute};
 use crossterm::terminal::{self as tty, BeginSynchronizedUpdate, Clear, ClearType, EndSynchronizedUpdate};
 use crossterm::{cursor, queue};
-use ratatui::backend::{Backend, CrosstermBackend};
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 
 use crate::app::App;
 use crate::draw::draw;
+use crate::frame_diff::TerminalPen;
 use crate::theme::TerminalEnv;
 
 /// Terminals refuse longer clipboard texts.
@@ -44,6 +44,7 @@ impl Drop for TerminalSession {
             EndSynchronizedUpdate,
             DisableBracketedPaste,
             Print(MOUSE_OFF),
+            SetAttribute(Attribute::Reset),
             cursor::Show,
             tty::LeaveAlternateScreen
         );
@@ -57,6 +58,9 @@ impl Drop for TerminalSession {
 pub struct Painter<W> {
     out: W,
     shown: Buffer,
+    /// The frame before, to be drawn over.
+    spare: Buffer,
+    pen: TerminalPen,
     cursor: Option<Position>,
     /// The next frame starts from a cleared screen.
     needs_clear: bool,
@@ -72,6 +76,8 @@ impl<W: Write> Painter<W> {
             cursor: None,
             needs_clear: true,
             has_mouse: false,
+            spare: Buffer::default(),
+            pen: TerminalPen::default(),
         }
     }
 
@@ -81,7 +87,7 @@ impl<W: Write> Painter<W> {
             self.out.write_all(if self.has_mouse { MOUSE_ON } else { MOUSE_OFF }.as_bytes())?;
             self.out.flush()?;
         }
-        let mut frame = self.blank_frame();
+        let mut frame = self.take_frame();
         let drawn = draw(app, &mut frame);
         self.paint_frame(frame, drawn.cursor)
     }
@@ -91,32 +97,34 @@ impl<W: Write> Painter<W> {
         self.needs_clear = true;
     }
 
-    /// A blank buffer of the terminal's size.
-    fn blank_frame(&self) -> Buffer {
-        Buffer::empty(self.shown.area)
+    /// A buffer of the terminal's size, with anything in it.
+    fn take_frame(&mut self) -> Buffer {
+        self.spare.resize(self.shown.area);
+        std::mem::take(&mut self.spare)
     }
 
     fn paint_frame(&mut self, next: Buffer, cursor: Option<Position>) -> io::Result<bool> {
-        let changes = self.shown.diff(&next);
-        if changes.is_empty() && cursor == self.cursor && !self.needs_clear {
-            return Ok(false);
-        }
         let mut bytes: Vec<u8> = Vec::with_capacity(4_096);
         queue!(bytes, BeginSynchronizedUpdate)?;
         if self.needs_clear {
+            self.pen.reset_style(&mut bytes)?;
             queue!(bytes, Clear(ClearType::All))?;
         }
         if self.cursor.is_some() || self.needs_clear {
             queue!(bytes, cursor::Hide)?;
         }
-        CrosstermBackend::new(&mut bytes).draw(changes.into_iter())?;
+        let unchanged = bytes.len();
+        self.pen.encode_changes(&mut bytes, &self.shown, &next)?;
+        self.spare = std::mem::replace(&mut self.shown, next);
+        if bytes.len() == unchanged && cursor == self.cursor && !self.needs_clear {
+            return Ok(false);
+        }
         if let Some(at) = cursor {
             queue!(bytes, cursor::MoveTo(at.x, at.y), cursor::Show)?;
         }
         queue!(bytes, EndSynchronizedUpdate)?;
         self.out.write_all(&bytes)?;
         self.out.flush()?;
-        self.shown = next;
         self.cursor = cursor;
         self.needs_clear = false;
         Ok(true)
@@ -186,7 +194,7 @@ mod tests {
     #[test]
     fn an_unchanged_frame_is_no_byte_and_a_changed_one_only_its_change() -> io::Result<()> {
         let mut painter = Painter::new(Vec::new(), 200, 50);
-        let mut frame = painter.blank_frame();
+        let mut frame = painter.take_frame();
         text(&mut frame, "quorum 3/3");
         assert!(painter.paint_frame(frame.clone(), None)?);
         let first = painter.out.len();

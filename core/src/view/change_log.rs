@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::messages::{format_count, join_with_and};
 use crate::event::{Event, EventRecord, Severity};
 use crate::ids::{NodeId, OperationId, Revision, ServiceName, SlotId, Version};
+use crate::spec::diff_services;
 use crate::state::{FencePhase, Operation, OperationKind, OperationResult, State};
 use crate::units::WallMs;
 
@@ -132,7 +133,19 @@ fn describe_deployment(
         ("scale", Some(known)) => format!("scaled {service} to {}", known.spec.replicas),
         ("scale", None) => format!("scaled {service}"),
         ("restart", _) => format!("restarted {service}"),
-        _ => format!("deployed {service}, version {version}"),
+        (_, known) => {
+            let changes = known
+                .zip(versions.next())
+                .map(|(new, old)| diff_services(&old.spec, &new.spec))
+                .unwrap_or_default();
+            // By their keys alone: viewers read this, and values may be secret.
+            let keys: BTreeSet<&str> =
+                changes.iter().filter_map(|change| change.path.split('.').next()).collect();
+            match keys.is_empty() {
+                true => format!("deployed {service}, version {version}"),
+                false => format!("changed {} of {service}", join_with_and(keys)),
+            }
+        }
     }
 }
 
@@ -164,7 +177,11 @@ impl ChangeView {
     /// Nothing for a rollout, which is told with its deployment, and for an operation that is forgotten.
     fn add_operation(&mut self, state: &State, id: OperationId) -> Option<()> {
         let operation = state.operations.get(&id)?;
-        let ending = if operation.ended.is_some() { "ed" } else { "ing" };
+        let ending = if operation.ended.as_ref().is_some_and(|end| end.result == OperationResult::Done) {
+            "ed"
+        } else {
+            "ing"
+        };
         let (what, if_done) = match &operation.kind {
             OperationKind::Rollout(_) => return None,
             OperationKind::Drain(drain) => {

@@ -25,6 +25,9 @@ use crate::rows::RowSubject;
 use crate::shell_line::shell_line;
 use crate::theme::TextRole;
 
+/// After a failover, a move back looks like the way to the data, and is the end of them.
+const REPLACED_DATA_WARNING: &str = "data that an earlier run left on the target are replaced";
+
 /// Starts a command that changes something.
 pub(crate) fn begin_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
     match cmd {

@@ -5,7 +5,8 @@ use quorate_core::ids::NodeId;
 use quorate_core::view::{ClusterView, InstanceView, NodeState, NodeView, OperationKindView, Severity};
 
 use crate::actions::{
-    ask_confirmation, ask_confirmation_with, command_action, run_confirmed, selected_nodes,
+    REPLACED_DATA_WARNING, ask_confirmation, ask_confirmation_with, command_action, run_confirmed,
+    selected_nodes,
 };
 use crate::app::{App, RequestKind};
 use crate::commands::{Confirmation, UiCommand};
@@ -42,6 +43,16 @@ pub(super) fn ask_drain(app: &mut App, by: Chord) {
         ));
     }
     notes.push((format!("at most {DRAIN_AT_ONCE} at a time; nothing new is placed there"), TextRole::Base));
+    notes.push((
+        "each stops before it starts elsewhere, and its state goes with it".to_owned(),
+        TextRole::Base,
+    ));
+    let has_state = |it: &InstanceView| {
+        view.services.get(&it.service).is_some_and(|service| service.spec.state_dir.is_some())
+    };
+    if nodes.iter().flat_map(|node| instances_on(&view, node)).any(has_state) {
+        notes.push((REPLACED_DATA_WARNING.to_owned(), TextRole::Warning));
+    }
     let one = |node: &NodeId| {
         let command = Command::Drain { node: node.clone(), max_in_flight: DRAIN_AT_ONCE };
         command_action(format!("drain node {node}"), command)
@@ -57,7 +68,7 @@ pub(super) fn ask_drain(app: &mut App, by: Chord) {
         app,
         dialog.with_section("BLAST RADIUS", notes),
         &about,
-        "u ends the drain and the cordon; what moved stays where it is",
+        "u ends the drain and the cordon; what has moved stays",
     );
 }
 
@@ -77,7 +88,10 @@ pub(super) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitReque
     let actions: Vec<ConfirmedAction> = nodes.iter().map(one).collect();
     let drains = !on && nodes.iter().any(|node| is_draining(app, node));
     let title = if on { "CORDON" } else { "UNCORDON" };
-    let dialog = Dialog::new(title, Confirmation::PressY, by, actions);
+    let moves =
+        drains.then(|| ("moves under way are cancelled; what has moved stays".to_owned(), TextRole::Base));
+    let dialog =
+        Dialog::new(title, Confirmation::PressY, by, actions).with_section("", moves.into_iter().collect());
     // The top row of events and changes is another one at any moment.
     let is_plain = app.focused_table().is_none_or(|table| !table.id.is_newest_first());
     if nodes.len() > 1 || drains || by == Chord::ENTER || !is_plain {

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use quorate_core::command::Command;
 use quorate_core::ids::{NodeId, ServiceName, SlotId};
-use quorate_core::spec::ServiceSpec;
+use quorate_core::spec::{ExecutorKind, ServiceSpec};
 use quorate_core::view::{InstanceView, Severity, describe_deletion};
 
-use crate::actions::{ask_confirmation, command_action, describe_actions, selected_services};
+use crate::actions::{
+    REPLACED_DATA_WARNING, ask_confirmation, command_action, describe_actions, selected_services,
+};
 use crate::app::App;
 use crate::commands::{self, Confirmation, UiCommand};
 use crate::format;
@@ -154,16 +156,18 @@ pub(crate) fn ask_migrate(app: &mut App, slot: SlotId, from: Option<NodeId>, to:
     let source = from.as_ref().map_or_else(String::new, |from| format!(" from {from}"));
     let mut notes = Vec::new();
     if let Some(s) = app.find_service(&slot.service) {
-        let how = match (&s.spec.state_dir, s.exclusive) {
-            (Some(dir), _) => {
-                format!(
-                    "its state ({dir}) is copied, and again once it has stopped: it is down for that second copy"
-                )
+        let how = match &s.spec.state_dir {
+            Some(dir) => format!(
+                "its state ({dir}) is copied, and again once it has stopped: it is down for that second copy"
+            ),
+            None if s.executor == ExecutorKind::Libvirt => {
+                "it moves live where it can, else it stops here first".to_owned()
             }
-            (None, true) => "it stops here before it starts there".to_owned(),
-            (None, false) => "it has no state to copy".to_owned(),
+            None => "it stops here before it starts there".to_owned(),
         };
         notes.push((how, TextRole::Base));
+        notes
+            .extend(s.spec.state_dir.as_ref().map(|_| (REPLACED_DATA_WARNING.to_owned(), TextRole::Warning)));
         notes.push(("if it is not healthy there, it comes back".to_owned(), TextRole::Base));
     }
     let about = vec![slot.to_string(), slot.service.to_string()];

@@ -72,11 +72,15 @@ pub(super) fn pick_version(app: &mut App, by: Chord) {
 pub(crate) fn ask_rollback(app: &mut App, service: &ServiceView, version: &VersionView, by: Chord) {
     let Some(spec) = restored_spec(service, version) else { return };
     let starts = if service.stopped { ", and start it" } else { "" };
-    let what = format!("deploy {} as it was in version {}{starts}", service.name, version.version);
+    let what = format!(
+        "deploy {} as it was in version {} of {}{starts}",
+        service.name,
+        version.version,
+        crate::format::date_time(version.at)
+    );
     let action = command_action(what, Command::Deploy { spec: Arc::new(spec) });
     let dialog = Dialog::new(format!("ROLL BACK {}", service.name), Confirmation::PressY, by, vec![action]);
-    let undo =
-        format!("{} again: version {} is kept", app.keymap.name_key(UiCommand::Rollback), service.version);
+    let undo = format!("{} again: today's spec is kept", app.keymap.name_key(UiCommand::Rollback));
     ask_confirmation(
         app,
         dialog.with_section("CHANGES", describe_rollback(service, version)),

@@ -35,6 +35,7 @@ pub(crate) const TEMPLATE: &str = "\
 name: hello
 priority: normal          # critical | high | normal | low
 replicas: 1
+exclusive: true           # an instance never runs twice
 spec:
   command: [sleep, \"1000000\"]
 resources: {cpu: 0.1, memory_mib: 32}

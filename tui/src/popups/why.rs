@@ -174,6 +174,14 @@ pub(crate) fn answer_lines(app: &App, subject: &RowSubject, width: usize) -> Vec
     };
     let Some(answer) = answer else { return missing_lines(&app.theme) };
     let mut lines = explanation_lines(answer, &app.theme, app.view_age_ms(), width);
+    let blocking = app.blocking_nodes(subject);
+    if !blocking.is_empty()
+        && app.service_under(subject).is_some_and(|service| service.spec.state_dir.is_some())
+    {
+        let text =
+            format!("  Its data are on {}: elsewhere it starts without them.", format::name_some(&blocking));
+        lines.insert(0, Line::styled(text, app.theme.style_for(TextRole::Warning)));
+    }
     if let RowSubject::Node(node) = subject
         && app.view.as_ref().is_some_and(|view| view.standing.quorum)
     {

@@ -76,7 +76,7 @@ fn worst_test(fencing: &FencingView) -> (TextRole, &'static str) {
     } else if tests().any(Option::is_none) {
         (TextRole::Dim, "never")
     } else {
-        (TextRole::Ok, "well")
+        (TextRole::Ok, "ok")
     }
 }
 
@@ -88,7 +88,7 @@ fn test_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
     let oldest =
         n.fencing.levels.iter().flatten().filter_map(|method| method.last_test.as_ref()).map(|t| t.at);
     let age = oldest.min().map(|at| format::time_span(ctx.view.at.0.saturating_sub(at.0) + ctx.age_ms));
-    Cell::new(age.map_or_else(|| word.to_owned(), |age| format!("{word} {age}")), role)
+    Cell::new(age.map_or_else(|| word.to_owned(), |age| format!("{word} {age} ago")), role)
 }
 
 fn exclusive_cell(n: &NodeView, _: &CellContext<'_>) -> Cell {

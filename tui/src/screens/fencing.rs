@@ -1,7 +1,9 @@
 //! The fencing screen: what can be done from here, every node with its methods and what is under way, and below it the
 //! selected node: its methods and who could use them, its guard and twin, its history.
 
-use quorate_core::view::{ClusterKind, ClusterView, FenceMethodView, FenceTestView, NodeView, OperationView};
+use quorate_core::view::{
+    ClusterKind, ClusterView, FenceMethodView, FenceTestView, NodeState, NodeView, OperationView,
+};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
@@ -166,6 +168,9 @@ fn describe_guards(n: &NodeView) -> Vec<(String, TextRole)> {
     let both = format!("guard {}, its twin {}", pid(n.guard_pid), pid(n.twin_pid));
     if n.witness {
         return vec![("a witness hosts nothing".to_owned(), TextRole::Dim)];
+    }
+    if n.state == NodeState::Fenced {
+        return vec![("off with their node".to_owned(), TextRole::Dim)];
     }
     if n.armed {
         return vec![(

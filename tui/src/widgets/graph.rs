@@ -151,7 +151,7 @@ impl LoadGraph {
 
 /// Graphs side by side, each below its name and newest value.
 pub(crate) fn draw_labelled(canvas: &mut Canvas<'_>, mut area: Rect, graphs: &[LoadGraph]) {
-    let width = ((area.width + 2) / graphs.len().max(1) as u16).saturating_sub(2).min(60);
+    let width = ((area.width + 2) / graphs.len().max(1) as u16).saturating_sub(2).min(50);
     for graph in graphs {
         let here;
         (here, area) = split_left(area, width, 2);

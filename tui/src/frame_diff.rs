@@ -1,0 +1,148 @@
+//! The bytes that turn one frame into the next. ratatui's backend sends both colours at each change of one, and resets them
+//! after every frame; for a few new cells of a graph that is most of what goes over the line.
+
+use std::io::{self, Write};
+
+use crossterm::cursor::{MoveRight, MoveTo};
+use crossterm::queue;
+use crossterm::style::{Attribute, SetAttribute, SetBackgroundColor, SetForegroundColor};
+use ratatui::backend::IntoCrossterm;
+use ratatui::buffer::{Buffer, Cell, CellWidth};
+use ratatui::style::{Color, Modifier};
+
+const ATTRIBUTES: [(Modifier, Attribute); 5] = [
+    (Modifier::BOLD, Attribute::Bold),
+    (Modifier::DIM, Attribute::Dim),
+    (Modifier::ITALIC, Attribute::Italic),
+    (Modifier::UNDERLINED, Attribute::Underlined),
+    (Modifier::REVERSED, Attribute::Reverse),
+];
+
+/// The colours and attributes that the terminal writes with at the moment.
+#[derive(Debug, Default)]
+pub(crate) struct TerminalPen {
+    fg: Color,
+    bg: Color,
+    modifier: Modifier,
+}
+
+/// Does nothing but its background show?
+fn is_blank(cell: &Cell) -> bool {
+    cell.symbol() == " " && !cell.modifier.intersects(Modifier::UNDERLINED | Modifier::REVERSED)
+}
+
+/// The SGR code of one of the sixteen colours as a foreground. Terminals without a palette know no other form.
+fn basic_code(color: Color) -> Option<usize> {
+    crate::program_style::NAMED
+        .iter()
+        .position(|named| *named == color)
+        .map(|at| if at < 8 { 30 + at } else { 82 + at })
+}
+
+impl TerminalPen {
+    pub fn reset_style(&mut self, bytes: &mut Vec<u8>) -> io::Result<()> {
+        *self = TerminalPen::default();
+        queue!(bytes, SetAttribute(Attribute::Reset))
+    }
+
+    /// Both frames have the same size.
+    pub fn encode_changes(&mut self, bytes: &mut Vec<u8>, shown: &Buffer, next: &Buffer) -> io::Result<()> {
+        let width = usize::from(next.area.width);
+        for (y, (old, new)) in (0..).zip(shown.content.chunks(width).zip(next.content.chunks(width))) {
+            // A wide letter covers the cell after it, and leaves that undefined when it goes.
+            let (mut cursor, mut covered_to, mut damaged_to) = (None, 0, 0);
+            for (x, (old, new)) in (0_u16..).zip(old.iter().zip(new)) {
+                let is_same =
+                    old.bg == new.bg && ((is_blank(old) && is_blank(new)) || old == new) && x >= damaged_to;
+                if !is_same || x < covered_to {
+                    damaged_to = damaged_to.max(x + old.cell_width());
+                }
+                if x < covered_to {
+                    continue;
+                }
+                covered_to = x + if new.symbol().len() == 1 { 1 } else { new.cell_width() };
+                if !is_same {
+                    match cursor {
+                        Some(at) if at == x => {}
+                        Some(at) => queue!(bytes, MoveRight(x - at))?,
+                        None => queue!(bytes, MoveTo(x, y))?,
+                    }
+                    self.write_cell(bytes, new)?;
+                    // Terminals disagree about what is wide.
+                    cursor = Some(covered_to).filter(|end| *end == x + 1);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write_cell(&mut self, bytes: &mut Vec<u8>, cell: &Cell) -> io::Result<()> {
+        if !cell.modifier.contains(self.modifier) {
+            self.reset_style(bytes)?;
+        }
+        let added = cell.modifier - std::mem::replace(&mut self.modifier, cell.modifier);
+        for (_, attribute) in ATTRIBUTES.iter().filter(|(modifier, _)| added.contains(*modifier)) {
+            queue!(bytes, SetAttribute(*attribute))?;
+        }
+        if !is_blank(cell) && std::mem::replace(&mut self.fg, cell.fg) != cell.fg {
+            match basic_code(cell.fg) {
+                Some(code) => write!(bytes, "\x1b[{code}m")?,
+                None => queue!(bytes, SetForegroundColor(cell.fg.into_crossterm()))?,
+            }
+        }
+        if std::mem::replace(&mut self.bg, cell.bg) != cell.bg {
+            match basic_code(cell.bg) {
+                Some(code) => write!(bytes, "\x1b[{}m", code + 10)?,
+                None => queue!(bytes, SetBackgroundColor(cell.bg.into_crossterm()))?,
+            }
+        }
+        bytes.write_all(cell.symbol().as_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ratatui::backend::{Backend, CrosstermBackend};
+    use ratatui::layout::Rect;
+    use ratatui::style::Style;
+
+    use super::*;
+
+    #[test]
+    fn a_terminal_shows_after_each_change_what_ratatui_paints_on_an_empty_one() -> io::Result<()> {
+        crossterm::style::force_color_output(true);
+        let (empty, mut seed) = (Buffer::empty(Rect::new(0, 0, 24, 3)), 1_u32);
+        let mut draw = |limit: usize| {
+            seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            (seed >> 16) as usize % limit
+        };
+        let (mut pen, mut shown, mut terminal) =
+            (TerminalPen::default(), empty.clone(), vt100::Parser::new(3, 24, 0));
+        let colours = [Color::Reset, Color::Red, Color::LightBlue, Color::Indexed(99), Color::Rgb(1, 2, 3)];
+        for round in 0..3_000 {
+            let mut next = if draw(9) == 0 { empty.clone() } else { shown.clone() };
+            let style = Style::reset()
+                .fg(colours[draw(5)])
+                .bg(colours[draw(5)])
+                .add_modifier(ATTRIBUTES.get(draw(9)).map_or(Modifier::empty(), |it| it.0));
+            next.set_string(draw(20) as u16, draw(3) as u16, ["a b", "日本", "▁█é", "   "][draw(4)], style);
+            let (mut ours, mut theirs, mut fresh) = (Vec::new(), Vec::new(), vt100::Parser::new(3, 24, 0));
+            pen.encode_changes(&mut ours, &shown, &next)?;
+            CrosstermBackend::new(&mut theirs).draw(empty.diff(&next).into_iter())?;
+            terminal.process(&ours);
+            fresh.process(&theirs);
+            for at in next.area.positions() {
+                let look = |parser: &vt100::Parser| {
+                    parser.screen().cell(at.y, at.x).filter(|it| !it.is_wide_continuation()).map(|it| {
+                        let ink = (!it.contents().trim().is_empty())
+                            .then(|| (it.contents().to_owned(), it.fgcolor(), it.bold(), it.italic()));
+                        (ink, it.bgcolor(), it.inverse(), it.underline())
+                    })
+                };
+                assert_eq!(look(&terminal), look(&fresh), "round {round} at {at}");
+            }
+            shown = next;
+        }
+        Ok(())
+    }
+}
