@@ -86,8 +86,7 @@ impl LeaseClient {
             self.open_stream(leader).await
         };
         let Some(LeaderStream { up, mut down, level, can_omit_usage }) = opened else {
-            tokio::time::sleep(RETRY_DELAY).await;
-            return;
+            return self.doubt_leader(leader).await;
         };
         if up.send(ToLeader::Hello(Box::new(self.build_hello()))).await.is_err() {
             return;
@@ -121,10 +120,7 @@ impl LeaseClient {
                         heard = Instant::now();
                         self.receive_message(message);
                     }
-                    None => {
-                        tokio::spawn(check_leader_process(self.context.clone(), leader));
-                        return tokio::time::sleep(RETRY_DELAY).await;
-                    }
+                    None => return self.doubt_leader(leader).await,
                 },
                 changed = standing.changed() => {
                     if changed.is_err() || standing.borrow_and_update().leader.is_some_and(|id| id != leader) {
@@ -168,6 +164,12 @@ impl LeaseClient {
                 () = self.context.early_heartbeat.notified() => next = next.min(Instant::now() + GATHER_DELAY),
             }
         }
+    }
+
+    /// A stream has ended, or none could be opened: looks for the leader's process while it waits for the next attempt.
+    async fn doubt_leader(&self, leader: u64) {
+        tokio::spawn(check_leader_process(self.context.clone(), leader));
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 
     /// Opens a stream to another node.
