@@ -182,7 +182,16 @@ async fn deploy_services(
     let client = cluster.connect_services(endpoint).await?;
     let deploy = |number| {
         let (mut client, spec) = (client.clone(), service_file(number, replicas));
-        async move { client.deploy_service(DeployServiceRequest { spec, ..Default::default() }).await.map(drop) }
+        async move {
+            let (request, began) = (DeployServiceRequest { spec, ..Default::default() }, Instant::now());
+            // A program that the load is too much for may not answer in time. Deploying twice changes nothing.
+            loop {
+                match client.deploy_service(request.clone()).await {
+                    Err(_) if began.elapsed() < WORK_TIMEOUT => sleep(QUIET_TIME).await,
+                    outcome => return outcome.map(drop),
+                }
+            }
+        }
     };
     Ok(futures::stream::iter(0..count).map(deploy).buffer_unordered(DEPLOYS_AT_ONCE).try_collect().await?)
 }
