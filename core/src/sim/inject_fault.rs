@@ -271,7 +271,14 @@ fn may_wipe(hosts: &[SimHost], ctx: &SimContext, host: usize) -> bool {
         |host: &&SimHost| host.disk.raft_id.is_some_and(|id| host.disk.log.newest_membership().is_voter(id));
     // Voters that only this disk knows of are forgotten with it: the others go on with those that they know.
     let newest = |host: &&SimHost| (host.disk.log.last_term(), host.disk.log.last_index());
-    keeps_majority(members().max_by_key(newest))
+    // While a node leaves, five voters may become any three of them at any moment, and those bear one loss.
+    let mut nodes = hosts.iter().filter_map(|host| host.node.as_deref());
+    let may_shrink = nodes.any(|node| node.state.nodes.values().any(|record| record.leaving));
+    let is_first_loss = members().max_by_key(newest).is_some_and(|host| {
+        host.disk.log.newest_membership().voters.iter().all(|id| Some(*id) == own || keeps(*id))
+    });
+    (is_first_loss || !may_shrink)
+        && keeps_majority(members().max_by_key(newest))
         && keeps_majority(members().filter(|other| other.index != host).max_by_key(newest))
         && keeps_majority(members().filter(votes).max_by_key(newest))
         && members()
