@@ -131,6 +131,11 @@ name_type!(
     "token name"
 );
 name_type!(
+    /// The name of services that belong together.
+    GroupName,
+    "group name"
+);
+name_type!(
     /// One of the networks that join the nodes.
     Segment,
     "segment name"

@@ -14,6 +14,7 @@
 //! [`reconcile`] makes one node follow State.
 
 pub mod access;
+pub mod backup;
 mod changes;
 pub mod command;
 pub mod config;
@@ -24,6 +25,7 @@ pub mod event;
 pub mod evidence;
 pub mod exit_advice;
 pub mod fencing;
+pub mod group;
 pub mod guard;
 pub mod ids;
 pub mod lease;

@@ -21,6 +21,9 @@ const ACTS: [(Act, &[&str]); 10] = [
             "/quorate.v1.ViewService/Get",
             "/quorate.v1.ViewService/Watch",
             "/quorate.v1.ViewService/GetOutlook",
+            "/quorate.v1.ViewService/ForecastLoss",
+            "/quorate.v1.ViewService/GetPast",
+            "/quorate.v1.ViewService/ReadHistory",
             "/quorate.v1.AccessService/GetCaller",
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         ],
@@ -37,6 +40,8 @@ const ACTS: [(Act, &[&str]); 10] = [
             "/quorate.v1.ServiceService/DeleteService",
             "/quorate.v1.ServiceService/PurgeService",
             "/quorate.v1.ServiceService/ScaleService",
+            "/quorate.v1.ServiceService/RollBackService",
+            "/quorate.v1.ServiceService/SteerRollout",
         ],
     ),
     (
@@ -83,7 +88,11 @@ const ACTS: [(Act, &[&str]); 10] = [
     ),
     (
         Act::ChangeSettings,
-        &["/quorate.v1.ClusterService/SetSettings", "/quorate.v1.ClusterService/FinishUpgrade"],
+        &[
+            "/quorate.v1.ClusterService/SetSettings",
+            "/quorate.v1.ClusterService/SetGroup",
+            "/quorate.v1.ClusterService/FinishUpgrade",
+        ],
     ),
     (Act::CopyState, &["/quorate.v1.ClusterService/SaveSnapshot"]),
     (

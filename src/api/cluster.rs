@@ -1,6 +1,5 @@
 //! ClusterService: settings, Raft, join tokens, and what became of a write whose answer was lost.
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -10,7 +9,6 @@ use quorate_core::access::TokenPurpose;
 use quorate_core::command::Command;
 use quorate_core::ids::{ClientId, Epoch, NodeId, RaftId};
 use quorate_core::level::FeatureLevel;
-use quorate_core::settings::{SettingChange, normalize_setting};
 use quorate_core::state::State;
 use serde::Serialize;
 use tokio::sync::Semaphore;
@@ -21,9 +19,9 @@ use super::proto::cluster_service_server::ClusterService;
 use super::proto::{
     AgreeRequest, AgreeResponse, FinishUpgradeRequest, GetOutcomeRequest, GetSettingsRequest,
     JoinTokenRequest, JoinTokenResponse, RaftStatusRequest, RaftStatusResponse, SaveSnapshotRequest,
-    SetSettingsRequest, Settings, SnapshotPart, TransferLeaderRequest, WriteResponse,
+    SetGroupRequest, SetSettingsRequest, Settings, SnapshotPart, TransferLeaderRequest, WriteResponse,
 };
-use super::{access, read, write};
+use super::{access, read, settings, write};
 use crate::ports::{NodeApi, RaftView, RecoveryAgreement};
 use crate::snapshot_file::SnapshotHeader;
 
@@ -37,25 +35,6 @@ pub(super) struct ClusterApi {
 impl ClusterApi {
     pub(super) fn new(port: Arc<dyn NodeApi>) -> Self {
         Self { port, save_permit: Arc::new(Semaphore::new(1)) }
-    }
-}
-
-/// Not among the others, which the log has as the first release wrote them.
-const ENCRYPTION_SETTING: &str = "encryption.required";
-
-/// Are callers without TLS to be turned away?
-fn require_encryption(value: &str, is_alone: bool) -> Result<Command, ApiError> {
-    let usage = |why: String, remedy: &str| ApiError::new(ErrorCode::Usage, why, remedy);
-    if !is_alone {
-        return Err(usage(
-            format!("{ENCRYPTION_SETTING} cannot be changed with others"),
-            "change it by itself",
-        ));
-    }
-    match normalize_setting("fencing.auto", value).as_str() {
-        "on" => Ok(Command::RequireEncryption { on: true }),
-        "off" => Ok(Command::RequireEncryption { on: false }),
-        _ => Err(usage(format!("setting {ENCRYPTION_SETTING} cannot be {value:?}"), "use on or off")),
     }
 }
 
@@ -162,14 +141,7 @@ fn member_name(state: &State, id: RaftId) -> String {
 impl ClusterService for ClusterApi {
     async fn get_settings(&self, _: Request<GetSettingsRequest>) -> Result<Response<Settings>, Status> {
         let state = self.port.applied_state();
-        let values = state
-            .cluster
-            .settings
-            .named_values()
-            .into_iter()
-            .chain([(ENCRYPTION_SETTING, if state.requires_encryption { "on" } else { "off" }.to_owned())])
-            .map(|(name, value)| (name.to_owned(), value))
-            .collect();
+        let values = settings::list_settings(&state).collect();
         Ok(Response::new(Settings { values, revision: state.revision.0 }))
     }
 
@@ -177,16 +149,19 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<SetSettingsRequest>,
     ) -> Result<Response<WriteResponse>, Status> {
-        let SetSettingsRequest { values, options } = request.into_inner();
-        let mut values: BTreeMap<String, String> = values.into_iter().collect();
-        if let Some(value) = values.remove(ENCRYPTION_SETTING) {
-            let command = require_encryption(&value, values.is_empty())?;
-            return write::submit_for_response(&*self.port, options, command).await;
-        }
-        let change =
-            |(name, value): (String, String)| SettingChange { value: normalize_setting(&name, &value), name };
-        let changes = values.into_iter().map(change).collect();
-        write::submit_for_response(&*self.port, options, Command::ChangeSettings(changes)).await
+        let command = settings::settings_command(request.get_ref())?;
+        write::submit_for_response(&*self.port, request.into_inner().options, command).await
+    }
+
+    async fn set_group(&self, request: Request<SetGroupRequest>) -> Result<Response<WriteResponse>, Status> {
+        let state = self.port.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
+        let command = settings::group_command(&state, request.get_ref())?;
+        write::submit_for_response(
+            &*self.port,
+            Some(write::bind_to_state(request.into_inner().options, &state)),
+            command,
+        )
+        .await
     }
 
     async fn finish_upgrade(

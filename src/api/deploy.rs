@@ -11,7 +11,7 @@ use quorate_core::state::{Reply, State, VersionRecord, codec};
 
 use super::error::{ApiError, ErrorCode};
 use super::proto::{DeployedService, FieldChange, WriteOptions, WriteResponse};
-use super::{not_found_error, read, write};
+use super::{not_found_error, read, what_if, write};
 use crate::ports::NodeApi;
 
 /// How often a deploy is worked out anew because somebody else changed the same service at that moment.
@@ -56,16 +56,31 @@ pub(super) async fn start_service(
     name: &ServiceName,
     options: WriteOptions,
 ) -> Result<WriteResponse, ApiError> {
-    let current = |state: &State| {
-        let record = state.services.get(name).ok_or_else(|| not_found_error("service", name.as_str()))?;
-        if record.spec.replicas == 0 {
-            let message = format!("rejected: {name} is scaled to 0, so there is nothing to start");
-            let remedy = format!("give it instances: quorate scale {name} 1");
-            return Err(ApiError::new(ErrorCode::Rejected, message, remedy));
-        }
-        Ok(vec![record.spec.clone()])
-    };
-    deploy_services(port, options, current).await
+    deploy_services(port, options, |state| Ok(vec![spec_to_start(state, name)?])).await
+}
+
+pub(super) fn spec_to_start(state: &State, name: &ServiceName) -> Result<Arc<ServiceSpec>, ApiError> {
+    let record = state.services.get(name).ok_or_else(|| not_found_error("service", name.as_str()))?;
+    if record.spec.replicas == 0 {
+        let message = format!("rejected: {name} is scaled to 0, so there is nothing to start");
+        let remedy = format!("give it instances: quorate scale {name} 1");
+        return Err(ApiError::new(ErrorCode::Rejected, message, remedy));
+    }
+    Ok(record.spec.clone())
+}
+
+/// One command for all, where the cluster and the size of an entry allow it.
+pub(super) fn deploy_commands(state: &State, specs: &[Arc<ServiceSpec>]) -> Vec<Command> {
+    let bytes: usize = specs.iter().map(|spec| codec::encode(&**spec).len()).sum();
+    let level = specs
+        .iter()
+        .map(|spec| spec.required_level())
+        .filter(|level| *level >= FeatureLevel(6))
+        .fold(state.level, FeatureLevel::max);
+    if specs.len() == 1 || level < FeatureLevel(4) || bytes > MAX_ENTRY_BYTES {
+        return specs.iter().map(|spec| Command::Deploy { spec: spec.clone() }).collect();
+    }
+    vec![Command::DeployServices { specs: specs.to_vec() }]
 }
 
 /// Deploys what `read` makes of State, bound to that State: if somebody else changes one of the services meanwhile, it
@@ -80,11 +95,11 @@ async fn deploy_services(
     loop {
         let state = port.read_linearizable(read::READ_TIMEOUT).await?;
         let specs = read(&state)?;
-        let mut options = options.clone();
-        options.expected_revision = match bound_by_caller {
-            0 => state.revision.0,
-            expected => expected.min(state.revision.0),
-        };
+        let mut options = write::bind_to_state(Some(options.clone()), &state);
+        if !options.expected_plan.is_empty() {
+            what_if::check_expected_plan(port, &options, deploy_commands(&state, &specs)).await?;
+            options.expected_plan.clear();
+        }
         // A refusal is remembered like any other answer. A repeated request takes the same way through them.
         if attempt > 0
             && let Some(request) = &mut options.request
@@ -116,11 +131,9 @@ async fn submit_services(
     if let [spec] = specs {
         return Ok(vec![submit_service(port, options, spec).await?]);
     }
-    let bytes: usize = specs.iter().map(|spec| codec::encode(&**spec).len()).sum();
-    if state.level < FeatureLevel(4) || bytes > MAX_ENTRY_BYTES {
+    let Ok([command]) = <[Command; 1]>::try_from(deploy_commands(state, specs)) else {
         return submit_one_by_one(port, state, specs, options).await;
-    }
-    let command = Command::DeployServices { specs: specs.to_vec() };
+    };
     let answer = write::submit_command(port, Some(options), command)
         .await
         .map_err(|error| with_outcome(error, "none of the file's services was deployed"))?;
@@ -163,7 +176,7 @@ async fn submit_one_by_one(
     });
     if !is_answered {
         let commands = specs.iter().map(|spec| Command::Deploy { spec: spec.clone() }).collect();
-        let preview = port.preview_commands(commands).await?;
+        let preview = port.preview_commands(commands, false).await?;
         if let Some(rejection) = &preview.rejected {
             let error = ApiError::from_rejection(rejection, preview.revision);
             return Err(with_outcome(error, "none of the file's services was deployed"));

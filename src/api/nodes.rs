@@ -148,7 +148,7 @@ impl NodeService for NodesApi {
         let FenceNodeRequest { node, reason, options: _ } = request.into_inner();
         let node = parse_node_name(&node)?;
         let command = Command::Fence { node: node.clone(), reason };
-        let preview = self.0.preview_commands(vec![command]).await.map_err(ApiError::from)?;
+        let preview = self.0.preview_commands(vec![command], false).await.map_err(ApiError::from)?;
         if let Some(rejection) = &preview.rejected {
             return Err(ApiError::from_rejection(rejection, preview.revision).into());
         }

@@ -203,7 +203,25 @@ fn enum_name<T: Serialize>(value: &T) -> String {
 
 /// What commands would lead to. The caller adds what would change in a service.
 pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
-    let Preview { revision, actions, waiting, otherwise, loses, quorum, rejected: _ } = preview;
+    let Preview {
+        revision,
+        actions,
+        waiting,
+        otherwise,
+        loses,
+        quorum,
+        slots,
+        digest,
+        worst_case,
+        tolerance,
+        rejected: _,
+    } = preview;
+    let slots = slots.into_iter().map(|change| proto::SlotChange {
+        slot: change.slot.to_string(),
+        from: change.from.iter().map(ToString::to_string).collect(),
+        to: change.to.iter().map(ToString::to_string).collect(),
+        copies_state: change.copies_state,
+    });
     let loss = |loses: DisplacedInstance| proto::Loss {
         slot: loses.slot.to_string(),
         priority: loses.priority.to_string(),
@@ -225,6 +243,10 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         loses: loses.into_iter().map(loss).collect(),
         quorum: quorum.unwrap_or_default(),
         fence: None,
+        slots: slots.collect(),
+        digest,
+        worst_case_ms: worst_case.map(|time| time.0),
+        tolerance: tolerance.unwrap_or_default(),
         notes: Vec::new(),
     }
 }

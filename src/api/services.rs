@@ -7,8 +7,9 @@ use futures::{Stream, StreamExt};
 use quorate_core::command::Command;
 use quorate_core::ids::{OperationId, ServiceName, SlotId};
 use quorate_core::plan_report::Preview;
+use quorate_core::state::State;
 use quorate_core::units::WallMs;
-use quorate_core::view::{ClusterView, explain_subjects};
+use quorate_core::view::explain_subjects;
 use tonic::{Request, Response, Status};
 
 use super::error::{ApiError, ErrorCode};
@@ -16,10 +17,10 @@ use super::proto::service_service_server::ServiceService;
 use super::proto::{
     CancelOperationRequest, DeployServiceRequest, GetRequest, ListInstancesResponse, ListOperationsResponse,
     ListRequest, ListServicesResponse, LogNote, LogsRequest, LogsResponse, MigrateServiceRequest,
-    PlanChangesRequest, PlanResponse, RunStart, ScaleServiceRequest, Service, ServiceRequest, WhyRequest,
-    WhyResponse, WriteResponse,
+    PlanChangesRequest, PlanResponse, RollBackServiceRequest, RunStart, ScaleServiceRequest, Service,
+    ServiceRequest, SteerRolloutRequest, WhyRequest, WhyResponse, WriteResponse,
 };
-use super::{deploy, not_found_error, read, what_if, write};
+use super::{deploy, not_found_error, read, rollouts, what_if, write};
 use crate::api::stream_limit::StreamLimit;
 use crate::ports::{InstanceLogPart, InstanceLogSelection, InstanceLogStart, NodeApi};
 
@@ -31,26 +32,26 @@ fn parse_service_name(text: &str) -> Result<ServiceName, ApiError> {
 }
 
 /// The slot that `SERVICE/ORDINAL` names, or `SERVICE` if it has one instance.
-fn find_slot(view: &ClusterView, text: &str) -> Result<SlotId, ApiError> {
+pub(super) fn find_slot(state: &State, text: &str) -> Result<SlotId, ApiError> {
     if text.contains('/') {
         return Ok(text.parse::<SlotId>()?);
     }
     let service =
-        view.services.get(&parse_service_name(text)?).ok_or_else(|| not_found_error("service", text))?;
-    if service.replicas.wanted > 1 {
+        state.services.get(&parse_service_name(text)?).ok_or_else(|| not_found_error("service", text))?;
+    if service.wanted_count() > 1 {
         return Err(ApiError::new(
             ErrorCode::Usage,
-            format!("service {text} has {} instances", service.replicas.wanted),
+            format!("service {text} has {} instances", service.wanted_count()),
             format!("name one, such as {text}/0"),
         ));
     }
-    Ok(SlotId { service: service.name.clone(), ordinal: 0 })
+    Ok(SlotId { service: service.spec.name.clone(), ordinal: 0 })
 }
 
 impl ServicesApi {
     /// What would be refused is an error, as it would be if it were asked for.
     async fn preview_commands(&self, commands: Vec<Command>) -> Result<Preview, ApiError> {
-        let preview = self.0.preview_commands(commands).await?;
+        let preview = self.0.preview_commands(commands, true).await?;
         match &preview.rejected {
             Some(rejection) => Err(ApiError::from_rejection(rejection, preview.revision)),
             None => Ok(preview),
@@ -78,7 +79,7 @@ impl ServiceService for ServicesApi {
         let specs = deploy::read_services(&*self.0, &state, &spec, keep_replicas)?;
         let changes = specs.iter().flat_map(|spec| deploy::list_changes(&state, spec)).collect();
         let notes = state.notes_on_services(&specs);
-        let commands = specs.into_iter().map(|spec| Command::Deploy { spec }).collect();
+        let commands = deploy::deploy_commands(&state, &specs);
         let preview = self.preview_commands(commands).await?;
         Ok(Response::new(PlanResponse { changes, notes, ..read::plan_to_proto(preview) }))
     }
@@ -87,8 +88,39 @@ impl ServiceService for ServicesApi {
         &self,
         request: Request<PlanChangesRequest>,
     ) -> Result<Response<PlanResponse>, Status> {
-        let preview = self.preview_commands(what_if::parse_changes(request.get_ref())?).await?;
-        Ok(Response::new(read::plan_to_proto(preview)))
+        let state = self.0.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
+        let commands = what_if::parse_changes(&state, request.get_ref())?;
+        for command in &commands {
+            super::nodes::check_against_reports(&*self.0, command).await?;
+        }
+        let changes =
+            commands.iter().flat_map(|command| rollouts::list_spec_changes(&state, command)).collect();
+        Ok(Response::new(PlanResponse {
+            changes,
+            ..read::plan_to_proto(self.preview_commands(commands).await?)
+        }))
+    }
+
+    async fn roll_back_service(
+        &self,
+        request: Request<RollBackServiceRequest>,
+    ) -> Result<Response<WriteResponse>, Status> {
+        let state = self.0.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
+        let command = rollouts::rollback_command(&state, request.get_ref())?;
+        let mut changes = rollouts::list_spec_changes(&state, &command);
+        let options = write::bind_to_state(request.into_inner().options, &state);
+        let answer = write::submit_command(&*self.0, Some(options), command).await?;
+        // An answer that is given again was not made from this State.
+        changes.retain(|_| answer.revision > state.revision);
+        Ok(Response::new(WriteResponse { changes, ..write::answer_to_proto(&answer) }))
+    }
+
+    async fn steer_rollout(
+        &self,
+        request: Request<SteerRolloutRequest>,
+    ) -> Result<Response<WriteResponse>, Status> {
+        let command = rollouts::steering_command(request.get_ref())?;
+        write::submit_for_response(&*self.0, request.into_inner().options, command).await
     }
 
     async fn start_service(
@@ -163,7 +195,7 @@ impl ServiceService for ServicesApi {
         request: Request<MigrateServiceRequest>,
     ) -> Result<Response<WriteResponse>, Status> {
         let MigrateServiceRequest { slot: text, to, options } = request.into_inner();
-        let slot = find_slot(&self.0.watch_views().borrow().clone(), &text)?;
+        let slot = find_slot(&self.0.applied_state(), &text)?;
         let to = if to.is_empty() { None } else { Some(to.parse().map_err(ApiError::from)?) };
         write::submit_for_response(&*self.0, options, Command::Migrate { slot, to, parent: None }).await
     }
@@ -230,7 +262,7 @@ impl ServiceService for ServicesApi {
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
         let LogsRequest { slot: text, tail, follow, since_ms, node, offset } = request.into_inner();
-        let slot = find_slot(&self.0.watch_views().borrow().clone(), &text)?;
+        let slot = find_slot(&self.0.applied_state(), &text)?;
         let from = match (offset, since_ms) {
             (Some(offset), _) => InstanceLogStart::Offset(offset),
             (None, 0) => InstanceLogStart::from_tail(tail),

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::Stream;
+use quorate_core::units::WallMs;
 use quorate_core::view::ClusterView;
 use quorate_core::view::delta::{ItemError, ViewAssembler, ViewItems, diff_views};
 use tonic::{Request, Response, Status};
@@ -11,9 +12,11 @@ use tonic::{Request, Response, Status};
 use super::error::ApiError;
 use super::proto::view_service_server::ViewService;
 use super::proto::{
-    GetOutlookRequest, GetOutlookResponse, GetViewRequest, View, ViewChange, ViewItem, WatchViewRequest,
+    ForecastLossRequest, ForecastLossResponse, GetOutlookRequest, GetOutlookResponse, GetPastRequest,
+    GetPastResponse, GetViewRequest, HistoryPart, ReadHistoryRequest, View, ViewChange, ViewItem,
+    WatchViewRequest,
 };
-use super::{read, what_if};
+use super::{history, read, what_if};
 use crate::api::stream_limit::StreamLimit;
 use crate::ports::{Caller, NodeApi};
 
@@ -37,6 +40,29 @@ impl ViewService for ViewsApi {
         let outlook =
             self.0.build_outlook(what_if::parse_query(request.get_ref())?).await.map_err(ApiError::from)?;
         Ok(Response::new(GetOutlookResponse { json: read::to_json(&outlook).into() }))
+    }
+
+    async fn forecast_loss(
+        &self,
+        request: Request<ForecastLossRequest>,
+    ) -> Result<Response<ForecastLossResponse>, Status> {
+        let subjects = what_if::check_length(&request.get_ref().subjects, "subjects")?.to_vec();
+        let loss = self.0.forecast_losses(subjects).await.map_err(ApiError::from)?;
+        Ok(Response::new(ForecastLossResponse { json: read::to_json(&loss).into() }))
+    }
+
+    async fn get_past(&self, request: Request<GetPastRequest>) -> Result<Response<GetPastResponse>, Status> {
+        Ok(Response::new(GetPastResponse { json: history::read_past(&*self.0, request.into_inner()).await? }))
+    }
+
+    type ReadHistoryStream = Pin<Box<dyn Stream<Item = Result<HistoryPart, Status>> + Send>>;
+
+    async fn read_history(
+        &self,
+        request: Request<ReadHistoryRequest>,
+    ) -> Result<Response<Self::ReadHistoryStream>, Status> {
+        let parts = history::stream_history(&*self.0, WallMs(request.get_ref().since_ms)).await?;
+        Ok(Response::new(Box::pin(self.1.admit_stream(parts)?)))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<ViewChange, Status>> + Send>>;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::command::{Actor, Command, Proposal};
 use quorate_core::ids::{ClientId, NameError, RequestId, Revision};
-use quorate_core::state::{Answer, Reply};
+use quorate_core::state::{Answer, Reply, State};
 use quorate_core::units::WallMs;
 use tonic::{Response, Status};
 
@@ -50,6 +50,9 @@ pub(super) async fn submit_command(
     options: Option<WriteOptions>,
     command: Command,
 ) -> Result<Answer, ApiError> {
+    if let Some(options) = options.as_ref().filter(|options| !options.expected_plan.is_empty()) {
+        super::what_if::check_expected_plan(port, options, vec![command.clone()]).await?;
+    }
     let mut numbers = RequestIds::reserve(port, 1);
     let proposal = build_proposal(port, options.unwrap_or_default(), command, &mut numbers);
     let outcome = port.submit(proposal, WRITE_TIMEOUT).await;
@@ -70,6 +73,16 @@ pub(super) async fn submit_commands(
     let outcomes = port.submit_all(proposals.collect(), WRITE_TIMEOUT).await;
     numbers.release_if_known(&outcomes);
     outcomes.into_iter().map(require_accepted).collect()
+}
+
+/// For a command that was made from this State: it is refused if what it concerns has changed since.
+pub(super) fn bind_to_state(options: Option<WriteOptions>, state: &State) -> WriteOptions {
+    let options = options.unwrap_or_default();
+    let expected_revision = match options.expected_revision {
+        0 => state.revision.0,
+        expected => expected.min(state.revision.0),
+    };
+    WriteOptions { expected_revision, ..options }
 }
 
 fn require_accepted(outcome: Result<Answer, SubmitError>) -> Result<Answer, ApiError> {

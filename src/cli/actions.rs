@@ -18,7 +18,7 @@ use crate::output_format::{OutputFormat, print, print_json};
 pub(super) struct ServiceArgs {
     /// Name of the service
     #[arg(value_parser = parse_service_name)]
-    service: String,
+    pub(super) service: String,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -29,10 +29,10 @@ pub(super) struct ServiceArgs {
 pub(super) struct ScaleArgs {
     /// Name of the service
     #[arg(value_parser = parse_service_name)]
-    service: String,
+    pub(super) service: String,
     /// How many instances it is to have
     #[arg(value_parser = parse_count)]
-    replicas: u32,
+    pub(super) replicas: u32,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -43,10 +43,10 @@ pub(super) struct ScaleArgs {
   quorate migrate web/2 --to n3 --wait")]
 pub(super) struct MigrateArgs {
     /// SERVICE with one instance, or SERVICE/ORDINAL
-    slot: String,
+    pub(super) slot: String,
     /// Name of the target node
     #[arg(long, value_name = "NODE")]
-    to: Option<String>,
+    pub(super) to: Option<String>,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -57,10 +57,10 @@ pub(super) struct MigrateArgs {
   quorate uncordon n2              undo")]
 pub(super) struct DrainArgs {
     /// Name of the node
-    node: String,
+    pub(super) node: String,
     /// Moves at a time
     #[arg(long, default_value_t = 2, value_parser = parse_count)]
-    max_in_flight: u32,
+    pub(super) max_in_flight: u32,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -68,7 +68,7 @@ pub(super) struct DrainArgs {
 #[derive(Debug, Args)]
 pub(super) struct NodeNameArgs {
     /// Name of the node
-    node: String,
+    pub(super) node: String,
 }
 
 #[derive(Debug, Args)]
@@ -77,7 +77,7 @@ pub(super) struct NodeNameArgs {
   quorate leave n3 --wait")]
 pub(super) struct LeaveArgs {
     /// Name of the node; the one asked by default
-    node: Option<String>,
+    pub(super) node: Option<String>,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -86,7 +86,7 @@ pub(super) struct LeaveArgs {
 pub(super) struct CancelArgs {
     /// The operation's number, as `quorate operations` shows it
     #[arg(value_parser = parse_operation)]
-    operation: u64,
+    pub(super) operation: u64,
 }
 
 /// An operation's number, alone or as `quorate why` names it.
@@ -100,13 +100,13 @@ fn parse_operation(text: &str) -> Result<u64, String> {
   quorate attest n2 --dead --reason 'pulled its power cord myself'")]
 pub(super) struct AttestArgs {
     /// Name of the node
-    node: String,
+    pub(super) node: String,
     /// It is dead: powered off, nothing of it runs or will run by itself
     #[arg(long, required = true)]
     dead: bool,
     /// How you know, for the audit trail
     #[arg(long)]
-    reason: String,
+    pub(super) reason: String,
 }
 
 /// Calls one of a service's methods with a request that carries write options.

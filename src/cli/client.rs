@@ -5,6 +5,8 @@ use std::future::Future;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_core::ids::NodeId;
+use quorate_core::view::ClusterView;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
@@ -13,6 +15,7 @@ use crate::api::error::{ApiError, ErrorCode};
 use crate::api::proto::WriteOptions;
 use crate::cli::GlobalArgs;
 use crate::cli::login::KnownCluster;
+use crate::cli::past::PastArgs;
 use crate::host;
 use crate::local_discovery::{
     DemoFile, NodeLockFile, default_data_dir, default_demo_dir, unreadable_dir_error,
@@ -32,13 +35,33 @@ pub(super) struct ApiClient {
     connection: Option<ClientConnection>,
     client_id: String,
     sequence: u64,
+    /// The digest that writes are bound to; empty for none.
+    expected_plan: String,
+    /// Which recorded view takes the place of the present one.
+    pub(super) past: PastArgs,
 }
 
 impl ApiClient {
     /// Finds the endpoints and the secret; connects only at the first call.
     pub(super) fn from_options(global: &GlobalArgs) -> Result<Self, ApiError> {
-        let (endpoints, secret) = resolve_access(global)?;
-        Self::new(endpoints, secret)
+        let (endpoints, secret) =
+            if global.past.replay.is_some() { Default::default() } else { resolve_access(global)? };
+        Ok(Self {
+            expected_plan: global.expect.clone().unwrap_or_default(),
+            past: global.past.clone(),
+            ..Self::new(endpoints, secret)?
+        })
+    }
+
+    /// A client of this one node of the view, with the same secret. The view's own node is asked as before: the address
+    /// that it tells others may not work from here.
+    pub(super) fn for_node(&self, view: &ClusterView, node: &NodeId) -> Result<Self, ApiError> {
+        let told = view.nodes.get(node).and_then(|node| node.endpoints.get("grpc"));
+        let endpoint = if *node == view.me { self.endpoints.first() } else { told };
+        let endpoint = endpoint.ok_or_else(|| {
+            ApiError::new(ErrorCode::NotFound, format!("no node {node}"), "see `quorate nodes`")
+        })?;
+        Ok(Self { bearer: self.bearer.clone(), ..Self::new(vec![endpoint.clone()], None)? })
     }
 
     /// A client of these nodes, with this secret.
@@ -52,6 +75,8 @@ impl ApiClient {
             connection: None,
             client_id: random_client_id(),
             sequence: 0,
+            expected_plan: String::new(),
+            past: PastArgs::default(),
         })
     }
 
@@ -72,6 +97,7 @@ impl ApiClient {
             operator: user_name(),
             from: format!("cli@{}", host::name()),
             expected_revision: 0,
+            expected_plan: self.expected_plan.clone(),
         }
     }
 
@@ -86,6 +112,11 @@ impl ApiClient {
             let connection = self.connect_any().await?;
             match call(connection).await {
                 Ok(response) => return Ok(response.into_inner()),
+                Err(status) if status.code() == tonic::Code::Unimplemented && status.message().is_empty() => {
+                    let message =
+                        format!("{} runs an older release, which does not know this", self.endpoint());
+                    return Err(ApiError { message, ..ApiError::from_status(&status) });
+                }
                 Err(status) => {
                     let mut error = ApiError::from_status(&status);
                     // A connection that broke has a cause; what a node answers has none.

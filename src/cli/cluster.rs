@@ -115,24 +115,30 @@ async fn print_settings(
     }
 }
 
+/// Arguments of the form `NAME=VALUE`.
+pub(super) fn parse_assignments<C: FromIterator<(String, String)>>(
+    changes: &[String],
+    example: &str,
+) -> Result<C, ApiError> {
+    let parse = |change: &String| match change.split_once('=') {
+        Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
+        None => Err(ApiError::new(
+            ErrorCode::Usage,
+            format!("{change:?} is not NAME=VALUE"),
+            format!("such as {example}"),
+        )),
+    };
+    changes.iter().map(parse).collect()
+}
+
 async fn change_settings(
     client: &mut ApiClient,
     output: OutputFormat,
     changes: &[String],
 ) -> Result<(), ApiError> {
-    let mut values = BTreeMap::new();
-    for change in changes {
-        let (name, value) = change.split_once('=').ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::Usage,
-                format!("{change:?} is not NAME=VALUE"),
-                "such as fencing.auto=off",
-            )
-        })?;
-        values.insert(name.to_owned(), value.to_owned());
-    }
+    let values = parse_assignments(changes, "fencing.auto=off")?;
     let options = Some(client.write_options());
-    let request = proto::SetSettingsRequest { values: values.into_iter().collect(), options };
+    let request = proto::SetSettingsRequest { values, options };
     let request = &request;
     let done = client
         .call(|connection| async move {

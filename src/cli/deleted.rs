@@ -32,10 +32,10 @@ Examples:
 pub(super) struct DeleteArgs {
     /// Name of the service
     #[arg(value_parser = parse_service_name)]
-    service: String,
+    pub(super) service: String,
     /// Erase its data on all nodes, which nobody can undo
     #[arg(long)]
-    purge: bool,
+    pub(super) purge: bool,
     /// Do not ask before data are erased
     #[arg(long, requires = "purge")]
     yes: bool,

@@ -13,7 +13,7 @@ use crate::api::error::{ApiError, ErrorCode};
 use crate::api::proto;
 use crate::api::proto::service_service_client::ServiceServiceClient;
 use crate::cli::client::ApiClient;
-use crate::output_format::{OutputFormat, print, print_json};
+use crate::output_format::OutputFormat;
 
 /// No spec file may be larger; the node refuses more too.
 const MAX_SPEC_BYTES: u64 = 1024 * 1024;
@@ -30,7 +30,7 @@ A file is deployed whole or not at all. With --wait the command ends with 0 when
 healthy or has finished its work, and with 1 as soon as the new version turns out not to run.")]
 pub(super) struct DeployArgs {
     #[command(flatten)]
-    file: FileArgs,
+    pub(super) file: FileArgs,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -40,11 +40,11 @@ pub(super) struct DeployArgs {
   quorate plan -f web.yaml")]
 pub(super) struct PlanArgs {
     #[command(flatten)]
-    file: FileArgs,
+    pub(super) file: FileArgs,
 }
 
 #[derive(Debug, Args)]
-struct FileArgs {
+pub(super) struct FileArgs {
     /// YAML or JSON, one service or several; `-` reads stdin
     #[arg(short, long)]
     file: PathBuf,
@@ -136,41 +136,19 @@ pub(super) async fn report_deploy(
 pub(super) async fn plan_deploy(
     client: &mut ApiClient,
     output: OutputFormat,
-    args: PlanArgs,
+    args: FileArgs,
 ) -> Result<(), ApiError> {
-    let FileArgs { file, keep_replicas } = args.file;
+    let FileArgs { file, keep_replicas } = args;
     let spec = read_spec(&file)?;
     let plan = write_call!(
         client,
         ServiceServiceClient::plan_service,
         proto::DeployServiceRequest { spec: spec.clone(), options: None, keep_replicas }
     )?;
-    if output == OutputFormat::Json {
-        return print_json(&json!({
-            "revision": plan.revision,
-            "changes": plan.changes.iter().map(change_json).collect::<Vec<_>>(),
-            "actions": plan.actions,
-            "waiting": plan.waiting,
-            "notes": plan.notes,
-        }));
-    }
-    let mut text: String = change_lines(&plan.changes).iter().map(|line| format!("{line}\n")).collect();
-    if plan.changes.is_empty() {
-        text.push_str("nothing changes\n");
-    }
-    for action in &plan.actions {
-        text.push_str(&format!("would: {action}\n"));
-    }
-    for waiting in &plan.waiting {
-        text.push_str(&format!("would wait: {waiting}\n"));
-    }
-    for note in &plan.notes {
-        text.push_str(&format!("note: {note}\n"));
-    }
-    print(&text)
+    super::dry_run::print_plan(output, &plan, plan.changes.is_empty().then_some("nothing changes"))
 }
 
-fn change_json(change: &proto::FieldChange) -> Value {
+pub(super) fn change_json(change: &proto::FieldChange) -> Value {
     json!({
         "service": change.service,
         "path": change.path,
@@ -181,7 +159,7 @@ fn change_json(change: &proto::FieldChange) -> Value {
 }
 
 /// `web: replicas 3 -> 1, environment RELEASE 1 -> 2`; a line for each change where that gets too long.
-fn change_lines(changes: &[proto::FieldChange]) -> Vec<String> {
+pub(super) fn change_lines(changes: &[proto::FieldChange]) -> Vec<String> {
     let mut lines = Vec::new();
     for of_service in changes.chunk_by(|one, other| one.service == other.service) {
         let texts: Vec<String> = of_service.iter().map(describe_change).collect();

@@ -20,19 +20,16 @@ use crate::output_format::{OutputFormat, print, print_json};
   quorate fence n2 --without-quorum --confirm n2 --reason 'n1 is the survivor of two'")]
 pub(super) struct FenceArgs {
     /// Name of the node
-    node: String,
+    pub(super) node: String,
     /// Why, for the audit trail
     #[arg(long, required_unless_present_any = ["dry_run", "test"])]
     reason: Option<String>,
-    /// Only say what would happen
-    #[arg(long, conflicts_with_all = ["test", "without_quorum", "wait"])]
-    dry_run: bool,
     /// Only ask its devices for the power state, from the node that is asked
     #[arg(long, conflicts_with_all = ["without_quorum", "wait"])]
-    test: bool,
+    pub(super) test: bool,
     /// As the survivor of a lost quorum: the node asked fences by itself, and records it
     #[arg(long, requires = "confirm", conflicts_with = "wait")]
-    without_quorum: bool,
+    pub(super) without_quorum: bool,
     /// The node's name once more, for what nobody can undo
     #[arg(long, value_name = "NODE")]
     confirm: Option<String>,
@@ -45,9 +42,6 @@ pub(super) async fn fence_node(
     output: OutputFormat,
     args: FenceArgs,
 ) -> Result<(), ApiError> {
-    if args.dry_run {
-        return print_fence_plan(client, output, args.node).await;
-    }
     if args.test {
         return test_fence_devices(client, output, args.node).await;
     }
@@ -69,7 +63,7 @@ pub(super) async fn fence_node(
     .await
 }
 
-async fn print_fence_plan(
+pub(super) async fn print_fence_plan(
     client: &mut ApiClient,
     output: OutputFormat,
     node: String,
@@ -78,7 +72,9 @@ async fn print_fence_plan(
     let plan = write_call!(client, NodeServiceClient::plan_fence, request.clone())?;
     let terms = plan.fence.clone().unwrap_or_default();
     if output == OutputFormat::Json {
-        return print_json(&fence_plan_json(&node, plan, &terms));
+        let mut told = fence_plan_json(&node, plan.clone(), &terms);
+        (told["digest"], told["worst_case_ms"]) = (json!(plan.digest), json!(plan.worst_case_ms));
+        return print_json(&told);
     }
     let mut text = match terms.allowed {
         true => format!("ALLOWED: {}\n", terms.allowance),
@@ -113,7 +109,7 @@ async fn print_fence_plan(
     add("what would wait", plan.waiting, "nothing");
     add("if you do nothing", plan.otherwise, "nothing happens by itself");
     add("undo", vec![terms.undo], "");
-    print(&text)
+    print(&(text + &super::dry_run::describe_binding(&plan.digest)))
 }
 
 fn fence_plan_json(node: &str, plan: proto::PlanResponse, terms: &proto::FenceTerms) -> Value {

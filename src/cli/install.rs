@@ -27,9 +27,14 @@ const KEPT_FOLDERS: [&str; 2] = ["/usr", "/opt"];
 /// Arguments of `quorate install` and `quorate uninstall`.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct InstallArgs {
-    /// Print what would be done, and do nothing
-    #[arg(long)]
+    #[arg(skip)]
     dry_run: bool,
+}
+
+impl InstallArgs {
+    pub(super) fn with_dry_run(self, dry_run: bool) -> Self {
+        Self { dry_run, ..self }
+    }
 }
 
 /// One thing to do.

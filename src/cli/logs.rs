@@ -8,7 +8,6 @@ use clap::Args;
 use futures::stream::{BoxStream, SelectAll};
 use futures::{StreamExt, stream};
 use quorate_core::ids::SlotId;
-use quorate_core::units::Millis;
 use quorate_core::view::{ClusterView, OutputLine};
 use serde_json::json;
 use tonic::{Status, Streaming};
@@ -65,28 +64,7 @@ pub(super) struct LogsArgs {
 
 /// Milliseconds since 1970 of a time, or of so long ago.
 fn parse_since(text: &str) -> Result<u64, String> {
-    let now = wall_now().0;
-    if let Ok(ago) = text.parse::<Millis>() {
-        return Ok(now.saturating_sub(ago.0));
-    }
-    let today = super::table::format_time(now);
-    let (date, clock) = match text.split_once(['T', ' ']) {
-        Some(parts) => parts,
-        None if text.contains(':') => (&today[..10], text),
-        None => (text, "00:00"),
-    };
-    let (clock, zone) = match clock.find(['Z', '+', '-']) {
-        Some(at) => clock.split_at(at),
-        None => (clock, "Z"),
-    };
-    let seconds = if clock.matches(':').count() == 1 { ":00" } else { "" };
-    let format = &time::format_description::well_known::Rfc3339;
-    let parsed = time::OffsetDateTime::parse(&format!("{date}T{clock}{seconds}{zone}"), format);
-    let at = parsed.map_err(|_| "write 10m, 14:30 or 2026-02-28T14:30".to_owned())?;
-    let at = u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
-    // A time of day that is still to come was yesterday's.
-    let was_yesterday = at > now && !text.contains(['T', ' ']) && text.contains(':');
-    Ok(if was_yesterday { at - 86_400_000 } else { at })
+    super::moment::parse_moment(text, wall_now()).map(|at| at.0)
 }
 
 impl LogsArgs {

@@ -3,14 +3,19 @@
 
 mod access;
 mod actions;
+mod backups;
+mod bundle;
 mod check;
 mod client;
 mod cluster;
+mod cluster_commands;
 mod deleted;
 mod deploy;
 mod doctor;
+mod dry_run;
 mod explain;
 mod fence;
+mod groups;
 mod init;
 mod install;
 mod kv;
@@ -18,14 +23,19 @@ mod links;
 mod log_printer;
 mod login;
 mod logs;
+mod moment;
+mod past;
 mod recovery;
 mod recovery_losses;
+mod rollouts;
 mod show;
 mod sim;
 mod table;
 mod terminal;
 mod version;
 mod wait;
+mod what_if;
+mod why;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -37,6 +47,7 @@ use quorate_core::ids::{SlotId, TokenName};
 use quorate_core::view::clean_lines;
 
 use crate::api::error::{ApiError, ErrorCode};
+use crate::cli::cluster_commands::{ClusterCommand, run_cluster_command};
 use crate::node::{TOKEN_VARIABLE, TokenError};
 use crate::output_format::{OutputFormat, json_line, print_bytes};
 use crate::{inherited, local_discovery};
@@ -84,6 +95,14 @@ pub struct GlobalArgs {
     /// Print for people or for scripts
     #[arg(short, long, global = true, value_enum, default_value_t = OutputFormat::Table)]
     output: OutputFormat,
+    /// Only say what would happen
+    #[arg(long, global = true, help_heading = "Before a change")]
+    dry_run: bool,
+    /// Do it only if it still leads to what the dry run with this digest showed
+    #[arg(long, global = true, value_name = "DIGEST", value_parser = dry_run::parse_digest, help_heading = "Before a change")]
+    expect: Option<String>,
+    #[command(flatten)]
+    past: past::PastArgs,
 }
 
 /// All commands: those that call a cluster, and those that this host answers by itself.
@@ -93,85 +112,6 @@ enum CliCommand {
     Ask(ClusterCommand),
     #[command(flatten)]
     Local(LocalCommand),
-}
-
-/// Commands that call a node of the cluster.
-#[derive(Debug, Subcommand)]
-enum ClusterCommand {
-    /// One look at the cluster: quorum, nodes, services, what waits and why
-    Status(show::ListArgs),
-    /// Nodes: state, lease, resources, instances
-    Nodes(show::ListArgs),
-    /// Services: wanted, running and healthy instances
-    Services(show::ListArgs),
-    /// Instances: where each runs, or what it waits for
-    Instances(show::ListArgs),
-    /// Drains, migrations, rollouts and fencings with their progress
-    Operations(show::ListArgs),
-    /// What happened, oldest first
-    Events(show::ListArgs),
-    /// Which node reaches which, link by link as each node sees it, and what follows from it
-    Links(show::ListArgs),
-    /// Why a node, service, instance or operation is as it is, and what happens next
-    Why(show::WhyArgs),
-    /// The output of instances, or a list of what there is
-    Logs(logs::LogsArgs),
-    /// Make or change services from a file
-    Deploy(deploy::DeployArgs),
-    /// What a deploy would do, by the planner that would do it
-    Plan(deploy::PlanArgs),
-    /// Keep a service with nothing running
-    Stop(actions::ServiceArgs),
-    /// Start a stopped service as it was
-    Start(actions::ServiceArgs),
-    /// Replace a service's instances one by one
-    Restart(actions::ServiceArgs),
-    /// Change the number of instances
-    Scale(actions::ScaleArgs),
-    /// Forget a service once nothing of it runs; its data are kept for a time
-    Delete(deleted::DeleteArgs),
-    /// What is kept of deleted services, where and until when
-    Deleted(show::ListArgs),
-    /// Move one instance to another node
-    Migrate(actions::MigrateArgs),
-    /// Move everything off a node, one by one
-    Drain(actions::DrainArgs),
-    /// Place nothing new on a node
-    Cordon(actions::NodeNameArgs),
-    /// End a node's cordon and cancel its drain
-    Uncordon(actions::NodeNameArgs),
-    /// Drain a node and forget it
-    Leave(actions::LeaveArgs),
-    /// Cancel an operation; what it did is undone where it can be
-    Cancel(actions::CancelArgs),
-    /// Power a node off and prove it
-    Fence(fence::FenceArgs),
-    /// State that a node is dead, where no device can prove it
-    Attest(actions::AttestArgs),
-    /// Cluster settings
-    #[command(subcommand)]
-    Settings(cluster::SettingsCommand),
-    /// The replicated key-value store
-    #[command(subcommand)]
-    Kv(kv::KvCommand),
-    /// Raft's own state, and handing leadership over
-    #[command(subcommand)]
-    Raft(cluster::RaftCommand),
-    /// Save the whole State, and start anew from a saved one
-    #[command(subcommand)]
-    Snapshot(recovery::SnapshotCommand),
-    /// What another host needs in order to join
-    JoinToken(cluster::JoinTokenArgs),
-    /// Tokens by which people and programs call the cluster, each with a role
-    #[command(subcommand)]
-    Token(access::TokenCommand),
-    /// The cluster's own secret
-    #[command(subcommand)]
-    Secret(access::SecretCommand),
-    /// What operators did, and what was denied
-    Audit(access::AuditArgs),
-    /// This program's release, or which one every node runs and how to upgrade
-    Version(version::VersionArgs),
 }
 
 /// Commands that need no cluster.
@@ -241,11 +181,13 @@ pub fn run() -> ExitCode {
 
 fn run_command(cli: Cli, token: Option<OsString>) -> Result<u8, ApiError> {
     let Cli { mut global, attach, read_only, plain, command } = cli;
+    check_global_options(&global, command.as_ref())?;
     match command {
         None => {
             global.endpoint.extend(attach);
             match plain.as_deref().or(crate::cockpit::local_node::is_dumb_terminal().then_some("home")) {
                 Some(screen) => block_on(show::print_plain(&global, screen).boxed_local()).map(|()| 0),
+                None if global.past.is_asked() => past::open_cockpit(&global, read_only).map(|()| 0),
                 None => open_cockpit(&global, read_only),
             }
         }
@@ -260,6 +202,33 @@ fn run_command(cli: Cli, token: Option<OsString>) -> Result<u8, ApiError> {
             block_on(run_cluster_command(&global, command).boxed_local()).map(|()| 0)
         }
     }
+}
+
+/// An option that promises to change nothing must never be ignored.
+fn check_global_options(global: &GlobalArgs, command: Option<&CliCommand>) -> Result<(), ApiError> {
+    let (has_plan, can_show_past) = match command {
+        None => (false, true),
+        Some(CliCommand::Ask(command)) => (dry_run::has_plan(command), command.can_show_past()),
+        Some(CliCommand::Local(LocalCommand::Install(_) | LocalCommand::Uninstall(_))) => {
+            (global.expect.is_none(), false)
+        }
+        Some(CliCommand::Local(_)) => (false, false),
+    };
+    if (global.dry_run || global.expect.is_some()) && !has_plan {
+        let remedy =
+            "--dry-run and --expect are for commands that change services, nodes, groups or settings";
+        return Err(ApiError::new(ErrorCode::Usage, "this command has no dry run; nothing was done", remedy));
+    }
+    if global.past.is_asked() && !can_show_past {
+        let remedy =
+            "--at, --replay and --seen-by are for the cockpit, status, why and the lists, without --watch";
+        return Err(ApiError::new(
+            ErrorCode::Usage,
+            "this command does not work on the past; nothing was done",
+            remedy,
+        ));
+    }
+    Ok(())
 }
 
 fn block_on<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
@@ -282,8 +251,12 @@ fn run_local_command(
         LocalCommand::Init(args) => return init::init_cluster(&args, &global).map(|()| 0),
         LocalCommand::Login(args) => return login::log_in(args, output).map(|()| 0),
         LocalCommand::Logout(args) => return login::log_out(&args, output).map(|()| 0),
-        LocalCommand::Install(args) => return install::install_unit(&args, &global).map(|()| 0),
-        LocalCommand::Uninstall(args) => return install::uninstall_unit(&args, &global).map(|()| 0),
+        LocalCommand::Install(args) => {
+            return install::install_unit(&args.with_dry_run(global.dry_run), &global).map(|()| 0);
+        }
+        LocalCommand::Uninstall(args) => {
+            return install::uninstall_unit(&args.with_dry_run(global.dry_run), &global).map(|()| 0);
+        }
         LocalCommand::Doctor => return doctor::examine_host(&global),
         LocalCommand::Join(args) => return init::join_cluster(args, &global, token).map(|()| 0),
         LocalCommand::Workload(args) => crate::sample_workload::run(&args),
@@ -355,67 +328,7 @@ fn open_cockpit(global: &GlobalArgs, is_read_only: bool) -> Result<u8, ApiError>
             "name its file with --secret-file, or a node's directory with --data-dir",
         )
     })?;
-    crate::cockpit::local_node::attach_to_nodes(endpoints, secret, is_read_only).map(|()| 0)
-}
-
-async fn run_cluster_command(global: &GlobalArgs, command: ClusterCommand) -> Result<(), ApiError> {
-    // These commands need a stopped node, so no node is called.
-    let command = match command {
-        ClusterCommand::Raft(cluster::RaftCommand::Recover(args)) => {
-            return recovery::recover_quorum(global, &args).await;
-        }
-        ClusterCommand::Snapshot(recovery::SnapshotCommand::Restore(args)) => {
-            return recovery::restore_snapshot(global, &args);
-        }
-        ClusterCommand::Version(args) if !args.needs_cluster() => {
-            return version::print_own_version(global.output);
-        }
-        command => command,
-    };
-    let mut client = client::ApiClient::from_options(global)?;
-    let client = &mut client;
-    match command {
-        ClusterCommand::Status(args) => show::show_status(client, global.output, &args).await,
-        ClusterCommand::Nodes(args) => show::list_nodes(client, global.output, &args).await,
-        ClusterCommand::Services(args) => show::list_services(client, global.output, &args).await,
-        ClusterCommand::Instances(args) => show::list_instances(client, global.output, &args).await,
-        ClusterCommand::Operations(args) => show::list_operations(client, global.output, &args).await,
-        ClusterCommand::Events(args) => show::list_events(client, global.output, &args).await,
-        ClusterCommand::Links(args) => links::show_links(client, global.output, &args).await,
-        ClusterCommand::Why(args) => show::show_why(client, global.output, &args).await,
-        ClusterCommand::Logs(args) => logs::print_logs(client, global.output, &args).await,
-        ClusterCommand::Deploy(args) => deploy::deploy_services(client, global.output, args).await,
-        ClusterCommand::Plan(args) => deploy::plan_deploy(client, global.output, args).await,
-        ClusterCommand::Stop(args) => actions::stop_service(client, global.output, args).await,
-        ClusterCommand::Start(args) => actions::start_service(client, global.output, args).await,
-        ClusterCommand::Restart(args) => actions::restart_service(client, global.output, args).await,
-        ClusterCommand::Scale(args) => actions::scale_service(client, global.output, args).await,
-        ClusterCommand::Delete(args) => deleted::delete_service(client, global.output, args).await,
-        ClusterCommand::Deleted(args) => deleted::list_deleted(client, global.output, &args).await,
-        ClusterCommand::Migrate(args) => actions::migrate_instance(client, global.output, args).await,
-        ClusterCommand::Drain(args) => actions::drain_node(client, global.output, args).await,
-        ClusterCommand::Cordon(args) => actions::cordon_node(client, global.output, args).await,
-        ClusterCommand::Uncordon(args) => actions::uncordon_node(client, global.output, args).await,
-        ClusterCommand::Leave(args) => actions::leave_cluster(client, global.output, args).await,
-        ClusterCommand::Cancel(args) => actions::cancel_operation(client, global.output, args).await,
-        ClusterCommand::Fence(args) => fence::fence_node(client, global.output, args).await,
-        ClusterCommand::Attest(args) => actions::attest_node(client, global.output, args).await,
-        ClusterCommand::Settings(command) => {
-            cluster::run_settings_command(client, global.output, command).await
-        }
-        ClusterCommand::Kv(command) => kv::run_kv_command(client, global.output, command).await,
-        ClusterCommand::Raft(command) => cluster::run_raft_command(client, global.output, command).await,
-        ClusterCommand::Snapshot(recovery::SnapshotCommand::Save { file }) => {
-            recovery::save_snapshot(client, global.output, &file).await
-        }
-        // Handled above.
-        ClusterCommand::Snapshot(recovery::SnapshotCommand::Restore(_)) => Ok(()),
-        ClusterCommand::Version(args) => version::run_cluster_version(client, global.output, &args).await,
-        ClusterCommand::JoinToken(args) => cluster::create_join_token(client, global.output, &args).await,
-        ClusterCommand::Token(command) => access::run_token_command(client, global.output, command).await,
-        ClusterCommand::Secret(command) => access::run_secret_command(client, global.output, command).await,
-        ClusterCommand::Audit(args) => access::print_audit(client, global.output, &args).await,
-    }
+    crate::cockpit::local_node::attach_to_nodes(endpoints, secret, is_read_only, None).map(|()| 0)
 }
 
 /// Prints an error to stderr: for people with its remedy, for scripts as one line of JSON.
@@ -463,6 +376,11 @@ mod tests {
             Command::AttestDead { node: node.clone(), reason: reason.to_owned() },
             Command::Scale { service: slot.service.clone(), replicas: 5 },
             Command::DeployServices { specs: Vec::new() },
+            Command::RollBack { service: slot.service.clone(), to: Some(quorate_core::ids::Version(2)) },
+            Command::SteerRollout {
+                service: slot.service.clone(),
+                action: quorate_core::command::RolloutAction::Promote,
+            },
             Command::CancelOperation { operation: quorate_core::ids::OperationId(7) },
             Command::Migrate { slot, to: Some(node), parent: None },
         ] {

@@ -50,6 +50,11 @@ of the cluster and nothing of the services' own state folders.")]
         /// Where to save it; a file that exists already is not touched
         file: PathBuf,
     },
+    /// Restore a saved State into a folder that is thrown away, to see that it can be
+    Verify {
+        /// A backup, or what `quorate snapshot save` made
+        file: PathBuf,
+    },
     /// Make a new cluster of one voter from a saved State, in a higher epoch
     Restore(RestoreArgs),
 }

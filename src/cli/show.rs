@@ -1,15 +1,17 @@
-//! Prints what there is to see: lists, the status, and why. Tables for people, the published JSON for scripts.
+//! Prints what there is to see: lists and the status. Tables for people, the published JSON for scripts.
 
 use std::sync::Arc;
 
 use clap::Args;
 use quorate_core::ids::NodeId;
 use quorate_core::view::delta::ViewAssembler;
-use quorate_core::view::{ClusterView, Explanation, InstanceView, NodeView, Severity, unencrypted_nodes};
+use quorate_core::view::{ClusterView, InstanceView, NodeView, Severity, unencrypted_nodes};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::table::{TextTable, format_duration, format_time, indent_lines};
+use super::table::{TextTable, format_duration, format_time};
+use super::what_if::{LossTolerance, fetch_outlook};
+use super::{backups, past};
 use crate::api::error::{ApiError, ErrorCode};
 use crate::api::proto;
 use crate::api::proto::view_service_client::ViewServiceClient;
@@ -17,7 +19,7 @@ use crate::cli::client::ApiClient;
 use crate::output_format::{OutputFormat, print, print_json};
 
 /// The view is one message; a large cluster's does not fit the usual 4 MiB.
-const MAX_VIEW_BYTES: usize = 256 * 1024 * 1024;
+pub(super) const MAX_VIEW_BYTES: usize = 256 * 1024 * 1024;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -36,21 +38,6 @@ pub(super) struct ListArgs {
     pub(super) watch: bool,
 }
 
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  quorate why web            a service
-  quorate why web/0          one instance of it
-  quorate why n2             a node
-  quorate why 17             an operation
-  quorate why cluster        the whole
-
-Everything of that name is explained. node/n2, service/n2 and operation/17 mean one thing each.")]
-pub(super) struct WhyArgs {
-    /// A node, a service, SERVICE/ORDINAL, an operation's number or `cluster`; or node/NAME, service/NAME,
-    /// operation/NUMBER
-    subject: String,
-}
-
 /// The view and its origin.
 pub(super) struct FetchedView {
     pub(super) view: ClusterView,
@@ -64,7 +51,24 @@ pub(super) struct ListFormat {
     pub(super) table: fn(&ClusterView, &str) -> String,
 }
 
+/// The present view, or the recorded one that the options ask for.
 pub(super) async fn fetch_view(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
+    if client.past.is_asked() {
+        Box::pin(past::fetch_asked_view(client)).await
+    } else {
+        fetch_present(client, local).await
+    }
+}
+
+/// The same; without a quorum it is the node's own view, and marked as such.
+pub(super) async fn fetch_any_view(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
+    match fetch_view(client, local).await {
+        Err(error) if error.code == ErrorCode::NoQuorum => fetch_view(client, true).await,
+        other => other,
+    }
+}
+
+pub(super) async fn fetch_present(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
     let view = client
         .call(|connection| async move {
             let mut client = ViewServiceClient::new(connection).max_decoding_message_size(MAX_VIEW_BYTES);
@@ -73,14 +77,17 @@ pub(super) async fn fetch_view(client: &mut ApiClient, local: bool) -> Result<Fe
         .await?;
     let origin = view.origin.unwrap_or_default();
     let source = if origin.source == i32::from(proto::Source::Local) { "local" } else { "linearizable" };
-    let view = serde_json::from_slice(&view.json).map_err(|error| {
+    Ok(FetchedView { view: parse_answer(&view.json)?, source, age_ms: origin.age_ms })
+}
+
+pub(super) fn parse_answer<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(json).map_err(|error| {
         ApiError::new(
             ErrorCode::Failed,
             format!("the node's view cannot be read: {error}"),
             "use the same release here and there",
         )
-    })?;
-    Ok(FetchedView { view, source, age_ms: origin.age_ms })
+    })
 }
 
 /// A screen of the cockpit as lines. Like the cockpit it works without a quorum, and without an outlook.
@@ -88,13 +95,7 @@ pub(super) async fn print_plain(global: &super::GlobalArgs, screen: &str) -> Res
     let client = &mut ApiClient::from_options(global)?;
     let view = fetch_view(client, true).await?.view;
     let nodes = view.nodes.keys().take(quorate_tui::PLAIN_LOSSES).map(ToString::to_string).collect();
-    let request = &proto::GetOutlookRequest { nodes, ..Default::default() };
-    let outlook = client
-        .call(
-            |connection| async move { ViewServiceClient::new(connection).get_outlook(request.clone()).await },
-        )
-        .await;
-    let outlook = outlook.ok().and_then(|answer| serde_json::from_slice(&answer.json).ok());
+    let outlook = if client.past.is_asked() { None } else { fetch_outlook(client, nodes).await.ok() };
     print(&quorate_tui::plain_text(screen, &view, &outlook.unwrap_or_default()))
 }
 
@@ -352,7 +353,7 @@ pub(super) async fn list_events(
         .await
 }
 
-fn events_table(view: &ClusterView, filter: &str) -> String {
+pub(super) fn events_table(view: &ClusterView, filter: &str) -> String {
     let mut table = TextTable::new(["TIME", "REVISION", "LEVEL", "SUBJECT", "WHAT", "BY"]);
     for event in view.events.iter().filter(|event| contains_text(event, filter)) {
         table.add_row([
@@ -372,11 +373,12 @@ pub(super) async fn show_status(
     output: OutputFormat,
     args: &ListArgs,
 ) -> Result<(), ApiError> {
-    let show = move |seen: &FetchedView| match output {
+    let show = move |seen: &FetchedView, tolerance: Option<LossTolerance>| match output {
         OutputFormat::Json => print_json(&json!({
             "revision": seen.view.revision,
             "source": seen.source,
             "age_ms": seen.age_ms,
+            "tolerance": tolerance,
             "me": seen.view.me,
             "cluster": seen.view.cluster,
             "standing": seen.view.standing,
@@ -386,20 +388,18 @@ pub(super) async fn show_status(
             "nodes": json_rows(seen.view.nodes.values()),
             "services": json_rows(seen.view.services.values()),
         })),
-        OutputFormat::Table => print(&status_text(&seen.view)),
+        OutputFormat::Table => print(&status_text(&seen.view, tolerance.and_then(|it| it.sentence))),
     };
     if args.watch {
-        return watch_view(client, show).await;
+        return watch_view(client, |seen| show(seen, None)).await;
     }
-    // Without a quorum the node's own view is shown, and marked as such.
-    let found = match fetch_view(client, args.local).await {
-        Err(error) if error.code == ErrorCode::NoQuorum => fetch_view(client, true).await?,
-        other => other?,
-    };
-    show(&found)
+    let found = fetch_any_view(client, args.local).await?;
+    let outlook =
+        if found.source == "linearizable" { fetch_outlook(client, Vec::new()).await.ok() } else { None };
+    show(&found, outlook.map(|outlook| LossTolerance::of_outlook(&outlook, &found.view)))
 }
 
-fn status_text(view: &ClusterView) -> String {
+fn status_text(view: &ClusterView, tolerance: Option<String>) -> String {
     let mark = match view.verdict.level {
         Severity::Ok => "ok",
         Severity::Notice => "--",
@@ -410,6 +410,8 @@ fn status_text(view: &ClusterView) -> String {
         "{} ({}), seen from {}\n{}\n{mark} {}\n",
         view.cluster.name, view.cluster.id, view.me, view.standing.sentence, view.verdict.sentence
     );
+    text.extend(tolerance.map(|sentence| format!("-- {sentence}\n")));
+    text.push_str(&backups::status_lines(view));
     let unencrypted: Vec<&str> = unencrypted_nodes(view).into_iter().map(NodeId::as_str).collect();
     if !unencrypted.is_empty() {
         text.push_str(&format!(
@@ -435,86 +437,5 @@ fn status_text(view: &ClusterView) -> String {
     text.push_str(&nodes_table(view, ""));
     text.push('\n');
     text.push_str(&services_table(view, ""));
-    text
-}
-
-pub(super) async fn show_why(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &WhyArgs,
-) -> Result<(), ApiError> {
-    let subject = &args.subject;
-    let mut answer = client
-        .call(|connection| async move {
-            let request = proto::WhyRequest { subject: subject.clone() };
-            proto::service_service_client::ServiceServiceClient::new(connection).why(request).await
-        })
-        .await?;
-    let others = std::mem::take(&mut answer.others);
-    let first = explanation_from_proto(answer);
-    let others: Vec<Explanation> = others.into_iter().map(explanation_from_proto).collect();
-    match output {
-        OutputFormat::Json if others.is_empty() => print_json(&first),
-        OutputFormat::Json => {
-            let mut told = serde_json::to_value(&first).unwrap_or_default();
-            told["others"] = json!(others);
-            print_json(&told)
-        }
-        OutputFormat::Table => {
-            let texts: Vec<String> = std::iter::once(&first).chain(&others).map(why_text).collect();
-            print(&texts.join("\n"))
-        }
-    }
-}
-
-fn explanation_from_proto(answer: proto::WhyResponse) -> Explanation {
-    Explanation {
-        subject: answer.subject,
-        verdict: answer.verdict,
-        because: answer.because,
-        evidence: answer
-            .evidence
-            .into_iter()
-            .map(|item| quorate_core::view::EvidenceView {
-                kind: item.kind,
-                holds: item.holds,
-                detail: item.detail,
-                left_ms: item.left_ms,
-            })
-            .collect(),
-        next: answer
-            .next
-            .into_iter()
-            .map(|step| quorate_core::view::NextStepView {
-                what: step.what,
-                when_ms: step.when_ms,
-                condition: Some(step.condition).filter(|condition| !condition.is_empty()),
-            })
-            .collect(),
-    }
-}
-
-fn why_text(why: &Explanation) -> String {
-    let mut text = format!("{}: {}\n", why.subject, indent_lines(&why.verdict, 2));
-    for line in &why.because {
-        text.push_str(&format!("  because {}\n", indent_lines(line, 10)));
-    }
-    if !why.evidence.is_empty() {
-        text.push_str("  it may start elsewhere once one of these holds:\n");
-        for item in &why.evidence {
-            let mark = if item.holds { 'x' } else { ' ' };
-            let left = item.left_ms.map(|ms| format!(", in {}", format_duration(ms))).unwrap_or_default();
-            text.push_str(&format!(
-                "    [{mark}] {:<18} {}{left}\n",
-                item.kind,
-                indent_lines(&item.detail, 27)
-            ));
-        }
-    }
-    for step in &why.next {
-        let when = step.when_ms.map(|ms| format!(" in {}", format_duration(ms))).unwrap_or_default();
-        let condition = step.condition.as_ref().map(|text| format!(", if {text}")).unwrap_or_default();
-        text.push_str(&format!("  next: {}{when}{condition}\n", indent_lines(&step.what, 8)));
-    }
     text
 }

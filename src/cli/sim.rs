@@ -55,6 +55,9 @@ pub(super) struct SimArgs {
     /// How many faults each run has
     #[arg(long, value_name = "N")]
     faults: Option<u32>,
+    /// No faults: preview every kind of act, do it, and compare
+    #[arg(long, conflicts_with_all = ["faults", "shrink", "scenario"])]
+    previews: bool,
 }
 
 fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
@@ -85,7 +88,7 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
     };
     let mut options = SimOptions { keep_transcript: args.transcript, ..SimOptions::default() };
     options.faults = args.faults.unwrap_or(options.faults);
-    if let Some(seed) = args.seed {
+    if let Some(seed) = args.seed.filter(|_| !args.previews) {
         if args.shrink {
             return shrink_seed(seed, &options, output);
         }
@@ -93,7 +96,10 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
             return report_outcome(simulation::play_simulation(seed, &options, &format!("seed {seed}"))?);
         }
     }
-    let outcomes = run_seeds(seeds, &options, output);
+    let run = |seed| {
+        if args.previews { sim::try_previews(seed, args.transcript) } else { sim::run(seed, &options) }
+    };
+    let outcomes = run_seeds(seeds, run, output);
     let mut report = SeedsReport::default();
     let mut transcript = String::new();
     for outcome in outcomes {
@@ -105,7 +111,13 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
     let violated = !report.violations.is_empty();
     match output {
         OutputFormat::Json => print_json(&report)?,
-        OutputFormat::Table => print(&(transcript + &format_report(&report)))?,
+        OutputFormat::Table => print(
+            &(transcript
+                + &format_report(&report).replace(
+                    "sim --seed",
+                    if args.previews { "sim --previews --seed" } else { "sim --seed" },
+                )),
+        )?,
     }
     Ok(if violated { VIOLATION_EXIT_CODE } else { 0 })
 }
@@ -202,7 +214,11 @@ fn shrink_seed(seed: u64, options: &SimOptions, output: OutputFormat) -> Result<
 }
 
 /// Runs every seed, on all processors; the outcomes come in the order of the seeds.
-fn run_seeds(seeds: RangeInclusive<u64>, options: &SimOptions, output: OutputFormat) -> Vec<SimOutcome> {
+fn run_seeds(
+    seeds: RangeInclusive<u64>,
+    run: impl Fn(u64) -> SimOutcome + Sync,
+    output: OutputFormat,
+) -> Vec<SimOutcome> {
     let (first, last) = seeds.into_inner();
     let next = AtomicU64::new(first);
     let outcomes = Mutex::new(Vec::new());
@@ -216,7 +232,7 @@ fn run_seeds(seeds: RangeInclusive<u64>, options: &SimOptions, output: OutputFor
                     if seed > last || seed < first {
                         break;
                     }
-                    let outcome = sim::run(seed, options);
+                    let outcome = run(seed);
                     // A worker that panicked took its seed with it; the others go on.
                     let mut outcomes = outcomes.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                     outcomes.push(outcome);
@@ -280,7 +296,7 @@ mod tests {
     #[test]
     fn outcomes_come_in_the_order_of_their_seeds() {
         let options = SimOptions { faults: 1, faults_ms: 1_000, ..SimOptions::default() };
-        let outcomes = run_seeds(4..=9, &options, OutputFormat::Json);
+        let outcomes = run_seeds(4..=9, |seed| sim::run(seed, &options), OutputFormat::Json);
         let order: Vec<u64> = outcomes.iter().map(|outcome| outcome.seed).collect();
         assert_eq!(order, [4, 5, 6, 7, 8, 9]);
     }

@@ -5,6 +5,7 @@ use std::io::IsTerminal;
 use std::path::Path;
 
 use anyhow::bail;
+use quorate_core::view::PastView;
 use quorate_tui::CockpitExit;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -14,15 +15,21 @@ use crate::local_discovery::unreadable_dir_error;
 use crate::node::background::{NewNode, find_running_node, stop_node};
 
 /// Attaches to nodes that run elsewhere.
-pub fn attach_to_nodes(endpoints: Vec<String>, secret: String, is_read_only: bool) -> Result<(), ApiError> {
-    let ended = show_cockpit(CockpitOptions {
+pub fn attach_to_nodes(
+    endpoints: Vec<String>,
+    secret: String,
+    is_read_only: bool,
+    past: Option<PastView>,
+) -> Result<(), ApiError> {
+    let ended = show_cockpit(run(CockpitOptions {
         endpoints,
         secret,
         demo: None,
         status_line: None,
         leaving_ends_all: false,
         is_read_only,
-    })?;
+        past,
+    }))?;
     if ended == CockpitExit::StopNode {
         println!(
             "left; the node was not stopped, since only a node of this host is stopped from its cockpit"
@@ -54,8 +61,9 @@ pub fn attach_to_local_node(dir: &Path) -> Result<(), ApiError> {
         status_line: None,
         leaving_ends_all: false,
         is_read_only: false,
+        past: None,
     };
-    match show_cockpit(attach)? {
+    match show_cockpit(run(attach))? {
         CockpitExit::StopNode => {
             stop_node(dir, note.pid).map_err(failed)?;
             println!(
@@ -94,13 +102,15 @@ pub fn check_terminal() -> Result<(), ApiError> {
 }
 
 /// Shows the cockpit until the operator leaves, the terminal goes away or the process is told to end.
-fn show_cockpit(attach: CockpitOptions) -> Result<CockpitExit, ApiError> {
+pub(super) fn show_cockpit(
+    cockpit: impl Future<Output = anyhow::Result<CockpitExit>>,
+) -> Result<CockpitExit, ApiError> {
     check_terminal()?;
     let shown = || -> anyhow::Result<CockpitExit> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let ended = runtime.block_on(async {
             tokio::select! {
-                ended = run(attach) => ended,
+                ended = cockpit => ended,
                 told = wait_for_end_signal() => told.map(|()| CockpitExit::Stopped),
             }
         })?;

@@ -11,6 +11,7 @@ mod desktop;
 pub mod local_node;
 mod log_stream;
 pub mod node_channel;
+pub mod replay;
 mod requests;
 pub mod simulation;
 mod user_config;
@@ -21,6 +22,7 @@ use std::sync::mpsc as threads;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use quorate_core::view::PastView;
 use quorate_tui::{
     Cockpit, CockpitExit, CockpitRequest, CockpitSettings, DemoAction, Feed, Msg, TerminalEnv,
 };
@@ -54,6 +56,8 @@ pub struct CockpitOptions {
     pub leaving_ends_all: bool,
     /// Is nothing to be changed from it?
     pub is_read_only: bool,
+    /// A recorded view to begin with.
+    pub past: Option<PastView>,
 }
 
 /// A cockpit on this process's terminal; restores the terminal when dropped.
@@ -68,6 +72,7 @@ pub async fn run(attach: CockpitOptions) -> anyhow::Result<CockpitExit> {
     let settings = CockpitSettings {
         leaving_ends_all: attach.leaving_ends_all,
         is_read_only: attach.is_read_only,
+        past: attach.past,
         ..load_settings(first)?
     };
     let preferences = settings.preferences.clone();

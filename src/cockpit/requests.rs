@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_core::command::Command;
 use quorate_core::ids::{NodeId, Revision};
-use quorate_core::view::{Outlook, OutlookQuery, Severity};
+use quorate_core::view::{Outlook, OutlookQuery, PastView, Severity};
 use quorate_tui::{
     CockpitRequest, DisplacedSlot, Feed, FenceForecast, ForecastLine, LogRequest, Msg, PlanPreview,
     PreviewLine,
@@ -62,8 +62,8 @@ impl RequestSender {
     pub(super) fn begin_request(&mut self, out: CockpitRequest) {
         let (attached, feed) = (self.attached.clone(), self.feed.clone());
         match out {
-            CockpitRequest::Submit { id, command, expected_revision: expected } => {
-                let options = self.next_write_options(expected);
+            CockpitRequest::Submit { id, command, expected_revision, expected_plan } => {
+                let options = self.next_write_options(expected_revision, expected_plan);
                 tokio::spawn(async move {
                     let outcome = submit_command(&attached, &command, options).await;
                     feed.send(Msg::CommandResult { id, outcome: outcome.map_err(|error| error.to_string()) });
@@ -90,6 +90,12 @@ impl RequestSender {
             }
             CockpitRequest::Outlook(query) => {
                 tokio::spawn(async move { feed.send(Msg::Outlook(fetch_outlook(&attached, &query).await)) });
+            }
+            CockpitRequest::Past { node, at, step } => {
+                tokio::spawn(async move {
+                    let past = fetch_past(&attached, &node, proto::GetPastRequest::new(at, step)).await;
+                    feed.send(Msg::Past(past.map_err(|error| format!("no history of {node}: {error:#}"))));
+                });
             }
             CockpitRequest::Copy(text) => desktop::copy_through_tmux(text, feed),
             CockpitRequest::Remember(memory) => desktop::save_memory(&memory),
@@ -152,7 +158,7 @@ impl RequestSender {
         }
     }
 
-    fn next_write_options(&mut self, expected: Option<Revision>) -> WriteOptions {
+    fn next_write_options(&mut self, expected: Option<Revision>, expected_plan: String) -> WriteOptions {
         self.sequence += 1;
         let operator = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
         WriteOptions {
@@ -160,6 +166,7 @@ impl RequestSender {
             operator: operator.unwrap_or_else(|_| "root".to_owned()),
             from: format!("cockpit@{}", rustix::system::uname().nodename().to_string_lossy()),
             expected_revision: expected.map_or(0, |revision| revision.0),
+            expected_plan,
         }
     }
 }
@@ -220,6 +227,19 @@ async fn fetch_outlook(attached: &AttachedNode, query: &OutlookQuery) -> Result<
     };
     let answer = ask_node(attached, ANSWER_TIMEOUT, call).await.map_err(|error| error.to_string())?;
     serde_json::from_slice(&answer.json).map_err(|error| error.to_string())
+}
+
+async fn fetch_past(
+    attached: &AttachedNode,
+    node: &NodeId,
+    request: proto::GetPastRequest,
+) -> anyhow::Result<PastView> {
+    // A recorded view comes whole.
+    let mut client = ViewServiceClient::new(attached.connect_to(node).await?)
+        .max_decoding_message_size(16 * MAX_VIEW_BYTES);
+    let answer =
+        ask_node(attached, ANSWER_TIMEOUT, |_| async move { client.get_past(request).await }).await?;
+    Ok(serde_json::from_slice(&answer.json)?)
 }
 
 async fn preview_deploy(attached: &AttachedNode, spec: String) -> Result<PlanPreview, ApiError> {
@@ -296,6 +316,13 @@ fn plan_to_preview(plan: PlanResponse) -> PlanPreview {
             text,
         )
     });
-    let lines = waiting.chain(actions).map(|(level, text)| PreviewLine { level, text: text.clone() });
-    PlanPreview { revision: Revision(plan.revision), lines: lines.collect() }
+    let level = if plan.tolerance.contains("must not") { Severity::Warning } else { Severity::Ok };
+    let tolerance = (!plan.tolerance.is_empty()).then_some((level, &plan.tolerance));
+    let worst_case = plan.describe_worst_case();
+    let lines = waiting
+        .chain(tolerance)
+        .chain(actions)
+        .chain(worst_case.iter().map(|text| (Severity::Ok, text)))
+        .map(|(level, text)| PreviewLine { level, text: text.clone() });
+    PlanPreview { revision: Revision(plan.revision), lines: lines.collect(), digest: plan.digest.clone() }
 }

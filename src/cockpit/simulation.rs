@@ -164,6 +164,7 @@ impl SimulationPlayer {
             // The cockpit ends by itself, and draws on its own terminal.
             CockpitRequest::Logs(LogRequest::Close { .. })
             | CockpitRequest::Repaint
+            | CockpitRequest::Past { .. }
             | CockpitRequest::Leave
             | CockpitRequest::StopNode => {}
         }

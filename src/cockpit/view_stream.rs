@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use quorate_core::access::Role;
+use quorate_core::ids::NodeId;
 use quorate_core::view::ClusterView;
 use quorate_core::view::delta::ViewAssembler;
 use quorate_tui::{ClusterConnection, Feed, Msg};
@@ -48,6 +49,19 @@ impl AttachedNode {
     pub(super) async fn wait_for_channel(&self) -> Option<NodeChannel> {
         let mut lines = self.channel.subscribe();
         lines.wait_for(Option::is_some).await.ok()?.clone()
+    }
+
+    /// A connection to this very node.
+    pub(super) async fn connect_to(&self, node: &NodeId) -> anyhow::Result<NodeChannel> {
+        let view = self.latest_view().context("no node answers")?;
+        let attached = self.channel.borrow().clone();
+        match attached.filter(|_| view.me == *node) {
+            Some(channel) => Ok(channel),
+            None => {
+                let endpoint = view.nodes.get(node).and_then(|node| node.endpoints.get("grpc"));
+                connect_node(endpoint.context("it has left the cluster")?, &self.secret).await
+            }
+        }
     }
 
     /// The newest view.

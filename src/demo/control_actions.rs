@@ -29,7 +29,9 @@ impl RunningDemo {
             ControlCommand::Kill(NodeNames { nodes })
             | ControlCommand::Freeze(NodeNames { nodes })
             | ControlCommand::Thaw(NodeNames { nodes })
+            | ControlCommand::Rejoin(NodeNames { nodes })
             | ControlCommand::Restart(NodeNames { nodes }) => self.run_on_nodes(asked, nodes).await,
+            ControlCommand::Recover { node } => self.run_on_nodes(asked, std::slice::from_ref(node)).await,
             ControlCommand::Cut(CutArgs { scope }) => {
                 self.change_links(scope, |fault| fault.cut = true).await
             }
@@ -111,6 +113,8 @@ impl RunningDemo {
             ControlCommand::Kill(_) => self.processes.kill_node(node).await,
             ControlCommand::Freeze(_) => self.processes.freeze_node(node).await,
             ControlCommand::Thaw(_) => self.processes.thaw_node(node).await,
+            ControlCommand::Recover { .. } => self.recover_node(node).await,
+            ControlCommand::Rejoin(_) => self.rejoin_node(node).await,
             ControlCommand::Restart(_) => {
                 let done = self.processes.restart_node(node, &self.reaper_pipe).await?;
                 self.wait_for_guard(node).await?;

@@ -38,6 +38,13 @@ pub enum ControlCommand {
     Thaw(NodeNames),
     /// End a node if it runs, and start it again by the same command
     Restart(NodeNames),
+    /// Go on with this one node as if all others were gone for good, by `quorate raft recover`
+    Recover {
+        /// The survivor
+        node: String,
+    },
+    /// Let a node join anew, as after a recovery
+    Rejoin(NodeNames),
     /// Cut nodes from the others: nothing arrives, and nobody is told; nodes cut together still reach each other
     #[command(after_help = "Examples:
   quorate demo ctl cut n4 n5            these two from all others
@@ -127,7 +134,9 @@ impl ControlCommand {
             Self::Kill(NodeNames { nodes })
             | Self::Freeze(NodeNames { nodes })
             | Self::Thaw(NodeNames { nodes })
+            | Self::Rejoin(NodeNames { nodes })
             | Self::Restart(NodeNames { nodes }) => nodes.iter().collect(),
+            Self::Recover { node } => vec![node],
             Self::Cut(CutArgs { scope })
             | Self::Heal(HealArgs { scope })
             | Self::Delay(DelayArgs { scope, .. }) => scope.nodes.iter().chain(&scope.from).collect(),

@@ -18,6 +18,7 @@ mod node_configs;
 mod node_processes;
 mod readiness;
 mod reaper;
+mod recovery_drill;
 mod relay;
 mod running_demo;
 mod scenario_status;

@@ -168,12 +168,17 @@ impl NodeProcesses {
 
     /// Ends a node if it runs, and starts it by the same command.
     pub(super) async fn restart_node(&mut self, node: &str, hold: &ReaperPipe) -> anyhow::Result<String> {
-        self.request_stop(node)?;
-        self.wait_for_exit(node, Instant::now() + STOP_TIMEOUT).await?;
+        self.stop_node(node).await?;
         self.start_node(node, hold)?;
         self.wait_for_port(node).await?;
         let pid = self.running_pid(node)?.as_raw_nonzero();
         Ok(format!("node {node} was started (pid {pid})"))
+    }
+
+    /// Ends a node if it runs; its guard lives.
+    pub(super) async fn stop_node(&mut self, node: &str) -> anyhow::Result<()> {
+        self.request_stop(node)?;
+        self.wait_for_exit(node, Instant::now() + STOP_TIMEOUT).await
     }
 
     fn request_stop(&mut self, node: &str) -> anyhow::Result<()> {

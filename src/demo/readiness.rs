@@ -54,7 +54,7 @@ impl DemoClient {
                 request: Some(RequestId { client: client.to_owned(), sequence: 1, settled: 0 }),
                 operator: "demo".to_owned(),
                 from: "demo".to_owned(),
-                expected_revision: 0,
+                ..WriteOptions::default()
             }),
             keep_replicas: false,
         };

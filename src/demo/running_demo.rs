@@ -138,10 +138,11 @@ impl RunningDemo {
             status_line: line,
             leaving_ends_all: true,
             is_read_only: false,
+            past: None,
         })
     }
 
-    fn write_node_files(&self, node: &NodePlan, join: Option<(&str, &str)>) -> anyhow::Result<()> {
+    pub(super) fn write_node_files(&self, node: &NodePlan, join: Option<(&str, &str)>) -> anyhow::Result<()> {
         let text =
             node_configs::node_yaml(self.dir(), node, &self.options.profile, join, &self.options.fencing)?;
         self.demo_dir.write_file(&node_file(self.dir(), &node.name), &text)?;

@@ -9,7 +9,7 @@ use quorate_core::ids::NodeId;
 use serde::Deserialize;
 
 use crate::fencing::device_password::DevicePassword;
-use crate::fencing::subprocess::{ProgramCall, ProgramError, ProgramOutput, find_program, run_program};
+use crate::subprocess::{ProgramCall, ProgramError, ProgramOutput, find_program, run_program};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeviceAction {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use crate::fencing::subprocess::{ProgramCall, run_program};
+use crate::subprocess::{ProgramCall, run_program};
 
 /// How long an agent may take to describe itself.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(20);

@@ -9,12 +9,11 @@
 mod device;
 mod device_password;
 mod metadata;
-mod subprocess;
 mod tools;
 
 use std::time::Duration;
 
-use crate::fencing::subprocess::ProgramError;
+use crate::subprocess::{self, ProgramError};
 use device::{DeviceAction, OpenDevice, PowerState};
 use metadata::{AgentTimes, read_metadata};
 use quorate_core::fencing::{FenceDevice, FenceLevels, FenceMethod};

@@ -10,7 +10,7 @@ use quorate_core::observation::{MissingTool, Unavailable};
 
 use super::metadata::{AgentMetadata, read_metadata};
 use crate::fencing::device_password::DevicePassword;
-use crate::fencing::subprocess::find_program;
+use crate::subprocess::find_program;
 
 /// More missing tools are not reported: a node that lacks so many cannot fence anyway.
 const MAX_MISSING: usize = 64;

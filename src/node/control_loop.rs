@@ -164,7 +164,7 @@ impl ControlLoop {
         let turn = self.plan_lock.clone().try_lock_owned().ok();
         let may_propose = context.raft_status.borrow().may_propose_plans();
         let (now, state) = (context.now(), context.applied_state());
-        self.seen_tables = hash_tables(&state);
+        let is_changed = std::mem::replace(&mut self.seen_tables, hash_tables(&state)) != self.seen_tables;
         lock(&context.lease_holder).note_expiry(now);
         self.track_leadership(now, state.cluster.settings.terms.lease);
         let (own, is_leader) = (context.build_report(&state), context.is_leader());
@@ -180,7 +180,11 @@ impl ControlLoop {
         self.address_sync.sync_addresses(&state);
         let effects = reconcile(&state, &own, context.current_lease().as_ref(), now);
         let input = Arc::new(PassInput { state, observed, verdicts });
-        if !effects.is_empty() || !is_calm(&input, &own) || context.views.receiver_count() > 0 {
+        let is_busy = !effects.is_empty() || !is_calm(&input, &own);
+        if is_busy || is_changed || !lock(&context.node_reports).waiting.waiting.is_empty() {
+            context.activity.notify_one();
+        }
+        if is_busy || context.views.receiver_count() > 0 {
             self.last_activity = Instant::now();
         }
         effects::run_effects(&context, effects);
@@ -226,6 +230,7 @@ impl ControlLoop {
         let (context, mut planner) = (self.context.clone(), std::mem::take(&mut self.planner));
         let work = move |input: &PassInput| {
             let mut plan = planner.next_plan(&input.state, &input.observed, &input.verdicts);
+            plan.commands.extend(plan::plan_window_openings(&input.state, host::wall_now()));
             let is_idle = plan.commands.is_empty() && plan.waiting.is_empty() && plan.membership.is_none();
             // Compared and freed outside of the lock, which every heartbeat takes.
             let before = lock(&context.node_reports).waiting.waiting.clone();

@@ -12,9 +12,9 @@ use quorate_core::command::{Command, NodeAdmission, Proposal};
 use quorate_core::detect::detect;
 use quorate_core::ids::{ClusterId, Endpoint, NodeId, RaftId, Revision};
 use quorate_core::level::FeatureLevel;
-use quorate_core::observation::FenceTest;
+use quorate_core::observation::{FenceTest, Observed, Verdicts};
 use quorate_core::plan;
-use quorate_core::plan_report::Preview;
+use quorate_core::plan_report::{JointLoss, Preview};
 use quorate_core::spec::SpecDefaults;
 use quorate_core::state::{Answer, State};
 use quorate_core::view::{ClusterView, LogProgressView, Outlook, OutlookQuery};
@@ -42,6 +42,23 @@ static PREVIEW_TURNS: Semaphore = Semaphore::const_new(2);
 
 /// A handle on a running node.
 pub(super) struct NodeHandle(pub(super) Arc<NodeContext>);
+
+impl NodeHandle {
+    async fn ask_planner<T: Send + 'static>(
+        &self,
+        ask: impl FnOnce(&State, &Observed, &Verdicts) -> T + Send + 'static,
+    ) -> Result<T, SubmitError> {
+        let turn = PREVIEW_TURNS.acquire().await;
+        self.0.refresh_reports().await;
+        let state = self.0.applied_state();
+        let observed = self.0.observe_cluster(&state, self.0.now());
+        let answer = move || {
+            let _held = turn;
+            ask(&state, &observed, &detect(&observed, &state))
+        };
+        tokio::task::spawn_blocking(answer).await.map_err(|_| SubmitError::Stopping)
+    }
+}
 
 impl NodeApi for NodeHandle {
     fn node_id(&self) -> &NodeId {
@@ -132,20 +149,35 @@ impl NodeApi for NodeHandle {
         }
     }
 
-    fn preview_commands(&self, commands: Vec<Command>) -> BoxFuture<'_, Result<Preview, SubmitError>> {
-        async move {
-            let turn = PREVIEW_TURNS.acquire().await;
-            self.0.refresh_reports().await;
-            let state = self.0.applied_state();
-            let observed = self.0.observe_cluster(&state, self.0.now());
-            let verdicts = detect(&observed, &state);
-            let preview = move || {
-                let _held = turn;
-                plan::preview_commands(&state, &observed, &verdicts, &commands)
-            };
-            tokio::task::spawn_blocking(preview).await.map_err(|_| SubmitError::Stopping)
-        }
+    fn preview_commands(
+        &self,
+        commands: Vec<Command>,
+        checks_losses: bool,
+    ) -> BoxFuture<'_, Result<Preview, SubmitError>> {
+        let options = plan::PreviewOptions { at: crate::host::wall_now(), checks_losses };
+        self.ask_planner(move |state, observed, verdicts| {
+            plan::preview_commands(state, observed, verdicts, &commands, options)
+        })
         .boxed()
+    }
+
+    fn forecast_losses(&self, subjects: Vec<String>) -> BoxFuture<'_, Result<JointLoss, SubmitError>> {
+        let forecast = self.ask_planner(move |state, observed, verdicts| {
+            let nodes =
+                plan::select_lost_nodes(state, observed, &subjects).map_err(|why| SubmitError::Refused {
+                    because: why.to_string(),
+                    remedy: "name nodes, LABEL=VALUE or segment/NAME".to_owned(),
+                })?;
+            Ok(JointLoss {
+                loss: plan::Planner::default().forecast_losses(state, observed, verdicts, &nodes),
+                nodes,
+            })
+        });
+        async { forecast.await? }.boxed()
+    }
+
+    fn history_folder(&self) -> std::path::PathBuf {
+        self.0.options.data_dir.join(crate::history::FOLDER)
     }
 
     fn build_outlook(&self, query: OutlookQuery) -> BoxFuture<'_, Result<Outlook, SubmitError>> {

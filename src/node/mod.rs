@@ -38,5 +38,7 @@ pub use identity::data_dir::{DataDir, Identity, check_node_name, read_identity, 
 pub use identity::join_token::{JoinToken, TokenError};
 pub use options::{NodeOptions, PLAIN_DEMO_VARIABLE};
 pub use played_node::{HeartbeatTraffic, PlayedNode};
+#[cfg(test)]
+pub(crate) use reporting::view_publisher::initial_view;
 pub use start::Node;
 pub use token_source::{TokenSource, VARIABLE as TOKEN_VARIABLE, read_token};

@@ -42,8 +42,9 @@ use crate::node::peers::client::PeerClients;
 use crate::node::peers::proto::bulk_server::BulkServer as BulkService;
 use crate::node::peers::proto::cluster_server::ClusterServer as ClusterService;
 use crate::node::peers::protocol::MAX_MESSAGE_BYTES;
+use crate::node::recovery::backups;
 use crate::node::reporting::audit_trail::AuditTrail;
-use crate::node::reporting::{health_endpoints, host_upkeep, node_facts, outlook, view_publisher};
+use crate::node::reporting::{health_endpoints, host_upkeep, node_facts, outlook, recorder, view_publisher};
 use crate::node::secret_keeper;
 use crate::node::token_gate::TokenGate;
 use crate::own_address;
@@ -313,6 +314,7 @@ fn build_node(
         view_builder: Mutex::default(),
         history: Mutex::default(),
         loss_forecasts: Arc::default(),
+        activity: Notify::new(),
         onlookers: Onlookers::default(),
         node_reports: Mutex::default(),
         planned: watch::Sender::default(),
@@ -351,6 +353,8 @@ fn build_node(
     control.spawn(control_loop::run(context.clone()));
     work.spawn(host_upkeep::sample_usage(context.clone(), probe));
     work.spawn(outlook::record_history(context.clone()));
+    work.spawn(recorder::record_views(context.clone()));
+    work.spawn(backups::save_backups(context.clone()));
     work.spawn(host_upkeep::release_freed_memory(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));
     control.spawn(reach::probe_links(context.clone()));

@@ -11,7 +11,7 @@ use quorate_core::access::TokenDigest;
 use quorate_core::command::{Command, Proposal};
 use quorate_core::ids::{ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision};
 use quorate_core::observation::FenceTest;
-use quorate_core::plan_report::Preview;
+use quorate_core::plan_report::{JointLoss, Preview};
 use quorate_core::spec::SpecDefaults;
 use quorate_core::state::{Answer, KvChange, State};
 use quorate_core::view::{ClusterView, Outlook, OutlookQuery};
@@ -196,7 +196,17 @@ pub trait NodeApi: Send + Sync + 'static {
     fn raft_view(&self) -> RaftView;
 
     /// What commands would lead to, on State as applied here; proposes nothing.
-    fn preview_commands(&self, commands: Vec<Command>) -> BoxFuture<'_, Result<Preview, SubmitError>>;
+    fn preview_commands(
+        &self,
+        commands: Vec<Command>,
+        checks_losses: bool,
+    ) -> BoxFuture<'_, Result<Preview, SubmitError>>;
+
+    /// The nodes that would be lost with these nodes, labels and segments, and what would follow.
+    fn forecast_losses(&self, subjects: Vec<String>) -> BoxFuture<'_, Result<JointLoss, SubmitError>>;
+
+    /// Where this node records its views.
+    fn history_folder(&self) -> std::path::PathBuf;
 
     /// Recent loads and health as seen from here, and what the death of each node would lead to.
     fn build_outlook(&self, query: OutlookQuery) -> BoxFuture<'_, Result<Outlook, SubmitError>>;

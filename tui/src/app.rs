@@ -8,8 +8,8 @@ use quorate_core::access::Role;
 use quorate_core::ids::{NodeId, ServiceName};
 use quorate_core::spec::SpecDefaults;
 use quorate_core::view::{
-    ClusterKind, ClusterView, InstanceView, NodeState, NodeView, OperationView, Outlook, ServiceView,
-    Severity,
+    ClusterKind, ClusterView, InstanceView, NodeState, NodeView, OperationView, Outlook, PastView,
+    ServiceView, Severity,
 };
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,7 @@ use crate::keymap::{Chord, Keymap};
 use crate::log_pane::LogPane;
 use crate::memory::CockpitMemory;
 use crate::msg::ClusterConnection;
+use crate::past::PastPosition;
 use crate::popups::Popup;
 use crate::preferences::Preferences;
 use crate::queries::QueryState;
@@ -44,6 +45,10 @@ pub struct CockpitSettings {
     pub leaving_ends_all: bool,
     /// The defaults for a spec that is typed.
     pub spec_defaults: SpecDefaults,
+    /// A recorded view to begin with.
+    pub past: Option<PastView>,
+    /// Is there only a bundle, and no cluster?
+    pub is_replay: bool,
 }
 
 /// Where the operator is.
@@ -102,6 +107,10 @@ pub struct App {
     /// A view that arrived while the picture was paused.
     pub(crate) held_view: Option<Arc<ClusterView>>,
     pub(crate) frozen: bool,
+    /// Set while a recorded view is shown or asked for.
+    pub(crate) past: Option<PastPosition>,
+    /// When the last view of the present came.
+    pub(crate) last_live_ms: u64,
     pub(crate) received_ms: u64,
     pub(crate) now_ms: u64,
     pub(crate) connection: ClusterConnection,
@@ -185,6 +194,8 @@ impl App {
             view: None,
             held_view: None,
             frozen: false,
+            past: None,
+            last_live_ms: 0,
             received_ms: 0,
             now_ms: 0,
             connection: ClusterConnection::Connecting { to: settings.attached_to.clone() },
@@ -220,6 +231,7 @@ impl App {
         };
         app.apply_theme()?;
         app.apply_keys();
+        app.settings.past.take().into_iter().for_each(|past| app.show_past(past));
         Ok(app)
     }
 
@@ -244,7 +256,9 @@ impl App {
             .collect();
         match &before {
             None => self.restore_place(&view),
-            Some(old) if old.me != view.me && view.cluster.kind != ClusterKind::Sim => {
+            Some(old)
+                if old.me != view.me && self.past.is_none() && view.cluster.kind != ClusterKind::Sim =>
+            {
                 self.show_notice(
                     Severity::Warning,
                     format!("{} does not answer; this is {}'s view now", old.me, view.me),
@@ -252,7 +266,6 @@ impl App {
             }
             Some(_) => {}
         }
-        self.first_node.get_or_insert_with(|| view.me.clone());
         if let Some(name) = self.awaited_service.take_if(|name| view.services.contains_key(name)) {
             self.board.cursor.is_on_node = false;
             [TableId::Board, TableId::Services]
@@ -322,9 +335,9 @@ impl App {
         id
     }
 
-    /// How old the view is.
+    /// How old the view is. In the past, time stands still.
     pub(crate) fn view_age_ms(&self) -> u64 {
-        self.now_ms.saturating_sub(self.received_ms)
+        if self.past.is_some() { 0 } else { self.now_ms.saturating_sub(self.received_ms) }
     }
 
     pub(crate) fn cell_context<'a>(&self, view: &'a ClusterView) -> CellContext<'a> {

@@ -1,8 +1,8 @@
 //! Every command of the cockpit, with its keys, where it applies, how it is confirmed and what help says.
 
 use crate::commands::{
-    ANY, BLOCKED, CommandEntry, Confirmation, DEMO, INSTANCE, LIST, LOG, NODE, OPERATION, PANES, SERVICE,
-    SIM, UiCommand,
+    ANY, BLOCKED, CommandEntry, Confirmation, DEMO, INSTANCE, LIST, LOG, NODE, OPERATION, PANES, PAST,
+    SERVICE, SIM, UiCommand,
 };
 
 const fn view_command(
@@ -89,6 +89,25 @@ const fn sim_command(
     }
 }
 
+const fn past_command(
+    cmd: UiCommand,
+    name: &'static str,
+    keys: &'static [&'static str],
+    short: &'static str,
+    help: &'static str,
+) -> CommandEntry {
+    CommandEntry { all_of: PAST, none_of: SIM, ..view_command(cmd, name, keys, ANY, short, help) }
+}
+
+const fn rollout_command(
+    cmd: UiCommand,
+    name: &'static str,
+    keys: &'static [&'static str],
+    help: &'static str,
+) -> CommandEntry {
+    change_command(cmd, name, keys, SERVICE | INSTANCE | OPERATION, Confirmation::PressY, name, help)
+}
+
 /// In the order in which help and footer list them.
 pub(crate) const ALL: &[CommandEntry] = &[
     view_command(
@@ -154,6 +173,39 @@ pub(crate) const ALL: &[CommandEntry] = &[
     ),
     sim_command(UiCommand::SimForward, "sim-on", &["]"], "", "two seconds on"),
     sim_command(UiCommand::SimNextNode, "sim-node", &["v"], "node", "look from the next node"),
+    CommandEntry {
+        all_of: 0,
+        ..past_command(
+            UiCommand::PastBack,
+            "earlier",
+            &["["],
+            "earlier",
+            "back in time, to the last change before",
+        )
+    },
+    past_command(UiCommand::PastForward, "later", &["]"], "later", "on in time, to the next change"),
+    CommandEntry {
+        all_of: 0,
+        ..past_command(UiCommand::PastJumpBack, "much-earlier", &["{"], "", "five minutes back")
+    },
+    past_command(UiCommand::PastJumpForward, "much-later", &["}"], "", "five minutes on"),
+    past_command(
+        UiCommand::PastNextNode,
+        "seen-by",
+        &["v"],
+        "other node",
+        "the same moment as the next node saw it",
+    ),
+    past_command(UiCommand::Present, "now", &["z"], "now", "back to the present"),
+    rollout_command(UiCommand::Promote, "promote", &["P"], "let the rollout go on past its canary or window"),
+    rollout_command(UiCommand::Pause, "pause", &["Z"], "let the rollout replace no further instance"),
+    rollout_command(UiCommand::Resume, "resume", &["C"], "continue a paused rollout"),
+    rollout_command(
+        UiCommand::UndoRollout,
+        "undo-rollout",
+        &["B"],
+        "back to the last good version, with its group",
+    ),
     view_command(
         UiCommand::NextPane,
         "next-pane",
@@ -441,14 +493,17 @@ pub(crate) const ALL: &[CommandEntry] = &[
         "",
         "copy a summary of the situation to the clipboard",
     ),
-    view_command(
-        UiCommand::FreezeView,
-        "freeze",
-        &["z"],
-        ANY,
-        "",
-        "hold the picture still; the cluster goes on",
-    ),
+    CommandEntry {
+        none_of: PAST,
+        ..view_command(
+            UiCommand::FreezeView,
+            "freeze",
+            &["z"],
+            ANY,
+            "",
+            "hold the picture still; the cluster goes on",
+        )
+    },
     view_command(
         UiCommand::CopyShellLine,
         "copy-command",

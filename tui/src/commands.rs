@@ -29,6 +29,8 @@ pub(crate) const PANES: u16 = 256;
 pub(crate) const SIM: u16 = 512;
 /// The focus is on a service or an instance that waits for proof about a node.
 pub(crate) const BLOCKED: u16 = 1_024;
+/// A recorded view is shown.
+pub(crate) const PAST: u16 = 2_048;
 
 /// What it takes to confirm a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +77,16 @@ pub(crate) enum UiCommand {
     Wide,
     WhatIf,
     Rollback,
+    Promote,
+    Pause,
+    Resume,
+    UndoRollout,
+    PastBack,
+    PastForward,
+    PastJumpBack,
+    PastJumpForward,
+    PastNextNode,
+    Present,
     Mouse,
     Repaint,
     CopyShellLine,
@@ -141,9 +153,18 @@ impl UiCommand {
     pub fn required_act(self) -> Act {
         use UiCommand as C;
         match self {
-            C::Deploy | C::Edit | C::Scale | C::Restart | C::Stop | C::Start | C::Delete | C::Rollback => {
-                Act::ChangeServices
-            }
+            C::Deploy
+            | C::Edit
+            | C::Scale
+            | C::Restart
+            | C::Stop
+            | C::Start
+            | C::Delete
+            | C::Rollback
+            | C::Promote
+            | C::Pause
+            | C::Resume
+            | C::UndoRollout => Act::ChangeServices,
             C::Migrate | C::Drain | C::Cordon | C::Uncordon | C::Cancel => Act::MoveWork,
             C::Fence | C::TestFence => Act::FenceByDevice,
             C::Attest => Act::Attest,

@@ -113,6 +113,7 @@ pub(crate) fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     usual.retain(|cmd| !fixed.contains(cmd) && !is_above(cmd));
     // Everybody tries tab and enter.
     usual.sort_by_key(|cmd| area.width < 140 && matches!(cmd, UiCommand::NextPane | UiCommand::OpenDetail));
+    usual.sort_by_key(|cmd| *cmd == UiCommand::PastBack && app.past.is_none());
     let wanted = [plain_label(canvas, " ", TextRole::Base)]
         .into_iter()
         .chain(usual.into_iter().filter_map(hint))

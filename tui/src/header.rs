@@ -19,6 +19,7 @@ pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
     let role = if s.quorum { TextRole::Header } else { TextRole::Alert };
     canvas.fill_area(area, role);
     let kind = match view.cluster.kind {
+        _ if app.past.is_some() => "PAST ",
         ClusterKind::Real => "",
         ClusterKind::Demo => "DEMO ",
         ClusterKind::Sim => "SIM ",
@@ -96,6 +97,19 @@ fn status_words(app: &App, view: &ClusterView, width: u16) -> Vec<(String, Optio
         )
     };
     let mut words = Vec::new();
+    if let Some(past) = &app.past {
+        words.extend(
+            past.oldest
+                .filter(|_| width >= 140)
+                .map(|at| (format!("back to {}", format::date_time(at)), None)),
+        );
+        let time = if width >= 100 { format::date_time(view.at) } else { format::clock_time(view.at) };
+        words.push((format!("PAST {time}"), Some(UiCommand::Present)));
+        return words;
+    }
+    if view.cluster.backups.values().any(|backup| backup.describe_trouble(view.at).is_some()) {
+        words.push(button("BACKUP".to_owned(), UiCommand::Raft));
+    }
     if !app.alerts.is_empty() {
         words.push(button(format!("ALERTS {}", app.alerts.len()), UiCommand::Alerts));
     }

@@ -27,6 +27,7 @@ mod memory;
 mod mouse;
 mod msg;
 mod navigation;
+mod past;
 mod plain;
 mod popups;
 mod preferences;
@@ -49,6 +50,7 @@ pub use app::{App, CockpitSettings};
 pub use commands::command_reference;
 pub use draw::{DrawResult, draw};
 pub use feed::Feed;
+pub use loss_text::{describe_lost_instance, describe_tolerance};
 pub use memory::CockpitMemory;
 pub use msg::{
     ClusterConnection, CockpitRequest, DemoAction, DisplacedSlot, FenceForecast, ForecastLine, LogLine,

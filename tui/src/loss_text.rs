@@ -45,7 +45,7 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
 }
 
 /// What becomes of one instance, without its name.
-pub(crate) fn describe_fate(instance: &LostInstance, dead: &NodeId) -> (String, TextRole) {
+pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Display) -> (String, TextRole) {
     let Some(to) = &instance.to else {
         let first = if instance.after == FailoverTrigger::Preemption { "gives up its room and " } else { "" };
         return (format!("{first}stays down: {}", instance.obstacle), TextRole::Warning);
@@ -125,4 +125,14 @@ pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<
         ),
         None => ("Any one node may die: all it runs starts elsewhere by itself.".to_owned(), TextRole::Dim),
     })
+}
+
+/// Whether any one node may die, as a sentence; none for a cluster of one.
+pub fn describe_tolerance(outlook: &Outlook, view: &ClusterView) -> Option<String> {
+    judge_all_losses(outlook, view).map(|(sentence, _)| sentence)
+}
+
+/// What becomes of an instance whose node dies, as a sentence.
+pub fn describe_lost_instance(instance: &LostInstance) -> String {
+    format!("{} {}", instance.slot, describe_fate(instance, "its node").0)
 }

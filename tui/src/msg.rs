@@ -6,7 +6,8 @@ use crossterm::event::KeyEvent;
 use quorate_core::access::Role;
 use quorate_core::command::Command;
 use quorate_core::ids::{NodeId, Revision};
-use quorate_core::view::{ClusterView, Outlook, OutlookQuery, Severity};
+use quorate_core::units::WallMs;
+use quorate_core::view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Severity};
 
 use crate::memory::CockpitMemory;
 use crate::preferences::Preferences;
@@ -36,6 +37,8 @@ pub enum Msg {
     Role(Role),
     /// The answer to [`CockpitRequest::Outlook`], or why there is none.
     Outlook(Result<Arc<Outlook>, String>),
+    /// The answer to [`CockpitRequest::Past`], or why there is none.
+    Past(Result<PastView, String>),
     /// Something did not work that no answer is waited for.
     Warning(String),
     /// The terminal has so many columns and rows.
@@ -129,6 +132,8 @@ pub struct PlanPreview {
     pub revision: Revision,
     /// One line each, in the order it would happen.
     pub lines: Vec<PreviewLine>,
+    /// Of its consequences; empty from a node of an older release.
+    pub digest: String,
 }
 
 /// One line of a preview.
@@ -194,6 +199,17 @@ pub enum CockpitRequest {
         command: Box<Command>,
         /// The revision that was on screen when it was confirmed.
         expected_revision: Option<Revision>,
+        /// The digest of the plan that was on screen; empty for none.
+        expected_plan: String,
+    },
+    /// Ask for a recorded view.
+    Past {
+        /// Whose.
+        node: NodeId,
+        /// Of which time.
+        at: WallMs,
+        /// That one, or the next with news.
+        step: HistoryStep,
     },
     /// Ask the planner what a deployment would do.
     PreviewPlan {
@@ -202,7 +218,7 @@ pub enum CockpitRequest {
         /// The spec's text.
         spec: String,
     },
-    /// Ask the planner what drains, moves, restarts or scalings would do.
+    /// Ask the planner what other commands would do.
     PreviewCommands {
         /// Comes back in [`Msg::PlanPreview`].
         id: u64,

@@ -13,6 +13,8 @@ pub fn shell_line(command: &Command) -> Option<String> {
             format!("attest {node} --dead --reason={}", quote_for_shell(reason))
         }
         Command::Deploy { .. } | Command::DeployServices { .. } => "deploy -f FILE_WITH_THIS_SPEC".to_owned(),
+        Command::RollBack { service, to: Some(to) } => format!("rollback {service} --to {to}"),
+        Command::SteerRollout { service, action } => format!("rollout {} {service}", action.name()),
         Command::Scale { service, replicas } => format!("scale {service} {replicas}"),
         Command::Restart { service } => format!("restart {service}"),
         Command::StopService { service } => format!("stop {service}"),

@@ -8,7 +8,7 @@ use quorate_core::view::{
     ServiceView, fence_terms,
 };
 
-use crate::actions::earlier_versions;
+use crate::actions::{earlier_versions, find_steering};
 use crate::app::{App, Pane, ScreenId};
 use crate::commands::{self, Confirmation, UiCommand};
 use crate::draw;
@@ -60,6 +60,10 @@ impl App {
     /// Why this cockpit may not do it at all.
     pub(crate) fn explain_denial(&self, cmd: UiCommand) -> Option<String> {
         let needed = cmd.required_act().required_role();
+        let needs_present = needed > Role::Viewer || matches!(cmd, UiCommand::WhatIf | UiCommand::ShowLogs);
+        if self.past.is_some() && needs_present {
+            return Some("this is the past".to_owned());
+        }
         if self.settings.is_read_only && needed > Role::Viewer {
             return Some("this cockpit is read-only".to_owned());
         }
@@ -92,7 +96,7 @@ impl App {
             context |= commands::PANES;
         }
         if self.location.screen == ScreenId::Logs && !self.has_named_subject() {
-            let kept = commands::ANY | commands::PANES | commands::SIM | commands::DEMO;
+            let kept = commands::ANY | commands::PANES | commands::SIM | commands::DEMO | commands::PAST;
             return context & kept | commands::LOG;
         }
         context
@@ -100,7 +104,7 @@ impl App {
 
     /// What the registry asks of a subject, wherever it was chosen.
     pub(crate) fn command_context_of(&self, subject: &RowSubject) -> u16 {
-        let mut context = commands::ANY;
+        let mut context = commands::ANY | if self.past.is_some() { commands::PAST } else { 0 };
         context |= match subject {
             RowSubject::Node(_) => commands::NODE,
             RowSubject::Service(_) => commands::SERVICE,
@@ -182,6 +186,10 @@ impl App {
                         .service_under(subject)
                         .is_some_and(|service| earlier_versions(service).next().is_some())
             }
+            UiCommand::Promote | UiCommand::Pause | UiCommand::Resume | UiCommand::UndoRollout => {
+                view.standing.quorum && find_steering(self, cmd, subject).is_some()
+            }
+            UiCommand::Present => !self.settings.is_replay,
             UiCommand::WhatIf => view.standing.quorum && any_node(&|node| node.state < NodeState::Lost),
             UiCommand::OpenDetail if self.is_on_board() && self.board.is_on_group() => true,
             UiCommand::Overview => self.location.screen != ScreenId::Overview,

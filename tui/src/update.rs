@@ -47,6 +47,8 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
         Msg::Preferences(Err(why)) | Msg::Warning(why) => app.show_notice(Severity::Warning, why),
         Msg::Role(role) => app.role = Some(role),
         Msg::View(view) => {
+            app.last_live_ms = app.now_ms;
+            app.first_node.get_or_insert_with(|| view.me.clone());
             if app.frozen {
                 app.held_view = Some(view);
             } else {
@@ -54,6 +56,7 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
             }
             return popups::fence::refresh_forecast(app);
         }
+        Msg::Past(outcome) => return app.receive_past(outcome),
         Msg::Outlook(outcome) => app.receive_outlook(outcome),
         Msg::Connection(connection) => app.connection = connection,
         Msg::Banner(line) => app.banner = line,
@@ -171,10 +174,12 @@ fn describe_needed_subject(cmd: UiCommand) -> String {
         (commands::SERVICE, "on a service"),
         (commands::OPERATION, "on an operation"),
         (commands::LOG, "in a log"),
+        (commands::PAST, "in the past"),
+        (commands::ANY, "in the present"),
     ];
     let place = place
         .into_iter()
-        .find(|(context, _)| entry.any_of & context != 0)
+        .find(|(context, _)| (entry.any_of | entry.all_of) & context != 0)
         .map_or("in a list", |(_, place)| place);
     format!("{} works only {place}", entry.typed_name())
 }
@@ -265,6 +270,12 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
             let here = here.map(|entry| entry.cmd).collect();
             app.popups.push(Popup::Help(Help { context, available: here, scroll: 0 }));
         }
+        UiCommand::PastBack
+        | UiCommand::PastForward
+        | UiCommand::PastJumpBack
+        | UiCommand::PastJumpForward
+        | UiCommand::PastNextNode => return app.step_through_past(cmd),
+        UiCommand::Present => app.leave_past(),
         UiCommand::FreezeView => toggle_freeze(app),
         UiCommand::Theme => app.choose_theme(app.theme.next_name()),
         UiCommand::CopySummary => {
@@ -299,6 +310,10 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::Deploy
         | UiCommand::Edit
         | UiCommand::Rollback
+        | UiCommand::Promote
+        | UiCommand::Pause
+        | UiCommand::Resume
+        | UiCommand::UndoRollout
         | UiCommand::Scale
         | UiCommand::Restart
         | UiCommand::Stop

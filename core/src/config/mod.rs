@@ -1,6 +1,7 @@
 //! A node's own file, checked and complete: who it is, where it listens, what it offers, and the cluster
 //! settings it would seed. Does not read files, resolve names or measure the host.
 
+mod backup;
 mod fencing;
 mod initial_settings;
 mod keys;
@@ -20,6 +21,7 @@ use crate::spec::{DEFAULT_MIN_UPTIME, Resources, SpecDefaults};
 use crate::units::{CpuMillis, MemoryMib, Millis, QuantityError};
 
 pub use crate::document::{DocumentError as ConfigError, DocumentErrors as ConfigErrors, decode_text};
+pub use backup::BackupConfig;
 pub use keys::{NODE_KEYS, known_keys};
 pub use parse::parse;
 
@@ -71,6 +73,10 @@ pub struct Config {
     pub snapshot: SnapshotConfig,
     /// What is logged, and where to.
     pub log: LogConfig,
+    /// How much of its own view of the cluster it keeps on disk; 0 records nothing.
+    pub history_size: MemoryMib,
+    /// The snapshots that it saves by itself.
+    pub backup: Option<BackupConfig>,
     /// Seeds the cluster's settings at the bootstrap; afterwards only compared with them.
     pub settings: ClusterSettings,
     /// The names of the cluster settings that the file itself gives.
@@ -265,6 +271,8 @@ impl Config {
             arbiters: Vec::new(),
             snapshot: SnapshotConfig { interval: Millis(120_000), entries: 10_000 },
             log: LogConfig { level: LogLevel::Info, file: None },
+            history_size: MemoryMib(256),
+            backup: None,
             settings: ClusterSettings::default(),
             given_settings: BTreeSet::new(),
             ignored: Vec::new(),

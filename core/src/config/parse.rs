@@ -135,6 +135,11 @@ impl<'a> ConfigFile<'a> {
             arbiters: self.parse_arbiters(),
             snapshot: self.parse_snapshot(standard.snapshot),
             log: self.parse_log(standard.log),
+            history_size: self
+                .get("history.max_mib")
+                .and_then(|field| field.parse_size(0..=65_536, SizeUnit::Mib))
+                .map_or(standard.history_size, MemoryMib),
+            backup: self.parse_backup(),
             settings,
             given_settings: given,
             ignored: plugins

@@ -94,7 +94,7 @@ impl<'a> ReservedCapacity<'a> {
 
     /// A migration needs its target free until the grant, and its source free until nothing can come back.
     fn reserve_migration(&mut self, state: &State, migration: &MigrationRecord) {
-        let Some(service) = state.services.get(&migration.slot.service) else { return };
+        let Some(service) = state.service_to_start(&migration.slot) else { return };
         let claims = state.slots.get(&migration.slot).map_or(&[][..], |slot| slot.claims.as_slice());
         for node in [migration.target.as_ref(), Some(&migration.source)].into_iter().flatten() {
             if !claims.iter().any(|claim| claim.node == *node) {

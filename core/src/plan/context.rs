@@ -59,6 +59,8 @@ pub(super) struct PlanContext<'a> {
     pub grants: BTreeMap<SlotId, NodeId>,
     /// Why no node takes a slot.
     pub refusals: BTreeMap<SlotId, Arc<[(NodeId, Refusal)]>>,
+    /// Proposed after all else.
+    pub rollbacks: Vec<Command>,
     pub plan: Plan,
 }
 
@@ -101,6 +103,7 @@ impl<'a> PlanContext<'a> {
             reserved_tokens: BTreeSet::new(),
             grants: BTreeMap::new(),
             refusals: BTreeMap::new(),
+            rollbacks: Vec::new(),
             plan: Plan { revision: state.revision, ..Plan::default() },
         }
     }
@@ -339,6 +342,7 @@ impl<'a> PlanContext<'a> {
     pub fn is_held_back(&self, slot: &SlotId, claim: &Claim) -> bool {
         let rolls_out = |operation: &Operation| matches!(&operation.kind, OperationKind::Rollout(rollout) if rollout.service == slot.service);
         self.service_record(&slot.service).is_some_and(|service| claim.version < service.version)
+            && self.state.kept_version(slot).is_none()
             && !self.running_operations().any(|(_, operation)| rolls_out(operation))
     }
 
@@ -394,15 +398,20 @@ impl<'a> PlanContext<'a> {
     /// May an operation stop the slot's instance? Operations never take more than one instance of a service away at a
     /// time; a service with a single instance is interrupted. If not, says why.
     pub fn check_may_interrupt(&self, slot: &SlotId) -> Result<(), String> {
+        self.check_healthy_minimum(slot, 1)
+    }
+
+    /// The same where so many instances may be missing, as a rollout's `parallel` says.
+    pub fn check_healthy_minimum(&self, slot: &SlotId, may_miss: u32) -> Result<(), String> {
         let Some(service) = self.service_record(&slot.service) else { return Ok(()) };
         let wanted = service.wanted_count();
-        if wanted <= 1 || !self.may_be_available(slot) {
+        if wanted <= may_miss || !self.may_be_available(slot) {
             return Ok(());
         }
         let others = || self.slots_of(&slot.service).filter(|(id, _)| *id != slot && id.ordinal < wanted);
         let is_in_order = |id: &SlotId| self.is_available(id) || self.is_finished(id);
         let well = others().filter(|(id, _)| is_in_order(id)).count();
-        let minimum = wanted as usize - 1;
+        let minimum = (wanted - may_miss) as usize;
         if well >= minimum {
             return Ok(());
         }

@@ -57,9 +57,9 @@ fn drive_drain(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation
         return ctx.advance_operation(id, operation, OperationStep::Finish);
     }
     claims.sort_by_key(|(slot, _)| {
-        (Reverse(ctx.service_record(&slot.service).map(|s| s.spec.priority)), *slot)
+        (Reverse(ctx.service_record(&slot.service).map(|s| s.spec.priority)), slot.ordinal, *slot)
     });
-    let mut round = DrainProgress { in_flight: 0, failure: None, busy: false };
+    let mut round = DrainProgress { in_flight: 0, failure: None, busy: false, next: None };
     for (_, _, record) in drain_migrations(ctx, id).filter(|(_, child, _)| child.ended.is_none()) {
         round.in_flight += 1;
         round.busy = true;
@@ -85,6 +85,9 @@ struct DrainProgress {
     failure: Option<String>,
     /// Is anything else under way, or waiting for something that may happen?
     busy: bool,
+    /// The slot whose turn it is. None overtakes it while it only waits for a move that goes on: the order decides the
+    /// targets, and a preview could not foretell one that depends on which move is quicker.
+    next: Option<SlotId>,
 }
 
 fn move_claim(
@@ -176,16 +179,24 @@ fn reserve_move(
     ctx: &mut PlanContext<'_>,
     drain: &DrainRecord,
     slot: &SlotId,
-    round: &DrainProgress,
+    round: &mut DrainProgress,
 ) -> Result<(), WaitCause> {
-    let Some(service) = ctx.service_record(&slot.service) else { return Ok(()) };
+    let Some(service) = ctx.state.service_to_start(slot) else { return Ok(()) };
     if round.in_flight >= drain.max_in_flight.max(1) {
         let detail = format!("{} of {} moves are under way", round.in_flight, drain.max_in_flight.max(1));
         return Err(WaitCause::Throttled { detail });
     }
     if let Some(other) = ctx.moving_slot_of(&slot.service) {
+        let mut waits = ctx.plan.waiting.get(&Subject::Slot(other.clone())).into_iter().flatten();
+        if !waits.any(|line| matches!(line.cause, WaitCause::Throttled { .. } | WaitCause::NoNodeFits { .. }))
+        {
+            round.next.get_or_insert_with(|| slot.clone());
+        }
         let detail = format!("{other} moves first: one instance of a service at a time");
         return Err(WaitCause::Throttled { detail });
+    }
+    if let Some(next) = &round.next {
+        return Err(WaitCause::Throttled { detail: format!("{next} moves first") });
     }
     ctx.check_may_interrupt(slot).map_err(|detail| WaitCause::Throttled { detail })?;
     let request = PlacementRequest {

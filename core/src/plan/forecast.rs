@@ -1,33 +1,60 @@
 //! Forecasts what would be observed if every healthy node did at once what State asks of it. Only previews use it. An
 //! instance that fails today keeps failing, a silent node stays silent, and a fenced one falls silent.
 
+use std::collections::BTreeSet;
+
 use crate::ids::{InstanceId, NodeId, SlotId};
 use crate::observation::{
     FenceAttemptReport, FenceOutcome, Health, InstancePhase, InstanceReport, InstanceUsage, NodeReport,
     NodeVerdict, Observed, ReceivedReport, SlotReport, TransferOutcome, TransferReport, Verdicts,
 };
-use crate::state::{Claim, FencePhase, OperationKind, State};
+use crate::state::{Claim, FencePhase, OperationKind, State, slot_range};
 use crate::units::{Millis, WallMs};
 
-/// The observations after all nodes obeyed.
-pub(super) fn complete_all_work(state: &State, observed: &Observed) -> Observed {
-    let mut next = observed.clone();
-    next.raft.applied = state.revision;
-    for (node, heard) in &observed.nodes {
-        if state.nodes.get(node).is_some_and(|record| record.proof().is_some()) {
-            next.nodes.remove(node);
-            continue;
+/// Has all nodes obey. If they have obeyed an earlier State, only those are looked at that have something new to do.
+pub(super) fn complete_all_work(state: &State, obeyed: Option<&State>, observed: &mut Observed) {
+    observed.raft.applied = state.revision;
+    let nodes: BTreeSet<&NodeId> = match obeyed.filter(|earlier| earlier.nodes.hash() == state.nodes.hash()) {
+        None => state.nodes.keys().collect(),
+        Some(earlier) => {
+            let slots = state.slots.changed_keys(&earlier.slots).filter_map(|slot| state.slots.get(slot));
+            let running = state.operations.values().filter(|operation| operation.ended.is_none());
+            let working = running.filter_map(|operation| match &operation.kind {
+                OperationKind::Migration(migration) => migration.active_copy().map(|(node, _)| node),
+                OperationKind::Fence(fence) => fence.by_node.as_ref(),
+                OperationKind::Drain(_) | OperationKind::Rollout(_) => None,
+            });
+            slots.flat_map(|slot| &slot.claims).map(|claim| &claim.node).chain(working).collect()
         }
-        let willing = state.nodes.get(node).is_some_and(|record| {
-            !record.is_lost() && record.boot == heard.report.boot && !heard.report.wants_rejoin
-        });
-        if willing {
-            let mut report = heard.report.clone();
-            complete_node_work(state, node, &mut report);
-            next.nodes.insert(node.clone(), ReceivedReport { report, ..heard.clone() });
+    };
+    for (node, record) in nodes.into_iter().filter_map(|node| Some((node, state.nodes.get(node)?))) {
+        if record.proof().is_some() {
+            observed.nodes.remove(node);
+        } else if let Some(heard) = observed.nodes.get_mut(node)
+            && !record.is_lost()
+            && record.boot == heard.report.boot
+            && !heard.report.wants_rejoin
+        {
+            complete_node_work(state, node, &mut heard.report);
         }
     }
-    next
+}
+
+/// Lets the instances that rollouts watch stay healthy for some time.
+pub(super) fn age_watched_instances(state: &State, observed: &mut Observed, time: Millis) {
+    for (name, _) in state.rollouts.iter().filter(|(_, progress)| !progress.watched.is_empty()) {
+        for (slot, record) in state.slots.range(slot_range(name)) {
+            for claim in &record.claims {
+                let instance = observed
+                    .nodes
+                    .get_mut(&claim.node)
+                    .and_then(|heard| heard.report.slots.get_mut(slot)?.instance.as_mut());
+                if let Some(instance) = instance.filter(|instance| instance.is_healthy()) {
+                    instance.phase_age = instance.phase_age + time;
+                }
+            }
+        }
+    }
 }
 
 /// The observations as the leader would have them. Any node may be asked for a preview; a follower knows the others
@@ -99,11 +126,18 @@ pub(super) fn forecast_verdicts(
 
 pub(super) fn complete_node_work(state: &State, node: &NodeId, report: &mut NodeReport) {
     report.revision = state.revision;
+    report
+        .transfers
+        .retain(|transfer| state.operations.get(&transfer.operation).is_some_and(|it| it.ended.is_none()));
     for (slot, claim) in state.claims_on_node(node).filter(|(_, claim)| claim.boot == report.boot) {
         let known = report.slots.get(slot);
         let next = match &claim.stop {
             Some(stop) => SlotReport { highest_token: stop.token, instance: None },
-            None if known.is_some_and(|known| known.highest_token >= claim.token) => continue,
+            None if known
+                .is_some_and(|known| known.highest_token >= claim.token && !is_first_start(known)) =>
+            {
+                continue;
+            }
             None => SlotReport { highest_token: claim.token, instance: Some(running_instance(slot, claim)) },
         };
         report.slots.insert(slot.clone(), next);
@@ -142,6 +176,15 @@ pub(super) fn complete_node_work(state: &State, node: &NodeId, report: &mut Node
             OperationKind::Fence(_) | OperationKind::Drain(_) | OperationKind::Rollout(_) => {}
         }
     }
+}
+
+/// An instance that is on its way up, and has not failed yet, is expected to get there.
+fn is_first_start(known: &SlotReport) -> bool {
+    known.instance.as_ref().is_some_and(|it| {
+        let is_starting = it.phase == InstancePhase::Starting
+            || (it.phase == InstancePhase::Running && it.health == Health::Starting);
+        is_starting && it.restarts == 0
+    })
 }
 
 fn running_instance(slot: &SlotId, claim: &Claim) -> InstanceReport {

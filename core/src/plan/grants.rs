@@ -1,6 +1,7 @@
 //! Gives each wanted slot that no claim blocks to the best node: new slots, slots whose claim was ended by evidence, and
 //! slots that are not exclusive and whose node is lost. The most important are placed first.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,11 +56,13 @@ pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
             } else if ctx.migration_since_switchover(slot).is_none()
                 && !report_recovery_wait(ctx, slot, service)
             {
-                let is_nowhere =
-                    !ctx.is_full_pass() && ctx.slot_claims(slot).is_empty() && !ctx.is_moving(slot);
+                let is_nowhere = !ctx.is_full_pass()
+                    && ctx.slot_claims(slot).is_empty()
+                    && !ctx.is_moving(slot)
+                    && ctx.state.kept_version(slot).is_none();
                 match last_refusals.filter(|_| is_nowhere) {
                     Some(refusals) => drop(ctx.refusals.insert(slot.clone(), refusals)),
-                    None => place_slot(ctx, slot, service, &kept),
+                    None => place_slot(ctx, slot, &choose_version(ctx, slot, service), &kept),
                 }
                 last_refusals = ctx.refusals.get(slot).filter(|_| is_nowhere).cloned();
             }
@@ -118,6 +121,18 @@ fn report_recovery_wait(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &Serv
     let Some(cause) = recovery::recovery_wait_cause(ctx).filter(|_| service.exclusive) else { return false };
     ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
     true
+}
+
+/// A version that is not promoted yet starts only as a canary, or where the slot would otherwise stay down.
+fn choose_version<'a>(
+    ctx: &PlanContext<'a>,
+    slot: &SlotId,
+    newest: &'a ServiceRecord,
+) -> Cow<'a, ServiceRecord> {
+    let can_place =
+        |service: &ServiceRecord| choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).is_ok();
+    let kept = ctx.state.kept_version(slot).and_then(|_| ctx.state.service_to_start(slot));
+    kept.filter(|kept| can_place(kept) || !can_place(newest)).unwrap_or(Cow::Borrowed(newest))
 }
 
 fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRecord, kept: &KeptFolders<'a>) {

@@ -16,7 +16,7 @@ use crate::state::{
 };
 
 /// Added to the time a start may take before the new instance counts as failed.
-const START_MARGIN_MS: u64 = 10_000;
+pub(super) const START_MARGIN_MS: u64 = 10_000;
 
 /// One running migration.
 pub(super) struct RunningMigration<'a> {
@@ -103,7 +103,7 @@ pub(super) fn drive_migrations(ctx: &mut PlanContext<'_>) {
         let fail = |ctx: &mut PlanContext<'_>, because: String| {
             ctx.advance_operation(id, operation, OperationStep::Fail { because });
         };
-        let Some(service) = ctx.service_record(&record.slot.service) else {
+        let Some(service) = &ctx.state.service_to_start(&record.slot) else {
             fail(ctx, format!("{} does not exist any more", record.slot.service));
             continue;
         };

@@ -3,6 +3,7 @@
 //! [`Planner`] keeps between passes saves work and changes no decision.
 
 mod capacity;
+mod consequences;
 mod context;
 mod drain;
 mod ended_runs;
@@ -21,19 +22,24 @@ mod nodes;
 mod placement;
 mod preemption;
 mod preview;
+mod preview_lines;
 mod ranking;
 mod recovery;
 mod rollback;
 mod rollout;
+mod rollout_failure;
 mod siblings;
 mod surplus_claims;
 mod waiting;
 
 pub use crate::plan::key_expiry::{TtlClock, plan_key_expiry};
+pub use consequences::list_changed_slots;
 pub use evidence::evidence_checklist;
 pub use last_look::{PendingFenceAttempt, explain_withheld_fence};
+pub use node_loss::select_lost_nodes;
 pub use nodes::{DIVERGED, check_attestation, check_leaving, heard_by};
-pub use preview::{NOT_FORESEEN, preview_commands};
+pub use preview::{NOT_FORESEEN, PreviewOptions, preview_commands};
+pub use rollout::plan_window_openings;
 
 use crate::changes::{ChangeTracker, SlotInterest};
 use crate::ids::SlotId;
@@ -96,6 +102,7 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     surplus_claims::stop_surplus_claims(&mut ctx);
     rollout::drive_rollouts(&mut ctx);
     grants::grant_free_slots(&mut ctx);
+    rollout_failure::roll_back_unplaceable(&mut ctx);
     membership::plan_membership(&mut ctx);
     waiting::explain_waiting_slots(&mut ctx);
     ctx.plan

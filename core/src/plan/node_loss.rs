@@ -8,12 +8,13 @@ use super::Planner;
 use super::evidence::{explain_useless_silence, silence_wait};
 use super::fencing::has_tools_for;
 use super::forecast::{as_leader, complete_node_work};
-use super::preview::{NOT_FORESEEN, apply_commands, find_other_instance};
+use super::preview::{NOT_FORESEEN, apply_commands};
 use crate::command::{Actor, Command};
 use crate::ids::{NodeId, SlotId};
 use crate::observation::{NodeVerdict, Observed, Verdicts};
 use crate::plan_report::{FailoverTrigger, LostInstance, NodeLoss, Plan, Subject};
-use crate::state::{Claim, NodeRecord, State, slot_range};
+use crate::state::{Claim, NodeRecord, Rejection, State, slot_range};
+use crate::units::WallMs;
 
 /// Enough for each priority to make room at the cost of the next.
 const MAX_ROUNDS: usize = 16;
@@ -27,27 +28,46 @@ impl Planner {
         verdicts: &Verdicts,
         node: &NodeId,
     ) -> Option<NodeLoss> {
-        let record = state.nodes.get(node).filter(|record| !record.is_lost())?;
-        let mut verdicts = verdicts.clone();
-        verdicts.nodes.insert(node.clone(), NodeVerdict::Lost { because: Vec::new() });
-        let Some(mut seen) = observe_without(state, observed, &verdicts, node) else {
-            return Some(NodeLoss { costs_quorum: true, ..NodeLoss::default() });
-        };
-        let is_fenced = state.cluster.settings.fencing_auto && can_be_fenced(record, &seen, &verdicts);
-        let mut stopped: BTreeMap<SlotId, FailoverTrigger> = state
-            .claims_on_node(node)
-            .map(|(slot, claim)| (slot.clone(), find_trigger(state, slot, claim, record, is_fenced)))
-            .collect();
+        state.nodes.get(node).filter(|record| !record.is_lost())?;
+        Some(self.forecast_losses(state, observed, verdicts, &BTreeSet::from([node.clone()])))
+    }
 
+    /// What would follow if all of these nodes died at once.
+    pub fn forecast_losses(
+        &mut self,
+        state: &State,
+        observed: &Observed,
+        verdicts: &Verdicts,
+        nodes: &BTreeSet<NodeId>,
+    ) -> NodeLoss {
+        let mut verdicts = verdicts.clone();
+        verdicts
+            .nodes
+            .extend(nodes.iter().map(|node| (node.clone(), NodeVerdict::Lost { because: Vec::new() })));
+        let Some(mut seen) = observe_without(state, observed, &verdicts, nodes) else {
+            return NodeLoss { costs_quorum: true, ..NodeLoss::default() };
+        };
+        let (mut stopped, mut lost, mut proven) = (BTreeMap::new(), Vec::new(), Vec::new());
+        for (node, record) in nodes.iter().filter_map(|node| Some((node, state.nodes.get(node)?))) {
+            let is_fenced = state.cluster.settings.fencing_auto && can_be_fenced(record, &seen, &verdicts);
+            stopped.extend(
+                state
+                    .claims_on_node(node)
+                    .map(|(slot, claim)| (slot.clone(), find_trigger(state, slot, claim, record, is_fenced))),
+            );
+            lost.push(Command::MarkLost {
+                node: node.clone(),
+                lease_epoch: record.lease_epoch,
+                because: Vec::new(),
+            });
+            proven.push(Command::AttestDead { node: node.clone(), reason: "what if".to_owned() });
+        }
         let mut after = state.clone();
-        let lost =
-            Command::MarkLost { node: node.clone(), lease_epoch: record.lease_epoch, because: Vec::new() };
-        let proven = Command::AttestDead { node: node.clone(), reason: "what if".to_owned() };
         let operator = Actor::Operator { name: "preview".to_owned(), from: String::new() };
         let mut plan = Plan::default();
         // As in a real failover, what is not exclusive has taken its place by the time the proof comes.
         for (actor, step) in [(Actor::Planner, lost), (operator, proven)] {
-            apply_commands(&mut after, &actor, &[step]);
+            apply_commands(&mut after, &actor, WallMs(0), &step);
             for _ in 0..MAX_ROUNDS {
                 plan = self.next_plan(&after, &seen, &verdicts);
                 if plan.commands.is_empty() {
@@ -62,9 +82,62 @@ impl Planner {
             }
         }
         let instances =
-            list_instances(&after, &plan, node, &stopped, |slot| is_untried(state, observed, slot));
-        Some(NodeLoss { instances, ..NodeLoss::default() })
+            list_instances(&after, &plan, nodes, &stopped, |slot| is_untried(state, observed, slot));
+        NodeLoss { instances, ..NodeLoss::default() }
     }
+}
+
+/// The nodes that are lost with all of these: `n2`, `zone=a`, `segment/main`. With a segment go the nodes that share no
+/// other one with the voter that still reaches most voters.
+pub fn select_lost_nodes(
+    state: &State,
+    observed: &Observed,
+    subjects: &[String],
+) -> Result<BTreeSet<NodeId>, Rejection> {
+    let (mut lost, mut segments) = (BTreeSet::new(), Vec::new());
+    for subject in subjects {
+        let select = |what: &str, fits: &dyn Fn(&NodeRecord) -> bool| {
+            let found: Vec<NodeId> =
+                state.nodes.iter().filter(|(_, record)| fits(record)).map(|(node, _)| node.clone()).collect();
+            if found.is_empty() {
+                Err(Rejection::NotFound { what: what.to_owned(), name: subject.clone() })
+            } else {
+                Ok(found)
+            }
+        };
+        if let Some(segment) = subject.strip_prefix("segment/") {
+            select("node on", &|record| {
+                record.facts.endpoints.iter().any(|at| at.segment.as_str() == segment)
+            })?;
+            segments.push(segment);
+        } else if let Some((label, value)) = subject.split_once('=') {
+            let value = value.trim_start_matches('=').trim();
+            lost.extend(select("node with the label", &|record| {
+                record.facts.labels.get(label.trim()).is_some_and(|own| own == value)
+            })?);
+        } else {
+            lost.extend(select("node", &|record| {
+                record.facts.node.as_str() == subject.trim_start_matches("node/")
+            })?);
+        }
+    }
+    let can_reach = |one: &NodeRecord, other: &NodeRecord| {
+        let mut left = one.facts.endpoints.iter().filter(|at| !segments.contains(&at.segment.as_str()));
+        one.raft_id == other.raft_id
+            || left.any(|at| other.facts.endpoints.iter().any(|there| there.segment == at.segment))
+    };
+    let voters = observed.raft.voters.iter().filter_map(|id| state.node_by_raft_id(*id));
+    let voters: Vec<&NodeRecord> = voters
+        .filter(|(node, record)| !lost.contains(*node) && !record.is_lost())
+        .map(|(_, record)| record)
+        .collect();
+    let heir = voters.iter().max_by_key(|heir| voters.iter().filter(|other| can_reach(heir, other)).count());
+    if let Some(heir) = heir.filter(|_| !segments.is_empty()) {
+        lost.extend(
+            state.nodes.iter().filter(|(_, record)| !can_reach(heir, record)).map(|(node, _)| node.clone()),
+        );
+    }
+    Ok(lost)
 }
 
 fn is_alive(verdicts: &Verdicts, node: &NodeId) -> bool {
@@ -76,7 +149,7 @@ fn observe_without(
     state: &State,
     observed: &Observed,
     verdicts: &Verdicts,
-    node: &NodeId,
+    nodes: &BTreeSet<NodeId>,
 ) -> Option<Observed> {
     let voters = observed.raft.voters.iter().filter_map(|id| state.node_by_raft_id(*id));
     let left: Vec<&NodeId> =
@@ -89,8 +162,8 @@ fn observe_without(
         |heir: &NodeId| left.iter().filter(|voter| !is_cut(heir, voter) && !is_cut(voter, heir)).count();
     let heir = left.iter().find(|heir| count_votes(heir) * 2 > observed.raft.voters.len())?;
     let mut seen = as_leader(observed);
-    seen.nodes.remove(node);
-    if seen.me == *node {
+    nodes.iter().for_each(|node| drop(seen.nodes.remove(node)));
+    if nodes.contains(&seen.me) {
         (seen.me, seen.raft.leader) = ((*heir).clone(), Some((*heir).clone()));
     }
     Some(seen)
@@ -126,7 +199,8 @@ fn is_untried(state: &State, observed: &Observed, slot: &SlotId) -> bool {
             && instance.is_some_and(|it| it.id.token == claim.token && it.is_healthy())
     };
     let is_other = |claim: &Claim| service.spec_of(claim.version).run_digest() != service.spec.run_digest();
-    own.claims.iter().any(|claim| claim.version < service.version && is_other(claim))
+    state.kept_version(slot).is_none()
+        && own.claims.iter().any(|claim| claim.version < service.version && is_other(claim))
         && !state
             .slots
             .range(slot_range(&slot.service))
@@ -154,7 +228,7 @@ fn find_trigger(
 /// Applies the commands, and has the nodes obey that they concern.
 fn carry_out(state: &mut State, seen: &mut Observed, commands: &[Command]) {
     let before = state.clone();
-    apply_commands(state, &Actor::Planner, commands);
+    apply_commands(state, &Actor::Planner, WallMs(0), commands);
     seen.raft.applied = state.revision;
     let changed = state.slots.changed_keys(&before.slots).filter_map(|slot| state.slots.get(slot));
     let nodes: BTreeSet<&NodeId> = changed.flat_map(|slot| &slot.claims).map(|claim| &claim.node).collect();
@@ -169,14 +243,18 @@ fn carry_out(state: &mut State, seen: &mut Observed, commands: &[Command]) {
 fn list_instances(
     end: &State,
     plan: &Plan,
-    node: &NodeId,
+    nodes: &BTreeSet<NodeId>,
     stopped: &BTreeMap<SlotId, FailoverTrigger>,
     is_untried: impl Fn(&SlotId) -> bool,
 ) -> Vec<LostInstance> {
     let wanted = stopped.iter().filter(|(slot, _)| end.is_slot_wanted(slot));
     let mut lost: Vec<_> = wanted
         .filter_map(|(slot, after)| {
-            let (spec, to) = (&end.services.get(&slot.service)?.spec, find_other_instance(end, slot, node));
+            let (spec, mut claims) =
+                (&end.services.get(&slot.service)?.spec, end.slots.get(slot)?.claims.iter());
+            let to = claims
+                .find(|claim| claim.stop.is_none() && !nodes.contains(&claim.node))
+                .map(|claim| claim.node.clone());
             let obstacle =
                 match plan.waiting.get(&Subject::Slot(slot.clone())).and_then(|lines| lines.first()) {
                     _ if to.is_some() => String::new(),

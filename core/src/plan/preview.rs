@@ -4,21 +4,27 @@
 
 use std::collections::BTreeMap;
 
-use super::Planner;
-use crate::command::{Actor, Command, OperationStep, Proposal};
+use super::consequences::{describe_tolerance_change, digest_changes, list_changed_slots, max_step_time};
+use super::preview_lines::describe_command;
+use super::{Planner, check_attestation, check_leaving};
+use crate::command::{Actor, Command, Proposal};
 use crate::event::describe_placement;
-use crate::evidence::Evidence;
 use crate::ids::{NodeId, Revision, SlotId};
 use crate::observation::{Observed, Verdicts};
-use crate::plan::forecast::{advance_time, as_leader, complete_all_work, forecast_verdicts, with_leader};
+use crate::plan::forecast::{
+    advance_time, age_watched_instances, as_leader, complete_all_work, forecast_verdicts, with_leader,
+};
 use crate::plan_report::{
     DisplacedInstance, ForecastItem, MembershipStep, Plan, Preview, Subject, WaitCause,
 };
-use crate::state::{Claim, OperationKind, Rejection, State};
+use crate::state::{Claim, Rejection, State};
 use crate::units::{Millis, WallMs};
 
-/// The limit on calls of the planner.
-const MAX_ROUNDS: u32 = 300;
+/// Calls of the planner that every preview may make, and more for each slot.
+const BASE_ROUNDS: usize = 300;
+const ROUNDS_PER_SLOT: usize = 10;
+/// The limit on further rounds, each counted by the records that it may look at: a few seconds.
+const MAX_RECORD_VISITS: usize = 2_000_000;
 /// The limit on jumps in time.
 const MAX_TIME_JUMPS: u32 = 32;
 const HORIZON: Millis = Millis(15 * 60_000);
@@ -27,7 +33,16 @@ const MAX_LEADER_CHANGES: u32 = 3;
 /// What is shown if the planner was not followed to the end.
 pub const NOT_FORESEEN: &str = "not foreseen: more follows than a preview looks at";
 /// Lines shown at most, of each kind.
-const MAX_LINES: usize = 500;
+const MAX_LINES: usize = 2_000;
+
+/// How a preview is made.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PreviewOptions {
+    /// The time of day, for maintenance windows.
+    pub at: WallMs,
+    /// Is it to say whether any one node may still die afterwards? That takes a forecast for each node.
+    pub checks_losses: bool,
+}
 
 /// What these commands would lead to, at the revision of `state`. The first one that is refused ends it.
 pub fn preview_commands(
@@ -35,18 +50,26 @@ pub fn preview_commands(
     observed: &Observed,
     verdicts: &Verdicts,
     commands: &[Command],
+    options: PreviewOptions,
 ) -> Preview {
     let mut after = state.clone();
     let operator = Actor::Operator { name: "preview".to_owned(), from: String::new() };
     for command in commands {
-        if let Err(rejection) = apply_commands(&mut after, &operator, std::slice::from_ref(command)).remove(0)
-        {
+        // As the leader checks them before the log.
+        let checked = match command {
+            Command::Leave { node } => check_leaving(&after, node),
+            Command::AttestDead { node, .. } => check_attestation(observed, &after, node),
+            _ => Ok(()),
+        };
+        let apply =
+            |()| apply_commands(&mut after, &operator, options.at, std::slice::from_ref(command)).remove(0);
+        if let Err(rejection) = checked.and_then(apply) {
             return Preview { revision: state.revision, rejected: Some(rejection), ..Preview::default() };
         }
     }
     let observed = &as_leader(observed);
-    let anyway = Forecast::from_state(state.clone(), observed, verdicts);
-    let then = Forecast::from_state(after, observed, verdicts);
+    let anyway = Forecast::from_state(state.clone(), observed, verdicts, options.at);
+    let then = Forecast::from_state(after, observed, verdicts, options.at);
     let known: BTreeMap<&String, Millis> =
         anyway.actions.iter().rev().map(|action| (&action.what, action.after)).collect();
     let sooner = |action: &&ForecastAction| known.get(&action.what).is_none_or(|after| action.after < *after);
@@ -77,6 +100,14 @@ pub fn preview_commands(
         otherwise: anyway.forecast_items(),
         ..Preview::default()
     };
+    preview.worst_case = (!then.cut_short && !preview.actions.is_empty()).then_some(then.worst_case);
+    if let (Some(without), Some(with)) = (&anyway.end, &then.end) {
+        preview.slots = list_changed_slots(state, without, with);
+        preview.digest = digest_changes(&preview.slots);
+        let is_known = options.checks_losses && !then.cut_short;
+        preview.tolerance =
+            is_known.then(|| describe_tolerance_change(state, without, with, observed, verdicts)).flatten();
+    }
     for command in commands {
         if let Command::Fence { node, .. } = command {
             preview.loses.extend(displaced_instances(state, node, &then).take(MAX_LINES));
@@ -92,6 +123,9 @@ fn is_about(state: &State, command: &Command, slot: &SlotId) -> bool {
         Command::Deploy { spec } => spec.name == slot.service,
         Command::Scale { service, .. }
         | Command::Restart { service }
+        | Command::StopService { service }
+        | Command::DeleteService { service }
+        | Command::RollBack { service, .. }
         | Command::Migrate { slot: SlotId { service, .. }, .. } => *service == slot.service,
         Command::Drain { node, .. } | Command::Fence { node, .. } => {
             state.slots.get(slot).is_some_and(|record| record.claims.iter().any(|claim| claim.node == *node))
@@ -136,7 +170,7 @@ fn displaced_instances(
 }
 
 /// Another node that is to run the slot.
-pub(super) fn find_other_instance(state: &State, slot: &SlotId, node: &NodeId) -> Option<NodeId> {
+fn find_other_instance(state: &State, slot: &SlotId, node: &NodeId) -> Option<NodeId> {
     let mut claims = state.slots.get(slot)?.claims.iter();
     claims.find(|claim| claim.node != *node && claim.stop.is_none()).map(|claim| claim.node.clone())
 }
@@ -156,6 +190,7 @@ fn describe_quorum_without(state: &State, observed: &Observed, node: &NodeId) ->
 pub(super) fn apply_commands(
     state: &mut State,
     actor: &Actor,
+    at: WallMs,
     commands: &[Command],
 ) -> Vec<Result<(), Rejection>> {
     let proposals: Vec<Proposal> = commands
@@ -163,7 +198,7 @@ pub(super) fn apply_commands(
         .map(|command| Proposal {
             request_id: None,
             actor: actor.clone(),
-            proposed_at: WallMs(0),
+            proposed_at: at,
             expected_revision: None,
             command: command.clone(),
         })
@@ -211,18 +246,21 @@ struct Forecast {
     wait_reasons: BTreeMap<SlotId, String>,
     /// Was something left to do when it ended?
     cut_short: bool,
+    /// How long it takes if every stop and start takes as long as it may.
+    worst_case: Millis,
     /// What all of it leads to.
     end: Option<State>,
 }
 
 impl Forecast {
-    fn from_state(mut state: State, observed: &Observed, verdicts: &Verdicts) -> Self {
+    fn from_state(mut state: State, observed: &Observed, verdicts: &Verdicts, at: WallMs) -> Self {
         let before = state.clone();
         let mut course = Forecast::default();
         let (mut seen, mut planner) = (observed.clone(), Planner::default());
         let (mut after, mut jumps, mut leaders) = (Millis(0), 0, 0);
-        for round in 0..=MAX_ROUNDS {
-            if round == MAX_ROUNDS {
+        let (last_round, mut obeyed) = (count_rounds(&state), None);
+        for round in 0..=last_round {
+            if round == last_round {
                 course.cut_short = true;
                 course.waiting.push(NOT_FORESEEN.to_owned());
                 break;
@@ -236,19 +274,34 @@ impl Forecast {
                     seen = with_leader(&seen, heir);
                     continue;
                 }
-                let left =
+                // What is being started or copied right now comes to its end too.
+                if obeyed.is_none() {
+                    complete_all_work(&state, None, &mut seen);
+                    obeyed = Some(state.clone());
+                    continue;
+                }
+                let watch = next
+                    .waiting
+                    .values()
+                    .flatten()
+                    .filter(|line| matches!(line.cause, WaitCause::Throttled { .. }));
+                let other =
                     next_moment(&next).filter(|left| jumps < MAX_TIME_JUMPS && after + *left <= HORIZON);
+                let left = watch.filter_map(|line| line.left).chain(other).min();
                 let Some(left) = left else {
                     course.record_waiting(&next);
                     break;
                 };
-                (after, jumps) = (after + left, jumps + 1);
+                (after, jumps) = (after + left, jumps + u32::from(other == Some(left)));
+                course.worst_case = course.worst_case + left;
+                age_watched_instances(&state, &mut seen, left);
                 seen = advance_time(&seen, verdicts, left);
                 continue;
             }
+            course.worst_case = course.worst_case + max_step_time(&state, &next.commands);
             let descriptions =
                 next.commands.iter().map(|command| describe_command(&state, command)).collect::<Vec<_>>();
-            let taken = apply_commands(&mut state, &Actor::Planner, &next.commands);
+            let taken = apply_commands(&mut state, &Actor::Planner, at, &next.commands);
             for ((command, description), taken) in next.commands.iter().zip(descriptions).zip(&taken) {
                 if taken.is_err() {
                     continue;
@@ -262,7 +315,7 @@ impl Forecast {
             if taken.iter().all(Result::is_err) {
                 break;
             }
-            seen = complete_all_work(&state, &seen);
+            complete_all_work(&state, obeyed.replace(state.clone()).as_ref(), &mut seen);
         }
         course.end = Some(state);
         course
@@ -289,6 +342,13 @@ impl Forecast {
     }
 }
 
+fn count_rounds(state: &State) -> usize {
+    let largest_service = state.services.values().map(|service| service.wanted_count() as usize).max();
+    let fullest_node = state.nodes.keys().map(|node| state.slots.claimed_by(node).count()).max();
+    let visits = state.nodes.len() + largest_service.unwrap_or(0) + fullest_node.unwrap_or(0);
+    BASE_ROUNDS + (state.slots.len() * ROUNDS_PER_SLOT).min(MAX_RECORD_VISITS / visits.max(1))
+}
+
 /// The node to which the planner hands leadership over, if it does.
 fn next_leader(state: &State, plan: &Plan) -> Option<NodeId> {
     let Some(MembershipStep::TransferTo(id)) = plan.membership else { return None };
@@ -304,102 +364,4 @@ fn next_moment(plan: &Plan) -> Option<Millis> {
         )
     });
     timed.filter_map(|line| line.left).filter(|left| *left > Millis(0)).min()
-}
-
-/// A planner's command for people; `None` for one that only records what happened.
-fn describe_command(state: &State, command: &Command) -> Option<(String, Option<String>)> {
-    let explained = |what: String, why: &str| Some((what, Some(why.to_owned())));
-    let plain = |what: String| Some((what, None));
-    match command {
-        Command::Grant { slot, node, because, .. } => {
-            explained(format!("{slot} starts on {node}"), &describe_placement(because))
-        }
-        Command::StopClaim { slot, token, because, .. } => {
-            let claims = &state.slots.get(slot)?.claims;
-            let node = &claims.iter().find(|claim| claim.token == *token)?.node;
-            explained(format!("{slot} stops on {node}"), because)
-        }
-        Command::EndClaim { evidence: Evidence::StopAcknowledged { .. }, .. } => None,
-        Command::EndClaim { slot, evidence, .. } => {
-            explained(format!("{slot} is free to start elsewhere"), &evidence.describe())
-        }
-        Command::MarkLost { node, because, .. } => {
-            explained(format!("{node} is committed lost"), &because.join("; "))
-        }
-        Command::Rejoin { node, .. } => plain(format!("{node} is let back in")),
-        Command::TakeInventory { node, .. } => plain(format!("what runs on {node} is taken in")),
-        Command::RemoveNode { node } => plain(format!("{node} is forgotten")),
-        Command::Drain { node, .. } => plain(format!("{node} is drained")),
-        Command::Fence { node, reason } => explained(format!("{node} is fenced"), reason),
-        Command::Advance { operation, step, .. } => {
-            describe_step(&state.operations.get(operation)?.kind, step)
-        }
-        // Begun by the planner only to be taken on at once, or never made by it.
-        Command::Migrate { .. }
-        | Command::Bootstrap { .. }
-        | Command::Recover(_)
-        | Command::ChangeSettings(_)
-        | Command::AdmitNode(_)
-        | Command::UpdateNode(_)
-        | Command::Cordon { .. }
-        | Command::AttestDead { .. }
-        | Command::Leave { .. }
-        | Command::Deploy { .. }
-        | Command::Scale { .. }
-        | Command::Restart { .. }
-        | Command::StopService { .. }
-        | Command::DeleteService { .. }
-        | Command::Uncordon { .. }
-        | Command::CancelOperation { .. }
-        | Command::KvPut { .. }
-        | Command::KvDelete { .. }
-        | Command::KvExpire { .. }
-        | Command::RaiseLevel { .. }
-        | Command::RecordRunEnd { .. }
-        | Command::DeployServices { .. }
-        | Command::PurgeService { .. }
-        | Command::CreateToken { .. }
-        | Command::RevokeToken { .. }
-        | Command::AdmitByToken { .. }
-        | Command::ChangeSecret { .. }
-        | Command::ConfirmSecret { .. }
-        | Command::EndOldSecret
-        | Command::RequireEncryption { .. } => None,
-    }
-}
-
-/// What a step does, and why where it says so.
-fn describe_step(kind: &OperationKind, step: &OperationStep) -> Option<(String, Option<String>)> {
-    match (kind, step) {
-        (OperationKind::Migration(migration), OperationStep::Prepare { target, live }) => {
-            let how = if *live { ", and runs on meanwhile" } else { "" };
-            Some((format!("{} moves from {} to {target}{how}", migration.slot, migration.source), None))
-        }
-        (OperationKind::Migration(_), OperationStep::Finish) => None,
-        (_, OperationStep::Finish) => Some((format!("{} is done", kind.describe()), None)),
-        (_, OperationStep::Fail { because }) => {
-            Some((format!("{} fails", kind.describe()), Some(because.clone())))
-        }
-        (_, OperationStep::RollBack { because }) => {
-            Some((format!("{} is undone", kind.describe()), Some(because.clone())))
-        }
-        (OperationKind::Fence(fence), OperationStep::FenceAttempt { by, .. }) => {
-            Some((format!("{by} fences {}", fence.node), None))
-        }
-        (OperationKind::Fence(fence), OperationStep::PowerOn { by, .. }) => {
-            Some((format!("{by} switches {} on again", fence.node), None))
-        }
-        (
-            _,
-            OperationStep::Prepare { .. }
-            | OperationStep::Copied { .. }
-            | OperationStep::Switchover
-            | OperationStep::Verify { .. }
-            | OperationStep::FenceAttempt { .. }
-            | OperationStep::FenceFailed { .. }
-            | OperationStep::FenceProven { .. }
-            | OperationStep::PowerOn { .. }
-            | OperationStep::PoweredOn { .. },
-        ) => None,
-    }
 }

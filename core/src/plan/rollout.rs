@@ -1,82 +1,277 @@
-//! Drives rollouts: replaces instances of older versions one at a time, unhealthy ones first, so that never more than
-//! one instance of a service is missing. `grants` makes the new grant. A rollout is done when the new version is healthy
-//! everywhere, and fails as soon as it is known that it does not live; what still runs of the older one stays.
+//! Drives rollouts through their stages. Instances of older versions are replaced a few at a time, unhealthy ones first,
+//! and the next only once a new one has proven itself. `grants` makes the new grant; `rollout_failure` says when a
+//! version does not live.
 
-use super::ended_runs::{self, ReportedEnd};
-use crate::command::{Command, OperationStep};
-use crate::ids::{OperationId, SlotId};
-use crate::level::FeatureLevel;
-use crate::observation::{ExitKind, Health, InstancePhase, InstanceReport, RunEnd};
+use std::collections::BTreeMap;
+
+use super::rollout_failure::{choose_last_step, explain_dead_version};
+use crate::command::{Command, OperationStep, WatchedInstance};
+use crate::ids::{OperationId, ServiceName, SlotId};
 use crate::plan::context::PlanContext;
 use crate::plan::grants::wanted_slots;
 use crate::plan::placement::{PlacementRequest, choose_node};
 use crate::plan_report::{Subject, WaitCause};
-use crate::state::{Claim, Operation, OperationKind, RolloutRecord, ServiceRecord};
+use crate::spec::UpdatePolicy;
+use crate::state::{
+    Claim, Operation, OperationKind, RolloutProgress, RolloutRecord, RolloutStage, ServiceRecord, State,
+};
+use crate::units::{Millis, WallMs};
 
-/// So many ends in a row, and a version counts as one that does not live.
-const MAX_ENDS: u32 = 3;
+/// Begins the rollouts whose maintenance window is open. Apart from the planner, which knows no time of day.
+pub fn plan_window_openings(state: &State, now: WallMs) -> Vec<Command> {
+    let running = state.operations.iter().filter(|(_, operation)| operation.ended.is_none());
+    let due = running.filter_map(|(id, operation)| {
+        let OperationKind::Rollout(rollout) = &operation.kind else { return None };
+        state
+            .rollouts
+            .get(&rollout.service)
+            .filter(|progress| progress.stage == RolloutStage::Scheduled && !progress.is_paused)?;
+        let is_open = state
+            .group_rules(&state.services.get(&rollout.service)?.spec)
+            .is_none_or(|rules| rules.is_open_at(now));
+        is_open.then_some(Command::Advance {
+            operation: *id,
+            from_step: operation.step,
+            step: OperationStep::Promote,
+        })
+    });
+    due.collect()
+}
+
+/// One running rollout.
+struct RunningRollout<'a> {
+    id: OperationId,
+    operation: &'a Operation,
+    record: &'a RolloutRecord,
+    service: &'a ServiceRecord,
+    progress: &'a RolloutProgress,
+    policy: UpdatePolicy,
+}
 
 pub(super) fn drive_rollouts(ctx: &mut PlanContext<'_>) {
+    let (state, unrecorded) = (ctx.state, RolloutProgress::default());
+    let mut heads_of_groups = BTreeMap::new();
     for (id, operation) in ctx.running_operations() {
-        if let OperationKind::Rollout(rollout) = &operation.kind {
-            drive_rollout(ctx, id, operation, rollout);
+        let OperationKind::Rollout(record) = &operation.kind else { continue };
+        let Some(service) = ctx.service_record(&record.service) else {
+            ctx.advance_operation(id, operation, OperationStep::Finish);
+            continue;
+        };
+        let progress = state.rollouts.get(&record.service).unwrap_or(&unrecorded);
+        let mut policy = service.spec.update.unwrap_or_default();
+        if service.spec.update.is_none() || progress.previous.is_none() {
+            policy.healthy_for = Millis(0);
+        }
+        let head =
+            progress.first_of_group.map(|first| *heads_of_groups.entry(first).or_insert(&record.service));
+        let ahead = head.filter(|head| **head != record.service);
+        drive_rollout(ctx, &RunningRollout { id, operation, record, service, progress, policy }, ahead);
+    }
+}
+
+fn drive_rollout(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, ahead: Option<&ServiceName>) {
+    let RunningRollout { id, operation, record, service, progress, .. } = *it;
+    let (name, subject) = (&record.service, Subject::Operation(id));
+    if service.version > record.version {
+        let because = format!("version {} came after version {}", service.version, record.version);
+        return ctx.advance_operation(id, operation, OperationStep::Fail { because });
+    }
+    match explain_dead_version(ctx, record, service).map(|because| choose_last_step(ctx, service, because)) {
+        Some(step @ OperationStep::RollBack { .. }) => {
+            return ctx.rollbacks.push(Command::Advance { operation: id, from_step: operation.step, step });
+        }
+        Some(step) => return ctx.advance_operation(id, operation, step),
+        None => {}
+    }
+    let found = find_newly_healthy(ctx, it);
+    if !found.is_empty() {
+        return ctx.advance_operation(id, operation, OperationStep::Watch(found));
+    }
+    let (old, unproven) = (outdated_claims(ctx, it), list_unproven(ctx, it));
+    if old.is_empty() {
+        if report_unhealthy_slots(ctx, id, record, service) {
+            return;
+        }
+        return match unproven.iter().any(|(_, left)| left.is_some()) {
+            true => report_unproven(ctx, it, &unproven),
+            false => ctx.advance_operation(id, operation, OperationStep::Finish),
+        };
+    }
+    match (progress.stage, ahead) {
+        _ if progress.is_paused => {
+            let detail =
+                format!("it is paused: quorate rollout resume {name}, or quorate rollout undo {name}");
+            ctx.report_waiting(subject, WaitCause::Operator { detail }, None);
+        }
+        (RolloutStage::Scheduled, _) => {
+            let windows = ctx
+                .state
+                .group_rules(&service.spec)
+                .map(|rules| rules.describe_windows())
+                .unwrap_or_default();
+            let detail =
+                format!("it begins in its group's window, {windows}; or now: quorate rollout promote {name}");
+            ctx.report_waiting(subject, WaitCause::Throttled { detail }, None);
+        }
+        (RolloutStage::Queued, Some(ahead)) => {
+            ctx.report_waiting(
+                subject,
+                WaitCause::Throttled { detail: format!("{ahead} of its group comes first") },
+                None,
+            );
+        }
+        (RolloutStage::Queued, None) => ctx.advance_operation(id, operation, OperationStep::Promote),
+        (RolloutStage::Canary, _) => drive_canaries(ctx, it, old, unproven),
+        (RolloutStage::Replacing | RolloutStage::Done, _) => {
+            replace_claims(ctx, it, old, unproven, usize::MAX);
         }
     }
 }
 
-fn drive_rollout(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation, rollout: &RolloutRecord) {
-    let name = &rollout.service;
-    let Some(service) = ctx.service_record(name) else {
-        return ctx.advance_operation(id, operation, OperationStep::Finish);
+/// A slot that has yet to show that the new version lives; if it is healthy, with the time for which it has to stay so.
+type UnprovenSlot = (SlotId, Option<Millis>);
+
+fn drive_canaries(
+    ctx: &mut PlanContext<'_>,
+    it: &RunningRollout<'_>,
+    mut old: Vec<(&SlotId, &Claim)>,
+    unproven: Vec<UnprovenSlot>,
+) {
+    let name = &it.record.service;
+    let has_new =
+        |slot: &SlotId| ctx.slot_claims(slot).iter().any(|claim| claim.version == it.record.version);
+    let is_canary = |slot: &SlotId| it.progress.canaries.contains(&slot.ordinal) || has_new(slot);
+    let canaries: Vec<SlotId> = wanted_slots(name, it.service).filter(is_canary).collect();
+    let missing = (it.policy.canary.min(it.service.wanted_count()) as usize).saturating_sub(canaries.len());
+    if missing > 0 {
+        return replace_claims(ctx, it, old, unproven, missing);
+    }
+    let time_left = |slot: &SlotId| {
+        ctx.slot_claims(slot).iter().filter_map(|claim| time_to_proof(ctx, it, slot, claim)).min()
     };
-    if service.version > rollout.version {
-        let because = format!("version {} came after version {}", service.version, rollout.version);
-        return ctx.advance_operation(id, operation, OperationStep::Fail { because });
+    let waiting =
+        canaries.iter().filter(|slot| ctx.is_wanted(slot)).map(|slot| (slot.clone(), time_left(slot)));
+    let waiting: Vec<UnprovenSlot> = waiting.filter(|(_, left)| *left != Some(Millis(0))).collect();
+    if !waiting.is_empty() {
+        report_unproven(ctx, it, &waiting);
+        // A node that was lost may have brought a canary's old instance back.
+        old.retain(|(slot, claim)| claim.stop.is_none() && canaries.binary_search(slot).is_ok());
+        replace_claims(ctx, it, old, unproven, usize::MAX);
+    } else if it.policy.needs_approval {
+        let detail =
+            format!("the canary is healthy: quorate rollout promote {name}, or quorate rollout undo {name}");
+        ctx.report_waiting(Subject::Operation(it.id), WaitCause::Operator { detail }, None);
+    } else {
+        ctx.advance_operation(it.id, it.operation, OperationStep::Promote);
     }
-    if let Some(because) = explain_dead_version(ctx, rollout, service) {
-        return ctx.advance_operation(id, operation, OperationStep::Fail { because });
-    }
-    let old = outdated_claims(ctx, rollout);
-    if old.is_empty() && !report_unhealthy_slots(ctx, id, rollout, service) {
-        return ctx.advance_operation(id, operation, OperationStep::Finish);
-    }
+}
+
+/// Stops at most `most` of these claims. A broken version costs no more instances than may be replaced at a time, even
+/// where the others count as not healthy yet.
+fn replace_claims(
+    ctx: &mut PlanContext<'_>,
+    it: &RunningRollout<'_>,
+    old: Vec<(&SlotId, &Claim)>,
+    mut unproven: Vec<UnprovenSlot>,
+    most: usize,
+) {
+    let limit = (it.policy.parallel as usize).min(unproven.len().saturating_add(most));
     for (slot, claim) in old {
-        if let Some(detail) = explain_unproven_version(ctx, rollout, service) {
-            return ctx.report_waiting(Subject::Operation(id), WaitCause::Throttled { detail }, None);
+        if unproven.len() >= limit {
+            return report_unproven(ctx, it, &unproven);
         }
-        replace_claim(ctx, id, rollout, slot, claim);
+        let was_stopping = ctx.is_stopping(slot, claim);
+        replace_claim(ctx, it, slot, claim);
+        if !was_stopping && ctx.is_stopping(slot, claim) {
+            unproven.push((slot.clone(), None));
+        }
     }
 }
 
-/// The next instance is replaced only once the last one has shown that the new version lives: a broken version costs one
-/// instance, even where the others count as not healthy yet.
-fn explain_unproven_version(
-    ctx: &PlanContext<'_>,
-    rollout: &RolloutRecord,
-    service: &ServiceRecord,
-) -> Option<String> {
-    let unproven = wanted_slots(&rollout.service, service).find(|slot| {
-        let claims = ctx.slot_claims(slot);
-        let is_on_its_way = |claim: &Claim| {
-            let replaces = claim.version == rollout.version && !ctx.is_healthy(slot, claim);
-            (replaces || ctx.is_stopping(slot, claim)) && !ctx.is_lost(&claim.node)
-        };
-        let has_place = || {
-            claims.is_empty() && choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).is_ok()
-        };
-        ctx.is_wanted(slot) && (claims.iter().any(is_on_its_way) || has_place())
-    })?;
-    Some(format!("{unproven} has to become healthy in version {} first", rollout.version))
+fn report_unproven(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, unproven: &[UnprovenSlot]) {
+    let Some((slot, left)) = unproven.iter().min_by_key(|(_, left)| (left.is_none(), *left)) else { return };
+    let detail = match left {
+        Some(_) => format!("{slot} has to stay healthy for {}", it.policy.healthy_for),
+        None => format!("{slot} has to become healthy in version {} first", it.record.version),
+    };
+    ctx.report_waiting(Subject::Operation(it.id), WaitCause::Throttled { detail }, *left);
 }
 
-/// Claims of older versions, unhealthy ones first.
-fn outdated_claims<'a>(ctx: &PlanContext<'a>, rollout: &RolloutRecord) -> Vec<(&'a SlotId, &'a Claim)> {
+/// The run under a claim as it is now, if it is of the new version and healthy.
+fn find_healthy_run(
+    ctx: &PlanContext<'_>,
+    it: &RunningRollout<'_>,
+    slot: &SlotId,
+    claim: &Claim,
+) -> Option<WatchedInstance> {
+    let instance = ctx
+        .reported_instance(slot, claim)
+        .filter(|_| claim.version == it.record.version && ctx.is_healthy(slot, claim))?;
+    Some(WatchedInstance {
+        ordinal: slot.ordinal,
+        token: claim.token,
+        restarts: instance.restarts,
+        age: instance.phase_age,
+    })
+}
+
+/// Its age when it was first found healthy.
+fn watched_since(it: &RunningRollout<'_>, run: WatchedInstance) -> Option<Millis> {
+    let first = it.progress.watched.get(&run.ordinal)?;
+    ((first.token, first.restarts) == (run.token, run.restarts)).then_some(first.age)
+}
+
+fn find_newly_healthy(ctx: &PlanContext<'_>, it: &RunningRollout<'_>) -> Vec<WatchedInstance> {
+    let slots = ctx.slots_of(&it.record.service).take_while(|_| it.policy.healthy_for > Millis(0));
+    let runs = slots.filter_map(|(slot, record)| {
+        record.claims.iter().rev().find_map(|claim| find_healthy_run(ctx, it, slot, claim))
+    });
+    runs.filter(|run| watched_since(it, *run).is_none()).collect()
+}
+
+/// For how much longer a healthy instance of the new version has to stay so.
+fn time_to_proof(
+    ctx: &PlanContext<'_>,
+    it: &RunningRollout<'_>,
+    slot: &SlotId,
+    claim: &Claim,
+) -> Option<Millis> {
+    let run = find_healthy_run(ctx, it, slot, claim)?;
+    let healthy_for = watched_since(it, run).map_or(0, |since| run.age.0.saturating_sub(since.0));
+    Some(Millis(it.policy.healthy_for.0.saturating_sub(healthy_for)))
+}
+
+fn list_unproven(ctx: &PlanContext<'_>, it: &RunningRollout<'_>) -> Vec<UnprovenSlot> {
+    let wanted = wanted_slots(&it.record.service, it.service).filter(|slot| ctx.is_wanted(slot));
+    let unproven = wanted.filter_map(|slot| {
+        let claims = ctx.slot_claims(&slot);
+        if claims.is_empty() {
+            return choose_node(ctx, &PlacementRequest::anywhere(&slot, &it.service.spec))
+                .is_ok()
+                .then_some((slot, None));
+        }
+        let left = claims.iter().filter(|claim| !ctx.is_lost(&claim.node)).find_map(|claim| {
+            let left = time_to_proof(ctx, it, &slot, claim).filter(|_| !ctx.is_stopping(&slot, claim));
+            let is_changing = claim.version == it.record.version || ctx.is_stopping(&slot, claim);
+            (is_changing && left != Some(Millis(0))).then_some(left)
+        })?;
+        Some((slot, left))
+    });
+    unproven.take(it.policy.parallel as usize).collect()
+}
+
+/// Claims of older versions, unhealthy ones first. Canaries are taken from the highest ordinals: the lowest one often has
+/// a special part.
+fn outdated_claims<'a>(ctx: &PlanContext<'a>, it: &RunningRollout<'_>) -> Vec<(&'a SlotId, &'a Claim)> {
     let mut old: Vec<(&SlotId, &Claim)> = ctx
-        .slots_of(&rollout.service)
+        .slots_of(&it.record.service)
         .flat_map(|(slot, record)| record.claims.iter().map(move |claim| (slot, claim)))
-        .filter(|(_, claim)| claim.version < rollout.version)
+        .filter(|(_, claim)| claim.version < it.record.version)
         .collect();
-    old.sort_by_key(|(slot, claim)| (ctx.is_healthy(slot, claim), *slot, claim.token));
+    if it.progress.stage == RolloutStage::Canary {
+        old.reverse();
+    }
+    old.sort_by_cached_key(|(slot, claim)| ctx.is_healthy(slot, claim));
     old
 }
 
@@ -102,91 +297,8 @@ fn report_unhealthy_slots(
     true
 }
 
-/// Why the new version cannot live, if one of its instances shows it.
-fn explain_dead_version(
-    ctx: &PlanContext<'_>,
-    rollout: &RolloutRecord,
-    service: &ServiceRecord,
-) -> Option<String> {
-    wanted_slots(&rollout.service, service).find_map(|slot| {
-        if let Some(run) = ctx.state.finished_run(&slot) {
-            let why = format!("{slot} {} on {}, and its restart policy leaves it so", run.end, run.node);
-            return (!run.is_finished_well())
-                .then(|| with_output(why, run.output.iter().map(String::as_str)));
-        }
-        let new = |claim: &&Claim| claim.version == rollout.version && claim.stop.is_none();
-        ctx.slot_claims(&slot).iter().filter(new).find_map(|claim| {
-            if ctx.is_lost(&claim.node) || ctx.is_healthy(&slot, claim) {
-                return None;
-            }
-            let instance = ctx.reported_instance(&slot, claim)?;
-            let lives_elsewhere = is_healthy_beside(ctx, rollout, claim);
-            let why = explain_dead_instance(ctx, &slot, service, claim, instance, lives_elsewhere)?;
-            // Then the node may be to blame: another one tries first.
-            let moves = lives_elsewhere
-                && ctx.state.level >= FeatureLevel(4)
-                && ended_runs::can_go_elsewhere(ctx, &slot, service, claim);
-            let why = format!("{slot} {why} on {}", claim.node);
-            (!moves).then(|| with_output(why, instance.last_output()))
-        })
-    })
-}
-
-/// Does the new version live on another node than that of this claim?
-fn is_healthy_beside(ctx: &PlanContext<'_>, rollout: &RolloutRecord, claim: &Claim) -> bool {
-    ctx.slots_of(&rollout.service).any(|(slot, record)| {
-        let mut others = record.claims.iter().filter(|other| other.version == rollout.version);
-        others.any(|other| other.node != claim.node && ctx.is_healthy(slot, other))
-    })
-}
-
-/// How an instance shows that its version does not live, such as `ended with code 3, 3 times in a row,`. Where the
-/// version is known to live elsewhere, a single failed health check shows nothing.
-fn explain_dead_instance(
-    ctx: &PlanContext<'_>,
-    slot: &SlotId,
-    service: &ServiceRecord,
-    claim: &Claim,
-    instance: &InstanceReport,
-    lives_elsewhere: bool,
-) -> Option<String> {
-    let spec = service.spec_of(claim.version);
-    if instance.phase == InstancePhase::Running && instance.health == Health::Unhealthy && !lives_elsewhere {
-        return Some(format!("fails its health check ({})", instance.last_probe()));
-    }
-    let ended = ReportedEnd::from_report(instance)?;
-    match &ended.end {
-        RunEnd::Exited(end) if end.kind == ExitKind::Unhealthy && !lives_elsewhere => {
-            return Some(ended.end.to_string());
-        }
-        RunEnd::Exited(end) if end.was_ended_by_host() => return None,
-        RunEnd::Exited(_) | RunEnd::StartFailed(_) => {}
-    }
-    // At the first level nothing remembers how work ended.
-    if !ended.end.should_restart(spec.restart.when) {
-        return (!ended.end.is_success()).then(|| ended.end.to_string());
-    }
-    let known = ctx.state.runs.get(slot).filter(|known| known.token == claim.token);
-    let in_a_row = match known {
-        Some(_) => ended.count_failures(known, claim, spec),
-        None => ended.run.saturating_add(1),
-    };
-    (in_a_row >= MAX_ENDS).then(|| format!("{}, {in_a_row} times in a row,", ended.end))
-}
-
-fn with_output<'t>(why: String, lines: impl Iterator<Item = &'t str>) -> String {
-    let lines: Vec<&str> = lines.collect();
-    if lines.is_empty() { why } else { format!("{why}; its last output: {}", lines.join(" | ")) }
-}
-
-fn replace_claim(
-    ctx: &mut PlanContext<'_>,
-    id: OperationId,
-    rollout: &RolloutRecord,
-    slot: &SlotId,
-    claim: &Claim,
-) {
-    let node = claim.node.clone();
+fn replace_claim(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, slot: &SlotId, claim: &Claim) {
+    let (id, rollout, node) = (it.id, it.record, claim.node.clone());
     let subject = Subject::Operation(id);
     if ctx.is_moving(slot) {
         let detail = format!("{slot} is being moved, and is replaced afterwards");
@@ -200,7 +312,7 @@ fn replace_claim(
     if ctx.interrupted.contains(slot) {
         return;
     }
-    match ctx.check_may_interrupt(slot) {
+    match ctx.check_healthy_minimum(slot, it.policy.parallel) {
         Err(detail) => ctx.report_waiting(subject, WaitCause::Throttled { detail }, None),
         Ok(()) if ctx.reserve_token(slot) => {
             ctx.interrupted.insert(slot.clone());

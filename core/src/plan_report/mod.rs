@@ -5,7 +5,7 @@ mod messages;
 
 mod node_loss;
 
-pub use node_loss::{FailoverTrigger, LostInstance, NodeLoss};
+pub use node_loss::{FailoverTrigger, JointLoss, LostInstance, NodeLoss};
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,6 +46,29 @@ pub struct Preview {
     pub quorum: Option<String>,
     /// The first command that would be refused, if one would.
     pub rejected: Option<Rejection>,
+    /// The instances that start, stop or move in the end, and would not otherwise.
+    pub slots: Vec<SlotChange>,
+    /// Equal for equal `slots`: a write can be bound to it.
+    pub digest: String,
+    /// The time until all actions are done if every stop and start takes as long as it may, without copying state.
+    pub worst_case: Option<crate::units::Millis>,
+    /// Which nodes may die afterwards, if that changes.
+    pub tolerance: Option<String>,
+}
+
+/// What becomes of one slot. With the same node on both sides it is replaced there; with none it waits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotChange {
+    /// The slot.
+    pub slot: SlotId,
+    /// Where it runs without the change.
+    pub from: Option<NodeId>,
+    /// Where it runs with it.
+    pub to: Option<NodeId>,
+    /// What it runs then.
+    pub run_digest: Option<u64>,
+    /// Does it take a state folder from one node to another?
+    pub copies_state: bool,
 }
 
 /// One thing that will happen by itself, or that waits for something other than time.

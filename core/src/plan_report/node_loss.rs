@@ -15,6 +15,15 @@ pub struct NodeLoss {
     pub unlisted: usize,
 }
 
+/// The same for several nodes at once. Programs rely on the field names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JointLoss {
+    /// The nodes that would be lost.
+    pub nodes: std::collections::BTreeSet<NodeId>,
+    /// What would follow.
+    pub loss: NodeLoss,
+}
+
 /// An instance that the death of a node would stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostInstance {
@@ -56,6 +65,21 @@ impl LostInstance {
 }
 
 impl NodeLoss {
+    /// The worst that would follow, unless everything would run again by itself.
+    pub fn describe_harm(&self) -> Option<String> {
+        if self.costs_quorum {
+            return Some("quorum would be lost".to_owned());
+        }
+        let worst = self.instances.iter().find(|instance| !instance.is_replaced())?;
+        Some(match worst.to {
+            None => format!("{} would stay down: {}", worst.slot, worst.obstacle),
+            Some(_) if worst.is_untried => {
+                format!("{} would start in a version that is healthy nowhere", worst.slot)
+            }
+            Some(_) => format!("{} would wait for an operator's proof that it has stopped", worst.slot),
+        })
+    }
+
     /// Would everything run again without anybody's help, if not with its data?
     pub fn is_survived(&self) -> bool {
         !self.costs_quorum && self.instances.iter().all(LostInstance::is_replaced)

@@ -89,6 +89,8 @@ pub enum CoverageEvent {
     Spawned,
     LogTailsLost,
     PlansRefused,
+    PreviewsTrue,
+    PreviewsOutdated,
 }
 
 impl fmt::Display for CoverageEvent {

@@ -9,7 +9,7 @@ use crate::sim::recovery::{is_current_member, lose_majority, restore_snapshot};
 use crate::sim::releases;
 
 /// The leader of the newest term.
-fn find_leader(hosts: &[SimHost], ctx: &SimContext) -> Option<usize> {
+pub(super) fn find_leader(hosts: &[SimHost], ctx: &SimContext) -> Option<usize> {
     let leads = |host: &&SimHost| {
         is_current_member(host, ctx) && host.node.as_ref().is_some_and(|node| node.replica.is_leader())
     };

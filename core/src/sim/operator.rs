@@ -13,7 +13,7 @@ use crate::ids::{ClientId, NodeId, RequestId, Revision, SlotId};
 use crate::level::FeatureLevel;
 use crate::settings::SettingChange;
 use crate::sim::host::context::{LogHistory, ProposalOrigin, SimContext, SimEvent, SimMessage};
-use crate::sim::recovery;
+use crate::sim::{recovery, rollouts};
 use crate::spec::ServiceSpec;
 use crate::state::{Answer, State};
 use crate::units::{Millis, WallMs};
@@ -42,10 +42,17 @@ pub(super) struct SimOperator {
     lifting_restrictions: bool,
     /// Where the cluster is upgraded: draws the requests that need the new release.
     upgrade_random: Option<SimRandom>,
+    /// Where they steer rollouts.
+    rollout_random: Option<SimRandom>,
 }
 
 impl SimOperator {
-    pub(super) fn new(services: Vec<Arc<ServiceSpec>>, busy: bool, upgrade: Option<SimRandom>) -> Self {
+    pub(super) fn new(
+        services: Vec<Arc<ServiceSpec>>,
+        busy: bool,
+        upgrade: Option<SimRandom>,
+        seed: u64,
+    ) -> Self {
         Self {
             services,
             requests: Vec::new(),
@@ -53,6 +60,7 @@ impl SimOperator {
             keeps_asking: busy,
             lifting_restrictions: false,
             upgrade_random: upgrade,
+            rollout_random: rollouts::draw_stream(seed),
         }
     }
 
@@ -95,6 +103,18 @@ impl SimOperator {
         let Some(state) = newest_state(hosts, ctx) else { return };
         if let Some((command, expected)) = self.draw_command(hosts, state, ctx) {
             self.add_request(ctx, command, expected);
+        }
+        let random = self.rollout_random.as_mut().filter(|_| state.level >= FeatureLevel(6));
+        if let Some(command) = random.and_then(|random| rollouts::draw_command(random, &self.services, state))
+        {
+            self.add_request(ctx, command, None);
+        }
+    }
+
+    /// Lets the rollouts go on that wait for an operator.
+    pub(super) fn approve_rollouts(&mut self, hosts: &[SimHost], ctx: &mut SimContext) {
+        for command in newest_state(hosts, ctx).map(rollouts::list_approvals).unwrap_or_default() {
+            self.add_request(ctx, command, None);
         }
     }
 

@@ -32,7 +32,7 @@ const TICK_INTERVAL_US: (u64, u64) = (12_000, 28_000);
 pub(super) struct SimWorld {
     pub(super) hosts: Vec<SimHost>,
     pub(super) ctx: SimContext,
-    operator: SimOperator,
+    pub(super) operator: SimOperator,
     checkers: InvariantCheckers,
     seed: u64,
     options: SimOptions,
@@ -87,6 +87,7 @@ impl SimWorld {
                 scene.services,
                 options.script.is_none() && options.operators,
                 scene.upgrade.random,
+                seed,
             ),
             upgrade_steps: scene.upgrade.steps,
             hosts: scene.hosts,
@@ -194,7 +195,7 @@ impl SimWorld {
     }
 
     /// Records the first violation, which ends the run; later ones would follow from it.
-    fn record_violation(&mut self, invariant: &'static str, detail: String) {
+    pub(super) fn record_violation(&mut self, invariant: &'static str, detail: String) {
         if !self.violations.is_empty() {
             return;
         }
@@ -437,6 +438,7 @@ impl SimWorld {
 
     /// Ends the world once everything is as it should be.
     fn check_settled(&mut self) {
+        self.operator.approve_rollouts(&self.hosts, &mut self.ctx);
         let verdict = self
             .operator
             .check_answered()

@@ -493,5 +493,7 @@ fn build_spec(part: &ServiceSetup, name: ServiceName, random: &mut SimRandom) ->
         runbook: None,
         min_uptime: None,
         names_sigterm: false,
+        update: None,
+        group: None,
     }
 }

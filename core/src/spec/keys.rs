@@ -115,12 +115,23 @@ pub static SERVICE_KEYS: KeyTable = KeyTable { keys: &[
     key("restart", "mapping", "none", "restart: {policy: on_failure, backoff: 1s..60s}", "what follows an exit"),
     key("restart.policy", "always, on_failure or never", "`always`", "policy: on_failure", "which exits are followed by a start"),
     key("restart.backoff", "SHORTEST..LONGEST", "`1s..60s`", "backoff: 1s..60s", "the wait before a restart; it doubles each time"),
+    key("update", "mapping", "none", "update: {canary: 1, healthy_for: 30s}", "how a new version is rolled out; without it one by one, each as soon as the last is healthy"),
+    key("update.parallel", "number", "1", "parallel: 2", "instances that are replaced at a time"),
+    key("update.canary", "number", "1", "canary: 2", "instances that try the version before all others"),
+    key("update.healthy_for", "time", "10s", "healthy_for: 1m", "for how long a new instance has to stay healthy"),
+    key("update.deadline", "time", "5m", "deadline: 10m", "a new instance that is not healthy by then has failed"),
+    key("update.on_failure", "roll_back or hold", "the cluster's `update.on_failure`", "on_failure: hold", "what follows when the version does not live"),
+    key("update.approve", "auto or by_hand", "`auto`", "approve: by_hand", "by_hand: the canaries wait for `quorate rollout promote`"),
+    key("group", "name", "none", "group: shop", "services of a group are rolled out together, and share a quota and maintenance windows"),
     key("runbook", "text", "none", "runbook: call the shop team", "shown by `quorate why` while something is wrong"),
 ], foreign: FOREIGN, without_counterpart: WITHOUT_COUNTERPART };
 
 /// Words of Compose, Nomad, Kubernetes and systemd for what has another name here.
 #[rustfmt::skip]
 const FOREIGN: &[(&str, &str)] = &[
+    ("update_config", "update"), ("strategy", "update"), ("max_parallel", "update.parallel"), ("parallelism", "update.parallel"),
+    ("min_healthy_time", "update.healthy_for"), ("healthy_deadline", "update.deadline"), ("auto_revert", "update.on_failure"),
+    ("failure_action", "update.on_failure"), ("auto_promote", "update.approve"),
     ("env", "spec.environment"), ("env_vars", "spec.environment"), ("envs", "spec.environment"), ("variables", "spec.environment"),
     ("volumes", "spec.mounts"), ("volume_mounts", "spec.mounts"), ("binds", "spec.mounts"),
     ("cmd", "spec.command"), ("args", "spec.command"), ("exec_start", "spec.command"), ("run", "spec.command"),

@@ -23,6 +23,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod unit;
+mod update;
 mod workload;
 #[cfg(test)]
 mod workload_tests;
@@ -34,7 +35,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::ServiceName;
+use crate::ids::{GroupName, ServiceName};
 use crate::level::FeatureLevel;
 use crate::spec::health_check::STORED_START_PERIOD;
 use crate::units::{CpuMillis, MemoryMib, Millis};
@@ -48,6 +49,7 @@ pub use health_check::{DEFAULT_MIN_UPTIME, HealthCheck, HealthProbe, HttpOptions
 pub use keys::SERVICE_KEYS;
 pub use notes::{notes_on, notes_on_names, notes_on_unread_syntax};
 pub use parse::{EXECUTORS, MAX_REPLICAS, SpecDefaults, parse_service, parse_services};
+pub use update::{OnFailure, UpdatePolicy};
 pub use workload::{
     ContainerEngine, ContainerWorkload, ExecutorKind, MachineBoot, MachineGraphics, MachineNetwork,
     MachineWorkload, Mount, PortMapping, ProcessWorkload, PullPolicy, ResourceLimits, Transport, UnitSource,
@@ -116,6 +118,10 @@ pub struct ServiceSpec {
     pub min_uptime: Option<Millis>,
     /// Does the file of a container name SIGTERM itself? Release 0.1 stored the default alike.
     pub names_sigterm: bool,
+    /// Without one, instances are replaced one by one as soon as the last is healthy.
+    pub update: Option<UpdatePolicy>,
+    /// The services that it belongs with.
+    pub group: Option<GroupName>,
 }
 
 /// Asks a process to end, unless something else is said.
@@ -131,6 +137,8 @@ impl ServiceSpec {
             exclusive: None,
             runbook: None,
             min_uptime: None,
+            update: None,
+            group: None,
             // Written out or not, a default runs the same: a file of release 0.1 deployed again replaces nothing.
             names_sigterm: false,
             health: self.health.clone().map(|check| HealthCheck {
@@ -144,7 +152,11 @@ impl ServiceSpec {
     /// The level that a cluster needs for the keys it uses.
     pub fn required_level(&self) -> FeatureLevel {
         let asks_anew = |check: &HealthCheck| check.host.is_some() || check.http != HttpOptions::default();
-        if self.runbook.is_some() || self.min_uptime.is_some() || self.health.as_ref().is_some_and(asks_anew)
+        if self.update.is_some() || self.group.is_some() {
+            FeatureLevel(6)
+        } else if self.runbook.is_some()
+            || self.min_uptime.is_some()
+            || self.health.as_ref().is_some_and(asks_anew)
         {
             FeatureLevel(4)
         } else {

@@ -7,7 +7,7 @@ use crate::document::{
     DocumentErrors, DocumentNode, DocumentValue, ErrorCollector, Field, Fields, TextPair,
     parse_documents as parse_tree,
 };
-use crate::ids::ServiceName;
+use crate::ids::{GroupName, ServiceName};
 use crate::units::Millis;
 
 use super::cluster_facts::ClusterFacts;
@@ -18,6 +18,7 @@ use super::machine::parse_machine;
 use super::misplaced::{check_executor_fits, check_spec_is_there, find_foreign_syntax};
 use super::process::{parse_memory, parse_process};
 use super::unit::parse_unit;
+use super::update::parse_update;
 use super::{
     Affinity, ContainerEngine, ExecutorKind, Placement, Priority, Resources, RestartPolicy, RestartWhen,
     SIGTERM, ServiceSpec, Spread, StopPolicy, UnitSource, UnitWorkload, Workload,
@@ -42,7 +43,7 @@ pub(super) const DAY: Millis = Millis(86_400_000);
 /// Every executor by name.
 pub const EXECUTORS: [&str; 5] = ["process", "docker", "podman", "systemd", "libvirt"];
 
-const SERVICE_KEYS: [&str; 15] = [
+const SERVICE_KEYS: [&str; 17] = [
     "name",
     "executor",
     "priority",
@@ -58,6 +59,8 @@ const SERVICE_KEYS: [&str; 15] = [
     "restart",
     "on_isolation",
     "runbook",
+    "update",
+    "group",
 ];
 
 /// What holds where the text says nothing.
@@ -94,10 +97,15 @@ pub fn parse_services(text: &str, defaults: &SpecDefaults) -> Result<Vec<Service
     let described = |document: &&DocumentNode| !is_without_service(&Field::root(document, &faults));
     let mut services: Vec<ServiceSpec> = Vec::new();
     let mut seen = BTreeMap::new();
-    let mut count = 0;
+    let (mut count, mut group) = (0, None);
     for document in documents.iter().flat_map(listed_documents).filter(described) {
-        count += 1;
         let root = Field::root(document, &faults);
+        // A group by itself heads the services that follow.
+        if let [("group", name)] = &root.entries()[..] {
+            group = parse_group(name);
+            continue;
+        }
+        count += 1;
         if count > MAX_SERVICES {
             root.report_error::<()>(
                 format!("more than {MAX_SERVICES} services in one file"),
@@ -116,7 +124,7 @@ pub fn parse_services(text: &str, defaults: &SpecDefaults) -> Result<Vec<Service
             let message = format!("the service {} is already described on line {line}", service.name);
             root.report_error::<()>(message, "keep one of the two, or rename one");
         }
-        services.push(service);
+        services.push(ServiceSpec { group: service.group.or_else(|| group.clone()), ..service });
     }
     if count == 0 && faults.is_empty() {
         let empty = DocumentNode {
@@ -194,6 +202,8 @@ pub(super) fn parse_service_document(
     let restart = parse_restart_policy(&map);
     let keep = parse_keep_on_isolation(&map, exclusive);
     let runbook = map.get("runbook").map(|field| field.parse_text(MAX_RUNBOOK_BYTES));
+    let update = map.get("update").and_then(|field| parse_update(&field));
+    let group = map.get("group").and_then(|field| parse_group(&field));
     let (HealthSection { check, min_uptime }, stop, workload) = (health?, stop?, workload?);
     let (stop, names_signal) = stop;
     Some(ServiceSpec {
@@ -212,11 +222,17 @@ pub(super) fn parse_service_document(
         stop,
         restart: restart?,
         keep_on_isolation: keep?,
+        update,
+        group,
         runbook: match runbook {
             Some(text) => Some(text?).filter(|text| !text.trim().is_empty()),
             None => None,
         },
     })
+}
+
+fn parse_group(field: &Field<'_>) -> Option<GroupName> {
+    field.parse_with(256, "write a name such as shop", str::parse)
 }
 
 /// A name, with one to take in place of a refused one: `groesse` for `größe`.

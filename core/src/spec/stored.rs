@@ -12,8 +12,11 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::health_check::{HttpOptions, STORED_START_PERIOD, is_default};
-use super::{HealthCheck, Placement, Priority, Resources, RestartPolicy, ServiceSpec, StopPolicy, Workload};
-use crate::ids::ServiceName;
+use super::{
+    HealthCheck, Placement, Priority, Resources, RestartPolicy, ServiceSpec, StopPolicy, UpdatePolicy,
+    Workload,
+};
+use crate::ids::{GroupName, ServiceName};
 use crate::units::Millis;
 
 /// Labels that people write hold no blank.
@@ -57,6 +60,10 @@ struct LaterKeys<'a> {
     /// The same for the signal that asks a container to stop.
     #[serde(skip_serializing_if = "is_default")]
     names_sigterm: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    update: Option<UpdatePolicy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<GroupName>,
 }
 
 impl<'a> LaterKeys<'a> {
@@ -69,6 +76,8 @@ impl<'a> LaterKeys<'a> {
             health_http: check.map(|check| &check.http).filter(|http| !is_default(*http)).map(Cow::Borrowed),
             names_start_period: check.is_some_and(|check| check.start_period == Some(STORED_START_PERIOD)),
             names_sigterm: spec.names_sigterm,
+            update: spec.update,
+            group: spec.group.clone(),
         }
     }
 
@@ -135,6 +144,8 @@ impl<'de> Deserialize<'de> for ServiceSpec {
             keep_on_isolation: stored.keep_on_isolation,
             min_uptime: later.min_uptime,
             names_sigterm: later.names_sigterm,
+            update: later.update,
+            group: later.group,
             runbook: later.runbook.map(Cow::into_owned),
         })
     }

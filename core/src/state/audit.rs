@@ -84,7 +84,13 @@ fn describe_command(command: &Command) -> Option<String> {
         Command::RequireEncryption { on } => {
             format!("settings set encryption.required={}", if *on { "on" } else { "off" })
         }
+        Command::RollBack { service, to: Some(to) } => format!("rollback {service} --to {to}"),
+        Command::RollBack { service, to: None } => format!("rollback {service}"),
+        Command::SteerRollout { service, action } => format!("rollout {} {service}", action.name()),
+        Command::SetOnFailure(choice) => format!("settings set update.on_failure={}", choice.name()),
+        Command::SetGroupRules { group, .. } => format!("group set {group}"),
         Command::Bootstrap { .. }
+        | Command::RecordBackup { .. }
         | Command::Recover(_)
         | Command::UpdateNode(_)
         | Command::TakeInventory { .. }

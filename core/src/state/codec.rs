@@ -103,6 +103,10 @@ const PURGES_SECTION: u32 = 3;
 const TOKENS_SECTION: u32 = 4;
 const SECRET_CHANGE_SECTION: u32 = 5;
 const ENCRYPTION_SECTION: u32 = 6;
+const ROLLOUTS_SECTION: u32 = 7;
+const ON_FAILURE_SECTION: u32 = 8;
+const GROUPS_SECTION: u32 = 9;
+const BACKUPS_SECTION: u32 = 10;
 
 /// The whole of State in its stored form: as release 0.1 wrote it, then, as soon as anything is in use that it did not
 /// know, a section for each such thing. Until then the way back to that release is open.
@@ -125,6 +129,12 @@ pub fn encode_state(state: &State) -> Vec<u8> {
     }
     if state.requires_encryption {
         bytes = append_section(bytes, ENCRYPTION_SECTION, &true);
+    }
+    if state.level >= FeatureLevel(6) {
+        bytes = append_section(bytes, ROLLOUTS_SECTION, &state.rollouts);
+        bytes = append_section(bytes, ON_FAILURE_SECTION, &state.on_failure);
+        bytes = append_section(bytes, GROUPS_SECTION, &state.groups);
+        bytes = append_section(bytes, BACKUPS_SECTION, &state.backups);
     }
     bytes
 }
@@ -158,6 +168,10 @@ pub fn decode_state(bytes: &[u8]) -> Result<State, CodecError> {
             ENCRYPTION_SECTION => {
                 state.requires_encryption = postcard::from_bytes(&section).map_err(damaged)?;
             }
+            ROLLOUTS_SECTION => state.rollouts = postcard::from_bytes(&section).map_err(damaged)?,
+            ON_FAILURE_SECTION => state.on_failure = postcard::from_bytes(&section).map_err(damaged)?,
+            GROUPS_SECTION => state.groups = postcard::from_bytes(&section).map_err(damaged)?,
+            BACKUPS_SECTION => state.backups = postcard::from_bytes(&section).map_err(damaged)?,
             _ => return Err(CodecError::Damaged { format, why: format!("section {tag} is not known") }),
         }
     }

@@ -13,6 +13,7 @@ mod lifted_deadlines;
 mod messages;
 mod purges;
 mod records;
+mod rollouts;
 mod runs;
 mod secret_change;
 mod service_files;
@@ -38,18 +39,23 @@ pub use records::{
     OperationNote, OperationResult, PASS_BACK, PASS_RUNNING, PASS_STOPPED, RecoveryRecord, RememberedAnswers,
     RolloutRecord, ServiceRecord, SlotRecord, StopOrder, VersionRecord,
 };
+pub use rollouts::{RolloutProgress, RolloutStage};
 pub use runs::SlotRuns;
 pub use secret_change::SecretChange;
 pub use slot_table::{SlotTable, slot_range};
 pub use table::RecordTable;
 pub use tokens::TokenRecord;
 
+use crate::backup::BackupStatus;
 use crate::event::EventRecord;
+use crate::group::GroupRules;
 use crate::ids::{
-    ClientId, ClusterId, Epoch, NodeId, OperationId, RaftId, Revision, ServiceName, SlotId, Token, TokenName,
+    ClientId, ClusterId, Epoch, GroupName, NodeId, OperationId, RaftId, Revision, ServiceName, SlotId, Token,
+    TokenName,
 };
 use crate::level::FeatureLevel;
 use crate::observation::{ExitKind, InstancePhase};
+use crate::spec::OnFailure;
 
 /// The replicated state. Cheap to clone: every table is persistent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -90,6 +96,18 @@ pub struct State {
     /// Are callers without TLS turned away?
     #[serde(skip)]
     pub requires_encryption: bool,
+    /// How far the newest version of each service has come.
+    #[serde(skip)]
+    pub rollouts: RecordTable<ServiceName, RolloutProgress>,
+    /// What follows a failed rollout where the service does not say.
+    #[serde(skip)]
+    pub on_failure: OnFailure,
+    /// The groups that have a quota or windows.
+    #[serde(skip)]
+    pub groups: RecordTable<GroupName, GroupRules>,
+    /// By the node that makes them.
+    #[serde(skip)]
+    pub backups: RecordTable<NodeId, BackupStatus>,
 }
 
 /// Cluster-wide values.
@@ -216,6 +234,10 @@ impl State {
             tokens: RecordTable::new(),
             secret_change: None,
             requires_encryption: false,
+            rollouts: RecordTable::new(),
+            on_failure: OnFailure::Hold,
+            groups: RecordTable::new(),
+            backups: RecordTable::new(),
         }
     }
 
@@ -309,5 +331,9 @@ impl State {
             ^ self.tokens.hash().rotate_left(3)
             ^ self.secret_change.as_ref().map_or(0, table::hash_of).rotate_left(4)
             ^ u64::from(self.requires_encryption).rotate_left(5)
+            ^ self.rollouts.hash().rotate_left(6)
+            ^ u64::from(self.on_failure == OnFailure::RollBack).rotate_left(7)
+            ^ self.groups.hash().rotate_left(8)
+            ^ self.backups.hash().rotate_left(9)
     }
 }

@@ -13,7 +13,7 @@ use crate::ids::{NodeId, OperationId, RaftId, Revision, ServiceName, SlotId};
 use crate::observation::{DeletedData, Observed, ReceivedReport, SlotReport};
 use crate::plan_report::Subject;
 use crate::settings::ClusterSettings;
-use crate::state::{Operation, OperationKind, RecordTable, State, slot_range};
+use crate::state::{Operation, OperationKind, RecordTable, RolloutProgress, State, slot_range};
 use crate::view::change_log::{ChangeView, list_changes};
 use crate::view::context::{ViewContext, ViewInput};
 use crate::view::model::{ClusterView, InstanceView, NodeView, OperationView, QuorumStatus, ServiceView};
@@ -46,6 +46,7 @@ pub(super) struct ViewRows {
     folded_from: (Option<Revision>, [u64; 3]),
     by_slot: BTreeMap<SlotId, Vec<Arc<InstanceView>>>,
     seen_operations: RecordTable<OperationId, Operation>,
+    seen_rollouts: RecordTable<ServiceName, RolloutProgress>,
     seen_reports: OrdMap<NodeId, ReceivedReport>,
     /// Was there a quorum, and what was advised without one? Every row tells of that.
     seen_quorum: (bool, Option<String>),
@@ -150,7 +151,14 @@ impl ViewRows {
         let all = &sight.state.operations;
         let before = std::mem::replace(&mut self.seen_operations, all.clone());
         let mut outdated: BTreeSet<OperationId> = all.changed_keys(&before).copied().collect();
-        for operation in outdated.iter().flat_map(|id| [before.get(id), all.get(id)]).flatten() {
+        // A rollout also changes with the others of its group, and with their windows.
+        let rollouts =
+            all.values().filter(|it| it.ended.is_none() && matches!(it.kind, OperationKind::Rollout(_)));
+        changes.services.extend(sight.state.rollouts.changed_keys(&self.seen_rollouts).cloned());
+        self.seen_rollouts = sight.state.rollouts.clone();
+        for operation in
+            outdated.iter().flat_map(|id| [before.get(id), all.get(id)]).flatten().chain(rollouts)
+        {
             match &operation.kind {
                 OperationKind::Migration(migration) => changes.slots.insert(migration.slot.clone()),
                 OperationKind::Rollout(rollout) => changes.services.insert(rollout.service.clone()),

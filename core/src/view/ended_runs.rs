@@ -127,7 +127,10 @@ pub(super) fn steps_after_failed_rollout(service: &ServiceRecord) -> [NextStepVi
     [
         step(
             "the instances of this version are replaced",
-            "you deploy the earlier file, or a mended one: quorate deploy -f FILE".to_owned(),
+            format!(
+                "you go back: quorate rollback {}; or deploy a mended file: quorate deploy -f FILE",
+                service.spec.name
+            ),
         ),
         step("this version is tried again", format!("you ask for it: quorate restart {}", service.spec.name)),
     ]

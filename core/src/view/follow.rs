@@ -75,7 +75,7 @@ impl ServiceFollower {
                 ));
                 continue;
             };
-            if let Some(why) = explain_not_wanted(service) {
+            if let Some(why) = explain_not_wanted(service).or_else(|| explain_rollback(service, self.since)) {
                 hopeless.get_or_insert(why);
                 continue;
             }
@@ -206,6 +206,16 @@ fn explain_not_wanted(service: &ServiceView) -> Option<ServiceProgress> {
     service.stopped.then(|| failure(format!("{name} is stopped, so nothing of it runs"), way))
 }
 
+/// What runs after a rollback may be healthy, and is not what was asked for.
+fn explain_rollback(service: &ServiceView, since: Revision) -> Option<ServiceProgress> {
+    let (name, rollback) =
+        (&service.name, service.rollout.as_ref()?.rollback.as_ref().filter(|it| it.revision > since)?);
+    Some(failure(
+        format!("{name}: {}", rollback.sentence),
+        format!("`quorate logs {name}` and `quorate versions {name}` tell more"),
+    ))
+}
+
 /// Why the newest version was not rolled out, if its rollout has failed and was not made up for since.
 fn explain_failed_rollout(
     view: &ClusterView,
@@ -272,6 +282,11 @@ fn service_state(service: &ServiceView, copies: &[&InstanceView]) -> ServiceStat
     });
     let left = match ending.count() {
         _ if good < wanted as usize => Some(format!("{name}: {}", service.verdict.sentence)),
+        0 if service.spec.update.is_some()
+            && service.rollout.as_ref().is_some_and(|it| it.operation.is_some()) =>
+        {
+            Some(format!("{name}: version {} has to stay healthy", service.version))
+        }
         0 => None,
         left => Some(format!("{name}: {} still to end", format_count(left, "instance", "instances"))),
     };

@@ -10,6 +10,7 @@ pub mod delta;
 mod encryption;
 mod ended_runs;
 mod evidence;
+mod explanation;
 mod fence_terms;
 mod fencing;
 mod follow;
@@ -25,9 +26,11 @@ mod model;
 mod nodes;
 mod operations;
 mod outlook;
+mod past;
 mod program_output;
 mod quorum_status;
 mod releases;
+mod rollouts;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -43,6 +46,7 @@ pub use crate::event::Severity;
 pub use crate::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
 pub use crate::plan_report::{FailoverTrigger, LostInstance, NodeLoss};
 pub use crate::reach::LinkFault;
+pub use crate::state::RolloutStage;
 pub use crate::view::context::ViewInput;
 pub use crate::view::fence_terms::{FenceTerms, fence_terms};
 pub use builder::ViewBuilder;
@@ -62,8 +66,10 @@ pub use model::{
     ServiceView, VersionView, WaitingView,
 };
 pub use outlook::{LoadSample, LogProgressView, Outlook, OutlookQuery};
+pub use past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};
 pub use program_output::{EscapeFilter, OutputItem, OutputLine};
 pub use releases::{UpgradeStatus, upgrade_status};
+pub use rollouts::{RollbackView, RolloutView};
 pub use text::{clean_line, clean_lines, is_unsafe_in_terminal};
 pub use why::{explain_subject, explain_subjects};
 
@@ -99,6 +105,8 @@ fn complete_view(sight: &ViewContext<'_>, standing: QuorumStatus, rows: &ViewRow
             }),
             kind: look.kind,
             level: state.level,
+            groups: state.groups.iter().map(|(name, rules)| (name.clone(), rules.clone())).collect(),
+            backups: state.backups.iter().map(|(node, status)| (node.clone(), status.clone())).collect(),
         },
         verdict: Headline { level: Severity::Warning, word: String::new(), sentence: String::new() },
         countdowns: countdowns::list_countdowns(sight, &standing),

@@ -8,12 +8,16 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::change_log::ChangeView;
+pub use super::explanation::{EvidenceView, Explanation, NextStepView};
 use super::fencing::{FenceRunView, FencingView};
 use super::links::LinksView;
+use super::rollouts::RolloutView;
+use crate::backup::BackupStatus;
 use crate::event::Severity;
+use crate::group::GroupRules;
 use crate::ids::{
-    BootId, ClusterId, Endpoint, Epoch, InstanceId, LeaseEpoch, NodeId, OperationId, RaftId, Revision,
-    ServiceName, SlotId, Version,
+    BootId, ClusterId, Endpoint, Epoch, GroupName, InstanceId, LeaseEpoch, NodeId, OperationId, RaftId,
+    Revision, ServiceName, SlotId, Version,
 };
 use crate::level::FeatureLevel;
 use crate::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
@@ -73,6 +77,12 @@ pub struct ClusterSummary {
     /// What every node has to be able to read. A node of release 0.1 tells nothing of it.
     #[serde(default)]
     pub level: FeatureLevel,
+    /// The groups that have a quota or windows.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub groups: BTreeMap<GroupName, GroupRules>,
+    /// By the node that makes them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub backups: BTreeMap<NodeId, BackupStatus>,
 }
 
 /// The last recovery of a cluster.
@@ -301,6 +311,12 @@ pub struct ServiceView {
     /// What the operator on call should read or do first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runbook: Option<String>,
+    /// The services that it belongs with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupName>,
+    /// How far its newest version has come, if that replaced another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutView>,
     /// Its recent deployments, newest first.
     pub versions: Vec<VersionView>,
     /// Why it is so and what follows.
@@ -316,7 +332,7 @@ pub struct VersionView {
     pub at: WallMs,
     /// By whom.
     pub by: String,
-    /// `deploy`, `scale`, `restart`.
+    /// `deploy`, `scale`, `restart`, `rollback`.
     pub cause: String,
     /// What was wanted then, unless that is what is wanted now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -538,46 +554,6 @@ pub struct EventView {
     pub text: String,
     /// Who asked for it, if a person did.
     pub by: Option<String>,
-}
-
-/// Why something is as it is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explanation {
-    /// Whom the question is about.
-    pub subject: String,
-    /// The answer in a sentence.
-    pub verdict: String,
-    /// What led there, most important first.
-    pub because: Vec<String>,
-    /// The evidence checklist for starting it elsewhere; empty where nothing waits for evidence.
-    pub evidence: Vec<EvidenceView>,
-    /// What happens next by itself, or what the operator can do.
-    pub next: Vec<NextStepView>,
-}
-
-/// One line of the evidence checklist.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EvidenceView {
-    /// `stop_acknowledged`, `fenced`, `rebooted`, `silence`, `attested`.
-    pub kind: String,
-    /// Does it hold?
-    pub holds: bool,
-    /// As a sentence.
-    pub detail: String,
-    /// In how many milliseconds it holds by itself, if it does not yet and a time is set.
-    pub left_ms: Option<u64>,
-}
-
-/// One next step.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NextStepView {
-    /// What happens, or what to do.
-    pub what: String,
-    /// In how many milliseconds, if a time is set.
-    pub when_ms: Option<u64>,
-    /// On which condition.
-    #[serde(rename = "if")]
-    pub condition: Option<String>,
 }
 
 impl InstanceView {

@@ -7,7 +7,7 @@ use crate::plan_report::{Subject, WaitCause};
 use crate::spec::ServiceSpec;
 use crate::state::{
     FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationKind, OperationResult,
-    RolloutRecord, slot_range,
+    RolloutRecord, RolloutStage, slot_range,
 };
 use crate::units::{Millis, WallMs};
 use crate::view::context::ViewContext;
@@ -206,7 +206,11 @@ fn rollout_row(
         // What came later may have replaced the rest.
         Some(_) => (total - older).min(total.saturating_sub(1)),
     };
+    let progress = sight.state.rollouts.get(&rollout.service).filter(|it| it.stage != RolloutStage::Done);
     OperationView {
+        phase: progress
+            .map_or("running", |it| if it.is_paused { "paused" } else { it.stage.name() })
+            .to_owned(),
         kind: OperationKindView::Rollout,
         target: rollout.service.to_string(),
         done,
@@ -257,7 +261,16 @@ fn latest_drain_end(
     node: &crate::ids::NodeId,
 ) -> WallMs {
     let spans = sight.state.claims_on_node(node).filter_map(|(slot, _)| sight.service_of(slot));
-    let all: u64 = spans.map(|service| max_one_way_time(&service.spec).0 * 2).fold(0, u64::saturating_add);
+    let spans: Vec<_> =
+        spans.map(|service| (&service.spec.name, max_one_way_time(&service.spec).0 * 2)).collect();
+    let (mut serial, mut parallel, mut longest) = (0_u64, 0_u64, 0);
+    // The instances of one service move one after the other, however many moves are allowed.
+    for of_service in spans.chunk_by(|one, next| one.0 == next.0) {
+        match of_service {
+            [(_, span)] => (parallel, longest) = (parallel + span, longest.max(*span)),
+            _ => serial += of_service.iter().map(|(_, span)| span).sum::<u64>(),
+        }
+    }
     let start = sight.input.at.max(operation.begun_at);
-    WallMs(start.0.saturating_add(all / u64::from(lanes.max(1))))
+    WallMs(start.0.saturating_add(serial + longest + (parallel - longest) / u64::from(lanes.max(1))))
 }

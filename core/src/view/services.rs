@@ -9,10 +9,11 @@ use super::model::{
     Explanation, Headline, InstanceState, InstanceView, NextStepView, QuorumStatus, ReplicaCounts,
     ServiceView, VersionView,
 };
+use super::rollouts::{describe_rollout, rollout_view};
 use crate::event::Severity;
 use crate::ids::{NodeId, ServiceName, SlotId};
 use crate::spec::Priority;
-use crate::state::{OperationKind, ServiceRecord};
+use crate::state::ServiceRecord;
 use crate::view::context::ViewContext;
 use crate::view::messages;
 use crate::view::messages::format_count;
@@ -43,6 +44,8 @@ pub(super) fn service_view(
         nodes,
         spec: record.spec.clone(),
         runbook: record.spec.runbook.clone(),
+        group: record.spec.group.clone(),
+        rollout: rollout_view(sight.state, name),
         versions: record
             .versions
             .iter()
@@ -158,7 +161,7 @@ fn headline_with_quorum(
     let failed = ended_runs::failed_rollout(sight, record);
     if healthy >= wanted {
         let failed = failed.filter(|_| copies.iter().any(|copy| copy.version < record.version));
-        return match (describe_rollout(sight, name), failed) {
+        return match (describe_rollout(sight.state, record), failed) {
             (Some(rollout), _) => say(Severity::Notice, "rolling out", format!("{ready}; {rollout}")),
             (None, Some(failed)) => say(Severity::Warning, "degraded", format!("{ready}; {failed}")),
             (None, None) => say(Severity::Ok, "healthy", ready),
@@ -196,7 +199,7 @@ fn headline_with_quorum(
         return say(Severity::Warning, word, told(&gaps.being_replaced));
     }
     let moves = gaps.planned.iter().find_map(|slot| gaps::describe_move(sight, slot));
-    match (moves, describe_rollout(sight, name)) {
+    match (moves, describe_rollout(sight.state, record)) {
         (Some(moves), _) => say(Severity::Notice, "moving", format!("{ready} while {moves}")),
         (None, Some(rollout)) => say(Severity::Notice, "rolling out", format!("{ready}; {rollout}")),
         (None, None) => say(Severity::Notice, "starting", told(&gaps.planned)),
@@ -257,18 +260,6 @@ fn describe_unplaceable(
     format!("{name} wants {wanted}: {parts}{cause}")
 }
 
-fn describe_rollout(sight: &ViewContext<'_>, name: &ServiceName) -> Option<String> {
-    sight.state.operations.iter().find_map(|(id, operation)| match &operation.kind {
-        OperationKind::Rollout(rollout) if operation.ended.is_none() && &rollout.service == name => {
-            Some(format!("operation {id} replaces them with version {}", rollout.version))
-        }
-        OperationKind::Rollout(_)
-        | OperationKind::Drain(_)
-        | OperationKind::Migration(_)
-        | OperationKind::Fence(_) => None,
-    })
-}
-
 fn explain_service(
     sight: &ViewContext<'_>,
     name: &ServiceName,
@@ -318,7 +309,10 @@ fn explain_service(
     for copy in copies.iter().filter(|copy| is_healthy(copy)).take(5) {
         because.push(copy.why.verdict.clone());
     }
-    because.extend(describe_rollout(sight, name));
+    because.extend(
+        describe_rollout(sight.state, record)
+            .or_else(|| Some(rollout_view(sight.state, name)?.rollback?.sentence)),
+    );
     because.push(format!(
         "it is {}, so {}",
         describe_isolation(record),

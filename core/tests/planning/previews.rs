@@ -10,7 +10,7 @@ use quorate_core::units::{BootMs, Millis};
 
 fn foresee(world: &World, command: Command) -> Preview {
     let verdicts = detect(&world.observed, &world.state);
-    preview_commands(&world.state, &world.observed, &verdicts, &[command])
+    preview_commands(&world.state, &world.observed, &verdicts, &[command], Default::default())
 }
 
 const ON_N1: &str = "placement: {affinity: [{constraint: \"node == n1\", weight: 50}]}\n";

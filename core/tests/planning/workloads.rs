@@ -278,6 +278,6 @@ fn a_deploy_is_previewed_with_the_port_that_is_taken() {
     let text = whole("api", ExecutorKind::Docker, "image: api, ports: ['80:8080']", "");
     let command = world.deploy_whole(&text);
     let verdicts = detect(&world.observed, &world.state);
-    let shown = preview_commands(&world.state, &world.observed, &verdicts, &[command]);
+    let shown = preview_commands(&world.state, &world.observed, &verdicts, &[command], Default::default());
     assert_eq!(shown.waiting, ["api/0 waits: no node fits: n1 (port 80/tcp is taken there by web/0)"]);
 }

@@ -18,7 +18,7 @@ use crate::demo::node_configs::DemoFencing;
 pub(super) use crate::demo::scenarios::scenario_run::ScenarioRun;
 
 /// The built-in scenarios, in the order of `--scenario list`.
-const BUILT_IN: [&str; 9] = [
+const BUILT_IN: [&str; 10] = [
     include_str!("split-brain.yaml"),
     include_str!("isolated-leader.yaml"),
     include_str!("frozen-node.yaml"),
@@ -26,6 +26,7 @@ const BUILT_IN: [&str; 9] = [
     include_str!("one-way-cut.yaml"),
     include_str!("flapping-link.yaml"),
     include_str!("dead-node-with-critical.yaml"),
+    include_str!("lost-majority.yaml"),
     include_str!("rolling-restart.yaml"),
     include_str!("slow-network.yaml"),
 ];
@@ -203,11 +204,13 @@ mod tests {
                 match ControlCommand::parse_line(&substitute_roles(deed, &cast).unwrap()).unwrap() {
                     ControlCommand::Cut(CutArgs { .. }) | ControlCommand::Delay(_) => cut = true,
                     ControlCommand::Heal(_) => cut = false,
+                    ControlCommand::Recover { .. } => assert!(!down.is_empty()),
                     ControlCommand::Kill(NodeNames { nodes })
                     | ControlCommand::Freeze(NodeNames { nodes }) => {
                         down.extend(nodes);
                     }
                     ControlCommand::Thaw(NodeNames { nodes })
+                    | ControlCommand::Rejoin(NodeNames { nodes })
                     | ControlCommand::Restart(NodeNames { nodes }) => {
                         down.retain(|node| !nodes.contains(node));
                     }

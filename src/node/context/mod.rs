@@ -88,6 +88,8 @@ pub(super) struct NodeContext {
     pub(super) pending_leases: mpsc::Sender<PendingLease>,
     /// Wakes the control loop: something changed.
     pub(super) control_wakeup: Notify,
+    /// Told by each pass that finds anything changed or not as it should be.
+    pub(super) activity: Notify,
     /// Asks for an early heartbeat: something on this node changed that the leader should know.
     pub(super) early_heartbeat: Notify,
     /// Set when the node is to end.

@@ -128,7 +128,7 @@ impl KvLog {
 }
 
 /// A hash of each table of State that decisions rest on: all but keys, answers and events.
-pub(in crate::node) type TableHashes = [u64; 8];
+pub(in crate::node) type TableHashes = [u64; 9];
 
 /// See [`TableHashes`].
 pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
@@ -139,6 +139,7 @@ pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
         state.slots.hash(),
         state.operations.hash(),
         state.runs.hash(),
+        state.backups.hash(),
         settings,
         state.level.0.into(),
         state.requires_encryption.into(),

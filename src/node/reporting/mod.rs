@@ -5,4 +5,5 @@ pub(super) mod health_endpoints;
 pub(super) mod host_upkeep;
 pub(super) mod node_facts;
 pub(super) mod outlook;
+pub(super) mod recorder;
 pub(super) mod view_publisher;

@@ -9,6 +9,7 @@ use quorate_core::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
 use quorate_core::ids::RaftId;
 use quorate_core::level::FeatureLevel;
 use quorate_core::observation::NodeReport;
+use quorate_core::spec::OnFailure;
 use quorate_core::spec::Resources;
 use quorate_core::state::State;
 use tokio::sync::Mutex;
@@ -80,6 +81,13 @@ impl NodeFactsSync {
                 && state.level < FeatureLevel::NEWEST =>
             {
                 Some(Command::RaiseLevel { to: FeatureLevel::NEWEST })
+            }
+            None if first
+                && context.is_leader()
+                && state.nodes.is_empty()
+                && state.on_failure == OnFailure::Hold =>
+            {
+                Some(Command::SetOnFailure(OnFailure::RollBack))
             }
             None if first && context.is_leader() => Some(Command::AdmitNode(build_admission(context, facts))),
             None => None,

@@ -11,7 +11,7 @@ use quorate_core::observation::{Observed, RaftObserved, Verdicts};
 use quorate_core::reach::Reachability;
 use quorate_core::state::State;
 use quorate_core::units::Millis;
-use quorate_core::view::{ClusterKind, ClusterView, ViewInput, view};
+use quorate_core::view::{ClusterKind, ClusterView, ViewBuilder, ViewInput, view};
 use tokio::time::Instant;
 
 use crate::host;
@@ -47,7 +47,7 @@ impl ViewPace {
 }
 
 /// The view before anything is known.
-pub(in crate::node) fn initial_view(me: &NodeId, kind: ClusterKind) -> ClusterView {
+pub(crate) fn initial_view(me: &NodeId, kind: ClusterKind) -> ClusterView {
     let observed = Observed {
         me: me.clone(),
         now: host::boot_now(),
@@ -79,19 +79,36 @@ pub(in crate::node) fn publish_view(
     observed: &Observed,
     verdicts: &Verdicts,
 ) {
-    let (mut builder, now) = (lock(&context.view_builder), observed.now);
-    let (waiting, heard) = {
-        let sightings = lock(&context.node_reports);
-        (sightings.waiting.clone(), sightings.leader_heard)
-    };
-    let waiting_age =
-        if context.is_leader() { Millis(0) } else { now.duration_since(heard.unwrap_or(context.started_at)) };
+    let mut builder = lock(&context.view_builder);
     let previous = context.views.borrow().clone();
     if previous.revision > state.revision && previous.cluster.epoch == state.cluster.epoch {
         // Another thread was quicker, with a newer State.
         return;
     }
-    let next = builder.next_view(&ViewInput {
+    let next = build_view(context, &mut builder, Some(&previous), state, observed, verdicts);
+    if *previous != next {
+        context.views.send_replace(Arc::new(next));
+    }
+}
+
+pub(super) fn build_view(
+    context: &NodeContext,
+    builder: &mut ViewBuilder,
+    previous: Option<&ClusterView>,
+    state: &State,
+    observed: &Observed,
+    verdicts: &Verdicts,
+) -> ClusterView {
+    let (waiting, heard) = {
+        let sightings = lock(&context.node_reports);
+        (sightings.waiting.clone(), sightings.leader_heard)
+    };
+    let waiting_age = if context.is_leader() {
+        Millis(0)
+    } else {
+        observed.now.duration_since(heard.unwrap_or(context.started_at))
+    };
+    builder.next_view(&ViewInput {
         state,
         observed,
         verdicts,
@@ -101,9 +118,6 @@ pub(in crate::node) fn publish_view(
         lease: context.current_lease().as_ref(),
         at: host::wall_now(),
         kind: context.options.cluster_kind,
-        previous: Some(&previous),
-    });
-    if *previous != next {
-        context.views.send_replace(Arc::new(next));
-    }
+        previous,
+    })
 }

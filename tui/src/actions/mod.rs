@@ -11,7 +11,7 @@ use quorate_core::view::{ClusterView, Countdown, OperationKindView, Severity};
 
 pub(crate) use crate::actions::nodes::ask_about_node;
 pub(crate) use crate::actions::services::{ask_migrate, ask_scale, build_deploy_dialog, choose_target};
-pub(crate) use crate::actions::versions::{ask_rollback, describe_rollback, earlier_versions};
+pub(crate) use crate::actions::versions::{ask_rollback, describe_rollback, earlier_versions, find_steering};
 
 use crate::actions::nodes::instances_on;
 use crate::app::{App, RequestKind, ScreenId};
@@ -35,6 +35,9 @@ pub(crate) fn begin_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Coc
         UiCommand::Edit => services::edit_service(app),
         UiCommand::Scale => services::prompt_scale(app),
         UiCommand::Migrate => services::pick_migration(app),
+        UiCommand::Promote | UiCommand::Pause | UiCommand::Resume | UiCommand::UndoRollout => {
+            versions::ask_steering(app, cmd, by);
+        }
         UiCommand::Rollback => versions::pick_version(app, by),
         UiCommand::Restart => services::ask_about_services(app, cmd, by),
         UiCommand::Stop => services::ask_about_services(app, cmd, by),
@@ -228,8 +231,15 @@ pub(crate) fn leave_cockpit(app: &mut App, by: Chord) -> Vec<CockpitRequest> {
 
 /// Does what a confirmed question listed, all of it and nothing else.
 pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest> {
+    if app.past.is_some() && dialog.actions != [ConfirmedAction::Leave] {
+        app.show_notice(Severity::Warning, "nothing was done: this is the past");
+        return Vec::new();
+    }
     let (expected, from_editor) = (dialog.expected_revision, dialog.from_editor);
     let reason = dialog.reason.text().trim().to_owned();
+    // A plan is of all actions together, and they are sent one by one.
+    let plan = dialog.plan.and_then(Result::ok).filter(|_| dialog.actions.len() == 1);
+    let digest = plan.map(|plan| plan.digest).unwrap_or_default();
     let mut outs = Vec::new();
     if dialog.from_editor
         && let Some(Popup::Editor(editor)) = app.popups.pop_if(|popup| matches!(popup, Popup::Editor(_)))
@@ -272,7 +282,12 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
         let kind = if from_editor { RequestKind::Deploy } else { RequestKind::Other };
         let id = app.register_request(kind, what.clone(), line);
         app.show_notice(Severity::Notice, format!("asked: {what}"));
-        outs.push(CockpitRequest::Submit { id, command, expected_revision: expected });
+        outs.push(CockpitRequest::Submit {
+            id,
+            command,
+            expected_revision: expected,
+            expected_plan: digest.clone(),
+        });
     }
     if let Some(table) = app.focused_table_mut() {
         table.marked.clear();

@@ -1,11 +1,11 @@
 //! Going back to an earlier version of a service: its spec is deployed again, with today's number of instances
-//! unless that number is all that differs.
+//! unless that number is all that differs. And steering its rollout.
 
 use std::sync::Arc;
 
-use quorate_core::command::Command;
+use quorate_core::command::{Command, RolloutAction};
 use quorate_core::spec::{ServiceSpec, diff_services};
-use quorate_core::view::{ServiceView, VersionView};
+use quorate_core::view::{RolloutStage, ServiceView, Severity, VersionView};
 
 use crate::actions::{ask_confirmation, command_action};
 use crate::app::{App, Pane};
@@ -13,14 +13,13 @@ use crate::commands::{Confirmation, UiCommand};
 use crate::keymap::Chord;
 use crate::popups::dialog::Dialog;
 use crate::popups::picker::Picker;
+use crate::rows::RowSubject;
 use crate::theme::TextRole;
 
 /// What going back to a version would deploy, unless that is what runs.
 fn restored_spec(service: &ServiceView, version: &VersionView) -> Option<ServiceSpec> {
     let then = version.spec.as_deref()?;
-    [ServiceSpec { replicas: service.spec.replicas, ..then.clone() }, then.clone()]
-        .into_iter()
-        .find(|spec| *spec != *service.spec)
+    [service.spec.rolled_back_to(then), then.clone()].into_iter().find(|spec| *spec != *service.spec)
 }
 
 /// The versions that differ from today's, newest first.
@@ -43,12 +42,20 @@ pub(crate) fn describe_rollback(service: &ServiceView, version: &VersionView) ->
     restored_spec(service, version).map(|spec| describe_difference(&service.spec, &spec)).unwrap_or_default()
 }
 
-/// A cancelled rollout deploys the version before it as it was.
+/// A cancelled rollout goes back to the last good version; where that is not known, to the one before as it was.
 pub(super) fn describe_cancelled_rollout(service: &ServiceView) -> Vec<(String, TextRole)> {
-    let Some(before) = service.versions.iter().find(|known| known.version < service.version) else {
+    let last_good = service.rollout.as_ref().and_then(|rollout| rollout.previous);
+    let is_meant = |known: &&VersionView| {
+        last_good.map_or(known.version < service.version, |good| known.version == good)
+    };
+    let Some(before) = service.versions.iter().find(is_meant) else {
         return Vec::new();
     };
-    let changes = before.spec.iter().flat_map(|spec| describe_difference(&service.spec, spec));
+    let restored = before
+        .spec
+        .as_deref()
+        .map(|spec| if last_good.is_some() { service.spec.rolled_back_to(spec) } else { spec.clone() });
+    let changes = restored.iter().flat_map(|spec| describe_difference(&service.spec, spec));
     [(format!("the spec of version {}, under a new number", before.version), TextRole::Base)]
         .into_iter()
         .chain(changes)
@@ -78,7 +85,13 @@ pub(crate) fn ask_rollback(app: &mut App, service: &ServiceView, version: &Versi
         version.version,
         crate::format::date_time(version.at)
     );
-    let action = command_action(what, Command::Deploy { spec: Arc::new(spec) });
+    // A number stands for its newest deployment, and only a cluster that tells of rollouts knows the command.
+    let is_named = service.versions.iter().find(|known| known.version == version.version) == Some(version);
+    let command = match is_named && service.rollout.is_some() && service.spec.rolled_back_to(&spec) == spec {
+        true => Command::RollBack { service: service.name.clone(), to: Some(version.version) },
+        false => Command::Deploy { spec: Arc::new(spec) },
+    };
+    let action = command_action(what, command);
     let dialog = Dialog::new(format!("ROLL BACK {}", service.name), Confirmation::PressY, by, vec![action]);
     let undo = format!("{} again: today's spec is kept", app.keymap.name_key(UiCommand::Rollback));
     ask_confirmation(
@@ -87,4 +100,54 @@ pub(crate) fn ask_rollback(app: &mut App, service: &ServiceView, version: &Versi
         &[service.name.to_string()],
         &undo,
     );
+}
+
+/// The service whose rollout a command would steer, if it would change anything.
+pub(crate) fn find_steering<'a>(
+    app: &'a App,
+    cmd: UiCommand,
+    subject: &RowSubject,
+) -> Option<(&'a ServiceView, RolloutAction)> {
+    let service = match subject {
+        RowSubject::Operation(id) => app
+            .find_service(&app.find_operation(*id)?.target.parse().ok()?)
+            .filter(|service| service.rollout.as_ref().is_some_and(|it| it.operation == Some(*id))),
+        other => app.service_under(other),
+    }?;
+    let rollout = service.rollout.as_ref()?;
+    let action = match cmd {
+        UiCommand::UndoRollout if rollout.previous.is_some() && rollout.stage != RolloutStage::Done => {
+            RolloutAction::Undo
+        }
+        _ if rollout.operation.is_none() => return None,
+        UiCommand::Promote if rollout.stage < RolloutStage::Replacing => RolloutAction::Promote,
+        UiCommand::Pause if !rollout.paused => RolloutAction::Pause,
+        UiCommand::Resume if rollout.paused => RolloutAction::Resume,
+        _ => return None,
+    };
+    Some((service, action))
+}
+
+pub(super) fn ask_steering(app: &mut App, cmd: UiCommand, by: Chord) {
+    let Some((service, action)) = find_steering(app, cmd, &app.current_subject()) else {
+        return app.show_notice(Severity::Notice, "there is no rollout here that this would change");
+    };
+    let (name, key) = (service.name.clone(), |cmd| app.keymap.name_key(cmd));
+    let (undo, back) = match action {
+        RolloutAction::Pause => (format!("{} resumes it", key(UiCommand::Resume)), Vec::new()),
+        RolloutAction::Undo => ("deploy the file again".to_owned(), describe_cancelled_rollout(service)),
+        RolloutAction::Resume | RolloutAction::Promote => (
+            format!("{} pauses it, {} goes back", key(UiCommand::Pause), key(UiCommand::Rollback)),
+            Vec::new(),
+        ),
+    };
+    let what = format!("{} the rollout of {name} to version {}", action.name(), service.version);
+    let confirmed = command_action(what, Command::SteerRollout { service: name.clone(), action });
+    let dialog = Dialog::new(
+        format!("{} {name}", action.name().to_uppercase()),
+        Confirmation::PressY,
+        by,
+        vec![confirmed],
+    );
+    ask_confirmation(app, dialog.with_section("WHAT COMES BACK", back), &[name.to_string()], &undo);
 }

@@ -137,15 +137,14 @@ impl Dialog {
     pub fn plan_request(&self, id: u64) -> Option<CockpitRequest> {
         let (mut commands, mut specs) = (Vec::new(), Vec::new());
         for action in self.actions.iter().filter(|_| self.plan.is_none()) {
+            if let ConfirmedAction::Attest(node) = action {
+                commands.push(Command::AttestDead { node: node.clone(), reason: "what if".to_owned() });
+            }
             let ConfirmedAction::Command { command, .. } = action else { continue };
             match &**command {
-                Command::Drain { .. }
-                | Command::Migrate { .. }
-                | Command::Restart { .. }
-                | Command::Scale { .. } => commands.push((**command).clone()),
                 Command::Deploy { spec } => specs.push(spec.to_yaml()),
                 Command::DeployServices { specs: all } => specs.extend(all.iter().map(|spec| spec.to_yaml())),
-                _ => {}
+                other => commands.push(other.clone()),
             }
         }
         let deployment =

@@ -24,6 +24,7 @@ pub(crate) const COLUMNS: &[Column<ServiceView>] = &[
     number_column("INSTANCES", 9, 0, instances_cell, |s| descending_key(u64::from(s.replicas.wanted))),
     text_column("EXCLUSIVE", 9, 5, exclusive_cell, |s| ascending_key(u64::from(!s.exclusive))),
     text_column("EXECUTOR", 8, 6, |s, _| Cell::plain(s.executor.to_string()), |s| text_key(s.executor)),
+    text_column("GROUP", 8, 7, |s, _| Cell::plain(group_text(s)), |s| text_key(group_text(s))),
     number_column("VER", 4, 4, |s, _| Cell::plain(s.version.to_string()), |s| descending_key(s.version.0)),
     text_column("NODES", 12, 0, |s, _| Cell::plain(nodes_text(s)), |s| text_key(nodes_text(s))),
     text_column("WHY", 0, 0, why_cell, |s| text_key(&s.verdict.sentence)),
@@ -56,6 +57,10 @@ pub(crate) fn instances_cell(s: &ServiceView, _: &CellContext<'_>) -> Cell {
     let r = s.replicas;
     let role = if r.healthy >= r.wanted { TextRole::Base } else { TextRole::Warning };
     Cell::new(format!("{}/{}", r.healthy, r.wanted), role)
+}
+
+fn group_text(s: &ServiceView) -> String {
+    s.group.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string)
 }
 
 fn exclusive_cell(s: &ServiceView, _: &CellContext<'_>) -> Cell {

@@ -5,6 +5,7 @@ use ratatui::layout::Rect;
 
 use crate::app::App;
 use crate::canvas::{Canvas, indent_area, split_top};
+use crate::format;
 use crate::rows::nodes;
 use crate::theme::TextRole;
 
@@ -31,6 +32,16 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     };
     canvas.draw_text(inner, 1, &progress, TextRole::Base);
 
+    let backups = || view.cluster.backups.iter();
+    let trouble = backups().find_map(|(node, it)| {
+        Some((format!("backup of {node} {}", it.describe_trouble(view.at)?), TextRole::Warning))
+    });
+    let newest = backups().filter_map(|(_, it)| Some(it.newest.as_ref()?.at)).max();
+    let newest =
+        newest.map(|at| (format!("newest verified backup of {}", format::date_time(at)), TextRole::Base));
+    if let Some((text, role)) = trouble.or(newest) {
+        canvas.draw_text(inner, 2, &format::clean(&text), role);
+    }
     let names = view.nodes.keys().map(|name| name.as_str().len()).max().unwrap_or(0).max(4);
     let line = |[node, state, role, id, weight, behind]: [&str; 6]| {
         format!("{node:names$}  {state:11}{role:17}{id:>4}{weight:>8}  {behind}")

@@ -31,7 +31,10 @@ fn an_instance_is_moved_by_an_arrow_after_the_plan_of_that_very_move() {
         });
         let (id, line) = asked.unwrap();
         let lines = vec![PreviewLine { level: Severity::Ok, text: format!("plan of {line}.") }];
-        Msg::PlanPreview { id, outcome: Ok(PlanPreview { revision: Revision(812), lines }) }
+        Msg::PlanPreview {
+            id,
+            outcome: Ok(PlanPreview { digest: "5eed".to_owned(), revision: Revision(812), lines }),
+        }
     };
     let (earlier, wanted) = (plan_after("m"), plan_after("right"));
     cockpit.take(wanted);

@@ -231,7 +231,10 @@ fn a_spec_is_validated_while_it_is_typed_planned_after_a_pause_and_deployed_afte
     };
     assert!(spec.starts_with("name: hello"));
     let lines = vec![PreviewLine { level: Severity::Ok, text: "hello/0 starts on n1".into() }];
-    cockpit.take(Msg::PlanPreview { id, outcome: Ok(PlanPreview { revision: Revision(900), lines }) });
+    cockpit.take(Msg::PlanPreview {
+        id,
+        outcome: Ok(PlanPreview { digest: "5eed".to_owned(), revision: Revision(900), lines }),
+    });
     assert!(cockpit.screen().contains("hello/0 starts on n1") && cockpit.screen().contains("+ hello: new"));
     cockpit.all(&["type:x: "]);
     assert!(cockpit.screen().contains("1 error"), "{}", cockpit.screen());
@@ -244,13 +247,14 @@ fn a_spec_is_validated_while_it_is_typed_planned_after_a_pause_and_deployed_afte
     };
     cockpit.take(Msg::PlanPreview {
         id,
-        outcome: Ok(PlanPreview { revision: Revision(901), lines: Vec::new() }),
+        outcome: Ok(PlanPreview { digest: "5eed".to_owned(), revision: Revision(901), lines: Vec::new() }),
     });
     cockpit.all(&["ctrl-s", "enter"]);
     assert!(cockpit.outs.is_empty());
     cockpit.press("y");
     match &cockpit.outs[..] {
-        [CockpitRequest::Submit { id, command, expected_revision: expected }] => {
+        [CockpitRequest::Submit { id, command, expected_revision: expected, expected_plan }] => {
+            assert_eq!(expected_plan, "5eed");
             let Command::Deploy { spec } = &**command else { panic!("{command:?}") };
             assert_eq!((spec.name.as_str(), *expected), ("hello", Some(Revision(901))));
             let id = *id;

@@ -59,7 +59,11 @@ impl MinimumChecker {
                 })
                 .map(|other| other.to_string())
                 .collect();
-            if !missing.is_empty() {
+            // Only a rollout may take more at a time, and only if its service says so.
+            let policy = state.services.get(&slot.service).and_then(|service| service.spec.update);
+            let may_miss =
+                policy.filter(|_| state.running_rollout(&slot.service).is_some()).map_or(1, |it| it.parallel);
+            if missing.len() >= may_miss as usize {
                 let by = plan.commands.iter().find(|command| {
                     disturbed_instance(state, command).is_some_and(|(disturbed, _)| disturbed == *slot)
                 });

@@ -11,7 +11,8 @@ use crate::sim::host::node::SimNode;
 use crate::sim::world_setup::HOST_CAPACITY;
 use crate::spec::RestartWhen;
 use crate::state::{
-    MigrationPhase, NodeRecord, OperationKind, OperationResult, ServiceRecord, State, slot_range,
+    MigrationPhase, NodeRecord, OperationKind, OperationResult, RolloutStage, ServiceRecord, State,
+    slot_range,
 };
 
 /// Is everything as it should be? If not, says what is missing.
@@ -151,7 +152,14 @@ fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind:
             let mut claims = state.claims_on_node(&drain.node);
             leaving && claims.all(|(slot, _)| without_room(&slot.service) || held_back(&slot.service))
         }
-        OperationKind::Rollout(rollout) => without_room(&rollout.service),
+        OperationKind::Rollout(rollout) => {
+            let queued = state.rollouts.get(&rollout.service).filter(|it| it.stage == RolloutStage::Queued);
+            let mut group = state
+                .rollouts
+                .iter()
+                .filter(|(_, it)| queued.is_some_and(|own| own.first_of_group == it.first_of_group));
+            without_room(&rollout.service) || group.any(|(other, _)| without_room(other))
+        }
         // A drain has it wait; one that was asked for by itself ends.
         OperationKind::Migration(migration) => {
             migration.parent.is_some()
@@ -167,7 +175,10 @@ fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind:
 fn has_lost_rollout(state: &State, service: &ServiceName) -> bool {
     let version = state.services.get(service).map(|service| service.version);
     // Raising the level afterwards does not bring that rollout back.
-    let raised = state.events.iter().find(|record| record.event == Event::LevelRaised(FeatureLevel(5)));
+    let raised = state
+        .events
+        .iter()
+        .find(|record| matches!(record.event, Event::LevelRaised(level) if level >= FeatureLevel(5)));
     let is_early =
         |revision| state.level < FeatureLevel(5) || raised.is_some_and(|raised| revision <= raised.revision);
     let mut stops =

@@ -9,7 +9,7 @@ use self::workload::workload_yaml;
 use crate::spec::field_values::signal_name;
 use crate::spec::{
     Affinity, Constraint, HealthCheck, HealthProbe, HttpOptions, Placement, RestartPolicy, RestartWhen,
-    ServiceSpec, Spread,
+    ServiceSpec, Spread, UpdatePolicy,
 };
 
 /// One field that differs between two services.
@@ -52,6 +52,7 @@ impl ServiceSpec {
     fn to_yaml_value(&self) -> YamlValue {
         let mut out = YamlMapBuilder::default();
         out.insert("name", yaml_text(&self.name));
+        out.insert_if_some("group", self.group.as_ref().map(yaml_text));
         out.insert("executor", yaml_text(self.workload.executor_kind()));
         out.insert("priority", yaml_text(self.priority));
         out.insert("replicas", yaml_unquoted(self.replicas));
@@ -74,6 +75,7 @@ impl ServiceSpec {
         stop.insert("grace", yaml_duration(self.stop.grace));
         out.insert("stop", stop.into_value());
         out.insert("restart", restart_yaml(self.restart));
+        out.insert_if_some("update", self.update.map(update_yaml));
         out.insert("on_isolation", yaml_text(if self.keep_on_isolation { "keep" } else { "by_priority" }));
         out.insert_if_some("runbook", self.runbook.as_ref().map(yaml_text));
         out.into_value()
@@ -196,4 +198,15 @@ fn restart_yaml(restart: RestartPolicy) -> YamlValue {
     };
     let backoff = format!("{}..{}", restart.backoff_min, restart.backoff_max);
     yaml_map([("policy", yaml_text(policy)), ("backoff", yaml_unquoted(backoff))])
+}
+
+fn update_yaml(policy: UpdatePolicy) -> YamlValue {
+    let mut out = YamlMapBuilder::default();
+    out.insert("parallel", yaml_unquoted(policy.parallel));
+    out.insert("canary", yaml_unquoted(policy.canary));
+    out.insert("healthy_for", yaml_duration(policy.healthy_for));
+    out.insert("deadline", yaml_duration(policy.deadline));
+    out.insert_if_some("on_failure", policy.on_failure.map(|choice| yaml_text(choice.name())));
+    out.insert("approve", yaml_text(if policy.needs_approval { "by_hand" } else { "auto" }));
+    out.into_value()
 }

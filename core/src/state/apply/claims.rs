@@ -29,7 +29,8 @@ impl EntryApplier<'_> {
             );
         }
         let known = service.versions.iter().any(|known| known.version == *version);
-        if !known || (*version != service.version && operation.is_none()) {
+        let is_outdated = *version != service.version && self.state.kept_version(slot) != Some(*version);
+        if !known || (is_outdated && operation.is_none()) {
             return forbid(
                 format!("{slot} is wanted in version {}, not {version}", service.version),
                 "look again",
@@ -52,7 +53,7 @@ impl EntryApplier<'_> {
         if service.exclusive {
             self.check_all_settled(slot)?;
         }
-        let (spec, is_outdated) = (service.spec_of(*version), *version < service.version);
+        let spec = service.spec_of(*version);
         let claim = Claim {
             token: self.state.current_token(),
             node: node.clone(),

@@ -1,10 +1,12 @@
-//! The cluster's own commands: its making and its settings.
+//! The cluster's own commands: its making, its settings and its backups.
 
 use super::{CommandResult, EntryApplier, limits, operator_name, refused, truncate_text};
+use crate::backup::BackupStatus;
 use crate::command::Proposal;
 use crate::event::Event;
-use crate::ids::{ClusterId, Epoch};
+use crate::ids::{ClusterId, Epoch, NodeId};
 use crate::lease::LeaseTerms;
+use crate::spec::OnFailure;
 use crate::state::{ClusterRecord, ClusterSettings, Rejection, Reply, SettingChange};
 
 impl EntryApplier<'_> {
@@ -69,6 +71,28 @@ impl EntryApplier<'_> {
         self.state.cluster.settings = new;
         self.state.cluster.settings_changed = self.state.revision;
         self.emit_event(Event::SettingsChanged(texts));
+        Ok(Reply::Accepted)
+    }
+
+    pub(super) fn set_on_failure(&mut self, choice: OnFailure) -> CommandResult {
+        if std::mem::replace(&mut self.state.on_failure, choice) == choice {
+            return Ok(Reply::Unchanged);
+        }
+        self.state.cluster.settings_changed = self.state.revision;
+        // What a cluster is founded with is no change.
+        if !self.state.nodes.is_empty() {
+            self.emit_event(Event::SettingsChanged(vec![format!("update.on_failure = {}", choice.name())]));
+        }
+        Ok(Reply::Accepted)
+    }
+
+    pub(super) fn record_backup(&mut self, node: &NodeId, status: Option<&BackupStatus>) -> CommandResult {
+        self.require_node(node)?;
+        self.state.backups.remove(node);
+        if let Some(status) = status {
+            let error = status.error.as_ref().map(|why| truncate_text(why, limits::TEXT_BYTES));
+            self.state.backups.insert(node.clone(), BackupStatus { error, ..status.clone() });
+        }
         Ok(Reply::Accepted)
     }
 

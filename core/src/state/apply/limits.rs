@@ -49,3 +49,5 @@ pub const SPEC_BYTES: usize = 256 * 1024;
 pub const FACTS_BYTES: usize = 64 * 1024;
 /// Fencing methods of one node.
 pub const FENCE_METHODS: usize = 16;
+/// Groups with a quota or windows.
+pub const GROUPS: usize = 1_000;

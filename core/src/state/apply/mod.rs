@@ -4,6 +4,7 @@
 mod claims;
 mod client_answers;
 mod cluster;
+mod groups;
 mod kv;
 #[cfg(test)]
 mod level_tests;
@@ -19,6 +20,7 @@ mod random_tests;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;
+mod rollouts;
 mod runs;
 mod secret_change;
 #[cfg(test)]
@@ -183,14 +185,16 @@ impl EntryApplier<'_> {
             Command::AttestDead { node, reason } => self.attest_dead(node, reason),
             Command::Leave { node } => self.leave_cluster(node),
             Command::RemoveNode { node } => self.remove_node(node),
-            Command::Deploy { spec } => self.deploy_service(spec),
-            Command::Scale { service, replicas } => self.scale_service(service, *replicas),
+            Command::Deploy { spec } => self.within_quotas(|entry| entry.deploy_service(spec)),
+            Command::Scale { service, replicas } => {
+                self.within_quotas(|entry| entry.scale_service(service, *replicas))
+            }
             Command::Restart { service } => self.restart_service(service),
             Command::StopService { service } => self.stop_service(service),
             Command::DeleteService { service } => self.delete_service(service),
             Command::Grant { .. } => self.grant_slot(command),
-            Command::StopClaim { slot, token, because, operation: _ } => {
-                self.stop_claim(slot, *token, because)
+            Command::StopClaim { slot, token, because, operation } => {
+                self.stop_for_operation(slot, *token, because, *operation)
             }
             Command::EndClaim { slot, token, evidence } => self.end_claim(slot, *token, evidence),
             Command::Drain { node, max_in_flight } => self.drain_node(node, *max_in_flight),
@@ -207,7 +211,7 @@ impl EntryApplier<'_> {
             // Raised before it was looked at, as by every command of a new level.
             Command::RaiseLevel { .. } => Ok(Reply::Accepted),
             Command::RecordRunEnd { .. } => self.record_run_end(command),
-            Command::DeployServices { specs } => self.deploy_services(specs),
+            Command::DeployServices { specs } => self.within_quotas(|entry| entry.deploy_services(specs)),
             Command::PurgeService { service } => self.purge_service(service),
             Command::CreateToken { name, token } => self.create_token(name, token),
             Command::RevokeToken { name } => self.revoke_token(name),
@@ -216,6 +220,11 @@ impl EntryApplier<'_> {
             Command::ConfirmSecret { node, begun, phase } => self.confirm_secret(node, *begun, *phase),
             Command::EndOldSecret => self.end_old_secret(),
             Command::RequireEncryption { on } => self.require_encryption(*on),
+            Command::RollBack { service, to } => self.roll_back_on_request(service, *to),
+            Command::SteerRollout { service, action } => self.steer_rollout(service, *action),
+            Command::SetOnFailure(choice) => self.set_on_failure(*choice),
+            Command::SetGroupRules { group, rules } => self.set_group_rules(group, rules),
+            Command::RecordBackup { node, status } => self.record_backup(node, status.as_ref()),
         }
     }
 
@@ -247,8 +256,11 @@ impl EntryApplier<'_> {
             | Command::ChangeSecret { .. }
             | Command::ConfirmSecret { .. }
             | Command::EndOldSecret
-            | Command::RequireEncryption { .. } => None,
-            Command::ChangeSettings(_) => Some(("settings".to_owned(), state.cluster.settings_changed)),
+            | Command::RequireEncryption { .. }
+            | Command::RecordBackup { .. } => None,
+            Command::ChangeSettings(_) | Command::SetOnFailure(_) | Command::SetGroupRules { .. } => {
+                Some(("settings".to_owned(), state.cluster.settings_changed))
+            }
             Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => {
                 node(&admission.facts.node)
             }
@@ -269,6 +281,8 @@ impl EntryApplier<'_> {
             }
             Command::Scale { service: id, .. }
             | Command::Restart { service: id }
+            | Command::RollBack { service: id, .. }
+            | Command::SteerRollout { service: id, .. }
             | Command::StopService { service: id }
             | Command::DeleteService { service: id }
             | Command::PurgeService { service: id } => service(id),

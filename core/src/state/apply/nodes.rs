@@ -416,6 +416,7 @@ impl EntryApplier<'_> {
         self.release_fences(id, &format!("{id} was removed"));
         self.finish_drain_of_removed(id);
         self.state.nodes.remove(id);
+        self.state.backups.remove(id);
         self.emit_event(Event::NodeRemoved(id.clone()));
         self.advance_secret_change();
         Ok(Reply::Accepted)

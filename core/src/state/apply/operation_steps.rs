@@ -58,6 +58,9 @@ impl EntryApplier<'_> {
                     step,
                     OperationResult::Failed(truncate_text(because, limits::TEXT_BYTES)),
                 ),
+            (OperationKind::Rollout(rollout), _) if self.has_rollout_stages() => {
+                self.advance_rollout(id, &rollout.service, step)
+            }
             (OperationKind::Drain(_) | OperationKind::Rollout(_), _) => {
                 Err(reject_step(id, &operation.kind, step))
             }
@@ -313,6 +316,10 @@ impl EntryApplier<'_> {
             | OperationStep::Verify { .. }
             | OperationStep::RollBack { .. }
             | OperationStep::FenceAttempt { .. }
+            | OperationStep::Watch(_)
+            | OperationStep::Promote
+            | OperationStep::Pause
+            | OperationStep::Resume
             | OperationStep::Finish => Err(reject_step(id, &operation.kind, step)),
         }
     }
@@ -391,7 +398,7 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    fn record_step(&mut self, id: OperationId, step: &OperationStep) -> Reply {
+    pub(super) fn record_step(&mut self, id: OperationId, step: &OperationStep) -> Reply {
         if let Some(what) = self.add_to_history(id, step) {
             self.emit_event(Event::OperationAdvanced { operation: id, what });
         }
@@ -440,6 +447,10 @@ fn truncate_step(step: &OperationStep) -> OperationStep {
         | OperationStep::Verify { .. }
         | OperationStep::FenceAttempt { .. }
         | OperationStep::PowerOn { .. }
+        | OperationStep::Watch(_)
+        | OperationStep::Promote
+        | OperationStep::Pause
+        | OperationStep::Resume
         | OperationStep::Finish => step.clone(),
     }
 }
@@ -466,6 +477,13 @@ impl OperationStep {
             OperationStep::FenceProven { output } => format!("read back as off: {output}"),
             OperationStep::PowerOn { by, .. } => format!("{by} switches it on again"),
             OperationStep::PoweredOn { output } => format!("switched on: {output}"),
+            OperationStep::Watch(found) => match found[..] {
+                [one] => format!("instance {} is healthy, and has to stay so", one.ordinal),
+                _ => format!("{} instances are healthy, and have to stay so", found.len()),
+            },
+            OperationStep::Promote => "promoted".to_owned(),
+            OperationStep::Pause => "paused".to_owned(),
+            OperationStep::Resume => "resumed".to_owned(),
             OperationStep::Finish => "finished".to_owned(),
             OperationStep::Fail { because } => format!("failed: {because}"),
         }

@@ -47,6 +47,11 @@ impl EntryApplier<'_> {
     pub(super) fn end_operation(&mut self, id: OperationId, result: OperationResult) {
         let at = self.at;
         let well = matches!(result, OperationResult::Done);
+        if let Some(OperationKind::Rollout(rollout)) =
+            self.state.operations.get(&id).map(|it| it.kind.clone())
+        {
+            self.note_rollout_end(&rollout.service, well);
+        }
         let what = self.change_operation(id, |operation| {
             let what = format!("{}: {}", operation.kind.describe(), result.describe());
             operation.ended = Some(OperationEnd { at, result });
@@ -331,6 +336,9 @@ impl EntryApplier<'_> {
             OperationKind::Migration(_) => {
                 self.cancel_migration(id);
                 Ok(Reply::Accepted)
+            }
+            OperationKind::Rollout(rollout) if self.state.rollouts.contains_key(&rollout.service) => {
+                self.undo_rollout(&rollout.service, "cancelled")
             }
             OperationKind::Rollout(rollout) => self.roll_back_service(&rollout.service, rollout.version),
             // Off it is: only the switching on is left away.

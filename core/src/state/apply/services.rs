@@ -18,7 +18,7 @@ impl EntryApplier<'_> {
     }
 
     /// A service that commands may still change.
-    fn require_live_service(&self, name: &ServiceName) -> Result<ServiceRecord, Rejection> {
+    pub(super) fn require_live_service(&self, name: &ServiceName) -> Result<ServiceRecord, Rejection> {
         let record = self.require_service(name)?;
         if record.deleting {
             return Err(refused(format!("{name} is being deleted"), "deploy it again once it is gone"));
@@ -36,7 +36,7 @@ impl EntryApplier<'_> {
         self.check_spec(spec, exclusive)?;
         match old {
             None => self.deploy_new_service(spec, exclusive),
-            Some(old) => self.redeploy_service(spec, exclusive, old),
+            Some(old) => self.redeploy_service(spec, exclusive, old, "deploy"),
         }
     }
 
@@ -54,6 +54,7 @@ impl EntryApplier<'_> {
                 }
             }
         }
+        self.queue_by_group(specs, &replies);
         Ok(Reply::Each(replies))
     }
 
@@ -82,11 +83,12 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    fn redeploy_service(
+    pub(super) fn redeploy_service(
         &mut self,
         spec: &Arc<ServiceSpec>,
         exclusive: bool,
         old: ServiceRecord,
+        cause: &str,
     ) -> CommandResult {
         if old.spec == *spec && old.exclusive == exclusive && !old.stopped {
             return Ok(Reply::Unchanged);
@@ -101,7 +103,7 @@ impl EntryApplier<'_> {
         if !old.spec.has_same_instance_spec(spec) {
             record.version = Version(old.version.0 + 1);
         }
-        self.store_deployment(record, "deploy")
+        self.store_deployment(record, cause)
     }
 
     pub(super) fn scale_service(&mut self, name: &ServiceName, replicas: u32) -> CommandResult {
@@ -130,6 +132,9 @@ impl EntryApplier<'_> {
         let old = self.state.services.get(&name);
         let raised = old.is_some_and(|old| old.version != version);
         let starts_again = old.is_some_and(|old| old.stopped) && self.state.level >= FeatureLevel(5);
+        if raised {
+            self.reset_progress(&record, cause);
+        }
         record.versions.insert(0, self.new_version_record(version, &record.spec, cause));
         record.changed = self.state.revision;
         trim_versions(self.state, &name, &mut record);
@@ -178,6 +183,7 @@ impl EntryApplier<'_> {
         let total: usize =
             slots_of(self.state, name).iter().filter_map(|slot| self.state.slots.get(slot)).map(older).sum();
         if total == 0 {
+            self.note_rollout_end(name, true);
             return Ok(Reply::Accepted);
         }
         let rollout = RolloutRecord { service: name.clone(), version, total: total as u32 };
@@ -281,6 +287,7 @@ impl EntryApplier<'_> {
         });
         self.forget_runs(slots);
         self.state.services.remove(name);
+        self.state.rollouts.remove(name);
         self.emit_event(Event::ServiceDeleted(name.clone()));
     }
 
@@ -306,7 +313,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    fn check_spec(&self, spec: &ServiceSpec, exclusive: bool) -> Result<(), Rejection> {
+    pub(super) fn check_spec(&self, spec: &ServiceSpec, exclusive: bool) -> Result<(), Rejection> {
         let name = &spec.name;
         let max_grace = self.state.cluster.settings.max_grace;
         if spec.stop.grace > max_grace {
@@ -372,11 +379,12 @@ pub(super) fn slots_of(state: &State, name: &ServiceName) -> Vec<SlotId> {
     state.slots.range(first..=last).map(|(slot, _)| slot.clone()).collect()
 }
 
-/// Keeps the newest deployments and the newest of each version that still has a claim.
+/// Keeps the newest deployments, and the newest of each version that still has a claim or is the last good one.
 fn trim_versions(state: &State, name: &ServiceName, record: &mut ServiceRecord) {
     let slots = slots_of(state, name);
     let claims = slots.iter().filter_map(|slot| state.slots.get(slot)).flat_map(|slot| &slot.claims);
     let mut used: std::collections::BTreeSet<Version> = claims.map(|claim| claim.version).collect();
+    used.extend(state.rollouts.get(name).and_then(|progress| progress.previous));
     let mut kept = 0;
     record.versions.retain(|version| {
         kept += 1;

@@ -1,4 +1,4 @@
-//! Running one program of a fence device: input on stdin, a time limit, bounded output. A program that
+//! Running one program, such as that of a fence device: input on stdin, a time limit, bounded output. A program that
 //! overruns is killed with everything it started. Does not know what the program is for.
 
 use std::path::{Path, PathBuf};
@@ -14,33 +14,33 @@ use tokio::time::timeout;
 const EXTRA_PATH: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
 
 /// One call of a program. Nothing secret is among its arguments or variables: both are shown by `ps`.
-pub(super) struct ProgramCall {
-    pub(super) program: PathBuf,
-    pub(super) arguments: Vec<String>,
-    pub(super) variables: Vec<(&'static str, String)>,
-    pub(super) input: String,
+pub(crate) struct ProgramCall {
+    pub(crate) program: PathBuf,
+    pub(crate) arguments: Vec<String>,
+    pub(crate) variables: Vec<(&'static str, String)>,
+    pub(crate) input: String,
     /// What it writes beyond this is dropped.
-    pub(super) max_output_bytes: usize,
+    pub(crate) max_output_bytes: usize,
 }
 
 impl ProgramCall {
     /// More output than this says nothing more to a person.
-    pub(super) const MAX_MESSAGE_BYTES: usize = 4 * 1024;
+    pub(crate) const MAX_MESSAGE_BYTES: usize = 4 * 1024;
     /// The longest description of an agent that is read.
-    pub(super) const MAX_METADATA_BYTES: usize = 1024 * 1024;
+    pub(crate) const MAX_METADATA_BYTES: usize = 1024 * 1024;
 }
 
 /// How a program ended.
-pub(super) struct ProgramOutput {
-    pub(super) status: ExitStatus,
+pub(crate) struct ProgramOutput {
+    pub(crate) status: ExitStatus,
     /// What it wrote to stdout, from the beginning.
-    pub(super) stdout: String,
-    pub(super) stderr: String,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
 }
 
 /// Why a program has no output to read.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ProgramError {
+pub(crate) enum ProgramError {
     #[error("{0} cannot be started: {1}")]
     NotStarted(String, std::io::Error),
     #[error("{0} did not end within {1} ms and was killed")]
@@ -49,20 +49,20 @@ pub(super) enum ProgramError {
 
 impl ProgramOutput {
     /// Its output for people, errors first.
-    pub(super) fn describe_output(&self) -> String {
+    pub(crate) fn describe_output(&self) -> String {
         let lines = self.stderr.lines().chain(self.stdout.lines());
         let text = lines.map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("; ");
         if text.is_empty() { "no output".to_owned() } else { text }
     }
 
     /// The last line of stdout that says something.
-    pub(super) fn last_line(&self) -> &str {
+    pub(crate) fn last_line(&self) -> &str {
         self.stdout.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default()
     }
 }
 
 /// The file of a program: a whole path as it is, a bare name from the PATH.
-pub(super) fn find_program(program: &str) -> Option<PathBuf> {
+pub(crate) fn find_program(program: &str) -> Option<PathBuf> {
     use std::os::unix::fs::PermissionsExt;
     let runs = |path: &Path| {
         path.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
@@ -76,7 +76,7 @@ pub(super) fn find_program(program: &str) -> Option<PathBuf> {
 }
 
 /// Runs a program to its end, or kills it at the limit.
-pub(super) async fn run_program(call: &ProgramCall, limit: Duration) -> Result<ProgramOutput, ProgramError> {
+pub(crate) async fn run_program(call: &ProgramCall, limit: Duration) -> Result<ProgramOutput, ProgramError> {
     let name = call.program.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut command = Command::new(&call.program);
     command

@@ -1,21 +1,27 @@
 //! Everything that can be written to the log. Operators, `detect` and `plan` make commands; `apply` accepts or refuses
 //! them.
 
+mod steps;
+
+pub use steps::{OperationStep, RolloutAction, WatchedInstance};
+
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::access::{NewToken, SecretPhase, TokenDigest};
+use crate::backup::BackupStatus;
 use crate::evidence::Evidence;
 use crate::fencing::FenceLevels;
+use crate::group::GroupRules;
 use crate::ids::{
-    BootId, ClusterId, DiskId, Endpoint, Epoch, LeaseEpoch, MachineId, NodeId, OperationId, RequestId,
-    Revision, ServiceName, SlotId, Token, TokenName, Version,
+    BootId, ClusterId, DiskId, Endpoint, Epoch, GroupName, LeaseEpoch, MachineId, NodeId, OperationId,
+    RequestId, Revision, ServiceName, SlotId, Token, TokenName, Version,
 };
 use crate::level::FeatureLevel;
 use crate::observation::{ExecutorFact, RunEnd, Unavailable};
 use crate::settings::{ClusterSettings, SettingChange};
-use crate::spec::{Resources, ServiceSpec};
+use crate::spec::{OnFailure, Resources, ServiceSpec};
 use crate::units::{Millis, WallMs};
 
 /// A command with who proposes it: what is proposed, answered, and remembered for retries.
@@ -350,6 +356,36 @@ pub enum Command {
         /// Are they turned away?
         on: bool,
     },
+    /// Deploys an earlier version again, with today's number of instances and without waiting for anything.
+    RollBack {
+        /// The service.
+        service: ServiceName,
+        /// `None` is the last good one.
+        to: Option<Version>,
+    },
+    /// Steers the rollout of a service.
+    SteerRollout {
+        /// The service.
+        service: ServiceName,
+        /// What is done with it.
+        action: RolloutAction,
+    },
+    /// Says what follows a failed rollout where the service does not.
+    SetOnFailure(OnFailure),
+    /// Replaces the quota and the windows of a group.
+    SetGroupRules {
+        /// The group, which needs no service yet.
+        group: GroupName,
+        /// Its rules from now on.
+        rules: GroupRules,
+    },
+    /// A node tells how its backups stand.
+    RecordBackup {
+        /// The node.
+        node: NodeId,
+        /// `None` if it makes none any more.
+        status: Option<BackupStatus>,
+    },
 }
 
 /// What follows the end of a run.
@@ -381,6 +417,19 @@ impl Command {
             | Command::ConfirmSecret { .. }
             | Command::EndOldSecret
             | Command::RequireEncryption { .. } => FeatureLevel(5),
+            Command::RollBack { .. }
+            | Command::SteerRollout { .. }
+            | Command::SetOnFailure(_)
+            | Command::SetGroupRules { .. }
+            | Command::RecordBackup { .. }
+            | Command::Advance {
+                step:
+                    OperationStep::Watch(_)
+                    | OperationStep::Promote
+                    | OperationStep::Pause
+                    | OperationStep::Resume,
+                ..
+            } => FeatureLevel(6),
             Command::Bootstrap { .. }
             | Command::Recover(_)
             | Command::ChangeSettings(_)
@@ -511,79 +560,4 @@ pub struct NodeFacts {
     pub terms_number: u64,
     /// The release it runs.
     pub release: String,
-}
-
-/// One step of an operation, as the planner saw it completed or due.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OperationStep {
-    /// Migration: the target was chosen; copying begins (or is skipped where there is no state).
-    Prepare {
-        /// The target.
-        target: NodeId,
-        /// Does the virtual machine itself move while it runs?
-        live: bool,
-    },
-    /// Migration: a pass of copying is complete.
-    Copied {
-        /// Which pass.
-        pass: u32,
-        /// How many bytes.
-        bytes: u64,
-        /// Over names and contents.
-        digest: String,
-    },
-    /// Migration: the source is told to stop, and the slot changes hands.
-    Switchover,
-    /// Migration: the new instance runs at the target; its health is watched.
-    Verify {
-        /// How long a machine that moved while it ran was paused, if that is known.
-        paused: Option<Millis>,
-    },
-    /// Migration: the slot goes back to the source.
-    RollBack {
-        /// The reason.
-        because: String,
-    },
-    /// Fencing: this node makes attempt number `attempt` with this method.
-    FenceAttempt {
-        /// The node that carries it out.
-        by: NodeId,
-        /// Counted over all levels.
-        attempt: u32,
-        /// Which level, from 0.
-        level: u32,
-        /// Which method of the level, from 0.
-        method: u32,
-    },
-    /// Fencing: the last attempt did not prove the node off.
-    FenceFailed {
-        /// The output of the method.
-        output: String,
-    },
-    /// Fencing: proven off.
-    FenceProven {
-        /// The output of the method.
-        output: String,
-    },
-    /// Fencing: the node is proven off, and `by` switches it on again by this method of the proven level.
-    PowerOn {
-        /// The node that carries it out.
-        by: NodeId,
-        /// Counting on from the attempts to switch it off.
-        attempt: u32,
-        /// Which method of the level, from 0.
-        method: u32,
-    },
-    /// Fencing: this method switched the node on again.
-    PoweredOn {
-        /// The output of the method.
-        output: String,
-    },
-    /// Done.
-    Finish,
-    /// The operation failed, with nothing left half done.
-    Fail {
-        /// The reason.
-        because: String,
-    },
 }

@@ -1,0 +1,114 @@
+//! What a preview comes to in the end: where instances run, how long that may take, and which loss the cluster bears.
+
+use std::collections::BTreeSet;
+
+use super::Planner;
+use super::forecast::{complete_all_work, forecast_verdicts};
+use super::migration::START_MARGIN_MS;
+use crate::command::{Command, OperationStep};
+use crate::ids::{NodeId, SlotId};
+use crate::observation::{Observed, Verdicts};
+use crate::plan_report::SlotChange;
+use crate::state::{OperationKind, State, codec};
+use crate::units::Millis;
+
+/// In a larger cluster a preview does not try the loss of each node.
+const MAX_TRIED_NODES: usize = 64;
+const MAX_TRIED_SLOTS: usize = 5_000;
+
+/// The slots that end otherwise with a change than without it, both as seen from `now`.
+pub fn list_changed_slots(now: &State, without: &State, with: &State) -> Vec<SlotChange> {
+    let find_place = |state: &State, slot: &SlotId| {
+        let claim = state.slots.get(slot)?.claims.iter().rfind(|claim| claim.stop.is_none())?;
+        let digest = state.services.get(&slot.service)?.spec_of(claim.version).run_digest();
+        Some((claim.node.clone(), claim.since > now.revision, digest))
+    };
+    let changes = with.slots.changed_keys(&without.slots).filter_map(|slot| {
+        let (from, to) = (find_place(without, slot), find_place(with, slot));
+        let is_left_waiting = to.is_none() && with.is_slot_wanted(slot) && !without.is_slot_wanted(slot);
+        (from != to || is_left_waiting).then(|| SlotChange {
+            slot: slot.clone(),
+            copies_state: from.as_ref().zip(to.as_ref()).is_some_and(|(from, to)| {
+                from.0 != to.0 && with.nodes.get(&from.0).is_none_or(|node| !node.is_lost())
+            }) && with
+                .services
+                .get(&slot.service)
+                .is_some_and(|service| service.spec.state_dir.is_some()),
+            run_digest: to.as_ref().map(|(.., digest)| *digest),
+            from: from.map(|(node, ..)| node),
+            to: to.map(|(node, ..)| node),
+        })
+    });
+    changes.collect()
+}
+
+/// Short enough to be typed. It guards against change, not against forgery.
+pub(super) fn digest_changes(changes: &[SlotChange]) -> String {
+    format!("{:012x}", xxhash_rust::xxh3::xxh3_64(&codec::encode(&changes)) >> 16)
+}
+
+/// The longest that nodes may take for what one plan asks of them, and to report it. Copying state has no such limit.
+pub(super) fn max_step_time(state: &State, commands: &[Command]) -> Millis {
+    let grace_of = |slot: &SlotId| {
+        let service = state.services.get(&slot.service)?;
+        state.slots.get(slot)?.claims.iter().map(|claim| service.spec_of(claim.version).stop.grace).max()
+    };
+    let time_of = |command: &Command| match command {
+        Command::StopClaim { slot, .. } => grace_of(slot),
+        Command::Grant { slot, version, .. } => Some(
+            state.services.get(&slot.service)?.spec_of(*version).max_start_time() + Millis(START_MARGIN_MS),
+        ),
+        Command::Advance { operation, step, .. } => match (&state.operations.get(operation)?.kind, step) {
+            (
+                OperationKind::Migration(migration),
+                OperationStep::Switchover | OperationStep::RollBack { .. },
+            ) => grace_of(&migration.slot),
+            (
+                OperationKind::Fence(fence),
+                OperationStep::FenceAttempt { .. } | OperationStep::PowerOn { .. },
+            ) => {
+                let methods = state.nodes.get(&fence.node)?.facts.fencing.iter().flatten();
+                Some(Millis(methods.map(|method| method.max_total_time().0).sum()))
+            }
+            _ => None,
+        },
+        _ => None,
+    };
+    commands.iter().filter_map(time_of).max().unwrap_or_default() + state.cluster.settings.terms.heartbeat
+}
+
+/// A sentence, if the change alters which nodes may die.
+pub(super) fn describe_tolerance_change(
+    now: &State,
+    without: &State,
+    with: &State,
+    observed: &Observed,
+    verdicts: &Verdicts,
+) -> Option<String> {
+    if with.nodes.len() > MAX_TRIED_NODES || with.slots.len() > MAX_TRIED_SLOTS {
+        return None;
+    }
+    let [before, after] = [without, with]
+        .map(|end| list_fatal_losses(end, observed, &forecast_verdicts(now, end, verdicts, Millis(0))));
+    let known: BTreeSet<&NodeId> = before.iter().map(|(node, _)| node).collect();
+    match after.iter().find(|(node, _)| !known.contains(node)) {
+        Some((node, why)) => Some(format!("afterwards {node} must not die: {why}")),
+        None => {
+            (after.is_empty() && !before.is_empty()).then(|| "afterwards any one node may die".to_owned())
+        }
+    }
+}
+
+fn list_fatal_losses(state: &State, observed: &Observed, verdicts: &Verdicts) -> Vec<(NodeId, String)> {
+    let (mut seen, mut planner) = (observed.clone(), Planner::default());
+    complete_all_work(state, None, &mut seen);
+    let staying = || state.nodes.iter().filter(|(_, record)| !record.leaving);
+    if seen.raft.voters.iter().any(|id| !staying().any(|(_, record)| record.raft_id == *id)) {
+        // Others get the seats of voters that leave.
+        seen.raft.voters = staying().map(|(_, record)| record.raft_id).take(seen.raft.voters.len()).collect();
+    }
+    let fatal = staying().filter_map(|(node, _)| {
+        Some((node.clone(), planner.forecast_loss(state, &seen, verdicts, node)?.describe_harm()?))
+    });
+    fatal.collect()
+}

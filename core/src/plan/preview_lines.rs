@@ -1,0 +1,113 @@
+//! What the planner's commands do, as the lines of a preview.
+
+use crate::command::{Command, OperationStep};
+use crate::event::describe_placement;
+use crate::evidence::Evidence;
+use crate::state::{OperationKind, State};
+
+/// A planner's command for people; `None` for one that only records what happened.
+pub(super) fn describe_command(state: &State, command: &Command) -> Option<(String, Option<String>)> {
+    let explained = |what: String, why: &str| Some((what, Some(why.to_owned())));
+    let plain = |what: String| Some((what, None));
+    match command {
+        Command::Grant { slot, node, because, .. } => {
+            explained(format!("{slot} starts on {node}"), &describe_placement(because))
+        }
+        Command::StopClaim { slot, token, because, .. } => {
+            let claims = &state.slots.get(slot)?.claims;
+            let node = &claims.iter().find(|claim| claim.token == *token)?.node;
+            explained(format!("{slot} stops on {node}"), because)
+        }
+        Command::EndClaim { evidence: Evidence::StopAcknowledged { .. }, .. } => None,
+        Command::EndClaim { slot, evidence, .. } => {
+            explained(format!("{slot} is free to start elsewhere"), &evidence.describe())
+        }
+        Command::MarkLost { node, because, .. } => {
+            explained(format!("{node} is committed lost"), &because.join("; "))
+        }
+        Command::Rejoin { node, .. } => plain(format!("{node} is let back in")),
+        Command::TakeInventory { node, .. } => plain(format!("what runs on {node} is taken in")),
+        Command::RemoveNode { node } => plain(format!("{node} is forgotten")),
+        Command::Drain { node, .. } => plain(format!("{node} is drained")),
+        Command::Fence { node, reason } => explained(format!("{node} is fenced"), reason),
+        Command::Advance { operation, step, .. } => {
+            describe_step(&state.operations.get(operation)?.kind, step)
+        }
+        // Begun by the planner only to be taken on at once, or never made by it.
+        Command::Migrate { .. }
+        | Command::Bootstrap { .. }
+        | Command::Recover(_)
+        | Command::ChangeSettings(_)
+        | Command::AdmitNode(_)
+        | Command::UpdateNode(_)
+        | Command::Cordon { .. }
+        | Command::AttestDead { .. }
+        | Command::Leave { .. }
+        | Command::Deploy { .. }
+        | Command::Scale { .. }
+        | Command::Restart { .. }
+        | Command::StopService { .. }
+        | Command::DeleteService { .. }
+        | Command::Uncordon { .. }
+        | Command::CancelOperation { .. }
+        | Command::KvPut { .. }
+        | Command::KvDelete { .. }
+        | Command::KvExpire { .. }
+        | Command::RaiseLevel { .. }
+        | Command::RecordRunEnd { .. }
+        | Command::DeployServices { .. }
+        | Command::PurgeService { .. }
+        | Command::CreateToken { .. }
+        | Command::RevokeToken { .. }
+        | Command::AdmitByToken { .. }
+        | Command::ChangeSecret { .. }
+        | Command::ConfirmSecret { .. }
+        | Command::EndOldSecret
+        | Command::RequireEncryption { .. }
+        | Command::RollBack { .. }
+        | Command::SteerRollout { .. }
+        | Command::SetOnFailure(_)
+        | Command::SetGroupRules { .. }
+        | Command::RecordBackup { .. } => None,
+    }
+}
+
+/// What a step does, and why where it says so.
+fn describe_step(kind: &OperationKind, step: &OperationStep) -> Option<(String, Option<String>)> {
+    match (kind, step) {
+        (OperationKind::Migration(migration), OperationStep::Prepare { target, live }) => {
+            let how = if *live { ", and runs on meanwhile" } else { "" };
+            Some((format!("{} moves from {} to {target}{how}", migration.slot, migration.source), None))
+        }
+        (OperationKind::Migration(_), OperationStep::Finish) => None,
+        (_, OperationStep::Finish) => Some((format!("{} is done", kind.describe()), None)),
+        (_, OperationStep::Fail { because }) => {
+            Some((format!("{} fails", kind.describe()), Some(because.clone())))
+        }
+        (_, OperationStep::RollBack { because }) => {
+            Some((format!("{} is undone", kind.describe()), Some(because.clone())))
+        }
+        (OperationKind::Fence(fence), OperationStep::FenceAttempt { by, .. }) => {
+            Some((format!("{by} fences {}", fence.node), None))
+        }
+        (OperationKind::Fence(fence), OperationStep::PowerOn { by, .. }) => {
+            Some((format!("{by} switches {} on again", fence.node), None))
+        }
+        (
+            _,
+            OperationStep::Prepare { .. }
+            | OperationStep::Copied { .. }
+            | OperationStep::Switchover
+            | OperationStep::Verify { .. }
+            | OperationStep::FenceAttempt { .. }
+            | OperationStep::FenceFailed { .. }
+            | OperationStep::FenceProven { .. }
+            | OperationStep::PowerOn { .. }
+            | OperationStep::PoweredOn { .. }
+            | OperationStep::Watch(_)
+            | OperationStep::Promote
+            | OperationStep::Pause
+            | OperationStep::Resume,
+        ) => None,
+    }
+}

@@ -1,0 +1,255 @@
+//! Holds previews to what then happens. In a world without faults, whose services take drawn times to start and stop,
+//! every kind of act is previewed, bound to its consequences and done. Now and then another act comes in between.
+
+use std::sync::Arc;
+
+use super::faults::SimFault;
+use super::host::SimHost;
+use super::inject_fault::{find_leader, inject_fault};
+use super::random::SimRandom;
+use super::script::{ClusterShape, Script};
+use super::world::SimWorld;
+use super::{CoverageEvent, FenceDeviceFault, SimOptions, SimOutcome, rollouts};
+use crate::command::{Command, RolloutAction};
+use crate::detect::detect;
+use crate::observation::Observed;
+use crate::plan::{PreviewOptions, list_changed_slots, plan, preview_commands};
+use crate::plan_report::{Preview, WaitCause};
+use crate::settings::SettingChange;
+use crate::spec::{ServiceSpec, UpdatePolicy};
+use crate::state::{OperationKind, State};
+use crate::units::Millis;
+
+const SERVICES: [&str; 7] = ["db", "vital", "cache", "ledger", "web", "edge", "batch"];
+const LOOK_INTERVAL_US: u64 = 100_000;
+const MAX_LOOKS: u32 = 2_000;
+
+/// Tries the preview of every kind of act in the world of a seed.
+pub fn try_previews(seed: u64, keep_transcript: bool) -> SimOutcome {
+    let mut random = SimRandom::new(seed.rotate_left(8));
+    let shape = ClusterShape {
+        hosts: 4 + random.draw_index(2),
+        fencing: Some(FenceDeviceFault::None),
+        ..ClusterShape::default()
+    };
+    let script = Some(Arc::new(Script::new(shape, &SERVICES)));
+    let mut world = SimWorld::new(
+        seed,
+        &SimOptions { script, faults_ms: 86_400_000, keep_transcript, ..SimOptions::default() },
+    );
+    for behaviour in world.ctx.behaviours.values_mut() {
+        (behaviour.ready_ms, behaviour.stop_ms) =
+            (random.draw_between(20, 900), random.draw_between(10, 500));
+    }
+    let mut trial = PreviewTrial { world, random };
+    if let Err(detail) = trial.try_all_acts() {
+        trial.world.record_violation("previews_come_true", detail);
+    }
+    trial.world.into_outcome()
+}
+
+struct PreviewTrial {
+    world: SimWorld,
+    random: SimRandom,
+}
+
+impl PreviewTrial {
+    fn try_all_acts(&mut self) -> Result<(), String> {
+        self.run_for(2_000_000);
+        self.wait_for_rest()?;
+        let (spec, node) = (self.draw_service(), self.draw_host().name.clone());
+        let (service, replicas) = (spec.name.clone(), 2 + self.random.draw_index(6) as u32);
+        self.try_act(Command::Scale { service: service.clone(), replicas })?;
+        let to = self.random.has_chance(50).then(|| self.draw_host().name.clone());
+        let slot = crate::ids::SlotId { service: self.draw_service().name.clone(), ordinal: 0 };
+        self.try_act(Command::Migrate { slot, to, parent: None })?;
+        self.try_act(Command::Cordon { node: node.clone(), on: true })?;
+        let max_in_flight = 1 + self.random.draw_index(4) as u32;
+        self.try_act(Command::Drain { node: node.clone(), max_in_flight })?;
+        self.try_act(Command::Uncordon { node })?;
+        self.try_versions(&spec)?;
+        let other = self.draw_service();
+        self.try_act(Command::Restart { service: other.name.clone() })?;
+        self.try_act(Command::StopService { service: other.name.clone() })?;
+        self.try_act(Command::Deploy { spec: other })?;
+        self.try_act(Command::DeleteService { service })?;
+        self.try_losses()
+    }
+
+    fn try_versions(&mut self, spec: &ServiceSpec) -> Result<(), String> {
+        let service = spec.name.clone();
+        let steer = |action| Command::SteerRollout { service: service.clone(), action };
+        let update =
+            Some(UpdatePolicy { healthy_for: Millis(300), needs_approval: true, ..UpdatePolicy::default() });
+        for round in 1..=3 {
+            let mut spec = ServiceSpec { replicas: 3, update, ..spec.clone() };
+            spec.resources.cpu.0 += 10 * round;
+            self.try_act(Command::Deploy { spec: Arc::new(spec) })?;
+            let operation = self.observe_leader()?.0.running_rollout(&service).unwrap_or_default();
+            let acts = match round {
+                1 => vec![
+                    steer(RolloutAction::Pause),
+                    steer(RolloutAction::Resume),
+                    steer(RolloutAction::Promote),
+                ],
+                2 => vec![steer(RolloutAction::Undo)],
+                _ => vec![
+                    Command::CancelOperation { operation },
+                    Command::RollBack { service: service.clone(), to: None },
+                ],
+            };
+            acts.into_iter().try_for_each(|act| self.try_act(act))?;
+        }
+        let services = self.world.operator.services();
+        let specs = services.iter().skip(self.random.draw_index(services.len() - 1)).take(2);
+        let specs = specs.map(|spec| rollouts::draw_version(&mut self.random, spec)).collect();
+        self.try_act(Command::DeployServices { specs })
+    }
+
+    /// One node dies and is proven dead, one is fenced while it works, and one leaves.
+    fn try_losses(&mut self) -> Result<(), String> {
+        let change = SettingChange { name: "fencing.auto".to_owned(), value: "off".to_owned() };
+        self.try_act(Command::ChangeSettings(vec![change]))?;
+        let SimHost { index, name, .. } = self.draw_host();
+        let (host, node) = (*index, name.clone());
+        inject_fault(&mut self.world.hosts, &mut self.world.ctx, SimFault::Reboot { host, ms: 86_400_000 });
+        self.run_for(3_000_000);
+        self.wait_for_rest()?;
+        self.try_act(Command::AttestDead { node, reason: "seen off".to_owned() })?;
+        self.world.hosts[host].power_on(&mut self.world.ctx);
+        self.run_for(3_000_000);
+        self.wait_for_rest()?;
+        let node = self.draw_host().name.clone();
+        self.try_act(Command::Fence { node, reason: "maintenance".to_owned() })?;
+        self.run_for(10_000_000);
+        self.wait_for_rest()?;
+        let node = self.draw_host().name.clone();
+        self.try_act(Command::Leave { node })
+    }
+
+    fn draw_service(&mut self) -> Arc<ServiceSpec> {
+        let services = self.world.operator.services();
+        services[self.random.draw_index(services.len())].clone()
+    }
+
+    fn draw_host(&mut self) -> &SimHost {
+        &self.world.hosts[self.random.draw_index(self.world.hosts.len())]
+    }
+
+    fn try_act(&mut self, command: Command) -> Result<(), String> {
+        let mut shown = self.preview_act(&command)?;
+        if self.random.has_chance(15) {
+            let service = self.draw_service().name.clone();
+            let replicas = 1 + self.random.draw_index(4) as u32;
+            self.carry_out(Command::Scale { service, replicas })?;
+        }
+        // As the API checks a bound write. After a refusal the operator looks again.
+        let checked = self.preview_act(&command)?;
+        if checked.digest != shown.digest {
+            self.world.ctx.count_event(CoverageEvent::PreviewsOutdated);
+            shown = checked.clone();
+        }
+        let (before, began_us) = (self.observe_leader()?.0, self.world.ctx.now_us);
+        let is_accepted = self.carry_out(command.clone())?;
+        let happened = list_changed_slots(&before, &before, &self.observe_leader()?.0);
+        if happened != shown.slots || is_accepted != shown.rejected.is_none() {
+            return Err(format!(
+                "foretold {:?} ({:?}), happened {happened:?}, by {command:?}",
+                shown.slots, shown.rejected
+            ));
+        }
+        let took = Millis((self.world.ctx.now_us - began_us) / 1_000);
+        // The request's own way and the looks at the world take time too.
+        if checked.worst_case.is_some_and(|most| took > most + Millis(2_000)) {
+            return Err(format!("foretold {:?} at worst, took {took}, by {command:?}", checked.worst_case));
+        }
+        self.world.ctx.count_event(CoverageEvent::PreviewsTrue);
+        Ok(())
+    }
+
+    fn preview_act(&self, command: &Command) -> Result<Preview, String> {
+        let (state, observed) = self.observe_leader()?;
+        Ok(preview_commands(
+            &state,
+            &observed,
+            &detect(&observed, &state),
+            std::slice::from_ref(command),
+            PreviewOptions::default(),
+        ))
+    }
+
+    /// True if it was accepted.
+    fn carry_out(&mut self, command: Command) -> Result<bool, String> {
+        self.world.operator.add_request(&mut self.world.ctx, command, None);
+        self.wait_for_rest()?;
+        Ok(self
+            .world
+            .operator
+            .all_requests()
+            .last()
+            .is_some_and(|it| it.answer.as_ref().is_some_and(|answer| answer.result.is_ok())))
+    }
+
+    fn observe_leader(&self) -> Result<(State, Observed), String> {
+        let host = &self.world.hosts[find_leader(&self.world.hosts, &self.world.ctx).ok_or("no leader")?];
+        let node = host.node.as_ref().ok_or("no leader")?;
+        Ok((node.state.clone(), node.observe_cluster(host, host.clock_at(self.world.ctx.now_us))))
+    }
+
+    fn run_for(&mut self, time_us: u64) {
+        let until = self.world.ctx.now_us + time_us;
+        while self.world.is_running() && self.world.ctx.now_us < until && self.world.run_next_event() {}
+    }
+
+    fn wait_for_rest(&mut self) -> Result<(), String> {
+        for _ in 0..MAX_LOOKS {
+            self.run_for(LOOK_INTERVAL_US);
+            let is_answered = self.world.operator.all_requests().iter().all(|it| it.answer.is_some());
+            if is_answered
+                && self.observe_leader().is_ok_and(|(state, observed)| is_at_rest(&state, &observed))
+            {
+                return Ok(());
+            }
+        }
+        let (state, observed) = self.observe_leader()?;
+        Err(format!(
+            "the cluster does not come to rest: {:?}",
+            plan(&state, &observed, &detect(&observed, &state))
+        ))
+    }
+}
+
+/// Is nothing left that happens without an operator?
+fn is_at_rest(state: &State, observed: &Observed) -> bool {
+    let next = plan(state, observed, &detect(observed, state));
+    let is_fencing =
+        state.operations.values().any(|it| it.ended.is_none() && matches!(it.kind, OperationKind::Fence(_)));
+    let is_all_heard =
+        state.nodes.iter().filter(|(_, record)| !record.is_lost() && !record.leaving).all(|(node, _)| {
+            observed
+                .nodes
+                .get(node)
+                .is_some_and(|heard| Some(heard.received_at) > observed.raft.leading_since)
+        });
+    let is_lasting = |cause: &WaitCause| match cause {
+        WaitCause::Starting { .. } | WaitCause::Health { .. } | WaitCause::Copying { .. } => false,
+        WaitCause::Stopping { node, .. } => state.nodes.get(node).is_some_and(|record| record.is_lost()),
+        _ => true,
+    };
+    let is_idle = next.commands.is_empty() && next.membership.is_none() && !is_fencing && is_all_heard;
+    is_idle && next.waiting.values().flatten().all(|line| line.left.is_none() && is_lasting(&line.cause))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_preview_foretells_happens_or_the_write_is_refused() {
+        for seed in 1..=8 {
+            let outcome = try_previews(seed, false);
+            assert_eq!(outcome.violations, []);
+            assert_eq!(outcome.counts[&CoverageEvent::PreviewsTrue], 23);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The `update:` section of a service file: how a new version replaces the one that runs.
+
+use serde::{Deserialize, Serialize};
+
+use super::ServiceSpec;
+use super::parse::{DAY, MAX_REPLICAS};
+use crate::document::Field;
+use crate::units::Millis;
+
+/// How a new version is rolled out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdatePolicy {
+    /// Instances that are replaced at a time.
+    pub parallel: u32,
+    /// Instances that try it before all others.
+    pub canary: u32,
+    /// For how long a new instance has to stay healthy.
+    pub healthy_for: Millis,
+    /// How long it may take to become healthy.
+    pub deadline: Millis,
+    /// `None` leaves it to the cluster's setting.
+    pub on_failure: Option<OnFailure>,
+    /// Does an operator have to promote the canaries?
+    pub needs_approval: bool,
+}
+
+impl Default for UpdatePolicy {
+    fn default() -> Self {
+        Self {
+            parallel: 1,
+            canary: 1,
+            healthy_for: Millis(10_000),
+            deadline: Millis(300_000),
+            on_failure: None,
+            needs_approval: false,
+        }
+    }
+}
+
+/// What follows when a new version does not live.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnFailure {
+    /// Everything stays as it is until an operator acts.
+    #[default]
+    Hold,
+    /// The last good version comes back.
+    RollBack,
+}
+
+impl OnFailure {
+    /// Its name in files and settings.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Hold => "hold",
+            Self::RollBack => "roll_back",
+        }
+    }
+}
+
+impl std::str::FromStr for OnFailure {
+    type Err = String;
+
+    /// Compose's words are understood too.
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.to_lowercase().replace(['_', '-', ' '], "").as_str() {
+            "hold" | "pause" => Ok(Self::Hold),
+            "rollback" => Ok(Self::RollBack),
+            _ => Err(format!("{text:?} is not something that can follow a failure")),
+        }
+    }
+}
+
+impl ServiceSpec {
+    /// What going back to an earlier spec deploys. The number of instances, exclusivity and group are no part of a
+    /// version, and stay.
+    #[must_use]
+    pub fn rolled_back_to(&self, earlier: &Self) -> Self {
+        Self {
+            replicas: self.replicas,
+            exclusive: self.exclusive,
+            group: self.group.clone(),
+            ..earlier.clone()
+        }
+    }
+}
+
+pub(super) fn parse_update(field: &Field<'_>) -> Option<UpdatePolicy> {
+    let map =
+        field.parse_fields(&["parallel", "canary", "healthy_for", "deadline", "on_failure", "approve"])?;
+    let standard = UpdatePolicy::default();
+    let count = |key, least: u32| map.get(key)?.parse_whole(least..=MAX_REPLICAS);
+    let time = |key, least| map.get(key)?.parse_duration(Millis(least)..=DAY);
+    let approvals = [("auto", false), ("by_hand", true), ("manual", true)];
+    let policy = UpdatePolicy {
+        parallel: count("parallel", 1).unwrap_or(standard.parallel),
+        canary: count("canary", 0).unwrap_or(standard.canary),
+        healthy_for: time("healthy_for", 0).unwrap_or(standard.healthy_for),
+        deadline: time("deadline", 1_000).unwrap_or(standard.deadline),
+        on_failure: map
+            .get("on_failure")
+            .and_then(|field| field.parse_with(32, "write roll_back or hold", str::parse)),
+        needs_approval: map.get("approve").and_then(|field| field.parse_choice(&approvals)).unwrap_or(false),
+    };
+    if policy.needs_approval && policy.canary == 0 {
+        return field.report_error(
+            "without a canary there is nothing to approve",
+            "write canary: 1, or approve: auto",
+        );
+    }
+    Some(policy)
+}

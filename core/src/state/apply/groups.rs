@@ -1,0 +1,60 @@
+//! The rules of groups, and the check of their quotas.
+
+use std::collections::BTreeSet;
+
+use super::{CommandResult, EntryApplier, limits, refused};
+use crate::event::Event;
+use crate::group::{GroupDemand, GroupRules};
+use crate::ids::GroupName;
+use crate::state::{Reply, State};
+
+impl EntryApplier<'_> {
+    pub(super) fn set_group_rules(&mut self, group: &GroupName, rules: &GroupRules) -> CommandResult {
+        let groups = &mut self.state.groups;
+        if groups.get(group).cloned().unwrap_or_default() == *rules {
+            return Ok(Reply::Unchanged);
+        }
+        if *rules == GroupRules::default() {
+            groups.remove(group);
+        } else if groups.contains_key(group) || groups.len() < limits::GROUPS {
+            groups.insert(group.clone(), rules.clone());
+        } else {
+            return Err(refused(
+                format!("{} groups have rules already", limits::GROUPS),
+                "lift those of another",
+            ));
+        }
+        self.state.cluster.settings_changed = self.state.revision;
+        self.emit_event(Event::SettingsChanged(vec![format!("the rules of group {group}")]));
+        Ok(Reply::Accepted)
+    }
+
+    /// Makes a change, unless it takes a group past its quota. It is judged as a whole: one service of a file may give up
+    /// what another takes.
+    pub(super) fn within_quotas(&mut self, change: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {
+        if self.state.groups.is_empty() {
+            return change(self);
+        }
+        let (before, events) = (self.state.clone(), self.events.len());
+        let reply = change(self)?;
+        let Some(because) = find_excess(&before, self.state) else { return Ok(reply) };
+        *self.state = before;
+        self.events.truncate(events);
+        Err(refused(because, "ask for less, or have an admin raise it by `quorate group set`"))
+    }
+}
+
+fn find_excess(before: &State, after: &State) -> Option<String> {
+    let changed = after.services.changed_keys(&before.services);
+    let groups: BTreeSet<&GroupName> =
+        changed.filter_map(|name| after.services.get(name)?.spec.group.as_ref()).collect();
+    groups.into_iter().find_map(|group| {
+        let sum_up = |state: &State| {
+            let specs =
+                state.services.values().filter(|service| !service.deleting).map(|service| &*service.spec);
+            GroupDemand::of_services(specs.filter(|spec| spec.group.as_ref() == Some(group)))
+        };
+        let excess = after.groups.get(group)?.describe_excess(sum_up(before), sum_up(after))?;
+        Some(format!("group {group} would exceed its quota of {excess}"))
+    })
+}

@@ -1,0 +1,229 @@
+//! The stages of rollouts, what operators do with them, and the way back. Before level 6 none of it is recorded.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
+use crate::command::{OperationStep, RolloutAction};
+use crate::ids::{OperationId, ServiceName, SlotId, Token, Version};
+use crate::level::FeatureLevel;
+use crate::spec::ServiceSpec;
+use crate::state::rollouts::ROLLBACK_CAUSE;
+use crate::state::{OperationKind, OperationResult, Reply, RolloutProgress, RolloutStage, ServiceRecord};
+
+impl EntryApplier<'_> {
+    pub(super) fn has_rollout_stages(&self) -> bool {
+        self.state.level >= FeatureLevel(6)
+    }
+
+    /// Notes a new version, before it takes the place of the one in State.
+    pub(super) fn reset_progress(&mut self, new: &ServiceRecord, cause: &str) {
+        let name = &new.spec.name;
+        let Some(old) = self.state.services.get(name).filter(|_| self.has_rollout_stages()) else { return };
+        let unfinished =
+            self.state.rollouts.get(name).filter(|progress| progress.stage != RolloutStage::Done);
+        let previous = unfinished.and_then(|progress| progress.previous).unwrap_or(old.version);
+        // A restart, or the last good version again, has nothing to prove and nothing to go back to.
+        let is_new = cause != ROLLBACK_CAUSE && !old.spec_of(previous).has_same_instance_spec(&new.spec);
+        let stage = match self.state.group_rules(&new.spec) {
+            _ if !is_new => RolloutStage::Replacing,
+            Some(rules) if !rules.is_open_at(self.at) => RolloutStage::Scheduled,
+            Some(_) | None => first_working_stage(&new.spec),
+        };
+        self.pause_rest_of_group(name);
+        let progress =
+            RolloutProgress { stage, previous: is_new.then_some(previous), ..RolloutProgress::default() };
+        self.state.rollouts.insert(name.clone(), progress);
+    }
+
+    /// The rollouts that one file begins in a group go one after the other, and go back together.
+    pub(super) fn queue_by_group(&mut self, specs: &[Arc<ServiceSpec>], replies: &[Reply]) {
+        let mut firsts = BTreeMap::new();
+        for (spec, reply) in specs.iter().zip(replies) {
+            let (Some(group), Reply::Began(id)) = (&spec.group, reply) else { continue };
+            let first = *firsts.entry(group).or_insert(*id);
+            self.state.rollouts.update(&spec.name, |progress| {
+                progress.first_of_group = Some(first);
+                if first != *id && progress.previous.is_some() {
+                    progress.stage = progress.stage.min(RolloutStage::Queued);
+                }
+            });
+        }
+    }
+
+    /// The other services of its group that were deployed with it, and not since.
+    fn list_companions(&self, name: &ServiceName) -> Vec<ServiceName> {
+        let Some(first) = self.state.rollouts.get(name).and_then(|progress| progress.first_of_group) else {
+            return Vec::new();
+        };
+        let same = self
+            .state
+            .rollouts
+            .iter()
+            .filter(|(other, progress)| *other != name && progress.first_of_group == Some(first));
+        same.map(|(other, _)| other.clone()).collect()
+    }
+
+    /// What waited for a rollout does not begin by itself if that one never finishes.
+    fn pause_rest_of_group(&mut self, name: &ServiceName) {
+        if self.state.rollouts.get(name).is_some_and(|progress| progress.stage != RolloutStage::Done) {
+            for other in self.list_companions(name) {
+                self.state
+                    .rollouts
+                    .update(&other, |progress| progress.is_paused |= progress.stage < RolloutStage::Canary);
+            }
+        }
+    }
+
+    pub(super) fn note_rollout_end(&mut self, name: &ServiceName, is_done: bool) {
+        self.state.rollouts.update(name, |progress| {
+            (progress.is_paused, progress.watched) = Default::default();
+            if is_done {
+                progress.stage = RolloutStage::Done;
+            }
+        });
+        self.pause_rest_of_group(name);
+    }
+
+    /// A stop that a rollout planned is void if an operator paused or undid it meanwhile.
+    pub(super) fn stop_for_operation(
+        &mut self,
+        slot: &SlotId,
+        token: Token,
+        because: &str,
+        by: Option<OperationId>,
+    ) -> CommandResult {
+        let operation = by.and_then(|id| self.state.operations.get(&id));
+        let rollout = operation.filter(|operation| matches!(operation.kind, OperationKind::Rollout(_)));
+        let Some((rollout, progress)) = rollout.zip(self.state.rollouts.get(&slot.service)) else {
+            return self.stop_claim(slot, token, because);
+        };
+        if rollout.ended.is_some() || progress.is_paused {
+            return Err(refused(format!("the rollout of {} does not go on", slot.service), "look again"));
+        }
+        let is_canary = progress.stage == RolloutStage::Canary;
+        let reply = self.stop_claim(slot, token, because)?;
+        if is_canary {
+            self.state.rollouts.update(&slot.service, |progress| progress.canaries.insert(slot.ordinal));
+        }
+        Ok(reply)
+    }
+
+    pub(super) fn steer_rollout(&mut self, name: &ServiceName, action: RolloutAction) -> CommandResult {
+        self.require_service(name)?;
+        let step = match action {
+            RolloutAction::Pause => OperationStep::Pause,
+            RolloutAction::Resume => OperationStep::Resume,
+            RolloutAction::Promote => OperationStep::Promote,
+            RolloutAction::Undo => {
+                return self.undo_rollout(name, &format!("{} asked for it", self.requester_name()));
+            }
+        };
+        let id = self.state.running_rollout(name);
+        let id = id.ok_or_else(|| {
+            refused(format!("no rollout of {name} is under way"), format!("see `quorate why {name}`"))
+        })?;
+        self.advance_rollout(id, name, &step)
+    }
+
+    pub(super) fn advance_rollout(
+        &mut self,
+        id: OperationId,
+        name: &ServiceName,
+        step: &OperationStep,
+    ) -> CommandResult {
+        let before = self.state.rollouts.get(name).cloned().unwrap_or_default();
+        let mut progress = before.clone();
+        match step {
+            OperationStep::Watch(found) => {
+                progress.watched.extend(found.iter().map(|run| (run.ordinal, *run)));
+            }
+            OperationStep::Pause => progress.is_paused = true,
+            OperationStep::Resume => progress.is_paused = false,
+            OperationStep::Promote => {
+                progress.is_paused &= self.operator.is_none();
+                progress.stage = match progress.stage {
+                    RolloutStage::Scheduled if progress.first_of_group.is_some() => RolloutStage::Queued,
+                    RolloutStage::Scheduled | RolloutStage::Queued => {
+                        first_working_stage(&self.require_service(name)?.spec)
+                    }
+                    later => later.max(RolloutStage::Replacing),
+                };
+            }
+            OperationStep::RollBack { because } => {
+                return self.undo_rollout(name, because).or_else(|why| {
+                    let because = truncate_text(
+                        &format!("the way back is refused ({why}): {because}"),
+                        limits::TEXT_BYTES,
+                    );
+                    self.end_operation(id, OperationResult::Failed(because));
+                    Ok(Reply::Accepted)
+                });
+            }
+            _ => {
+                return Err(refused(
+                    format!("operation {id} is a rollout: {} does not fit", step.describe()),
+                    "look again",
+                ));
+            }
+        }
+        if progress == before {
+            return Ok(Reply::Unchanged);
+        }
+        self.state.rollouts.insert(name.clone(), progress);
+        Ok(self.record_step(id, step))
+    }
+
+    /// Goes back to the last good version, and takes along what was deployed with it.
+    pub(super) fn undo_rollout(&mut self, name: &ServiceName, because: &str) -> CommandResult {
+        let companions = self.list_companions(name);
+        let previous = self.state.rollouts.get(name).map(|progress| progress.previous);
+        if previous == Some(None) {
+            let because = format!(
+                "the newest version of {name} is a restart or a rollback; there is nothing to go back to"
+            );
+            return Err(refused(because, format!("name a version: quorate rollback {name} --to N")));
+        }
+        let reply = self.restore_version(name, previous.flatten(), because)?;
+        for other in companions {
+            let is_running = self.state.services.get(&other).is_some_and(|service| !service.stopped);
+            if let Some(to) =
+                self.state.rollouts.get(&other).and_then(|progress| progress.previous).filter(|_| is_running)
+            {
+                // One that cannot go back, such as one that is being deleted, does not hold the others.
+                drop(self.restore_version(
+                    &other,
+                    Some(to),
+                    &format!("{name} of its group went back: {because}"),
+                ));
+            }
+        }
+        Ok(reply)
+    }
+
+    pub(super) fn roll_back_on_request(&mut self, name: &ServiceName, to: Option<Version>) -> CommandResult {
+        self.restore_version(name, to, &format!("{} asked for it", self.requester_name()))
+    }
+
+    fn restore_version(&mut self, name: &ServiceName, to: Option<Version>, because: &str) -> CommandResult {
+        let (old, spec) = (self.require_live_service(name)?, self.state.spec_for_rollback(name, to)?);
+        self.check_spec(&spec, old.exclusive)?;
+        if old.spec.has_same_instance_spec(&spec) {
+            return self.redeploy_service(&spec, old.exclusive, old, ROLLBACK_CAUSE);
+        }
+        let because = truncate_text(because, limits::TEXT_BYTES);
+        let rollback = (self.state.revision, format!("version {} was rolled back: {because}", old.version));
+        self.end_rollouts(name, &OperationResult::RolledBack(because));
+        let reply = self.redeploy_service(&spec, old.exclusive, old, ROLLBACK_CAUSE)?;
+        self.state.rollouts.update(name, |progress| progress.rollback = Some(rollback));
+        Ok(reply)
+    }
+}
+
+fn first_working_stage(spec: &ServiceSpec) -> RolloutStage {
+    if spec.update.is_some_and(|policy| policy.canary > 0) {
+        RolloutStage::Canary
+    } else {
+        RolloutStage::Replacing
+    }
+}

@@ -1,0 +1,67 @@
+//! Cluster settings and the rules of groups, by their names.
+
+use std::collections::BTreeMap;
+
+use quorate_core::command::Command;
+use quorate_core::settings::{SettingChange, normalize_setting};
+use quorate_core::state::State;
+
+use super::error::{ApiError, ErrorCode};
+use super::proto::{SetGroupRequest, SetSettingsRequest};
+
+/// These have commands of their own: the log has the others as the first release wrote them.
+const ENCRYPTION_SETTING: &str = "encryption.required";
+const ON_FAILURE_SETTING: &str = "update.on_failure";
+
+pub(super) fn list_settings(state: &State) -> impl Iterator<Item = (String, String)> {
+    let later = [
+        (ENCRYPTION_SETTING, if state.requires_encryption { "on" } else { "off" }),
+        (ON_FAILURE_SETTING, state.on_failure.name()),
+    ];
+    let all = state
+        .cluster
+        .settings
+        .named_values()
+        .into_iter()
+        .chain(later.map(|(name, value)| (name, value.to_owned())));
+    all.map(|(name, value)| (name.to_owned(), value))
+}
+
+pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, ApiError> {
+    let values: BTreeMap<&str, &str> =
+        request.values.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let Some((&name, &value)) =
+        [ENCRYPTION_SETTING, ON_FAILURE_SETTING].iter().find_map(|name| values.get_key_value(name))
+    else {
+        let change = |(name, value): (&str, &str)| SettingChange {
+            value: normalize_setting(name, value),
+            name: name.to_owned(),
+        };
+        return Ok(Command::ChangeSettings(values.into_iter().map(change).collect()));
+    };
+    if values.len() > 1 {
+        return Err(ApiError::new(
+            ErrorCode::Usage,
+            format!("{name} cannot be changed with others"),
+            "change it by itself",
+        ));
+    }
+    let wrong =
+        |remedy: &str| ApiError::new(ErrorCode::Usage, format!("setting {name} cannot be {value:?}"), remedy);
+    match (name, normalize_setting("fencing.auto", value).as_str()) {
+        (ON_FAILURE_SETTING, _) => {
+            value.parse().map(Command::SetOnFailure).map_err(|_| wrong("use roll_back or hold"))
+        }
+        (_, switch @ ("on" | "off")) => Ok(Command::RequireEncryption { on: switch == "on" }),
+        _ => Err(wrong("use on or off")),
+    }
+}
+
+pub(super) fn group_command(state: &State, request: &SetGroupRequest) -> Result<Command, ApiError> {
+    let group = request.group.parse()?;
+    let mut rules = state.groups.get(&group).cloned().unwrap_or_default();
+    for (name, value) in &request.values {
+        rules.set_rule(name, value).map_err(|why| ApiError::new(ErrorCode::Usage, why, ""))?;
+    }
+    Ok(Command::SetGroupRules { group, rules })
+}

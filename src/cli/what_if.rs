@@ -1,0 +1,135 @@
+//! What the loss of nodes, of a zone or of a segment would lead to, and whether any one node may die.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use quorate_core::ids::NodeId;
+use quorate_core::plan_report::JointLoss;
+use quorate_core::view::{ClusterView, Outlook};
+use serde::Serialize;
+use serde_json::json;
+
+use super::actions::write_call;
+use super::client::ApiClient;
+use super::show::{self, parse_answer};
+use super::table::TextTable;
+use crate::api::error::ApiError;
+use crate::api::proto::view_service_client::ViewServiceClient;
+use crate::api::proto::{ForecastLossRequest, GetOutlookRequest};
+use crate::output_format::{OutputFormat, print, print_json};
+
+/// A node works out some losses for each question, and rests in between.
+const ASK_INTERVAL: Duration = Duration::from_millis(200);
+const ASK_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  quorate what-if                  may any one node die?
+  quorate what-if n2 n3            both at once
+  quorate what-if zone=a           all nodes with this label
+  quorate what-if segment/main     one of the networks between the nodes")]
+pub(super) struct WhatIfArgs {
+    /// NODE, LABEL=VALUE or segment/NAME
+    subjects: Vec<String>,
+}
+
+/// May any one node die? Scripts rely on the field names.
+#[derive(Debug, Serialize)]
+pub(super) struct LossTolerance {
+    /// `None` while it is not worked out for all nodes.
+    any_node_may_die: Option<bool>,
+    must_not_die: Vec<NodeId>,
+    pub(super) sentence: Option<String>,
+}
+
+impl LossTolerance {
+    pub(super) fn of_outlook(outlook: &Outlook, view: &ClusterView) -> Self {
+        let fatal: Vec<NodeId> = outlook
+            .losses
+            .iter()
+            .filter(|(_, loss)| !loss.is_survived())
+            .map(|(node, _)| node.clone())
+            .collect();
+        Self {
+            any_node_may_die: (!fatal.is_empty() || outlook.outdated_losses.is_empty())
+                .then_some(fatal.is_empty()),
+            must_not_die: fatal,
+            sentence: quorate_tui::describe_tolerance(outlook, view),
+        }
+    }
+}
+
+pub(super) async fn fetch_outlook(client: &mut ApiClient, nodes: Vec<String>) -> Result<Outlook, ApiError> {
+    parse_answer(
+        &write_call!(
+            client,
+            ViewServiceClient::get_outlook,
+            GetOutlookRequest { nodes, ..Default::default() }
+        )?
+        .json,
+    )
+}
+
+pub(super) async fn show_losses(
+    client: &mut ApiClient,
+    output: OutputFormat,
+    args: &WhatIfArgs,
+) -> Result<(), ApiError> {
+    let view = show::fetch_present(client, false).await?.view;
+    if args.subjects.is_empty() {
+        return show_single_losses(client, output, &view).await;
+    }
+    let answer = write_call!(
+        client,
+        ViewServiceClient::forecast_loss,
+        ForecastLossRequest { subjects: args.subjects.clone() }
+    )?;
+    let JointLoss { nodes, loss } = parse_answer(&answer.json)?;
+    if output == OutputFormat::Json {
+        return print_json(&json!({"nodes": nodes, "survived": loss.is_survived(), "loss": loss}));
+    }
+    let verdict = match loss.describe_harm() {
+        _ if nodes.is_empty() => return print("no node is lost: they reach one another on other segments\n"),
+        Some(harm) => harm,
+        None if loss.instances.is_empty() => "nothing stops".to_owned(),
+        None => "everything starts again by itself".to_owned(),
+    };
+    let fates: String =
+        loss.instances.iter().map(|it| format!("  {}\n", quorate_tui::describe_lost_instance(it))).collect();
+    print(&format!(
+        "without {}: {verdict}\n{fates}",
+        nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
+    ))
+}
+
+async fn show_single_losses(
+    client: &mut ApiClient,
+    output: OutputFormat,
+    view: &ClusterView,
+) -> Result<(), ApiError> {
+    let (mut outlook, began) = (fetch_outlook(client, Vec::new()).await?, Instant::now());
+    while !outlook.outdated_losses.is_empty() && began.elapsed() < ASK_TIMEOUT {
+        tokio::time::sleep(ASK_INTERVAL).await;
+        outlook = fetch_outlook(client, Vec::new()).await?;
+    }
+    let tolerance = LossTolerance::of_outlook(&outlook, view);
+    if output == OutputFormat::Json {
+        return print_json(&tolerance);
+    }
+    let mut table = TextTable::new(["NODE", "MAY DIE", "AT WORST"]);
+    for (node, loss) in
+        outlook.losses.iter().filter(|(node, _)| outlook.outdated_losses.binary_search(node).is_err())
+    {
+        let worst =
+            loss.instances.first().map(quorate_tui::describe_lost_instance).or_else(|| loss.describe_harm());
+        table.add_row([
+            node.to_string(),
+            if loss.is_survived() { "yes" } else { "no" }.to_owned(),
+            worst.unwrap_or_default(),
+        ]);
+    }
+    print(
+        &(tolerance.sentence.map(|sentence| format!("{sentence}\n\n")).unwrap_or_default()
+            + &table.render("no node is alive")),
+    )
+}

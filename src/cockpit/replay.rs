@@ -1,0 +1,35 @@
+//! The cockpit over a bundle. It calls no cluster.
+
+use anyhow::Context;
+use quorate_core::view::PastView;
+use quorate_tui::{Cockpit, CockpitRequest, CockpitSettings, Msg};
+
+use super::local_node::show_cockpit;
+use super::{CockpitTerminal, desktop, forward_requests, load_settings};
+use crate::api::error::ApiError;
+use crate::history::Bundle;
+
+/// Shows a bundle from this view on, until the operator leaves.
+pub fn replay_bundle(bundle: &Bundle, past: PastView) -> Result<(), ApiError> {
+    let settings = CockpitSettings { past: Some(past), is_replay: true, ..load_settings("a bundle")? };
+    let replay = async {
+        let (sender, requests) = std::sync::mpsc::channel();
+        let cockpit = Cockpit::start(settings, sender).context("cannot take the terminal")?;
+        let feed = cockpit.feed();
+        let mut screen = CockpitTerminal { cockpit: Some(cockpit) };
+        let mut requests = forward_requests(requests)?;
+        while let Some(request) = requests.recv().await {
+            match request {
+                CockpitRequest::Past { node, at, step } => {
+                    feed.send(Msg::Past(
+                        bundle.find_view(Some(&node), at, step).map_err(|error| format!("{error:#}")),
+                    ));
+                }
+                CockpitRequest::Copy(text) => desktop::copy_through_tmux(text, feed.clone()),
+                _ => {}
+            }
+        }
+        screen.wait_for_end().await
+    };
+    show_cockpit(replay).map(drop)
+}

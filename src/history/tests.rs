@@ -1,0 +1,83 @@
+//! Histories that are written, cut off, deleted and bundled.
+
+use quorate_core::view::{ClusterKind, ClusterView};
+
+use super::*;
+
+/// Its verdict changes every ten seconds.
+fn view_at(second: u64) -> ClusterView {
+    let mut view = crate::node::initial_view(&"n1".parse().unwrap(), ClusterKind::Real);
+    (view.at, view.verdict.word, view.sightings) =
+        (WallMs(second * 1_000), format!("word\t{}\n", second / 10), Vec::new());
+    view
+}
+
+fn record(folder: &Path, max_bytes: u64, seconds: impl IntoIterator<Item = u64>) {
+    let mut writer = HistoryWriter::open(folder, max_bytes).unwrap();
+    for second in seconds {
+        writer.append_view(&view_at(second)).unwrap();
+        let size: u64 =
+            fs::read_dir(folder).unwrap().map(|file| file.unwrap().metadata().unwrap().len()).sum();
+        assert!(size <= max_bytes, "{size} bytes at second {second}");
+    }
+}
+
+fn find_second(folder: &Path, ms: u64, step: HistoryStep) -> u64 {
+    let found = NodeHistory::open(folder).unwrap().find_view(WallMs(ms), step).unwrap().unwrap().view;
+    assert_eq!(found.verdict, view_at(found.at.0 / 1_000).verdict);
+    found.at.0 / 1_000
+}
+
+#[test]
+fn the_bound_holds_over_restarts_and_what_is_left_is_found_by_time_and_by_news() {
+    let dir = tempfile::tempdir().unwrap();
+    record(dir.path(), 16_000, 1..1_000);
+    record(dir.path(), 8_000, 1_000..1_205);
+    assert!(find_second(dir.path(), 0, HistoryStep::At) > 900);
+    for second in 1_150..1_200 {
+        let steps = [HistoryStep::Back, HistoryStep::At, HistoryStep::Forward];
+        assert_eq!(
+            steps.map(|step| find_second(dir.path(), second * 1_000, step)),
+            [(second - 1) / 10 * 10, second, second / 10 * 10 + 10]
+        );
+    }
+    assert_eq!(find_second(dir.path(), 1_200_000, HistoryStep::Forward), 1_204);
+}
+
+#[test]
+fn a_crash_a_clock_set_back_and_a_deleted_folder_cost_only_what_they_touch() {
+    let dir = tempfile::tempdir().unwrap();
+    record(dir.path(), 1 << 20, [100, 101, 900, 102, 103, 104]);
+    assert_eq!([101_500, u64::MAX].map(|at| find_second(dir.path(), at, HistoryStep::At)), [101, 104]);
+    let (.., last) = list_segments(dir.path()).unwrap().pop().unwrap();
+    let whole = fs::read(&last).unwrap();
+    fs::write(&last, &whole[..whole.len() - 14]).unwrap();
+    assert_eq!(find_second(dir.path(), u64::MAX, HistoryStep::At), 103);
+    fs::write(&last, "").unwrap();
+    assert_eq!(find_second(dir.path(), 104_000, HistoryStep::At), 101);
+
+    let mut writer = HistoryWriter::open(dir.path(), 1 << 20).unwrap();
+    writer.append_view(&view_at(200)).unwrap();
+    fs::remove_dir_all(dir.path()).unwrap();
+    writer.append_view(&view_at(201)).unwrap();
+    assert_eq!(find_second(dir.path(), 0, HistoryStep::At), 201);
+}
+
+#[test]
+fn a_bundle_reads_back_and_a_damaged_one_says_what_is_wrong() {
+    let dir = tempfile::tempdir().unwrap();
+    record(dir.path(), 1 << 20, 1..30);
+    let (file, nodes) =
+        (dir.path().join("bundle"), [(view_at(0).me, NodeHistory::open(dir.path()).unwrap())].into());
+    Bundle { nodes, ..Bundle::default() }.write_file(&file).unwrap();
+    assert_eq!(
+        Bundle::read_file(&file).unwrap().find_view(None, WallMs(25_000), HistoryStep::Back).unwrap().view.at,
+        WallMs(20_000)
+    );
+    let whole = fs::read(&file).unwrap();
+    let cut = &whole[..whole.len() - 1];
+    for (bytes, why) in [(cut, "cut short"), (&[cut, b"x"].concat(), "damaged"), (b"", "not made by")] {
+        fs::write(&file, bytes).unwrap();
+        assert!(format!("{:#}", Bundle::read_file(&file).unwrap_err()).contains(why), "{why}");
+    }
+}

@@ -1,0 +1,101 @@
+//! Records this node's view: often while anything happens, seldom while all is calm. It makes views of its own, so the
+//! node does not count as watched, and it rests for as long as its share of a core requires.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::detect::detect;
+use quorate_core::view::{ClusterView, Severity, ViewBuilder, has_news};
+use rustix::time::{ClockId, clock_gettime};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::view_publisher::build_view;
+use crate::history::{FOLDER, HistoryWriter};
+use crate::node::context::NodeContext;
+
+/// Between two looks; in a large cluster so long for each slot.
+const MIN_GAP: Duration = Duration::from_millis(500);
+const GAP_PER_SLOT: Duration = Duration::from_micros(200);
+/// It goes on looking for so long after the last sign of activity.
+const AFTERMATH: Duration = Duration::from_secs(5);
+/// Views without news are stored this far apart.
+const CALM_INTERVAL: Duration = Duration::from_secs(30);
+const TROUBLE_INTERVAL: Duration = Duration::from_secs(5);
+/// It takes one part in so many of a core, and may use at once what it saved for an incident.
+const CORE_SHARE: u32 = 125;
+const SAVING_TIME: Duration = Duration::from_secs(120);
+
+struct ViewRecorder {
+    context: Arc<NodeContext>,
+    builder: ViewBuilder,
+    previous: Option<ClusterView>,
+    writer: HistoryWriter,
+    has_failed: bool,
+}
+
+/// Records until the node ends.
+pub(in crate::node) async fn record_views(context: Arc<NodeContext>) {
+    let max_bytes = context.options.config.history_size.0 << 20;
+    let writer = match HistoryWriter::open(&context.options.data_dir.join(FOLDER), max_bytes) {
+        _ if max_bytes == 0 => return,
+        Ok(writer) => writer,
+        Err(error) => return tracing::warn!(%error, "no history is recorded"),
+    };
+    let mut recorder = ViewRecorder {
+        context: context.clone(),
+        builder: ViewBuilder::default(),
+        previous: None,
+        writer,
+        has_failed: false,
+    };
+    let (mut active_at, mut paid_off_at) = (Instant::now(), Instant::now());
+    while !*context.stopping.borrow() {
+        let wait = if active_at.elapsed() < AFTERMATH { Duration::ZERO } else { CALM_INTERVAL };
+        if timeout(wait, context.activity.notified()).await.is_ok() {
+            active_at = Instant::now();
+        }
+        let woken = Instant::now();
+        sleep(MIN_GAP).await;
+        sleep_until(woken + GAP_PER_SLOT * context.applied_state().slots.len() as u32).await;
+        let look = move || {
+            let began = read_thread_time();
+            recorder.take_look();
+            (recorder, read_thread_time().saturating_sub(began))
+        };
+        let Ok((back, cost)) = tokio::task::spawn_blocking(look).await else { return };
+        (recorder, paid_off_at) = (back, paid_off_at.max(Instant::now()) + cost * CORE_SHARE);
+        sleep((paid_off_at - Instant::now()).saturating_sub(SAVING_TIME)).await;
+    }
+}
+
+fn read_thread_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+impl ViewRecorder {
+    fn take_look(&mut self) {
+        let (context, state) = (&*self.context, self.context.applied_state());
+        let observed = context.observe_cluster(&state, context.now());
+        let view = build_view(
+            context,
+            &mut self.builder,
+            self.previous.as_ref(),
+            &state,
+            &observed,
+            &detect(&observed, &state),
+        );
+        let interval =
+            if view.verdict.level == Severity::Critical { TROUBLE_INTERVAL } else { CALM_INTERVAL };
+        let is_due = |last: &ClusterView| {
+            Duration::from_millis(view.at.0.abs_diff(last.at.0)) >= interval || has_news(last, &view)
+        };
+        if self.writer.last_view().is_none_or(is_due) {
+            let stored = self.writer.append_view(&view);
+            if let (Err(error), false) = (&stored, self.has_failed) {
+                tracing::warn!(%error, "the history has a gap from here on");
+            }
+            self.has_failed = stored.is_err();
+        }
+        self.previous = Some(view);
+    }
+}
