@@ -93,6 +93,13 @@ kv:
 log:
   level: info                    # error | warn | info | debug | trace
   file:                          # default: quorate.log in data_dir
+history:
+  max_mib: 256                   # of this node's own views, for --at and bundles; 0 records nothing
+backup:                          # none are made without a folder or a command
+  every: 1h
+  dir:                           # such as /mnt/backup
+  keep: 48                       # in that folder
+  command: []                    # takes $QUORATE_BACKUP away
 plugin:
   enable: false                  # plugins are not in this build: true is refused
   plugins: []                    # pulsar's list, which is not read

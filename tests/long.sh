@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The long forms of six tests. Two run on real hosts with real cuts: root, iproute2 and nftables are needed.
+# The long forms of nine tests. Two run on real hosts with real cuts: root, iproute2 and nftables are needed.
 #
 #   tests/long.sh seeds [COUNT]               simulated clusters, from a seed that is drawn now; 10,000 clusters
 #   tests/long.sh rounds [ROUNDS]             a cluster split three to two, with random timings; 50 rounds
@@ -8,6 +8,9 @@
 #                                             10 rounds
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
 #   tests/long.sh keys [SECONDS]              drawn keys, clicks, pastes and sizes in the cockpit; 3600 seconds
+#   tests/long.sh previews [COUNT]            every kind of act, previewed and done in simulated clusters; 1,000 clusters
+#   tests/long.sh migrations [ROUNDS]         migrations whose source, target or leader is killed; 200 rounds
+#   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own; QUORATE_KEEP=1 keeps the
 # folder of a run that failed.
@@ -20,6 +23,20 @@ case "${1:-}" in
     count="${2:-10000}"
     from="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
     exec cargo run --release --bin quorate -- sim --seeds "$from..$((from + count - 1))"
+    ;;
+  previews)
+    from="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
+    exec cargo run --release --bin quorate -- sim --previews --seeds "$from..$((from + ${2:-1000} - 1))"
+    ;;
+  migrations)
+    export QUORATE_ROUNDS="${2:-200}" QUORATE_SEED="${QUORATE_SEED:-$RANDOM}"
+    binary=cluster part=
+    test=moves::a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state
+    ;;
+  drain)
+    export QUORATE_INSTANCES="${2:-200}"
+    binary=cluster part=
+    test=moves::a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretold
     ;;
   rounds)
     export QUORATE_ROUNDS="${2:-50}"

@@ -90,9 +90,6 @@ impl ServiceService for ServicesApi {
     ) -> Result<Response<PlanResponse>, Status> {
         let state = self.0.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
         let commands = what_if::parse_changes(&state, request.get_ref())?;
-        for command in &commands {
-            super::nodes::check_against_reports(&*self.0, command).await?;
-        }
         let changes =
             commands.iter().flat_map(|command| rollouts::list_spec_changes(&state, command)).collect();
         Ok(Response::new(PlanResponse {

@@ -7,6 +7,7 @@ mod cockpit_terminal;
 mod cpu_meter;
 mod etcd;
 mod failover;
+mod history;
 mod idle;
 mod load;
 mod model_cluster;
@@ -29,6 +30,7 @@ use quorate_core::units::Millis;
 use serde::Serialize;
 
 pub use self::cockpit::BenchCockpitArgs;
+pub use self::history::BenchHistoryArgs;
 use self::load::{KvCall, LoadRound};
 use self::quorate_cluster::{ClusterProgram, QuorateCluster};
 use self::report::{BenchTarget, KvReport};
@@ -58,6 +60,8 @@ pub enum BenchCommand {
     Idle(IdleArgs),
     /// The cockpit: frames over a large cluster; answers to keys and idle bytes on a terminal
     Cockpit(BenchCockpitArgs),
+    /// The recorded history: its cost, its size, and a jump into it
+    History(BenchHistoryArgs),
 }
 
 /// How large the played cluster is.
@@ -256,6 +260,9 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
         }
         BenchCommand::Cockpit(args) => {
             print_report(&cockpit::measure_cockpit(&args)?, output, cockpit::CockpitReport::format_text)
+        }
+        BenchCommand::History(args) => {
+            print_report(&history::measure_history(&args)?, output, history::HistoryReport::format_text)
         }
         BenchCommand::Scale(args) => {
             let sizes: Vec<usize> = args.nodes.iter().map(|&nodes| nodes.into()).collect();

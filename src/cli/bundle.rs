@@ -62,7 +62,7 @@ pub(super) async fn save_bundle(
     for (node, answer) in nodes.into_iter().zip(answers) {
         match answer {
             Ok(history) if history.0.is_empty() => {
-                bundle.left_out.push(format!("{node}: it has recorded nothing"))
+                bundle.left_out.push(format!("{node}: it has recorded nothing"));
             }
             Ok(history) => drop(bundle.nodes.insert(node.clone(), history)),
             Err(error) => bundle.left_out.push(format!("{node}: {}", error.message)),
@@ -102,14 +102,19 @@ async fn fetch_history(
     };
     let (mut stream, mut segments) = (client.call(call).await?, Vec::new());
     while let Some(part) = stream.message().await.map_err(|status| ApiError::from_status(&status))? {
-        let full = || {
-            ApiError::new(
+        let Some(left) = room.get().checked_sub(part.packed.len() as u64) else {
+            // The others may still fit.
+            room.set(
+                room.get()
+                    + segments.iter().map(|(.., packed): &(_, _, Vec<u8>)| packed.len() as u64).sum::<u64>(),
+            );
+            return Err(ApiError::new(
                 ErrorCode::Rejected,
                 "a bundle holds at most 1 GiB; narrow it by --since or --nodes",
                 "",
-            )
+            ));
         };
-        room.set(room.get().checked_sub(part.packed.len() as u64).ok_or_else(full)?);
+        room.set(left);
         segments.extend(part.first_ms.map(|first| (WallMs(first), part.news_ms, Vec::new())));
         if let Some((.., packed)) = segments.last_mut() {
             packed.extend_from_slice(&part.packed);

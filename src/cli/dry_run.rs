@@ -91,7 +91,7 @@ pub(super) async fn print_dry_run(
         ClusterCommand::Deploy(args) => return plan_deploy(client, output, args.file).await,
         ClusterCommand::Fence(args) => return fence::print_fence_plan(client, output, args.node).await,
         ClusterCommand::Leave(ref mut args) if args.node.is_none() => {
-            args.node = Some(show::fetch_view(client, true).await?.view.me.to_string())
+            args.node = Some(show::fetch_view(client, true).await?.view.me.to_string());
         }
         _ => {}
     }

@@ -26,16 +26,7 @@ const KEPT_FOLDERS: [&str; 2] = ["/usr", "/opt"];
 
 /// Arguments of `quorate install` and `quorate uninstall`.
 #[derive(Debug, Clone, clap::Args)]
-pub(super) struct InstallArgs {
-    #[arg(skip)]
-    dry_run: bool,
-}
-
-impl InstallArgs {
-    pub(super) fn with_dry_run(self, dry_run: bool) -> Self {
-        Self { dry_run, ..self }
-    }
-}
+pub(super) struct InstallArgs {}
 
 /// One thing to do.
 enum Step {
@@ -135,8 +126,8 @@ fn quote(path: &Path) -> String {
 }
 
 /// Has systemd run this host's node from now on.
-pub(super) fn install_unit(args: &InstallArgs, global: &GlobalArgs) -> Result<(), ApiError> {
-    check_host(args)?;
+pub(super) fn install_unit(global: &GlobalArgs) -> Result<(), ApiError> {
+    check_host(global)?;
     let dir = node_dir(global);
     let file = config_file(&dir);
     if !is_node_dir(&dir) || !file.exists() {
@@ -164,33 +155,33 @@ pub(super) fn install_unit(args: &InstallArgs, global: &GlobalArgs) -> Result<()
         anyhow::Ok(steps)
     })()
     .map_err(|error| ApiError::from_error(&error))?;
-    carry_out(&steps, args)?;
-    if args.dry_run {
+    carry_out(&steps, global)?;
+    if global.dry_run {
         return Ok(());
     }
     print("\nthe node runs, and starts with this host from now on\n  systemctl status quorate\n")
 }
 
 /// Takes the node out of systemd's hands.
-pub(super) fn uninstall_unit(args: &InstallArgs, global: &GlobalArgs) -> Result<(), ApiError> {
-    check_host(args)?;
+pub(super) fn uninstall_unit(global: &GlobalArgs) -> Result<(), ApiError> {
+    check_host(global)?;
     if !Path::new(UNIT_DIR).join(UNIT).exists() {
         let message = format!("there is no {UNIT_DIR}/{UNIT}");
         return Err(ApiError::new(ErrorCode::NotFound, message, "nothing is installed"));
     }
     let steps =
         [Step::Systemctl(&["disable", "--now", UNIT]), Step::RemoveUnit, Step::Systemctl(&["daemon-reload"])];
-    carry_out(&steps, args)?;
+    carry_out(&steps, global)?;
     let dir = node_dir(global);
     print(&format!("\nits services stop when its lease ends; its data stay in {}\n", dir.display()))
 }
 
-fn check_host(args: &InstallArgs) -> Result<(), ApiError> {
+fn check_host(global: &GlobalArgs) -> Result<(), ApiError> {
     if !Path::new(SYSTEMD).is_dir() {
         let remedy = "have what starts programs here run `quorate node --config FILE` at boot";
         return Err(ApiError::new(ErrorCode::Rejected, "this host does not run systemd", remedy));
     }
-    if !args.dry_run && !rustix::process::getuid().is_root() {
+    if !global.dry_run && !rustix::process::getuid().is_root() {
         return Err(ApiError::new(ErrorCode::Denied, "only root may install a unit", "run it by sudo"));
     }
     Ok(())
@@ -212,10 +203,10 @@ pub(super) fn is_unit_active() -> bool {
         .is_ok_and(|status| status.success())
 }
 
-fn carry_out(steps: &[Step], args: &InstallArgs) -> Result<(), ApiError> {
+fn carry_out(steps: &[Step], global: &GlobalArgs) -> Result<(), ApiError> {
     for step in steps {
         print(&format!("{step}\n"))?;
-        if !args.dry_run {
+        if !global.dry_run {
             step.carry_out().map_err(|error| ApiError::from_error(&error))?;
         }
     }

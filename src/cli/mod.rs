@@ -251,11 +251,11 @@ fn run_local_command(
         LocalCommand::Init(args) => return init::init_cluster(&args, &global).map(|()| 0),
         LocalCommand::Login(args) => return login::log_in(args, output).map(|()| 0),
         LocalCommand::Logout(args) => return login::log_out(&args, output).map(|()| 0),
-        LocalCommand::Install(args) => {
-            return install::install_unit(&args.with_dry_run(global.dry_run), &global).map(|()| 0);
+        LocalCommand::Install(_) => {
+            return install::install_unit(&global).map(|()| 0);
         }
-        LocalCommand::Uninstall(args) => {
-            return install::uninstall_unit(&args.with_dry_run(global.dry_run), &global).map(|()| 0);
+        LocalCommand::Uninstall(_) => {
+            return install::uninstall_unit(&global).map(|()| 0);
         }
         LocalCommand::Doctor => return doctor::examine_host(&global),
         LocalCommand::Join(args) => return init::join_cluster(args, &global, token).map(|()| 0),

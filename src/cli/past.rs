@@ -191,7 +191,7 @@ pub(super) async fn show_history(
     }
     let mut table = TextTable::new(["WHAT", "BEFORE", "AFTER"]);
     differences.into_iter().for_each(|it| {
-        table.add_row([it.subject, it.before.unwrap_or_default(), it.after.unwrap_or_default()])
+        table.add_row([it.subject, it.before.unwrap_or_default(), it.after.unwrap_or_default()]);
     });
     let head = format!("from {} to {}, as {} saw it", format_time(old.at.0), format_time(new.at.0), new.me);
     print(&format!("{head}\n\n{}\n{}", table.render("nothing differs"), show::events_table(&new, "")))

@@ -27,6 +27,9 @@ use quorate_core::view::{HistoryStep, PastView};
 pub const FOLDER: &str = "history";
 /// More than twice the largest view: a bundle from elsewhere may unpack to anything.
 const MAX_UNPACKED_BYTES: u64 = 512 << 20;
+const MAX_LINES: usize = 1_000_000;
+/// Segments that are tried for one view, where crashes have left some empty.
+const MAX_TRIES: usize = 8;
 
 /// The views of one node, in the order in which they were recorded.
 #[derive(Debug, Clone, Default)]
@@ -96,7 +99,7 @@ impl HistorySegment {
         let packed = self.read_packed();
         let lines = BufReader::new(GzDecoder::new(&packed[..]).take(MAX_UNPACKED_BYTES)).lines();
         let (mut items, mut changed) = (ViewItems::new(), Vec::new());
-        for line in lines.map_while(Result::ok) {
+        for line in lines.map_while(Result::ok).take(MAX_LINES) {
             let mut parts = line.splitn(3, '\t');
             match (parts.next(), parts.next(), parts.next()) {
                 (Some("at"), Some(at), None) if at.parse().is_ok_and(|at: u64| at > until) => {
@@ -104,7 +107,7 @@ impl HistorySegment {
                 }
                 (Some("at"), Some(_), None) => items.extend(changed.drain(..)),
                 (Some(kind), Some(key), Some(json)) => {
-                    changed.push(((kind.to_owned(), key.to_owned()), json.as_bytes().to_vec()))
+                    changed.push(((kind.to_owned(), key.to_owned()), json.as_bytes().to_vec()));
                 }
                 _ => break,
             }
@@ -127,7 +130,18 @@ impl NodeHistory {
 
     /// The segment that has this time, and all later ones.
     pub fn segments_since(&self, at: WallMs) -> &[HistorySegment] {
-        &self.0[self.0.iter().rposition(|segment| segment.first <= at).unwrap_or(0)..]
+        &self.0[self.rank_segments(at.0).first().copied().unwrap_or(0)..]
+    }
+
+    /// The places of the segments that began until a time, the nearest first: one with a wrong date hides no others. For
+    /// the end of time, the last that was written comes first.
+    fn rank_segments(&self, until: u64) -> Vec<usize> {
+        let mut places: Vec<usize> =
+            (0..self.0.len()).rev().filter(|place| self.0[*place].first.0 <= until).collect();
+        if until < u64::MAX {
+            places.sort_by_key(|place| until - self.0[*place].first.0);
+        }
+        places
     }
 
     /// A recorded view; `None` if there is none at all.
@@ -136,9 +150,9 @@ impl NodeHistory {
         let until = match step {
             HistoryStep::At => at.0,
             HistoryStep::Back => {
-                let mut earlier = self.0.iter().rev().filter(|segment| segment.first < at);
+                let mut earlier = self.rank_segments(at.0).into_iter();
                 earlier
-                    .find_map(|segment| segment.read_news().into_iter().rfind(|news| *news < at.0))
+                    .find_map(|place| self.0[place].read_news().into_iter().rfind(|news| *news < at.0))
                     .unwrap_or(0)
             }
             HistoryStep::Forward => self
@@ -149,16 +163,15 @@ impl NodeHistory {
                 .unwrap_or(u64::MAX),
         }
         .max(oldest.0);
-        for (place, segment) in
-            self.0.iter().rev().enumerate().filter(|(_, segment)| segment.first.0 <= until)
-        {
-            let ((items, is_last), mut assembler) = (segment.read_items(until), ViewAssembler::default());
+        for place in self.rank_segments(until).into_iter().take(MAX_TRIES) {
+            let ((items, is_last), mut assembler) =
+                (self.0[place].read_items(until), ViewAssembler::default());
             if !items.is_empty() {
                 items.iter().try_for_each(|(key, json)| assembler.apply_item(key, json))?;
                 return Ok(Some(PastView {
                     view: Arc::new(assembler.to_view()?),
                     oldest,
-                    is_newest: is_last && place == 0,
+                    is_newest: is_last && place + 1 == self.0.len(),
                 }));
             }
         }

@@ -47,7 +47,7 @@ fn the_bound_holds_over_restarts_and_what_is_left_is_found_by_time_and_by_news()
 #[test]
 fn a_crash_a_clock_set_back_and_a_deleted_folder_cost_only_what_they_touch() {
     let dir = tempfile::tempdir().unwrap();
-    record(dir.path(), 1 << 20, [100, 101, 900, 102, 103, 104]);
+    record(dir.path(), 1 << 20, [100, 101, 900, 5, 4, 3, 900, 102, 103, 104]);
     assert_eq!([101_500, u64::MAX].map(|at| find_second(dir.path(), at, HistoryStep::At)), [101, 104]);
     let (.., last) = list_segments(dir.path()).unwrap().pop().unwrap();
     let whole = fs::read(&last).unwrap();

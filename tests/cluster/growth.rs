@@ -70,3 +70,10 @@ fn a_leader_whose_process_is_gone_is_replaced_without_waiting_for_its_silence() 
     let report = bench(&["failover", "--profile", "wan", "--rounds", "3"]);
     assert!(report["p50_ms"].as_f64().unwrap() < 2_000.0, "{report}");
 }
+
+#[test]
+fn history_and_cockpit_are_measured_over_a_model_cluster() {
+    let report = bench(&["history", "--nodes", "3", "--instances", "5", "--time", "15m"]);
+    assert!(report["kept_hours"] == 0.25 && report["bytes"].as_u64().unwrap() < 200_000, "{report}");
+    assert_eq!(bench(&["cockpit", "--nodes", "3", "--time", "0s"])["frames"].as_array().unwrap().len(), 4);
+}

@@ -3,6 +3,7 @@
 
 mod access;
 mod accounts;
+mod backups;
 mod bmc;
 mod container;
 mod cut_off;
@@ -27,12 +28,14 @@ mod joins;
 mod leadership;
 mod logs;
 mod losses;
+mod moves;
 mod net;
 mod packages;
 #[path = "../common/parts.rs"]
 mod parts;
 mod puts;
 mod rig;
+mod rollouts;
 mod secret_change;
 mod segments;
 mod services;

@@ -148,7 +148,7 @@ fn drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal() {
     std::fs::create_dir_all(&config).unwrap();
     std::fs::write(config.join("cockpit.toml"), "[keys]\nleave = []\npalette = []\nhelp = []\n").unwrap();
     let count_acts = || demo.run(&["events", "-o", "json"]).matches("cockpit@").count();
-    let letters = "1123456789jjkgGhLwplmmdeSRrsaXDFAxoOUfnK!/YzWMTQ é{#\r\r\t\x7f\x13\x01\x1a\x0c"
+    let letters = "1123456789jjkgGhLwplmmdeSRrsaXDFAxoOUfnK!/YzzzzWMTQPZCB]v é{#\r\r\t\x7f\x13\x01\x1a\x0c"
         .chars()
         .map(String::from);
     let sequences = [
@@ -188,4 +188,24 @@ fn drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal() {
     let mut screen = demo.attach(&[], &[]);
     screen.press("2c");
     screen.until("an act would have been counted", SOON, |_| count_acts() == 1);
+}
+
+#[test]
+fn the_past_is_gone_through_by_keys_at_the_cluster_and_in_a_bundle() {
+    let demo = HeadlessDemo::start();
+    let file = demo.home.path().join("bundle").to_str().unwrap().to_owned();
+    let mut live = demo.attach(&[], &[]);
+    live.press("{");
+    live.shows("this is the first that n1 has recorded");
+    live.press("}v");
+    live.shows("on n2");
+    live.press("z");
+    live.until("the present is back", SOON, |text| text.contains("on n1") && !text.contains("PAST"));
+    demo.run(&["bundle", &file]);
+    let mut replay = Screen::of(&["--replay", &file, "--seen-by", "n3"], demo.home.path());
+    replay.shows("PAST");
+    replay.press("{");
+    replay.shows("this is the first that n3 has recorded");
+    replay.press("q");
+    assert_eq!(replay.ended(SOON), 0);
 }

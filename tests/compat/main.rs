@@ -20,6 +20,7 @@ mod released;
 #[path = "../cluster/rig.rs"]
 #[expect(dead_code, reason = "the tests of clusters use the rest")]
 mod rig;
+mod rollouts;
 mod upgrade;
 #[path = "../common/wait.rs"]
 mod wait;

@@ -3,5 +3,6 @@
 mod cuts;
 mod ends;
 mod live;
+mod past;
 mod rig;
 mod scenarios;

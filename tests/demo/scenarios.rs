@@ -67,3 +67,19 @@ fn a_scenario_is_played_step_by_step_held_and_told() {
     assert!(failed.clone().any(|why| why.as_str().unwrap().contains("no node n9")), "{steps:?}");
     assert!(steps.iter().any(|told| told["scenario"]["see"] == "it is late"), "{steps:?}");
 }
+
+#[test]
+fn the_drill_for_a_lost_majority_ends_with_three_voters_and_all_services() {
+    let demo = Demo::with(&["--scenario", "lost-majority"]);
+    let await_status = |what: &str, holds: &dyn Fn(&Value) -> bool| {
+        until(what, SOON, || demo.ask(&["status", "--local"]).is_ok_and(|status| holds(&status)));
+    };
+    await_status("the quorum is lost", &|status| status["standing"]["quorum"] == false);
+    await_status("one node goes on", &|status| {
+        status["standing"]["voters"] == 1 && status["cluster"]["recovery"]["open"] == true
+    });
+    await_status("all are back", &|status| {
+        status["standing"]["voters_heard"] == 3
+            && status["services"].as_array().unwrap().iter().all(|it| it["verdict"]["word"] == "healthy")
+    });
+}

@@ -360,7 +360,7 @@ impl App {
             self.connection,
             ClusterConnection::Attached { .. } | ClusterConnection::Connecting { .. }
         );
-        view.standing.quorum && line && self.data_age_ms(view) < STALE_DATA_MS
+        view.standing.quorum && (line || self.past.is_some()) && self.data_age_ms(view) < STALE_DATA_MS
     }
 
     /// The panes of the screen, in the order of the tab key.

@@ -147,7 +147,7 @@ fn headline_lines(canvas: &Canvas<'_>, app: &App, view: &ClusterView, area: Rect
             Some(format!("LOST {from}, asking {to}; what you see is {age} old"))
         }
     };
-    if let Some(text) = broken {
+    if let Some(text) = broken.filter(|_| app.past.is_none()) {
         let text =
             format::fit_width(&format!(" {} {text}", canvas.glyphs().critical), width, canvas.glyphs().cut);
         out.push(Line::styled(text, canvas.style_for(TextRole::Alert)));

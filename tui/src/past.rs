@@ -7,7 +7,7 @@ use quorate_core::ids::NodeId;
 use quorate_core::units::WallMs;
 use quorate_core::view::{HistoryStep, PastView, Severity};
 
-use crate::app::App;
+use crate::app::{App, Location, ScreenId};
 use crate::commands::UiCommand;
 use crate::format;
 use crate::msg::CockpitRequest;
@@ -37,6 +37,11 @@ impl App {
         if self.past.is_none() {
             self.held_view = self.held_view.take().or_else(|| self.view.clone());
             (self.frozen, self.outlook, self.queries.last_lines) = (true, Arc::default(), Default::default());
+            // Output is not recorded, and an open log goes on with the present.
+            self.history.retain(|place| place.screen != ScreenId::Logs);
+            if self.location.screen == ScreenId::Logs {
+                self.location = Location::new(ScreenId::Overview);
+            }
             self.queries.outlook_error = Some("it is not recorded".to_owned());
         }
         self.past.get_or_insert(PastPosition { at, asked_node, oldest: None, steps: VecDeque::new() })
@@ -110,8 +115,10 @@ impl App {
         let is_at_end =
             found.is_newest && matches!(step, UiCommand::PastForward | UiCommand::PastJumpForward);
         let is_exact = is_at_end || matches!(step, UiCommand::PastBack | UiCommand::PastForward);
-        past.at = if is_exact { recorded } else { past.at.max(recorded) };
-        let notice = match past.at.0 - recorded.0 {
+        if step != UiCommand::PastNextNode {
+            past.at = if is_exact { recorded } else { past.at.max(recorded) };
+        }
+        let notice = match past.at.0.saturating_sub(recorded.0) {
             _ if is_at_end => Some(format!("this is the last that {node} has recorded")),
             gap if gap > MAX_GAP_MS => {
                 Some(format!("{node} recorded nothing for at least {} after this", format::time_span(gap)))

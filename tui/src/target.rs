@@ -60,7 +60,8 @@ impl App {
     /// Why this cockpit may not do it at all.
     pub(crate) fn explain_denial(&self, cmd: UiCommand) -> Option<String> {
         let needed = cmd.required_act().required_role();
-        let needs_present = needed > Role::Viewer || matches!(cmd, UiCommand::WhatIf | UiCommand::ShowLogs);
+        let needs_present =
+            needed > Role::Viewer || matches!(cmd, UiCommand::WhatIf | UiCommand::ShowLogs | UiCommand::Logs);
         if self.past.is_some() && needs_present {
             return Some("this is the past".to_owned());
         }

@@ -70,9 +70,10 @@ pub(crate) fn list_offers(app: &App, typed: &str) -> Vec<Offer> {
     let known =
         || ALL.iter().filter(|entry| entry.is_available_in(context) && entry.cmd != UiCommand::Palette);
     // The line that a dialog shows for the shell works here too.
-    let mut words = typed
+    let line = typed.replace("rollout undo", "undo-rollout");
+    let mut words = line
         .split_whitespace()
-        .skip_while(|word| *word == "quorate")
+        .skip_while(|word| ["quorate", "rollout"].contains(word))
         .filter(|word| !["to", "--to"].contains(word));
     let verb = words.next().unwrap_or_default().to_lowercase();
     let arguments: Vec<&str> = words.collect();

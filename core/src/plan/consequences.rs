@@ -43,8 +43,13 @@ pub fn list_changed_slots(now: &State, without: &State, with: &State) -> Vec<Slo
 }
 
 /// Short enough to be typed. It guards against change, not against forgery.
-pub(super) fn digest_changes(changes: &[SlotChange]) -> String {
-    format!("{:012x}", xxhash_rust::xxh3::xxh3_64(&codec::encode(&changes)) >> 16)
+pub(super) fn digest_changes(commands: &[Command], changes: &[SlotChange]) -> String {
+    // Reasons are typed after the plan was seen.
+    let commands: Vec<_> = commands
+        .iter()
+        .filter(|it| !matches!(it, Command::Fence { .. } | Command::AttestDead { .. }))
+        .collect();
+    format!("{:012x}", xxhash_rust::xxh3::xxh3_64(&codec::encode(&(commands, changes))) >> 16)
 }
 
 /// The longest that nodes may take for what one plan asks of them, and to report it. Copying state has no such limit.

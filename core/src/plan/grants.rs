@@ -148,7 +148,15 @@ fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRec
         has_kept_data: earlier.as_ref().is_some_and(|data| data.folder.is_some()),
         ..PlacementRequest::anywhere(slot, &service.spec)
     };
-    match choose_node(ctx, &request) {
+    // Instances that are replaced side by side stay where they are, so that it does not matter which is quicker.
+    let is_parallel = service.spec.update.is_some_and(|policy| policy.parallel > 1)
+        && ctx.state.running_rollout(&slot.service).is_some();
+    let in_place =
+        request.previous_node.filter(|node| is_parallel && !ctx.is_avoided(slot, node)).and_then(|node| {
+            choose_node(ctx, &PlacementRequest { required_node: Some(node), ..request }).ok()?;
+            Some(PlacementChoice { node: node.clone(), because: format!("{node} ran it before") })
+        });
+    match in_place.map_or_else(|| choose_node(ctx, &request), Ok) {
         Ok(PlacementChoice { node, because }) => {
             let left = request.previous_node.filter(|left| **left != node && request.keeps_data());
             let because = match (left, earlier.and_then(|data| data.folder)) {

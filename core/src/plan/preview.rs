@@ -103,7 +103,7 @@ pub fn preview_commands(
     preview.worst_case = (!then.cut_short && !preview.actions.is_empty()).then_some(then.worst_case);
     if let (Some(without), Some(with)) = (&anyway.end, &then.end) {
         preview.slots = list_changed_slots(state, without, with);
-        preview.digest = digest_changes(&preview.slots);
+        preview.digest = digest_changes(commands, &preview.slots);
         let is_known = options.checks_losses && !then.cut_short;
         preview.tolerance =
             is_known.then(|| describe_tolerance_change(state, without, with, observed, verdicts)).flatten();

@@ -62,8 +62,12 @@ pub(super) fn drive_rollouts(ctx: &mut PlanContext<'_>) {
         if service.spec.update.is_none() || progress.previous.is_none() {
             policy.healthy_for = Millis(0);
         }
-        let head =
-            progress.first_of_group.map(|first| *heads_of_groups.entry(first).or_insert(&record.service));
+        // Of several instances, one always stays.
+        policy.parallel = policy.parallel.min(service.wanted_count().saturating_sub(1)).max(1);
+        let head = progress
+            .first_of_group
+            .filter(|_| progress.stage != RolloutStage::Done)
+            .map(|first| *heads_of_groups.entry(first).or_insert(&record.service));
         let ahead = head.filter(|head| **head != record.service);
         drive_rollout(ctx, &RunningRollout { id, operation, record, service, progress, policy }, ahead);
     }
@@ -88,7 +92,10 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, ahead: Opti
         return ctx.advance_operation(id, operation, OperationStep::Watch(found));
     }
     let (old, unproven) = (outdated_claims(ctx, it), list_unproven(ctx, it));
-    if old.is_empty() {
+    if unproven.is_empty() && is_through_where_it_can_be(ctx, it, &old) {
+        return ctx.advance_operation(id, operation, OperationStep::Promote);
+    }
+    if old.is_empty() && progress.stage >= RolloutStage::Replacing && !progress.is_paused {
         if report_unhealthy_slots(ctx, id, record, service) {
             return;
         }
@@ -128,6 +135,24 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, ahead: Opti
     }
 }
 
+/// Is all that is left on lost nodes, or new and without room? That may last for days, in which the version is not to be
+/// taken back for other causes, nor its group kept waiting.
+fn is_through_where_it_can_be(
+    ctx: &PlanContext<'_>,
+    it: &RunningRollout<'_>,
+    old: &[(&SlotId, &Claim)],
+) -> bool {
+    let slots = || ctx.slots_of(&it.record.service).filter(|(slot, _)| ctx.is_wanted(slot));
+    let empty = || slots().filter(|(_, record)| record.claims.is_empty());
+    it.progress.stage == RolloutStage::Replacing
+        && it.progress.previous.is_some()
+        && !it.progress.is_paused
+        && old.iter().all(|(_, claim)| ctx.is_lost(&claim.node))
+        && (!old.is_empty() || empty().next().is_some())
+        && empty().all(|(_, record)| record.last_ended.is_none())
+        && slots().any(|(slot, record)| record.claims.iter().any(|claim| ctx.is_healthy(slot, claim)))
+}
+
 /// A slot that has yet to show that the new version lives; if it is healthy, with the time for which it has to stay so.
 type UnprovenSlot = (SlotId, Option<Millis>);
 
@@ -143,6 +168,9 @@ fn drive_canaries(
     let is_canary = |slot: &SlotId| it.progress.canaries.contains(&slot.ordinal) || has_new(slot);
     let canaries: Vec<SlotId> = wanted_slots(name, it.service).filter(is_canary).collect();
     let missing = (it.policy.canary.min(it.service.wanted_count()) as usize).saturating_sub(canaries.len());
+    if missing > 0 && old.is_empty() {
+        report_unhealthy_slots(ctx, it.id, it.record, it.service);
+    }
     if missing > 0 {
         return replace_claims(ctx, it, old, unproven, missing);
     }
@@ -175,6 +203,12 @@ fn replace_claims(
     mut unproven: Vec<UnprovenSlot>,
     most: usize,
 ) {
+    // Where a successor starts must not depend on which stop is quicker, or no preview could foretell it.
+    if let Some((slot, claim)) =
+        old.iter().find(|(slot, claim)| !ctx.is_wanted(slot) && !ctx.is_lost(&claim.node))
+    {
+        return replace_claim(ctx, it, slot, claim);
+    }
     let limit = (it.policy.parallel as usize).min(unproven.len().saturating_add(most));
     for (slot, claim) in old {
         if unproven.len() >= limit {

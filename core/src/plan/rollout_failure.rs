@@ -9,13 +9,21 @@ use crate::plan::context::PlanContext;
 use crate::plan::grants::wanted_slots;
 use crate::plan::placement::{PlacementRequest, choose_node};
 use crate::plan_report::{Refusal, WaitCause};
-use crate::spec::{OnFailure, RestartWhen, ServiceSpec};
+use crate::spec::{OnFailure, RestartWhen, ServiceSpec, UpdatePolicy};
 use crate::state::{Claim, OperationKind, RolloutRecord, RolloutStage, ServiceRecord, slot_range};
 
 /// So many ends in a row, and a version counts as one that does not live.
 const MAX_ENDS: u32 = 3;
 /// The same for a service with an `update:` section.
 const MAX_ENDS_WITH_POLICY: u32 = 2;
+
+/// The `update:` section by which a new version is judged. The way back and a restart are given up less soon.
+fn strict_policy(ctx: &PlanContext<'_>, service: &ServiceRecord) -> Option<UpdatePolicy> {
+    service
+        .spec
+        .update
+        .filter(|_| ctx.state.rollouts.get(&service.spec.name).is_some_and(|it| it.previous.is_some()))
+}
 
 /// What the service goes back to by itself, if it does. Work that ends is not run again in an old version unless its own
 /// file asks for that.
@@ -106,10 +114,19 @@ pub(super) fn explain_dead_version(
         }
         let new = |claim: &&Claim| claim.version == rollout.version && claim.stop.is_none();
         ctx.slot_claims(&slot).iter().filter(new).find_map(|claim| {
-            if ctx.is_lost(&claim.node) || ctx.is_healthy(&slot, claim) {
-                return None;
+            let instance = ctx.reported_instance(&slot, claim).filter(|_| !ctx.is_lost(&claim.node))?;
+            if ctx.is_healthy(&slot, claim) {
+                // One that ends now and then would be watched anew for ever.
+                let end = instance.last_exit.as_ref().filter(|end| !end.was_ended_by_host())?;
+                let is_unstable =
+                    strict_policy(ctx, service).is_some() && instance.restarts >= MAX_ENDS_WITH_POLICY;
+                return is_unstable.then(|| {
+                    format!(
+                        "{slot} was started {} more times on {}; last it {end}",
+                        instance.restarts, claim.node
+                    )
+                });
             }
-            let instance = ctx.reported_instance(&slot, claim)?;
             let lives_elsewhere = is_healthy_beside(ctx, rollout, claim);
             let why = explain_dead_instance(ctx, &slot, service, claim, instance, lives_elsewhere)?;
             // Then the node may be to blame: another one tries first.
@@ -144,7 +161,7 @@ fn explain_dead_instance(
     if instance.phase == InstancePhase::Running && instance.health == Health::Unhealthy && !lives_elsewhere {
         return Some(format!("fails its health check ({})", instance.last_probe()));
     }
-    if let Some(policy) = service.spec.update {
+    if let Some(policy) = strict_policy(ctx, service) {
         let is_starting = instance.phase == InstancePhase::Starting
             || (instance.phase == InstancePhase::Running && instance.health == Health::Starting);
         if is_starting && instance.phase_age > policy.deadline {
@@ -173,7 +190,7 @@ fn explain_dead_instance(
         Some(_) => ended.count_failures(known, claim, spec),
         None => ended.run.saturating_add(1),
     };
-    (in_a_row >= if service.spec.update.is_some() { MAX_ENDS_WITH_POLICY } else { MAX_ENDS })
+    (in_a_row >= if strict_policy(ctx, service).is_some() { MAX_ENDS_WITH_POLICY } else { MAX_ENDS })
         .then(|| format!("{}, {in_a_row} times in a row,", ended.end))
 }
 

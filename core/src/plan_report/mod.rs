@@ -48,7 +48,7 @@ pub struct Preview {
     pub rejected: Option<Rejection>,
     /// The instances that start, stop or move in the end, and would not otherwise.
     pub slots: Vec<SlotChange>,
-    /// Equal for equal `slots`: a write can be bound to it.
+    /// Equal for equal commands and `slots`: a write can be bound to it.
     pub digest: String,
     /// The time until all actions are done if every stop and start takes as long as it may, without copying state.
     pub worst_case: Option<crate::units::Millis>,

@@ -51,7 +51,7 @@ impl SimOperator {
         services: Vec<Arc<ServiceSpec>>,
         busy: bool,
         upgrade: Option<SimRandom>,
-        seed: u64,
+        rollout_random: Option<SimRandom>,
     ) -> Self {
         Self {
             services,
@@ -60,7 +60,7 @@ impl SimOperator {
             keeps_asking: busy,
             lifting_restrictions: false,
             upgrade_random: upgrade,
-            rollout_random: rollouts::draw_stream(seed),
+            rollout_random,
         }
     }
 

@@ -87,7 +87,8 @@ impl SimWorld {
                 scene.services,
                 options.script.is_none() && options.operators,
                 scene.upgrade.random,
-                seed,
+                // Some planted bugs show in few worlds, which their tests name.
+                super::rollouts::draw_stream(seed).filter(|_| options.planted_bugs == Default::default()),
             ),
             upgrade_steps: scene.upgrade.steps,
             hosts: scene.hosts,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{OperationKind, Rejection, ServiceRecord, State};
+use super::{OperationKind, Rejection, ServiceRecord, State, slot_range};
 use crate::command::WatchedInstance;
 use crate::group::GroupRules;
 use crate::ids::{OperationId, Revision, ServiceName, SlotId, Version};
@@ -98,8 +98,21 @@ impl State {
         Some(Cow::Owned(ServiceRecord { version, spec: Arc::new(spec), ..service.clone() }))
     }
 
+    /// The version that an unfinished rollout replaces. Of one from before level 6, the oldest that still runs.
+    pub(super) fn last_good_version(&self, name: &ServiceName) -> Option<Version> {
+        match self.rollouts.get(name) {
+            Some(progress) => progress.previous.filter(|_| progress.stage != RolloutStage::Done),
+            None => self
+                .slots
+                .range(slot_range(name))
+                .flat_map(|(_, slot)| &slot.claims)
+                .map(|claim| claim.version)
+                .min(),
+        }
+    }
+
     /// What a rollback deploys. Without a version: the last good one while a rollout is unfinished, else the newest one
-    /// that differs and was not itself taken back.
+    /// that differs. After a rollback that would be the bad one, so then a version has to be named.
     pub fn spec_for_rollback(
         &self,
         name: &ServiceName,
@@ -109,23 +122,25 @@ impl State {
             .services
             .get(name)
             .ok_or_else(|| Rejection::NotFound { what: "service".to_owned(), name: name.to_string() })?;
-        let unfinished = self.rollouts.get(name).filter(|progress| progress.stage != RolloutStage::Done);
         let is_other = |spec: &ServiceSpec| service.spec.rolled_back_to(spec) != *service.spec;
-        let last_good = unfinished
-            .and_then(|progress| progress.previous)
-            .filter(|version| is_other(service.spec_of(*version)));
-        let was_taken_back = |spec: &ServiceSpec| {
-            let mut steps = service.versions.windows(2).filter(|step| step[0].cause == ROLLBACK_CAUSE);
-            steps.any(|step| spec.rolled_back_to(&step[1].spec) == *spec)
-        };
-        let found = service.versions.iter().find(|known| match to.or(last_good) {
+        let is_rolled_back = service
+            .versions
+            .iter()
+            .take_while(|known| !is_other(&known.spec))
+            .any(|known| known.cause == ROLLBACK_CAUSE);
+        let wanted =
+            to.or(self.last_good_version(name).filter(|version| is_other(service.spec_of(*version))));
+        let found = service.versions.iter().find(|known| match wanted {
             Some(version) => known.version == version,
-            None => is_other(&known.spec) && !was_taken_back(&known.spec),
+            None => !is_rolled_back && is_other(&known.spec),
         });
         found.map(|known| Arc::new(service.spec.rolled_back_to(&known.spec))).ok_or_else(|| {
             Rejection::Refused {
                 because: match to {
                     Some(version) => format!("version {version} of {name} is not remembered"),
+                    None if is_rolled_back => {
+                        format!("{name} was rolled back already, so a version has to be named by --to")
+                    }
                     None => format!("{name} has no earlier version to go back to"),
                 },
                 remedy: format!("see `quorate versions {name}`"),

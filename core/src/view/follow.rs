@@ -285,7 +285,7 @@ fn service_state(service: &ServiceView, copies: &[&InstanceView]) -> ServiceStat
         0 if service.spec.update.is_some()
             && service.rollout.as_ref().is_some_and(|it| it.operation.is_some()) =>
         {
-            Some(format!("{name}: version {} has to stay healthy", service.version))
+            Some(format!("{name}: {}", service.verdict.sentence))
         }
         0 => None,
         left => Some(format!("{name}: {} still to end", format_count(left, "instance", "instances"))),

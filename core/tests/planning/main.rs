@@ -16,5 +16,7 @@ mod preemption;
 mod previews;
 mod random;
 mod recovery;
+mod rollouts;
+mod what_if;
 mod workloads;
 mod world;

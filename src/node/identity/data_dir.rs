@@ -257,8 +257,16 @@ pub fn set_membership_aside(root: &Path) -> anyhow::Result<PathBuf> {
     let kept = root.join(format!("left-{}", identity.cluster));
     make_folder(&kept, OWNER_ONLY).with_context(|| format!("cannot make {}", kept.display()))?;
     // The identity last: until it is gone, the directory is the old node's.
-    let others =
-        ["raft", "raft_timing", "lease_epoch", "audit.jsonl", "audit.jsonl.1", CA_FILE, OTHER_SECRET];
+    let others = [
+        "raft",
+        "raft_timing",
+        "lease_epoch",
+        "audit.jsonl",
+        "audit.jsonl.1",
+        crate::history::FOLDER,
+        CA_FILE,
+        OTHER_SECRET,
+    ];
     for name in others.into_iter().chain(["secret", "identity"]) {
         match fs::rename(root.join(name), kept.join(name)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use quorate_core::backup::{BackupStatus, SavedBackup};
 use quorate_core::command::{Actor, Command, Proposal};
 use quorate_core::config::BackupConfig;
@@ -41,11 +41,12 @@ pub(in crate::node) async fn save_backups(context: Arc<NodeContext>) {
         config.zip(read_recorded()).map(|(config, last)| BackupStatus { every: config.every, ..last });
     // Whoever restarts a node after a failure has probably mended its file.
     let mut is_retry_due = status.as_ref().is_some_and(|last| last.error.is_some());
+    let mut unshipped = None;
     while !*context.stopping.borrow() && (config.is_some() || read_recorded().is_some()) {
         let tried_at = wall_now();
         let is_due = status.as_ref().is_none_or(|last| last.time_until_due(tried_at) == Millis(0));
         if let Some(config) = config.filter(|_| std::mem::take(&mut is_retry_due) || is_due) {
-            let saved = save_backup(&context, config, tried_at).await;
+            let saved = save_backup(&context, config, tried_at, &mut unshipped).await;
             let error =
                 saved.as_ref().err().map(|error| format!("{error:#}").chars().take(250).collect::<String>());
             match &saved {
@@ -71,18 +72,24 @@ pub(in crate::node) async fn save_backups(context: Arc<NodeContext>) {
     }
 }
 
+/// Older backups make room only for one that has passed its trial and its command. One whose command failed is
+/// `unshipped`, and gives way to the next attempt.
 async fn save_backup(
     context: &Arc<NodeContext>,
     config: &BackupConfig,
     at: WallMs,
+    unshipped: &mut Option<PathBuf>,
 ) -> anyhow::Result<SavedBackup> {
     let state =
         proposals::read_linearizable(context, CLUSTER_TIMEOUT).await.map_err(|error| anyhow!("{error}"))?;
     let (revision, node, scratch) =
-        (state.revision, context.node_id().clone(), context.options.data_dir.join("backup"));
+        (state.revision, context.node_id().clone(), context.options.data_dir.join(".backup-scratch"));
     let (folder, keep) =
         (config.dir.as_ref().map_or_else(|| scratch.clone(), PathBuf::from), config.keep as usize);
-    let path = spawn_blocking(move || write_backup(&state, &node, at, (&folder, &scratch), keep)).await??;
+    let path = spawn_blocking(move || write_backup(&state, &node, at, &folder, &scratch)).await??;
+    if let Some(earlier) = unshipped.replace(path.clone()).filter(|earlier| *earlier != path) {
+        drop(tokio::fs::remove_file(earlier).await);
+    }
     if let [program, arguments @ ..] = &config.command[..] {
         let call = ProgramCall {
             program: program.into(),
@@ -92,19 +99,25 @@ async fn save_backup(
             max_output_bytes: ProgramCall::MAX_MESSAGE_BYTES,
         };
         let ran = run_program(&call, COMMAND_TIMEOUT).await?;
-        ensure!(ran.status.success(), "{program} failed ({}): {}", ran.status, ran.describe_output());
+        if !ran.status.success() {
+            // What it says may hold credentials, and the error is shown to viewers.
+            tracing::error!("{program} says: {}", ran.describe_output());
+            bail!("{program} failed ({}); the node's log has its output", ran.status);
+        }
+    }
+    if let Some(newest) = unshipped.take() {
+        spawn_blocking(move || remove_surplus(&newest, keep)).await??;
     }
     let shown = if config.dir.is_some() { path.as_os_str() } else { path.file_name().unwrap_or_default() };
     Ok(SavedBackup { at, revision, file: shown.display().to_string() })
 }
 
-/// Older backups make room only for one that has passed its trial.
 fn write_backup(
     state: &State,
     node: &NodeId,
     at: WallMs,
-    (folder, scratch): (&Path, &Path),
-    keep: usize,
+    folder: &Path,
+    scratch: &Path,
 ) -> anyhow::Result<PathBuf> {
     let _ = fs::remove_dir_all(scratch);
     make_folder(scratch, OWNER_ONLY).with_context(|| format!("cannot make {}", scratch.display()))?;
@@ -127,18 +140,26 @@ fn write_backup(
         let _ = (fs::remove_file(&path), fs::remove_file(path.with_added_extension("part")));
         return Err(error);
     }
+    Ok(path)
+}
+
+/// Only files of the same cluster and node count.
+fn remove_surplus(newest: &Path, keep: usize) -> anyhow::Result<()> {
+    let (folder, name) =
+        newest.parent().zip(newest.file_name().and_then(|name| name.to_str())).context("no file name")?;
+    let prefix = name.trim_end_matches(|c| c != '@');
     let is_own = |entry: &fs::DirEntry| {
-        entry.file_name().to_str().is_some_and(|name| name.starts_with(&prefix) && name.ends_with(ENDING))
+        entry.file_name().to_str().is_some_and(|name| name.starts_with(prefix) && name.ends_with(ENDING))
     };
     let mut older: Vec<PathBuf> = fs::read_dir(folder)?
         .flatten()
         .filter(is_own)
         .map(|entry| entry.path())
-        .filter(|other| *other != path)
+        .filter(|other| other != newest)
         .collect();
     older.sort();
     for surplus in older.iter().rev().skip(keep - 1) {
         fs::remove_file(surplus).with_context(|| format!("cannot remove {}", surplus.display()))?;
     }
-    Ok(path)
+    Ok(())
 }

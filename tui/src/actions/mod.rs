@@ -5,7 +5,7 @@ mod nodes;
 mod services;
 mod versions;
 
-use quorate_core::command::Command;
+use quorate_core::command::{Command, RolloutAction};
 use quorate_core::ids::{NodeId, ServiceName};
 use quorate_core::view::{ClusterView, Countdown, OperationKindView, Severity};
 
@@ -282,11 +282,19 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
         let kind = if from_editor { RequestKind::Deploy } else { RequestKind::Other };
         let id = app.register_request(kind, what.clone(), line);
         app.show_notice(Severity::Notice, format!("asked: {what}"));
+        // What a brake prevents changes with every step of what it stops, and it must work all the same.
+        let is_brake = matches!(
+            *command,
+            Command::CancelOperation { .. }
+                | Command::Uncordon { .. }
+                | Command::RollBack { .. }
+                | Command::SteerRollout { action: RolloutAction::Pause | RolloutAction::Undo, .. }
+        );
         outs.push(CockpitRequest::Submit {
             id,
             command,
             expected_revision: expected,
-            expected_plan: digest.clone(),
+            expected_plan: if is_brake { String::new() } else { digest.clone() },
         });
     }
     if let Some(table) = app.focused_table_mut() {

@@ -71,7 +71,6 @@ pub(crate) fn build_deploy_dialog(
         .with_section("WILL BE DONE", what)
         .with_section("CHANGES", editor::describe_changes(&known, Some(&view)))
         .with_section("UNDO", vec![(undo, TextRole::Base)]);
-    dialog.plan = plan.cloned();
     // The commands are bound to the revision of the preview: if State has changed since, they are refused.
     let planned = plan.and_then(|plan| plan.as_ref().ok()).map(|preview| preview.revision);
     dialog.expected_revision = Some(planned.unwrap_or(view.revision));

@@ -9,6 +9,7 @@ mod hints;
 mod home;
 #[path = "../keys/mod.rs"]
 mod keys;
+mod past;
 mod steering;
 
 use keys::Keys;

@@ -253,8 +253,7 @@ fn a_spec_is_validated_while_it_is_typed_planned_after_a_pause_and_deployed_afte
     assert!(cockpit.outs.is_empty());
     cockpit.press("y");
     match &cockpit.outs[..] {
-        [CockpitRequest::Submit { id, command, expected_revision: expected, expected_plan }] => {
-            assert_eq!(expected_plan, "5eed");
+        [CockpitRequest::Submit { id, command, expected_revision: expected, .. }] => {
             let Command::Deploy { spec } = &**command else { panic!("{command:?}") };
             assert_eq!((spec.name.as_str(), *expected), ("hello", Some(Revision(901))));
             let id = *id;

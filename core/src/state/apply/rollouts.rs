@@ -9,7 +9,9 @@ use crate::ids::{OperationId, ServiceName, SlotId, Token, Version};
 use crate::level::FeatureLevel;
 use crate::spec::ServiceSpec;
 use crate::state::rollouts::ROLLBACK_CAUSE;
-use crate::state::{OperationKind, OperationResult, Reply, RolloutProgress, RolloutStage, ServiceRecord};
+use crate::state::{
+    OperationKind, OperationResult, Reply, RolloutProgress, RolloutStage, ServiceRecord, slot_range,
+};
 
 impl EntryApplier<'_> {
     pub(super) fn has_rollout_stages(&self) -> bool {
@@ -20,13 +22,12 @@ impl EntryApplier<'_> {
     pub(super) fn reset_progress(&mut self, new: &ServiceRecord, cause: &str) {
         let name = &new.spec.name;
         let Some(old) = self.state.services.get(name).filter(|_| self.has_rollout_stages()) else { return };
-        let unfinished =
-            self.state.rollouts.get(name).filter(|progress| progress.stage != RolloutStage::Done);
-        let previous = unfinished.and_then(|progress| progress.previous).unwrap_or(old.version);
+        let previous = self.state.last_good_version(name).unwrap_or(old.version);
+        let is_running = self.state.slots.range(slot_range(name)).any(|(_, slot)| !slot.claims.is_empty());
         // A restart, or the last good version again, has nothing to prove and nothing to go back to.
         let is_new = cause != ROLLBACK_CAUSE && !old.spec_of(previous).has_same_instance_spec(&new.spec);
         let stage = match self.state.group_rules(&new.spec) {
-            _ if !is_new => RolloutStage::Replacing,
+            _ if !is_new || !is_running => RolloutStage::Replacing,
             Some(rules) if !rules.is_open_at(self.at) => RolloutStage::Scheduled,
             Some(_) | None => first_working_stage(&new.spec),
         };
@@ -34,6 +35,22 @@ impl EntryApplier<'_> {
         let progress =
             RolloutProgress { stage, previous: is_new.then_some(previous), ..RolloutProgress::default() };
         self.state.rollouts.insert(name.clone(), progress);
+    }
+
+    /// Does the newest version still wait to be let onto all instances?
+    pub(super) fn is_unpromoted(&self, name: &ServiceName) -> bool {
+        self.state
+            .rollouts
+            .get(name)
+            .is_some_and(|progress| progress.stage < RolloutStage::Replacing || progress.is_paused)
+    }
+
+    /// Where a file mends a service before it in the group, a rollout that has not begun queues up behind the new one.
+    pub(super) fn queue_again(&mut self, name: &ServiceName) -> Option<Reply> {
+        self.state.rollouts.get(name).filter(|progress| progress.stage < RolloutStage::Canary)?;
+        self.state.rollouts.update(name, |progress| progress.first_of_group = None);
+        self.end_rollouts(name, &OperationResult::Released("its group was deployed again".to_owned()));
+        self.begin_rollout(name, self.state.services.get(name)?.version).ok()
     }
 
     /// The rollouts that one file begins in a group go one after the other, and go back together.
@@ -147,6 +164,7 @@ impl EntryApplier<'_> {
                     RolloutStage::Scheduled | RolloutStage::Queued => {
                         first_working_stage(&self.require_service(name)?.spec)
                     }
+                    RolloutStage::Replacing if self.operator.is_none() => RolloutStage::Done,
                     later => later.max(RolloutStage::Replacing),
                 };
             }

@@ -43,10 +43,17 @@ impl EntryApplier<'_> {
     /// Deploys all of them or, if one is refused, none.
     pub(super) fn deploy_services(&mut self, specs: &[Arc<ServiceSpec>]) -> CommandResult {
         let (before, events) = (self.state.clone(), self.events.len());
-        let mut replies = Vec::with_capacity(specs.len());
+        let (mut replies, mut rolling_groups) = (Vec::with_capacity(specs.len()), Vec::new());
         for spec in specs {
             match self.deploy_service(spec) {
-                Ok(reply) => replies.push(reply),
+                Ok(reply @ Reply::Began(_)) => {
+                    rolling_groups.extend(&spec.group);
+                    replies.push(reply);
+                }
+                Ok(reply) => {
+                    let is_behind = spec.group.as_ref().is_some_and(|group| rolling_groups.contains(&group));
+                    replies.push(is_behind.then(|| self.queue_again(&spec.name)).flatten().unwrap_or(reply));
+                }
                 Err(rejection) => {
                     *self.state = before;
                     self.events.truncate(events);
@@ -120,6 +127,16 @@ impl EntryApplier<'_> {
     /// Restarting a stopped service starts it.
     pub(super) fn restart_service(&mut self, name: &ServiceName) -> CommandResult {
         let mut record = self.require_live_service(name)?;
+        if self.is_unpromoted(name) && (record.stopped || self.state.running_rollout(name).is_some()) {
+            let because = format!(
+                "a restart would start version {} of {name}, whose rollout is not through",
+                record.version
+            );
+            return Err(refused(
+                because,
+                format!("let it finish, or go back first: quorate rollout undo {name}"),
+            ));
+        }
         record.stopped = false;
         record.version = Version(record.version.0 + 1);
         self.store_deployment(record, "restart")
@@ -182,7 +199,7 @@ impl EntryApplier<'_> {
         let older = |slot: &SlotRecord| slot.claims.iter().filter(|claim| claim.version != version).count();
         let total: usize =
             slots_of(self.state, name).iter().filter_map(|slot| self.state.slots.get(slot)).map(older).sum();
-        if total == 0 {
+        if total == 0 && !self.is_unpromoted(name) {
             self.note_rollout_end(name, true);
             return Ok(Reply::Accepted);
         }

@@ -1,0 +1,114 @@
+//! The recorded history of a model cluster whose loads move all the time and whose services are scaled now and then: what
+//! recording takes, how large it gets, and how long a jump takes.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use clap::Args;
+use quorate_core::command::Command;
+use quorate_core::units::{BootMs, Millis, WallMs};
+use quorate_core::view::{ClusterView, HistoryStep, PastView, ViewBuilder};
+use serde::Serialize;
+
+use super::model_cluster::{ModelCluster, age_report, node_name, report_of};
+use super::report::percentiles;
+use super::scale::{settle_cluster, to_ms, view_of};
+use crate::history::{HistoryWriter, NodeHistory};
+
+const VIEW_INTERVAL_MS: u64 = 30_000;
+const VIEWS_PER_CHANGE: u64 = 10;
+const JUMPS: u64 = 100;
+
+/// How large the cluster is, and how long its history.
+#[derive(Debug, Args)]
+pub struct BenchHistoryArgs {
+    /// Nodes
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    nodes: u16,
+    /// Instances on each
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=50))]
+    instances: u16,
+    /// The time that is recorded; it passes as fast as it can
+    #[arg(long, default_value = "24h", value_name = "TIME")]
+    time: Millis,
+    /// As history.max_mib in a node's file
+    #[arg(long, default_value_t = 256)]
+    max_mib: u16,
+}
+
+/// The measurements.
+#[derive(Debug, Serialize)]
+pub(super) struct HistoryReport {
+    /// Of one core, over the recorded time.
+    cpu_percent: f64,
+    bytes: u64,
+    kept_hours: f64,
+    /// The median and the 99th percentile.
+    jump_ms: [f64; 2],
+}
+
+impl HistoryReport {
+    pub(super) fn format_text(&self) -> String {
+        let Self { cpu_percent, bytes, kept_hours, jump_ms: [p50, p99] } = self;
+        format!(
+            "recording takes {cpu_percent:.3} % of a core; {kept_hours:.1} h are kept in {:.1} MiB\na jump: p50 {p50:.0} ms, p99 {p99:.0} ms\n",
+            *bytes as f64 / 1_048_576.0
+        )
+    }
+}
+
+pub(super) fn measure_history(args: &BenchHistoryArgs) -> anyhow::Result<HistoryReport> {
+    let folder = std::env::temp_dir().join(format!("quorate-bench-{:08x}", rand::random::<u32>()));
+    super::create_private_folder(&folder)?;
+    let report = measure_in_folder(args, &folder);
+    std::fs::remove_dir_all(&folder)?;
+    report
+}
+
+fn measure_in_folder(args: &BenchHistoryArgs, folder: &Path) -> anyhow::Result<HistoryReport> {
+    let mut cluster = ModelCluster::new(args.nodes.into())?;
+    cluster.report_all(None);
+    cluster.deploy(usize::from(args.nodes) * usize::from(args.instances))?;
+    let (mut writer, mut builder) =
+        (HistoryWriter::open(folder, u64::from(args.max_mib) << 20)?, ViewBuilder::default());
+    let (views, mut busy) = ((args.time.0 / VIEW_INTERVAL_MS).max(1), Duration::ZERO);
+    for number in 0..=views {
+        if number % VIEWS_PER_CHANGE == 0 {
+            let service = cluster.state.services.keys().next().context("no service")?.clone();
+            cluster.commit(vec![Command::Scale {
+                service,
+                replicas: 9 + (number / VIEWS_PER_CHANGE % 2) as u32,
+            }])?;
+            settle_cluster(&mut cluster)?;
+        }
+        for node in 0..args.nodes.into() {
+            cluster.receive_report(age_report(
+                &report_of(&cluster.state, &node_name(node)),
+                BootMs(number * (VIEW_INTERVAL_MS + 7)),
+            ));
+        }
+        let began = Instant::now();
+        let view = view_of(&cluster, &mut builder, writer.last_view());
+        writer.append_view(&ClusterView { at: WallMs(number * VIEW_INTERVAL_MS), ..view })?;
+        busy += began.elapsed();
+    }
+    let end = views * VIEW_INTERVAL_MS;
+    let (mut jumps, mut oldest) = (Vec::new(), 0);
+    for jump in 0..JUMPS {
+        let (at, began) = (WallMs(oldest + (end - oldest) * jump / JUMPS), Instant::now());
+        let found =
+            NodeHistory::open(folder)?.find_view(at, HistoryStep::At)?.context("nothing was recorded")?;
+        // As it goes from a node to the cockpit.
+        oldest = serde_json::from_slice::<PastView>(&serde_json::to_vec(&found)?)?.oldest.0;
+        jumps.push(to_ms(began.elapsed()));
+    }
+    Ok(HistoryReport {
+        cpu_percent: to_ms(busy) * 100.0 / end as f64,
+        bytes: std::fs::read_dir(folder)?
+            .map(|file| Ok(file?.metadata()?.len()))
+            .sum::<std::io::Result<u64>>()?,
+        kept_hours: (end - oldest) as f64 / 3_600_000.0,
+        jump_ms: percentiles(jumps),
+    })
+}

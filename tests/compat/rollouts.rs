@@ -1,0 +1,45 @@
+//! A cluster of the released program keeps its way with failed rollouts until somebody changes the setting.
+
+use std::path::Path;
+
+use crate::released::released;
+use crate::rig::{Cluster, QUORATE};
+use crate::wait::await_some;
+
+#[test]
+fn an_upgraded_cluster_holds_a_failed_rollout_until_it_is_told_to_roll_back() {
+    let Some(released) = released() else { return };
+    let mut cluster = Cluster::prepared(1).of(&released).form();
+    let file = |command: &str| {
+        format!("name: web\nreplicas: 2\nspec: {{command: [{command}]}}\nrestart: {{backoff: 300ms..9s}}")
+    };
+    cluster.deploy(0, &file("sleep, '1000'"));
+    cluster.running(0, "web", 2);
+    assert!(
+        !cluster.run(0, &["stop", "web", "--dry-run"]).status.success(),
+        "it knows no dry run, and must not do it"
+    );
+    cluster.stop(0);
+    cluster.go_on(0, Path::new(QUORATE));
+    let fail_rollout = || {
+        cluster.running(0, "web", 2);
+        let before = cluster.json(0, &["operations"]).unwrap()["items"].as_array().unwrap().len();
+        cluster.deploy(0, &file("/bin/false"));
+        await_some("the rollout ends", || {
+            let all = cluster.json(0, &["operations"])?;
+            all["items"][before]["result"].as_str().map(str::to_owned).ok_or_else(|| all.to_string())
+        })
+    };
+    assert!(fail_rollout().starts_with("failed"));
+    cluster.done(0, &["rollback", "web", "--wait"]);
+    assert_eq!(
+        cluster.json(0, &["status"]).unwrap()["cluster"]["level"],
+        3,
+        "the way back to the older release is open"
+    );
+    cluster.done(0, &["version", "--finish-upgrade"]);
+    assert!(fail_rollout().starts_with("failed"));
+    cluster.done(0, &["rollback", "web", "--wait"]);
+    cluster.done(0, &["settings", "set", "update.on_failure=roll_back"]);
+    assert!(fail_rollout().starts_with("rolled back"));
+}
