@@ -1,5 +1,6 @@
 //! One node, n1, with one service: what it does for each state of claim, instance and lease.
 
+mod conditions;
 mod last_copy;
 mod orders;
 mod replaced_disk;

@@ -1,12 +1,15 @@
 //! What the cluster decides, seen from outside: State made by `apply` alone, verdicts by `detect`, plans by
 //! `plan`, and a small world of nodes that obey them.
 
+mod checklist;
+mod comings_and_goings;
 mod detect;
 mod ended_runs;
 mod failover;
 mod fencing;
 mod large;
 mod leadership;
+mod leases;
 mod left_data;
 mod machines;
 mod membership;

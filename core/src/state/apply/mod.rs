@@ -1,15 +1,21 @@
 //! The only way State changes: one log entry of proposals, applied in order, with the same result on every node. Every
 //! command gets an answer, and a refused one changes nothing. There is no clock here and nothing observed.
 
+#[cfg(test)]
+mod claim_tests;
 mod claims;
 mod client_answers;
 mod cluster;
 mod groups;
+#[cfg(test)]
+mod inventory_tests;
 mod kv;
 #[cfg(test)]
 mod level_tests;
 pub mod limits;
 mod migration;
+#[cfg(test)]
+mod node_tests;
 mod nodes;
 mod operation_steps;
 mod operations;

@@ -1,0 +1,189 @@
+//! The checklist of evidence against a claim: when each of the five kinds holds, and what it says until then.
+
+use crate::world::{World, node, slot};
+use quorate_core::command::Command;
+use quorate_core::ids::{BootId, LeaseEpoch, MachineId, OperationId, Revision};
+use quorate_core::observation::{FenceOutcome, InstancePhase, Unavailable};
+use quorate_core::plan::evidence_checklist;
+use quorate_core::plan_report::EvidenceItem;
+use quorate_core::state::{Evidence, InventoryStatus, NodeProof, NodeRecord, NodeStanding};
+use quorate_core::units::Millis;
+
+/// n1 leads, and the exclusive db/0 runs on n2.
+pub fn db_on_n2() -> World {
+    let mut world = World::new(&["n1", "n2"]);
+    world.deploy("name: db\nplacement: {affinity: [{constraint: \"node == n2\", weight: 50}]}\n");
+    world.settle();
+    world
+}
+
+pub fn change_n2(world: &mut World, change: impl FnOnce(&mut NodeRecord)) {
+    world.state.nodes.update(&node("n2"), change);
+}
+
+pub fn order_stop(world: &mut World) {
+    let token = world.claim("db/0").token;
+    world.ask(Command::StopClaim {
+        slot: slot("db/0"),
+        token,
+        because: "repairs".to_owned(),
+        operation: None,
+    });
+}
+
+#[track_caller]
+fn expect_item(world: &World, kind: &str, holds: bool, words: &str) -> EvidenceItem {
+    let items = evidence_checklist(&world.state, &world.observed, &slot("db/0"), world.claim("db/0"));
+    let item = items.into_iter().find(|item| item.kind == kind).unwrap();
+    assert!(item.holds == holds && item.detail.contains(words), "{item:?} is to say: {words}");
+    item
+}
+
+fn prove(world: &mut World, by: NodeProof) {
+    change_n2(world, |record| {
+        let NodeStanding::Lost { proof, .. } = &mut record.standing else { panic!("n2 is not lost") };
+        *proof = Some(by);
+    });
+}
+
+#[test]
+fn a_stop_is_ordered_then_heard_then_acknowledged_once_nothing_runs() {
+    let (mut world, kind) = (db_on_n2(), "stop_acknowledged");
+    expect_item(&world, kind, false, "n2 was not told to stop");
+    order_stop(&mut world);
+    let stop = world.state.current_token();
+    world.reports("n2", |report| report.slots.get_mut(&slot("db/0")).unwrap().highest_token = stop);
+    expect_item(&world, kind, false, "n2 was told to stop (repairs)");
+    world.lose("n2");
+    expect_item(&world, kind, false, "n2 was told to stop, but is not heard");
+    world.thaw("n2");
+    expect_item(&world, kind, true, "n2 acknowledged the stop");
+}
+
+#[test]
+fn a_node_that_is_not_fenced_says_what_stands_in_the_way() {
+    let mut world = db_on_n2();
+    expect_item(&world, "fenced", false, "n2 has no fence method");
+    world.fence_method("n2");
+    expect_item(&world, "fenced", false, "n2 can be fenced: quorate fence n2");
+    world.set("fencing.auto", "off");
+    expect_item(&world, "fenced", false, "fencing.auto is off: quorate fence n2");
+    world.lose("n2");
+    world.ask(Command::Fence { node: node("n2"), reason: "stuck".to_owned() });
+    expect_item(&world, "fenced", false, "operation 1: ");
+    world.fence = Some(FenceOutcome::Failed { output: "no answer".to_owned() });
+    world.settle();
+    expect_item(&world, "fenced", false, "every fence method of n2 failed");
+}
+
+#[test]
+fn a_proof_holds_if_it_is_later_than_the_claim_and_that_boot_is_not_heard() {
+    let mut world = db_on_n2();
+    let since = world.claim("db/0").since;
+    let (revision, operation) = (Revision(since.0 + 1), OperationId(1));
+    world.lose("n2");
+    prove(&mut world, NodeProof::Attested { by: "ann".to_owned(), reason: "burnt".to_owned(), revision });
+    expect_item(&world, "attested", true, "ann attests that n2 is dead: burnt");
+    expect_item(&world, "fenced", false, "n2 has no fence method");
+    prove(&mut world, NodeProof::Fenced { operation, revision: since });
+    expect_item(&world, "fenced", false, "n2 has no fence method");
+    prove(&mut world, NodeProof::Fenced { operation, revision });
+    expect_item(&world, "fenced", true, "n2 was read back as off");
+    expect_item(&world, "attested", false, "quorate attest n2 --dead");
+    world.thaw("n2");
+    expect_item(&world, "fenced", false, "n2 is heard, so it is not off");
+    world.reboot("n2");
+    expect_item(&world, "fenced", true, "n2 was read back as off");
+}
+
+#[test]
+fn a_new_boot_counts_on_the_same_host_once_nothing_of_the_claim_runs() {
+    let (mut world, boot) = (db_on_n2(), BootId("second".to_owned()));
+    let (own, other) = (world.claim("db/0").token, "1.900".parse().unwrap());
+    let failed = InstancePhase::StartFailed(String::new());
+    change_n2(&mut world, |record| record.boot = boot.clone());
+    world.reports("n2", |report| report.boot = boot);
+    for (machine, token, phase, holds) in [
+        ("n2", own, InstancePhase::Running, false),
+        ("n2", other, InstancePhase::Running, true),
+        ("n2", own, failed.clone(), true),
+        ("another", own, failed, false),
+    ] {
+        change_n2(&mut world, |record| record.machine = MachineId(machine.to_owned()));
+        world.instance_on("n2", "db/0", |instance| (instance.id.token, instance.phase) = (token, phase));
+        expect_item(&world, "rebooted", holds, if holds { "n2 is back" } else { "n2 has not come back" });
+    }
+}
+
+#[test]
+fn silence_is_counted_down_by_the_leader_to_the_millisecond() {
+    let mut world = db_on_n2();
+    world.facts("n2", |facts| facts.armed = true);
+    expect_item(&world, "silence", false, "n2 is not lost");
+    world.lose("n2");
+    let terms = world.state.cluster.settings.terms;
+    world.pass(terms.silence_wait(world.claim("db/0").grace).0 - terms.lease.0 - 1);
+    assert_eq!(expect_item(&world, "silence", false, "n2 must be silent for").left, Some(Millis(1)));
+    world.pass(1);
+    assert_eq!(expect_item(&world, "silence", true, "its guard has killed it").left, None);
+    world.observed.raft.leading_since = None;
+    expect_item(&world, "silence", false, "this node does not lead");
+}
+
+#[test]
+fn silence_that_proves_nothing_names_the_weightiest_reason() {
+    let mut world = db_on_n2();
+    let says = |world: &World, words| expect_item(world, "silence", false, words);
+    let because = |why: &str| Some(Unavailable { why: why.to_owned(), remedy: String::new() });
+    world.facts("n2", |facts| facts.unarmed = because("no twin"));
+    says(&world, "have not both confirmed that they can kill it: no twin");
+    world.facts("n2", |facts| facts.silence_counts = false);
+    says(&world, "evidence.silence is off for this node");
+    world.facts("n2", |facts| facts.unarmed = because("split_brain.autonomous_shutdown is off"));
+    says(&world, "was off when it was last heard");
+    world.state.cluster.settings.autonomous_shutdown = false;
+    says(&world, "nodes do not stop by themselves");
+    world.state.slots.update(&slot("db/0"), |record| record.claims[0].critical = true);
+    says(&world, "a critical service keeps running");
+    change_n2(&mut world, |record| record.inventory = InventoryStatus::Unheard);
+    says(&world, "since the recovery only its own report");
+}
+
+#[test]
+fn each_kind_of_evidence_has_a_name_and_a_sentence() {
+    for (evidence, kind, words) in [
+        (Evidence::StopAcknowledged { stop: "1.7".parse().unwrap() }, "stop_acknowledged", "the stop 1.7"),
+        (Evidence::Fenced { operation: OperationId(4) }, "fenced", "fenced by operation 4"),
+        (Evidence::Rebooted { boot: BootId::default() }, "rebooted", "back in a new boot"),
+        (Evidence::Silence { lease_epoch: LeaseEpoch(1), waited: Millis(9_000) }, "silence", "silent for 9"),
+        (Evidence::Attested { revision: Revision(8) }, "attested", "attested at revision 8"),
+    ] {
+        assert_eq!(evidence.kind(), kind);
+        assert!(evidence.describe().contains(words), "{}", evidence.describe());
+    }
+}
+
+#[test]
+fn the_end_of_a_replaced_claim_does_not_hold_up_a_rollout() {
+    let mut world = World::new(&["n1", "n2", "n3"]);
+    world.deploy("name: web\nreplicas: 2\n");
+    world.settle();
+    world.lose("n2");
+    world.settle();
+    world.ask(Command::AttestDead { node: node("n2"), reason: "burnt".to_owned() });
+    world.ask(Command::Restart { service: slot("web/0").service });
+    world.obey();
+    let commands = world.step();
+    assert!(matches!(commands[..], [Command::EndClaim { .. }, Command::StopClaim { .. }]), "{commands:?}");
+}
+
+#[test]
+fn a_rollout_asks_nothing_of_a_claim_that_the_same_plan_ends() {
+    let mut world = db_on_n2();
+    world.reboot("n2");
+    world.step();
+    world.ask(Command::Restart { service: slot("db/0").service });
+    world.obey();
+    let commands = world.step();
+    assert!(matches!(commands[..], [Command::EndClaim { .. }]), "{commands:?}");
+}
