@@ -475,6 +475,10 @@ pub struct Recovery {
     pub new_cluster_id: Option<ClusterId>,
     /// The node it continues from, if that has a new disk. Answered with its number in Raft.
     pub founding_node: Option<NodeAdmission>,
+    /// Number operations from beyond those that may be lost: nodes keep copies of state under their numbers, and a new
+    /// operation must not take one for its own. Not stored: other nodes get the recovered State, never this command.
+    #[serde(skip)]
+    pub skips_operation_numbers: bool,
     /// Why the operator did it.
     pub reason: String,
 }

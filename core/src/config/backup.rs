@@ -22,9 +22,13 @@ impl ConfigFile<'_> {
         let (dir, command) =
             (self.get("backup.dir"), self.get("backup.command").filter(|field| !field.is_empty_list()));
         if dir.is_none() && command.is_none() {
-// Written out and left empty, as in the reference, they turn backups off.
-let is_off = section.entries().iter().any(|(key, _)| ["dir", "command"].contains(key));
-return if is_off { None } else { section.report_error("backups have nowhere to go", "write dir: /mnt/backup, or a command") };
+            // Written out and left empty, as in the reference, they turn backups off.
+            let is_off = section.entries().iter().any(|(key, _)| ["dir", "command"].contains(key));
+            return if is_off {
+                None
+            } else {
+                section.report_error("backups have nowhere to go", "write dir: /mnt/backup, or a command")
+            };
         }
         let check_path = |path: &str| {
             if path.starts_with('/') { Ok(path.to_owned()) } else { Err("this is no full path") }

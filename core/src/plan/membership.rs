@@ -88,6 +88,8 @@ fn voter_standing(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> 
     }
     match (is_voter(ctx, record.raft_id), record.is_lost()) {
         (true, false) => Some(GOOD_VOTER),
+        // A leader that is about to be let back in, as after a recovery, gives its vote to nobody who may be gone by then.
+        (true, true) if *node == ctx.observed.me && ctx.forced_fence(node).is_none() => Some(GOOD_VOTER),
         (true, true) => Some(1),
         (false, false) => {
             let is_learner = ctx.observed.raft.learners.contains(&record.raft_id);

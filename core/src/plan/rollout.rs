@@ -2,9 +2,10 @@
 //! and the next only once a new one has proven itself. `grants` makes the new grant; `rollout_failure` says when a
 //! version does not live.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::rollout_failure::{choose_last_step, explain_dead_version};
+use super::rollout_failure::{choose_last_step, explain_dead_version, is_failing};
 use crate::command::{Command, OperationStep, WatchedInstance};
 use crate::ids::{OperationId, ServiceName, SlotId};
 use crate::plan::context::PlanContext;
@@ -156,6 +157,7 @@ fn is_through_where_it_can_be(
 /// A slot that has yet to show that the new version lives; if it is healthy, with the time for which it has to stay so.
 type UnprovenSlot = (SlotId, Option<Millis>);
 
+/// Canaries are failing instances, else the highest ordinals: the lowest one often has a special part.
 fn drive_canaries(
     ctx: &mut PlanContext<'_>,
     it: &RunningRollout<'_>,
@@ -165,13 +167,26 @@ fn drive_canaries(
     let name = &it.record.service;
     let has_new =
         |slot: &SlotId| ctx.slot_claims(slot).iter().any(|claim| claim.version == it.record.version);
-    let is_canary = |slot: &SlotId| it.progress.canaries.contains(&slot.ordinal) || has_new(slot);
+    let is_canary = |slot: &SlotId| {
+        it.progress.canaries.contains(&slot.ordinal) || has_new(slot) || ctx.is_finished(slot)
+    };
     let canaries: Vec<SlotId> = wanted_slots(name, it.service).filter(is_canary).collect();
     let missing = (it.policy.canary.min(it.service.wanted_count()) as usize).saturating_sub(canaries.len());
     if missing > 0 && old.is_empty() {
         report_unhealthy_slots(ctx, it.id, it.record, it.service);
     }
     if missing > 0 {
+        // Which ones they are must not depend on which instance is quicker to start.
+        old.sort_by_cached_key(|(slot, claim)| {
+            (
+                ctx.is_lost(&claim.node),
+                canaries.binary_search(slot).is_ok(),
+                ctx.is_wanted(slot),
+                !is_failing(ctx, slot, claim),
+                Reverse(slot.ordinal),
+            )
+        });
+        old.truncate(missing);
         return replace_claims(ctx, it, old, unproven, missing);
     }
     let time_left = |slot: &SlotId| {
@@ -294,17 +309,13 @@ fn list_unproven(ctx: &PlanContext<'_>, it: &RunningRollout<'_>) -> Vec<Unproven
     unproven.take(it.policy.parallel as usize).collect()
 }
 
-/// Claims of older versions, unhealthy ones first. Canaries are taken from the highest ordinals: the lowest one often has
-/// a special part.
+/// Claims of older versions, unhealthy ones first.
 fn outdated_claims<'a>(ctx: &PlanContext<'a>, it: &RunningRollout<'_>) -> Vec<(&'a SlotId, &'a Claim)> {
     let mut old: Vec<(&SlotId, &Claim)> = ctx
         .slots_of(&it.record.service)
         .flat_map(|(slot, record)| record.claims.iter().map(move |claim| (slot, claim)))
         .filter(|(_, claim)| claim.version < it.record.version)
         .collect();
-    if it.progress.stage == RolloutStage::Canary {
-        old.reverse();
-    }
     old.sort_by_cached_key(|(slot, claim)| ctx.is_healthy(slot, claim));
     old
 }

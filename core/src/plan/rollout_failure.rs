@@ -36,6 +36,13 @@ fn find_way_back<'a>(ctx: &PlanContext<'_>, service: &'a ServiceRecord) -> Optio
     progress.previous.filter(|_| choice == OnFailure::RollBack).map(|version| &**service.spec_of(version))
 }
 
+/// Is the claim's instance worse off than on its first way up?
+pub(super) fn is_failing(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
+    ctx.reported_instance(slot, claim).is_some_and(|it| {
+        !it.is_healthy() && (it.restarts > 0 || it.health == Health::Unhealthy || !it.phase.may_run())
+    })
+}
+
 /// The last step of a rollout whose version does not live.
 pub(super) fn choose_last_step(
     ctx: &PlanContext<'_>,
@@ -49,11 +56,7 @@ pub(super) fn choose_last_step(
         .slots_of(&service.spec.name)
         .flat_map(|(slot, record)| record.claims.iter().map(move |claim| (slot, claim)));
     let old = claims.filter(|(_, claim)| claim.version < service.version && claim.stop.is_none());
-    let is_failing = |it: &InstanceReport| {
-        !it.is_healthy() && (it.restarts > 0 || it.health == Health::Unhealthy || !it.phase.may_run())
-    };
-    if old.map(|(slot, claim)| ctx.reported_instance(slot, claim).is_some_and(is_failing)).min() == Some(true)
-    {
+    if old.map(|(slot, claim)| is_failing(ctx, slot, claim)).min() == Some(true) {
         return OperationStep::Fail {
             because: format!("not rolled back, since the old version fails too: {because}"),
         };

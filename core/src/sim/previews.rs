@@ -23,6 +23,8 @@ use crate::units::Millis;
 const SERVICES: [&str; 7] = ["db", "vital", "cache", "ledger", "web", "edge", "batch"];
 const LOOK_INTERVAL_US: u64 = 100_000;
 const MAX_LOOKS: u32 = 2_000;
+/// More than the heartbeats for which a leader listens before it goes on.
+const CALM_LOOKS: u64 = 8;
 
 /// Tries the preview of every kind of act in the world of a seed.
 pub fn try_previews(seed: u64, keep_transcript: bool) -> SimOutcome {
@@ -41,7 +43,7 @@ pub fn try_previews(seed: u64, keep_transcript: bool) -> SimOutcome {
         (behaviour.ready_ms, behaviour.stop_ms) =
             (random.draw_between(20, 900), random.draw_between(10, 500));
     }
-    let mut trial = PreviewTrial { world, random };
+    let mut trial = PreviewTrial { world, random, asked_until_us: 0 };
     if let Err(detail) = trial.try_all_acts() {
         trial.world.record_violation("previews_come_true", detail);
     }
@@ -51,6 +53,8 @@ pub fn try_previews(seed: u64, keep_transcript: bool) -> SimOutcome {
 struct PreviewTrial {
     world: SimWorld,
     random: SimRandom,
+    /// When a request last had no answer: one that is sent to a dead node takes its time.
+    asked_until_us: u64,
 }
 
 impl PreviewTrial {
@@ -158,9 +162,12 @@ impl PreviewTrial {
                 shown.slots, shown.rejected
             ));
         }
-        let took = Millis((self.world.ctx.now_us - began_us) / 1_000);
-        // The request's own way and the looks at the world take time too.
-        if checked.worst_case.is_some_and(|most| took > most + Millis(2_000)) {
+        let took = Millis(
+            (self.world.ctx.now_us - began_us.max(self.asked_until_us))
+                .saturating_sub((CALM_LOOKS + 1) * LOOK_INTERVAL_US)
+                / 1_000,
+        );
+        if checked.worst_case.is_some_and(|most| took > most) {
             return Err(format!("foretold {:?} at worst, took {took}, by {command:?}", checked.worst_case));
         }
         self.world.ctx.count_event(CoverageEvent::PreviewsTrue);
@@ -202,12 +209,17 @@ impl PreviewTrial {
     }
 
     fn wait_for_rest(&mut self) -> Result<(), String> {
+        let mut calm_looks = 0;
         for _ in 0..MAX_LOOKS {
             self.run_for(LOOK_INTERVAL_US);
             let is_answered = self.world.operator.all_requests().iter().all(|it| it.answer.is_some());
-            if is_answered
-                && self.observe_leader().is_ok_and(|(state, observed)| is_at_rest(&state, &observed))
-            {
+            if !is_answered {
+                self.asked_until_us = self.world.ctx.now_us;
+            }
+            let is_calm = is_answered
+                && self.observe_leader().is_ok_and(|(state, observed)| is_at_rest(&state, &observed));
+            calm_looks = if is_calm { calm_looks + 1 } else { 0 };
+            if calm_looks == CALM_LOOKS {
                 return Ok(());
             }
         }

@@ -221,6 +221,7 @@ impl LogFork {
             latest_epoch: above,
             last_revision: kept.min(Revision(disk.log.last_index())),
             new_cluster_id: None,
+            skips_operation_numbers: true,
             founding_node: None,
             reason: "the others are gone".to_owned(),
         };
@@ -234,6 +235,7 @@ impl LogFork {
             latest_epoch: above,
             last_revision: saved.revision,
             new_cluster_id: Some(ClusterId(format!("sim-{cluster}"))),
+            skips_operation_numbers: true,
             founding_node: Some(build_admission(founder)),
             reason: "all disks are lost".to_owned(),
         };

@@ -67,6 +67,14 @@ fn a_lost_voter_is_replaced_only_where_a_learner_can_take_over() {
 }
 
 #[test]
+fn a_leader_that_counts_as_lost_keeps_its_vote() {
+    let mut world = World::new(&["n1", "n2"]);
+    members(&mut world, &["n1"], &["n2"]);
+    world.lose("n1");
+    assert_eq!(step(&world), None);
+}
+
+#[test]
 fn voters_are_spread_over_zones() {
     let mut world = World::new(&["n1", "n2", "n3", "n4"]);
     for (name, zone) in [("n1", "a"), ("n2", "a"), ("n3", "b"), ("n4", "c")] {

@@ -447,6 +447,7 @@ impl World {
             latest_epoch: Epoch(0),
             last_revision: Revision(1_000_000),
             new_cluster_id: None,
+            skips_operation_numbers: true,
             founding_node: None,
             reason: "test".to_owned(),
         }));

@@ -154,6 +154,7 @@ impl StoppedNode {
             latest_epoch: Epoch(epoch.0.saturating_sub(1)),
             last_revision: kept,
             new_cluster_id: None,
+            skips_operation_numbers: true,
             founding_node: None,
             reason: reason.to_owned(),
         };
@@ -291,6 +292,7 @@ pub fn restore_snapshot(
         latest_epoch: earlier.map_or(Epoch(0), |earlier| earlier.epoch),
         last_revision: header.revision,
         new_cluster_id: Some(identity.cluster.clone()),
+        skips_operation_numbers: true,
         founding_node: Some(founder),
         reason: reason.to_owned(),
     };

@@ -13,6 +13,9 @@ use crate::state::{
     RecoveryCause, RecoveryRecord, Rejection, Reply, SlotRecord, describe_left_behind,
 };
 
+/// More than can be in the lost part of a log.
+const OPERATIONS_PER_EPOCH: u64 = 1_000_000;
+
 impl EntryApplier<'_> {
     /// Every node is lost, with nothing proven of it: what happened to it since may be among what is gone.
     pub(super) fn recover_cluster(&mut self, recovery: &Recovery) -> CommandResult {
@@ -43,6 +46,9 @@ impl EntryApplier<'_> {
         }
         let because = vec![format!("the cluster was {what}: it has to be heard again")];
         let cluster = &mut self.state.cluster;
+        if recovery.skips_operation_numbers {
+            cluster.next_operation += OPERATIONS_PER_EPOCH * (epoch.0 - cluster.epoch.0);
+        }
         cluster.epoch = epoch;
         cluster.recovery = Some(record);
         if let Some(id) = &recovery.new_cluster_id {

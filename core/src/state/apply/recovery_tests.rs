@@ -13,6 +13,7 @@ pub(super) fn forced(survivors: &[&str]) -> Command {
         latest_epoch: Epoch(0),
         last_revision: Revision(1_000_000),
         new_cluster_id: None,
+        skips_operation_numbers: true,
         founding_node: None,
         reason: "three racks burnt".to_owned(),
     })
@@ -24,6 +25,7 @@ fn restored(founder: NodeAdmission) -> Command {
         latest_epoch: Epoch(0),
         last_revision: Revision(1_000_000),
         new_cluster_id: Some(ClusterId("d".to_owned())),
+        skips_operation_numbers: true,
         founding_node: Some(founder),
         reason: "all disks lost".to_owned(),
     })
@@ -70,6 +72,19 @@ impl Cluster {
     fn open(&self) -> Vec<String> {
         self.state.unsettled_nodes().map(|(node, _)| node.to_string()).collect()
     }
+}
+
+#[test]
+fn numbers_of_operations_that_were_lost_are_not_given_again() {
+    let mut c = Cluster::of(&["n1", "n2", "n3"]);
+    let saved = c.state.clone();
+    c.deploy("web", "replicas: 3");
+    c.grant("web/0", "n2");
+    c.deploy("web", "replicas: 3\nenv: {A: b}");
+    let lost = *c.state.operations.keys().next().unwrap();
+    c.state = saved;
+    c.ok(forced(&["n1"]));
+    assert!(c.state.cluster.next_operation > lost.0);
 }
 
 #[test]
