@@ -167,7 +167,7 @@ fn taken_keys() -> BTreeSet<String> {
         format!(
             "{RUN}state: {{dir: a}}\nresources: {{cpu: 1}}\nstop: {{grace: 1s}}\nrestart: {{policy: never}}"
         ),
-        format!("{RUN}placement: {{affinity: [{{constraint: a == b}}]}}"),
+        format!("{RUN}placement: {{affinity: [{{constraint: a == b}}]}}\nupdate: {{canary: 1}}"),
     ];
     let probes = ["http: {port: 1}", "tcp: {port: 1}", "grpc: {port: 1}", "exec: {command: [a]}"];
     texts.extend(probes.map(|probe| format!("{RUN}health: {{{probe}}}")));

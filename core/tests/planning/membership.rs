@@ -70,7 +70,8 @@ fn a_lost_voter_is_replaced_only_where_a_learner_can_take_over() {
 fn a_leader_that_counts_as_lost_keeps_its_vote() {
     let mut world = World::new(&["n1", "n2"]);
     members(&mut world, &["n1"], &["n2"]);
-    world.lose("n1");
+    let lease_epoch = world.state.nodes.get(&node("n1")).unwrap().lease_epoch;
+    world.ask(Command::MarkLost { node: node("n1"), lease_epoch, because: Vec::new() });
     assert_eq!(step(&world), None);
 }
 

@@ -256,7 +256,7 @@ fn any_command(dice: &mut SeededRandom, cluster: &Cluster) -> Command {
                 latest_epoch: Epoch(dice.number_below(3)),
                 last_revision: Revision(dice.number_below(400)),
                 new_cluster_id: None,
-                skips_operation_numbers: true,
+                skips_operation_numbers: false,
                 founding_node: None,
                 reason: "test".to_owned(),
             })

@@ -80,7 +80,7 @@ fn numbers_of_operations_that_were_lost_are_not_given_again() {
     let saved = c.state.clone();
     c.deploy("web", "replicas: 3");
     c.grant("web/0", "n2");
-    c.deploy("web", "replicas: 3\nenv: {A: b}");
+    c.ok(Command::Restart { service: service("web") });
     let lost = *c.state.operations.keys().next().unwrap();
     c.state = saved;
     c.ok(forced(&["n1"]));
