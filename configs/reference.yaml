@@ -7,7 +7,7 @@ bind_addr: 127.0.0.1:7000        # HOST:PORT for traffic between nodes; the two 
                                  # Loopback unless told otherwise, so :7000 is loopback; 0.0.0.0:7000 is everywhere.
                                  # All traffic is encrypted
 grpc_port: 7001                  # the API; 0 picks a free port
-http_port: 7002                  # /healthz and /readyz; 0 picks a free port
+http_port: 7002                  # REST, metrics and health; 0 picks a free port
 addresses:                       # where others reach this node, a list of {segment: main, host: 10.0.0.1, port: 7000},
                                  # one for each network; default: bind_addr or, where that is every address, the one
                                  # from which this host reaches the others
@@ -100,6 +100,13 @@ backup:                          # none are made without a folder or a command
   dir:                           # such as /mnt/backup
   keep: 48                       # in that folder
   command: []                    # takes $QUORATE_BACKUP away
+notify:
+  after: 30s                     # an alert has to last so long, and to be gone for so long
+  cut_off_after: 2m              # for a side without quorum, while another may have one
+  receivers: []                  # {webhook: URL}, {mail: ADDRESS} or {command: [program]}
+traces:
+  endpoint:                      # OTLP over HTTP, such as http://127.0.0.1:4318
+  headers: {}
 plugin:
-  enable: false                  # plugins are not in this build: true is refused
-  plugins: []                    # pulsar's list, which is not read
+  enable: false
+  plugins: []                    # {name: network, path: /opt/plugins/network, timeout: 10s}

@@ -13,6 +13,7 @@
 # systemd as init) and cgroup2 (an emulated guest with version 2 alone), both made from Debian's archive into
 # $QUORATE_PARTS, /var/tmp/quorate-test-parts by default, as is what libvirt needs (the driver of virtual machines is
 # built and tested with emulated guests; without it that driver is left out).
+# testers, prometheus and collector are programs of other makers: see tests/parts/foreign.sh.
 # With CI=true the lock file must be current and the runner is a required part.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -66,9 +67,9 @@ has_cgroups() {
 
 for part in ${require//,/ }; do
   case "$part" in
-    nextest | cgroups | etcd | deny | fencing | docker | netns | faketime | released | python | systemd | cgroup2 | podman | podman-rootless | libvirt) ;;
+    nextest | cgroups | etcd | deny | fencing | docker | netns | faketime | released | python | systemd | cgroup2 | podman | podman-rootless | libvirt | testers | prometheus | collector) ;;
     *)
-      printf 'tests/all.sh: QUORATE_REQUIRE names %s; parts are nextest, cgroups, etcd, deny, fencing, docker, netns, faketime, released, python, systemd, cgroup2, podman, podman-rootless, libvirt\n' "$part" >&2
+      printf 'tests/all.sh: QUORATE_REQUIRE names %s; parts are nextest, cgroups, etcd, deny, fencing, docker, netns, faketime, released, python, systemd, cgroup2, podman, podman-rootless, libvirt, testers, prometheus, collector\n' "$part" >&2
       exit 2
       ;;
   esac
@@ -109,6 +110,15 @@ if required python; then
   tests/parts/python.sh >/dev/null || true
 fi
 tests/parts/python.sh --built >/dev/null || absent python "no client of the released API; run tests/parts/python.sh"
+for tool in curl python3; do
+  command -v "$tool" >/dev/null || apt_install "$tool" || { echo "tests/all.sh: $tool is missing; install it" >&2; exit 1; }
+done
+for part in testers prometheus collector; do
+  if required "$part" || [ "$ci" = true ]; then
+    tests/parts/foreign.sh "$part" >/dev/null || true
+  fi
+  tests/parts/foreign.sh "$part" --built >/dev/null || absent "$part" "not there; run tests/parts/foreign.sh $part"
+done
 if required systemd && [ "$(id -u)" = 0 ]; then
   command -v debootstrap >/dev/null || apt_install debootstrap debian-archive-keyring || true
   command -v nsenter >/dev/null || apt_install util-linux || true
@@ -167,6 +177,9 @@ cargo fmt --all --check
 # With the same features from here on: each other set would be built anew.
 say "lints"
 cargo clippy "${locked[@]}" "${features[@]}" --workspace --all-targets --quiet -- -D warnings
+if testers=$(tests/parts/foreign.sh testers --built); then
+  "$testers/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs tests
+fi
 
 if cargo deny --version >/dev/null 2>&1; then
   say "licences"

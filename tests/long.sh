@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The long forms of nine tests. Two run on real hosts with real cuts: root, iproute2 and nftables are needed.
+# The long forms of tests. Two run on real hosts with real cuts: root, iproute2 and nftables are needed.
 #
 #   tests/long.sh seeds [COUNT]               simulated clusters, from a seed that is drawn now; 10,000 clusters
 #   tests/long.sh rounds [ROUNDS]             a cluster split three to two, with random timings; 50 rounds
@@ -11,6 +11,9 @@
 #   tests/long.sh previews [COUNT]            every kind of act, previewed and done in simulated clusters; 1,000 clusters
 #   tests/long.sh migrations [ROUNDS]         migrations whose source, target or leader is killed; 200 rounds
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
+#   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
+#   tests/long.sh metrics [DEPLOYS]           the size of /metrics over many deployments; 1,000
+#   tests/long.sh api [EXAMPLES]              schemathesis and drawn gRPC calls; 100 examples for each route
 #
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own; QUORATE_KEEP=1 keeps the
 # folder of a run that failed.
@@ -37,6 +40,22 @@ case "${1:-}" in
     export QUORATE_INSTANCES="${2:-200}"
     binary=cluster part=
     test=moves::a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretold
+    ;;
+  incidents)
+    export QUORATE_ROUNDS="${2:-20}"
+    binary=cluster part=
+    test=notifications::each_incident_is_told_once_and_so_is_its_end
+    ;;
+  metrics)
+    export QUORATE_DEPLOYS="${2:-1000}"
+    binary=cluster part=
+    test=monitoring::the_series_do_not_grow_with_deployments
+    ;;
+  api)
+    export QUORATE_EXAMPLES="${2:-100}" QUORATE_SEED="${QUORATE_SEED:-$RANDOM}"
+    binary=cluster part=testers
+    tests/parts/foreign.sh testers
+    test=rest::drawn_requests_find_nothing
     ;;
   rounds)
     export QUORATE_ROUNDS="${2:-50}"

@@ -41,6 +41,8 @@ pub enum Act {
     ChangeServices,
     /// Moves instances, drains and cordons nodes, cancels operations, hands leadership over.
     MoveWork,
+    /// Silences alerts, and tries the receivers of notifications.
+    ManageAlerts,
     /// Reads and writes the key-value store.
     UseKeyValueStore,
     /// Powers a node off by its fence devices, or asks them.
@@ -64,9 +66,11 @@ impl Act {
     pub fn required_role(self) -> Role {
         match self {
             Act::Look => Role::Viewer,
-            Act::ChangeServices | Act::MoveWork | Act::UseKeyValueStore | Act::FenceByDevice => {
-                Role::Operator
-            }
+            Act::ChangeServices
+            | Act::MoveWork
+            | Act::ManageAlerts
+            | Act::UseKeyValueStore
+            | Act::FenceByDevice => Role::Operator,
             Act::Attest
             | Act::ChangeMembers
             | Act::ChangeSettings

@@ -1,5 +1,6 @@
 //! Snapshots that a node saves by itself: when the next one is due, and whether they can be relied on.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Revision;
@@ -11,7 +12,7 @@ const RETRY_DELAY: Millis = Millis(5 * 60_000);
 const LATE_MARGIN: Millis = Millis(10 * 60_000);
 
 /// How the backups of one node stand. Programs rely on the field names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupStatus {
     /// From one to the next.
     pub every: Millis,
@@ -24,7 +25,7 @@ pub struct BackupStatus {
 }
 
 /// A backup that is known to be good.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SavedBackup {
     /// When it was taken.
     pub at: WallMs,

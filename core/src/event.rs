@@ -1,6 +1,7 @@
 //! What happened, for people and to wake those who reconcile. Only `apply` makes events. Nothing is decided from them,
 //! so a lost or repeated one does no harm.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{SecretPhase, TokenPurpose};
@@ -11,7 +12,7 @@ use crate::observation::RunEnd;
 use crate::units::WallMs;
 
 /// How bad it is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// As it should be.
@@ -221,6 +222,13 @@ pub enum Event {
     SecretChanges(SecretPhase),
     /// The secret before the last change is not taken any more.
     OldSecretEnded,
+    /// A silence began or was ended.
+    Silenced {
+        /// Its key.
+        key: String,
+        /// 0 for its end.
+        span: crate::units::Millis,
+    },
 }
 
 impl EventRecord {
@@ -231,6 +239,7 @@ impl EventRecord {
             | Event::Recovered { .. }
             | Event::RecoveryOver
             | Event::SettingsChanged(_)
+            | Event::Silenced { .. }
             | Event::Alarm(_)
             | Event::LevelRaised(_)
             | Event::TokenCreated { .. }
@@ -298,6 +307,7 @@ impl EventRecord {
             | Event::RecoveryOver
             | Event::InventoryTaken { .. }
             | Event::SettingsChanged(_)
+            | Event::Silenced { .. }
             | Event::NodeAdmitted(_)
             | Event::NodeRejoined { .. }
             | Event::NodeCordoned { .. }
@@ -353,6 +363,8 @@ impl EventRecord {
                     others.join(", ")
                 )
             }
+            Event::Silenced { key, span } if span.0 == 0 => format!("the silence of {key} was ended"),
+            Event::Silenced { key, span } => format!("{key} is silenced for {span}"),
             Event::SettingsChanged(changes) => format!("settings changed: {}", changes.join(", ")),
             Event::NodeAdmitted(node) => format!("{node} was admitted"),
             Event::NodeReplaced(node) => {

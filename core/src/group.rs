@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::document::{DocumentNode, DocumentValue, ErrorCollector, Field, TextPosition};
@@ -15,7 +16,7 @@ const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday",
 const EVERY_DAY: u8 = 0b111_1111;
 
 /// The quota and the maintenance windows of a group. Programs rely on the field names.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct GroupRules {
     /// The most processor time that its services may ask for together.
     pub cpu: Option<CpuMillis>,
@@ -115,7 +116,7 @@ impl GroupRules {
 }
 
 /// Hours of some days of each week, in UTC: `Mon-Fri 22:00-02:00`. The days are those on which it opens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MaintenanceWindow {
     /// Monday is the lowest bit.
     days: u8,

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::shared_name::SharedName;
@@ -69,9 +70,9 @@ fn check_name(what: &'static str, name: &str) -> Result<(), NameError> {
 macro_rules! name_type {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
         #[serde(try_from = "String")]
-        pub struct $name(SharedName);
+        pub struct $name(#[schemars(with = "String")] SharedName);
 
         impl $name {
             /// Checks and wraps a name.
@@ -116,6 +117,11 @@ macro_rules! name_type {
 }
 
 name_type!(
+    /// A plugin, as the files of nodes name it.
+    PluginName,
+    "plugin name"
+);
+name_type!(
     /// A node's name, chosen by its operator (`node_id` in the config).
     NodeId,
     "node name"
@@ -144,7 +150,7 @@ name_type!(
 macro_rules! opaque_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
         #[serde(transparent)]
         pub struct $name(pub String);
 
@@ -180,7 +186,7 @@ opaque_type!(
 macro_rules! number_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
         #[serde(transparent)]
         pub struct $name(pub u64);
 
@@ -228,7 +234,7 @@ impl FromStr for OperationId {
 }
 
 /// One wanted instance of a service, written `SERVICE/ORDINAL`; it stays the same when the instance moves.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SlotId {
     /// The service.
     pub service: ServiceName,
@@ -252,7 +258,9 @@ impl FromStr for SlotId {
 }
 
 /// A fencing token: the right to act on a slot. Compared as a pair; a higher one makes every lower one void.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
+)]
 pub struct Token {
     /// State's epoch when it was made.
     pub epoch: Epoch,
@@ -279,7 +287,7 @@ impl FromStr for Token {
 }
 
 /// Where a node is reached on one segment, for node-to-node traffic.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct Endpoint {
     /// The network it is on.
     pub segment: Segment,

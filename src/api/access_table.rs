@@ -3,7 +3,7 @@
 use quorate_core::access::Act;
 
 /// By the path of the call.
-const ACTS: [(Act, &[&str]); 10] = [
+const ACTS: [(Act, &[&str]); 11] = [
     (
         Act::Look,
         &[
@@ -68,6 +68,7 @@ const ACTS: [(Act, &[&str]); 10] = [
             "/quorate.v1.KV/Watch",
         ],
     ),
+    (Act::ManageAlerts, &["/quorate.v1.ClusterService/Silence", "/quorate.v1.ClusterService/TestReceivers"]),
     (Act::FenceByDevice, &["/quorate.v1.NodeService/FenceNode", "/quorate.v1.NodeService/TestFence"]),
     (
         Act::Attest,

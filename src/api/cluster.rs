@@ -10,6 +10,8 @@ use quorate_core::command::Command;
 use quorate_core::ids::{ClientId, Epoch, NodeId, RaftId};
 use quorate_core::level::FeatureLevel;
 use quorate_core::state::State;
+use quorate_core::units::Millis;
+use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
@@ -19,7 +21,8 @@ use super::proto::cluster_service_server::ClusterService;
 use super::proto::{
     AgreeRequest, AgreeResponse, FinishUpgradeRequest, GetOutcomeRequest, GetSettingsRequest,
     JoinTokenRequest, JoinTokenResponse, RaftStatusRequest, RaftStatusResponse, SaveSnapshotRequest,
-    SetGroupRequest, SetSettingsRequest, Settings, SnapshotPart, TransferLeaderRequest, WriteResponse,
+    SetGroupRequest, SetSettingsRequest, Settings, SilenceRequest, SnapshotPart, TestReceiversRequest,
+    TestReceiversResponse, TransferLeaderRequest, WriteResponse,
 };
 use super::{access, read, settings, write};
 use crate::ports::{NodeApi, RaftView, RecoveryAgreement};
@@ -42,8 +45,8 @@ impl ClusterApi {
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Raft's status as `quorate raft status -o json` prints it.
-#[derive(Serialize)]
-struct RaftJson {
+#[derive(Serialize, JsonSchema)]
+pub(super) struct RaftJson {
     node: String,
     role: String,
     epoch: u64,
@@ -59,7 +62,7 @@ struct RaftJson {
     members: Vec<MemberJson>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct MemberJson {
     raft_id: u64,
     node: Option<String>,
@@ -162,6 +165,25 @@ impl ClusterService for ClusterApi {
             command,
         )
         .await
+    }
+
+    async fn silence(&self, request: Request<SilenceRequest>) -> Result<Response<WriteResponse>, Status> {
+        let SilenceRequest { key, for_ms, comment, options } = request.into_inner();
+        let command = Command::Silence {
+            key: format!("{:.200}", key.trim()),
+            span: Millis(for_ms),
+            reason: format!("{comment:.250}"),
+        };
+        write::submit_for_response(&*self.port, options, command).await
+    }
+
+    async fn test_receivers(
+        &self,
+        _: Request<TestReceiversRequest>,
+    ) -> Result<Response<TestReceiversResponse>, Status> {
+        let outcomes = self.port.test_receivers().await.into_iter();
+        let errors = outcomes.map(|(name, outcome)| (name, outcome.err().unwrap_or_default())).collect();
+        Ok(Response::new(TestReceiversResponse { node: self.port.node_id().to_string(), errors }))
     }
 
     async fn finish_upgrade(

@@ -5,6 +5,7 @@ use std::fmt;
 
 use quorate_core::ids::Revision;
 use quorate_core::state::Rejection;
+use schemars::JsonSchema;
 use serde::Serialize;
 use tonic::{Code, Status};
 
@@ -15,7 +16,7 @@ const REMEDY_HEADER: &str = "quorate-remedy-bin";
 const REVISION_HEADER: &str = "quorate-revision";
 
 /// What went wrong, as scripts tell it apart.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
     /// Something failed that has no code of its own.
@@ -100,7 +101,7 @@ impl ErrorCode {
 }
 
 /// What went wrong and what to do.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ApiError {
     /// The error's code.
     pub code: ErrorCode,

@@ -1,10 +1,11 @@
-//! The public gRPC API over a running node. Does not know what a node is made of: it is handed a
+//! The public API, gRPC and REST, over a running node. Does not know what a node is made of: it is handed a
 //! [`NodeApi`] and a check for callers.
 
 pub mod error;
 pub mod log_lines;
 pub mod proto;
 pub mod put_client;
+pub mod rest;
 
 mod access;
 mod access_table;
@@ -12,6 +13,7 @@ mod cluster;
 mod deploy;
 mod history;
 mod kv;
+mod metrics;
 mod nodes;
 mod put_batcher;
 mod read;

@@ -194,7 +194,7 @@ pub(super) fn fence_terms_to_proto(terms: FenceTerms) -> proto::FenceTerms {
 }
 
 /// An enum's name in JSON.
-fn enum_name<T: Serialize>(value: &T) -> String {
+pub(super) fn enum_name<T: Serialize>(value: &T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
         _ => String::new(),

@@ -24,6 +24,9 @@ use super::{deploy, not_found_error, read, rollouts, what_if, write};
 use crate::api::stream_limit::StreamLimit;
 use crate::ports::{InstanceLogPart, InstanceLogSelection, InstanceLogStart, NodeApi};
 
+/// For a service where one of its instances belongs.
+pub(super) const NAME_ONE_REMEDY: &str = "name one, such as";
+
 /// Serves services from a running node.
 pub(super) struct ServicesApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
 
@@ -42,7 +45,7 @@ pub(super) fn find_slot(state: &State, text: &str) -> Result<SlotId, ApiError> {
         return Err(ApiError::new(
             ErrorCode::Usage,
             format!("service {text} has {} instances", service.wanted_count()),
-            format!("name one, such as {text}/0"),
+            format!("{NAME_ONE_REMEDY} {text}/0"),
         ));
     }
     Ok(SlotId { service: service.spec.name.clone(), ordinal: 0 })

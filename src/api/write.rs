@@ -2,7 +2,7 @@
 //! its code.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_core::command::{Actor, Command, Proposal};
@@ -123,7 +123,7 @@ pub(super) fn reply_to_proto(revision: Revision, reply: &Reply) -> WriteResponse
 }
 
 /// Request ids for writes that sent none: all of one client, as many as State remembers answers of it.
-struct RequestIds {
+pub(super) struct RequestIds {
     writer: WriterNumber,
     client: ClientId,
     /// Earlier callers with this number have their answers.
@@ -132,22 +132,29 @@ struct RequestIds {
 }
 
 impl RequestIds {
-    fn reserve(port: &dyn NodeApi, count: usize) -> Self {
+    pub(super) fn reserve(port: &dyn NodeApi, count: usize) -> Self {
         let (lane, next) =
             (WriterNumber::acquire(), NEXT_SEQUENCE.fetch_add(count as u64, Ordering::Relaxed));
-        let client = ClientId(format!("{}/{}/{}", port.node_id(), std::process::id(), lane.0));
+        // Not the process id: in a container it is the same after a restart, while the sequence begins anew.
+        static PROCESS: LazyLock<u64> = LazyLock::new(rand::random);
+        let client = ClientId(format!("{:.32}-{:x}-{}", port.node_id(), *PROCESS, lane.0));
         Self { writer: lane, client, settled: next - 1, next }
     }
 
-    fn next_id(&mut self) -> RequestId {
+    pub(super) fn next_id(&mut self) -> RequestId {
         let sequence = self.next;
         self.next += 1;
         RequestId { client: self.client.clone(), sequence, settled: self.settled }
     }
 
+    /// Once no outcome is unknown.
+    pub(super) fn release_client(self) {
+        self.writer.release();
+    }
+
     fn release_if_known<'o>(self, outcomes: impl IntoIterator<Item = &'o Result<Answer, SubmitError>>) {
         if !outcomes.into_iter().any(|outcome| matches!(outcome, Err(SubmitError::OutcomeUnknown { .. }))) {
-            self.writer.release();
+            self.release_client();
         }
     }
 }

@@ -139,7 +139,7 @@ fn check_node_file(file: &Path) -> Result<FileReport, ApiError> {
     };
     let means = vec![
         format!("node {}: it listens at {}", config.node, config.bind),
-        format!("API at port {}, /healthz at port {}", config.grpc_port, config.http_port),
+        format!("API at port {}, REST and health at port {}", config.grpc_port, config.http_port),
         format!("data in {}: {begins}", std::path::absolute(&dir).unwrap_or_else(|_| dir.clone()).display()),
     ];
     let mut notes = config.notes();

@@ -1,10 +1,11 @@
 //! The commands that call a cluster, and the module that carries out each.
 
 use clap::Subcommand;
+use quorate_core::units::Millis;
 
 use super::{
-    GlobalArgs, access, actions, backups, bundle, client, cluster, deleted, deploy, dry_run, fence, groups,
-    kv, links, logs, past, recovery, rollouts, show, version, what_if, why,
+    GlobalArgs, access, actions, alerts, backups, bundle, client, cluster, deleted, deploy, dry_run, fence,
+    groups, kv, links, logs, past, recovery, rollouts, show, version, what_if, why,
 };
 use crate::api::error::ApiError;
 
@@ -53,6 +54,15 @@ pub(super) enum ClusterCommand {
     Bundle(bundle::BundleArgs),
     /// The newest backup of each node that makes them
     Backups(show::ListArgs),
+    /// What is worth waking somebody, and who was told
+    Alerts(alerts::AlertsArgs),
+    /// Keep alerts from waking anybody for a time
+    Silence(alerts::SilenceArgs),
+    /// End a silence
+    Unsilence {
+        /// As it was given to `silence`
+        key: String,
+    },
     /// Keep a service with nothing running
     Stop(actions::ServiceArgs),
     /// Start a stopped service as it was
@@ -121,6 +131,7 @@ impl ClusterCommand {
             | Self::Groups(list)
             | Self::Backups(list)
             | Self::Deleted(list) => !list.watch,
+            Self::Alerts(args) => !args.test && !args.list.watch,
             Self::Why(_) | Self::Versions(_) | Self::History(_) => true,
             _ => false,
         }
@@ -173,6 +184,12 @@ pub(super) async fn run_cluster_command(
         ClusterCommand::History(args) => past::show_history(client, global.output, &args).await,
         ClusterCommand::Bundle(args) => bundle::save_bundle(client, global.output, &args).await,
         ClusterCommand::Backups(args) => backups::list_backups(client, global.output, &args).await,
+        ClusterCommand::Alerts(args) => alerts::show_alerts(client, global.output, args).await,
+        ClusterCommand::Silence(args) => alerts::set_silence(client, global.output, args).await,
+        ClusterCommand::Unsilence { key } => {
+            let args = alerts::SilenceArgs { key, span: Millis(0), reason: String::new() };
+            alerts::set_silence(client, global.output, args).await
+        }
         ClusterCommand::Stop(args) => actions::stop_service(client, global.output, args).await,
         ClusterCommand::Start(args) => actions::start_service(client, global.output, args).await,
         ClusterCommand::Restart(args) => actions::restart_service(client, global.output, args).await,

@@ -3,6 +3,7 @@
 
 mod access;
 mod actions;
+mod alerts;
 mod backups;
 mod bundle;
 mod check;
@@ -142,6 +143,9 @@ enum LocalCommand {
     Workload(crate::sample_workload::WorkloadArgs),
     /// What files of services and nodes mean, and what in them is wrong; starts nothing
     Check(check::CheckArgs),
+    /// Try a plugin
+    #[command(subcommand)]
+    Plugin(crate::plugins::PluginCommand),
     /// The keys of service files and nodes' files, with defaults and examples
     Explain(explain::ExplainArgs),
     /// Whole clusters under faults on virtual time, drawn from a seed
@@ -265,6 +269,9 @@ fn run_local_command(
                 ApiError::new(ErrorCode::Usage, why, "give what `quorate join-token` printed, in one way")
             })?;
             crate::node::run(&args, &local_discovery::default_data_dir()).map(|()| 0)
+        }
+        LocalCommand::Plugin(command) => {
+            crate::plugins::run_plugin_command(command, crate::node::read_config).map(|()| 0)
         }
         LocalCommand::Guard(args) => crate::guard::run(args).map(|()| 0),
         LocalCommand::Bench(command) => crate::bench::run(command, output).map(|()| 0),

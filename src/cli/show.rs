@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::table::{TextTable, format_duration, format_time};
 use super::what_if::{LossTolerance, fetch_outlook};
-use super::{backups, past};
+use super::{alerts, backups, past};
 use crate::api::error::{ApiError, ErrorCode};
 use crate::api::proto;
 use crate::api::proto::view_service_client::ViewServiceClient;
@@ -32,7 +32,7 @@ pub(super) struct ListArgs {
     pub(super) filter: Option<String>,
     /// Answer from the node's own State, with its age, instead of after a quorum round
     #[arg(long)]
-    local: bool,
+    pub(super) local: bool,
     /// Print again at every change until interrupted
     #[arg(short, long)]
     pub(super) watch: bool,
@@ -412,6 +412,7 @@ fn status_text(view: &ClusterView, tolerance: Option<String>) -> String {
     );
     text.extend(tolerance.map(|sentence| format!("-- {sentence}\n")));
     text.push_str(&backups::status_lines(view));
+    text.push_str(&alerts::status_lines(view));
     let unencrypted: Vec<&str> = unencrypted_nodes(view).into_iter().map(NodeId::as_str).collect();
     if !unencrypted.is_empty() {
         text.push_str(&format!(

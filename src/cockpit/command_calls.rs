@@ -4,14 +4,15 @@ use quorate_core::command::Command;
 use quorate_core::ids::ServiceName;
 use tonic::{Response, Status};
 
+use crate::api::proto::cluster_service_client::ClusterServiceClient;
 use crate::api::proto::node_service_client::NodeServiceClient;
 use crate::api::proto::planned_change::Change;
 use crate::api::proto::service_service_client::ServiceServiceClient;
 use crate::api::proto::{
     AttestNodeRequest, CancelOperationRequest, CordonNodeRequest, DeployServiceRequest, DrainNodeRequest,
     FenceNodeRequest, MigrateServiceRequest, PlanChangesRequest, PlannedChange, RollBackServiceRequest,
-    ScaleServiceRequest, ServiceRequest, SteerRolloutRequest, UncordonNodeRequest, WriteOptions,
-    WriteResponse,
+    ScaleServiceRequest, ServiceRequest, SilenceRequest, SteerRolloutRequest, UncordonNodeRequest,
+    WriteOptions, WriteResponse,
 };
 use crate::cockpit::node_channel::NodeChannel;
 
@@ -21,7 +22,8 @@ pub(super) async fn call_api(
     options: WriteOptions,
 ) -> Result<WriteResponse, Status> {
     let options = Some(options);
-    let (mut nodes, mut services) = (NodeServiceClient::new(line.clone()), ServiceServiceClient::new(line));
+    let (mut nodes, mut services) =
+        (NodeServiceClient::new(line.clone()), ServiceServiceClient::new(line.clone()));
     let deployment = |spec| DeployServiceRequest { spec, options: options.clone(), ..Default::default() };
     let answer = match (command, build_change(command, options.clone())) {
         (Command::Deploy { spec }, _) => services.deploy_service(deployment(spec.to_yaml())).await,
@@ -32,6 +34,16 @@ pub(super) async fn call_api(
         (Command::Fence { node, reason }, _) => {
             nodes
                 .fence_node(FenceNodeRequest { node: node.to_string(), reason: reason.clone(), options })
+                .await
+        }
+        (Command::Silence { key, span, reason }, _) => {
+            ClusterServiceClient::new(line)
+                .silence(SilenceRequest {
+                    key: key.clone(),
+                    for_ms: span.0,
+                    comment: reason.clone(),
+                    options,
+                })
                 .await
         }
         (_, Some(Change::Cordon(request))) => nodes.cordon_node(request).await,

@@ -12,9 +12,11 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use quorate_core::effect::StartInstance;
 use quorate_core::ids::NodeId;
+use quorate_core::plugin::plugin_name;
 use quorate_core::spec::{HealthCheck, HealthProbe, Workload};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::timeout;
@@ -29,7 +31,8 @@ use crate::executors::port_listeners::ListenerSearch;
 use crate::executors::probe_address::ProbeAddress;
 use crate::executors::probe_http::probe_http;
 use crate::host::{Account, with_original_umask};
-use crate::layout::{DataLayout, process_environment};
+use crate::layout::{DataLayout, instance_variables, process_environment};
+use crate::plugins::{CheckAnswer, call_plugin};
 use crate::ports::{Executor, RunId};
 
 /// How much of a program's output is read.
@@ -111,6 +114,11 @@ async fn probe_by_program(
     command: &[String],
 ) -> Option<Result<String, ProbeFailure>> {
     let limit = Duration::from_millis(check.timeout.0);
+    if let Some(name) = command.first().and_then(|program| plugin_name(program)) {
+        let data = json!({"arguments": command[1..], "environment": instance_variables(&place.layout, &place.node, &place.start)});
+        let answer = call_plugin::<CheckAnswer>(name, "check", data, limit).await;
+        return Some(answer.and_then(|answer| answer.into_outcome(name)).map_err(ProbeFailure::from));
+    }
     let is_inside = matches!(place.start.spec.workload, Workload::Container(_) | Workload::Machine(_));
     let engine = place.engine.as_ref().filter(|_| is_inside);
     let asked = async {

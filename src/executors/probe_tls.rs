@@ -1,30 +1,16 @@
 //! TLS for health checks, with the certificates that this host trusts, or with any.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore,
-    SignatureScheme, WantsVerifier,
-};
+use tokio_rustls::rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-/// Where the distributions keep what they trust.
-const ROOT_FILES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-/// How soon a certificate that was added to the host is known here.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+use crate::host_tls::{config_builder, connect_tls, verifying_config};
 
 /// Begins TLS with the server of that name or address.
 pub(super) async fn open_tls(
@@ -63,45 +49,14 @@ pub(super) async fn speaks_tls(stream: TcpStream) -> bool {
     }
 }
 
-async fn connect_tls(
-    stream: TcpStream,
-    name: &str,
-    config: Arc<ClientConfig>,
-) -> io::Result<TlsStream<TcpStream>> {
-    let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-    TlsConnector::from(config).connect(name, stream).await
-}
-
 fn find_tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
-}
-
-/// The configuration that trusts what the host trusts, read again from time to time.
-fn verifying_config() -> Result<Arc<ClientConfig>, Error> {
-    static LOADED: Mutex<Option<(Instant, Arc<ClientConfig>)>> = Mutex::new(None);
-    let mut loaded = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((at, config)) = &*loaded
-        && at.elapsed() < RELOAD_INTERVAL
-    {
-        return Ok(config.clone());
-    }
-    let mut roots = RootCertStore::empty();
-    let file = ROOT_FILES.into_iter().find_map(|file| CertificateDer::pem_file_iter(file).ok());
-    roots.add_parsable_certificates(file.into_iter().flatten().flatten());
-    let config = Arc::new(config_builder()?.with_root_certificates(roots).with_no_client_auth());
-    *loaded = Some((Instant::now(), config.clone()));
-    Ok(config)
 }
 
 /// The configuration that takes any certificate.
 fn trusting_config() -> Result<Arc<ClientConfig>, Error> {
     let any = Arc::new(AnyCertificate);
     Ok(Arc::new(config_builder()?.dangerous().with_custom_certificate_verifier(any).with_no_client_auth()))
-}
-
-fn config_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
 }
 
 /// A check that skips verification asks whether the instance answers, not who it is.

@@ -2,13 +2,18 @@
 //! JSON, engines by their own command. Reports a node's power state; judges nothing.
 
 use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use quorate_core::fencing::{FenceDevice, GuestEngine, PASSWORD_PARAMETER};
 use quorate_core::ids::NodeId;
+use quorate_core::plugin::plugin_name;
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::fencing::device_password::DevicePassword;
+use crate::plugins::{call_plugin, check_installed};
 use crate::subprocess::{ProgramCall, ProgramError, ProgramOutput, find_program, run_program};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +62,10 @@ impl<'a> OpenDevice<'a> {
     /// Finds a device's program and reads its password; an error says what is missing here.
     pub(super) fn open(target: &'a NodeId, device: &'a FenceDevice) -> Result<Self, String> {
         let name = program_name(device);
-        let program = find_program(name).ok_or_else(|| format!("{name} is not installed on this node"))?;
+        let program = match plugin_name(name) {
+            Some(plugin) => check_installed(plugin).map(|()| name.into())?,
+            None => find_program(name).ok_or_else(|| format!("{name} is not installed on this node"))?,
+        };
         let secret = match device {
             FenceDevice::Agent { password_file, .. } | FenceDevice::Exec { password_file, .. } => {
                 password_file.as_deref().map(DevicePassword::read).transpose()?
@@ -73,7 +81,11 @@ impl<'a> OpenDevice<'a> {
         verb: DeviceAction,
         limit: Duration,
     ) -> Result<ProgramOutput, ProgramError> {
-        let mut ran = run_program(&self.build_call(verb), limit).await?;
+        let call = self.build_call(verb);
+        let mut ran = match plugin_name(program_name(self.device)) {
+            Some(plugin) => run_plugin(plugin, call, limit).await,
+            None => run_program(&call, limit).await?,
+        };
         if let Some(secret) = &self.password {
             (ran.stdout, ran.stderr) = (secret.redact_from(&ran.stdout), secret.redact_from(&ran.stderr));
         }
@@ -123,6 +135,19 @@ impl<'a> OpenDevice<'a> {
             },
         }
     }
+}
+
+/// A plugin is told what a program is, and its answer is read like a program's last line.
+async fn run_plugin(name: &str, mut call: ProgramCall, limit: Duration) -> ProgramOutput {
+    let mut data: Value = serde_json::from_str(&call.input).unwrap_or_default();
+    // The last one is the action.
+    call.arguments.pop();
+    data["arguments"] = call.arguments.into();
+    let (code, stdout, stderr) = match call_plugin::<Value>(name, "fence", data, limit).await {
+        Ok(answer) => (0, format!("{:.*}", call.max_output_bytes, answer.to_string()), String::new()),
+        Err(why) => (1, String::new(), why),
+    };
+    ProgramOutput { status: ExitStatus::from_raw(code << 8), stdout, stderr }
 }
 
 /// The stdin protocol of fence agents: one `key=value` a line.
@@ -252,9 +277,6 @@ fn parse_container_power(ran: &ProgramOutput) -> PowerState {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::process::ExitStatusExt;
-    use std::process::ExitStatus;
-
     use super::*;
 
     fn ran(code: i32, out: &str) -> ProgramOutput {

@@ -7,9 +7,11 @@ use std::path::PathBuf;
 use quorate_core::document::nearest_word;
 use quorate_core::fencing::FenceTool;
 use quorate_core::observation::{MissingTool, Unavailable};
+use quorate_core::plugin::plugin_name;
 
 use super::metadata::{AgentMetadata, read_metadata};
 use crate::fencing::device_password::DevicePassword;
+use crate::plugins::check_installed;
 use crate::subprocess::find_program;
 
 /// More missing tools are not reported: a node that lacks so many cannot fence anyway.
@@ -33,9 +35,11 @@ pub async fn find_missing_tools(needed: &BTreeSet<FenceTool>) -> Vec<MissingTool
 
 async fn check_tool(tool: &FenceTool) -> Result<(), Unavailable> {
     match tool {
-        FenceTool::Program(program) => {
-            require_program(program, "install it, or give its whole path").map(drop)
-        }
+        FenceTool::Program(program) => match plugin_name(program) {
+            Some(plugin) => check_installed(plugin)
+                .map_err(|why| unavailable(why, "install it, and list it under plugin.plugins")),
+            None => require_program(program, "install it, or give its whole path").map(drop),
+        },
         FenceTool::PasswordFile(path) => DevicePassword::read(path).map(drop).map_err(|why| {
             unavailable(why, "write the password into it on this node, mode 0600, owned by its account")
         }),

@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, anyhow, bail};
 use quorate_core::effect::StartInstance;
 use quorate_core::ids::OperationId;
+use quorate_core::plugin::plugin_name;
 use quorate_core::spec::Workload;
 use rustix::fs::{AtFlags, Mode, OFlags, chownat, open};
 use rustix::pipe::{PipeFlags, pipe_with};
@@ -26,6 +27,7 @@ use crate::host::{Account, wall_now};
 use crate::instance_folder::{InstanceFolder, InstanceOwner};
 use crate::instance_logs::{note_run_start, open_instance_output};
 use crate::layout::{DataLayout, process_environment};
+use crate::plugins::prepare_launcher;
 use crate::ports::RunStart;
 
 /// How far a child came before its program ran.
@@ -114,8 +116,11 @@ pub fn launch_process(
         RunOutput::Log(file) => (file, None),
     };
     let program = wanted.command.first().context("spec.command: is empty; name a program")?;
-    let environment = process_environment(layout, node, start, account);
-    let mut command = Command::new(program);
+    let mut environment = process_environment(layout, node, start, account);
+    let mut command = match plugin_name(program) {
+        Some(name) => prepare_launcher(layout.root(), name, &mut environment)?,
+        None => Command::new(program),
+    };
     command
         .args(&wanted.command[1..])
         .env_clear()

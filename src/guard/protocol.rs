@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ports::{CgroupPlacement, EngineRunEnd, ExecutorError, RunId};
 
-/// Counts changes of the messages below. Node and guard come from one binary, but a guard outlives updates.
-pub const PROTOCOL_VERSION: u16 = 6;
+/// Counts changes of the messages below and of their meaning. Node and guard come from one binary, but a guard outlives updates.
+pub const PROTOCOL_VERSION: u16 = 7;
 
 /// In place of a kill margin: everything runs on when the lease ends.
 pub const DEADLINES_LIFTED: Millis = Millis(u64::MAX);

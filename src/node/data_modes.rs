@@ -48,7 +48,11 @@ pub(super) fn close_data_dir(root: &Path) {
     for entry in list_entries(root, FileType::is_dir) {
         let name = entry.file_name();
         // A recovery keeps the log of before beside the new one.
-        if name == "guard" || name == "raft" || name.to_string_lossy().starts_with("raft.") {
+        if name == "guard"
+            || name == "history"
+            || name == "raft"
+            || name.to_string_lossy().starts_with("raft.")
+        {
             close_tree(&entry.path());
         }
     }

@@ -16,8 +16,8 @@ use quorate_core::observation::{FenceTest, Observed, Verdicts};
 use quorate_core::plan;
 use quorate_core::plan_report::{JointLoss, Preview};
 use quorate_core::spec::SpecDefaults;
-use quorate_core::state::{Answer, State};
-use quorate_core::view::{ClusterView, LogProgressView, Outlook, OutlookQuery};
+use quorate_core::state::{Answer, Reply, State};
+use quorate_core::view::{ClusterView, LogProgressView, Outlook, OutlookQuery, request_span};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -25,11 +25,11 @@ use crate::node::context::{NodeContext, lock};
 use crate::node::effects::{fencing, instance_logs};
 use crate::node::identity::data_dir::random_hex;
 use crate::node::identity::join_token::JoinToken;
-use crate::node::leader::{lease_server, proposals};
+use crate::node::leader::{lease_server, proposals, transfer};
 use crate::node::peer_server;
 use crate::node::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
 use crate::node::recovery::{enter_epoch, fence_without_quorum};
-use crate::node::reporting::{audit_trail, outlook, view_publisher};
+use crate::node::reporting::{audit_trail, notifier, outlook, view_publisher};
 use crate::ports::{
     FenceWithoutQuorum, FenceWithoutQuorumResult, InstanceLogSelection, InstanceLogStream, KvChanges,
     NodeApi, RaftMember, RaftView, RecoveryAgreement, SubmitError,
@@ -66,7 +66,19 @@ impl NodeApi for NodeHandle {
     }
 
     fn submit(&self, proposal: Proposal, within: Duration) -> BoxFuture<'_, Result<Answer, SubmitError>> {
-        async move { proposals::submit(&self.0, &proposal, within).await }.boxed()
+        async move {
+            let answer = proposals::submit(&self.0, &proposal, within).await?;
+            if let (Some(exporter), Ok(Reply::Began(operation))) = (&self.0.span_exporter, &answer.result) {
+                exporter
+                    .end_span(request_span(&self.0.applied_state(), *operation, proposal.proposed_at), None);
+            }
+            Ok(answer)
+        }
+        .boxed()
+    }
+
+    fn test_receivers(&self) -> BoxFuture<'_, Vec<(String, Result<(), String>)>> {
+        notifier::test_receivers(&self.0).boxed()
     }
 
     fn submit_all(
@@ -275,17 +287,23 @@ impl NodeApi for NodeHandle {
                 |because: String, remedy: &str| SubmitError::Refused { because, remedy: remedy.to_owned() };
             let state = self.0.applied_state();
             let Some(record) = state.nodes.get(&to) else {
-                return Err(refused(format!("no node {to:?}"), "see `quorate nodes`"));
+                return Err(refused(format!("no node {to}"), "see `quorate nodes`"));
             };
-            self.0.raft.transfer_leader(record.raft_id.0).await.map_err(|error| match error {
-                ChangeError::NotLeading(NotLeading::NotLeader { leader }) => {
-                    let name = leader
-                        .and_then(|id| state.node_by_raft_id(RaftId(id)))
-                        .map(|(node, _)| node.to_string());
-                    let leader = name.unwrap_or_else(|| "the leader".to_owned());
-                    refused(format!("{} does not lead", self.0.node_id()), &format!("ask {leader}"))
-                }
-                ChangeError::NotLeading(NotLeading::NoQuorum) => {
+            let outcome = self.0.raft.transfer_leader(record.raft_id.0).await;
+            if let Err(ChangeError::NotLeading(NotLeading::NotLeader { leader: Some(leader) })) = outcome
+                && leader != self.0.raft_id.0
+                && let Some((_, leader)) = state.node_by_raft_id(RaftId(leader))
+            {
+                return transfer::ask_leader_to_hand_over(
+                    &self.0,
+                    &leader.facts.api_address,
+                    &to,
+                    record.raft_id,
+                )
+                .await;
+            }
+            outcome.map_err(|error| match error {
+                ChangeError::NotLeading(NotLeading::NoQuorum | NotLeading::NotLeader { .. }) => {
                     SubmitError::NoQuorum { why: proposals::describe_quorum(&self.0) }
                 }
                 ChangeError::Busy => refused(error.to_string(), "try again in a moment"),

@@ -44,12 +44,16 @@ use crate::node::peers::proto::cluster_server::ClusterServer as ClusterService;
 use crate::node::peers::protocol::MAX_MESSAGE_BYTES;
 use crate::node::recovery::backups;
 use crate::node::reporting::audit_trail::AuditTrail;
-use crate::node::reporting::{health_endpoints, host_upkeep, node_facts, outlook, recorder, view_publisher};
+use crate::node::reporting::{
+    health_endpoints, host_upkeep, http_server, node_facts, notifier, outlook, recorder, traces,
+    view_publisher,
+};
 use crate::node::secret_keeper;
 use crate::node::token_gate::TokenGate;
 use crate::own_address;
 use crate::ports::NodeApi;
 use crate::raft::{RaftIntervals, RaftLimits, RaftNode, RaftOptions};
+use crate::trace_export::SpanExporter;
 use crate::transport::{
     self, ClusterCa, ClusterSecret, ConnectionLimits, DatagramSocket, Dialer, LocalEpoch, SecretLayer,
     ServerOptions,
@@ -96,6 +100,7 @@ impl Node {
         let (machine, boot) = (machine_id(), host::boot_id().context("cannot read the boot id")?);
         let listeners = work.block_on(open_listeners(&options))?;
         data.write_lock_content(&listeners.lock_content)?;
+        crate::plugins::install_plugins(&options.data_dir, &options.config.node, &options.config.plugins)?;
         let mut probe = HostUsageSampler::new(options.data_dir.clone())?;
         let usage = probe.sample()?;
         let measured = Resources { cpu: usage.cpu_total, memory: usage.memory_total };
@@ -341,6 +346,12 @@ fn build_node(
         local_epoch: epochs,
         secret: key.clone(),
         requires_tls: Arc::default(),
+        plugin_statuses: Mutex::default(),
+        span_exporter: options
+            .config
+            .traces
+            .clone()
+            .map(|collector| SpanExporter::start_on(work.handle(), collector, options.config.node.clone())),
     });
     let gates = [is_enrollment, crate::api::act_of_call]
         .map(|act_of_call| TokenGate::new(tokens.clone(), act_of_call, audit.clone()));
@@ -354,6 +365,11 @@ fn build_node(
     work.spawn(host_upkeep::sample_usage(context.clone(), probe));
     work.spawn(outlook::record_history(context.clone()));
     work.spawn(recorder::record_views(context.clone()));
+    work.spawn(notifier::watch_alerts(context.clone()));
+    work.spawn(traces::trace_operations(context.clone()));
+    for plugin in &options.config.plugins {
+        work.spawn(node_facts::watch_plugin(context.clone(), plugin.clone()));
+    }
     work.spawn(backups::save_backups(context.clone()));
     work.spawn(host_upkeep::release_freed_memory(context.clone()));
     work.spawn(deleted_data::tend_deleted_data(context.clone()));
@@ -417,24 +433,29 @@ fn start_servers(
     // The layer before the routes has refused callers without the secret.
     let port: Arc<dyn NodeApi> = Arc::new(NodeHandle(context.clone()));
     let (reporter, health_service) = tonic_health::server::health_reporter();
-    let api = crate::api::build_routes(port, Ok)?.add_service(bulk).add_service(health_service);
+    let public = crate::api::build_routes(port.clone(), Ok)?;
+    let layer = SecretLayer::new(key).with_tokens(api_gate);
+    let rest = crate::api::rest::build_router(
+        port,
+        public.clone(),
+        http_server::check_callers_by(layer.clone(), context.requires_tls.clone()),
+    );
+    let api = public.add_service(bulk).add_service(health_service);
     let serving = ServerOptions {
         connections: guests,
         answer_timeout: API_CALL_TIMEOUT,
         tls: Some(tls.clone()),
         requires_tls: context.requires_tls.clone(),
     };
-    let served = transport::serve(
-        listeners.grpc,
-        api,
-        SecretLayer::new(key).with_open_paths(&PUBLIC_PATHS).with_tokens(api_gate),
-        serving,
-        ended(context),
-    );
+    let served =
+        transport::serve(listeners.grpc, api, layer.with_open_paths(&PUBLIC_PATHS), serving, ended(context));
     work.spawn(log_server_error("API", served));
-    work.spawn(log_server_error(
-        "HTTP",
-        health_endpoints::serve_health(listeners.http, context.clone(), guests, tls, ended(context)),
+    work.spawn(http_server::serve_http(
+        listeners.http,
+        rest.merge(health_endpoints::health_routes(context.clone())),
+        guests,
+        tls,
+        ended(context),
     ));
     work.spawn(health_endpoints::report_serving_status(
         context.clone(),

@@ -205,6 +205,9 @@ pub trait NodeApi: Send + Sync + 'static {
     /// The nodes that would be lost with these nodes, labels and segments, and what would follow.
     fn forecast_losses(&self, subjects: Vec<String>) -> BoxFuture<'_, Result<JointLoss, SubmitError>>;
 
+    /// Sends a test notification to each receiver of this node. Gives the outcomes by name.
+    fn test_receivers(&self) -> BoxFuture<'_, Vec<(String, Result<(), String>)>>;
+
     /// Where this node records its views.
     fn history_folder(&self) -> std::path::PathBuf;
 

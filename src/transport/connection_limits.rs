@@ -67,6 +67,7 @@ struct ConnectionAuthState {
     /// It was let in by a token, which may end.
     is_closable: AtomicBool,
     is_closed: AtomicBool,
+    is_exposed: AtomicBool,
 }
 
 /// A connection that may be gone.
@@ -104,6 +105,7 @@ impl ConnectionAuth {
             max_authenticated: most,
             is_closable: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
+            is_exposed: AtomicBool::new(false),
         }))
     }
 
@@ -132,6 +134,11 @@ impl ConnectionAuth {
     /// `None` for a member's.
     pub fn begin_call(&self) -> Option<UnauthenticatedCall> {
         (!self.is_authenticated()).then(|| UnauthenticatedCall(self.clone()))
+    }
+
+    /// Does it come from another host, without TLS?
+    pub fn is_exposed(&self) -> bool {
+        self.0.is_exposed.load(Ordering::Acquire)
     }
 
     /// Was the connection let in?
@@ -353,7 +360,7 @@ impl AsyncRead for LimitedConnection {
             self.auth.0.reader_waker.register(context.waker());
         }
         self.check_may_stay(context)?;
-        let Self { stream, auth: pass, unauthenticated: probation, .. } = &mut *self;
+        let Self { stream, from, auth: pass, unauthenticated: probation, .. } = &mut *self;
         let Some(UnauthenticatedState { allowance, .. }) = probation else {
             return Pin::new(stream).poll_read(context, into);
         };
@@ -368,7 +375,8 @@ impl AsyncRead for LimitedConnection {
         }
         let most = most.min(into.remaining());
         let mut part = ReadBuf::new(into.initialize_unfilled_to(most));
-        ready!(Pin::new(stream).poll_read(context, &mut part))?;
+        ready!(Pin::new(&mut *stream).poll_read(context, &mut part))?;
+        pass.0.is_exposed.store(stream.is_plain() && !is_loopback(*from), Ordering::Release);
         allowance.record_read(part.filled());
         let count = part.filled().len();
         into.advance(count);

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use futures::future::{self, BoxFuture, Either};
 use futures::{FutureExt, TryFutureExt};
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt;
 use tonic::body::Body;
 use tonic::service::Interceptor;
@@ -15,6 +15,7 @@ use tower::{Layer, Service};
 use super::access_token::is_token;
 use super::cluster_secret::{ClusterSecret, SCHEME};
 use super::epoch::LocalEpoch;
+use crate::ports::Caller;
 use crate::transport::connection_limits::ConnectionAuth;
 use crate::transport::token_check::TokenCheck;
 
@@ -83,6 +84,36 @@ impl SecretLayer {
         self
     }
 
+    /// Whom the headers of a call show, if that one may make it. `None` for those who know the secret.
+    pub fn identify_caller(
+        &self,
+        path: &str,
+        headers: &HeaderMap,
+        connection: Option<&ConnectionAuth>,
+    ) -> Result<Option<Caller>, Status> {
+        let offered = headers.get(AUTH_HEADER);
+        if offered.is_some_and(|offered| self.secret.is_match(offered.as_bytes())) {
+            let crowded = || {
+                Status::resource_exhausted(
+                    "too many connections are open here; close some, or ask another node",
+                )
+            };
+            return connection
+                .is_none_or(ConnectionAuth::try_authenticate)
+                .then_some(None)
+                .ok_or_else(crowded);
+        }
+        let token = offered.and_then(|offered| offered.to_str().ok()?.strip_prefix(SCHEME));
+        if let Some((tokens, token)) = self.tokens.as_ref().zip(token)
+            && is_token(token)
+        {
+            return tokens.check_call(path, token, connection).map(Some);
+        }
+        let why =
+            if offered.is_some() { "the cluster secret is wrong" } else { "the cluster secret is missing" };
+        Err(Status::new(Code::Unauthenticated, format!("denied: {why}; use this cluster's")))
+    }
+
     /// Lets holders of tokens in too, as far as this permits.
     #[must_use]
     pub fn with_tokens(self, tokens: Arc<dyn TokenCheck>) -> Self {
@@ -123,17 +154,9 @@ where
         let path = request.uri().path();
         let open = self.layer.open_paths.iter().any(|prefix| path.starts_with(prefix.as_str()));
         let offered = request.headers().get(AUTH_HEADER);
-        let fits = offered.is_some_and(|offered| self.layer.secret.is_match(offered.as_bytes()));
         let pass = request.extensions().get::<ConnectionAuth>();
         let call = pass.and_then(ConnectionAuth::begin_call);
-        if fits && !pass.is_none_or(ConnectionAuth::try_authenticate) {
-            let why = "too many connections are open here; close some, or ask another node";
-            return Either::Right(future::ready(Ok(Status::resource_exhausted(why).into_http())).boxed());
-        }
-        if fits {
-            return Either::Left(self.inner.call(request));
-        }
-        if open {
+        if open && !offered.is_some_and(|offered| self.layer.secret.is_match(offered.as_bytes())) {
             // The call is over once its answer was sent whole.
             let hold = move |answer: Response<Body>| {
                 answer.map(|body| {
@@ -145,20 +168,13 @@ where
             };
             return Either::Right(self.inner.call(request).map_ok(hold).boxed());
         }
-        let token = offered.and_then(|offered| offered.to_str().ok()?.strip_prefix(SCHEME));
-        if let Some((tokens, token)) = self.layer.tokens.as_ref().zip(token)
-            && is_token(token)
-        {
-            let caller = match tokens.check_call(path, token, pass) {
-                Ok(caller) => caller,
-                Err(refusal) => return Either::Right(future::ready(Ok(refusal.into_http())).boxed()),
-            };
-            request.extensions_mut().insert(caller.clone());
-            return Either::Right(caller.serve(self.inner.call(request)).boxed());
+        match self.layer.identify_caller(path, request.headers(), pass) {
+            Ok(None) => Either::Left(self.inner.call(request)),
+            Ok(Some(caller)) => {
+                request.extensions_mut().insert(caller.clone());
+                Either::Right(caller.serve(self.inner.call(request)).boxed())
+            }
+            Err(refusal) => Either::Right(future::ready(Ok(refusal.into_http())).boxed()),
         }
-        let why =
-            if offered.is_some() { "the cluster secret is wrong" } else { "the cluster secret is missing" };
-        let refusal = Status::new(Code::Unauthenticated, format!("denied: {why}; use this cluster's"));
-        Either::Right(future::ready(Ok(refusal.into_http())).boxed())
     }
 }

@@ -33,6 +33,7 @@ fn runs_in(record: &std::path::Path) -> usize {
 #[test]
 fn work_that_ended_stays_ended_and_a_broken_version_is_told_of_with_its_last_words() {
     let cluster = Cluster::formed(3);
+    cluster.done(0, &["settings", "set", "update.on_failure=hold"]);
     let record = cluster.dir.path().join("runs");
     let line = format!("echo run >> {}; echo all 17 rows copied", record.display());
 

@@ -116,7 +116,7 @@ fn a_dry_run_changes_nothing_and_binds_the_write_to_what_it_showed() {
     let deploy = deploy_line(&cluster, "name: web\nspec: {command: [sleep, '1000']}");
     assert_prints(&cluster, &format!("{deploy} --wait"), 0, "healthy");
     let node = cluster.running(0, "web", 1)[0]["node"].as_str().unwrap().to_owned();
-    let read_audit = || cluster.json(1, &["audit"]).unwrap()["items"].as_array().unwrap().len();
+    let read_audit = || cluster.json(1, &["audit"]).unwrap();
     let before = read_audit();
     for (line, code, words) in [
         (deploy.as_str(), 0, "nothing changes"),

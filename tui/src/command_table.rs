@@ -310,6 +310,15 @@ pub(crate) const ALL: &[CommandEntry] = &[
         "change the number of instances",
     ),
     change_command(
+        UiCommand::Silence,
+        "silence",
+        &["I"],
+        NODE | SERVICE | INSTANCE,
+        Confirmation::PressY,
+        "",
+        "wake nobody because of this for an hour, or end that",
+    ),
+    change_command(
         UiCommand::Rollback,
         "rollback",
         &["R"],

@@ -116,6 +116,7 @@ pub(crate) enum UiCommand {
     Deploy,
     Edit,
     Scale,
+    Silence,
     Restart,
     Stop,
     Start,
@@ -168,6 +169,7 @@ impl UiCommand {
             C::Migrate | C::Drain | C::Cordon | C::Uncordon | C::Cancel => Act::MoveWork,
             C::Fence | C::TestFence => Act::FenceByDevice,
             C::Attest => Act::Attest,
+            C::Silence => Act::ManageAlerts,
             _ if entry_of(self).confirmation == Confirmation::ReadOnly => Act::Look,
             // Stopping this node, and what is done to the nodes of a demo.
             _ => Act::ChangeMembers,

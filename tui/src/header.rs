@@ -110,6 +110,12 @@ fn status_words(app: &App, view: &ClusterView, width: u16) -> Vec<(String, Optio
     if view.cluster.backups.values().any(|backup| backup.describe_trouble(view.at).is_some()) {
         words.push(button("BACKUP".to_owned(), UiCommand::Raft));
     }
+    if view.cluster.incident.as_ref().is_some_and(|it| it.list_failures().next().is_some()) {
+        words.push(("NOT NOTIFIED".to_owned(), None));
+    }
+    if !view.cluster.silences.is_empty() {
+        words.push((format!("SILENCED {}", view.cluster.silences.len()), None));
+    }
     if !app.alerts.is_empty() {
         words.push(button(format!("ALERTS {}", app.alerts.len()), UiCommand::Alerts));
     }

@@ -215,9 +215,11 @@ impl App {
             }
             UiCommand::Follow | UiCommand::Search => !self.logs.lines.is_empty(),
             UiCommand::SearchNext | UiCommand::SearchPrevious => !self.logs.search.is_empty(),
-            UiCommand::Deploy | UiCommand::Edit | UiCommand::Scale | UiCommand::Delete => {
-                view.standing.quorum
-            }
+            UiCommand::Deploy
+            | UiCommand::Edit
+            | UiCommand::Scale
+            | UiCommand::Silence
+            | UiCommand::Delete => view.standing.quorum,
             UiCommand::Restart | UiCommand::Migrate => view.standing.quorum && placed(),
             UiCommand::Stop => view.standing.quorum && !self.is_stopped(subject),
             UiCommand::Start => view.standing.quorum && self.can_start(subject),

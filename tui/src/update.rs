@@ -315,6 +315,7 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         | UiCommand::Resume
         | UiCommand::UndoRollout
         | UiCommand::Scale
+        | UiCommand::Silence
         | UiCommand::Restart
         | UiCommand::Stop
         | UiCommand::Start

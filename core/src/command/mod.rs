@@ -18,6 +18,7 @@ use crate::ids::{
     BootId, ClusterId, DiskId, Endpoint, Epoch, GroupName, LeaseEpoch, MachineId, NodeId, OperationId,
     RequestId, Revision, ServiceName, SlotId, Token, TokenName, Version,
 };
+use crate::incident::Incident;
 use crate::level::FeatureLevel;
 use crate::observation::{ExecutorFact, RunEnd, Unavailable};
 use crate::settings::{ClusterSettings, SettingChange};
@@ -386,6 +387,17 @@ pub enum Command {
         /// `None` if it makes none any more.
         status: Option<BackupStatus>,
     },
+    /// A node is about to notify people, or has done so.
+    RecordIncident(Box<Incident>),
+    /// Keeps alerts from waking anybody.
+    Silence {
+        /// That of an alert, its beginning, or the name of a node or service.
+        key: String,
+        /// From now on; 0 ends the silence.
+        span: Millis,
+        /// For those who find it.
+        reason: String,
+    },
 }
 
 /// What follows the end of a run.
@@ -421,6 +433,8 @@ impl Command {
             | Command::SteerRollout { .. }
             | Command::SetOnFailure(_)
             | Command::SetGroupRules { .. }
+            | Command::RecordIncident(_)
+            | Command::Silence { .. }
             | Command::RecordBackup { .. }
             | Command::Advance {
                 step:

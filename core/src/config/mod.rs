@@ -6,7 +6,9 @@ mod fencing;
 mod initial_settings;
 mod keys;
 mod notes;
+mod notify;
 mod parse;
+mod plugins;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +25,9 @@ use crate::units::{CpuMillis, MemoryMib, Millis, QuantityError};
 pub use crate::document::{DocumentError as ConfigError, DocumentErrors as ConfigErrors, decode_text};
 pub use backup::BackupConfig;
 pub use keys::{NODE_KEYS, known_keys};
+pub use notify::{HttpTarget, NotifyConfig, NotifyReceiver};
 pub use parse::parse;
+pub use plugins::PluginConfig;
 
 /// Everything a node is told by its file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +38,7 @@ pub struct Config {
     pub bind: Address,
     /// The API; 0 picks a free port.
     pub grpc_port: u16,
-    /// Health over HTTP; 0 picks a free port.
+    /// REST, metrics and health; 0 picks a free port.
     pub http_port: u16,
     /// Where other nodes reach this one; empty where `bind` is no address to dial, and the node must
     /// find its own.
@@ -77,6 +81,12 @@ pub struct Config {
     pub history_size: MemoryMib,
     /// The snapshots that it saves by itself.
     pub backup: Option<BackupConfig>,
+    /// Who is told of incidents.
+    pub notify: NotifyConfig,
+    /// The collector of traces.
+    pub traces: Option<HttpTarget>,
+    /// Empty unless they are switched on.
+    pub plugins: Vec<PluginConfig>,
     /// Seeds the cluster's settings at the bootstrap; afterwards only compared with them.
     pub settings: ClusterSettings,
     /// The names of the cluster settings that the file itself gives.
@@ -273,6 +283,9 @@ impl Config {
             log: LogConfig { level: LogLevel::Info, file: None },
             history_size: MemoryMib(256),
             backup: None,
+            notify: NotifyConfig::default(),
+            traces: None,
+            plugins: Vec::new(),
             settings: ClusterSettings::default(),
             given_settings: BTreeSet::new(),
             ignored: Vec::new(),

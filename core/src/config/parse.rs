@@ -99,7 +99,8 @@ impl<'a> ConfigFile<'a> {
         self.check_ports(&bind, grpc_port, http_port);
         let (witness, weight) = self.parse_role(standard.weight);
         let (settings, given) = self.parse_settings();
-        let plugins = self.get("plugin.plugins").filter(|field| !field.is_empty_list());
+        let plugins = self.parse_plugins().unwrap_or_default();
+        let unread = self.get("plugin.plugins").filter(|field| plugins.is_empty() && !field.is_empty_list());
         Some(Config {
             node: standard.node,
             addresses: self.parse_endpoints().unwrap_or_else(|| default_endpoints(&bind)),
@@ -140,10 +141,13 @@ impl<'a> ConfigFile<'a> {
                 .and_then(|field| field.parse_size(0..=65_536, SizeUnit::Mib))
                 .map_or(standard.history_size, MemoryMib),
             backup: self.parse_backup(),
+            notify: self.parse_notify(&plugins),
+            traces: self.parse_traces(),
+            plugins,
             settings,
             given_settings: given,
-            ignored: plugins
-                .map(|_| "plugin.plugins: ignored, since plugins are not in this build".to_owned())
+            ignored: unread
+                .map(|_| "plugin.plugins: ignored without plugin.enable: true".to_owned())
                 .into_iter()
                 .collect(),
         })
@@ -151,14 +155,6 @@ impl<'a> ConfigFile<'a> {
 
     /// Keys that ask for what this build does not have.
     fn refuse_unsupported(&self) {
-        if let Some(field) = self.get("plugin.enable")
-            && field.parse_bool() == Some(true)
-        {
-            field.report_error::<()>(
-                "plugins are not in this build",
-                "write enable: false; the list of plugins may stay as it is",
-            );
-        }
         if let Some(field) = self.get("split_brain.enable")
             && field.parse_bool() == Some(false)
         {

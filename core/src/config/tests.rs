@@ -198,7 +198,25 @@ fn wrong_keys_and_values_are_refused_where_they_stand() {
         ("grpc_port: 70000", "grpc_port", "whole number", "65535"),
         ("grpc_port: 7000", "grpc_port", "taken by bind_addr", "another port"),
         ("bootstrap: perhaps", "bootstrap", "true or false", "write"),
-        ("plugin: {enable: true}", "plugin.enable", "not in this build", "enable: false"),
+        (
+            "plugin: {enable: true, plugins: [{name: a, path: a}]}",
+            "plugin.plugins[0].path",
+            "no full path",
+            "/opt",
+        ),
+        (
+            "notify: {receivers: [{webhook: example.org}]}",
+            "notify.receivers[0].webhook",
+            "no URL",
+            "https://",
+        ),
+        (
+            "notify: {receivers: [{command: ['plugin:a']}]}",
+            "notify.receivers[0].command",
+            "no plugin",
+            "enable",
+        ),
+        ("notify: {receivers: [{name: a}]}", "notify.receivers[0]", "not one receiver", "webhook"),
         ("split_brain: {enable: false}", "split_brain.enable", "cannot be switched off", "exclusive: false"),
         ("split_brain: {role: boss}", "split_brain.role", "not a value", "member"),
         ("split_brain: {role: witness, weight: 3}", "split_brain.weight", "never leads", "remove"),
@@ -302,6 +320,7 @@ fn every_key_that_is_taken_is_explained_and_documented() {
     let files = [
         "addresses: [{segment: a, host: h, port: 1}]\nsplit_brain: {arbiters: [{name: a, tcp: 'h:1'}]}",
         "fencing: {methods: [{docker: a}]}",
+        "notify: {receivers: [{mail: a}]}\nplugin: {enable: true, plugins: [{name: a, path: /a}]}",
     ];
     let mut taken = BTreeSet::new();
     for text in files.map(|lines| format!("{REFERENCE}\n---\nnode_id: n1\n{lines}\n")) {
@@ -344,13 +363,12 @@ fn files_as_people_write_them_mean_what_they_say() {
 }
 
 #[test]
-fn a_file_of_pulsar_needs_one_change_at_most() {
+fn a_file_of_pulsar_is_taken_with_its_plugins() {
     let plugins = "plugins:\n    - {name: network-checker, type: binary, path: /opt/check, timeout: 30s}";
     let with_plugins =
         |enable: bool| PULSAR.replace("enable: false", &format!("enable: {enable}\n  {plugins}"));
-    let refused = parse(&with_plugins(true)).unwrap_err().0;
-    assert_eq!(refused.len(), 1, "{refused:?}");
-    assert!(refused[0].remedy.contains("write enable: false"), "{}", refused[0]);
+    let plugin = read(&with_plugins(true)).plugins.remove(0);
+    assert_eq!((plugin.path.as_str(), plugin.timeout), ("/opt/check", Millis(30_000)));
     let config = read(&with_plugins(false));
     assert_eq!((config.ignored.len(), config.weight), (1, 2));
     assert_eq!(Config { ignored: Vec::new(), ..config }, read(PULSAR));

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fencing::FenceTool;
@@ -69,7 +70,7 @@ pub struct GuardReport {
 }
 
 /// The load of a host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeUsage {
     /// All its cores.
     pub cpu_total: CpuMillis,
@@ -92,7 +93,7 @@ pub struct NodeUsage {
 }
 
 /// The load of one instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceUsage {
     /// Processor time.
     pub cpu: CpuMillis,
@@ -114,7 +115,7 @@ pub struct InstanceUsage {
 pub const LIVE_MIGRATION_PREFIX: &str = "live_migration:";
 
 /// What an executor can do on a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExecutorFact {
     /// Which executor.
     pub kind: ExecutorKind,
@@ -138,7 +139,7 @@ impl ExecutorFact {
 }
 
 /// Why something cannot be used.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Unavailable {
     /// What is wrong.
     pub why: String,
@@ -282,7 +283,7 @@ pub struct DeletedData {
 }
 
 /// The folder of a slot whose service was deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeptFolder {
     /// The slot.
     pub slot: SlotId,

@@ -249,6 +249,9 @@ fn check_capacity(
 }
 
 fn check_executor(spec: &ServiceSpec, record: &NodeRecord, heard: &ReceivedReport) -> Result<(), Refusal> {
+    if let Some(why) = record.facts.explain_missing_plugin(spec) {
+        return Err(Refusal::Executor(why));
+    }
     let kind = spec.workload.executor_kind();
     let mut known = heard.report.executors.iter().chain(&record.facts.executors);
     match known.find(|fact| fact.kind == kind) {

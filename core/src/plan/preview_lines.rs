@@ -68,6 +68,8 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
         | Command::SteerRollout { .. }
         | Command::SetOnFailure(_)
         | Command::SetGroupRules { .. }
+        | Command::RecordIncident(_)
+        | Command::Silence { .. }
         | Command::RecordBackup { .. } => None,
     }
 }

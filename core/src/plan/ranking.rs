@@ -43,6 +43,7 @@ fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     one.resources == other.resources
         && one.placement == other.placement
         && one.workload.executor_kind() == other.workload.executor_kind()
+        && one.required_plugins().eq(other.required_plugins())
         && (one.name == other.name || !(takes_from_host(one) || takes_from_host(other)))
 }
 

@@ -81,6 +81,13 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, ahead: Opti
         let because = format!("version {} came after version {}", service.version, record.version);
         return ctx.advance_operation(id, operation, OperationStep::Fail { because });
     }
+    // What fails of the version that is taken back serves nobody, and goes however the others are.
+    if progress.rollback.is_some() && !progress.is_paused {
+        let is_useless =
+            |(slot, claim): &(&SlotId, &Claim)| claim.stop.is_none() && is_failing(ctx, slot, claim);
+        let useless: Vec<_> = outdated_claims(ctx, it).into_iter().filter(is_useless).collect();
+        useless.into_iter().for_each(|(slot, claim)| replace_claim(ctx, it, slot, claim));
+    }
     match explain_dead_version(ctx, record, service).map(|because| choose_last_step(ctx, service, because)) {
         Some(step @ OperationStep::RollBack { .. }) => {
             return ctx.rollbacks.push(Command::Advance { operation: id, from_step: operation.step, step });
@@ -353,8 +360,8 @@ fn replace_claim(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, slot: &Slot
         let because = if ctx.is_lost(&node) { format!("{node} is lost") } else { "its stop".to_owned() };
         return ctx.report_waiting(subject, WaitCause::Stopping { node, because }, None);
     }
-    // This pass already stops it.
-    if ctx.interrupted.contains(slot) {
+    // This pass already stops or ends it.
+    if ctx.interrupted.contains(slot) || ctx.is_ending(slot, claim) {
         return;
     }
     match ctx.check_healthy_minimum(slot, it.policy.parallel) {

@@ -1,11 +1,12 @@
 //! What the death of one node would lead to.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 
 /// The planner's answer to "what if this node died now?".
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeLoss {
     /// Too few voters would be left: nothing would start elsewhere.
     pub costs_quorum: bool,
@@ -16,7 +17,7 @@ pub struct NodeLoss {
 }
 
 /// The same for several nodes at once. Programs rely on the field names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JointLoss {
     /// The nodes that would be lost.
     pub nodes: std::collections::BTreeSet<NodeId>,
@@ -25,7 +26,7 @@ pub struct JointLoss {
 }
 
 /// An instance that the death of a node would stop.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LostInstance {
     /// As `SERVICE/ORDINAL`.
     pub slot: String,
@@ -42,7 +43,7 @@ pub struct LostInstance {
 }
 
 /// What lets an instance start elsewhere, from the harmless to the one that wakes somebody up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FailoverTrigger {
     /// It is not exclusive: the loss is enough.

@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{BootId, NodeId, Segment};
@@ -46,7 +47,7 @@ pub struct LinkReport {
 }
 
 /// Why a probe did not come back.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LinkFault {
     /// Nothing came back.

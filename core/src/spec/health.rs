@@ -212,7 +212,7 @@ fn parse_http_options(map: &Fields<'_>) -> Option<HttpOptions> {
     })
 }
 
-fn parse_header(name: &str, value: &Field<'_>) -> Option<(String, String)> {
+pub(crate) fn parse_header(name: &str, value: &Field<'_>) -> Option<(String, String)> {
     let is_token = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);
     if name.is_empty() || name.len() > 256 || !name.chars().all(is_token) {
         let message = format!("{} is not the name of a header", quote_shortened(name));

@@ -33,6 +33,7 @@ mod written_tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupName, ServiceName};
@@ -45,6 +46,7 @@ pub use crate::spec::canonical::{FieldChange, diff_services};
 pub(crate) use crate::spec::field_values::PRIORITY_NAMES;
 pub use crate::spec::field_values::{parse_signal, signal_name};
 pub use cluster_facts::ClusterFacts;
+pub(crate) use health::parse_header;
 pub use health_check::{DEFAULT_MIN_UPTIME, HealthCheck, HealthProbe, HttpOptions};
 pub use keys::SERVICE_KEYS;
 pub use notes::{notes_on, notes_on_names, notes_on_unread_syntax};
@@ -58,7 +60,7 @@ pub use workload::{
 
 /// What an isolated node does with an instance, and which instances make room for others. Ordered from the least to the
 /// most important.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Priority {
     /// Killed at once when the lease expires.
@@ -152,7 +154,7 @@ impl ServiceSpec {
     /// The level that a cluster needs for the keys it uses.
     pub fn required_level(&self) -> FeatureLevel {
         let asks_anew = |check: &HealthCheck| check.host.is_some() || check.http != HttpOptions::default();
-        if self.update.is_some() || self.group.is_some() {
+        if self.update.is_some() || self.group.is_some() || self.required_plugins().next().is_some() {
             FeatureLevel(6)
         } else if self.runbook.is_some()
             || self.min_uptime.is_some()
@@ -182,7 +184,7 @@ impl ServiceSpec {
 }
 
 /// What placement reserves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Resources {
     /// Processor time.
     pub cpu: CpuMillis,

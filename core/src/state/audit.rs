@@ -89,7 +89,10 @@ fn describe_command(command: &Command) -> Option<String> {
         Command::SteerRollout { service, action } => format!("rollout {} {service}", action.name()),
         Command::SetOnFailure(choice) => format!("settings set update.on_failure={}", choice.name()),
         Command::SetGroupRules { group, .. } => format!("group set {group}"),
+        Command::Silence { key, span, .. } if span.0 == 0 => format!("unsilence {key}"),
+        Command::Silence { key, span, reason } => because(format!("silence {key} --for {span}"), reason),
         Command::Bootstrap { .. }
+        | Command::RecordIncident(_)
         | Command::RecordBackup { .. }
         | Command::Recover(_)
         | Command::UpdateNode(_)

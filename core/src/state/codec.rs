@@ -107,6 +107,8 @@ const ROLLOUTS_SECTION: u32 = 7;
 const ON_FAILURE_SECTION: u32 = 8;
 const GROUPS_SECTION: u32 = 9;
 const BACKUPS_SECTION: u32 = 10;
+const INCIDENT_SECTION: u32 = 11;
+const SILENCES_SECTION: u32 = 12;
 
 /// The whole of State in its stored form: as release 0.1 wrote it, then, as soon as anything is in use that it did not
 /// know, a section for each such thing. Until then the way back to that release is open.
@@ -135,6 +137,8 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         bytes = append_section(bytes, ON_FAILURE_SECTION, &state.on_failure);
         bytes = append_section(bytes, GROUPS_SECTION, &state.groups);
         bytes = append_section(bytes, BACKUPS_SECTION, &state.backups);
+        bytes = append_section(bytes, INCIDENT_SECTION, &state.incident);
+        bytes = append_section(bytes, SILENCES_SECTION, &state.silences);
     }
     bytes
 }
@@ -171,6 +175,8 @@ pub fn decode_state(bytes: &[u8]) -> Result<State, CodecError> {
             ROLLOUTS_SECTION => state.rollouts = postcard::from_bytes(&section).map_err(damaged)?,
             ON_FAILURE_SECTION => state.on_failure = postcard::from_bytes(&section).map_err(damaged)?,
             GROUPS_SECTION => state.groups = postcard::from_bytes(&section).map_err(damaged)?,
+            INCIDENT_SECTION => state.incident = postcard::from_bytes(&section).map_err(damaged)?,
+            SILENCES_SECTION => state.silences = postcard::from_bytes(&section).map_err(damaged)?,
             BACKUPS_SECTION => state.backups = postcard::from_bytes(&section).map_err(damaged)?,
             _ => return Err(CodecError::Damaged { format, why: format!("section {tag} is not known") }),
         }

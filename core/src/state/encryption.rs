@@ -24,7 +24,7 @@ impl NodeFacts {
 
     /// The labels that its operator gave it.
     pub fn user_labels(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.labels.iter().filter(|(label, _)| *label != PLAIN_CALLERS_LABEL)
+        self.labels.iter().filter(|(label, _)| !label.contains(' '))
     }
 }
 

@@ -53,6 +53,7 @@ use crate::ids::{
     ClientId, ClusterId, Epoch, GroupName, NodeId, OperationId, RaftId, Revision, ServiceName, SlotId, Token,
     TokenName,
 };
+use crate::incident::{Incident, Silence};
 use crate::level::FeatureLevel;
 use crate::observation::{ExitKind, InstancePhase};
 use crate::spec::OnFailure;
@@ -108,6 +109,12 @@ pub struct State {
     /// By the node that makes them.
     #[serde(skip)]
     pub backups: RecordTable<NodeId, BackupStatus>,
+    /// The newest one that people were notified of.
+    #[serde(skip)]
+    pub incident: Option<Arc<Incident>>,
+    /// By their keys. One that has ended stays until the next is made.
+    #[serde(skip)]
+    pub silences: RecordTable<String, Silence>,
 }
 
 /// Cluster-wide values.
@@ -238,6 +245,8 @@ impl State {
             on_failure: OnFailure::Hold,
             groups: RecordTable::new(),
             backups: RecordTable::new(),
+            incident: None,
+            silences: RecordTable::new(),
         }
     }
 
@@ -335,5 +344,7 @@ impl State {
             ^ u64::from(self.on_failure == OnFailure::RollBack).rotate_left(7)
             ^ self.groups.hash().rotate_left(8)
             ^ self.backups.hash().rotate_left(9)
+            ^ self.incident.as_ref().map_or(0, |it| it.step).rotate_left(10)
+            ^ self.silences.hash().rotate_left(11)
     }
 }

@@ -1,9 +1,10 @@
 //! The answer to "why?" as plain data. Scripts rely on the field names.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Why something is as it is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
     /// Whom the question is about.
     pub subject: String,
@@ -18,7 +19,7 @@ pub struct Explanation {
 }
 
 /// One line of the evidence checklist.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EvidenceView {
     /// `stop_acknowledged`, `fenced`, `rebooted`, `silence`, `attested`.
     pub kind: String,
@@ -31,7 +32,7 @@ pub struct EvidenceView {
 }
 
 /// One next step.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NextStepView {
     /// What happens, or what to do.
     pub what: String,

@@ -1,6 +1,7 @@
 //! How a node can be fenced, for people and scripts: levels, which nodes could do it now, what is missing where, the
 //! last test, the history, and what blocks it.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::fencing::{FenceAction, FenceMethod};
@@ -16,7 +17,7 @@ use crate::view::context::ViewContext;
 const MAX_MISSING: usize = 16;
 
 /// How a node can be fenced.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct FencingView {
     /// Tried one after the other; all methods of a level have to succeed.
     pub levels: Vec<Vec<FenceMethodView>>,
@@ -36,7 +37,7 @@ pub struct FencingView {
 }
 
 /// How far a fencing is.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct FenceRunView {
     /// The node that makes the current attempt.
     pub by: Option<NodeId>,
@@ -57,7 +58,7 @@ pub struct FenceRunView {
 }
 
 /// One way to fence a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FenceMethodView {
     /// Its name.
     pub name: String,
@@ -82,7 +83,7 @@ pub struct FenceMethodView {
 }
 
 /// What one node lacks for a fence method.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MissingToolView {
     /// The node.
     pub node: NodeId,
@@ -93,7 +94,7 @@ pub struct MissingToolView {
 }
 
 /// What a fence device said when it was asked for the power state alone.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FenceTestView {
     /// The node that tested it.
     pub by: NodeId,

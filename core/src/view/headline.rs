@@ -13,7 +13,7 @@ use crate::view::totals::ServiceTotals;
 use crate::view::{releases, work};
 
 /// How the planner's alarm begins about a node whose State differs from that of the others.
-const DIVERGED_PREFIX: &str = "DIVERGED STATE";
+pub(super) const DIVERGED_PREFIX: &str = "DIVERGED STATE";
 
 /// The word of a viewer that has left its cluster.
 const LEFT: &str = "left";
@@ -24,11 +24,11 @@ pub fn has_left_cluster(view: &ClusterView) -> bool {
 }
 
 /// One part of the headline.
-struct HeadlinePart {
-    level: Severity,
+pub(super) struct HeadlinePart {
+    pub level: Severity,
     /// What the whole is called if nothing is worse.
     word: &'static str,
-    sentence: String,
+    pub sentence: String,
 }
 
 impl HeadlinePart {
@@ -68,6 +68,7 @@ pub(super) fn build_headline(
         Some(nodes_part(sight, view)),
         alarm_part(view),
         divergence_part(sight),
+        plugins_part(view),
         Some(services_part(view, totals)),
     ];
     let mut parts: Vec<HeadlinePart> = single.into_iter().flatten().collect();
@@ -142,7 +143,7 @@ fn headline_without_quorum(sight: &ViewContext<'_>, view: &ClusterView) -> Headl
 }
 
 /// Said first until all is known again.
-fn recovery_part(view: &ClusterView) -> Option<HeadlinePart> {
+pub(super) fn recovery_part(view: &ClusterView) -> Option<HeadlinePart> {
     let recovery = view.cluster.recovery.as_ref().filter(|recovery| recovery.open)?;
     Some(HeadlinePart::new(
         Severity::Warning,
@@ -183,9 +184,16 @@ fn nodes_part(sight: &ViewContext<'_>, view: &ClusterView) -> HeadlinePart {
     }
 }
 
-fn alarm_part(view: &ClusterView) -> Option<HeadlinePart> {
+pub(super) fn alarm_part(view: &ClusterView) -> Option<HeadlinePart> {
     let alarm = view.events.iter().rev().find(|event| event.text.starts_with("IMPOSSIBLE STATE"))?;
     Some(HeadlinePart::new(Severity::Critical, alarm.text.clone()))
+}
+
+fn plugins_part(view: &ClusterView) -> Option<HeadlinePart> {
+    let mut alive = view.nodes.values().filter(|node| node.state == NodeState::Alive);
+    let (node, why) =
+        alive.find_map(|node| Some((node, node.plugins.values().find_map(|it| it.trouble.as_ref())?)))?;
+    Some(HeadlinePart::new(Severity::Warning, format!("On {}, {why}", node.name)))
 }
 
 /// Nodes whose State differs from that of the others.
@@ -267,7 +275,7 @@ fn fault_tolerance_part(sight: &ViewContext<'_>, view: &ClusterView) -> Option<H
 }
 
 /// Trouble between nodes; nodes that are gone are told of by themselves.
-fn links_part(view: &ClusterView) -> Option<HeadlinePart> {
+pub(super) fn links_part(view: &ClusterView) -> Option<HeadlinePart> {
     let mut found = view.links.verdicts.iter().filter(|verdict| !verdict.kind.starts_with("node_"));
     let worst = found.next()?;
     let more = match found.count() {

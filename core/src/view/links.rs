@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::model::QuorumStatus;
@@ -16,7 +17,7 @@ use crate::view::context::ViewContext;
 const MAX_LINK_ROWS: usize = 4_096;
 
 /// Who reaches whom.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LinksView {
     /// All segments.
     pub segments: Vec<String>,
@@ -33,7 +34,7 @@ pub struct LinksView {
 }
 
 /// One directed pair on one segment.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LinkRow {
     /// From whom.
     pub from: NodeId,
@@ -66,7 +67,7 @@ pub struct LinkRow {
 }
 
 /// One arbiter as one node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ArbiterRow {
     /// From whom.
     pub from: NodeId,
@@ -87,7 +88,7 @@ pub struct ArbiterRow {
 }
 
 /// Nodes that reach one another.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SideView {
     /// `A`, `B`, ...
     pub name: String,
@@ -112,7 +113,7 @@ pub struct SideView {
 }
 
 /// What a detector makes of the links.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LinkVerdictView {
     /// `node_down`, `self_isolated`, ...
     pub kind: String,
@@ -129,7 +130,8 @@ pub struct LinkVerdictView {
 }
 
 /// A round trip in microseconds, in JSON a number of milliseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, JsonSchema)]
+#[schemars(with = "f64")]
 pub struct Rtt(pub u32);
 
 impl Serialize for Rtt {

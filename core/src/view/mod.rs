@@ -1,6 +1,7 @@
 //! Builds the view that people see, as plain data: everything a node knows, turned into rows with a sentence each. It
 //! decides nothing; what waits and what comes next is the planner's report.
 
+mod alerts;
 mod builder;
 mod change_log;
 mod context;
@@ -17,6 +18,7 @@ mod follow;
 mod gaps;
 mod headline;
 mod history;
+mod incident_tracker;
 mod instances;
 mod isolation_stops;
 mod links;
@@ -36,6 +38,7 @@ mod services;
 mod tests;
 mod text;
 mod totals;
+mod traces;
 mod why;
 mod without_secrets;
 mod work;
@@ -49,6 +52,7 @@ pub use crate::reach::LinkFault;
 pub use crate::state::RolloutStage;
 pub use crate::view::context::ViewInput;
 pub use crate::view::fence_terms::{FenceTerms, fence_terms};
+pub use alerts::{Alert, find_alerts};
 pub use builder::ViewBuilder;
 pub use change_log::{ChangeView, operator_name};
 pub use deleted::{describe_deletion, format_days, left_data};
@@ -57,6 +61,7 @@ pub use fencing::{FenceMethodView, FenceRunView, FenceTestView, FencingView, Mis
 pub use follow::{FollowedRun, ServiceFollower, ServiceProgress};
 pub use headline::has_left_cluster;
 pub use history::{ClusterHistory, SAMPLE_INTERVAL};
+pub use incident_tracker::{IncidentStep, IncidentTracker};
 pub use links::{ArbiterRow, LinkRow, LinkVerdictView, LinksView, Rtt, SideView};
 pub use messages::format_count;
 pub use model::{
@@ -71,6 +76,7 @@ pub use program_output::{EscapeFilter, OutputItem, OutputLine};
 pub use releases::{UpgradeStatus, upgrade_status};
 pub use rollouts::{RollbackView, RolloutView};
 pub use text::{clean_line, clean_lines, is_unsafe_in_terminal};
+pub use traces::{TraceSpan, effect_span, operation_spans, request_span};
 pub use why::{explain_subject, explain_subjects};
 
 use crate::event::EventRecord;
@@ -105,6 +111,16 @@ fn complete_view(sight: &ViewContext<'_>, standing: QuorumStatus, rows: &ViewRow
             }),
             kind: look.kind,
             level: state.level,
+            incident: state
+                .incident
+                .clone()
+                .filter(|_| state.nodes.values().any(|node| node.facts.has_receivers())),
+            silences: state
+                .silences
+                .iter()
+                .filter(|(_, it)| it.until > look.at)
+                .map(|(key, it)| (key.clone(), it.clone()))
+                .collect(),
             groups: state.groups.iter().map(|(name, rules)| (name.clone(), rules.clone())).collect(),
             backups: state.backups.iter().map(|(node, status)| (node.clone(), status.clone())).collect(),
         },

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::change_log::ChangeView;
@@ -19,8 +20,10 @@ use crate::ids::{
     BootId, ClusterId, Endpoint, Epoch, GroupName, InstanceId, LeaseEpoch, NodeId, OperationId, RaftId,
     Revision, ServiceName, SlotId, Version,
 };
+use crate::incident::{Incident, Silence};
 use crate::level::FeatureLevel;
 use crate::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
+use crate::plugin::PluginStatus;
 use crate::spec::{ExecutorKind, Priority, Resources, ServiceSpec};
 use crate::units::WallMs;
 
@@ -62,7 +65,7 @@ pub struct ClusterView {
 }
 
 /// Which cluster this is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterSummary {
     /// Its id.
     pub id: ClusterId,
@@ -83,10 +86,16 @@ pub struct ClusterSummary {
     /// By the node that makes them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<NodeId, BackupStatus>,
+    /// The newest one that people were notified of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incident: Option<Arc<Incident>>,
+    /// Those in force, by key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub silences: BTreeMap<String, Silence>,
 }
 
 /// The last recovery of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryView {
     /// What was done, such as `restored from a snapshot`.
     pub what: String,
@@ -107,7 +116,7 @@ pub struct RecoveryView {
 }
 
 /// Marks what must never be taken for production.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterKind {
     /// A real cluster.
@@ -119,7 +128,7 @@ pub enum ClusterKind {
 }
 
 /// How the viewer's side stands.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QuorumStatus {
     /// Does the viewer's side have quorum, as far as can be told from here?
     pub quorum: bool,
@@ -131,6 +140,9 @@ pub struct QuorumStatus {
     pub voters_needed: u32,
     /// How many voters may still be lost before quorum is.
     pub voters_spare: u32,
+    /// Without quorum here: may another side have one?
+    #[serde(default)]
+    pub others_may_decide: bool,
     /// Whom the viewer takes for the leader.
     pub leader: Option<NodeId>,
     /// Does the leader, as far as known here, accept proposals?
@@ -148,7 +160,7 @@ pub struct QuorumStatus {
 }
 
 /// One word and one sentence.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Headline {
     /// How bad it is.
     pub level: Severity,
@@ -159,7 +171,7 @@ pub struct Headline {
 }
 
 /// Something that will happen by itself.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Countdown {
     /// In how many milliseconds; `None` when it waits for an event, not for a time.
     pub in_ms: Option<u64>,
@@ -185,7 +197,7 @@ pub struct Countdown {
 }
 
 /// One node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeView {
     /// Its name.
     pub name: NodeId,
@@ -252,6 +264,12 @@ pub struct NodeView {
     /// What it keeps of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted_data: Vec<KeptFolder>,
+    /// Can it notify people?
+    #[serde(default)]
+    pub has_receivers: bool,
+    /// Its plugins, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub plugins: BTreeMap<String, PluginStatus>,
     /// Seen from here, or reported by another node?
     pub observed: bool,
     /// Why it is in this state and what follows.
@@ -259,7 +277,7 @@ pub struct NodeView {
 }
 
 /// The state of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
     /// It is heard.
@@ -273,7 +291,7 @@ pub enum NodeState {
 }
 
 /// What a node has, has reserved and uses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeResources {
     /// What placement may reserve.
     pub capacity: Resources,
@@ -284,7 +302,7 @@ pub struct NodeResources {
 }
 
 /// One service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceView {
     /// Its name.
     pub name: ServiceName,
@@ -307,6 +325,7 @@ pub struct ServiceView {
     /// Where its instances are.
     pub nodes: Vec<NodeId>,
     /// The spec as it stands.
+    #[schemars(with = "serde_json::Value")]
     pub spec: Arc<ServiceSpec>,
     /// What the operator on call should read or do first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -324,7 +343,7 @@ pub struct ServiceView {
 }
 
 /// One deployment of a service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VersionView {
     /// The version of the service.
     pub version: Version,
@@ -336,11 +355,12 @@ pub struct VersionView {
     pub cause: String,
     /// What was wanted then, unless that is what is wanted now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "serde_json::Value")]
     pub spec: Option<Arc<ServiceSpec>>,
 }
 
 /// Counts of instances.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaCounts {
     /// Wanted.
     pub wanted: u32,
@@ -351,7 +371,7 @@ pub struct ReplicaCounts {
 }
 
 /// One instance, or a slot that waits for one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct InstanceView {
     /// The slot.
     pub slot: String,
@@ -402,7 +422,7 @@ pub struct InstanceView {
 }
 
 /// The state of an instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum InstanceState {
     /// A slot without a claim.
@@ -424,7 +444,7 @@ pub enum InstanceState {
 }
 
 /// How a run ended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExitView {
     /// `completed`, `failed`, `signaled`, ...
     pub kind: String,
@@ -437,7 +457,7 @@ pub struct ExitView {
 }
 
 /// Work that has ended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FinishedView {
     /// Did it end with code 0?
     pub well: bool,
@@ -450,7 +470,7 @@ pub struct FinishedView {
 }
 
 /// One thing waited for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WaitingView {
     /// As a sentence.
     pub reason: String,
@@ -459,7 +479,7 @@ pub struct WaitingView {
 }
 
 /// An operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OperationView {
     /// Its number.
     pub id: OperationId,
@@ -508,7 +528,7 @@ pub struct OperationView {
 }
 
 /// One line of an operation's history.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NoteView {
     /// When.
     pub at: WallMs,
@@ -517,7 +537,7 @@ pub struct NoteView {
 }
 
 /// Kinds of operation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OperationKindView {
     /// Empties a node.
@@ -531,7 +551,7 @@ pub enum OperationKindView {
 }
 
 /// One thing that blocks an operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BlockedView {
     /// What is blocked.
     pub what: String,
@@ -540,7 +560,7 @@ pub struct BlockedView {
 }
 
 /// One event.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventView {
     /// The revision that made it.
     pub revision: Revision,

@@ -48,6 +48,8 @@ pub(super) fn node_view(
         quorum_ack_age_ms: sight.input.observed.raft.quorum_ack_age.filter(|_| leader).map(|age| age.0),
         lease_left_ms: lease_left(sight, id, record).0,
         schedulable: is_schedulable(record) && state == NodeState::Alive && !is_isolated(sight, id),
+        has_receivers: record.facts.has_receivers(),
+        plugins: record.facts.list_plugins(),
         drained: record.cordoned && given.claims == 0,
         endpoints: BTreeMap::from([
             ("grpc".to_owned(), record.facts.api_address.clone()),
@@ -114,6 +116,7 @@ fn explain_node(sight: &ViewContext<'_>, id: &NodeId, record: &NodeRecord, state
     let waiting = sight.current_waits(&Subject::Node(id.clone()));
     let mut because = list_reasons(sight, id, record, state);
     because.extend(waiting.iter().map(|waiting| messages::describe_cause(&waiting.cause)));
+    because.extend(record.facts.list_plugins().into_values().filter_map(|plugin| plugin.trouble));
     let mut next = messages::next_steps(sight, &waiting);
     next.extend(next_node_step(sight, id, record, state).filter(|_| sight.quorum_advice.is_none()));
     Explanation {

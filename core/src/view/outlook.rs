@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::event::Severity;
@@ -22,7 +23,7 @@ pub struct OutlookQuery {
 }
 
 /// The answer. Programs rely on the field names.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Outlook {
     /// Between two samples of a load.
@@ -44,7 +45,7 @@ pub struct Outlook {
 }
 
 /// What a host or an instance used at one moment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LoadSample {
     /// In thousandths of a core.
     pub cpu: u32,
@@ -55,7 +56,7 @@ pub struct LoadSample {
 }
 
 /// How far Raft's log is on one node.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LogProgressView {
     /// Its last entry.
     pub last: u64,

@@ -22,6 +22,7 @@ pub(super) fn quorum_status(sight: &ViewContext<'_>) -> QuorumStatus {
         voters,
         voters_needed: needed,
         voters_spare: if quorum { heard.saturating_sub(needed) } else { 0 },
+        others_may_decide: !quorum && !matches!(sight.other_side(), OtherSide::CannotDecide),
         accepting_proposals: quorum && leader.is_some(),
         leader,
         quorum_ack_age_ms: ack.map(|age| age.0),

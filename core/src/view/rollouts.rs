@@ -1,12 +1,13 @@
 //! How far the newest version of a service has come, and what it waits for.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{OperationId, Revision, ServiceName, Version};
 use crate::state::{RolloutStage, ServiceRecord, State};
 
 /// The rollout to a service's newest version. Scripts rely on the field names.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutView {
     /// While it is under way.
     pub operation: Option<OperationId>,
@@ -21,7 +22,7 @@ pub struct RolloutView {
 }
 
 /// A version that was taken back.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RollbackView {
     /// When.
     pub revision: Revision,

@@ -191,7 +191,7 @@ fn a_group_is_rolled_out_in_the_order_of_its_file_and_goes_back_or_holds_as_one(
     for (choice, outcome) in [("roll_back", whole), ("hold", begun)] {
         let mut world = upgraded_world();
         (1..=2).for_each(|release| {
-            carry_out(&mut world, shop(release, &format!("update: {{on_failure: {choice}}}")))
+            carry_out(&mut world, shop(release, &format!("update: {{on_failure: {choice}}}")));
         });
         let list_all = |world: &World| ["db", "web", "api"].map(|name| releases(world, name));
         assert_eq!(list_all(&world), begun);
@@ -272,7 +272,7 @@ fn the_only_instance_waits_for_approval_too_and_fails_by_ending_now_and_then() {
         serde_json::from_str(r#"{"kind": "failed", "code": 1, "signal": null, "oom": false}"#).unwrap();
     for (restarts, release) in [(1, 2), (2, 1)] {
         world.instance_on(&world.at("web/0"), "web/0", |it| {
-            (it.restarts, it.last_exit) = (restarts, Some(end.clone()))
+            (it.restarts, it.last_exit) = (restarts, Some(end.clone()));
         });
         world.settle();
         assert_eq!(releases(&world, "web"), [release]);

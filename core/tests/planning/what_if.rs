@@ -66,7 +66,7 @@ fn a_zone_or_a_segment_takes_its_nodes_along() {
         };
         world.facts(name, |facts| {
             (facts.labels, facts.endpoints) =
-                ([("zone".to_owned(), zone.to_owned())].into(), segments.chars().map(reach).collect())
+                ([("zone".to_owned(), zone.to_owned())].into(), segments.chars().map(reach).collect());
         });
     }
     world.deploy("name: web\nreplicas: 5");

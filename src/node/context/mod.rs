@@ -16,6 +16,7 @@ use quorate_core::fencing::FenceLevels;
 use quorate_core::ids::{BootId, NodeId, RaftId};
 use quorate_core::lease::{Lease, LeaseHolder, LeaseIssuer};
 use quorate_core::observation::{NodeReport, Observed, RaftObserved};
+use quorate_core::plugin::PluginStatus;
 use quorate_core::state::State;
 use quorate_core::units::BootMs;
 use quorate_core::view::{ClusterHistory, ClusterView, ViewBuilder};
@@ -32,6 +33,7 @@ use crate::node::options::NodeOptions;
 use crate::node::peers::client::PeerClients;
 use crate::node::reach;
 use crate::raft::{RaftHandle, RaftRole, RaftStatus};
+use crate::trace_export::SpanExporter;
 use crate::transport::{ClusterSecret, DatagramSocket, Dialer, LocalEpoch};
 
 /// The shared state of a running node.
@@ -51,6 +53,9 @@ pub(super) struct NodeContext {
     pub(super) secret: ClusterSecret,
     /// Set while State says that other hosts have to encrypt.
     pub(super) requires_tls: Arc<AtomicBool>,
+    /// By name, once each was asked.
+    pub(super) plugin_statuses: Mutex<std::collections::BTreeMap<String, PluginStatus>>,
+    pub(super) span_exporter: Option<SpanExporter>,
     pub(super) raft: RaftHandle,
     pub(super) raft_status: watch::Receiver<RaftStatus>,
     pub(super) applied: AppliedState,

@@ -128,7 +128,7 @@ impl KvLog {
 }
 
 /// A hash of each table of State that decisions rest on: all but keys, answers and events.
-pub(in crate::node) type TableHashes = [u64; 9];
+pub(in crate::node) type TableHashes = [u64; 11];
 
 /// See [`TableHashes`].
 pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
@@ -140,6 +140,8 @@ pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
         state.operations.hash(),
         state.runs.hash(),
         state.backups.hash(),
+        state.silences.hash(),
+        state.incident.as_ref().map_or(0, |it| it.step),
         settings,
         state.level.0.into(),
         state.requires_encryption.into(),

@@ -20,10 +20,12 @@ use quorate_core::observation::{
     ExecutorFact, FencingReport, GuardReport, NodeUsage, SlotReport, TransferReport, Unavailable,
 };
 use quorate_core::units::Millis;
+use quorate_core::view::effect_span;
 use tokio::sync::watch;
 
 use crate::executors::Instances;
 use crate::guard::GuardClient;
+use crate::host::wall_now;
 use crate::layout::DataLayout;
 use crate::node::context::{NodeContext, lock};
 use crate::node::identity::data_dir;
@@ -174,7 +176,13 @@ pub(super) fn run_effects(context: &Arc<NodeContext>, effects: Vec<Effect>) {
         let context = context.clone();
         let runtime = context.local_work.runtime.clone();
         runtime.spawn(async move {
-            if let Err(error) = execute_effect(&context, effect).await {
+            let exporter = context.span_exporter.as_ref();
+            let span = exporter.and_then(|_| effect_span(&context.applied_state(), &effect, wall_now()));
+            let outcome = execute_effect(&context, effect).await;
+            if let Some((exporter, span)) = exporter.zip(span) {
+                exporter.end_span(span, outcome.as_ref().err().map(ToString::to_string));
+            }
+            if let Err(error) = outcome {
                 tracing::warn!(effect = name, %error, "not done yet");
                 // An effect that is refused at once would be asked for again at once.
                 tokio::time::sleep(RETRY_DELAY).await;

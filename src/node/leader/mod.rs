@@ -5,3 +5,4 @@ pub(super) mod lease_server;
 pub(super) mod proposal_stream;
 pub(super) mod proposals;
 mod report_feed;
+pub(super) mod transfer;

@@ -71,7 +71,7 @@ impl PeerClients {
         Self { secret, tls, address_overrides: detours, channels: Mutex::default() }
     }
 
-    fn peer_channel(&self, address: &str) -> Result<PeerChannel, CallError> {
+    pub(in crate::node) fn peer_channel(&self, address: &str) -> Result<PeerChannel, CallError> {
         let mut channels = lock(&self.channels);
         let known = channels.get(address).cloned();
         let channel = match known {

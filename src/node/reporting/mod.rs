@@ -3,7 +3,10 @@
 pub(super) mod audit_trail;
 pub(super) mod health_endpoints;
 pub(super) mod host_upkeep;
+pub(super) mod http_server;
 pub(super) mod node_facts;
+pub(super) mod notifier;
 pub(super) mod outlook;
 pub(super) mod recorder;
+pub(super) mod traces;
 pub(super) mod view_publisher;

@@ -6,9 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_core::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
+use quorate_core::config::PluginConfig;
 use quorate_core::ids::RaftId;
 use quorate_core::level::FeatureLevel;
 use quorate_core::observation::NodeReport;
+use quorate_core::plugin::PluginStatus;
 use quorate_core::spec::OnFailure;
 use quorate_core::spec::Resources;
 use quorate_core::state::State;
@@ -17,6 +19,7 @@ use tokio::sync::Mutex;
 use crate::host;
 use crate::node::context::{NodeContext, lock};
 use crate::node::leader::proposals;
+use crate::plugins::survey_plugin;
 use crate::transport::plain_callers;
 
 /// How long one proposal may take.
@@ -100,6 +103,31 @@ impl NodeFactsSync {
     }
 }
 
+/// Asks a plugin how it and the node are, until the node ends.
+pub(in crate::node) async fn watch_plugin(context: Arc<NodeContext>, plugin: PluginConfig) {
+    let name = plugin.name.as_str();
+    // Each change is a log entry, so a complaint that differs only in its figures is none.
+    let essence = |it: &PluginStatus| {
+        (it.calls.clone(), it.trouble.as_ref().map(|why| why.replace(char::is_numeric, "")))
+    };
+    while !*context.stopping.borrow() {
+        let mut status = survey_plugin(name).await;
+        // One failure alone would stand for a whole interval, long enough to wake somebody.
+        if status.trouble.is_some()
+            && lock(&context.plugin_statuses).get(name).is_some_and(|last| last.trouble.is_none())
+        {
+            tokio::time::sleep(Duration::from_millis(plugin.interval.0.min(5_000))).await;
+            status = survey_plugin(name).await;
+        }
+        if lock(&context.plugin_statuses).get(name).map(essence) != Some(essence(&status)) {
+            status.trouble.iter().for_each(|why| tracing::warn!("{why}"));
+            lock(&context.plugin_statuses).insert(name.to_owned(), status);
+            context.control_wakeup.notify_one();
+        }
+        tokio::time::sleep(Duration::from_millis(plugin.interval.0)).await;
+    }
+}
+
 /// What this node says when it asks to be admitted.
 pub(in crate::node) fn build_admission(context: &NodeContext, facts: NodeFacts) -> NodeAdmission {
     let config = &context.options.config;
@@ -119,6 +147,16 @@ fn current_facts(context: &NodeContext, state: &State, own: &NodeReport) -> Node
     facts.fencing.clone_from(&lock(&context.own_fence_levels));
     (facts.armed, facts.unarmed) = state.armed_fact(&own.guard);
     facts.terms_number = context.guard_terms.load(Ordering::Relaxed);
+    for plugin in &context.options.config.plugins {
+        let name = plugin.name.as_str();
+        let last_told = || state.nodes.get(context.node_id())?.facts.plugin_status(name);
+        if let Some(status) = lock(&context.plugin_statuses).get(name).cloned().or_else(last_told) {
+            facts.set_plugin_status(name, &status);
+        }
+    }
+    if !context.options.config.notify.receivers.is_empty() {
+        facts.note_receivers();
+    }
     // Only a cluster that could turn them away has to know.
     if state.level >= FeatureLevel(5) {
         facts.set_plain_callers(plain_callers());

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::detect::detect;
-use quorate_core::view::{ClusterView, Severity, ViewBuilder, has_news};
+use quorate_core::view::{ClusterView, Severity, has_news};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::view_publisher::build_view;
+use super::view_publisher::QuietViewer;
 use crate::history::{FOLDER, HistoryWriter};
 use crate::node::context::NodeContext;
 
@@ -27,8 +26,7 @@ const SAVING_TIME: Duration = Duration::from_secs(120);
 
 struct ViewRecorder {
     context: Arc<NodeContext>,
-    builder: ViewBuilder,
-    previous: Option<ClusterView>,
+    viewer: QuietViewer,
     writer: HistoryWriter,
     has_failed: bool,
 }
@@ -41,13 +39,8 @@ pub(in crate::node) async fn record_views(context: Arc<NodeContext>) {
         Ok(writer) => writer,
         Err(error) => return tracing::warn!(%error, "no history is recorded"),
     };
-    let mut recorder = ViewRecorder {
-        context: context.clone(),
-        builder: ViewBuilder::default(),
-        previous: None,
-        writer,
-        has_failed: false,
-    };
+    let mut recorder =
+        ViewRecorder { context: context.clone(), viewer: QuietViewer::default(), writer, has_failed: false };
     let (mut active_at, mut paid_off_at) = (Instant::now(), Instant::now());
     while !*context.stopping.borrow() {
         let wait = if active_at.elapsed() < AFTERMATH { Duration::ZERO } else { CALM_INTERVAL };
@@ -74,16 +67,7 @@ fn read_thread_time() -> Duration {
 
 impl ViewRecorder {
     fn take_look(&mut self) {
-        let (context, state) = (&*self.context, self.context.applied_state());
-        let observed = context.observe_cluster(&state, context.now());
-        let view = build_view(
-            context,
-            &mut self.builder,
-            self.previous.as_ref(),
-            &state,
-            &observed,
-            &detect(&observed, &state),
-        );
+        let view = self.viewer.take_look(&self.context);
         let interval =
             if view.verdict.level == Severity::Critical { TROUBLE_INTERVAL } else { CALM_INTERVAL };
         let is_due = |last: &ClusterView| {
@@ -96,6 +80,5 @@ impl ViewRecorder {
             }
             self.has_failed = stored.is_err();
         }
-        self.previous = Some(view);
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdMap;
+use quorate_core::detect::detect;
 use quorate_core::ids::NodeId;
 use quorate_core::observation::{Observed, RaftObserved, Verdicts};
 use quorate_core::reach::Reachability;
@@ -91,7 +92,30 @@ pub(in crate::node) fn publish_view(
     }
 }
 
-pub(super) fn build_view(
+/// Makes views that do not have the node count as watched.
+#[derive(Default)]
+pub(super) struct QuietViewer {
+    builder: ViewBuilder,
+    previous: Option<Arc<ClusterView>>,
+}
+
+impl QuietViewer {
+    pub(super) fn take_look(&mut self, context: &NodeContext) -> Arc<ClusterView> {
+        let state = context.applied_state();
+        let observed = context.observe_cluster(&state, context.now());
+        let view = build_view(
+            context,
+            &mut self.builder,
+            self.previous.as_deref(),
+            &state,
+            &observed,
+            &detect(&observed, &state),
+        );
+        self.previous.insert(view.into()).clone()
+    }
+}
+
+fn build_view(
     context: &NodeContext,
     builder: &mut ViewBuilder,
     previous: Option<&ClusterView>,

@@ -23,6 +23,8 @@ fn run_cargo(tree: &Path, work: &Path, arguments: &[&str]) -> anyhow::Result<(Ve
         // Half of what is planted is odd.
         .env("RUSTFLAGS", "--cap-lints allow")
         .env("CARGO_TARGET_DIR", work.join("build"))
+        // It is built once and run for every fault.
+        .envs([("CARGO_PROFILE_DEV_OPT_LEVEL", "1"), ("CARGO_PROFILE_DEV_DEBUG", "false")])
         .current_dir(tree)
         .output()?;
     let messages = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());

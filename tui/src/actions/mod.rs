@@ -7,6 +7,7 @@ mod versions;
 
 use quorate_core::command::{Command, RolloutAction};
 use quorate_core::ids::{NodeId, ServiceName};
+use quorate_core::units::Millis;
 use quorate_core::view::{ClusterView, Countdown, OperationKindView, Severity};
 
 pub(crate) use crate::actions::nodes::ask_about_node;
@@ -48,6 +49,7 @@ pub(crate) fn begin_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Coc
         UiCommand::Uncordon => return nodes::set_cordon(app, false, by),
         UiCommand::TestFence => return nodes::test_fence(app),
         UiCommand::Fence | UiCommand::Attest => return nodes::ask_about_target(app, cmd, by),
+        UiCommand::Silence => ask_silence(app, by),
         UiCommand::Cancel => ask_cancel(app, by),
         UiCommand::DemoKill => return nodes::control_demo_nodes(app, DemoAction::Kill, by),
         UiCommand::DemoFreeze => return nodes::control_demo_nodes(app, DemoAction::Freeze, by),
@@ -192,6 +194,23 @@ fn ask_cancel(app: &mut App, by: Chord) {
         vec![command_action(what, Command::CancelOperation { operation: id })],
     );
     ask_confirmation(app, dialog.with_section("WHAT COMES BACK", back), &about, "begin it again");
+}
+
+fn ask_silence(app: &mut App, by: Chord) {
+    let Some(view) = &app.view else { return };
+    let nodes = selected_nodes(app).into_iter().map(|node| format!("node/{node}"));
+    let keys: Vec<String> =
+        nodes.chain(selected_services(app).iter().map(|service| format!("service/{service}"))).collect();
+    let is_ending = keys.iter().all(|key| view.cluster.silences.contains_key(key));
+    let toggle = |key: String| {
+        let (what, span) = match is_ending {
+            true => (format!("end the silence of {key}"), Millis(0)),
+            false => (format!("silence {key} for an hour"), Millis(3_600_000)),
+        };
+        command_action(what, Command::Silence { key, span, reason: String::new() })
+    };
+    let dialog = Dialog::new("SILENCE", Confirmation::PressY, by, keys.into_iter().map(toggle).collect());
+    ask_confirmation(app, dialog, &[], "the same key again");
 }
 
 fn ask_quit(app: &mut App, by: Chord) {

@@ -144,6 +144,7 @@ impl Dialog {
             match &**command {
                 Command::Deploy { spec } => specs.push(spec.to_yaml()),
                 Command::DeployServices { specs: all } => specs.extend(all.iter().map(|spec| spec.to_yaml())),
+                Command::Silence { .. } => {}
                 other => commands.push(other.clone()),
             }
         }

@@ -33,7 +33,7 @@ fn the_past_is_marked_stands_still_and_takes_no_act() {
     assert_shows(&cockpit, &["PAST", "this is the past"]);
     assert!(submitted_lines(&cockpit).is_empty());
     cockpit.press("z").take(Msg::Past(Ok(past)));
-    assert!(!cockpit.press("c").screen().contains("PAST") && submitted_lines(&cockpit).len() == 1);
+    assert!(!cockpit.press("2").press("c").screen().contains("PAST") && submitted_lines(&cockpit).len() == 1);
     cockpit.press("[").take(Msg::Past(Err("nothing is recorded".to_owned())));
     assert!(!cockpit.screen().contains("PAST"));
 }

@@ -51,3 +51,5 @@ pub const FACTS_BYTES: usize = 64 * 1024;
 pub const FENCE_METHODS: usize = 16;
 /// Groups with a quota or windows.
 pub const GROUPS: usize = 1_000;
+/// Silences at once.
+pub const SILENCES: usize = 256;

@@ -7,6 +7,7 @@ mod claims;
 mod client_answers;
 mod cluster;
 mod groups;
+mod incidents;
 #[cfg(test)]
 mod inventory_tests;
 mod kv;
@@ -231,6 +232,8 @@ impl EntryApplier<'_> {
             Command::SetOnFailure(choice) => self.set_on_failure(*choice),
             Command::SetGroupRules { group, rules } => self.set_group_rules(group, rules),
             Command::RecordBackup { node, status } => self.record_backup(node, status.as_ref()),
+            Command::RecordIncident(incident) => self.record_incident(incident),
+            Command::Silence { key, span, reason } => self.set_silence(key, *span, reason),
         }
     }
 
@@ -263,6 +266,8 @@ impl EntryApplier<'_> {
             | Command::ConfirmSecret { .. }
             | Command::EndOldSecret
             | Command::RequireEncryption { .. }
+            | Command::RecordIncident(_)
+            | Command::Silence { .. }
             | Command::RecordBackup { .. } => None,
             Command::ChangeSettings(_) | Command::SetOnFailure(_) | Command::SetGroupRules { .. } => {
                 Some(("settings".to_owned(), state.cluster.settings_changed))

@@ -1,0 +1,133 @@
+//! The sections `notify:` and `traces:` of a node's file. They hold secrets and name programs, so they are no cluster
+//! settings.
+
+use super::parse::ConfigFile;
+use super::{HiddenText, PluginConfig};
+use crate::document::Field;
+use crate::plugin::plugin_name;
+use crate::spec::parse_header;
+use crate::units::Millis;
+
+const RECEIVER_REMEDY: &str = "write {webhook: URL}, {mail: ADDRESS} or {command: [program]}";
+
+/// Who is told of incidents, and when.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NotifyConfig {
+    /// For how long an alert has to last, and then to be gone.
+    pub after: Millis,
+    /// The same for a side without quorum while another may have one.
+    pub cut_off_after: Millis,
+    /// With their names.
+    pub receivers: Vec<(String, NotifyReceiver)>,
+}
+
+impl Default for NotifyConfig {
+    fn default() -> Self {
+        Self { after: Millis(30_000), cut_off_after: Millis(120_000), receivers: Vec::new() }
+    }
+}
+
+/// Where notifications go.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NotifyReceiver {
+    /// Gets JSON.
+    Webhook(HttpTarget),
+    /// A program with its arguments, which reads JSON.
+    Command(Vec<String>),
+    /// Addresses, and the program that reads the mail.
+    Mail(String, Vec<String>),
+}
+
+/// Where something is posted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HttpTarget {
+    /// That of a webhook is often its secret.
+    pub url: HiddenText,
+    /// Sent with each request.
+    pub headers: Vec<(String, HiddenText)>,
+}
+
+impl ConfigFile<'_> {
+    pub(super) fn parse_notify(&self, plugins: &[PluginConfig]) -> NotifyConfig {
+        let standard = NotifyConfig::default();
+        let time = |key| self.get(key)?.parse_duration(Millis(1_000)..=Millis(86_400_000));
+        let mut receivers: Vec<(String, NotifyReceiver)> = Vec::new();
+        for item in self.get("notify.receivers").and_then(|field| field.parse_list(16)).unwrap_or_default() {
+            let Some((mut name, receiver)) = parse_receiver(&item, plugins) else { continue };
+            while receivers.iter().any(|(other, _)| *other == name) {
+                name = format!("{name} {}", receivers.len() + 1);
+            }
+            receivers.push((name, receiver));
+        }
+        let after = time("notify.after").unwrap_or(standard.after);
+        NotifyConfig {
+            after,
+            cut_off_after: time("notify.cut_off_after").unwrap_or(standard.cut_off_after.max(after)),
+            receivers,
+        }
+    }
+
+    pub(super) fn parse_traces(&self) -> Option<HttpTarget> {
+        let mut target = parse_target(&self.get("traces.endpoint")?, self.get("traces.headers"))?;
+        let base = target.url.0.trim_end_matches('/').trim_end_matches("/v1/traces");
+        target.url.0 = format!("{base}/v1/traces");
+        Some(target)
+    }
+}
+
+fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String, NotifyReceiver)> {
+    let map = item.parse_fields(&["name", "webhook", "headers", "mail", "command"])?;
+    let parse_command = |field: Field<'_>| {
+        let command = field.parse_text_list(64, 4_096)?;
+        match command.first().map(|program| plugin_name(program)) {
+            None => field.report_error("the command names no program", RECEIVER_REMEDY),
+            Some(Some(name)) if plugins.iter().all(|it| it.name.as_str() != name) => field.report_error(
+                format!("there is no plugin {name:?}"),
+                "list it under plugin.plugins, with enable: true",
+            ),
+            Some(_) => Some(command),
+        }
+    };
+    let (kind, receiver) = match (map.get("webhook"), map.get("headers"), map.get("mail"), map.get("command"))
+    {
+        (Some(url), headers, None, None) => {
+            ("webhook", NotifyReceiver::Webhook(parse_target(&url, headers)?))
+        }
+        (None, None, None, Some(command)) => ("command", NotifyReceiver::Command(parse_command(command)?)),
+        (None, None, Some(field), command) => {
+            let to = if field.is_list() {
+                field.parse_text_list(16, 900)?.join(", ")
+            } else {
+                field.parse_text(900)?
+            };
+            if to.trim().is_empty() || to.trim().contains(char::is_control) {
+                return field.report_error("this is no address", "write mail: oncall@example.org");
+            }
+            let command = command
+                .map_or_else(|| Some(["sendmail", "-t", "-i"].map(str::to_owned).into()), parse_command)?;
+            ("mail", NotifyReceiver::Mail(to.trim().to_owned(), command))
+        }
+        _ => return item.report_error("this is not one receiver", RECEIVER_REMEDY),
+    };
+    Some((
+        map.get("name").and_then(|field| field.parse_text(64)).unwrap_or_else(|| kind.to_owned()),
+        receiver,
+    ))
+}
+
+fn parse_target(url: &Field<'_>, headers: Option<Field<'_>>) -> Option<HttpTarget> {
+    let url = url.parse_with(4_096, "write one that begins with https:// or http://", |text| {
+        let text = text.trim();
+        let is_http = |(scheme, rest): (&str, &str)| {
+            ["http", "https"].contains(&&*scheme.to_ascii_lowercase()) && !rest.is_empty()
+        };
+        if text.split_once("://").is_some_and(is_http) && !text.contains(char::is_whitespace) {
+            Ok(HiddenText(text.to_owned()))
+        } else {
+            Err("this is no URL")
+        }
+    });
+    let pairs = headers.and_then(|field| field.parse_pairs(32)).unwrap_or_default();
+    let headers = pairs.iter().filter_map(|(name, value)| parse_header(name, value));
+    Some(HttpTarget { headers: headers.map(|(name, value)| (name, HiddenText(value))).collect(), url: url? })
+}

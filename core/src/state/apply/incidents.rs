@@ -1,0 +1,85 @@
+//! The record of the newest incident, and silences.
+
+use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
+use crate::event::Event;
+use crate::incident::{ALERT_KINDS, ALL_ALERTS, Incident, MAX_SILENCE, Silence};
+use crate::state::{Rejection, Reply};
+use crate::units::{Millis, WallMs};
+
+impl EntryApplier<'_> {
+    pub(super) fn record_incident(&mut self, incident: &Incident) -> CommandResult {
+        if incident.step != self.state.incident.as_ref().map_or(0, |last| last.step) + 1 {
+            return Err(refused("another node has changed the incident", "look at it again"));
+        }
+        self.state.incident = Some(incident.clone().into());
+        Ok(Reply::Accepted)
+    }
+
+    pub(super) fn set_silence(&mut self, key: &str, span: Millis, reason: &str) -> CommandResult {
+        let key = self.complete_alert_key(key)?;
+        if span > MAX_SILENCE {
+            return Err(refused(
+                format!("a silence lasts at most {} days", MAX_SILENCE.0 / 86_400_000),
+                "ask for a shorter one",
+            ));
+        }
+        if span == Millis(0) && !self.state.silences.contains_key(&key) {
+            return Err(not_found("silence", key));
+        }
+        let (now, by) = (self.at, self.requester_name());
+        let silences = &mut self.state.silences;
+        let over: Vec<String> = silences
+            .iter()
+            .filter(|(other, it)| it.until <= now || **other == key)
+            .map(|(other, _)| other.clone())
+            .collect();
+        if silences.len() - over.len() >= limits::SILENCES {
+            return Err(refused(
+                format!("there are {} silences already", limits::SILENCES),
+                "silence a whole kind, such as service",
+            ));
+        }
+        for other in &over {
+            silences.remove(other);
+        }
+        if span > Millis(0) {
+            let (until, reason) =
+                (WallMs(now.0.saturating_add(span.0)), truncate_text(reason.trim(), limits::TEXT_BYTES));
+            silences.insert(key.clone(), Silence { until, by, reason });
+        }
+        self.emit_event(Event::Silenced { key, span });
+        Ok(Reply::Accepted)
+    }
+
+    /// A name alone stands for its node or service. A mistyped key is refused: it would silence nothing.
+    fn complete_alert_key(&self, key: &str) -> Result<String, Rejection> {
+        let state = &*self.state;
+        let find_node = |name: &str| state.nodes.get(&name.parse().ok()?);
+        let is_service = |name: &str| name.parse().is_ok_and(|name| state.services.contains_key(&name));
+        let is_known = match key.splitn(3, '/').collect::<Vec<_>>()[..] {
+            [kind] if kind == ALL_ALERTS || ALERT_KINDS.contains(&kind) => true,
+            [name] => match (find_node(name).is_some(), is_service(name)) {
+                (true, true) => {
+                    return Err(refused(
+                        format!("{name} is a node and a service"),
+                        format!("write node/{name} or service/{name}"),
+                    ));
+                }
+                (true, false) => return Ok(format!("node/{name}")),
+                (false, true) => return Ok(format!("service/{name}")),
+                (false, false) => false,
+            },
+            ["service", name] => is_service(name),
+            ["node" | "backup" | "plugin", name] => find_node(name).is_some(),
+            ["plugin", name, plugin] => {
+                find_node(name).is_some_and(|node| node.facts.plugin_status(plugin).is_some())
+            }
+            _ => false,
+        };
+        if is_known || state.silences.contains_key(&key.to_owned()) {
+            Ok(key.to_owned())
+        } else {
+            Err(not_found("alert key, node or service", truncate_text(key, limits::NAME_BYTES)))
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Metrics for Prometheus, made from the view at each scrape: what is gone has no series. A node tells of itself and its
+//! instances; the leader tells of the cluster, so that the series do not grow with the square of the nodes.
+
+use std::collections::BTreeMap;
+
+use prometheus::TextEncoder;
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use quorate_core::view::{
+    ClusterView, InstanceState, NodeState, OperationKindView, Outlook, OutlookQuery, find_alerts,
+};
+
+use super::error::ApiError;
+use super::read::{enum_name, load_view};
+use crate::host::{ProcessStat, resident_kib};
+use crate::ports::{NodeApi, RaftView};
+
+#[derive(Default)]
+struct MetricFamilies(BTreeMap<&'static str, MetricFamily>);
+
+impl MetricFamilies {
+    /// A name that ends in `_total` is a counter's, any other a gauge's.
+    fn add(&mut self, name: &'static str, labels: &[(&str, &str)], value: impl Into<f64>, help: &str) {
+        let to_pair = |(name, value): &(&str, &str)| {
+            let mut pair = LabelPair::default();
+            pair.set_name((*name).to_owned());
+            pair.set_value((*value).to_owned());
+            pair
+        };
+        let (family, mut metric) =
+            (self.0.entry(name).or_default(), Metric::from_label(labels.iter().map(to_pair).collect()));
+        family.set_name(format!("quorate_{name}"));
+        family.set_help(help.to_owned());
+        if name.ends_with("_total") {
+            let mut counter = Counter::default();
+            counter.set_value(value.into());
+            metric.set_counter(counter);
+            family.set_field_type(MetricType::COUNTER);
+        } else {
+            let mut gauge = Gauge::default();
+            gauge.set_value(value.into());
+            metric.set_gauge(gauge);
+            family.set_field_type(MetricType::GAUGE);
+        }
+        family.mut_metric().push(metric);
+    }
+}
+
+/// Seconds of milliseconds, cores of thousandths.
+fn from_thousandths(value: impl Into<u64>) -> f64 {
+    value.into() as f64 / 1_000.0
+}
+
+/// Needs no quorum.
+pub(super) async fn render_metrics(port: &dyn NodeApi) -> Result<String, ApiError> {
+    let ((view, _), all) = (load_view(port, true).await?, &mut MetricFamilies::default());
+    add_own_node(all, &view, &port.raft_view());
+    add_own_instances(all, &view);
+    let is_leader = view.standing.quorum && view.standing.leader.as_ref() == Some(&view.me);
+    if is_leader {
+        add_nodes(all, &view, &port.build_outlook(OutlookQuery::default()).await?);
+        add_work(all, &view);
+    }
+    if is_leader || !view.standing.quorum {
+        for alert in find_alerts(&view) {
+            let labels = [("key", &*alert.key), ("level", &enum_name(&alert.level))];
+            all.add(
+                "alert",
+                &labels,
+                alert.silenced_by.is_none(),
+                "What is wrong now; 0 while it is silenced.",
+            );
+        }
+    }
+    let families: Vec<_> = std::mem::take(&mut all.0).into_values().collect();
+    TextEncoder.encode_to_string(&families).map_err(|error| ApiError::from_error(&error.into()))
+}
+
+#[rustfmt::skip]
+fn add_own_node(all: &mut MetricFamilies, view: &ClusterView, raft: &RaftView) {
+    let (me, standing) = (&[("node", view.me.as_str())], &view.standing);
+    all.add("build_info", &[me[0], ("version", env!("CARGO_PKG_VERSION"))], 1, "The release that runs.");
+    all.add("has_quorum", me, standing.quorum, "Whether this node's side can decide.");
+    all.add("is_leader", me, raft.role == "leader", "Whether this node leads.");
+    all.add("voters", me, standing.voters, "Nodes that vote.");
+    all.add("voters_heard", me, standing.voters_heard, "Voters that this node hears.");
+    all.add("lease_left_seconds", me, from_thousandths(standing.lease_left_ms), "Until this node's lease ends.");
+    all.add("raft_term", me, raft.term as f64, "Rises with every election.");
+    all.add("raft_committed_entries_total", me, raft.committed as f64, "The last entry known to be committed.");
+    all.add("raft_applied_entries_total", me, raft.applied as f64, "The last entry applied here.");
+    let ticks = ProcessStat::read(std::process::id()).map_or(0, |stat| stat.cpu_ticks);
+    all.add("process_cpu_seconds_total", me, ticks as f64 / 100.0, "Processor time of the node's process.");
+    let resident = resident_kib(std::process::id()).unwrap_or(0) * 1_024;
+    all.add("process_resident_bytes", me, resident as f64, "Memory of the node's process.");
+    let down = view.links.rows.iter().filter(|row| row.from == view.me && !row.ok).count();
+    all.add("links_down", me, down as f64, "Links from this node that do not work.");
+    let Some(usage) = view.nodes.get(&view.me).map(|node| node.resources.usage) else { return };
+    all.add("host_cpu_used_cores", me, from_thousandths(usage.cpu_used.0), "Processors in use on the host.");
+    all.add("host_memory_used_bytes", me, usage.memory_used.to_bytes() as f64, "Memory in use on the host.");
+    all.add("host_disk_used_bytes", me, usage.disk_used.to_bytes() as f64, "In use on the disk of the data directory.");
+    all.add("host_disk_size_bytes", me, usage.disk_total.to_bytes() as f64, "The size of that disk.");
+}
+
+#[rustfmt::skip]
+fn add_own_instances(all: &mut MetricFamilies, view: &ClusterView) {
+    // A slot may have two rows while one instance replaces another.
+    let here = view.instances.values().filter(|it| it.node.as_ref() == Some(&view.me));
+    for (slot, it) in here.map(|it| (it.slot.as_str(), it)).collect::<BTreeMap<_, _>>() {
+        let labels = &[("node", view.me.as_str()), ("service", it.service.as_str()), ("slot", slot)];
+        let is_healthy = it.state == InstanceState::Running && it.health.is_good();
+        all.add("instance_healthy", labels, is_healthy, "Whether it runs and is healthy.");
+        all.add("instance_restarts_total", labels, it.restarts, "Restarts in place since it was placed here.");
+        all.add("instance_cpu_cores", labels, from_thousandths(it.usage.cpu.0), "Processors that it uses.");
+        all.add("instance_memory_bytes", labels, it.usage.memory.to_bytes() as f64, "Memory that it uses.");
+    }
+}
+
+#[rustfmt::skip]
+fn add_nodes(all: &mut MetricFamilies, view: &ClusterView, outlook: &Outlook) {
+    for (name, node) in &view.nodes {
+        let labels = &[("node", name.as_str())];
+        all.add("node_alive", labels, node.state == NodeState::Alive, "Whether the leader hears it.");
+        all.add("node_schedulable", labels, node.schedulable, "Whether anything new is placed there.");
+        all.add("node_drained", labels, node.drained, "Whether it is cordoned and empty.");
+        all.add("node_instances", labels, node.instances, "Instances there.");
+        for (part, it) in [("capacity", node.resources.capacity), ("reserved", node.resources.reserved)] {
+            let labels = &[labels[0], ("part", part)];
+            all.add("node_cpu_cores", labels, from_thousandths(it.cpu.0), "Processors for placement.");
+            all.add("node_memory_bytes", labels, it.memory.to_bytes() as f64, "Memory for placement.");
+        }
+        if let Some(lag) = outlook.log.lag.get(name) {
+            all.add("node_raft_lag_entries", labels, *lag as f64, "Entries of the log that it lacks.");
+        }
+        if let Some(loss) = outlook.losses.get(name).filter(|_| !outlook.outdated_losses.contains(name)) {
+            all.add("node_may_die", labels, loss.is_survived(), "Whether quorum and all services would outlive it.");
+        }
+        if let Some(saved) = view.cluster.backups.get(name).and_then(|it| it.newest.as_ref()) {
+            all.add("backup_timestamp_seconds", labels, from_thousandths(saved.at.0), "Of its newest verified backup.");
+        }
+    }
+}
+
+#[rustfmt::skip]
+fn add_work(all: &mut MetricFamilies, view: &ClusterView) {
+    use OperationKindView::{Drain, Fence, Migration, Rollout};
+    for (name, service) in &view.services {
+        let labels = &[("service", name.as_str())];
+        all.add("service_wanted_instances", labels, service.replicas.wanted, "Instances that are to run.");
+        all.add("service_healthy_instances", labels, service.replicas.healthy, "Those of them that are healthy.");
+        all.add("service_version", labels, service.version.0 as f64, "Its newest deployment.");
+    }
+    for kind in [Drain, Migration, Rollout, Fence] {
+        let count = view.operations.values().filter(|it| it.kind == kind && it.result.is_none()).count();
+        all.add("operations_running", &[("kind", &enum_name(&kind))], count as f64, "Operations under way.");
+    }
+    let is_failing = view.cluster.incident.as_ref().is_some_and(|it| it.list_failures().next().is_some());
+    all.add("notification_failed", &[], is_failing, "Whether a receiver lacks the newest notification.");
+}

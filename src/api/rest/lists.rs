@@ -1,0 +1,249 @@
+//! Parts of the view in the form of `-o json`, at once or as soon as they change.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
+use http::header;
+use quorate_core::ids::{NodeId, OperationId, Revision, ServiceName};
+use quorate_core::state::codec;
+use quorate_core::view::{
+    Alert, ClusterSummary, ClusterView, Countdown, EventView, Headline, InstanceView, LinkRow, NodeView,
+    OperationView, QuorumStatus, ServiceView, find_alerts,
+};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::Serialize;
+use tokio_stream::wrappers::WatchStream;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::error::RestError;
+use super::{RestApi, UrlArguments};
+use crate::api::{not_found_error, read};
+
+pub(super) const INDEX_HEADER: &str = "quorate-index";
+const DEFAULT_WAIT_MS: u64 = 60_000;
+const MAX_WAIT_MS: u64 = 600_000;
+
+/// One part of the view. With an id it is one row.
+pub(super) struct ViewList {
+    pub(super) noun: &'static str,
+    render: fn(&ClusterView, Option<&str>, ListOrigin) -> Option<String>,
+    /// Changes with the rows, but not with their ages and loads.
+    digest: fn(&ClusterView, Option<&str>) -> u64,
+    /// Of one row, or of the list.
+    pub(super) schema: fn(&mut SchemaGenerator, bool) -> Schema,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ListOrigin {
+    revision: Revision,
+    /// `linearizable` or `local`.
+    source: &'static str,
+    /// Of a local answer: how long ago the leader was heard.
+    age_ms: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}List")]
+struct RowList<T> {
+    #[serde(flatten)]
+    origin: ListOrigin,
+    items: Vec<T>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ClusterStatus<'a> {
+    #[serde(flatten)]
+    origin: ListOrigin,
+    me: &'a NodeId,
+    cluster: &'a ClusterSummary,
+    standing: &'a QuorumStatus,
+    verdict: &'a Headline,
+    countdowns: &'a [Countdown],
+}
+
+pub(super) trait ListedRow: Serialize + JsonSchema + Clone + 'static {
+    fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>>;
+
+    fn find_row<'a>(_view: &'a ClusterView, _id: &str) -> Option<&'a Self> {
+        None
+    }
+
+    /// What a blocking read waits for a change of.
+    fn watched_fields(&self) -> impl Serialize;
+}
+
+pub(super) const fn view_list<T: ListedRow>(noun: &'static str) -> ViewList {
+    ViewList {
+        noun,
+        render: |view, id, origin| match id {
+            Some(id) => T::find_row(view, id).map(read::to_json),
+            None => Some(read::to_json(&RowList { origin, items: T::list_rows(view) })),
+        },
+        digest: |view, id| {
+            let rows = id.map_or_else(
+                || T::list_rows(view),
+                |id| Vec::from_iter(T::find_row(view, id).map(Cow::Borrowed)),
+            );
+            rows.iter().fold(0, |sum, row| xxh3_64_with_seed(&codec::encode(&row.watched_fields()), sum))
+        },
+        schema: |schemas, is_one| {
+            if is_one { schemas.subschema_for::<T>() } else { schemas.subschema_for::<RowList<T>>() }
+        },
+    }
+}
+
+pub(super) const fn status_list() -> ViewList {
+    ViewList {
+        noun: "status",
+        render: |ClusterView { me, cluster, standing, verdict, countdowns, .. }, _, origin| {
+            Some(read::to_json(&ClusterStatus { origin, me, cluster, standing, verdict, countdowns }))
+        },
+        digest: |view, _| {
+            xxh3_64(&codec::encode(&(
+                &view.verdict.word,
+                view.verdict.level,
+                &view.standing.leader,
+                &view.cluster,
+            )))
+        },
+        schema: |schemas, _| schemas.subschema_for::<ClusterStatus<'_>>(),
+    }
+}
+
+pub(super) async fn answer_list(
+    api: &RestApi,
+    list: &ViewList,
+    mut url: UrlArguments,
+) -> Result<Response, RestError> {
+    // These are asked for most when there is no quorum.
+    let is_local = url
+        .take_parameter("local", "true or false")?
+        .unwrap_or(["status", "alert", "link"].contains(&list.noun));
+    let known: Option<String> = url.take_parameter("index", "text")?;
+    let wait_ms =
+        url.take_parameter("wait_ms", "a whole number")?.unwrap_or(DEFAULT_WAIT_MS).min(MAX_WAIT_MS);
+    url.refuse_others()?;
+    let id = url.id.as_deref();
+    let index_of = |view: &ClusterView| format!("{}.{:016x}", view.cluster.epoch, (list.digest)(view, id));
+    let (mut view, mut origin) = read::load_view(&*api.port, is_local).await?;
+    if let Some(known) = known.filter(|known| *known == index_of(&view)) {
+        let views = api.blocked_reads.admit_stream(WatchStream::new(api.port.watch_views()))?;
+        // Readers that began together do not come back together.
+        let wait = Duration::from_millis(wait_ms + rand::random_range(0..=wait_ms / 16));
+        let _ =
+            tokio::time::timeout(wait, views.any(|view| std::future::ready(index_of(&view) != known))).await;
+        (view, origin) = read::load_view(&*api.port, is_local).await?;
+    }
+    let origin = ListOrigin {
+        revision: view.revision,
+        source: if is_local { "local" } else { "linearizable" },
+        age_ms: origin.age_ms,
+    };
+    let body =
+        (list.render)(&view, id, origin).ok_or_else(|| not_found_error(list.noun, id.unwrap_or_default()))?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], [(INDEX_HEADER, index_of(&view))], body)
+        .into_response())
+}
+
+impl ListedRow for NodeView {
+    fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
+        view.nodes.values().map(|row| Cow::Borrowed(&**row)).collect()
+    }
+
+    fn find_row<'a>(view: &'a ClusterView, id: &str) -> Option<&'a Self> {
+        view.nodes.get(&id.parse::<NodeId>().ok()?).map(AsRef::as_ref)
+    }
+
+    fn watched_fields(&self) -> impl Serialize {
+        (
+            &self.name,
+            self.state,
+            self.leader,
+            self.voter,
+            self.schedulable,
+            self.drained,
+            self.instances,
+            &self.labels,
+            &self.endpoints,
+            &self.release,
+            &self.plugins,
+        )
+    }
+}
+
+impl ListedRow for ServiceView {
+    fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
+        view.services.values().map(|row| Cow::Borrowed(&**row)).collect()
+    }
+
+    fn find_row<'a>(view: &'a ClusterView, id: &str) -> Option<&'a Self> {
+        view.services.get(&id.parse::<ServiceName>().ok()?).map(AsRef::as_ref)
+    }
+
+    fn watched_fields(&self) -> impl Serialize {
+        (
+            &self.name,
+            self.version,
+            self.replicas,
+            &self.verdict.word,
+            &self.nodes,
+            self.rollout.as_ref().map(|it| it.stage),
+        )
+    }
+}
+
+impl ListedRow for InstanceView {
+    fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
+        view.instances.values().map(|row| Cow::Borrowed(&**row)).collect()
+    }
+
+    fn watched_fields(&self) -> impl Serialize {
+        (&self.slot, &self.token, &self.node, self.state, self.health, self.restarts, self.version, self.pid)
+    }
+}
+
+impl ListedRow for OperationView {
+    fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
+        view.operations.values().map(|row| Cow::Borrowed(&**row)).collect()
+    }
+
+    fn find_row<'a>(view: &'a ClusterView, id: &str) -> Option<&'a Self> {
+        view.operations.get(&OperationId(id.parse().ok()?)).map(AsRef::as_ref)
+    }
+
+    fn watched_fields(&self) -> impl Serialize {
+        (self.id, &self.phase, self.done, self.total, &self.result)
+    }
+}
+
+impl ListedRow for EventView {
+    fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
+        view.events.iter().map(|row| Cow::Borrowed(&**row)).collect()
+    }
+
+    fn watched_fields(&self) -> impl Serialize {
+        self.revision
+    }
+}
+
+impl ListedRow for LinkRow {
+    fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
+        view.links.rows.iter().map(Cow::Borrowed).collect()
+    }
+
+    fn watched_fields(&self) -> impl Serialize {
+        (&self.from, &self.to, &self.segment, self.ok)
+    }
+}
+
+impl ListedRow for Alert {
+    fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
+        find_alerts(view).into_iter().map(Cow::Owned).collect()
+    }
+
+    fn watched_fields(&self) -> impl Serialize {
+        (&self.key, self.level, &self.silenced_by)
+    }
+}

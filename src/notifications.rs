@@ -1,0 +1,131 @@
+//! Sends the notification of an incident to webhooks, programs and mailboxes. Does not know when one is due.
+
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures::future::join_all;
+use quorate_core::config::NotifyReceiver;
+use quorate_core::ids::NodeId;
+use quorate_core::incident::{Incident, IncidentStatus};
+use quorate_core::plugin::plugin_name;
+use quorate_core::state::ClusterRecord;
+use quorate_core::view::Severity;
+use serde_json::{Value, json};
+
+use crate::http_client::post_json;
+use crate::plugins::call_plugin;
+use crate::subprocess::{ProgramCall, find_program, run_program};
+
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Sends it to all receivers that lack it, at once. Gives the outcome for each.
+pub async fn notify_receivers(
+    receivers: &[(String, NotifyReceiver)],
+    cluster: &ClusterRecord,
+    node: &NodeId,
+    incident: &Incident,
+) -> Vec<(String, Result<(), String>)> {
+    let message = &build_message(cluster, node, incident);
+    let due = receivers.iter().filter(|(name, _)| !incident.delivery.reached.contains(name));
+    let mut sending = Vec::new();
+    for (name, receiver) in due {
+        sending.push(async move { (name.clone(), send_message(receiver, message).await) });
+    }
+    join_all(sending).await
+}
+
+fn build_message(cluster: &ClusterRecord, node: &NodeId, incident: &Incident) -> Value {
+    let news = &incident.notification;
+    let word = match news.status {
+        IncidentStatus::Firing if news.level == Severity::Critical => "CRITICAL",
+        IncidentStatus::Firing => "WARNING",
+        IncidentStatus::Worse if news.level == Severity::Critical => "CRITICAL, WORSE",
+        IncidentStatus::Worse => "WORSE",
+        IncidentStatus::Better => "BETTER",
+        IncidentStatus::Resolved => "RESOLVED",
+        IncidentStatus::Test => "TEST",
+    };
+    let title = format!("[{}] {word}: {}", cluster.name, news.summary);
+    json!({
+        "incident": format!("{}-{}", cluster.id, incident.number),
+        "sequence": news.sequence,
+        "status": news.status,
+        "level": news.level,
+        "cluster": cluster.name,
+        "node": node,
+        "began_at": incident.began_at,
+        "at": news.at,
+        "alerts": incident.told,
+        "text": quote_for_chat(&format!("{title}\n{}", news.details)),
+        "title": title,
+        "details": news.details,
+    })
+}
+
+/// What a service printed becomes no link and no mention in Slack or Mattermost.
+fn quote_for_chat(text: &str) -> String {
+    format!(
+        "```\n{}\n```",
+        text.replace('`', "'").replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    )
+}
+
+async fn send_message(receiver: &NotifyReceiver, message: &Value) -> Result<(), String> {
+    let text_of = |field: &str| message[field].as_str().unwrap_or_default().to_owned();
+    let (command, input) = match receiver {
+        NotifyReceiver::Webhook(target) => return post_json(target, message.to_string(), SEND_TIMEOUT).await,
+        NotifyReceiver::Command(command) => (command, format!("{message}\n")),
+        NotifyReceiver::Mail(to, command) => {
+            (command, format_mail(to, &text_of("title"), &text_of("details")))
+        }
+    };
+    let (program, arguments) = command.split_first().ok_or("its command is empty")?;
+    if let Some(name) = plugin_name(program) {
+        return call_plugin::<Value>(
+            name,
+            "notify",
+            json!({"arguments": arguments, "notification": message}),
+            SEND_TIMEOUT,
+        )
+        .await
+        .map(drop);
+    }
+    let variables = [
+        ("QUORATE_INCIDENT", "incident"),
+        ("QUORATE_STATUS", "status"),
+        ("QUORATE_TITLE", "title"),
+        ("QUORATE_DETAILS", "details"),
+    ];
+    let call = ProgramCall {
+        program: find_program(program).ok_or_else(|| format!("{program} is not installed"))?,
+        arguments: arguments.to_vec(),
+        variables: variables.map(|(name, field)| (name, text_of(field))).into(),
+        input,
+        max_output_bytes: ProgramCall::MAX_MESSAGE_BYTES,
+    };
+    let ran = run_program(&call, SEND_TIMEOUT).await.map_err(|error| error.to_string())?;
+    if ran.status.success() {
+        return Ok(());
+    }
+    // What it says may hold credentials, and the error is shown to viewers.
+    tracing::error!("{program} says: {}", ran.describe_output());
+    Err(format!("{program} failed ({}); the node's log has its output", ran.status))
+}
+
+/// Subject and text are encoded, so that no line is too long and nothing in them becomes a header.
+fn format_mail(to: &str, mut subject: &str, text: &str) -> String {
+    let mut words = Vec::new();
+    while !subject.is_empty() {
+        let (word, rest) = subject.split_at(subject.floor_char_boundary(39));
+        words.push(format!("=?utf-8?B?{}?=", BASE64_STANDARD.encode(word)));
+        subject = rest;
+    }
+    let lines: Vec<String> =
+        text.replace('\n', "\r\n").as_bytes().chunks(57).map(|line| BASE64_STANDARD.encode(line)).collect();
+    format!(
+        "To: {to}\nSubject: {}\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\n\
+         Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: base64\n\n{}\n",
+        words.join("\n "),
+        lines.join("\n")
+    )
+}

@@ -1,0 +1,215 @@
+//! Holds one call of a plugin to its limits. This process adopts whatever the plugin leaves behind, so it finds all of
+//! it, with or without root and control groups.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use quorate_core::config::PluginConfig;
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper,
+    setpriority_pgrp, wait,
+};
+use serde_json::{Value, json};
+
+use super::{PROTOCOL_VERSION, PluginCall, shorten_text};
+use crate::host::{Account, ProcessStat, process_ids, resident_kib};
+use crate::layout::DEFAULT_PATH;
+
+/// Of stdout, and of stderr.
+const MAX_OUTPUT_BYTES: u64 = 1 << 20;
+const MAX_PROCESSES: usize = 64;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Between two looks at all processes of the host.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The answer, which is an object; or a sentence about the plugin. Nothing of it runs afterwards.
+pub(super) fn supervise_call(call: &PluginCall) -> Result<Value, String> {
+    run_call(call).map_err(|error| format!("plugin {} {error:#}", call.plugin.name))
+}
+
+fn run_call(call: &PluginCall) -> anyhow::Result<Value> {
+    let PluginCall { plugin, node, call, data } = call;
+    let request = json!({"quorate": PROTOCOL_VERSION, "call": call, "within_ms": plugin.timeout, "node": node, "config": plugin.config, "data": data});
+    set_child_subreaper(Some(getpid()))?;
+    catch_interrupts();
+    let mut child = spawn_plugin(plugin).with_context(|| format!("cannot be started: {}", plugin.path))?;
+    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let has_flooded = AtomicBool::new(false);
+    let (ended, stdout, stderr) = scope(|threads| {
+        // One that does not read is no failure.
+        threads.spawn(|| stdin.map(|mut to| to.write_all(format!("{request}\n").as_bytes())));
+        let (stdout, stderr) = (
+            threads.spawn(|| read_output(stdout, &has_flooded)),
+            threads.spawn(|| read_output(stderr, &has_flooded)),
+        );
+        let ended = wait_within_limits(&mut child, plugin, &has_flooded);
+        kill_descendants();
+        (ended, stdout.join().unwrap_or_default(), stderr.join().unwrap_or_default())
+    });
+    set_child_subreaper(None)?;
+    ensure!(!has_flooded.into_inner(), "wrote more than {} MiB and was killed", MAX_OUTPUT_BYTES >> 20);
+    interpret_answer(ended?, &stdout, &stderr, &data["password"])
+}
+
+static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+/// The plugin has a process group of its own, and would run on after ctrl-c.
+#[expect(unsafe_code, reason = "this process has no runtime that would handle signals")]
+fn catch_interrupts() {
+    extern "C" fn note_interrupt(_: libc::c_int) {
+        IS_INTERRUPTED.store(true, Ordering::Relaxed);
+    }
+    for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP] {
+        // SAFETY: the handler only stores to an atomic.
+        unsafe { libc::signal(signal, note_interrupt as *const () as libc::sighandler_t) };
+    }
+}
+
+fn spawn_plugin(plugin: &PluginConfig) -> anyhow::Result<Child> {
+    let own = Account::current()?;
+    let account = match &plugin.user {
+        Some(name) => Account::find(name)?.with_context(|| format!("there is no account {name:?}"))?,
+        None => own.clone(),
+    };
+    let path = std::fs::canonicalize(&plugin.path)?;
+    if account.uid == 0 {
+        path.ancestors().chain(Path::new(&plugin.path).ancestors()).try_for_each(check_owned_by_root)?;
+    }
+    let mut command = Command::new(if plugin.is_python { Path::new("python3") } else { &path });
+    command.args(plugin.is_python.then_some(&path)).env_clear().envs([
+        ("PATH", DEFAULT_PATH),
+        ("LANG", "C.UTF-8"),
+        ("HOME", &account.home),
+    ]);
+    if account.uid != own.uid {
+        command.uid(account.uid).gid(account.gid);
+    }
+    let child = command
+        .current_dir("/")
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    // It yields to this process, and goes first if the host runs out of memory between two looks.
+    let _ = setpriority_pgrp(Some(Pid::from_child(&child)), 5);
+    let _ = std::fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
+    Ok(child)
+}
+
+fn check_owned_by_root(path: &Path) -> anyhow::Result<()> {
+    let about = path.symlink_metadata()?;
+    let writers = if about.gid() == 0 { 0o002 } else { 0o022 };
+    let is_sticky = about.is_dir() && about.mode() & 0o1000 != 0;
+    ensure!(
+        about.uid() == 0 && (about.is_symlink() || is_sticky || about.mode() & writers == 0),
+        "others than root can change {}; close it, or name a user for the plugin or its service",
+        path.display()
+    );
+    Ok(())
+}
+
+fn read_output(from: Option<impl Read>, has_flooded: &AtomicBool) -> String {
+    let mut bytes = Vec::new();
+    let read = from.map(|from| io::copy(&mut from.take(MAX_OUTPUT_BYTES + 1), &mut bytes));
+    has_flooded.fetch_or(matches!(read, Some(Ok(count)) if count > MAX_OUTPUT_BYTES), Ordering::Relaxed);
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+fn wait_within_limits(
+    child: &mut Child,
+    plugin: &PluginConfig,
+    has_flooded: &AtomicBool,
+) -> anyhow::Result<ExitStatus> {
+    let (began, mut surveyed) = (Instant::now(), Instant::now());
+    let excess = loop {
+        if IS_INTERRUPTED.load(Ordering::Relaxed) {
+            break "was interrupted".to_owned();
+        }
+        if let Some(status) = child.try_wait()? {
+            return Ok(status);
+        }
+        if has_flooded.load(Ordering::Relaxed) || began.elapsed() > Duration::from_millis(plugin.timeout.0) {
+            break format!("did not answer within {}", plugin.timeout);
+        }
+        if surveyed.elapsed() > SURVEY_INTERVAL {
+            let all = list_descendants();
+            if all.len() > MAX_PROCESSES {
+                break format!("ran more than {MAX_PROCESSES} processes");
+            }
+            if all.into_iter().filter_map(resident_kib).sum::<u64>() * 1_024 > plugin.memory.to_bytes() {
+                break format!("took more than {} of memory", plugin.memory);
+            }
+            surveyed = Instant::now();
+        }
+        sleep(POLL_INTERVAL);
+    };
+    // At one stroke, which no number of forks outruns.
+    let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
+    bail!("{excess} and was killed")
+}
+
+fn list_descendants() -> Vec<u32> {
+    let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+    for (pid, stat) in process_ids().into_iter().filter_map(|pid| Some((pid, ProcessStat::read(pid)?))) {
+        children.entry(stat.parent).or_default().push(pid);
+    }
+    let (mut found, mut open) = (Vec::new(), vec![std::process::id()]);
+    while let Some(parent) = open.pop() {
+        let next = children.remove(&parent).unwrap_or_default();
+        found.extend(&next);
+        open.extend(next);
+    }
+    found
+}
+
+/// Until this process has no child: then it has no other descendant either.
+fn kill_descendants() {
+    let (own_group, began) = (rustix::process::getpgrp(), Instant::now());
+    while let Ok(reaped) = wait(WaitOptions::NOHANG) {
+        if reaped.is_some() {
+            continue;
+        }
+        for pid in list_descendants().into_iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
+            let _ = match rustix::process::getpgid(Some(pid)) {
+                Ok(group) if group != own_group => kill_process_group(group, Signal::KILL),
+                _ => kill_process(pid, Signal::KILL),
+            };
+        }
+        sleep((began.elapsed() / 10).clamp(POLL_INTERVAL, Duration::from_secs(5)));
+    }
+}
+
+fn interpret_answer(
+    status: ExitStatus,
+    stdout: &str,
+    stderr: &str,
+    password: &Value,
+) -> anyhow::Result<Value> {
+    // Before it is cut or quoted, after which nobody would find the password in it.
+    let quote_text = |text: &str| match password.as_str() {
+        Some(plain) if text.contains(plain) || text.contains("password") => {
+            "(hidden: it may hold the password)".to_owned()
+        }
+        _ => shorten_text(text),
+    };
+    let stdout = stdout.trim_start_matches('\u{feff}').trim();
+    let answer = serde_json::from_str(stdout).ok().filter(Value::is_object);
+    if !status.success() {
+        let said = answer
+            .as_ref()
+            .and_then(|it| it["msg"].as_str())
+            .or(stderr.trim_end().lines().last())
+            .unwrap_or(stdout);
+        bail!("failed ({status}): {}", quote_text(if said.is_empty() { "no output" } else { said }));
+    }
+    answer.with_context(|| format!("answered with no JSON object: {:?}", quote_text(stdout)))
+}

@@ -1,0 +1,159 @@
+//! Notifications, counted by a receiver that every node reaches at all times.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::foreign::{Curl, PostReceiver, run_to_success, size_from};
+use crate::rig::Cluster;
+use crate::rollouts::assert_prints;
+use crate::wait::await_some;
+
+/// With a service on each node, which is unhealthy while the file `broken` is there.
+fn watched_cluster(times: &str) -> (Cluster, Arc<PostReceiver>) {
+    let receiver = PostReceiver::start();
+    let lines = format!("notify: {{{times}, receivers: [{{webhook: '{}'}}]}}\n", receiver.url);
+    let cluster = (0..3).fold(Cluster::prepared(3).apart(&["main"]), |all, at| all.also(at, &lines)).form();
+    let command = format!(
+        "[sh, -c, 'until [ -e {}/broken ]; do sleep 0.2; done; exit 3']",
+        cluster.dir.path().display()
+    );
+    cluster.deploy(0, &format!("name: web\nreplicas: 3\nrunbook: call <!channel>\nrestart: {{backoff: 500ms..500ms}}\nspec: {{command: {command}}}"));
+    cluster.running(0, "web", 3);
+    (cluster, receiver)
+}
+
+/// Waits for the message of this number, and fails if there are more.
+#[track_caller]
+fn await_message(receiver: &PostReceiver, number: usize, status: &str, words: &str) -> Value {
+    let mut all = await_some(status, || {
+        Some(receiver.bodies()).filter(|all| all.len() >= number).ok_or(format!("{:?}", receiver.bodies()))
+    });
+    let last = all.pop().unwrap();
+    println!("{number}: {} by {}", last["title"], last["node"]);
+    assert!(
+        all.len() + 1 == number && last["status"] == status && last.to_string().contains(words),
+        "{last} after {all:?}"
+    );
+    last
+}
+
+fn await_delivery_in_log(cluster: &Cluster, at: usize, message: &Value) {
+    Curl::of_node(cluster, at).await_json("GET /status?local=false", |it| {
+        let incident = &it["cluster"]["incident"];
+        incident["notification"]["at"] == message["at"] && incident["delivery"]["sender"].is_null()
+    });
+}
+
+#[test]
+fn each_incident_is_told_once_and_so_is_its_end() {
+    let (mut cluster, receiver) = watched_cluster("after: 4s");
+    let broken = cluster.dir.path().join("broken");
+    for round in 0..size_from("QUORATE_ROUNDS", 4) {
+        let leader = await_some("a leader", || cluster.leader(0));
+        // First the leader, which is the one that would tell.
+        let (victim, other) = ((leader + round / 5) % 3, (leader + round / 5 + 1) % 3);
+        let await_firing = |words: &str| await_message(&receiver, round * 2 + 1, "firing", words);
+        let node = format!("node/n{}", victim + 1);
+        let firing;
+        match round % 5 {
+            0 => {
+                cluster.net().cut_off(&[victim]);
+                firing = await_firing(&node);
+                cluster.net().heal();
+            }
+            1 => {
+                std::fs::write(&broken, "").unwrap();
+                firing = await_firing("its runbook says: call &lt;!channel");
+                await_delivery_in_log(&cluster, other, &firing);
+                cluster.done(other, &["raft", "transfer", &cluster.members[(leader + 1) % 3].name]);
+                std::fs::remove_file(&broken).unwrap();
+            }
+            2 => {
+                [victim, other].into_iter().for_each(|at| cluster.kill(at));
+                firing = await_firing("has no quorum");
+                // What the survivor has said is in no log, and outlives its restart.
+                let survivor = 3 - victim - other;
+                await_some("it has noted that", || {
+                    std::fs::read_to_string(cluster.data(survivor).join("incident.json"))
+                        .ok()
+                        .filter(|text| text.contains("webhook"))
+                        .ok_or(String::new())
+                });
+                cluster.kill(survivor);
+                (0..3).for_each(|at| cluster.start(at, &[]));
+            }
+            3 => {
+                cluster.signal(victim, Signal::STOP);
+                firing = await_firing(&node);
+                cluster.signal(victim, Signal::CONT);
+            }
+            _ => {
+                cluster.kill(victim);
+                firing = await_firing(&node);
+                cluster.start(victim, &[]);
+            }
+        }
+        let resolved = await_message(&receiver, round * 2 + 2, "resolved", "It lasted");
+        assert_eq!(resolved["incident"], firing["incident"]);
+        await_delivery_in_log(&cluster, other, &resolved);
+    }
+}
+
+#[test]
+fn maintenance_and_silences_wake_nobody_and_a_broken_receiver_is_tried_again() {
+    let (mut cluster, receiver) = watched_cluster("after: 2s");
+    cluster.done(0, &["drain", "n3", "--wait"]);
+    cluster.kill(2);
+    assert_prints(&cluster, "silence wbe", 4, "wbe");
+    assert_prints(&cluster, "silence web --reason planned", 0, "silenced web for 1h");
+    std::fs::write(cluster.dir.path().join("broken"), "").unwrap();
+    let curl = Curl::of_node(&cluster, 1);
+    curl.await_json("GET /nodes/n3", |node| node["heard_ms"].as_u64() > Some(6_000));
+    assert_prints(&cluster, "alerts", 0, "service/web is silenced until");
+    assert_eq!(receiver.bodies(), [Value::Null; 0]);
+
+    receiver.is_broken.store(true, Ordering::SeqCst);
+    assert_prints(&cluster, "unsilence web", 0, "ended");
+    curl.await_json("GET /status", |it| {
+        it["cluster"]["incident"]["delivery"]["failures"].as_u64() >= Some(2)
+    });
+    assert_prints(&cluster, "status", 0, "did not reach webhook: it answered 503");
+    receiver.is_broken.store(false, Ordering::SeqCst);
+    assert!(await_message(&receiver, 1, "firing", "service/web")["alerts"]["node/n3"].is_null());
+    cluster.done(0, &["uncordon", "n3"]);
+    await_message(&receiver, 2, "worse", "node/n3");
+    cluster.start(2, &[]);
+    await_message(&receiver, 3, "better", "over: node/n3");
+}
+
+#[test]
+fn both_sides_of_a_long_split_tell_of_the_same_incident() {
+    let (cluster, receiver) = watched_cluster("after: 4s, cut_off_after: 10s");
+    cluster.net().cut_off(&[2]);
+    let [majority, minority] = [(1, "node/n3"), (2, "n3 has no quorum")]
+        .map(|(number, words)| await_message(&receiver, number, "firing", words));
+    cluster.net().heal();
+    let resolved = await_message(&receiver, 3, "resolved", "");
+    assert_eq!([&majority["incident"], &minority["incident"]], [&resolved["incident"]; 2]);
+}
+
+#[test]
+fn a_test_reaches_programs_and_mailboxes_and_names_what_fails() {
+    let cluster = Cluster::prepared(1);
+    let dir = cluster.dir.path().display().to_string();
+    let cluster = cluster.also(0, &format!("notify:\n  receivers:\n  - command: [tee, {dir}/json]\n  - {{mail: [a@example.org, b@example.org], command: [tee, {dir}/mail]}}\n  - {{name: pager, command: [no-pager]}}\n")).form();
+    let failure = cluster.json(0, &["alerts", "--test"]).unwrap_err();
+    assert!(failure.contains("did not reach pager: no-pager is not installed"), "{failure}");
+    let read = "import email, email.policy, json\n\
+                mail = email.message_from_file(open('mail'), policy=email.policy.strict)\n\
+                print(json.load(open('json'))['status'], mail['To'], mail['Subject'], mail.get_content())";
+    let seen = run_to_success(Command::new("python3").current_dir(dir).args(["-c", read]));
+    assert_eq!(
+        seen,
+        "test a@example.org, b@example.org [demo] TEST: n1 reaches this receiver An operator asked for this message.\n"
+    );
+}

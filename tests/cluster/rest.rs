@@ -1,0 +1,231 @@
+//! REST as curl and schemathesis find it, asked of a follower.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::foreign::{Curl, find_part, project_file, run_to_success, size_from};
+use crate::rig::Cluster;
+
+const DEPLOY: &str = "POST /services {name: web, group: shop, spec: {command: [sh, -c, 'echo hello; exec sleep 600'], environment: {KEY: hush}}}";
+
+fn deploy_by_follower(cluster: &Cluster) -> Curl {
+    let curl = Curl::of_node(cluster, (cluster.leader(0).unwrap() + 1) % 3);
+    curl.expect_json(DEPLOY, 200);
+    curl.await_json("GET /services/web", |web| web["verdict"]["word"] == "healthy");
+    curl
+}
+
+/// Each request with its status and something that its answer holds.
+#[rustfmt::skip]
+const TOUR: &[(&str, u16, &str)] = &[
+    (DEPLOY, 200, r#""changed":false"#),
+    ("GET /metrics", 200, "quorate_has_quorum"),
+    ("GET /openapi.json", 200, "Moves everything away"),
+    ("GET /status", 200, "All 3 nodes are alive"),
+    ("GET /events", 200, "web was deployed"),
+    ("GET /links", 200, r#""to":"n3""#),
+    ("GET /alerts", 200, r#""items":[]"#),
+    ("POST /alerts/test", 200, r#""errors":{}"#),
+    (r#"POST /silences {"key": "web", "for_ms": 1000}"#, 200, r#""changed":true"#),
+    ("GET /watch?for_ms=1000", 200, r#""kind":"service""#),
+    ("GET /why?subject=web/0", 200, "because"),
+    ("GET /outlook?nodes=n1&nodes=n2", 200, "node_loads"),
+    ("GET /what-if?subjects=n1&subjects=n2", 200, r#""costs_quorum":true"#),
+    ("GET /past?at_ms=0", 200, "oldest"),
+    ("GET /nodes", 200, r#""source":"linearizable""#),
+    ("GET /nodes/n3", 200, r#""name":"n3""#),
+    ("GET /services?local=true", 200, r#""source":"local""#),
+    ("GET /services/web", 200, r#""healthy":1"#),
+    ("GET /instances", 200, "web/0@"),
+    ("GET /instances/web/0/logs?follow=true&for_ms=1000", 200, "hello"),
+    ("POST /services/web/migrate", 202, r#""operation":1"#),
+    ("POST /instances/web/0/migrate", 202, r#""operation":2"#),
+    ("GET /operations", 200, "migration"),
+    ("GET /operations/1", 200, r#""result":"done""#),
+    ("POST /operations/99/cancel", 404, "99"),
+    ("POST /nodes/n3/cordon?operator=ada", 200, r#""changed":true"#),
+    (r#"POST /nodes/n3/drain {"max_in_flight": 1}"#, 202, "operation"),
+    ("POST /nodes/n3/uncordon", 200, r#""changed":true"#),
+    (r#"POST /nodes/n3/fence {"reason": "test"}"#, 409, "fence"),
+    ("POST /nodes/n3/test-fence", 409, "n3"),
+    (r#"POST /nodes/n3/fence-without-quorum {"reason": "test", "confirm": "n3"}"#, 409, "rejected"),
+    (r#"POST /nodes/n3/attest {"reason": "test"}"#, 409, "n3"),
+    ("POST /services/web/restart", 202, "operation"),
+    ("POST /services {name: web, spec: {command: [sleep, '600']}}", 202, "spec.command"),
+    (r#"POST /services/web/rollback {"to": 1}"#, 202, "spec.command"),
+    (r#"POST /services/web/rollout {"action": "pause"}"#, 409, "rollout"),
+    (r#"POST /services/web/scale?dry_run=true {"replicas": 2}"#, 200, "web/1"),
+    (r#"POST /services/web/scale {"replicas": 2}"#, 200, r#""changed":true"#),
+    ("POST /services/web/migrate", 409, "instances/SERVICE/0"),
+    ("POST /services/web/stop", 200, r#""changed":true"#),
+    ("POST /services/web/start", 200, "stopped"),
+    ("DELETE /services/web", 202, r#""changed":true"#),
+    ("POST /services/web/purge", 202, "revision"),
+    (r#"PATCH /settings {"values": {"fencing.auto": "off"}}"#, 200, r#""changed":true"#),
+    (r#"PATCH /groups/shop {"values": {"instances": "5"}}"#, 200, r#""changed":true"#),
+    ("GET /settings", 200, r#""fencing.auto":"off""#),
+    ("GET /raft", 200, r#""role":"follower""#),
+    ("POST /upgrade/finish", 200, "revision"),
+    ("PUT /kv?key=a/b blue", 200, "revision"),
+    ("GET /kv?key=a/b", 200, "Ymx1ZQ=="),
+    ("GET /kv/watch?key=a/b&after_revision=1&for_ms=1000", 200, r#""kind":"put""#),
+    ("DELETE /kv?key=a/b", 200, r#""deleted":1"#),
+    ("GET /caller", 200, "admin"),
+    ("GET /audit", 200, r#""by":"ada""#),
+    (r#"POST /tokens {"name": "ci", "role": "viewer"}"#, 200, "token"),
+    ("GET /tokens", 200, r#""name":"ci""#),
+    ("DELETE /tokens/ci", 200, r#""changed":true"#),
+    (r#"POST /join-tokens {"joins": 1}"#, 200, "q2/"),
+    ("GET /secret", 200, "settled"),
+    ("POST /secret/end-old", 200, r#""changed":false"#),
+    ("DELETE /nodes/n3?dry_run=true", 200, "digest"),
+    ("POST /nodes/n3/lead", 200, r#""leader":"n3""#),
+    ("POST /secret/change", 200, "phase"),
+];
+
+#[test]
+fn curl_does_on_every_route_what_the_role_of_its_token_allows() {
+    let cluster = Cluster::formed(3);
+    let curl = deploy_by_follower(&cluster);
+    let (viewer, paths) =
+        (curl.with_role("viewer"), curl.expect_json("GET /openapi.json", 200)["paths"].take());
+    let methods_of = |(path, methods): (&String, &Value)| {
+        Vec::from_iter(methods.as_object().unwrap().keys().map(|method| (path.clone(), method.clone())))
+    };
+    let all: BTreeSet<_> = paths.as_object().unwrap().iter().flat_map(methods_of).collect();
+    let (mut tried, mut wrong) = (BTreeSet::new(), Vec::new());
+    for (request, status, words) in TOUR {
+        let [method, path] = [0, 1].map(|at| request.split([' ', '?']).nth(at).unwrap());
+        let matches_path = |form: &str| {
+            let (form, path) = (form.trim_start_matches("/api/v1").split('/'), path.split('/'));
+            form.clone().count() == path.clone().count()
+                && form.zip(path).all(|(a, b)| a == b || a.starts_with('{'))
+        };
+        let route = all.iter().find(|it| matches_path(&it.0) && it.1.eq_ignore_ascii_case(method)).unwrap();
+        tried.insert(route.clone());
+        curl.with_token("wrong").expect_json(request, 401);
+        let (seen, may_look) = (viewer.send(request), paths[&route.0][&route.1]["x-role"] == "viewer");
+        assert!((seen.status == 403) != may_look && !seen.text.contains("hush"), "{request}: {seen:?}");
+        let answer = curl.send(request);
+        if answer.status != *status || !answer.text.contains(words) {
+            wrong.push(format!("{request}: {} {:.300}", answer.status, answer.text));
+        }
+        if answer.status == 202 {
+            curl.await_json("GET /operations", |all| {
+                all["items"].as_array().unwrap().iter().all(|it| it["result"] == "done")
+            });
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert_eq!(tried, all);
+}
+
+#[test]
+fn mistakes_change_nothing_and_a_write_is_repeated_safely() {
+    let cluster = Cluster::formed(3);
+    let curl = deploy_by_follower(&cluster);
+    let large = cluster.dir.path().join("large");
+    std::fs::write(&large, vec![b' '; (2 << 20) + 1]).unwrap();
+    for (request, status, words) in [
+        ("POST /services/web/scale", 400, "replicas is missing"),
+        (r#"POST /services/web/scale {"replicas": -1}"#, 400, "whole number"),
+        ("POST /services/web/stop?dryrun=true", 400, "dryrun"),
+        (r#"POST /services/web/stop {"dry_run": true}"#, 400, "dry_run"),
+        ("POST /services name: web\nspce: {}", 400, "spec"),
+        (&format!("POST /services @{}", large.display()), 413, "2 MiB"),
+        ("POST /services/wbe/stop", 404, "wbe"),
+        ("GET /services/web/stop", 405, "method"),
+        ("GET /service", 404, "openapi.json"),
+        ("POST /services/web/stop?expected_revision=1", 409, "stale_revision"),
+        ("POST /services/web/stop?expected_plan=0", 409, "stale_revision"),
+    ] {
+        let answer = curl.expect_json(request, status).to_string();
+        assert!(answer.contains(words), "{request}: {answer}");
+    }
+    assert_eq!(curl.expect_json("GET /services/web", 200)["verdict"]["word"], "healthy");
+
+    let [first, other, again] =
+        ["a", "b", "a"].map(|key| curl.expect_json(&format!("PUT /kv?key={key}&request_id=script x"), 200));
+    assert!(first == again && first != other, "{first} {other} {again}");
+
+    // The leader has a write in its own log when it finds that nobody answers.
+    let leader = cluster.leader(0).unwrap();
+    let (curl, others) = (Curl::of_node(&cluster, leader), [1, 2].map(|step| (leader + step) % 3));
+    let id = crate::wait::await_some("an outcome is unknown", || {
+        cluster.put(leader, "quorum", "is there");
+        others.into_iter().for_each(|at| cluster.signal(at, Signal::STOP));
+        let answer = curl.send("PUT /kv?key=once x");
+        assert_eq!(curl.expect_json("GET /nodes", 503)["error"]["code"], "no_quorum");
+        curl.expect_json("GET /nodes?local=true", 200);
+        others.into_iter().for_each(|at| cluster.signal(at, Signal::CONT));
+        let id =
+            serde_json::from_str::<Value>(&answer.text).unwrap()["request_id"].as_str().map(str::to_owned);
+        id.filter(|_| answer.status == 504).ok_or(answer.text)
+    });
+    let repeat =
+        || curl.await_json(&format!("PUT /kv?key=once&request_id={id} x"), |it| it["revision"].is_u64());
+    assert_eq!(repeat(), repeat());
+    assert_eq!(curl.await_json("GET /kv?key=once", |it| it["kvs"].is_array())["kvs"][0]["version"], 1);
+}
+
+#[test]
+fn a_blocking_read_waits_for_its_own_rows_and_a_stream_ends_with_its_token() {
+    let cluster = Cluster::formed(3);
+    let curl = deploy_by_follower(&cluster);
+    let (viewer, first, began) = (curl.with_role("viewer"), curl.send("GET /services/web"), Instant::now());
+    std::thread::scope(|threads| {
+        let read = |wait: u32| curl.send(&format!("GET /services/web?index={}&wait_ms={wait}", first.index));
+        let (short, long) = (threads.spawn(move || read(3_000)), threads.spawn(move || read(600_000)));
+        let stream = threads.spawn(|| viewer.send("GET /watch"));
+        curl.expect_json(&DEPLOY.replace("web", "other"), 200);
+        assert!(short.join().unwrap().index == first.index && began.elapsed() >= Duration::from_secs(3));
+        curl.expect_json("POST /services/web/stop", 200);
+        assert!(long.join().unwrap().text.contains(r#""stopped":true"#));
+        curl.expect_json("DELETE /tokens/viewer", 200);
+        assert!(stream.join().unwrap().text.contains(r#""key":"other""#));
+    });
+    assert!(began.elapsed() < Duration::from_secs(45), "curl gave up");
+}
+
+#[test]
+fn drawn_requests_find_nothing() {
+    let Some(testers) = find_part("testers") else { return };
+    let cluster = Cluster::formed(3);
+    let curl = deploy_by_follower(&cluster);
+    // So that no drawn number of instances fills the host.
+    curl.expect_json(r#"PATCH /groups/shop {"values": {"instances": "3"}}"#, 200);
+    let [examples, seed] = [("QUORATE_EXAMPLES", 5), ("QUORATE_SEED", 1)]
+        .map(|(name, short)| size_from(name, short).to_string());
+    let tester = |program: &str| {
+        let mut command = Command::new(testers.join(program));
+        command.current_dir(cluster.dir.path()).envs([("TOKEN", &*curl.token), ("no_proxy", "127.0.0.1")]);
+        command
+    };
+    let grpc = format!("127.0.0.1:{}", cluster.members[1].grpc);
+    println!(
+        "{}",
+        run_to_success(
+            tester("python")
+                .arg(project_file("tests/cluster/drawn_calls.py"))
+                .args([&grpc, &examples, &seed])
+        )
+    );
+    let phases = if examples == "5" { "examples,fuzzing" } else { "examples,coverage,fuzzing,stateful" };
+    let url = format!("http://127.0.0.1:{}/api/v1/openapi.json", curl.port);
+    let arguments =
+        ["run", &url, "--checks", "all", "--max-examples", &examples, "--seed", &seed, "--phases", phases];
+    println!(
+        "{}",
+        run_to_success(
+            tester("st")
+                .arg("--config-file")
+                .arg(project_file("tests/cluster/schemathesis.toml"))
+                .args(arguments)
+        )
+    );
+    (0..3).for_each(|at| cluster.ready(at));
+}

@@ -1,0 +1,29 @@
+#!/usr/bin/env bash
+# Programs of other makers that the API is tried with: prints the folder that has them. Made once a machine.
+#
+#   foreign.sh testers      schemathesis, grpcio and ruff, from PyPI
+#   foreign.sh prometheus   prometheus and promtool, from Debian's package, which is only unpacked
+#   foreign.sh collector    otel-tui, which holds OpenTelemetry's collector, from conda-forge by micromamba
+#   foreign.sh PART --built makes nothing
+set -euo pipefail
+folder="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}/$1"
+if [ ! -e "$folder/.done" ]; then
+  [ "${2:-}" != --built ] || exit 1
+  mkdir -p "$(dirname "$folder")"
+  case "$1" in
+    testers)
+      python3 -m venv --clear "$folder"
+      "$folder/bin/pip" install --quiet --disable-pip-version-check schemathesis==4.32.5 grpcio-reflection ruff
+      ;;
+    prometheus)
+      mkdir -p "$folder" && cd "$folder"
+      apt-get download -qq prometheus || { apt-get update -qq && apt-get download -qq prometheus; }
+      dpkg-deb --extract prometheus_*.deb . && rm prometheus_*.deb
+      ln -sfn usr/bin bin
+      ;;
+    collector) micromamba create --quiet --yes --prefix "$folder" --channel conda-forge otel-tui=0.7.1 ;;
+    *) exit 2 ;;
+  esac >&2
+  touch "$folder/.done"
+fi
+echo "$folder/bin"
