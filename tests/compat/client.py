@@ -54,13 +54,23 @@ listed = call(services.ListServices, ListRequest()).services
 assert [(one.wanted, one.executor, one.priority) for one in listed if one.name == "python"] == [(1, "process", "normal")]
 
 moved = call(services.MigrateService, MigrateServiceRequest(slot="python/0", to=target, options=options(2)))
-operations = lambda: call(services.ListOperations, ListRequest()).operations
+
+
+def operations():
+    return call(services.ListOperations, ListRequest()).operations
+
+
 until("the move ends", lambda: [one for one in operations() if one.id == moved.operation and one.result == "done"])
 assert until("it runs there", running)[0].node == target
 
 why = call(services.Why, WhyRequest(subject="python"))
 assert why.subject == "service python" and why.verdict and why.because, why
-output = lambda: b"".join(part.chunk for part in call(services.Logs, LogsRequest(slot="python/0", tail=10)))
+
+
+def output():
+    return b"".join(part.chunk for part in call(services.Logs, LogsRequest(slot="python/0", tail=10)))
+
+
 until("its output is read", lambda: b"started with the counter" in output())
 
 before = call(kv.Put, PutRequest(key=b"python/0", value=b"none"))
