@@ -41,7 +41,12 @@ pub fn verifying_config() -> Result<Arc<ClientConfig>, Error> {
         return Ok(config.clone());
     }
     let mut roots = RootCertStore::empty();
-    let file = ROOT_FILES.into_iter().find_map(|file| CertificateDer::pem_file_iter(file).ok());
+    let named = std::env::var("SSL_CERT_FILE").ok();
+    let file = named
+        .as_deref()
+        .into_iter()
+        .chain(ROOT_FILES)
+        .find_map(|file| CertificateDer::pem_file_iter(file).ok());
     roots.add_parsable_certificates(file.into_iter().flatten().flatten());
     let config = Arc::new(config_builder()?.with_root_certificates(roots).with_no_client_auth());
     *loaded = Some((Instant::now(), config.clone()));

@@ -274,8 +274,8 @@ impl LimitedListener {
 fn warn_of_plain_caller(from: IpAddr) {
     if !is_loopback(from) && PLAIN_CALLERS.note(from) {
         tracing::warn!(
-            "{from} calls without TLS: whoever can listen in on the network reads the cluster's secret; programs of \
-             release 0.1 do that, upgrade them"
+            "{from} calls without TLS: whoever can listen in on the network reads its token or the cluster's \
+             secret; use https there, and upgrade programs of release 0.1"
         );
     }
 }

@@ -1,13 +1,14 @@
 //! Notifications, counted by a receiver that every node reaches at all times.
 
-use std::process::Command;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::foreign::{Curl, PostReceiver, run_to_success, size_from};
+use crate::foreign::{Curl, KilledAtEnd, PostReceiver, project_file, run_to_success, size_from};
 use crate::rig::Cluster;
 use crate::rollouts::assert_prints;
 use crate::wait::await_some;
@@ -156,4 +157,29 @@ fn a_test_reaches_programs_and_mailboxes_and_names_what_fails() {
         seen,
         "test a@example.org, b@example.org [demo] TEST: n1 reaches this receiver An operator asked for this message.\n"
     );
+}
+
+#[test]
+fn a_webhook_by_https_gets_its_login_only_with_a_certificate_that_is_trusted() {
+    let cluster = Cluster::prepared(1);
+    let dir = cluster.dir.path().to_owned();
+    let certify = "req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem -subj /CN=hook \
+                   -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE";
+    run_to_success(Command::new("openssl").current_dir(&dir).args(certify.split(' ')));
+    let mut python = Command::new("python3");
+    python.current_dir(&dir).arg(project_file("tests/cluster/tls_receiver.py")).stdout(Stdio::piped());
+    let mut server = KilledAtEnd(python.spawn().unwrap());
+    let mut lines = BufReader::new(server.0.stdout.take().unwrap()).lines().map_while(Result::ok);
+    let url = format!("https://ops:hush@127.0.0.1:{}/hook", lines.next().unwrap());
+    let mut cluster = cluster.also(0, &format!("notify: {{receivers: [{{webhook: '{url}'}}]}}\n")).form();
+    let failure = cluster.json(0, &["alerts", "--test"]).unwrap_err();
+    assert!(failure.contains("certificate") && !failure.contains("hush"), "{failure}");
+
+    cluster.kill(0);
+    let mut trusting = cluster.command(0);
+    trusting.env("SSL_CERT_FILE", dir.join("cert.pem")).stdin(cluster.held());
+    let _node = KilledAtEnd(trusting.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    cluster.done(0, &["alerts", "--test"]);
+    drop(server);
+    assert_eq!(Vec::from_iter(lines), ["/hook Basic b3BzOmh1c2g= test"]);
 }

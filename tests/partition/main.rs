@@ -4,6 +4,7 @@
 #[path = "../common/clients.rs"]
 mod clients;
 mod clock;
+mod encryption;
 mod engines;
 mod hosts;
 #[path = "../common/judge/mod.rs"]

@@ -195,6 +195,18 @@ fn one_cordon_needs_no_question_and_is_undone_by_u() {
 }
 
 #[test]
+fn a_silence_is_asked_about_and_holds_for_the_selected_node_alone() {
+    let mut cockpit = Keys::over(fixtures::healthy(), 120, 40);
+    cockpit.all(&["2", "j", "I"]);
+    assert!(commands(&cockpit).is_empty());
+    cockpit.press("y");
+    match &commands(&cockpit)[..] {
+        [Command::Silence { key, span, .. }] => assert_eq!((key.as_str(), span.0), ("node/n2", 3_600_000)),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
 fn a_copy_is_moved_to_a_picked_node_but_never_to_a_lost_one() {
     let mut cockpit = Keys::over(fixtures::lost(), 120, 40);
     cockpit.all(&["3", "j", "j", "m"]);
