@@ -51,7 +51,8 @@ fn await_delivery_in_log(cluster: &Cluster, at: usize, message: &Value) {
 
 #[test]
 fn each_incident_is_told_once_and_so_is_its_end() {
-    let (mut cluster, receiver) = watched_cluster("after: 4s");
+    // A last survivor cannot tell dead from cut off, so it waits as long. Each cut here is healed before that.
+    let (mut cluster, receiver) = watched_cluster("after: 4s, cut_off_after: 25s");
     let broken = cluster.dir.path().join("broken");
     for round in 0..size_from("QUORATE_ROUNDS", 4) {
         let leader = await_some("a leader", || cluster.leader(0));

@@ -8,7 +8,7 @@ use crate::wait::await_some;
 
 #[test]
 fn a_host_that_calls_without_tls_is_turned_away_on_demand_and_named_otherwise() {
-    let Some(cluster) = Cluster::formed(2) else { return };
+    let Some(cluster) = Cluster::formed(3) else { return };
     let (host, secret_file) = (address(0, 0), cluster.data(0).join("secret"));
     let secret = std::fs::read_to_string(&secret_file).unwrap();
     let is_grpc_served = |scheme: &str| {

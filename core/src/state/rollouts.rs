@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{OperationKind, Rejection, ServiceRecord, State, slot_range};
-use crate::command::WatchedInstance;
+use crate::command::{RunVerdict, WatchedInstance};
 use crate::group::GroupRules;
 use crate::ids::{OperationId, Revision, ServiceName, SlotId, Version};
 use crate::spec::ServiceSpec;
@@ -25,7 +25,7 @@ pub struct RolloutProgress {
     pub is_paused: bool,
     /// The last good version, to which it can go back.
     pub previous: Option<Version>,
-    /// The ordinals that were stopped to try the new version.
+    /// The ordinals that were stopped to try the new version, or had finished in the old one.
     pub canaries: BTreeSet<u32>,
     /// New instances since they were found healthy, by ordinal.
     pub watched: BTreeMap<u32, WatchedInstance>,
@@ -83,8 +83,15 @@ impl State {
     pub fn kept_version(&self, slot: &SlotId) -> Option<Version> {
         let progress = self.rollouts.get(&slot.service)?;
         progress.previous.filter(|_| {
-            progress.stage < RolloutStage::Replacing && !progress.canaries.contains(&slot.ordinal)
+            progress.stage < RolloutStage::Replacing
+                && !progress.canaries.contains(&slot.ordinal)
+                && !self.has_finished_once(slot)
         })
+    }
+
+    /// Has its work ended, in whichever version? That is not done again to bridge the time until a promotion.
+    pub(super) fn has_finished_once(&self, slot: &SlotId) -> bool {
+        self.runs.get(slot).is_some_and(|run| run.verdict == RunVerdict::Finished)
     }
 
     /// The service as a new instance of this slot would have it.

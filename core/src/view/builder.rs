@@ -9,7 +9,8 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use crate::changes::{ChangeTracker, Changes, SlotInterest};
-use crate::ids::{NodeId, OperationId, RaftId, Revision, ServiceName, SlotId};
+use crate::event::EventRecord;
+use crate::ids::{NodeId, OperationId, RaftId, ServiceName, SlotId};
 use crate::observation::{DeletedData, Observed, ReceivedReport, SlotReport};
 use crate::plan_report::Subject;
 use crate::settings::ClusterSettings;
@@ -42,8 +43,8 @@ pub(super) struct ViewRows {
     pub operations: OrdMap<OperationId, Arc<OperationView>>,
     pub totals: ServiceTotals,
     pub changes: Vec<Arc<ChangeView>>,
-    /// The newest event and the hashes of the tables that they were folded from.
-    folded_from: (Option<Revision>, [u64; 3]),
+    /// The newest event and the hashes of the tables that they were folded from. A recovery gives revisions again.
+    folded_from: (Option<Arc<EventRecord>>, [u64; 3]),
     by_slot: BTreeMap<SlotId, Vec<Arc<InstanceView>>>,
     seen_operations: RecordTable<OperationId, Operation>,
     seen_rollouts: RecordTable<ServiceName, RolloutProgress>,
@@ -140,8 +141,9 @@ impl ViewBuilder {
 impl ViewRows {
     fn update_changes(&mut self, state: &State) {
         let tables = [state.operations.hash(), state.services.hash(), state.slots.hash()];
-        let source = (state.events.last().map(|event| event.revision), tables);
-        if std::mem::replace(&mut self.folded_from, source) != source {
+        let source = (state.events.last().cloned(), tables);
+        if self.folded_from != source {
+            self.folded_from = source;
             self.changes = list_changes(state);
         }
     }

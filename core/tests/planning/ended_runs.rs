@@ -30,7 +30,7 @@ fn exit(code: i32) -> InstancePhase {
 }
 
 /// One more run of an instance ends, `at` seconds after the first began.
-fn ends(code: i32, run: u32, at: u64) -> impl FnOnce(&mut InstanceReport) {
+pub fn ends(code: i32, run: u32, at: u64) -> impl FnOnce(&mut InstanceReport) {
     move |instance| {
         instance.phase = exit(code);
         instance.restarts = run;

@@ -117,6 +117,17 @@ fn it_holds_where_the_cluster_or_the_file_says_so_or_the_old_version_fails_too()
 }
 
 #[test]
+fn finished_work_is_not_done_again_in_the_old_version_while_the_new_one_waits() {
+    let (mut world, more) = (upgraded_world(), format!("{BY_HAND}\nrestart: never"));
+    carry_out(&mut world, deployment(&file("web", 1, &more)));
+    world.instance_on(&world.at("web/0"), "web/0", crate::ended_runs::ends(0, 0, 0));
+    world.settle();
+    assert_eq!(releases(&world, "web"), [1, 1]);
+    carry_out(&mut world, deployment(&file("web", 2, &more)));
+    assert_eq!(releases(&world, "web")[..2], [2, 1]);
+}
+
+#[test]
 fn a_version_that_fits_nowhere_goes_back_at_once() {
     let mut world = rolling_world("");
     carry_out(&mut world, deployment(&file("web", 9_000, "")));

@@ -1,19 +1,22 @@
 //! Checks that work which the cluster knows to have ended never runs again, until somebody changes or restarts its
 //! service.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::CheckResult;
 use crate::command::{Command, RunVerdict};
 use crate::event::{Event, EventRecord};
-use crate::ids::{Revision, ServiceName, SlotId, Version};
+use crate::ids::{Revision, ServiceName, SlotId, Token, Version};
 use crate::sim::host::SimProcess;
 use crate::sim::raft_log::{SimLogEntry, SimPayload};
+use crate::spec::ServiceSpec;
 
 #[derive(Default)]
 pub(super) struct FinishedWorkChecker {
-    finished: BTreeMap<ServiceName, BTreeSet<SlotId>>,
+    /// With the spec that ran: until a version is promoted, the one before it is still started.
+    finished: BTreeMap<ServiceName, BTreeMap<SlotId, Arc<ServiceSpec>>>,
+    started: BTreeMap<(SlotId, Token), Arc<ServiceSpec>>,
     /// Since which revision each service has its version.
     versions: BTreeMap<ServiceName, (Version, Revision)>,
 }
@@ -49,8 +52,10 @@ impl FinishedWorkChecker {
             }
             // A refused one tells of nothing.
             let told = |record: &Arc<EventRecord>| matches!(&record.event, Event::RunEnded { slot: ended, .. } if ended == slot);
-            if events.iter().any(told) {
-                self.finished.entry(slot.service.clone()).or_default().insert(slot.clone());
+            if events.iter().any(told)
+                && let Some(spec) = self.started.get(&(slot.clone(), *token))
+            {
+                self.finished.entry(slot.service.clone()).or_default().insert(slot.clone(), spec.clone());
             }
         }
     }
@@ -59,7 +64,7 @@ impl FinishedWorkChecker {
     fn forget_surplus(&mut self, command: &Command) {
         let mut keep = |service: &ServiceName, replicas: u32| {
             if let Some(slots) = self.finished.get_mut(service) {
-                slots.retain(|slot| slot.ordinal < replicas);
+                slots.retain(|slot, _| slot.ordinal < replicas);
             }
         };
         match command {
@@ -78,9 +83,11 @@ impl FinishedWorkChecker {
         self.versions.clear();
     }
 
-    pub(super) fn check_start(&self, process: &SimProcess) -> CheckResult {
+    pub(super) fn check_start(&mut self, process: &SimProcess) -> CheckResult {
         let slot = &process.slot;
-        if self.finished.get(&slot.service).is_some_and(|slots| slots.contains(slot)) {
+        self.started.insert((slot.clone(), process.token), process.spec.clone());
+        let finished = self.finished.get(&slot.service).and_then(|slots| slots.get(slot));
+        if finished.is_some_and(|spec| spec.has_same_instance_spec(&process.spec)) {
             return Err(format!("{slot} runs again as {} although its work has ended", process.token));
         }
         Ok(())

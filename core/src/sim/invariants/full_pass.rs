@@ -70,7 +70,10 @@ fn compare_views(mut kept: ClusterView, full: &ClusterView) -> CheckResult {
     let row = describe_difference(&kept.instances, &full.instances)
         .or_else(|| describe_difference(&kept.services, &full.services))
         .or_else(|| describe_difference(&kept.nodes, &full.nodes))
-        .or_else(|| describe_difference(&kept.operations, &full.operations));
+        .or_else(|| describe_difference(&kept.operations, &full.operations))
+        .or_else(|| {
+            (kept.changes != full.changes).then(|| format!("{:?}, not {:?}", kept.changes, full.changes))
+        });
     let difference = row.unwrap_or_else(|| format!("{:?}, not {:?}", kept.verdict, full.verdict));
     Err(format!("the view that was kept differs from a new one: {difference}"))
 }

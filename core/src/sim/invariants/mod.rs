@@ -249,7 +249,8 @@ impl InvariantCheckers {
             }
         }
         self.name_breach("no_exclusive_slot_runs_twice", alone.map(|_| ()))?;
-        self.name_breach("what_has_finished_never_runs_again", self.finished_work.check_start(process))?;
+        let repeated = self.finished_work.check_start(process);
+        self.name_breach("what_has_finished_never_runs_again", repeated)?;
         let leased = self.lease.check_start(host, process, hosts, ctx);
         self.name_breach("nothing_starts_without_a_live_lease", leased)?;
         let current = self.evidence.check_start(host, process, &excused);

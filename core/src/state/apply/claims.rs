@@ -73,6 +73,9 @@ impl EntryApplier<'_> {
         let reply = self.put_claim(slot, claim);
         if is_outdated {
             self.begin_missed_rollout(&slot.service);
+        } else if self.state.has_finished_once(slot) && self.is_unpromoted(&slot.service) {
+            // The next end of a run takes the place of the one that finished.
+            self.state.rollouts.update(&slot.service, |progress| progress.canaries.insert(slot.ordinal));
         }
         Ok(reply)
     }
