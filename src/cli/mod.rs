@@ -82,19 +82,32 @@ pub struct Cli {
 #[derive(Debug, Clone, Args)]
 pub struct GlobalArgs {
     /// Ask this node (HOST:PORT of its gRPC port); several, separated by commas, are tried in turn
-    #[arg(long, global = true, env = "QUORATE_ENDPOINT", value_name = "ADDR", value_delimiter = ',')]
+    #[arg(
+        long,
+        global = true,
+        env = "QUORATE_ENDPOINT",
+        value_name = "ADDR",
+        value_delimiter = ',',
+        help_heading = "Which cluster"
+    )]
     endpoint: Vec<String>,
     /// A node's data directory or a demo's: its endpoints and secret are used
-    #[arg(long, global = true, env = "QUORATE_DATA_DIR", value_name = "DIR")]
+    #[arg(long, global = true, env = "QUORATE_DATA_DIR", value_name = "DIR", help_heading = "Which cluster")]
     data_dir: Option<std::path::PathBuf>,
     /// A file with the cluster's secret, or with a token
-    #[arg(long, global = true, env = "QUORATE_SECRET_FILE", value_name = "FILE")]
+    #[arg(
+        long,
+        global = true,
+        env = "QUORATE_SECRET_FILE",
+        value_name = "FILE",
+        help_heading = "Which cluster"
+    )]
     secret_file: Option<std::path::PathBuf>,
     /// The cluster that `quorate login --name` called so
-    #[arg(long, global = true, env = "QUORATE_CONTEXT", value_name = "NAME")]
+    #[arg(long, global = true, env = "QUORATE_CONTEXT", value_name = "NAME", help_heading = "Which cluster")]
     context: Option<TokenName>,
     /// Print for people or for scripts
-    #[arg(short, long, global = true, value_enum, default_value_t = OutputFormat::Table)]
+    #[arg(short, long, global = true, value_enum, default_value_t = OutputFormat::Table, display_order = 900)]
     output: OutputFormat,
     /// Only say what would happen
     #[arg(long, global = true, help_heading = "Before a change")]

@@ -58,7 +58,10 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
     }
     let is_unplanned = |verdict: &LinkVerdictView| {
         let sides_at_work = verdict.sides.iter().filter(|side| !side.iter().all(is_drained)).count();
-        !verdict.kind.starts_with("node_") && sides_at_work >= verdict.sides.len().min(2)
+        // Flapping tells of outages that are over, and each of them has counted while it lasted.
+        !verdict.kind.starts_with("node_")
+            && verdict.kind != "flapping"
+            && sides_at_work >= verdict.sides.len().min(2)
     };
     let links = links_part(view).filter(|_| view.links.verdicts.iter().any(is_unplanned));
     let is_recent = |text: &str| {
