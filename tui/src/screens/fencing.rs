@@ -33,7 +33,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         app,
         &app.cell_context(view),
         TableId::Fencing,
-        "8 FENCING",
+        "[8] FENCING",
         "no node is known",
     );
     let Some(node) = selected_node(app) else { return };

@@ -73,7 +73,7 @@ fn draw_partition(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluster
     let sides = link_matrix::side_lines(canvas, view, app.view_age_ms(), inner.width);
     canvas.draw_lines(inner, &sides, 0);
     if beside {
-        let inner = canvas.draw_rule(left.1, "7 LINKS, the best of all segments", "", false);
+        let inner = canvas.draw_rule(left.1, "[7] LINKS, the best of all segments", "", false);
         let lines =
             link_matrix::matrix_lines(canvas, view, None, app.view_age_ms(), (inner.width, inner.height));
         canvas.draw_lines(inner, &lines, 0);
@@ -131,7 +131,7 @@ fn draw_split(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView
         split_top(both, fence.most.min(both.height.saturating_sub(happened.least)).max(fence.least))
     };
     if left.height > 1 {
-        let inner = canvas.draw_rule(left, "8 FENCING", "", false);
+        let inner = canvas.draw_rule(left, "[8] FENCING", "", false);
         canvas.draw_lines(inner, &fencing, 0);
     }
     if right.height > 1 {
@@ -141,20 +141,20 @@ fn draw_split(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView
             app,
             &ctx,
             TableId::Timeline,
-            "5 TIMELINE, newest first",
+            "[5] TIMELINE, newest first",
             "nothing happened yet",
         );
     }
     for (height, id, title) in [
-        (heights[2], TableId::TopServices, "3 SERVICES"),
-        (heights[3], TableId::TopNodes, "2 NODES"),
+        (heights[2], TableId::TopServices, "[3] SERVICES"),
+        (heights[3], TableId::TopNodes, "[2] NODES"),
         (heights[4], TableId::Running, "4 UNDER WAY"),
     ] {
         let (here, below) = split_top(rest, height);
         if here.height > 1 && beside && id == TableId::TopServices {
             let (left, right) = split_left(here, here.width / 2, 2);
             draw_table_pane(canvas, left, app, &ctx, id, title, "");
-            draw_table_pane(canvas, right, app, &ctx, TableId::TopNodes, "2 NODES", "");
+            draw_table_pane(canvas, right, app, &ctx, TableId::TopNodes, "[2] NODES", "");
         } else if here.height > 1 {
             draw_table_pane(canvas, here, app, &ctx, id, title, "");
         }
@@ -192,8 +192,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     if area.width >= TWO_COLUMN_WIDTH {
         let (both, below) = split_top(rest, heights[1]);
         let (left, right) = split_left(both, area.width / 2, 2);
-        draw_table_pane(canvas, left, app, &ctx, TableId::TopNodes, "2 NODES", "no node is known");
-        draw_table_pane(canvas, right, app, &ctx, TableId::TopServices, "3 SERVICES", none);
+        draw_table_pane(canvas, left, app, &ctx, TableId::TopNodes, "[2] NODES", "no node is known");
+        draw_table_pane(canvas, right, app, &ctx, TableId::TopServices, "[3] SERVICES", none);
         rest = below;
         if heights[2] > 0 {
             let (running, below) = split_top(rest, heights[2]);
@@ -206,18 +206,18 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
             app,
             &ctx,
             TableId::Timeline,
-            "5 EVENTS, newest first",
+            "[5] EVENTS, newest first",
             "nothing happened yet",
         );
         return;
     }
     let (nodes, below) = split_top(rest, heights[3]);
     if nodes.height > 0 {
-        draw_table_pane(canvas, nodes, app, &ctx, TableId::TopNodes, "2 NODES", "no node is known");
+        draw_table_pane(canvas, nodes, app, &ctx, TableId::TopNodes, "[2] NODES", "no node is known");
     }
     let (services, below) = split_top(below, heights[1]);
     if services.height > 0 {
-        draw_table_pane(canvas, services, app, &ctx, TableId::TopServices, "3 SERVICES", none);
+        draw_table_pane(canvas, services, app, &ctx, TableId::TopServices, "[3] SERVICES", none);
     }
     let (running, below) = split_top(below, heights[2]);
     if running.height > 0 {
@@ -230,7 +230,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
             app,
             &ctx,
             TableId::Timeline,
-            "5 EVENTS, newest first",
+            "[5] EVENTS, newest first",
             "nothing happened yet",
         );
     }

@@ -47,7 +47,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         0 => String::new(),
         n => format!(", {n} that work are left out"),
     };
-    let title = format!("7 LINKS: what is down first{left_out}");
+    let title = format!("[7] LINKS: what is down first{left_out}");
     draw_table_pane(
         canvas,
         rest,

@@ -16,7 +16,7 @@ pub(crate) fn draw_services(canvas: &mut Canvas<'_>, area: Rect, app: &App, view
         app,
         &app.cell_context(view),
         TableId::Services,
-        "3 SERVICES",
+        "[3] SERVICES",
         empty,
     );
 }
@@ -30,7 +30,7 @@ pub(crate) fn draw_operations(canvas: &mut Canvas<'_>, area: Rect, app: &App, vi
         app,
         &app.cell_context(view),
         TableId::Operations,
-        "4 OPERATIONS",
+        "[4] OPERATIONS",
         empty,
     );
 }
@@ -43,7 +43,7 @@ pub(crate) fn draw_events(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
         app,
         &app.cell_context(view),
         TableId::Events,
-        "5 EVENTS, newest first",
+        "[5] EVENTS, newest first",
         empty,
     );
 }

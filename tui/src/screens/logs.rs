@@ -14,7 +14,7 @@ use crate::theme::TextRole;
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     let log = &app.logs;
     if log.target.is_empty() {
-        let inner = canvas.draw_rule(area, "6 LOGS", "", true);
+        let inner = canvas.draw_rule(area, "[6] LOGS", "", true);
         canvas.draw_text(
             inner,
             0,
@@ -35,7 +35,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     if !log.search.is_empty() {
         right = format!("{right}, search {:?}", log.search);
     }
-    let inner = canvas.draw_rule(area, &format!("6 LOGS {}: {state}", log.target), &right, true);
+    let inner = canvas.draw_rule(area, &format!("[6] LOGS {}: {state}", log.target), &right, true);
     if log.lines.is_empty() {
         let text = if log.end_reason.is_some() { "  it wrote nothing" } else { "  nothing yet" };
         canvas.draw_text(inner, 0, text, TextRole::Dim);

@@ -31,13 +31,13 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
             app,
             ctx,
             TableId::Nodes,
-            "2 NODES",
+            "[2] NODES",
             "no node is known",
         );
     }
     let beside = link_matrix::matrix_width(view).max(area.width / 3).min(area.width - MIN_CARD_WIDTH);
     let (cards, side) = split_left(area, area.width - if beside < 40 { 0 } else { beside }, 1);
-    let title = format!("2 NODES, {}", graph::describe_span(&app.outlook));
+    let title = format!("[2] NODES, {}", graph::describe_span(&app.outlook));
     let mut rest = canvas.draw_rule(cards, &title, &table::describe_table(model, ctx), true);
 
     let listed =
@@ -68,7 +68,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     }
 
     let (links, below) = split_top(side, (view.nodes.len() as u16 + 3).min(side.height / 2));
-    let inner = canvas.draw_rule(links, "7 LINKS, round trips in ms", "", false);
+    let inner = canvas.draw_rule(links, "[7] LINKS, round trips in ms", "", false);
     let lines = link_matrix::matrix_lines(canvas, view, None, ctx.age_ms, (inner.width, inner.height));
     canvas.draw_lines(inner, &lines, 0);
     details::draw_reasons(canvas, if side.is_empty() { rest } else { below }, app);

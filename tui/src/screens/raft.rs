@@ -11,7 +11,7 @@ use crate::theme::TextRole;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
     let (ctx, standing, log) = (app.cell_context(view), &view.standing, &app.outlook.log);
-    let inner = indent_area(canvas.draw_rule(area, &format!("9 RAFT as {} sees it", view.me), "", true), 2);
+    let inner = indent_area(canvas.draw_rule(area, &format!("[9] RAFT as {} sees it", view.me), "", true), 2);
     canvas.draw_text(
         inner,
         0,
