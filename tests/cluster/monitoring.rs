@@ -176,8 +176,9 @@ fn a_collector_of_others_shows_that_trace() {
         command
     };
     let _server = KilledAtEnd(tmux().arg("-D").stdin(Stdio::null()).spawn().unwrap());
+    // It outlives its terminal.
     let line = format!(
-        "exec {}/otel-tui --disable-internal-metrics --host 127.0.0.1 --http {} --grpc {}",
+        "exec setpriv --pdeathsig KILL {}/otel-tui --disable-internal-metrics --host 127.0.0.1 --http {} --grpc {}",
         programs.display(),
         ports[0],
         ports[1]

@@ -133,6 +133,8 @@ fn mistakes_change_nothing_and_a_write_is_repeated_safely() {
     for (request, status, words) in [
         ("POST /services/web/scale", 400, "replicas is missing"),
         (r#"POST /services/web/scale {"replicas": -1}"#, 400, "whole number"),
+        (r#"POST /services/web/scale {"replicas": 1.5}"#, 400, "whole number"),
+        (r#"POST /services/web/rollback {"to": 4503599627370497.0}"#, 409, "not remembered"),
         ("POST /services/web/stop?dryrun=true", 400, "dryrun"),
         (r#"POST /services/web/stop {"dry_run": true}"#, 400, "dry_run"),
         ("POST /services name: web\nspce: {}", 400, "spec"),

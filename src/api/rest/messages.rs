@@ -65,7 +65,9 @@ pub(super) fn text_to_json(field: &FieldDescriptor, text: String) -> Value {
 pub(super) fn parse_field(field: &FieldDescriptor, value: &Value) -> Result<FieldValue, RestError> {
     let as_text = |value: &Value| Some(FieldValue::String(value.as_str()?.to_owned()));
     let whole = value.as_u64().or_else(|| {
-        value.as_f64().filter(|it| it.fract() == 0.0 && (0.0..1e15).contains(it)).map(|it| it as u64)
+        // JSON Schema counts 5.0 as an integer. Past 15 digits, a fraction may be the parser's own.
+        let number = value.as_f64().filter(|it| (0.0..u64::MAX as f64).contains(it))?;
+        (number.fract() == 0.0 || number >= 1e15).then_some(number.round() as u64)
     });
     let (form, parsed) = match field.kind() {
         _ if field.is_map() => {
