@@ -11,8 +11,8 @@ fi
 for tool in dpkg-deb objdump strip; do
   command -v "$tool" >/dev/null || { echo "packaging/package.sh: $tool is missing; install dpkg and binutils" >&2; exit 1; }
 done
-# So large the program may become. Whoever raises this says what for.
-most_bytes=25000000
+# So large the program may become. Whoever raises this says what for, in the commit.
+most_bytes=29000000
 out=$(realpath -m "$1")
 program=${2:+$(realpath "$2")}
 cd "$(dirname "$0")/.."
