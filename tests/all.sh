@@ -110,7 +110,7 @@ if required python; then
   tests/parts/python.sh >/dev/null || true
 fi
 tests/parts/python.sh --built >/dev/null || absent python "no client of the released API; run tests/parts/python.sh"
-for tool in curl python3; do
+for tool in curl openssl python3; do
   command -v "$tool" >/dev/null || apt_install "$tool" || { echo "tests/all.sh: $tool is missing; install it" >&2; exit 1; }
 done
 for part in testers prometheus collector; do
