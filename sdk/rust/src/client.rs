@@ -1,0 +1,161 @@
+//! Calls the REST API of one node, and turns to the next when that fails.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use ureq::Agent;
+use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a call has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// No node answers, or none has a quorum. It may work later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// There is no such thing, or not any more.
+    #[error("{0}")]
+    NotFound(String),
+    /// The request, the token or the settings are wrong.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// The way to a cluster.
+#[derive(Clone)]
+pub struct Client {
+    agent: Agent,
+    urls: Arc<[String]>,
+    current: Arc<AtomicUsize>,
+    authorization: String,
+}
+
+impl Client {
+    /// `nodes` is their `HOST:HTTP_PORT`, separated by commas. With a node's `ca.pem` the calls are encrypted.
+    pub fn new(nodes: &str, token: &str, ca_pem: Option<&[u8]>) -> Result<Self, Error> {
+        let scheme = if ca_pem.is_some() { "https" } else { "http" };
+        let nodes =
+            nodes.split(',').map(|node| node.trim().trim_end_matches('/')).filter(|node| !node.is_empty());
+        let urls: Arc<[String]> = nodes
+            .map(|node| if node.contains("://") { node.to_owned() } else { format!("{scheme}://{node}") })
+            .collect();
+        let roots = parse_pem(ca_pem.unwrap_or_default())
+            .filter_map(|item| if let Ok(PemItem::Certificate(it)) = item { Some(it) } else { None });
+        let roots: Vec<_> = roots.collect();
+        if urls.is_empty() {
+            return Err(Error::Refused("no node is named".to_owned()));
+        }
+        if roots.is_empty() && urls.iter().any(|url| url.starts_with("https:")) {
+            return Err(Error::Refused("https takes the certificate in a node's ca.pem".to_owned()));
+        }
+        let tls = TlsConfig::builder()
+            .root_certs(RootCerts::new_with_certs(&roots))
+            .unversioned_rustls_crypto_provider(rustls::crypto::ring::default_provider().into());
+        let agent = Agent::config_builder()
+            .http_status_as_error(false)
+            .proxy(None)
+            .max_redirects(0)
+            .tls_config(tls.build())
+            .build()
+            .into();
+        Ok(Self { agent, urls, current: Arc::default(), authorization: format!("Bearer {}", token.trim()) })
+    }
+
+    /// By `QUORATE_HTTP` (`127.0.0.1:7002` without it), `QUORATE_API_TOKEN` and, to encrypt, `QUORATE_CA_FILE`.
+    pub fn from_env() -> Result<Self, Error> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let token = variable("QUORATE_API_TOKEN").ok_or_else(|| {
+            Error::Refused(
+                "QUORATE_API_TOKEN is not set; see `quorate token create NAME --role program`".to_owned(),
+            )
+        })?;
+        let ca = variable("QUORATE_CA_FILE").map(|file| {
+            std::fs::read(&file).map_err(|error| Error::Refused(format!("cannot read {file}: {error}")))
+        });
+        Self::new(
+            variable("QUORATE_HTTP").as_deref().unwrap_or("127.0.0.1:7002"),
+            &token,
+            ca.transpose()?.as_deref(),
+        )
+    }
+
+    pub(crate) fn node_count(&self) -> usize {
+        self.urls.len()
+    }
+
+    /// The same, with a choice of node that is its own.
+    pub(crate) fn detach(&self) -> Self {
+        Self { current: AtomicUsize::new(self.current.load(Ordering::Relaxed)).into(), ..self.clone() }
+    }
+
+    pub(crate) fn switch_node(&self) {
+        self.current.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A POST if there is a body.
+    pub(crate) fn call_node<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Option<&Value>,
+        timeout: Duration,
+    ) -> Result<T, Error> {
+        let node = &self.urls[self.current.load(Ordering::Relaxed) % self.urls.len()];
+        let request = ureq::http::Request::builder()
+            .method(if body.is_some() { "POST" } else { "GET" })
+            .uri(format!("{node}/api/v1/{path}"));
+        let request = request
+            .header("authorization", &self.authorization)
+            .body(body.map(Value::to_string).unwrap_or_default());
+        let request =
+            request.map_err(|error| Error::Refused(format!("cannot ask {node} for {path}: {error}")))?;
+        let fail = |why: &dyn std::fmt::Display| {
+            self.switch_node();
+            Error::Unavailable(format!("{node}: {why}"))
+        };
+        let mut answer = self
+            .agent
+            .run(self.agent.configure_request(request).timeout_global(Some(timeout)).build())
+            .map_err(|error| fail(&error))?;
+        let json: Value =
+            serde_json::from_slice(&answer.body_mut().read_to_vec().map_err(|error| fail(&error))?)
+                .map_err(|error| fail(&error))?;
+        let message = json["error"]["message"].as_str().unwrap_or_default().to_owned();
+        match answer.status().as_u16() {
+            200 => serde_json::from_value(json).map_err(|error| fail(&error)),
+            404 => Err(Error::NotFound(message)),
+            // A node that is behind may not know a new token yet.
+            400..500 => Err(Error::Refused(fail(&message).to_string())),
+            _ => Err(fail(&message)),
+        }
+    }
+
+    /// Tries each node once.
+    pub(crate) fn call_any<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Option<&Value>,
+        timeout: Duration,
+    ) -> Result<T, Error> {
+        let mut outcome = self.call_node(path, body, timeout);
+        for _ in 1..self.urls.len() {
+            if matches!(outcome, Err(Error::Unavailable(_) | Error::Refused(_))) {
+                outcome = self.call_node(path, body, timeout);
+            }
+        }
+        outcome
+    }
+}
+
+/// A name goes into a path as it is.
+pub(crate) fn check_name(name: &str) -> Result<(), Error> {
+    let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+    is_name
+        .then_some(())
+        .ok_or_else(|| Error::Refused(format!("{name:?} is no name; use letters, digits, -, . and _")))
+}
