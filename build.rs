@@ -13,6 +13,23 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     files.sort();
     let descriptors = protox::compile(&files, ["proto"])?;
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    // The command line prints these as REST answers them.
+    let printed = [
+        "Listing",
+        "ServiceEndpoint",
+        "AbsentEndpoint",
+        "ConfigVersion",
+        "ArtifactVersion",
+        "ArtifactCopies",
+        "ArtifactCopy",
+        "PublishArtifactResponse",
+        "MemberRow",
+        "OwnMember",
+        "KeyRow",
+    ];
+    let builder = printed.into_iter().fold(tonic_prost_build::configure().bytes("."), |builder, name| {
+        builder.message_attribute(format!(".quorate.v1.{name}"), "#[derive(serde::Serialize)]")
+    });
+    builder.compile_fds(descriptors)?;
     Ok(())
 }

@@ -54,11 +54,16 @@ raft:
   snapshot_entries: 10000        # or after so many entries; this node only
 split_brain:
   enable: true                   # cannot be switched off
-  role: member                   # member | witness (votes, hosts nothing) | primary (weight 2) | secondary (weight 1)
+  role: member                   # member | witness (votes, hosts nothing) | agent (no log, no vote) | primary (weight 2) |
+                                 # secondary (weight 1)
   weight: 1                      # the heaviest healthy voter leads
   arbiters: []                   # what should always answer this node: [{name: gateway, tcp: 10.0.0.1:22}]; a refusal
                                  # counts as an answer; an arbiter never votes; this node only
   autonomous_shutdown: on        # does a node that is cut off stop its services by itself? cluster setting
+parent:                          # with a name and a token, this cluster is a cell: one node of another cluster
+  name:                          # such as site-a
+  token_file:                    # holds what `quorate join-token` prints in the parent
+  labels: {}
 fencing:
   auto: on                       # fence a lost node that holds exclusive services without being asked
   delay: 0s                      # wait this long before
@@ -95,6 +100,15 @@ log:
   file:                          # default: quorate.log in data_dir
 history:
   max_mib: 256                   # of this node's own views, for --at and bundles; 0 records nothing
+dns:                             # off without a port
+  port:                          # such as 8600
+  host: 127.0.0.1
+  domains: [quorate]
+gossip:                          # off without a port
+  port:                          # such as 7946
+  profile: lan                   # local | lan | wan
+  tags: {}
+  handlers: []                   # [{events: "user:deploy", path: /usr/local/bin/deploy, timeout: 30s, user: nobody}]
 backup:                          # none are made without a folder or a command
   every: 1h
   dir:                           # such as /mnt/backup

@@ -4,9 +4,12 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{Mode, fchmod, fstat};
+
+/// As many as the kernel follows in one path.
+const MAX_LINKS: u32 = 40;
 
 /// A folder that its owner alone enters.
 pub const OWNER_ONLY: u32 = 0o700;
@@ -72,6 +75,39 @@ pub fn copy_owner(file: &File, model: &File) -> io::Result<()> {
     fchown(file, Some(wanted.uid()), Some(wanted.gid()))
 }
 
+/// The first entry on the way to a file, through all links, that somebody but root can change.
+pub fn find_entry_open_to_others(path: &Path) -> io::Result<Option<PathBuf>> {
+    let (mut reached, mut rest, mut links) = (PathBuf::new(), std::path::absolute(path)?, 0);
+    loop {
+        let mut parts = rest.components();
+        match parts.next() {
+            None => return Ok(None),
+            Some(Component::ParentDir) => drop(reached.pop()),
+            Some(part) => reached.push(part),
+        }
+        rest = parts.as_path().to_owned();
+        if !is_changed_by_root_alone(&reached)? {
+            return Ok(Some(reached));
+        }
+        if reached.is_symlink() {
+            links += 1;
+            if links > MAX_LINKS {
+                return Err(rustix::io::Errno::LOOP.into());
+            }
+            rest = fs::read_link(&reached)?.join(rest);
+            reached.pop();
+        }
+    }
+}
+
+/// Can nobody but root change this one entry? In a sticky folder others can only add their own.
+fn is_changed_by_root_alone(path: &Path) -> io::Result<bool> {
+    let about = path.symlink_metadata()?;
+    let writers = if about.gid() == 0 { 0o002 } else { 0o022 };
+    let is_sticky = about.is_dir() && about.mode() & 0o1000 != 0;
+    Ok(about.uid() == 0 && (about.is_symlink() || is_sticky || about.mode() & writers == 0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -92,6 +128,24 @@ mod tests {
         assert_eq!(mode(&folder), PASS_THROUGH);
         fs::write(dir.path().join("file"), "").unwrap();
         assert!(make_folder(&dir.path().join("file"), OWNER_ONLY).is_err());
+    }
+
+    #[test]
+    fn a_folder_of_others_is_found_between_two_links() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        let link = |from: &str, to: &str| std::os::unix::fs::symlink(to, at(from)).unwrap();
+        fs::create_dir(at("open")).unwrap();
+        link("program", "open/step");
+        link("open/step", "/bin/../bin/sh");
+        link("circle", "circle");
+        if !rustix::process::geteuid().is_root() {
+            return assert!(find_entry_open_to_others(&at("program")).unwrap().is_some());
+        }
+        assert_eq!(find_entry_open_to_others(&at("program")).unwrap(), None);
+        assert!(find_entry_open_to_others(&at("circle")).is_err());
+        fs::set_permissions(at("open"), PermissionsExt::from_mode(0o777)).unwrap();
+        assert!(find_entry_open_to_others(&at("program")).unwrap().unwrap().ends_with("open"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 use rustix::pipe::{SpliceFlags, splice};
 
 use crate::file_modes::{OWNER_ONLY, copy_owner, make_folder, make_passable, open_private};
-use crate::log_index::{append_note, prune_notes, read_notes, select_notes};
+use crate::log_index::{append_note, is_index_overgrown, prune_notes, read_notes, select_notes};
 use crate::ports::{InstanceLogChunk, InstanceLogQuery, InstanceLogStart, LogNote, RunStart};
 use crate::rolled_output::list_rolled_files;
 
@@ -162,6 +162,11 @@ pub fn rotate_output(folder: &Path, policy: LogRetention) -> anyhow::Result<()> 
     let path = folder.join("current");
     let Ok(meta) = fs::metadata(&path) else { return Ok(()) };
     if meta.len() <= policy.max_bytes {
+        // A job that writes nothing still has a note for each run.
+        if is_index_overgrown(folder) {
+            let _held = lock_folder(folder, FlockOperation::LockExclusive)?;
+            prune_notes(folder, 0).context("cannot shorten the index")?;
+        }
         return Ok(());
     }
     let _held = lock_folder(folder, FlockOperation::LockExclusive)?;

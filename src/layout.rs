@@ -67,6 +67,11 @@ impl DataLayout {
         self.root.join("deleted")
     }
 
+    /// Holds, by slot, the copies of artifacts that instances run in.
+    pub fn unpacked_root(&self) -> PathBuf {
+        self.root.join("unpacked")
+    }
+
     /// The folder for an operation's state copy until its instance starts.
     pub fn staging_dir(&self, operation: OperationId) -> PathBuf {
         self.staging_root().join(operation.to_string())

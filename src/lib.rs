@@ -2,15 +2,18 @@
 //! `quorate-core`; they never import one another.
 
 pub mod api;
+mod assets;
 pub mod bench;
 pub mod beneath;
 pub mod cli;
 pub mod cockpit;
 pub mod demo;
+mod dns;
 pub mod executors;
 pub mod fencing;
 pub mod file_modes;
 pub mod file_owners;
+mod gossip;
 pub mod guard;
 pub mod history;
 pub mod home_path;

@@ -123,6 +123,11 @@ pub fn default_data_dir() -> PathBuf {
     state_home().join("node")
 }
 
+/// The directory of `quorate gossip run` without `--data-dir`.
+pub fn default_gossip_dir() -> PathBuf {
+    state_home().join("gossip")
+}
+
 /// The directory of a demo started without `--dir`.
 pub fn default_demo_dir() -> PathBuf {
     state_home().join("demo")

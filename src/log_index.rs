@@ -92,6 +92,11 @@ pub fn prune_notes(folder: &Path, oldest: u64) -> io::Result<()> {
     std::fs::rename(beside, folder.join("index"))
 }
 
+/// Is it far enough past its limit to be worth shortening?
+pub fn is_index_overgrown(folder: &Path) -> bool {
+    std::fs::metadata(folder.join("index")).is_ok_and(|about| about.len() > MAX_INDEX_BYTES as u64 / 4 * 5)
+}
+
 fn is_too_long(notes: &[LogNote]) -> bool {
     notes.iter().map(|note| format_note(note).len()).sum::<usize>() > MAX_INDEX_BYTES
 }

@@ -84,8 +84,8 @@ if ! cargo nextest --version >/dev/null 2>&1; then
   echo "installing cargo-nextest"
   cargo install --quiet --locked cargo-nextest || absent nextest "cargo install failed; using cargo test"
 fi
-if required etcd && ! command -v etcd >/dev/null; then
-  apt_install etcd-server || true
+if required etcd && ! { command -v etcd && command -v etcdctl; } >/dev/null; then
+  apt_install etcd-server etcd-client || true
 fi
 command -v etcd >/dev/null || absent etcd "not installed; Debian has it as etcd-server"
 has_fencing() { command -v fence_ipmilan && command -v fence_dummy && command -v ipmitool && command -v ipmi_sim; }
@@ -110,8 +110,8 @@ if required python; then
   tests/parts/python.sh >/dev/null || true
 fi
 tests/parts/python.sh --built >/dev/null || absent python "no client of the released API; run tests/parts/python.sh"
-for tool in curl openssl python3; do
-  command -v "$tool" >/dev/null || apt_install "$tool" || { echo "tests/all.sh: $tool is missing; install it" >&2; exit 1; }
+for tool in curl openssl python3 dig:bind9-dnsutils javac:default-jdk-headless node:nodejs; do
+  command -v "${tool%%:*}" >/dev/null || apt_install "${tool##*:}" || { echo "tests/all.sh: $tool is missing; install it" >&2; exit 1; }
 done
 for part in testers prometheus collector; do
   if required "$part" || [ "$ci" = true ]; then
@@ -178,7 +178,7 @@ cargo fmt --all --check
 say "lints"
 cargo clippy "${locked[@]}" "${features[@]}" --workspace --all-targets --quiet -- -D warnings
 if testers=$(tests/parts/foreign.sh testers --built); then
-  "$testers/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs tests
+  "$testers/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs sdk tests
 fi
 
 if cargo deny --version >/dev/null 2>&1; then
@@ -197,7 +197,7 @@ if cargo nextest --version >/dev/null 2>&1; then
 else
   # Without the runner's groups the tests that measure time would disturb one another.
   run=(cargo test "${locked[@]}" "${features[@]}" --workspace --all-targets -- --test-threads 1)
-  compile=(cargo test "${locked[@]}" "${features[@]}" --workspace --all-targets --no-run)
+  compile=(cargo test "${locked[@]}" "${features[@]}" --workspace --no-run)
 fi
 
 say "compiling"

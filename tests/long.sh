@@ -9,14 +9,19 @@
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
 #   tests/long.sh keys [SECONDS]              drawn keys, clicks, pastes and sizes in the cockpit; 3600 seconds
 #   tests/long.sh previews [COUNT]            every kind of act, previewed and done in simulated clusters; 1,000 clusters
+#   tests/long.sh cells [COUNT]               simulated cells with their parents, from a seed that is drawn now; 3,000
 #   tests/long.sh migrations [ROUNDS]         migrations whose source, target or leader is killed; 200 rounds
 #   tests/long.sh drain [INSTANCES]           a drain under load, held to its dry run; 200 instances
 #   tests/long.sh incidents [ROUNDS]          kills, freezes, cuts and crashes, with one notification each; 20 rounds
 #   tests/long.sh metrics [DEPLOYS]           the size of /metrics over many deployments; 1,000
 #   tests/long.sh api [EXAMPLES]              schemathesis and drawn gRPC calls; 100 examples for each route
+#   tests/long.sh ticks [COUNT]               jobs over three leader kills and a cut; 1,000 ticks
+#   tests/long.sh elections [CHANGES]         programs that are killed, frozen and cut off, beside etcdctl; 500 changes
+#   tests/long.sh requests [COUNT]            calls by DNS and SDK during rollouts; 100,000
+#   tests/long.sh package [MEGABYTES]         an artifact on five nodes, with a kill and flipped bits; 300
 #
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own; QUORATE_KEEP=1 keeps the
-# folder of a run that failed.
+# folder of a run that failed. QUORATE_PROGRAM names another build for nodes on loopback, such as a release.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -30,6 +35,10 @@ case "${1:-}" in
   previews)
     from="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
     exec cargo run --release --bin quorate -- sim --previews --seeds "$from..$((from + ${2:-1000} - 1))"
+    ;;
+  cells)
+    from="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
+    exec cargo run --release --bin quorate -- sim --cells --seeds "$from..$((from + ${2:-3000} - 1))"
     ;;
   migrations)
     export QUORATE_ROUNDS="${2:-200}" QUORATE_SEED="${QUORATE_SEED:-$RANDOM}"
@@ -56,6 +65,27 @@ case "${1:-}" in
     binary=cluster part=testers
     tests/parts/foreign.sh testers
     test=rest::drawn_requests_find_nothing
+    ;;
+  ticks)
+    export QUORATE_TICKS="${2:-1000}"
+    binary=cluster part=
+    test=jobs::each_tick_runs_once_over_leader_kills_and_a_cut
+    ;;
+  elections)
+    export QUORATE_ROUNDS="${2:-500}"
+    binary=cluster part=
+    cargo build --workspace --examples
+    test=elections::never_two_programs_believe_that_they_lead
+    ;;
+  requests)
+    export QUORATE_REQUESTS="${2:-100000}"
+    binary=cluster part=
+    test=catalogue::no_request_fails_during_rollouts
+    ;;
+  package)
+    export QUORATE_MEGABYTES="${2:-300}"
+    binary=cluster part=
+    test=artifacts::a_package_reaches_five_nodes_whole_and_goes_back_with_its_configuration
     ;;
   rounds)
     export QUORATE_ROUNDS="${2:-50}"

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::units::WallMs;
 
 /// What the holder of a token may do. Each role may do all that the ones before it may.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
     /// Sees everything but secrets.
@@ -17,12 +17,24 @@ pub enum Role {
     Operator,
     /// Everything.
     Admin,
+    /// Looks as a viewer does, and holds sessions. Known since level 7.
+    Program,
 }
 
 impl Role {
     /// All, by name.
-    pub const ALL: [(&'static str, Role); 3] =
-        [("viewer", Role::Viewer), ("operator", Role::Operator), ("admin", Role::Admin)];
+    pub const ALL: [(&'static str, Role); 4] = [
+        ("viewer", Role::Viewer),
+        ("program", Role::Program),
+        ("operator", Role::Operator),
+        ("admin", Role::Admin),
+    ];
+
+    /// May it do all that the other may?
+    pub fn includes(self, other: Self) -> bool {
+        let rank = |role| Self::ALL.iter().position(|(_, known)| *known == role);
+        rank(self) >= rank(other)
+    }
 }
 
 impl fmt::Display for Role {
@@ -59,6 +71,8 @@ pub enum Act {
     ManageAccess,
     /// Joins the cluster as a node. Takes a join token, which is good for nothing else.
     Join,
+    /// Register, campaign, and take runs of jobs.
+    HoldSession,
 }
 
 impl Act {
@@ -66,6 +80,7 @@ impl Act {
     pub fn required_role(self) -> Role {
         match self {
             Act::Look => Role::Viewer,
+            Act::HoldSession => Role::Program,
             Act::ChangeServices
             | Act::MoveWork
             | Act::ManageAlerts
@@ -108,7 +123,7 @@ impl TokenPurpose {
     /// May its holder do this?
     pub fn allows(self, act: Act) -> bool {
         match self {
-            TokenPurpose::Calls(role) => act != Act::Join && role >= act.required_role(),
+            TokenPurpose::Calls(role) => act != Act::Join && role.includes(act.required_role()),
             TokenPurpose::Joining(_) => act == Act::Join,
         }
     }

@@ -229,6 +229,15 @@ pub enum Event {
         /// 0 for its end.
         span: crate::units::Millis,
     },
+    /// Something happened to a job, an election, a configuration or an artifact. Known since level 7.
+    Noted {
+        /// Such as `job backup`.
+        subject: String,
+        /// How much it matters.
+        level: Severity,
+        /// What happened.
+        text: String,
+    },
 }
 
 impl EventRecord {
@@ -246,6 +255,7 @@ impl EventRecord {
             | Event::TokenRevoked(_)
             | Event::SecretChanges(_)
             | Event::OldSecretEnded => "cluster".to_owned(),
+            Event::Noted { subject, .. } => subject.clone(),
             Event::EpochRaised { node, .. }
             | Event::InventoryTaken { node, .. }
             | Event::NodeAdmitted(node)
@@ -289,6 +299,7 @@ impl EventRecord {
                     Severity::Warning
                 }
             },
+            Event::Noted { level, .. } => *level,
             Event::OperationEnded { well, .. } => {
                 if *well {
                     Severity::Ok
@@ -405,6 +416,7 @@ impl EventRecord {
             }
             Event::OperationBegan { what, .. } => format!("{what} begins"),
             Event::OperationAdvanced { what, .. } | Event::OperationEnded { what, .. } => what.clone(),
+            Event::Noted { text, .. } => text.clone(),
             Event::Alarm(text) => format!("IMPOSSIBLE STATE: {text}"),
             Event::RunEnded { slot, node, end: RunEnd::StartFailed(why), times, since } => {
                 format!("{slot} could not start on {node}{}: {why}", describe_times(*times, *since))

@@ -78,7 +78,7 @@ impl GroupRules {
             }
             _ => {
                 return Err(format!(
-                    "a group has no rule {name:?}; there are cpu, memory, instances and windows"
+                    "a group has no rule {name:?}; there are cpu, memory, instances, windows and max_running"
                 ));
             }
         }

@@ -142,6 +142,11 @@ name_type!(
     "group name"
 );
 name_type!(
+    /// The name of a configuration or an artifact.
+    AssetName,
+    "name"
+);
+name_type!(
     /// One of the networks that join the nodes.
     Segment,
     "segment name"

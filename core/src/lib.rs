@@ -11,16 +11,20 @@
 //! several releases have in common;
 //! [`observation`] and [`reach`] are what drivers report, [`effect`] what they are told to do; [`state`] is what the
 //! cluster agrees on; [`detect`] judges who is alive; [`plan`] decides what to do next and explains what waits;
-//! [`reconcile`] makes one node follow State.
+//! [`reconcile`] makes one node follow State, and [`cell`] a whole cluster that of its parent.
 
 pub mod access;
+pub mod asset;
 pub mod backup;
+pub mod catalogue;
+pub mod cell;
 mod changes;
 pub mod command;
 pub mod config;
 pub mod detect;
 pub mod document;
 pub mod effect;
+pub mod env_file;
 pub mod event;
 pub mod evidence;
 pub mod exit_advice;
@@ -29,6 +33,7 @@ pub mod group;
 pub mod guard;
 pub mod ids;
 pub mod incident;
+pub mod job;
 pub mod lease;
 pub mod level;
 pub mod observation;
@@ -37,6 +42,7 @@ pub mod plan_report;
 pub mod plugin;
 pub mod reach;
 pub mod reconcile;
+pub mod session;
 pub mod settings;
 mod shared_name;
 pub mod sim;

@@ -61,6 +61,29 @@ impl Sub for Millis {
     }
 }
 
+impl Add<Millis> for WallMs {
+    type Output = Self;
+
+    fn add(self, span: Millis) -> Self {
+        Self(self.0.saturating_add(span.0))
+    }
+}
+
+impl Sub<Millis> for WallMs {
+    type Output = Self;
+
+    fn sub(self, span: Millis) -> Self {
+        Self(self.0.saturating_sub(span.0))
+    }
+}
+
+impl WallMs {
+    /// Nothing if that time is later.
+    pub fn duration_since(self, earlier: Self) -> Millis {
+        Millis(self.0.saturating_sub(earlier.0))
+    }
+}
+
 impl Millis {
     /// Rounded for sentences: `250 ms`, `15.6 s`, `2 min 5 s`, `3 h 10 min`. Not read back.
     pub fn format_rounded(self) -> String {

@@ -61,7 +61,11 @@ impl AccessService for AccessApi {
         let name: TokenName = name.parse().map_err(ApiError::from)?;
         let known = Role::ALL.iter().find(|(word, _)| *word == role).map(|(_, role)| *role);
         let role = known.ok_or_else(|| {
-            ApiError::new(ErrorCode::Usage, format!("no role {role:?}"), "use viewer, operator or admin")
+            ApiError::new(
+                ErrorCode::Usage,
+                format!("no role {role:?}"),
+                "use viewer, program, operator or admin",
+            )
         })?;
         let valid = (valid_ms > 0).then_some(valid_ms);
         let (token, ends_at, revision) =

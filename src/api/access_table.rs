@@ -3,7 +3,17 @@
 use quorate_core::access::Act;
 
 /// By the path of the call.
-const ACTS: [(Act, &[&str]); 11] = [
+const ACTS: [(Act, &[&str]); 12] = [
+    (
+        Act::HoldSession,
+        &[
+            "/quorate.v1.SessionService/OpenSession",
+            "/quorate.v1.SessionService/KeepSession",
+            "/quorate.v1.SessionService/WatchSession",
+            "/quorate.v1.SessionService/CloseSession",
+            "/quorate.v1.SessionService/FinishAttempt",
+        ],
+    ),
     (
         Act::Look,
         &[
@@ -16,6 +26,19 @@ const ACTS: [(Act, &[&str]); 11] = [
             "/quorate.v1.ServiceService/ListOperations",
             "/quorate.v1.ServiceService/Why",
             "/quorate.v1.ServiceService/Logs",
+            "/quorate.v1.JobService/ListJobs",
+            "/quorate.v1.JobService/ListRuns",
+            "/quorate.v1.JobService/RunLogs",
+            "/quorate.v1.CatalogueService/ListCatalogue",
+            "/quorate.v1.CatalogueService/GetListing",
+            "/quorate.v1.CatalogueService/WatchListing",
+            "/quorate.v1.ConfigService/ListConfigs",
+            "/quorate.v1.ArtifactService/ListArtifacts",
+            "/quorate.v1.ArtifactService/ListCopies",
+            "/quorate.v1.GossipService/ListMembers",
+            "/quorate.v1.GossipService/GetOwnMember",
+            "/quorate.v1.GossipService/WatchGossip",
+            "/quorate.v1.GossipService/ListKeys",
             "/quorate.v1.ClusterService/GetSettings",
             "/quorate.v1.ClusterService/RaftStatus",
             "/quorate.v1.ViewService/Get",
@@ -42,6 +65,24 @@ const ACTS: [(Act, &[&str]); 11] = [
             "/quorate.v1.ServiceService/ScaleService",
             "/quorate.v1.ServiceService/RollBackService",
             "/quorate.v1.ServiceService/SteerRollout",
+            "/quorate.v1.JobService/RunJob",
+            "/quorate.v1.JobService/PauseJob",
+            "/quorate.v1.JobService/ResumeJob",
+            "/quorate.v1.JobService/CancelRuns",
+            "/quorate.v1.ConfigService/GetConfig",
+            "/quorate.v1.ConfigService/DiffConfig",
+            "/quorate.v1.ConfigService/PutConfig",
+            "/quorate.v1.ConfigService/PlanConfig",
+            "/quorate.v1.ConfigService/RollBackConfig",
+            "/quorate.v1.ConfigService/PlanConfigRollback",
+            "/quorate.v1.ConfigService/DeleteConfig",
+            "/quorate.v1.ArtifactService/PutChunk",
+            "/quorate.v1.ArtifactService/FindMissingChunks",
+            "/quorate.v1.ArtifactService/PublishArtifact",
+            "/quorate.v1.ArtifactService/DeleteArtifact",
+            "/quorate.v1.GossipService/SendEvent",
+            "/quorate.v1.GossipService/AskMembers",
+            "/quorate.v1.GossipService/ChangeTags",
         ],
     ),
     (
@@ -53,6 +94,7 @@ const ACTS: [(Act, &[&str]); 11] = [
             "/quorate.v1.ServiceService/MigrateService",
             "/quorate.v1.ServiceService/CancelOperation",
             "/quorate.v1.ClusterService/TransferLeader",
+            "/quorate.v1.SessionService/EvictMember",
             // Of a write that the caller made.
             "/quorate.v1.ClusterService/GetOutcome",
         ],
@@ -85,6 +127,9 @@ const ACTS: [(Act, &[&str]); 11] = [
             "/quorate.v1.NodeService/Heartbeat",
             "/quorate.v1.NodeService/LeaveNode",
             "/quorate.v1.ClusterService/CreateJoinToken",
+            "/quorate.v1.GossipService/JoinMembers",
+            "/quorate.v1.GossipService/LeaveMembers",
+            "/quorate.v1.GossipService/ForceLeave",
         ],
     ),
     (
@@ -106,6 +151,7 @@ const ACTS: [(Act, &[&str]); 11] = [
             "/quorate.v1.AccessService/ChangeSecret",
             "/quorate.v1.AccessService/GetSecretStatus",
             "/quorate.v1.AccessService/EndOldSecret",
+            "/quorate.v1.GossipService/ChangeKeys",
         ],
     ),
 ];

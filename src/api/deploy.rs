@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::command::Command;
 use quorate_core::ids::{ClientId, Revision, ServiceName};
+use quorate_core::job::describe_next_times;
 use quorate_core::level::FeatureLevel;
 use quorate_core::spec::{ServiceSpec, diff_services};
 use quorate_core::state::{Reply, State, VersionRecord, codec};
@@ -18,6 +19,7 @@ use crate::ports::NodeApi;
 const MAX_ATTEMPTS: u32 = 5;
 /// A log entry holds less than 1 MiB. What is larger is deployed service by service.
 const MAX_ENTRY_BYTES: usize = 900 * 1024;
+const MAX_TOLD_JOBS: usize = 10;
 
 /// Reads one document or several; an error names every mistake with its place. A service that is there keeps its number
 /// of instances where the file says none, or where `keep_replicas` asks for it.
@@ -27,13 +29,25 @@ pub(super) fn read_services(
     text: &str,
     keep_replicas: bool,
 ) -> Result<Vec<Arc<ServiceSpec>>, ApiError> {
-    let known: BTreeMap<ServiceName, u32> =
-        state.services.iter().map(|(name, record)| (name.clone(), record.spec.replicas)).collect();
+    let known: BTreeMap<ServiceName, u32> = state
+        .services
+        .iter()
+        .filter(|(_, record)| !record.is_job())
+        .map(|(name, record)| (name.clone(), record.spec.replicas))
+        .collect();
     let mut defaults = port.spec_defaults();
     defaults.replicas.clone_from(&known);
     let mut specs = state
         .parse_service_file(text, &defaults)
         .map_err(|errors| ApiError::new(ErrorCode::Usage, errors.to_string(), ""))?;
+    state
+        .check_job_triggers(&specs, write::wall_now())
+        .map_err(|why| ApiError::new(ErrorCode::Usage, why, ""))?;
+    for spec in &mut specs {
+        spec.assets = state
+            .pin_assets(&spec.name, &spec.assets)
+            .map_err(|rejection| ApiError::from_rejection(&rejection, state.revision))?;
+    }
     for spec in specs.iter_mut().filter(|_| keep_replicas) {
         spec.replicas = known.get(&spec.name).copied().unwrap_or(spec.replicas);
     }
@@ -61,6 +75,13 @@ pub(super) async fn start_service(
 
 pub(super) fn spec_to_start(state: &State, name: &ServiceName) -> Result<Arc<ServiceSpec>, ApiError> {
     let record = state.services.get(name).ok_or_else(|| not_found_error("service", name.as_str()))?;
+    if record.is_job() {
+        return Err(ApiError::new(
+            ErrorCode::Rejected,
+            format!("rejected: {name} is a job"),
+            "`quorate job run` runs it now, `quorate job resume` ends a pause",
+        ));
+    }
     if record.spec.replicas == 0 {
         let message = format!("rejected: {name} is scaled to 0, so there is nothing to start");
         let remedy = format!("give it instances: quorate scale {name} 1");
@@ -213,8 +234,22 @@ fn with_outcome(mut error: ApiError, outcome: &str) -> ApiError {
     error
 }
 
+/// What is surely not meant, and the next times of the first jobs whose times change.
+pub(super) fn list_notes(state: &State, specs: &[Arc<ServiceSpec>]) -> Vec<String> {
+    let jobs = specs.iter().filter_map(|spec| Some((&spec.name, spec.job.as_ref()?)));
+    let changed =
+        jobs.filter(|(name, policy)| state.job_policy(name).is_none_or(|old| !old.has_same_times(policy)));
+    let times = changed.filter(|(_, policy)| !policy.schedules.is_empty()).take(MAX_TOLD_JOBS).map(
+        |(name, policy)| {
+            let times = describe_next_times(name, policy, write::wall_now(), 5).join("\n  ");
+            format!("{name} runs next at\n  {times}")
+        },
+    );
+    state.notes_on_services(specs).into_iter().chain(times).collect()
+}
+
 fn describe_deploy(state: &State, specs: &[Arc<ServiceSpec>], replies: &[ServiceReply]) -> WriteResponse {
-    let mut response = WriteResponse { notes: state.notes_on_services(specs), ..WriteResponse::default() };
+    let mut response = WriteResponse { notes: list_notes(state, specs), ..WriteResponse::default() };
     for (spec, (revision, reply)) in specs.iter().zip(replies) {
         let one = write::reply_to_proto(*revision, reply);
         response.changes.extend(if *revision > state.revision {
@@ -295,7 +330,10 @@ fn added_service(spec: &ServiceSpec) -> FieldChange {
         service: spec.name.to_string(),
         path: "service".to_owned(),
         old: String::new(),
-        new: format!("{} x{}, {}", spec.workload.executor_kind(), spec.replicas, spec.priority),
+        new: match &spec.job {
+            Some(policy) => format!("job, {}", policy.describe_triggers()),
+            None => format!("{} x{}, {}", spec.workload.executor_kind(), spec.replicas, spec.priority),
+        },
         by_hand: false,
     }
 }

@@ -148,6 +148,15 @@ fn add_work(all: &mut MetricFamilies, view: &ClusterView) {
         all.add("service_healthy_instances", labels, service.replicas.healthy, "Those of them that are healthy.");
         all.add("service_version", labels, service.version.0 as f64, "Its newest deployment.");
     }
+    for (name, job) in &view.jobs {
+        // Prometheus gives every series a label `job` of its own.
+        let labels = &[("name", name.as_str())];
+        all.add("job_succeeded_runs", labels, job.succeeded as f64, "Its runs that have succeeded.");
+        all.add("job_failed_runs", labels, job.failed as f64, "Those that failed, timed out, were lost or missed.");
+        if let Some(next) = job.next {
+            all.add("job_next_timestamp_seconds", labels, from_thousandths(next.0), "Of its next tick.");
+        }
+    }
     for kind in [Drain, Migration, Rollout, Fence] {
         let count = view.operations.values().filter(|it| it.kind == kind && it.result.is_none()).count();
         all.add("operations_running", &[("kind", &enum_name(&kind))], count as f64, "Operations under way.");

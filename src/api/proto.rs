@@ -1,4 +1,4 @@
-//! The messages and services of the public API, compiled from `proto/quorate.proto` and `proto/access.proto`.
+//! The messages and services of the public API, compiled from the files of `proto/`.
 
 #![expect(
     missing_docs,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::plan_report::{DisplacedInstance, Preview};
+use quorate_core::state::State;
 use quorate_core::view::{
     ClusterView, EvidenceView, Explanation, FenceTerms, InstanceView, NodeView, OperationView, ServiceView,
 };
@@ -41,6 +42,10 @@ pub(super) async fn load_view(
     Ok((if Caller::is_viewer() { Arc::new(view.without_secrets()) } else { view }, origin))
 }
 
+pub(super) async fn load_state(port: &dyn NodeApi, local: bool) -> Result<Arc<State>, ApiError> {
+    Ok(if local { port.applied_state() } else { port.read_linearizable(READ_TIMEOUT).await? })
+}
+
 /// The origin of an answer: which node gave it, at which revision.
 pub(super) fn answer_origin(port: &dyn NodeApi, local: bool, revision: u64) -> proto::Origin {
     let (source, age_ms) =
@@ -66,6 +71,8 @@ pub(super) fn node_to_proto(node: &NodeView) -> proto::Node {
         isolated: node.isolated,
         voter: node.voter,
         witness: node.witness,
+        agent: node.agent,
+        cell: node.cell,
         leader: node.leader,
         weight: node.weight,
         lease_left_ms: node.lease_left_ms,

@@ -20,7 +20,7 @@ use super::proto::{
     PlanChangesRequest, PlanResponse, RollBackServiceRequest, RunStart, ScaleServiceRequest, Service,
     ServiceRequest, SteerRolloutRequest, WhyRequest, WhyResponse, WriteResponse,
 };
-use super::{deploy, not_found_error, read, rollouts, what_if, write};
+use super::{deploy, not_found_error, read, rollouts, run_logs, what_if, write};
 use crate::api::stream_limit::StreamLimit;
 use crate::ports::{InstanceLogPart, InstanceLogSelection, InstanceLogStart, NodeApi};
 
@@ -81,7 +81,7 @@ impl ServiceService for ServicesApi {
         let state = self.0.applied_state();
         let specs = deploy::read_services(&*self.0, &state, &spec, keep_replicas)?;
         let changes = specs.iter().flat_map(|spec| deploy::list_changes(&state, spec)).collect();
-        let notes = state.notes_on_services(&specs);
+        let notes = deploy::list_notes(&state, &specs);
         let commands = deploy::deploy_commands(&state, &specs);
         let preview = self.preview_commands(commands).await?;
         Ok(Response::new(PlanResponse { changes, notes, ..read::plan_to_proto(preview) }))
@@ -262,6 +262,10 @@ impl ServiceService for ServicesApi {
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
         let LogsRequest { slot: text, tail, follow, since_ms, node, offset } = request.into_inner();
+        if let Some(request) = run_logs::parse_run_name(&self.0.applied_state(), &text, follow) {
+            let parts = run_logs::stream_run_logs(self.0.clone(), request).await?;
+            return Ok(Response::new(Box::pin(self.1.admit_stream(parts)?)));
+        }
         let slot = find_slot(&self.0.applied_state(), &text)?;
         let from = match (offset, since_ms) {
             (Some(offset), _) => InstanceLogStart::Offset(offset),
@@ -279,7 +283,7 @@ impl ServiceService for ServicesApi {
     }
 }
 
-fn log_part_to_proto(slot: &SlotId, part: InstanceLogPart) -> LogsResponse {
+pub(super) fn log_part_to_proto(slot: &SlotId, part: InstanceLogPart) -> LogsResponse {
     let InstanceLogPart { node, start: offset, bytes: chunk, notes } = part;
     let notes = notes.into_iter().map(|note| LogNote {
         offset: note.offset,

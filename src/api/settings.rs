@@ -60,8 +60,20 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
 pub(super) fn group_command(state: &State, request: &SetGroupRequest) -> Result<Command, ApiError> {
     let group = request.group.parse()?;
     let mut rules = state.groups.get(&group).cloned().unwrap_or_default();
-    for (name, value) in &request.values {
+    for (name, value) in request.values.iter().filter(|(name, _)| *name != "max_running") {
         rules.set_rule(name, value).map_err(|why| ApiError::new(ErrorCode::Usage, why, ""))?;
     }
-    Ok(Command::SetGroupRules { group, rules })
+    let max_running =
+        match request.values.get("max_running").map(|text| text.trim().to_lowercase()).as_deref() {
+            None => return Ok(Command::SetGroupRules { group, rules }),
+            Some("" | "none") => None,
+            Some(text) => Some(text.parse().map_err(|_| {
+                ApiError::new(
+                    ErrorCode::Usage,
+                    format!("max_running: {text:?} is no whole number"),
+                    "write one, or none",
+                )
+            })?),
+        };
+    Ok(Command::SetGroupLimits(group, rules, max_running))
 }

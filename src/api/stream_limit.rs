@@ -10,18 +10,24 @@ use crate::api::error::{ApiError, ErrorCode};
 
 /// Streams of one node at once.
 const MAX_STREAMS: usize = 256;
+/// Those of programs are many, and each holds little.
+const MAX_PROGRAM_STREAMS: usize = 10_000;
 
 /// Permits for open streams.
 #[derive(Clone)]
-pub(super) struct StreamLimit(Arc<Semaphore>);
+pub(super) struct StreamLimit(Arc<Semaphore>, usize);
 
 impl Default for StreamLimit {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(MAX_STREAMS)))
+        Self(Arc::new(Semaphore::new(MAX_STREAMS)), MAX_STREAMS)
     }
 }
 
 impl StreamLimit {
+    pub(super) fn for_programs() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_PROGRAM_STREAMS)), MAX_PROGRAM_STREAMS)
+    }
+
     /// The stream, counted until it is dropped.
     pub(super) fn admit_stream<S: Stream>(
         &self,
@@ -30,7 +36,7 @@ impl StreamLimit {
         let place = self.0.clone().try_acquire_owned().map_err(|_| {
             ApiError::new(
                 ErrorCode::Rejected,
-                format!("rejected: {MAX_STREAMS} streams are open at this node"),
+                format!("rejected: {} streams are open at this node", self.1),
                 "close some, or ask another node",
             )
         })?;

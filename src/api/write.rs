@@ -117,7 +117,9 @@ pub(super) fn reply_to_proto(revision: Revision, reply: &Reply) -> WriteResponse
             let parts = replies.iter().map(|reply| reply_to_proto(revision, reply));
             parts.fold((false, 0), |(changed, last), one| (changed || one.changed, last.max(one.operation)))
         }
-        Reply::Accepted | Reply::Admitted(_) | Reply::Token(_) | Reply::Removed(_) => (true, 0),
+        Reply::Accepted | Reply::Admitted(_) | Reply::Token(_) | Reply::Removed(_) | Reply::Numbered(_) => {
+            (true, 0)
+        }
     };
     WriteResponse { revision: revision.0, changed, operation, ..WriteResponse::default() }
 }

@@ -2,13 +2,17 @@
 //! write when its leader is killed; how much a start takes on top of the engine's own time; and what idle nodes and large
 //! clusters take. Machines are noisy, so the rounds of both are interleaved and the ratio is what counts.
 
+mod agents;
+mod catalogue;
 mod cockpit;
 mod cockpit_terminal;
 mod cpu_meter;
 mod etcd;
 mod failover;
+mod gossip;
 mod history;
 mod idle;
+mod jobs;
 mod load;
 mod model_cluster;
 mod played_cluster;
@@ -29,8 +33,12 @@ use quorate_core::state::limits;
 use quorate_core::units::Millis;
 use serde::Serialize;
 
+pub use self::agents::BenchCellArgs;
+pub use self::catalogue::BenchCatalogueArgs;
 pub use self::cockpit::BenchCockpitArgs;
+pub use self::gossip::BenchGossipArgs;
 pub use self::history::BenchHistoryArgs;
+pub use self::jobs::BenchJobsArgs;
 use self::load::{KvCall, LoadRound};
 use self::quorate_cluster::{ClusterProgram, QuorateCluster};
 use self::report::{BenchTarget, KvReport};
@@ -56,12 +64,20 @@ pub enum BenchCommand {
     Scale(BenchScaleArgs),
     /// Placement through the log, and the leader's traffic: three real nodes and many played ones
     Cluster(BenchClusterArgs),
+    /// Placement, failover and the leader's load: three real voters and many played agents
+    Cell(BenchCellArgs),
     /// The processor time of three nodes that have nothing to do
     Idle(IdleArgs),
     /// The cockpit: frames over a large cluster; answers to keys and idle bytes on a terminal
     Cockpit(BenchCockpitArgs),
     /// The recorded history: its cost, its size, and a jump into it
     History(BenchHistoryArgs),
+    /// How late the runs of jobs start: under load, and when the leader is killed
+    Jobs(BenchJobsArgs),
+    /// How long a change of the catalogue takes to reach many watchers
+    Catalogue(BenchCatalogueArgs),
+    /// How soon all members of gossip know of a crash, a join and an event, and what idle ones take
+    Gossip(BenchGossipArgs),
 }
 
 /// How large the played cluster is.
@@ -261,6 +277,9 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
         BenchCommand::Cockpit(args) => {
             print_report(&cockpit::measure_cockpit(&args)?, output, cockpit::CockpitReport::format_text)
         }
+        BenchCommand::Gossip(args) => {
+            print_report(&gossip::measure_gossip(&args)?, output, gossip::GossipReport::format_text)
+        }
         BenchCommand::History(args) => {
             print_report(&history::measure_history(&args)?, output, history::HistoryReport::format_text)
         }
@@ -288,6 +307,11 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
                 played_cluster::PlayedReport::format_text,
             )
         }
+        BenchCommand::Cell(args) => print_report(
+            &runtime.block_on(agents::measure_cell(&args).boxed_local())?,
+            output,
+            agents::CellReport::format_text,
+        ),
         BenchCommand::Idle(args) => {
             if args.time < Millis(1_000) {
                 bail!("--time must be at least 1s");
@@ -295,6 +319,16 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
             let measured = idle::measure_idle(&args.profile, Duration::from_millis(args.time.0), &args.peer);
             print_report(&runtime.block_on(measured.boxed_local())?, output, idle::IdleReport::format_text)
         }
+        BenchCommand::Catalogue(args) => print_report(
+            &runtime.block_on(catalogue::measure_catalogue(&args).boxed_local())?,
+            output,
+            jobs::LatencyReport::format_text,
+        ),
+        BenchCommand::Jobs(args) => print_report(
+            &runtime.block_on(jobs::measure_jobs(&args).boxed_local())?,
+            output,
+            jobs::LatencyReport::format_text,
+        ),
         BenchCommand::Start(args) => {
             if args.rounds == 0 {
                 bail!("--rounds must be at least 1");

@@ -11,8 +11,8 @@ use quorate_core::ids::{
     BootId, ClusterId, DiskId, InstanceId, LeaseEpoch, MachineId, NodeId, Revision, SlotId,
 };
 use quorate_core::observation::{
-    ExecutorFact, FencingReport, GuardReport, Health, InstancePhase, InstanceReport, InstanceUsage,
-    NodeReport, NodeUsage, Observed, RaftObserved, ReceivedReport, SlotReport,
+    ExecutorFact, FencingReport, GuardReport, InstanceReport, NodeReport, NodeUsage, Observed, RaftObserved,
+    ReceivedReport, SlotReport,
 };
 use quorate_core::plan::Planner;
 use quorate_core::plan_report::Plan;
@@ -21,6 +21,8 @@ use quorate_core::settings::ClusterSettings;
 use quorate_core::spec::{ExecutorKind, Resources, SpecDefaults, parse_service};
 use quorate_core::state::{Claim, State};
 use quorate_core::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
+
+use crate::node::play_instance;
 
 /// Instances of each service.
 const REPLICAS: usize = 10;
@@ -171,22 +173,9 @@ pub(super) fn age_report(report: &NodeReport, now: BootMs) -> NodeReport {
 
 fn healthy_instance(state: &State, slot: &SlotId, claim: &Claim) -> InstanceReport {
     let service = state.services.get(&slot.service);
-    InstanceReport {
-        id: InstanceId { slot: slot.clone(), token: claim.token },
-        spec: service.map_or(0, |service| service.spec_of(claim.version).run_digest()),
-        phase: InstancePhase::Running,
-        pid: Some(3),
-        started_at: claim.granted_at,
-        phase_age: Millis(60_000),
-        last_run_length: Millis(0),
-        restarts: 0,
-        health: Health::Healthy,
-        health_detail: "status 200".to_owned(),
-        usage: InstanceUsage::default(),
-        last_exit: None,
-        unenforced: Vec::new(),
-        armed: true,
-    }
+    let id = InstanceId { slot: slot.clone(), token: claim.token };
+    let spec = service.map_or(0, |service| service.spec_of(claim.version).run_digest());
+    InstanceReport { phase_age: Millis(60_000), ..play_instance(id, spec, claim.granted_at) }
 }
 
 pub(super) fn node_name(number: usize) -> NodeId {

@@ -48,22 +48,26 @@ pub(super) struct PlayedReport {
 }
 
 #[derive(Debug, Serialize)]
-struct LeaderLoad {
+pub(super) struct LeaderLoad {
     sent_bytes_s: u64,
     received_bytes_s: u64,
     cpu_percent: f64,
 }
 
+impl LeaderLoad {
+    pub(super) fn describe(&self) -> String {
+        let (sent, received) = (self.sent_bytes_s / 1_000, self.received_bytes_s / 1_000);
+        format!(
+            "sends them {sent} kB/s, receives {received} kB/s and takes {:.0} % of a core",
+            self.cpu_percent
+        )
+    }
+}
+
 impl PlayedReport {
     pub(super) fn format_text(&self) -> String {
-        let idle = self.idle.as_ref().map(|load| {
-            format!(
-                "while nothing changes, the leader sends them {} kB/s, receives {} kB/s and takes {:.0} % of a core\n",
-                load.sent_bytes_s / 1_000,
-                load.received_bytes_s / 1_000,
-                load.cpu_percent
-            )
-        });
+        let idle =
+            self.idle.as_ref().map(|load| format!("while nothing changes, the leader {}\n", load.describe()));
         let Self { nodes, instances, placement_s, .. } = self;
         format!(
             "{instances} instances were placed on {nodes} played nodes in {placement_s:.2} s\n{}",
@@ -91,7 +95,8 @@ pub(super) async fn measure_played(
         let instances = nodes * per_node;
         print_progress(&format!("{instances} instances are deployed"));
         let began = Instant::now();
-        deploy_services(&cluster, &leader.endpoint, per_node, nodes).await?;
+        deploy_services(&cluster, &leader.endpoint, (0..per_node).map(|number| service_file(number, nodes)))
+            .await?;
         let is_placed =
             |state: &State| state.slots.values().filter(|slot| !slot.claims.is_empty()).count() == instances;
         let (ended, state) = wait_for_log(&cluster, &leader.endpoint, is_placed).await?;
@@ -173,15 +178,14 @@ fn working_links(from: &NodeId, boot: &BootId, all: &[NodeId], segment: &Segment
     }
 }
 
-async fn deploy_services(
+pub(super) async fn deploy_services(
     cluster: &QuorateCluster,
     endpoint: &str,
-    count: usize,
-    replicas: usize,
+    files: impl Iterator<Item = String>,
 ) -> anyhow::Result<()> {
     let client = cluster.connect_services(endpoint).await?;
-    let deploy = |number| {
-        let (mut client, spec) = (client.clone(), service_file(number, replicas));
+    let deploy = |spec| {
+        let mut client = client.clone();
         async move {
             let (request, began) = (DeployServiceRequest { spec, ..Default::default() }, Instant::now());
             // A program that the load is too much for may not answer in time. Deploying twice changes nothing.
@@ -193,7 +197,7 @@ async fn deploy_services(
             }
         }
     };
-    Ok(futures::stream::iter(0..count).map(deploy).buffer_unordered(DEPLOYS_AT_ONCE).try_collect().await?)
+    Ok(futures::stream::iter(files).map(deploy).buffer_unordered(DEPLOYS_AT_ONCE).try_collect().await?)
 }
 
 /// Waits until the log stands still and State is as wanted; gives when its last entry was seen. Fetching State all the
@@ -223,7 +227,11 @@ async fn wait_for_log(
     bail!("the cluster was not done after {} s", WORK_TIMEOUT.as_secs())
 }
 
-async fn measure_load(traffic: &HeartbeatTraffic, leader: u32, time: Duration) -> anyhow::Result<LeaderLoad> {
+pub(super) async fn measure_load(
+    traffic: &HeartbeatTraffic,
+    leader: u32,
+    time: Duration,
+) -> anyhow::Result<LeaderLoad> {
     let take_bytes =
         || [&traffic.from_leader, &traffic.to_leader].map(|bytes| bytes.swap(0, Ordering::Relaxed));
     let (meter, began) = (CpuMeter::start(leader)?, Instant::now());

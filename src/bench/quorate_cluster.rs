@@ -96,7 +96,7 @@ impl QuorateCluster {
         self.secret.clone()
     }
 
-    async fn connect(
+    pub(super) async fn connect(
         &self,
         endpoint: &str,
     ) -> anyhow::Result<InterceptedService<Channel, SecretInterceptor>> {

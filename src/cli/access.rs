@@ -24,15 +24,15 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(200);
   quorate token list
   quorate token revoke ann            its connections are closed at once
 
-Roles: viewer sees everything but secrets; operator also runs services, moves them, and uses the key-value store; admin
-may do everything.")]
+Roles: viewer sees everything but secrets; program also holds sessions; operator also runs services, moves them, and
+uses the key-value store; admin may do everything.")]
 pub(super) enum TokenCommand {
     /// Give out a token; its text is printed once
     Create {
         /// By which it is listed and revoked: whose it is, or what for
         name: String,
         /// What its holder may do
-        #[arg(long, value_parser = ["viewer", "operator", "admin"])]
+        #[arg(long, value_parser = quorate_core::access::Role::ALL.map(|(name, _)| name))]
         role: String,
         /// How long it is good for, such as 90d; until it is revoked if not given
         #[arg(long = "for", value_name = "TIME")]
@@ -125,7 +125,15 @@ pub(super) async fn run_secret_command(
     print(&match status.phase.as_str() {
         "settled" => "the cluster has one secret\n".to_owned(),
         "switched" => {
+            let view = super::show::fetch_view(client, true).await?.view;
+            let cells = view.nodes.values().filter(|node| node.cell).map(|node| {
+                format!(
+                    "before that, the cell {} needs a new `quorate join-token` in its parent.token_file\n",
+                    node.name
+                )
+            });
             "every node uses the new secret; the old one is taken until `quorate secret end-old`\n".to_owned()
+                + &cells.collect::<String>()
         }
         _ => format!("the secret is being changed; it waits for {}\n", status.waits_for.join(", ")),
     })

@@ -298,7 +298,7 @@ pub(super) async fn leave_cluster(
 ) -> Result<(), ApiError> {
     let node = match args.node {
         Some(node) => node,
-        None => crate::cli::show::fetch_view(client, true).await?.view.me.to_string(),
+        None => crate::cli::show::fetch_view(client, true).await?.asked_node().to_string(),
     };
     let request = proto::LeaveNodeRequest { node: node.clone(), options: Some(client.write_options()) };
     let answer = write_call!(client, NodeServiceClient::leave_node, request.clone())?;

@@ -4,8 +4,9 @@ use clap::Subcommand;
 use quorate_core::units::Millis;
 
 use super::{
-    GlobalArgs, access, actions, alerts, backups, bundle, client, cluster, deleted, deploy, dry_run, fence,
-    groups, kv, links, logs, past, recovery, rollouts, show, version, what_if, why,
+    GlobalArgs, access, actions, alerts, artifacts, backups, bundle, catalogue, client, cluster, configs,
+    deleted, deploy, dry_run, fence, groups, jobs, kv, links, lock, logs, past, recovery, rollouts, runs,
+    sessions, show, version, what_if, why,
 };
 use crate::api::error::ApiError;
 
@@ -20,6 +21,43 @@ pub(super) enum ClusterCommand {
     Services(show::ListArgs),
     /// Instances: where each runs, or what it waits for
     Instances(show::ListArgs),
+    /// Jobs: their next time, and how they have gone
+    Jobs(show::ListArgs),
+    /// Run, pause, resume or cancel a job; its output and next times
+    #[command(subcommand, after_help = jobs::EXAMPLES)]
+    Job(jobs::JobCommand),
+    /// The runs of jobs, newest first
+    Runs(runs::RunsArgs),
+    /// Who offers which service, and why the others are left out
+    #[command(aliases = ["catalog", "endpoints"])]
+    Catalogue(catalogue::CatalogueArgs),
+    /// Programs that register, campaign or take runs, and who leads
+    Sessions(show::ListArgs),
+    /// End a program's session, so that the next one leads
+    Evict(sessions::EvictArgs),
+    /// Run a command while holding a lock, or hold it until ended
+    #[command(alias = "elect")]
+    Lock(lock::LockArgs),
+    /// Configurations and secrets, or the versions of one
+    Configs {
+        /// Its name
+        name: Option<String>,
+    },
+    /// Put, get, compare, roll back or delete a configuration
+    #[command(subcommand, after_help = configs::EXAMPLES)]
+    Config(configs::ConfigCommand),
+    /// Store a folder, a file or a tar archive as a version of an artifact
+    Publish(artifacts::PublishArgs),
+    /// Forget an artifact, or one version
+    Unpublish {
+        /// NAME or NAME@VERSION
+        artifact: String,
+    },
+    /// Artifacts, or the versions of one and the nodes' copies
+    Artifacts {
+        /// NAME or NAME@VERSION
+        artifact: Option<String>,
+    },
     /// Drains, migrations, rollouts and fencings with their progress
     Operations(show::ListArgs),
     /// What happened, oldest first
@@ -30,7 +68,7 @@ pub(super) enum ClusterCommand {
     Why(why::WhyArgs),
     /// The output of instances, or a list of what there is
     Logs(logs::LogsArgs),
-    /// Make or change services from a file
+    /// Make or change services and jobs from a file
     Deploy(deploy::DeployArgs),
     /// What a deploy would do, by the planner that would do it
     Plan(deploy::PlanArgs),
@@ -128,6 +166,8 @@ impl ClusterCommand {
             | Self::Operations(list)
             | Self::Events(list)
             | Self::Links(list)
+            | Self::Jobs(list)
+            | Self::Sessions(list)
             | Self::Groups(list)
             | Self::Backups(list)
             | Self::Deleted(list) => !list.watch,
@@ -168,6 +208,24 @@ pub(super) async fn run_cluster_command(
         ClusterCommand::Nodes(args) => show::list_nodes(client, global.output, &args).await,
         ClusterCommand::Services(args) => show::list_services(client, global.output, &args).await,
         ClusterCommand::Instances(args) => show::list_instances(client, global.output, &args).await,
+        ClusterCommand::Jobs(args) => jobs::list_jobs(client, global.output, &args).await,
+        ClusterCommand::Job(command) => jobs::run_job_command(client, global.output, command).await,
+        ClusterCommand::Runs(args) => runs::list_runs(client, global.output, args).await,
+        ClusterCommand::Catalogue(args) => catalogue::show_catalogue(client, global.output, args).await,
+        ClusterCommand::Sessions(args) => sessions::list_sessions(client, global.output, &args).await,
+        ClusterCommand::Evict(args) => sessions::evict_member(client, global.output, args).await,
+        ClusterCommand::Lock(args) => lock::hold_lock(client, global.output, args).await,
+        ClusterCommand::Configs { name } => configs::list_configs(client, global.output, name).await,
+        ClusterCommand::Config(command) => {
+            configs::run_config_command(client, global.output, command, false).await
+        }
+        ClusterCommand::Publish(args) => artifacts::publish_artifact(client, global.output, args).await,
+        ClusterCommand::Unpublish { artifact } => {
+            artifacts::unpublish_artifact(client, global.output, &artifact).await
+        }
+        ClusterCommand::Artifacts { artifact } => {
+            artifacts::list_artifacts(client, global.output, &artifact.unwrap_or_default()).await
+        }
         ClusterCommand::Operations(args) => show::list_operations(client, global.output, &args).await,
         ClusterCommand::Events(args) => show::list_events(client, global.output, &args).await,
         ClusterCommand::Links(args) => links::show_links(client, global.output, &args).await,

@@ -80,7 +80,7 @@ pub(super) async fn delete_service(
 }
 
 fn require_data(view: &ClusterView, name: &ServiceName) -> Result<(), ApiError> {
-    if view.services.contains_key(name) || !left_data(view, name).is_empty() {
+    if view.services.contains_key(name) || view.jobs.contains_key(name) || !left_data(view, name).is_empty() {
         return Ok(());
     }
     Err(ApiError::new(

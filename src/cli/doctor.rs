@@ -22,7 +22,7 @@ use super::init::{node_dir, own_client};
 use super::install::is_unit_installed;
 use super::show::fetch_view;
 use super::table::{format_duration, indent_lines};
-use crate::api::error::ApiError;
+use crate::api::error::{ApiError, ErrorCode};
 use crate::cli::{GlobalArgs, block_on};
 use crate::host::wall_now;
 use crate::local_discovery::{is_node_dir, unreadable_dir_error};
@@ -120,9 +120,17 @@ fn check_start_at_boot() -> Option<Finding> {
 }
 
 async fn examine_node(own: &mut ApiClient) -> Result<Vec<Finding>, ApiError> {
-    let view = fetch_view(own, true).await?.view;
-    let mut findings = vec![check_quorum(&view)];
-    if let Some(node) = view.nodes.get(&view.me) {
+    let seen = match fetch_view(own, true).await {
+        // An agent has no view of its own.
+        Err(error) if error.code == ErrorCode::NoQuorum => {
+            let remedy = "see that this host reaches the nodes with a log, and run `quorate status` there";
+            return Ok(vec![found(Level::Wrong, "quorum", error.message, remedy)]);
+        }
+        seen => seen?,
+    };
+    let (view, me) = (&seen.view, seen.asked_node());
+    let mut findings = vec![check_quorum(view)];
+    if let Some(node) = view.nodes.get(me) {
         findings.push(check_deadlines(node));
         findings.extend(node.executors.iter().map(|executor| match &executor.unavailable {
             None => found(Level::Ok, "executor", format!("{} {}", executor.kind, executor.version), ""),
@@ -131,9 +139,9 @@ async fn examine_node(own: &mut ApiClient) -> Result<Vec<Finding>, ApiError> {
             }
         }));
         findings.extend(check_disk(&node.resources.usage));
-        findings.extend(check_fencing(&view, node));
+        findings.extend(check_fencing(view, node));
     }
-    let others = view.nodes.values().filter(|node| node.name != view.me);
+    let others = view.nodes.values().filter(|node| node.name != *me && !node.agent);
     let checks = others.map(|node| examine_other(node));
     findings.extend(join_all(checks).await.into_iter().flatten());
     Ok(findings)

@@ -23,6 +23,7 @@ pub(super) fn parse_digest(text: &str) -> Result<String, String> {
 pub(super) fn has_plan(command: &ClusterCommand) -> bool {
     match command {
         ClusterCommand::Deploy(_) => true,
+        ClusterCommand::Config(command) => command.has_plan(),
         ClusterCommand::Fence(args) => !args.test && !args.without_quorum,
         other => !matches!(build_change(other), Ok(None)),
     }
@@ -89,9 +90,12 @@ pub(super) async fn print_dry_run(
 ) -> Result<(), ApiError> {
     match command {
         ClusterCommand::Deploy(args) => return plan_deploy(client, output, args.file).await,
+        ClusterCommand::Config(command) => {
+            return super::configs::run_config_command(client, output, command, true).await;
+        }
         ClusterCommand::Fence(args) => return fence::print_fence_plan(client, output, args.node).await,
         ClusterCommand::Leave(ref mut args) if args.node.is_none() => {
-            args.node = Some(show::fetch_view(client, true).await?.view.me.to_string());
+            args.node = Some(show::fetch_view(client, true).await?.asked_node().to_string());
         }
         _ => {}
     }

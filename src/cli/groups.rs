@@ -30,7 +30,7 @@ pub(super) enum GroupCommand {
     Set {
         /// As `group:` in service files has it
         group: String,
-        /// cpu, memory, instances or windows
+        /// cpu, memory, instances, windows, or max_running for its jobs
         #[arg(required = true, value_name = "NAME=VALUE")]
         changes: Vec<String>,
     },
@@ -65,19 +65,28 @@ struct GroupRow<'a> {
     wanted: u32,
     demand: GroupDemand,
     rules: GroupRules,
+    jobs: Vec<&'a str>,
+    max_running: Option<u32>,
     /// Of the service that is worst off, unless all are well.
     why: Option<String>,
 }
 
 fn group_rows(view: &ClusterView) -> impl Iterator<Item = GroupRow<'_>> {
-    let mut groups: BTreeMap<&GroupName, Vec<&ServiceView>> =
-        view.cluster.groups.keys().map(|name| (name, Vec::new())).collect();
+    let mut groups: BTreeMap<&GroupName, Vec<&ServiceView>> = view
+        .cluster
+        .groups
+        .keys()
+        .chain(view.cluster.max_running.keys())
+        .chain(view.jobs.values().filter_map(|job| job.group.as_ref()))
+        .map(|name| (name, Vec::new()))
+        .collect();
     for (group, service) in
         view.services.values().filter_map(|service| Some((service.group.as_ref()?, service)))
     {
         groups.entry(group).or_default().push(service);
     }
     groups.into_iter().map(|(name, members)| {
+        let jobs = || view.jobs.values().filter(|job| job.group.as_ref() == Some(name));
         let troubled = members.iter().filter(|it| it.verdict.level > Severity::Ok);
         let worst =
             troubled.max_by_key(|it| (it.verdict.level, it.rollout.as_ref().map(|rollout| rollout.stage)));
@@ -86,7 +95,15 @@ fn group_rows(view: &ClusterView) -> impl Iterator<Item = GroupRow<'_>> {
             services: members.iter().map(|it| it.name.as_str()).collect(),
             healthy: members.iter().map(|it| it.replicas.healthy).sum(),
             wanted: members.iter().map(|it| it.replicas.wanted).sum(),
-            demand: GroupDemand::of_services(members.iter().filter(|it| !it.deleting).map(|it| &*it.spec)),
+            demand: GroupDemand::of_services(
+                members
+                    .iter()
+                    .filter(|it| !it.deleting)
+                    .map(|it| &*it.spec)
+                    .chain(jobs().map(|it| &*it.spec)),
+            ),
+            jobs: jobs().map(|it| it.name.as_str()).collect(),
+            max_running: view.cluster.max_running.get(name).copied(),
             rules: view.cluster.groups.get(name).cloned().unwrap_or_default(),
             why: worst.map(|it| it.why.verdict.clone()),
         }
@@ -111,8 +128,17 @@ fn groups_table(view: &ClusterView, filter: &str) -> String {
     fn format_share<T: Display>(used: T, most: Option<T>) -> String {
         most.map_or_else(|| used.to_string(), |most| format!("{used} of {most}"))
     }
-    let mut table =
-        TextTable::new(["GROUP", "SERVICES", "HEALTHY", "INSTANCES", "CPU", "MEMORY", "WINDOWS", "WHY"]);
+    let mut table = TextTable::new([
+        "GROUP",
+        "SERVICES",
+        "HEALTHY",
+        "INSTANCES",
+        "CPU",
+        "MEMORY",
+        "WINDOWS",
+        "JOBS",
+        "WHY",
+    ]);
     for row in group_rows(view).filter(|row| json!(row).to_string().contains(filter)) {
         let GroupRow { demand, rules, .. } = &row;
         table.add_row([
@@ -123,6 +149,10 @@ fn groups_table(view: &ClusterView, filter: &str) -> String {
             format_share(demand.cpu, rules.cpu),
             format_share(demand.memory, rules.memory),
             rules.describe_windows(),
+            row.max_running.map_or_else(
+                || row.jobs.len().to_string(),
+                |most| format!("{}, {most} at once", row.jobs.len()),
+            ),
             row.why.unwrap_or_default(),
         ]);
     }

@@ -56,6 +56,9 @@ pub(super) struct JoinArgs {
     text: Option<String>,
     #[command(flatten)]
     token: TokenSource,
+    /// Run instances without a log or a vote: for clusters of more than 50 nodes
+    #[arg(long)]
+    agent: bool,
     #[command(flatten)]
     node: NewNodeArgs,
 }
@@ -70,7 +73,7 @@ impl NewNodeArgs {
     }
 
     fn new_node(&self, host: IpAddr, token: Option<String>) -> NewNode {
-        NewNode { name: self.name.clone(), host, token }
+        NewNode { name: self.name.clone(), host, token, is_agent: false }
     }
 
     /// Was it said how others are to reach the node?
@@ -142,7 +145,8 @@ pub(super) fn join_cluster(
             .filter_map(|address| address.to_socket_addrs().ok()?.next())
             .collect();
         let towards = || members.iter().find_map(|member| address_towards(*member)).map_or_else(find_own_address, Ok);
-        let started = args.node.new_node(args.node.choose_host(towards)?, text).start(&dir);
+        let node = args.node.new_node(args.node.choose_host(towards)?, text);
+        let started = NewNode { is_agent: args.agent, ..node }.start(&dir);
         let is_closed = known.as_ref().is_some_and(JoinToken::is_for_one_host);
         started.with_context(|| match is_closed {
             true => "the token is of a cluster that listens on loopback alone; `quorate init` on its host opens it",

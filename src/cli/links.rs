@@ -46,7 +46,7 @@ fn contains_text(row: &LinkRow, filter: &str) -> bool {
 fn format_links(view: &ClusterView, filter: &str) -> String {
     let links = &view.links;
     if links.rows.is_empty() {
-        return "no links: this node knows no other\n".to_owned();
+        return "no links: this node knows no other that has a log\n".to_owned();
     }
     let mut text = String::new();
     for verdict in &links.verdicts {

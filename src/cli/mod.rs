@@ -4,23 +4,29 @@
 mod access;
 mod actions;
 mod alerts;
+mod artifacts;
 mod backups;
 mod bundle;
+mod catalogue;
 mod check;
 mod client;
 mod cluster;
 mod cluster_commands;
+mod configs;
 mod deleted;
 mod deploy;
 mod doctor;
 mod dry_run;
 mod explain;
 mod fence;
+mod gossip;
 mod groups;
 mod init;
 mod install;
+mod jobs;
 mod kv;
 mod links;
+mod lock;
 mod log_printer;
 mod login;
 mod logs;
@@ -29,6 +35,8 @@ mod past;
 mod recovery;
 mod recovery_losses;
 mod rollouts;
+mod runs;
+mod sessions;
 mod show;
 mod sim;
 mod table;
@@ -125,6 +133,8 @@ enum CliCommand {
     #[command(flatten)]
     Ask(ClusterCommand),
     #[command(flatten)]
+    Gossip(gossip::GossipCommand),
+    #[command(flatten)]
     Local(LocalCommand),
 }
 
@@ -214,6 +224,7 @@ fn run_command(cli: Cli, token: Option<OsString>) -> Result<u8, ApiError> {
             "leave out the command, or the option",
         )),
         Some(CliCommand::Local(command)) => run_local_command(command, global, token),
+        Some(CliCommand::Gossip(command)) => gossip::run_gossip_command(global, command).map(|()| 0),
         Some(CliCommand::Ask(command)) => {
             // Behind a pointer, or all of it would be compiled once for each way in which a runtime can run it.
             block_on(run_cluster_command(&global, command).boxed_local()).map(|()| 0)
@@ -229,7 +240,7 @@ fn check_global_options(global: &GlobalArgs, command: Option<&CliCommand>) -> Re
         Some(CliCommand::Local(LocalCommand::Install(_) | LocalCommand::Uninstall(_))) => {
             (global.expect.is_none(), false)
         }
-        Some(CliCommand::Local(_)) => (false, false),
+        Some(CliCommand::Local(_) | CliCommand::Gossip(_)) => (false, false),
     };
     if (global.dry_run || global.expect.is_some()) && !has_plan {
         let remedy =

@@ -138,6 +138,7 @@ pub(super) async fn fetch_asked_view(client: &mut ApiClient) -> Result<FetchedVi
     let view = PastSource::open(client).await?.fetch_view(client.past.at.as_deref()).await?.view;
     print_note(&format!("PAST: as {} saw it at {}", view.me, format_time(view.at.0)));
     Ok(FetchedView {
+        agent: None,
         source: "past",
         age_ms: wall_now().0.saturating_sub(view.at.0),
         view: Arc::unwrap_or_clone(view),

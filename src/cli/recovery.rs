@@ -406,14 +406,18 @@ pub(super) async fn recover_quorum(global: &GlobalArgs, args: &RecoverArgs) -> R
             )
         })
         .collect();
+    // A cell keeps nothing of this cluster's, and joins again by itself.
+    let hosts =
+        state.nodes.iter().filter(|(_, record)| !record.facts.is_cell()).map(|(node, _)| node.as_str());
+    let left_behind: Vec<&str> = hosts.filter(|node| !is_survivor(args, node)).collect();
     let next = match &done {
         None => vec![format!("add --confirm {name} --reason WHY")],
         Some(_) => vec![
             format!("start {me}; the other survivors have agreed, and follow by themselves"),
             format!(
-                "do not start the others ({}) with their old data: they are refused, and a majority of them would \
-                 be a quorum of its own where it reaches no survivor. For each: {REJOIN_REMEDY}",
-                lost.join(", ")
+                "do not start the others ({}) with their old data: they are refused, and a majority of the old \
+                 voters would be a quorum of its own where it reaches no survivor. For each: {REJOIN_REMEDY}",
+                left_behind.join(", ")
             ),
             NEXT_EVIDENCE_STEP.to_owned(),
         ],

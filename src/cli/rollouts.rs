@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use quorate_core::command::RolloutAction;
 use quorate_core::spec::{FieldChange, ServiceSpec, diff_services};
-use quorate_core::view::{ClusterView, ServiceView, VersionView};
+use quorate_core::view::{ClusterView, VersionView};
 use serde_json::{Value, json};
 
 use super::actions::{report_write, write_call};
@@ -135,8 +135,8 @@ pub(super) async fn steer_rollout(
     report_write(client, output, &format!("{done} the rollout of {}", request.service), answer, wait).await
 }
 
-fn spec_of<'a>(service: &'a ServiceView, version: &'a VersionView) -> &'a ServiceSpec {
-    version.spec.as_ref().unwrap_or(&service.spec)
+fn spec_of<'a>(service: &'a ServiceSpec, version: &'a VersionView) -> &'a ServiceSpec {
+    version.spec.as_deref().unwrap_or(service)
 }
 
 fn changes_json(changes: &[FieldChange]) -> Value {
@@ -149,16 +149,13 @@ pub(super) async fn show_versions(
     args: &VersionsArgs,
 ) -> Result<(), ApiError> {
     let (view, name) = (show::fetch_any_view(client, false).await?.view, &args.service);
-    let service = view.services.values().find(|service| service.name.as_str() == name);
-    let service = service.ok_or_else(|| {
+    let service = name.parse().ok().and_then(|name| view.find_deployments(&name));
+    let (service, versions) = service.ok_or_else(|| {
         ApiError::new(ErrorCode::NotFound, format!("no service {name:?}"), "see `quorate services`")
     })?;
     let find_spec = |number: u64| {
-        let found = service
-            .versions
-            .iter()
-            .find(|known| known.version.0 == number)
-            .map(|known| spec_of(service, known));
+        let found =
+            versions.iter().find(|known| known.version.0 == number).map(|known| spec_of(service, known));
         found.ok_or_else(|| {
             ApiError::new(
                 ErrorCode::NotFound,
@@ -172,27 +169,27 @@ pub(super) async fn show_versions(
         (text.clone(), json!({"version": number, "spec": text}))
     } else if let Some(from) = args.diff.first() {
         let changes =
-            diff_services(find_spec(*from)?, find_spec(*args.diff.get(1).unwrap_or(&service.version.0))?);
+            diff_services(find_spec(*from)?, args.diff.get(1).map_or(Ok(service), |to| find_spec(*to))?);
         let lines = changes.iter().map(|change| format!("{change}\n"));
         (
             if changes.is_empty() { "nothing differs\n".to_owned() } else { lines.collect() },
             json!({"changes": changes_json(&changes)}),
         )
     } else {
-        list_versions(&view, service)
+        list_versions(&view, service, versions)
     };
     if output == OutputFormat::Json { print_json(&json) } else { print(&text) }
 }
 
 /// For people and for scripts.
-fn list_versions(view: &ClusterView, service: &ServiceView) -> (String, Value) {
+fn list_versions(view: &ClusterView, service: &ServiceSpec, versions: &[VersionView]) -> (String, Value) {
     let (mut table, mut items) =
         (TextTable::new(["VERSION", "INSTANCES", "TIME", "BY", "CAUSE", "CHANGES"]), Vec::new());
-    for (at, it) in service.versions.iter().enumerate() {
-        let before = service.versions.get(at + 1).map(|before| spec_of(service, before));
+    for (at, it) in versions.iter().enumerate() {
+        let before = versions.get(at + 1).map(|before| spec_of(service, before));
         let changes = before.map(|before| diff_services(before, spec_of(service, it))).unwrap_or_default();
         // Scaling makes a row of the same number.
-        let is_newest = at == 0 || service.versions[at - 1].version != it.version;
+        let is_newest = at == 0 || versions[at - 1].version != it.version;
         let placed = view.instances.values().filter(|one| one.service == service.name && one.node.is_some());
         let instances = placed.filter(|one| is_newest && one.version == it.version).count();
         let mut summary = changes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -216,7 +213,7 @@ fn list_versions(view: &ClusterView, service: &ServiceView) -> (String, Value) {
             "changes": changes_json(&changes),
         }));
     }
-    let rollback = service.rollout.as_ref().and_then(|rollout| rollout.rollback.as_ref());
+    let rollback = view.services.get(&service.name).and_then(|it| it.rollout.as_ref()?.rollback.as_ref());
     let note = rollback.map(|it| format!("{}\n", it.sentence)).unwrap_or_default();
     (table.render("") + &note, json!({"revision": view.revision, "items": items}))
 }

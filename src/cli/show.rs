@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::table::{TextTable, format_duration, format_time};
 use super::what_if::{LossTolerance, fetch_outlook};
 use super::{alerts, backups, past};
+use crate::api::AGENT_HEADER;
 use crate::api::error::{ApiError, ErrorCode};
 use crate::api::proto;
 use crate::api::proto::view_service_client::ViewServiceClient;
@@ -43,6 +44,15 @@ pub(super) struct FetchedView {
     pub(super) view: ClusterView,
     pub(super) source: &'static str,
     pub(super) age_ms: u64,
+    /// The agent that passed the question on to the view's node.
+    pub(super) agent: Option<NodeId>,
+}
+
+impl FetchedView {
+    /// The node that was asked.
+    pub(super) fn asked_node(&self) -> &NodeId {
+        self.agent.as_ref().unwrap_or(&self.view.me)
+    }
 }
 
 /// One kind of list: its rows in JSON and as a table.
@@ -69,15 +79,17 @@ pub(super) async fn fetch_any_view(client: &mut ApiClient, local: bool) -> Resul
 }
 
 pub(super) async fn fetch_present(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
-    let view = client
+    let (view, agent) = client
         .call(|connection| async move {
             let mut client = ViewServiceClient::new(connection).max_decoding_message_size(MAX_VIEW_BYTES);
-            client.get(proto::GetViewRequest { local }).await
+            let answer = client.get(proto::GetViewRequest { local }).await?;
+            let agent = answer.metadata().get(AGENT_HEADER).and_then(|name| name.to_str().ok()?.parse().ok());
+            Ok(answer.map(|view| (view, agent)))
         })
         .await?;
     let origin = view.origin.unwrap_or_default();
     let source = if origin.source == i32::from(proto::Source::Local) { "local" } else { "linearizable" };
-    Ok(FetchedView { view: parse_answer(&view.json)?, source, age_ms: origin.age_ms })
+    Ok(FetchedView { view: parse_answer(&view.json)?, source, age_ms: origin.age_ms, agent })
 }
 
 pub(super) fn parse_answer<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {
@@ -136,7 +148,7 @@ pub(super) async fn watch_view(
                 view.map_err(|error| ApiError::new(ErrorCode::Failed, error.to_string(), ""))?
             {
                 let age_ms = view.standing.data_age_ms;
-                show(&FetchedView { view, source: "local", age_ms })?;
+                show(&FetchedView { view, source: "local", age_ms, agent: None })?;
             }
         }
         client.switch_endpoint();
@@ -184,6 +196,8 @@ fn nodes_table(view: &ClusterView, filter: &str) -> String {
         let role = match (node.leader, node.voter) {
             (true, _) => "leader",
             (false, true) => "voter",
+            (false, false) if node.cell => "cell",
+            (false, false) if node.agent => "agent",
             (false, false) => "learner",
         };
         let resources = &node.resources;
@@ -192,7 +206,7 @@ fn nodes_table(view: &ClusterView, filter: &str) -> String {
             node.drained.then_some("drained"),
             node.isolated.then_some("isolated"),
             node.witness.then_some("witness"),
-            node.fence_methods.is_empty().then_some("no fence method"),
+            (node.fence_methods.is_empty() && !node.cell).then_some("no fence method"),
             has_unusable_fence_method(node).then_some("a fence method that no node can use"),
         ];
         table.add_row([

@@ -58,6 +58,9 @@ pub(super) struct SimArgs {
     /// No faults: preview every kind of act, do it, and compare
     #[arg(long, conflicts_with_all = ["faults", "shrink", "scenario"])]
     previews: bool,
+    /// Two clusters for each seed: a cell and its parent, and a link between them that is cut
+    #[arg(long, conflicts_with_all = ["previews", "shrink", "scenario"])]
+    cells: bool,
 }
 
 fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
@@ -88,7 +91,7 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
     };
     let mut options = SimOptions { keep_transcript: args.transcript, ..SimOptions::default() };
     options.faults = args.faults.unwrap_or(options.faults);
-    if let Some(seed) = args.seed.filter(|_| !args.previews) {
+    if let Some(seed) = args.seed.filter(|_| !args.previews && !args.cells) {
         if args.shrink {
             return shrink_seed(seed, &options, output);
         }
@@ -96,9 +99,14 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
             return report_outcome(simulation::play_simulation(seed, &options, &format!("seed {seed}"))?);
         }
     }
-    let run = |seed| {
-        if args.previews { sim::try_previews(seed, args.transcript) } else { sim::run(seed, &options) }
+    let run = |seed| match (args.previews, args.cells) {
+        (true, _) => sim::try_previews(seed, args.transcript),
+        (_, true) => sim::run_cell(seed, &options),
+        _ => sim::run(seed, &options),
     };
+    let mode =
+        [(args.previews, "--previews "), (args.cells, "--cells ")].into_iter().find(|(is_on, _)| *is_on);
+    let again = format!("sim {}--seed", mode.map_or("", |(_, flag)| flag));
     let outcomes = run_seeds(seeds, run, output);
     let mut report = SeedsReport::default();
     let mut transcript = String::new();
@@ -111,13 +119,7 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
     let violated = !report.violations.is_empty();
     match output {
         OutputFormat::Json => print_json(&report)?,
-        OutputFormat::Table => print(
-            &(transcript
-                + &format_report(&report).replace(
-                    "sim --seed",
-                    if args.previews { "sim --previews --seed" } else { "sim --seed" },
-                )),
-        )?,
+        OutputFormat::Table => print(&(transcript + &format_report(&report).replace("sim --seed", &again)))?,
     }
     Ok(if violated { VIOLATION_EXIT_CODE } else { 0 })
 }

@@ -84,7 +84,8 @@ pub(super) async fn wait_for_goal(
                 WaitGoal::Left(name) if has_left(client, name).await => {
                     ServiceProgress::Done(format!("{name} has left"))
                 }
-                _ => ServiceProgress::Doing(error.message),
+                // It is the look that failed, not the change.
+                _ => ServiceProgress::Doing(error.message.replace("; nothing was changed", "")),
             },
             Err(error) => return Err(error),
         };
@@ -191,6 +192,9 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal) -> ServiceProgress {
             }
         }
         WaitGoal::Gone(name) => match view.services.iter().find(|(service, _)| service.as_str() == name) {
+            None if view.jobs.keys().any(|job| job.as_str() == name) => {
+                ServiceProgress::Doing("its runs are stopping".to_owned())
+            }
             None => ServiceProgress::Done(format!("{name} is gone")),
             Some((_, service)) => ServiceProgress::Doing(service.verdict.sentence.clone()),
         },

@@ -65,7 +65,13 @@ async fn fetch_explanations(client: &mut ApiClient, subject: &str) -> Result<Vec
     let mut answer =
         write_call!(client, ServiceServiceClient::why, proto::WhyRequest { subject: subject.to_owned() })?;
     let others = std::mem::take(&mut answer.others);
-    Ok([answer].into_iter().chain(others).map(explanation_from_proto).collect())
+    let mut all: Vec<_> = [answer].into_iter().chain(others).map(explanation_from_proto).collect();
+    for why in &mut all {
+        if let Some(node) = why.subject.strip_prefix("node ") {
+            why.because.extend(super::gossip::fetch_hint(client, node).await);
+        }
+    }
+    Ok(all)
 }
 
 fn explanation_from_proto(answer: proto::WhyResponse) -> Explanation {
@@ -96,7 +102,9 @@ fn explanation_from_proto(answer: proto::WhyResponse) -> Explanation {
 }
 
 fn why_text(why: &Explanation) -> String {
-    let mut text = format!("{}: {}\n", why.subject, indent_lines(&why.verdict, 2));
+    let verdict =
+        why.subject.strip_prefix("job ").and_then(|job| why.verdict.strip_prefix(job)?.strip_prefix(": "));
+    let mut text = format!("{}: {}\n", why.subject, indent_lines(verdict.unwrap_or(&why.verdict), 2));
     for line in &why.because {
         text.push_str(&format!("  because {}\n", indent_lines(line, 10)));
     }

@@ -1,20 +1,42 @@
 //! Makes the API call for each command that an operator can give. Decides nothing.
 
-use quorate_core::command::Command;
+use quorate_core::command::{Command, JobAction};
 use quorate_core::ids::ServiceName;
 use tonic::{Response, Status};
 
 use crate::api::proto::cluster_service_client::ClusterServiceClient;
+use crate::api::proto::job_service_client::JobServiceClient;
 use crate::api::proto::node_service_client::NodeServiceClient;
 use crate::api::proto::planned_change::Change;
 use crate::api::proto::service_service_client::ServiceServiceClient;
 use crate::api::proto::{
-    AttestNodeRequest, CancelOperationRequest, CordonNodeRequest, DeployServiceRequest, DrainNodeRequest,
-    FenceNodeRequest, MigrateServiceRequest, PlanChangesRequest, PlannedChange, RollBackServiceRequest,
-    ScaleServiceRequest, ServiceRequest, SilenceRequest, SteerRolloutRequest, UncordonNodeRequest,
-    WriteOptions, WriteResponse,
+    AttestNodeRequest, CancelOperationRequest, CancelRunsRequest, CordonNodeRequest, DeployServiceRequest,
+    DrainNodeRequest, FenceNodeRequest, JobRequest, MigrateServiceRequest, PlanChangesRequest, PlannedChange,
+    ResumeJobRequest, RollBackServiceRequest, ScaleServiceRequest, ServiceRequest, SilenceRequest,
+    SteerRolloutRequest, UncordonNodeRequest, WriteOptions, WriteResponse,
 };
 use crate::cockpit::node_channel::NodeChannel;
+
+async fn steer_job(
+    line: NodeChannel,
+    job: String,
+    action: JobAction,
+    options: Option<WriteOptions>,
+) -> Result<Response<WriteResponse>, Status> {
+    let mut jobs = JobServiceClient::new(line);
+    match action {
+        JobAction::Run => Ok(jobs.run_job(JobRequest { job, options }).await?.map(|it| WriteResponse {
+            revision: it.revision,
+            changed: true,
+            ..WriteResponse::default()
+        })),
+        JobAction::Pause => jobs.pause_job(JobRequest { job, options }).await,
+        JobAction::Resume | JobAction::Rewind => {
+            jobs.resume_job(ResumeJobRequest { job, options, rewind: action == JobAction::Rewind }).await
+        }
+        JobAction::Cancel(run) => jobs.cancel_runs(CancelRunsRequest { job, options, run }).await,
+    }
+}
 
 pub(super) async fn call_api(
     line: NodeChannel,
@@ -36,6 +58,7 @@ pub(super) async fn call_api(
                 .fence_node(FenceNodeRequest { node: node.to_string(), reason: reason.clone(), options })
                 .await
         }
+        (Command::SteerJob(job, action), _) => steer_job(line, job.to_string(), *action, options).await,
         (Command::Silence { key, span, reason }, _) => {
             ClusterServiceClient::new(line)
                 .silence(SilenceRequest {

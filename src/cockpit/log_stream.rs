@@ -78,7 +78,7 @@ fn send_remark(feed: &Feed, wanted: &LogSelection, remark: &str) {
 }
 
 fn matching_slots(attached: &AttachedNode, wanted: &str) -> Vec<String> {
-    let view = attached.latest_view().filter(|_| !wanted.contains('/'));
+    let view = attached.latest_view().filter(|_| !wanted.contains(['/', '#']));
     let copies = view.map(|view| {
         let of = view
             .instances
@@ -90,9 +90,9 @@ fn matching_slots(attached: &AttachedNode, wanted: &str) -> Vec<String> {
         slots.dedup();
         slots
     });
-    copies
-        .filter(|slots| !slots.is_empty())
-        .unwrap_or_else(|| vec![if wanted.contains('/') { wanted.to_owned() } else { format!("{wanted}/0") }])
+    copies.filter(|slots| !slots.is_empty()).unwrap_or_else(|| {
+        vec![if wanted.contains(['/', '#']) { wanted.to_owned() } else { format!("{wanted}/0") }]
+    })
 }
 
 /// How far a slot's output was read.
@@ -120,6 +120,7 @@ async fn follow_slot(attached: &AttachedNode, feed: &Feed, wanted: LogSelection)
             // The attached node or the instance's own has died, or the instance has yet to start.
             Err(error)
                 if wanted.follow
+                    && !wanted.slot.contains('#')
                     && ![ErrorCode::Denied, ErrorCode::Usage, ErrorCode::NotFound].contains(&error.code) =>
             {
                 if error.code == ErrorCode::Rejected && !std::mem::replace(&mut has_explained, true) {

@@ -67,7 +67,7 @@ pub async fn probe_health(place: &ProbeTarget, check: &HealthCheck) -> Option<Re
         HealthProbe::Http { port, .. } | HealthProbe::Tcp { port } | HealthProbe::Grpc { port, .. } => *port,
     };
     let workload = &place.start.spec.workload;
-    let address = match ProbeAddress::find(workload, check, port, &place.listeners).await {
+    let address = match ProbeAddress::find(workload, check, port, &place.listeners, &place.start.host).await {
         Ok(address) => address,
         Err(failure) => return Some(Err(failure)),
     };

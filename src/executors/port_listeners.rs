@@ -50,6 +50,13 @@ fn find_listeners(port: u16) -> io::Result<Vec<Listener>> {
     Ok(found)
 }
 
+/// May an instance still open the port at this host, since all who listen on it do so at other addresses?
+pub(super) fn is_port_free_at(host: &str, port: u16) -> bool {
+    let known = host.parse::<IpAddr>().ok().zip(find_listeners(port).ok());
+    known
+        .is_some_and(|(host, all)| all.iter().all(|one| one.address != host && !one.address.is_unspecified()))
+}
+
 /// `0100007F:1F90` is 127.0.0.1 and 8080 on most machines: the address is printed in words of the machine's own order.
 fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
     let (address, port) = text.split_once(':')?;
@@ -274,5 +281,12 @@ mod tests {
         let holder = held.unwrap_err();
         assert!(holder.ends_with(&format!("(pid {})", std::process::id())), "{holder}");
         assert_eq!(tolerated.unwrap().len(), 1);
+    }
+    #[test]
+    fn a_port_at_one_address_leaves_it_free_at_another() {
+        for (bound, is_free) in [("127.0.0.2", true), ("127.0.0.1", false), ("0.0.0.0", false)] {
+            let (_listener, port) = listen(bound);
+            assert_eq!(is_port_free_at("127.0.0.1", port), is_free, "{bound}");
+        }
     }
 }

@@ -8,7 +8,7 @@ use quorate_core::spec::{ContainerWorkload, HealthCheck, Transport, Workload};
 use tokio::net::TcpStream;
 
 use crate::executors::health_tracker::ProbeFailure;
-use crate::executors::port_listeners::ListenerSearch;
+use crate::executors::port_listeners::{ListenerSearch, is_port_free_at};
 
 /// An instance of which nothing else is known is asked on its own host.
 const LOOPBACK: &str = "127.0.0.1";
@@ -30,6 +30,7 @@ impl ProbeAddress {
         check: &HealthCheck,
         port: u16,
         listeners: &Arc<ListenerSearch>,
+        own_host: &str,
     ) -> Result<Self, ProbeFailure> {
         let at = |host: &str, port| Self { hosts: vec![host.to_owned()], port, remedy: None };
         if let Some(host) = &check.host {
@@ -41,11 +42,24 @@ impl ProbeAddress {
             }
             Workload::Machine(_) => Ok(at(LOOPBACK, port)),
             Workload::Process(_) | Workload::Unit(_) | Workload::Container(_) => {
-                let search = listeners.clone();
-                let found = tokio::task::spawn_blocking(move || search.find_addresses(port)).await;
+                let (search, host) = (listeners.clone(), own_host.to_owned());
+                let found = tokio::task::spawn_blocking(move || {
+                    search.find_addresses(port).or_else(|holder| match is_port_free_at(&host, port) {
+                        true => Err((holder, true)),
+                        // The instance itself may have opened it meanwhile.
+                        false => search.find_addresses(port).map_err(|holder| (holder, false)),
+                    })
+                })
+                .await;
                 let hosts: Vec<String> = match found {
                     Ok(Ok(addresses)) => addresses.iter().map(ToString::to_string).collect(),
-                    Ok(Err(holder)) => {
+                    Ok(Err((holder, true))) => {
+                        return Err(format!(
+                            "it does not listen on port {port}, which {holder} holds at another address"
+                        )
+                        .into());
+                    }
+                    Ok(Err((holder, false))) => {
                         return Err(ProbeFailure::hopeless(format!("port {port} is held by {holder}")));
                     }
                     Err(_) => Vec::new(),

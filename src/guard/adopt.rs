@@ -100,6 +100,8 @@ impl Supervisor {
             reset_host: wanted.reset_host,
             launch_count: 0,
             node_connected: false,
+            hidden_slots: Default::default(),
+            started_slots: Default::default(),
             next_ticket: 0,
             next_upkeep: BootMs(0),
         };

@@ -199,6 +199,21 @@ fn unexpected_reply(answer: &GuardReply) -> ExecutorError {
     ExecutorError::Failed(format!("the guard answered something else than was asked: {answer:?}"))
 }
 
+impl GuardClient {
+    /// Leaves idle slots out of reports until they are used again.
+    pub async fn hide_slots(
+        &self,
+        slots: Vec<(SlotId, quorate_core::ids::Token)>,
+    ) -> Result<(), ExecutorError> {
+        self.expect_done(GuardRequest::Hide(slots)).await
+    }
+
+    /// Reports all of them again.
+    pub async fn reveal_slots(&self) -> Result<(), ExecutorError> {
+        self.expect_done(GuardRequest::Reveal).await
+    }
+}
+
 impl Guard for GuardClient {
     fn start_process(&self, start: StartInstance) -> BoxFuture<'_, Result<(), ExecutorError>> {
         self.expect_done(GuardRequest::Start(start)).boxed()

@@ -56,6 +56,9 @@ pub fn prepare_launch(
     start: &StartInstance,
     copied: Option<OperationId>,
 ) -> anyhow::Result<PreparedLaunch> {
+    if let Some(why) = &start.spec.assets.failure {
+        bail!("{why}");
+    }
     let own = Account::current().context("cannot look up the node's account")?;
     let account = match start.spec.workload.host_user() {
         None => own.clone(),

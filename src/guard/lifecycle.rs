@@ -66,7 +66,9 @@ impl Supervisor {
         if now >= self.next_upkeep {
             self.next_upkeep = now + UPKEEP_INTERVAL;
             let running = self.slots.iter().filter(|(_, slot)| slot.run.is_some());
-            let outputs = running.map(|(id, _)| self.layout.logs_dir(id)).collect();
+            let mut used = std::mem::take(&mut self.started_slots);
+            used.extend(running.map(|(id, _)| id.clone()));
+            let outputs = used.iter().map(|id| self.layout.logs_dir(id)).collect();
             self.background_io.rotate_logs(outputs, self.log_retention);
         }
     }

@@ -38,7 +38,7 @@ mod report;
 mod reset;
 mod run;
 mod server;
-mod signal;
+pub(crate) mod signal;
 mod socket_path;
 mod start_stop;
 mod supervisor;

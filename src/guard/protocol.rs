@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::ports::{CgroupPlacement, EngineRunEnd, ExecutorError, RunId};
 
 /// Counts changes of the messages below and of their meaning. Node and guard come from one binary, but a guard outlives updates.
-pub const PROTOCOL_VERSION: u16 = 7;
+pub const PROTOCOL_VERSION: u16 = 8;
 
 /// In place of a kill margin: everything runs on when the lease ends.
 pub const DEADLINES_LIFTED: Millis = Millis(u64::MAX);
@@ -92,6 +92,10 @@ pub enum GuardRequest {
     Runs,
     /// Report what the host can do.
     Facts,
+    /// Leave these slots out of reports until they are used again, each only if this is still its highest token.
+    Hide(Vec<(SlotId, quorate_core::ids::Token)>),
+    /// Report all of them again.
+    Reveal,
 }
 
 /// What a guard sends to its node.

@@ -104,6 +104,10 @@ pub struct Supervisor {
     pub(super) log_retention: LogRetention,
     pub(super) lease: Option<HeldLease>,
     pub(super) slots: BTreeMap<SlotId, SupervisedSlot>,
+    /// Idle slots that are not reported. Any request about one brings it back first, so its token still counts.
+    pub(super) hidden_slots: BTreeMap<SlotId, SlotHistory>,
+    /// Slots that had a start since the last upkeep. Their output is rotated too: a short run is over by then.
+    pub(super) started_slots: std::collections::BTreeSet<SlotId>,
     /// Groups without a record; killed until empty.
     pub(super) orphan_groups: Vec<InstanceCgroup>,
     /// Answers that are ready.
@@ -157,6 +161,20 @@ impl Supervisor {
             GuardRequest::Forget(slot) => {
                 self.forget_slot(&slot).map_or_else(GuardReply::Refused, |()| GuardReply::Done)
             }
+            GuardRequest::Hide(slots) => {
+                slots.into_iter().for_each(|(id, token)| self.hide_slot(id, token));
+                GuardReply::Done
+            }
+            GuardRequest::Reveal => {
+                self.changed |= !self.hidden_slots.is_empty();
+                self.hidden_slots
+                    .keys()
+                    .cloned()
+                    .collect::<Vec<_>>()
+                    .iter()
+                    .for_each(|id| self.reveal_slot(id));
+                GuardReply::Done
+            }
             GuardRequest::Inventory => GuardReply::Inventory(self.list_slots(boot_now())),
             GuardRequest::Runs => {
                 GuardReply::Runs(self.list_runs().map(|run| run.record.start.clone()).collect())
@@ -164,6 +182,28 @@ impl Supervisor {
             GuardRequest::Facts => GuardReply::Facts(self.executor_fact()),
         };
         self.replies.push((to, answer));
+    }
+
+    fn hide_slot(&mut self, id: SlotId, token: Token) {
+        let is_idle = |slot: &SupervisedSlot| {
+            slot.run.is_none()
+                && slot.pending_action.is_none()
+                && [slot.saved_token, slot.history.highest] == [token; 2]
+        };
+        if self.slots.get(&id).is_some_and(is_idle)
+            && let Some(slot) = self.slots.remove(&id)
+        {
+            self.hidden_slots.insert(id, slot.history);
+        }
+    }
+
+    fn reveal_slot(&mut self, id: &SlotId) {
+        if let Some(history) = self.hidden_slots.remove(id) {
+            self.slots.insert(
+                id.clone(),
+                SupervisedSlot { saved_token: history.highest, history, ..SupervisedSlot::default() },
+            );
+        }
     }
 
     /// The twin has connected: it is told of everything that runs.
@@ -203,6 +243,7 @@ impl Supervisor {
     }
 
     fn forget_slot(&mut self, id: &SlotId) -> Result<(), ExecutorError> {
+        self.reveal_slot(id);
         let Some(slot) = self.slots.get(id) else { return Ok(()) };
         if let Some(run) = &slot.run {
             return Err(ExecutorError::StillRunning { running: run.record.start.id.clone() });
@@ -219,6 +260,7 @@ impl Supervisor {
     }
 
     pub(super) fn run_or_queue_action(&mut self, id: SlotId, to: ReplyTo, action: SlotAction) {
+        self.reveal_slot(&id);
         if self.slots.len() >= MOST_SLOTS && !self.slots.contains_key(&id) {
             let text =
                 format!("{id}: this guard knows {MOST_SLOTS} slots already; delete services that are gone");
@@ -273,6 +315,7 @@ impl Supervisor {
                 let write = slot.saved_token != start.id.token || moved;
                 slot.history.highest = start.id.token;
                 slot.history.stopped = false;
+                self.started_slots.insert(id.clone());
                 slot.history.state_from = start.state_from.or(slot.history.state_from);
                 let action = match placement {
                     None => SlotAction::Start(start),

@@ -27,6 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How a node's file begins that was written here: it may be written anew until its node belongs to a cluster.
 const FILE_HEAD: &str = "# Written by `quorate`";
+const AGENT_LINES: &str = "split_brain: {role: agent}\n";
 
 /// A node that is to be started, and the file it gets if it has none.
 #[derive(Debug, Clone)]
@@ -37,12 +38,14 @@ pub struct NewNode {
     pub host: IpAddr,
     /// What it joins with; without it, it begins a cluster.
     pub token: Option<String>,
+    /// Does it join without a log?
+    pub is_agent: bool,
 }
 
 impl NewNode {
     /// A cluster of one, for this host alone.
     pub fn trial() -> Self {
-        Self { name: None, host: Ipv4Addr::LOCALHOST.into(), token: None }
+        Self { name: None, host: Ipv4Addr::LOCALHOST.into(), token: None, is_agent: false }
     }
 
     /// Starts it in the background with its data in `dir`, and waits until it accepts connections.
@@ -97,7 +100,7 @@ impl NewNode {
         let file = config_file(dir);
         let written_here = || std::fs::read_to_string(&file).is_ok_and(|text| text.starts_with(FILE_HEAD));
         if file.exists() && (is_node_dir(dir) || !written_here()) {
-            return Ok(file);
+            return self.check_role(&file).map(|()| file);
         }
         if file.exists() {
             // Its node has joined nothing yet, or is to join anew. What else was written into it stays.
@@ -108,6 +111,11 @@ impl NewNode {
             ];
             lines.extend(self.name.iter().map(|name| ("node_id", name.to_string())));
             change_lines(&file, &lines)?;
+            let text = std::fs::read_to_string(&file)?;
+            if self.is_agent && !text.contains("split_brain:") {
+                write_config_file(&file, &(text + AGENT_LINES))?;
+            }
+            self.check_role(&file)?;
             return Ok(file);
         }
         let name = self.name.clone().map_or_else(default_node_name, Ok)?;
@@ -121,8 +129,15 @@ impl NewNode {
             serde_json::to_string(dir.to_str().context("the data directory's name is not UTF-8")?)?,
             self.token.is_none(),
         );
-        write_config_file(&file, &text)?;
+        write_config_file(&file, &(text + if self.is_agent { AGENT_LINES } else { "" }))?;
         Ok(file)
+    }
+
+    fn check_role(&self, file: &Path) -> anyhow::Result<()> {
+        if self.is_agent && !read_config(file)?.agent {
+            bail!("{} is not the file of an agent; set split_brain.role: agent there", file.display());
+        }
+        Ok(())
     }
 }
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use quorate_core::command::{Actor, Command, Proposal};
 use quorate_core::detect::detect;
 use quorate_core::ids::RaftId;
-use quorate_core::lease::LeaseIssuer;
+use quorate_core::lease::{LeaseIssuer, LeaseTerms};
 use quorate_core::level::FeatureLevel;
 use quorate_core::observation::{NodeReport, NodeVerdict, Observed, Verdicts};
-use quorate_core::plan::{self, Planner, TtlClock};
+use quorate_core::plan::{self, Planner, Scheduler, TtlClock};
 use quorate_core::plan_report::{MembershipStep, Plan};
 use quorate_core::reconcile::reconcile;
 use quorate_core::state::State;
@@ -44,6 +44,7 @@ const MAX_INLINE_RECORDS: usize = 200;
 struct ControlLoop {
     context: Arc<NodeContext>,
     planner: Planner,
+    scheduler: Scheduler,
     ttl: TtlClock,
     /// Does the plan that was proposed last take several entries?
     is_plan_long: bool,
@@ -53,6 +54,11 @@ struct ControlLoop {
     plan_lock: Arc<Mutex<()>>,
     membership_lock: Arc<Mutex<()>>,
     expiry_lock: Arc<Mutex<()>>,
+    session_lock: Arc<Mutex<()>>,
+    /// When the next session runs out, as of the last pass.
+    session_expiry: Option<BootMs>,
+    /// When time alone changes what a cell does for its parent.
+    cell_wakeup: Option<BootMs>,
     /// When the last pass was: a long gap before the next means that this process did not run.
     last_pass: Option<BootMs>,
     /// The tables of State that the last pass decided on.
@@ -73,12 +79,16 @@ pub(super) async fn run(context: Arc<NodeContext>) {
     let mut this = ControlLoop {
         context: context.clone(),
         planner: Planner::default(),
+        scheduler: Scheduler::default(),
         ttl: TtlClock::default(),
         is_plan_long: false,
         last_activity: Instant::now(),
         plan_lock: Arc::default(),
         membership_lock: Arc::default(),
         expiry_lock: Arc::default(),
+        session_lock: Arc::default(),
+        session_expiry: None,
+        cell_wakeup: None,
         last_pass: None,
         seen_tables: TableHashes::default(),
         last_expiry: None,
@@ -93,6 +103,10 @@ pub(super) async fn run(context: Arc<NodeContext>) {
         let mut key_changes = context.kv_log.subscribe_changes();
         this.run_pass().await;
         let (seen, gap) = (this.seen_tables, this.time_to_next_pass());
+        let timer =
+            this.scheduler.next_wakeup().into_iter().chain(this.session_expiry).chain(this.cell_wakeup).min();
+        let timer = timer
+            .map_or(gap, |at| began.elapsed() + Duration::from_millis(context.now().duration_until(at).0));
         let mut is_woken_by_change = true;
         tokio::select! {
             changed = table_changes.wait_for(|now| *now != seen) => if changed.is_err() { return },
@@ -101,7 +115,7 @@ pub(super) async fn run(context: Arc<NodeContext>) {
             () = wait_for_instance_change(changes.as_mut()) => context.early_heartbeat.notify_one(),
             // A TTL in the key-value store counts from the first pass that sees the key.
             Ok(()) = key_changes.changed(), if gap > MAX_PASS_GAP => {}
-            () = sleep_until(began + gap) => is_woken_by_change = false,
+            () = sleep_until(began + gap.min(timer)) => is_woken_by_change = false,
             _ = stopping.changed() => return,
         }
         if is_woken_by_change {
@@ -166,7 +180,7 @@ impl ControlLoop {
         let (now, state) = (context.now(), context.applied_state());
         let is_changed = std::mem::replace(&mut self.seen_tables, hash_tables(&state)) != self.seen_tables;
         lock(&context.lease_holder).note_expiry(now);
-        self.track_leadership(now, state.cluster.settings.terms.lease);
+        self.track_leadership(now, state.cluster.settings.terms);
         let (own, is_leader) = (context.build_report(&state), context.is_leader());
         {
             let mut sightings = lock(&context.node_reports);
@@ -174,7 +188,9 @@ impl ControlLoop {
             sightings.update_known_nodes(context.node_id(), is_leader, &state, now);
         }
         let observed = context.observe_cluster(&state, now);
-        let verdicts = detect(&observed, &state);
+        // An agent hears nothing of the others.
+        let verdicts =
+            if context.options.config.agent { Verdicts::default() } else { detect(&observed, &state) };
         self.enter_epoch(&state);
         self.refuse_first_release(&state);
         self.address_sync.sync_addresses(&state);
@@ -188,13 +204,24 @@ impl ControlLoop {
             self.last_activity = Instant::now();
         }
         effects::run_effects(&context, effects);
+        if !context.listings.is_empty() {
+            self.last_activity = Instant::now();
+            let context = context.clone();
+            self.compute(&input, move |it| context.listings.update_all(&it.state, &it.observed)).await;
+        }
         self.facts_sync.submit_changes(&input.state, &own);
+        (self.session_expiry, self.cell_wakeup) = (None, None);
         if input.observed.raft.leading && may_propose {
+            self.expire_sessions();
             self.expire_keys(&input.state, now);
         }
         // While a long plan goes through the log, each new one would only repeat what is left of it.
         if input.observed.raft.leading && (turn.is_some() || !self.is_plan_long) {
-            let plan = self.make_plan(&input).await;
+            let for_parent = may_propose.then(|| context.plan_for_parent(&input.state, &input.observed));
+            let (for_parent, wakeup) = for_parent.unwrap_or_default();
+            self.cell_wakeup = wakeup;
+            let mut plan = if for_parent.holds_plan { Plan::default() } else { self.make_plan(&input).await };
+            plan.commands.extend(for_parent.commands);
             if may_propose {
                 self.propose_plan(&input, plan, turn);
             }
@@ -228,8 +255,17 @@ impl ControlLoop {
     /// Plans, and publishes what waits.
     async fn make_plan(&mut self, input: &Arc<PassInput>) -> Plan {
         let (context, mut planner) = (self.context.clone(), std::mem::take(&mut self.planner));
+        let mut scheduler = std::mem::take(&mut self.scheduler);
         let work = move |input: &PassInput| {
-            let mut plan = planner.next_plan(&input.state, &input.observed, &input.verdicts);
+            let mut clocks = lock(&context.wall_clocks).clone();
+            clocks.record_reading(
+                context.node_id(),
+                host::wall_now() - context.now().duration_since(input.observed.now),
+                input.observed.now,
+            );
+            let steps = scheduler.next_steps(&input.state, &input.observed, &clocks);
+            let mut plan = planner.next_plan(&steps.state, &input.observed, &input.verdicts);
+            steps.prepend_to(&mut plan);
             plan.commands.extend(plan::plan_window_openings(&input.state, host::wall_now()));
             let is_idle = plan.commands.is_empty() && plan.waiting.is_empty() && plan.membership.is_none();
             // Compared and freed outside of the lock, which every heartbeat takes.
@@ -238,10 +274,10 @@ impl ControlLoop {
                 lock(&context.node_reports).set_waiting(std::mem::take(&mut plan.waiting));
             }
             plan.waiting.clear();
-            (planner, plan, is_idle)
+            (planner, scheduler, plan, is_idle)
         };
-        let (planner, plan, is_idle) = self.compute(input, work).await;
-        self.planner = planner;
+        let (planner, scheduler, plan, is_idle) = self.compute(input, work).await;
+        (self.planner, self.scheduler) = (planner, scheduler);
         if !is_idle {
             self.last_activity = Instant::now();
         }
@@ -251,22 +287,23 @@ impl ControlLoop {
 
     /// Notices the beginning of a leadership: what was remembered of an earlier one does not count any more. After a
     /// pause of this process that alone could make others seem lost, the silence during it does not count either.
-    fn track_leadership(&mut self, now: BootMs, lease: Millis) {
-        let paused =
-            self.last_pass.replace(now).is_some_and(|last| now.duration_since(last).0 >= lease.0 / 4 * 3);
+    fn track_leadership(&mut self, now: BootMs, terms: LeaseTerms) {
+        let pause = self.last_pass.replace(now).map_or(Millis(0), |last| now.duration_since(last));
         let status = self.context.raft_status.borrow();
         let mut leading = lock(&self.context.leading_since);
         if status.role != RaftRole::Leader {
             if leading.take().is_some() {
-                (self.planner, self.ttl) = Default::default();
+                (self.planner, self.scheduler, self.ttl) = Default::default();
             }
         } else if leading.is_none_or(|(term, _)| term != status.term) {
             *leading = Some((status.term, now));
             *lock(&self.context.lease_issuer) = LeaseIssuer::default();
             self.ttl = TtlClock::default();
+            lock(&self.context.session_clock).restart_counting();
             tracing::info!(term = status.term, "this node leads");
-        } else if paused {
-            *leading = Some((status.term, now));
+        } else if let Some(since) = terms.listening_start_after(pause, now) {
+            *leading = Some((status.term, since));
+            lock(&self.context.session_clock).restart_counting();
             tracing::warn!("this node did not run for a while: it listens anew before it judges anyone");
         }
     }
@@ -296,12 +333,26 @@ impl ControlLoop {
         }
         if let Some(turn) = turn.filter(|_| !plan.commands.is_empty()) {
             self.is_plan_long = plan.commands.len() > MAX_COMMANDS_AT_ONCE;
-            self.propose_commands(state, plan.commands, turn);
+            self.propose_commands(state, input.observed.raft.term, plan.commands, turn);
         }
         if let Some(step) = plan.membership.or_else(|| revert_joint_consensus(&context))
             && let Ok(turn) = self.membership_lock.clone().try_lock_owned()
         {
             self.change_membership(step, state, turn);
+        }
+    }
+
+    fn expire_sessions(&mut self) {
+        let Ok(turn) = self.session_lock.clone().try_lock_owned() else { return };
+        // Only what was counted in this term proves anything.
+        let counted_term = lock(&self.context.leading_since).map(|(term, _)| term);
+        let Some(term) = counted_term.filter(|term| is_in_term(&self.context, *term)) else { return };
+        let mut clock = lock(&self.context.session_clock);
+        let (state, now) = (self.context.applied_state(), self.context.now());
+        let commands = clock.plan_expiry(&state, now);
+        self.session_expiry = clock.next_expiry(now);
+        if !commands.is_empty() {
+            self.propose_commands(&state, term, commands, turn);
         }
     }
 
@@ -314,15 +365,15 @@ impl ControlLoop {
         let Ok(turn) = self.expiry_lock.clone().try_lock_owned() else { return };
         self.last_expiry = Some(Instant::now());
         if let Some(command) = plan::plan_key_expiry(state, &mut self.ttl, now) {
-            self.propose_commands(state, vec![command], turn);
+            let term = self.context.raft_status.borrow().term;
+            self.propose_commands(state, term, vec![command], turn);
         }
     }
 
     /// Submits commands that were decided on `state` in order, and gives up its `turn` when they are decided. The rest of a
     /// long plan is dropped if a service changes meanwhile: an operator may be taking a mistake back.
-    fn propose_commands(&self, state: &State, commands: Vec<Command>, turn: OwnedMutexGuard<()>) {
+    fn propose_commands(&self, state: &State, term: u64, commands: Vec<Command>, turn: OwnedMutexGuard<()>) {
         let (context, planned_services) = (self.context.clone(), state.services.clone());
-        let term = context.raft_status.borrow().term;
         tokio::spawn(async move {
             let (mut commands, mut is_accepted) = (commands.into_iter(), true);
             while is_accepted && commands.len() > 0 && is_in_term(&context, term) {
@@ -357,13 +408,14 @@ impl ControlLoop {
         };
         tracing::info!(?step, "membership");
         tokio::spawn(async move {
+            let Ok(raft) = context.raft.member() else { return };
             let done = match &step {
-                MembershipStep::AddLearner(id) => context.raft.add_learner(id.0, endpoints).await,
+                MembershipStep::AddLearner(id) => raft.add_learner(id.0, endpoints).await,
                 MembershipStep::SetVoters(ids) => {
-                    context.raft.change_voters(ids.iter().map(|id| id.0).collect()).await
+                    raft.change_voters(ids.iter().map(|id| id.0).collect()).await
                 }
-                MembershipStep::Remove(id) => context.raft.remove_member(id.0).await,
-                MembershipStep::TransferTo(id) => context.raft.transfer_leader(id.0).await,
+                MembershipStep::Remove(id) => raft.remove_member(id.0).await,
+                MembershipStep::TransferTo(id) => raft.transfer_leader(id.0).await,
             };
             if let Err(error) = done {
                 tracing::warn!(?step, %error, "membership not changed");

@@ -15,13 +15,14 @@ use crate::guard::find_root_container_slots;
 use crate::layout::{DISK_SUFFIX, parse_slot_dir_name};
 
 /// What the node keeps in files right in its directory. Others that lie there are their operator's.
-const OWN_FILES: [&str; 11] = [
+const OWN_FILES: [&str; 12] = [
     "identity",
     "secret",
     "secret.other",
     "node.lock",
     "lease_epoch",
     "raft_timing",
+    "cluster_addresses",
     "ca.pem",
     "audit.jsonl",
     "audit.jsonl.1",

@@ -8,24 +8,27 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use quorate_core::access::TokenDigest;
+use quorate_core::catalogue::{self, Catalogue, Listing};
 use quorate_core::command::{Command, NodeAdmission, Proposal};
 use quorate_core::detect::detect;
-use quorate_core::ids::{ClusterId, Endpoint, NodeId, RaftId, Revision};
+use quorate_core::ids::{ClusterId, Endpoint, NodeId, RaftId, Revision, ServiceName};
 use quorate_core::level::FeatureLevel;
 use quorate_core::observation::{FenceTest, Observed, Verdicts};
 use quorate_core::plan;
 use quorate_core::plan_report::{JointLoss, Preview};
+use quorate_core::session::SessionId;
 use quorate_core::spec::SpecDefaults;
 use quorate_core::state::{Answer, Reply, State};
 use quorate_core::view::{ClusterView, LogProgressView, Outlook, OutlookQuery, request_span};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::node::context::replicated_state::hash_tables;
 use crate::node::context::{NodeContext, lock};
 use crate::node::effects::{fencing, instance_logs};
 use crate::node::identity::data_dir::random_hex;
 use crate::node::identity::join_token::JoinToken;
-use crate::node::leader::{lease_server, proposals, transfer};
+use crate::node::leader::{lease_server, proposals, sessions, transfer};
 use crate::node::peer_server;
 use crate::node::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
 use crate::node::recovery::{enter_epoch, fence_without_quorum};
@@ -63,6 +66,10 @@ impl NodeHandle {
 impl NodeApi for NodeHandle {
     fn node_id(&self) -> &NodeId {
         self.0.node_id()
+    }
+
+    fn gossip_member(&self) -> Option<crate::ports::LocalMember> {
+        self.0.gossip.get().cloned()
     }
 
     fn submit(&self, proposal: Proposal, within: Duration) -> BoxFuture<'_, Result<Answer, SubmitError>> {
@@ -104,6 +111,35 @@ impl NodeApi for NodeHandle {
 
     fn applied_state(&self) -> Arc<State> {
         self.0.applied_state()
+    }
+
+    fn wait_for_change(&self, seen: Arc<State>) -> BoxFuture<'_, Result<(), SubmitError>> {
+        let (seen, mut changes) = (hash_tables(&seen), self.0.table_changes.clone());
+        async move { changes.wait_for(|now| *now != seen).await.map(drop).map_err(|_| SubmitError::Stopping) }
+            .boxed()
+    }
+
+    fn renew_session(&self, id: SessionId) -> BoxFuture<'_, Result<bool, SubmitError>> {
+        sessions::renew_session(&self.0, id).boxed()
+    }
+
+    fn watch_listing(&self, service: ServiceName) -> BoxFuture<'_, watch::Receiver<Arc<Listing>>> {
+        self.0.watch_listing(service).boxed()
+    }
+
+    fn list_catalogue(&self) -> BoxFuture<'_, Result<Vec<(ServiceName, Listing)>, SubmitError>> {
+        self.ask_planner(|state, observed, _| {
+            let (all, names) = (
+                Catalogue::new(state, observed),
+                std::collections::BTreeSet::from_iter(catalogue::list_names(state)),
+            );
+            names.into_iter().map(|name| (name.clone(), all.list_service(name))).collect()
+        })
+        .boxed()
+    }
+
+    fn assets(&self) -> &dyn crate::ports::AssetApi {
+        self
     }
 
     fn refresh_reports(&self) -> BoxFuture<'_, ()> {
@@ -152,7 +188,7 @@ impl NodeApi for NodeHandle {
             term: status.term,
             leader: status.leader.map(RaftId),
             last_log: status.last_log,
-            last_log_term: self.0.raft.last_log_position().0,
+            last_log_term: self.0.raft.member().map_or(0, |raft| raft.last_log_position().0),
             committed: status.committed,
             applied: status.applied,
             snapshot: status.snapshot,
@@ -289,7 +325,10 @@ impl NodeApi for NodeHandle {
             let Some(record) = state.nodes.get(&to) else {
                 return Err(refused(format!("no node {to}"), "see `quorate nodes`"));
             };
-            let outcome = self.0.raft.transfer_leader(record.raft_id.0).await;
+            if !record.keeps_log() {
+                return Err(refused(format!("{to} is an agent, which has no log"), "choose a voter"));
+            }
+            let outcome = async { self.0.raft.member()?.transfer_leader(record.raft_id.0).await }.await;
             if let Err(ChangeError::NotLeading(NotLeading::NotLeader { leader: Some(leader) })) = outcome
                 && leader != self.0.raft_id.0
                 && let Some((_, leader)) = state.node_by_raft_id(RaftId(leader))
@@ -320,8 +359,7 @@ impl NodeApi for NodeHandle {
         let heard = |node: &NodeId| lock(&self.0.node_reports).last_heard(node).is_some();
         let own = self.0.static_facts.endpoints.iter().map(Endpoint::address);
         let others = state
-            .nodes
-            .iter()
+            .log_keepers()
             .filter(|(node, record)| *node != self.0.node_id() && !record.is_lost() && heard(node));
         let others = others.flat_map(|(_, record)| record.facts.endpoints.iter().map(Endpoint::address));
         let addresses = own.chain(others).take(8).collect();

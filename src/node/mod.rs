@@ -7,12 +7,15 @@
 //! lease_client (every node) -> lease_server (leader) -> lease -> guard
 //! ```
 
+mod agents;
+mod assets;
 pub mod background;
 mod command;
 mod context;
 mod control_loop;
 mod data_modes;
 mod effects;
+mod gossip;
 mod handle;
 mod identity;
 mod leader;
@@ -25,6 +28,7 @@ mod reach;
 pub(crate) mod recovery;
 mod reporting;
 mod secret_keeper;
+mod servers;
 mod start;
 mod state_reader;
 mod state_writer;
@@ -33,11 +37,12 @@ mod token_source;
 #[cfg(test)]
 mod transfer_tests;
 
+pub use agents::played::{AgentTally, PlayedAgent};
 pub use command::{RunNodeArgs, read_config, run};
 pub use identity::data_dir::{DataDir, Identity, check_node_name, read_identity, set_membership_aside};
 pub use identity::join_token::{JoinToken, TokenError};
 pub use options::{NodeOptions, PLAIN_DEMO_VARIABLE};
-pub use played_node::{HeartbeatTraffic, PlayedNode};
+pub use played_node::{HeartbeatTraffic, PlayedNode, play_instance};
 #[cfg(test)]
 pub(crate) use reporting::view_publisher::initial_view;
 pub use start::Node;

@@ -14,9 +14,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::host;
+use crate::node::agents::leader_search;
 use crate::node::context::NodeContext;
 use crate::node::effects::{instance_logs, live_migration, migration_tunnel, state_transfer};
-use crate::node::leader::{lease_server, proposal_stream, proposals};
+use crate::node::leader::{lease_server, proposal_stream, proposals, sessions};
 use crate::node::peers::client::{decode_packet, encode_packet};
 use crate::node::peers::proto::Packet;
 use crate::node::peers::proto::bulk_server::Bulk;
@@ -96,6 +97,18 @@ impl Cluster for UrgentCallServer {
         Ok(Response::new(encode_packet(&reply.map(|admission| EnrollmentReply { admission, secret }))))
     }
 
+    async fn renew_session(&self, request: Request<Packet>) -> Result<Response<Packet>, Status> {
+        self.0.local_epoch.check_caller(request.metadata())?;
+        Ok(Response::new(encode_packet(
+            &sessions::renew_as_leader(&self.0, &decode_packet(request.get_ref())?).await,
+        )))
+    }
+
+    async fn find_leader(&self, request: Request<Packet>) -> Result<Response<Packet>, Status> {
+        let answer = leader_search::answer_question(&self.0, decode_packet(request.get_ref())?).await;
+        Ok(Response::new(encode_packet(&answer)))
+    }
+
     type RelayStream = ReceiverStream<Result<Packet, Status>>;
 
     async fn relay(
@@ -143,6 +156,12 @@ async fn admit_node(
     if context.applied_state().nodes.is_empty() {
         return Err(PeerRefusal::NoQuorum("the cluster is still being made".to_owned()));
     }
+    let keeps_log = match &command {
+        Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => {
+            !admission.facts.is_agent()
+        }
+        _ => true,
+    };
     let proposal = Proposal {
         request_id: None,
         actor: Actor::Node(node),
@@ -165,11 +184,14 @@ async fn admit_node(
         }
         Err(rejection) => return Err(PeerRefusal::Rejected(rejection)),
     };
-    let status = context.raft_status.borrow();
-    let members =
-        status.members.endpoints.iter().map(|(id, endpoints)| (RaftId(*id), endpoints.clone())).collect();
     let state = context.applied_state();
-    let (settings, warning) = (state.cluster.settings.clone(), state.fault_tolerance());
+    let members = if context.options.config.agent {
+        state.log_keepers().map(|(_, record)| (record.raft_id, record.facts.endpoints.clone())).collect()
+    } else {
+        let members = &context.raft_status.borrow().members;
+        members.endpoints.iter().map(|(id, endpoints)| (RaftId(*id), endpoints.clone())).collect()
+    };
+    let (settings, warning) = (state.cluster.settings.clone(), state.fault_tolerance().filter(|_| keeps_log));
     Ok(AdmissionReply { raft_id, members, settings, warning, epoch: context.local_epoch.current() })
 }
 
@@ -187,6 +209,11 @@ impl Bulk for BulkCallServer {
         let pieces = state_transfer::serve_state_folder(&self.0, request)
             .ok_or_else(|| Status::resource_exhausted("too many state folders are being copied from here"))?;
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces).map(|piece| Ok(encode_packet(&piece?))))))
+    }
+
+    async fn chunks(&self, request: Request<Packet>) -> Result<Response<Packet>, Status> {
+        let answer = super::assets::answer_peer(&self.0, decode_packet(request.get_ref())?).await;
+        answer.map(Response::new).map_err(|error| Status::failed_precondition(format!("{error:#}")))
     }
 
     async fn machine(&self, request: Request<Packet>) -> Result<Response<PacketStream>, Status> {

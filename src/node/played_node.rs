@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use quorate_core::command::NodeAdmission;
-use quorate_core::ids::ClusterId;
-use quorate_core::observation::NodeReport;
+use quorate_core::ids::{ClusterId, InstanceId};
+use quorate_core::observation::{Health, InstancePhase, InstanceReport, InstanceUsage, NodeReport};
 use quorate_core::reach::ReachRow;
+use quorate_core::units::{Millis, WallMs};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -25,6 +26,26 @@ use crate::transport::{AddressOverrides, ClusterSecret, Dialer, TlsDialer};
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 /// Larger messages are no answers to heartbeats, and are counted without being read.
 const MAX_ANSWER_BYTES: usize = 256;
+
+/// What is reported of a played instance that has just begun to run, and is healthy.
+pub fn play_instance(id: InstanceId, spec: u64, started_at: WallMs) -> InstanceReport {
+    InstanceReport {
+        id,
+        spec,
+        phase: InstancePhase::Running,
+        pid: Some(3),
+        started_at,
+        phase_age: Millis(0),
+        last_run_length: Millis(0),
+        restarts: 0,
+        health: Health::Healthy,
+        health_detail: "status 200".to_owned(),
+        usage: InstanceUsage::default(),
+        last_exit: None,
+        unenforced: Vec::new(),
+        armed: true,
+    }
+}
 
 /// What went over the heartbeat streams of played nodes.
 #[derive(Debug, Default)]

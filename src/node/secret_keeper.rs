@@ -24,10 +24,20 @@ pub(super) async fn follow_secret_changes(
     context: Arc<NodeContext>,
     mut changes: watch::Receiver<Option<SecretChange>>,
 ) {
+    // An agent that has no part yet does not know that no change is under way.
+    let mut tables = context.table_changes.clone();
+    while context.options.config.agent && context.applied_state().nodes.is_empty() {
+        if tables.changed().await.is_err() {
+            return;
+        }
+    }
     loop {
         let change = changes.borrow_and_update().clone();
         let done = match take_step(&context, change.as_ref()) {
-            Ok(()) => confirm_step(&context, change.as_ref()).await,
+            Ok(()) => {
+                super::gossip::follow_secret(&context);
+                confirm_step(&context, change.as_ref()).await
+            }
             Err(error) => {
                 tracing::error!("the change of the cluster's secret is not followed: {error:#}");
                 false

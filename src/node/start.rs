@@ -7,15 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_core::access::Act;
 use quorate_core::config::{Address, Config};
 use quorate_core::ids::{Endpoint, Segment};
 use quorate_core::lease::{LeaseHolder, LeaseIssuer};
 use quorate_core::spec::Resources;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio_rustls::rustls::ServerConfig;
-use tonic::service::Routes;
 
 use super::effects::LocalWork;
 use super::options::NodeOptions;
@@ -26,8 +23,13 @@ use crate::host;
 use crate::host_usage::HostUsageSampler;
 use crate::layout::DataLayout;
 use crate::local_discovery::NodeLockFile;
+use crate::node::agents::cell::{self, CellLeadership};
+use crate::node::agents::own_end::{self, AgentState};
+use crate::node::agents::{link, part_server};
+use crate::node::assets;
 use crate::node::context::NodeContext;
 use crate::node::context::onlookers::Onlookers;
+use crate::node::context::raft_access::RaftAccess;
 use crate::node::context::replicated_state::ReplicatedState;
 use crate::node::control_loop;
 use crate::node::effects::{deleted_data, fencing};
@@ -37,44 +39,33 @@ use crate::node::identity::data_dir::{DataDir, machine_id, random_hex};
 use crate::node::identity::join;
 use crate::node::identity::join::JoinOutcome;
 use crate::node::leader::{lease_client, lease_server, proposal_stream};
-use crate::node::peer_server::{BulkCallServer, UrgentCallServer};
 use crate::node::peers::client::PeerClients;
-use crate::node::peers::proto::bulk_server::BulkServer as BulkService;
-use crate::node::peers::proto::cluster_server::ClusterServer as ClusterService;
-use crate::node::peers::protocol::MAX_MESSAGE_BYTES;
 use crate::node::recovery::backups;
 use crate::node::reporting::audit_trail::AuditTrail;
-use crate::node::reporting::{
-    health_endpoints, host_upkeep, http_server, node_facts, notifier, outlook, recorder, traces,
-    view_publisher,
-};
-use crate::node::secret_keeper;
-use crate::node::token_gate::TokenGate;
+use crate::node::reporting::{host_upkeep, node_facts, notifier, outlook, recorder, traces, view_publisher};
+use crate::node::{secret_keeper, servers};
 use crate::own_address;
 use crate::ports::NodeApi;
-use crate::raft::{RaftIntervals, RaftLimits, RaftNode, RaftOptions};
+use crate::raft::{RaftIntervals, RaftLimits, RaftNode, RaftOptions, RaftStatus};
 use crate::trace_export::SpanExporter;
-use crate::transport::{
-    self, ClusterCa, ClusterSecret, ConnectionLimits, DatagramSocket, Dialer, LocalEpoch, SecretLayer,
-    ServerOptions,
-};
+use crate::transport::{self, ClusterSecret, DatagramSocket, Dialer, LocalEpoch};
 
 /// How long the guard may take to come up before the node gives up.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a call of the API may take to arrive whole and be answered. Writes take less.
-const API_CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for a call between nodes: a snapshot may be large and its link slow.
-const NODE_CALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// Paths that need no secret.
-const PUBLIC_PATHS: [&str; 1] = ["/grpc.health.v1.Health/"];
 
 /// A running node. Dropping it ends the node's process; its instances run on under the guard.
 pub struct Node {
     context: Arc<NodeContext>,
-    raft: Option<RaftNode>,
+    control: Option<ControlThread>,
     work_runtime: Option<tokio::runtime::Runtime>,
     lock_content: NodeLockFile,
     _data: DataDir,
+}
+
+/// Where leases and decisions are made.
+enum ControlThread {
+    Raft(RaftNode),
+    Agent(tokio::runtime::Runtime),
 }
 
 struct NodeListeners {
@@ -95,10 +86,18 @@ impl Node {
             .enable_all()
             .build()
             .context("cannot make a runtime")?;
+        let cell = CellLeadership::new(options.config.parent.as_ref())?;
         let mut data = DataDir::open(&options.data_dir)?;
         let options = NodeOptions { data_dir: data.root().to_owned(), ..options };
         let (machine, boot) = (machine_id(), host::boot_id().context("cannot read the boot id")?);
         let listeners = work.block_on(open_listeners(&options))?;
+        let dns = options
+            .config
+            .dns
+            .as_ref()
+            .map(|config| work.block_on(crate::dns::DnsPort::open(config)))
+            .transpose()?;
+        let gossip = work.block_on(super::gossip::open_port(&options.config, &listeners.endpoints))?;
         data.write_lock_content(&listeners.lock_content)?;
         crate::plugins::install_plugins(&options.data_dir, &options.config.node, &options.config.plugins)?;
         let mut probe = HostUsageSampler::new(options.data_dir.clone())?;
@@ -113,8 +112,18 @@ impl Node {
         );
         let place = work.block_on(join::join_or_bootstrap(&options, &data, &machine, &boot, &facts))?;
         let note = listeners.lock_content.clone();
-        let (context, raft) = build_node(&work, &options, place, boot, facts, listeners, probe)?;
-        Ok(Self { context, raft: Some(raft), work_runtime: Some(work), lock_content: note, _data: data })
+        let (context, control) = build_node(&work, &options, place, (boot, facts), cell, listeners, probe)?;
+        work.block_on(async { super::gossip::start_member(&context, gossip) })?;
+        if let Some(port) = dns {
+            work.spawn(port.serve(Arc::new(NodeHandle(context.clone()))));
+        }
+        Ok(Self {
+            context,
+            control: Some(control),
+            work_runtime: Some(work),
+            lock_content: note,
+            _data: data,
+        })
     }
 
     /// The node's interface, as the API, the command line and the cockpit use it.
@@ -130,8 +139,10 @@ impl Node {
     /// Ends the node in order; its instances run on under the guard. Blocks; not for async code.
     pub fn shutdown(mut self) {
         self.context.stopping.send_replace(true);
-        if let Some(raft) = self.raft.take() {
-            raft.shutdown();
+        match self.control.take() {
+            Some(ControlThread::Raft(raft)) => raft.shutdown(),
+            Some(ControlThread::Agent(runtime)) => runtime.shutdown_timeout(Duration::from_secs(1)),
+            None => {}
         }
         if let Some(work) = self.work_runtime.take() {
             work.shutdown_timeout(Duration::from_secs(1));
@@ -208,18 +219,22 @@ fn build_node(
     work: &tokio::runtime::Runtime,
     options: &NodeOptions,
     place: JoinOutcome,
-    boot: quorate_core::ids::BootId,
-    facts: quorate_core::command::NodeFacts,
+    (boot, facts): (quorate_core::ids::BootId, quorate_core::command::NodeFacts),
+    cell: CellLeadership,
     listeners: NodeListeners,
     probe: HostUsageSampler,
-) -> anyhow::Result<(Arc<NodeContext>, RaftNode)> {
+) -> anyhow::Result<(Arc<NodeContext>, ControlThread)> {
     let JoinOutcome { identity, secret, raft_id, members, settings, founder } = place;
     let kept = data_dir::load_raft_timing(&options.data_dir)?;
     let timing = kept.or_else(|| settings.map(|s| s.raft)).unwrap_or(options.config.settings.raft);
     let terms = options.config.settings.terms;
     let key = ClusterSecret::new(&secret)?;
     key.change(&secret, data_dir::load_other_secret(&options.data_dir)?.as_deref())?;
-    let silence = Duration::from_millis(timing.election_max.0 * 4);
+    let silence = if options.config.agent {
+        link::MAX_SILENCE
+    } else {
+        Duration::from_millis(timing.election_max.0 * 4)
+    };
     let root = options.data_dir.clone();
     let keep = move |epoch| data_dir::save_epoch(&root, epoch).map_err(std::io::Error::other);
     let (epochs, detours) =
@@ -243,8 +258,21 @@ fn build_node(
     let (tokens, secret_changes) = (machine.tokens(), machine.secret_changes());
     let (live, changes, kv, hashes) =
         (machine.applied_state(), machine.table_changes(), machine.kv_log(), machine.state_hashes());
-    let raft = RaftNode::start(
-        RaftOptions {
+    let (thread, raft, raft_status, agent_state) = if options.config.agent {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("control")
+            .on_thread_start(host::raise_priority)
+            .enable_all()
+            .build()
+            .context("cannot make a runtime")?;
+        let status = watch::Sender::new(RaftStatus { id: raft_id.0, ..RaftStatus::default() });
+        let state = AgentState { parts: machine, status, standing: watch::Sender::default() };
+        let raft =
+            RaftAccess::Agent { standing: state.standing.subscribe(), runtime: runtime.handle().clone() };
+        (ControlThread::Agent(runtime), raft, state.status.subscribe(), Some(state))
+    } else {
+        let raft_options = RaftOptions {
             id: raft_id.0,
             cluster: identity.cluster.clone(),
             dir: options.data_dir.join("raft"),
@@ -254,12 +282,12 @@ fn build_node(
                 election_max_ms: timing.election_max.0,
             },
             limits: RaftLimits { snapshot_entries: options.config.snapshot.entries, ..RaftLimits::default() },
-        },
-        Box::new(machine),
-        Arc::new(dialer.clone()),
-    )?;
-    let handle = raft.handle();
-    let control = handle.runtime().clone();
+        };
+        let node = RaftNode::start(raft_options, Box::new(machine), Arc::new(dialer.clone()))?;
+        let handle = node.handle();
+        (ControlThread::Raft(node), RaftAccess::Member(handle.clone()), handle.subscribe_status(), None)
+    };
+    let control = raft.runtime().clone();
 
     let layout = DataLayout::new(options.data_dir.clone());
     let guard = {
@@ -293,7 +321,9 @@ fn build_node(
     let (relay, errands) = proposal_stream::new_leader_queue();
     let keep_deleted = options.config.keep_deleted;
     let works = LocalWork::new(layout, instances, guard, work.handle().clone(), keep_deleted);
-    let datagrams = {
+    let datagrams = if options.config.agent {
+        None
+    } else {
         let _context = control.enter();
         let bound = listeners.bind.local_addr().and_then(|address| {
             DatagramSocket::bind(address, key.clone(), options.address_overrides.clone())
@@ -309,8 +339,8 @@ fn build_node(
         options: options.clone(),
         raft_id,
         process_nonce: u64::from_str_radix(&random_hex(8), 16).unwrap_or_default(),
-        raft_status: handle.subscribe_status(),
-        raft: handle.clone(),
+        raft_status,
+        raft,
         applied: live,
         table_changes: changes,
         kv_log: kv,
@@ -326,6 +356,11 @@ fn build_node(
         reach: Mutex::default(),
         lease_holder: Mutex::new(LeaseHolder::new(boot.clone(), stored, held_until, host::boot_now())),
         lease_issuer: Mutex::new(LeaseIssuer::default()),
+        session_clock: Mutex::default(),
+        listings: Default::default(),
+        assets: Arc::new(assets::NodeAssets::new(&options.data_dir)),
+        gossip: Default::default(),
+        wall_clocks: Mutex::default(),
         guard_terms: AtomicU64::new(if held_until.is_some() { terms.number } else { 0 }),
         leading_since: Mutex::default(),
         following_since: Mutex::default(),
@@ -336,6 +371,9 @@ fn build_node(
         peer_clients,
         leader_queue: relay,
         pending_leases,
+        agent_streams: Default::default(),
+        cell,
+        link_trouble: Mutex::default(),
         control_wakeup: Notify::new(),
         early_heartbeat: Notify::new(),
         stopping: watch::channel(false).0,
@@ -353,40 +391,65 @@ fn build_node(
             .clone()
             .map(|collector| SpanExporter::start_on(work.handle(), collector, options.config.node.clone())),
     });
-    let gates = [is_enrollment, crate::api::act_of_call]
-        .map(|act_of_call| TokenGate::new(tokens.clone(), act_of_call, audit.clone()));
-    gates.iter().for_each(|gate| drop(work.spawn(gate.clone().close_ended())));
-    start_servers(work, &control, &context, &raft, key, listeners, gates)?;
-    control.spawn(lease_server::serve_leases(context.clone(), lease_requests));
-    work.spawn(proposal_stream::forward_to_leader(context.clone(), errands));
-    control.spawn(effects::forward_renewals(context.clone()));
+    let inbox = match &thread {
+        ControlThread::Raft(raft) => Some(raft.inbox()),
+        ControlThread::Agent(_) => None,
+    };
+    servers::start_servers(
+        &context,
+        [listeners.bind, listeners.grpc, listeners.http],
+        inbox,
+        &tokens,
+        &audit,
+    )?;
+    if let Some(state) = agent_state {
+        control.spawn(own_end::run_agent(context.clone(), state, join::list_agent_addresses(options)?));
+    } else {
+        control.spawn(lease_server::serve_leases(context.clone(), lease_requests));
+        work.spawn(proposal_stream::forward_to_leader(context.clone(), errands));
+        start_member_loops(&context);
+    }
+    start_host_loops(&context, probe);
+    work.spawn(secret_keeper::follow_secret_changes(context.clone(), secret_changes));
+    if let Some(raft) = context.raft.member().ok().filter(|_| founder) {
+        let endpoints = context.static_facts.endpoints.clone();
+        work.block_on(raft.bootstrap(endpoints)).context("cannot found the cluster")?;
+    }
+    Ok((context, thread))
+}
+
+/// What takes a log, or the whole of State.
+fn start_member_loops(context: &Arc<NodeContext>) {
+    let (work, control) = (&context.local_work.runtime, context.raft.runtime());
     control.spawn(lease_client::send_heartbeats(context.clone()));
-    control.spawn(control_loop::run(context.clone()));
-    work.spawn(host_upkeep::sample_usage(context.clone(), probe));
+    control.spawn(reach::probe_links(context.clone()));
+    work.spawn(part_server::announce_changes(context.clone()));
     work.spawn(outlook::record_history(context.clone()));
     work.spawn(recorder::record_views(context.clone()));
     work.spawn(notifier::watch_alerts(context.clone()));
     work.spawn(traces::trace_operations(context.clone()));
-    for plugin in &options.config.plugins {
-        work.spawn(node_facts::watch_plugin(context.clone(), plugin.clone()));
-    }
     work.spawn(backups::save_backups(context.clone()));
-    work.spawn(host_upkeep::release_freed_memory(context.clone()));
-    work.spawn(deleted_data::tend_deleted_data(context.clone()));
-    control.spawn(reach::probe_links(context.clone()));
     work.spawn(reach::address_announcement::announce_new_address(context.clone()));
     work.spawn(fencing::survey_fence_tools(context.clone()));
-    work.spawn(secret_keeper::follow_secret_changes(context.clone(), secret_changes));
-    if founder {
-        let endpoints = context.static_facts.endpoints.clone();
-        work.block_on(handle.bootstrap(endpoints)).context("cannot found the cluster")?;
+    if let Some(parent) = context.options.config.parent.clone() {
+        control.spawn(cell::join_parent(context.clone(), parent));
     }
-    Ok((context, raft))
 }
 
-/// The one call between nodes that a join token is good for.
-fn is_enrollment(path: &str) -> Option<Act> {
-    (path == "/quorate.cluster.v1.Cluster/Enroll").then_some(Act::Join)
+/// What every node does on its host.
+fn start_host_loops(context: &Arc<NodeContext>, probe: HostUsageSampler) {
+    let (work, control) = (&context.local_work.runtime, context.raft.runtime());
+    control.spawn(effects::forward_renewals(context.clone()));
+    control.spawn(control_loop::run(context.clone()));
+    work.spawn(host_upkeep::sample_usage(context.clone(), probe));
+    for plugin in &context.options.config.plugins {
+        work.spawn(node_facts::watch_plugin(context.clone(), plugin.clone()));
+    }
+    work.spawn(effects::idle_slots::hide_idle_slots(context.clone()));
+    work.spawn(assets::keep_copies(context.clone()));
+    work.spawn(assets::tend_instances(context.clone()));
+    work.spawn(host_upkeep::release_freed_memory(context.clone()));
+    work.spawn(deleted_data::tend_deleted_data(context.clone()));
 }
 
 /// The arguments that a new guard is started with. One that runs already keeps its own.
@@ -395,89 +458,6 @@ fn guard_arguments(config: &Config) -> Vec<String> {
     let flags = flags.into_iter().filter(|(_, on)| *on).map(|(flag, _)| flag.to_owned());
     let watchdog = config.watchdog.iter().map(|device| format!("--watchdog={device}"));
     flags.chain(watchdog).collect()
-}
-
-fn start_servers(
-    work: &tokio::runtime::Runtime,
-    control: &tokio::runtime::Handle,
-    context: &Arc<NodeContext>,
-    raft: &RaftNode,
-    key: ClusterSecret,
-    listeners: NodeListeners,
-    [node_gate, api_gate]: [Arc<TokenGate>; 2],
-) -> anyhow::Result<()> {
-    let guests = ConnectionLimits::from_descriptors(host::raise_descriptor_limit());
-    let ended = |context: &Arc<NodeContext>| {
-        let mut stopping = context.stopping.subscribe();
-        async move {
-            // A dropped sender ends it as well.
-            drop(stopping.wait_for(|stopping| *stopping).await);
-        }
-    };
-    let cluster = ClusterService::new(UrgentCallServer(context.clone()))
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let nodes =
-        Routes::new(transport::peer_service(raft.inbox(), context.local_epoch.clone())).add_service(cluster);
-    let tls = make_tls_config(context, &key)?;
-    let serving = ServerOptions {
-        connections: guests,
-        answer_timeout: NODE_CALL_TIMEOUT,
-        tls: Some(tls.clone()),
-        requires_tls: context.requires_tls.clone(),
-    };
-    let layer = SecretLayer::new(key.clone()).with_tokens(node_gate);
-    let served = transport::serve(listeners.bind, nodes, layer, serving, ended(context));
-    control.spawn(log_server_error("node-to-node", served));
-    let bulk = BulkService::new(BulkCallServer(context.clone())).max_encoding_message_size(MAX_MESSAGE_BYTES);
-    // The layer before the routes has refused callers without the secret.
-    let port: Arc<dyn NodeApi> = Arc::new(NodeHandle(context.clone()));
-    let (reporter, health_service) = tonic_health::server::health_reporter();
-    let public = crate::api::build_routes(port.clone(), Ok)?;
-    let layer = SecretLayer::new(key).with_tokens(api_gate);
-    let rest = crate::api::rest::build_router(
-        port,
-        public.clone(),
-        http_server::check_callers_by(layer.clone(), context.requires_tls.clone()),
-    );
-    let api = public.add_service(bulk).add_service(health_service);
-    let serving = ServerOptions {
-        connections: guests,
-        answer_timeout: API_CALL_TIMEOUT,
-        tls: Some(tls.clone()),
-        requires_tls: context.requires_tls.clone(),
-    };
-    let served =
-        transport::serve(listeners.grpc, api, layer.with_open_paths(&PUBLIC_PATHS), serving, ended(context));
-    work.spawn(log_server_error("API", served));
-    work.spawn(http_server::serve_http(
-        listeners.http,
-        rest.merge(health_endpoints::health_routes(context.clone())),
-        guests,
-        tls,
-        ended(context),
-    ));
-    work.spawn(health_endpoints::report_serving_status(
-        context.clone(),
-        reporter,
-        crate::api::service_names(),
-    ));
-    Ok(())
-}
-
-/// What this node serves with. Leaves the CA's certificate in the data directory, for clients of other makers.
-fn make_tls_config(context: &NodeContext, key: &ClusterSecret) -> anyhow::Result<Arc<ServerConfig>> {
-    data_dir::save_ca_certificate(&context.options.data_dir, &ClusterCa::from_secret(key)?.to_pem())?;
-    let facts = &context.static_facts;
-    let mut hosts: Vec<String> = facts.endpoints.iter().map(|endpoint| endpoint.host.clone()).collect();
-    hosts.push(host::name());
-    transport::make_server_config(key, &hosts)
-}
-
-async fn log_server_error(what: &'static str, served: impl Future<Output = anyhow::Result<()>>) {
-    if let Err(error) = served.await {
-        tracing::error!("the {what} server ended: {error:#}");
-    }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::host;
 use crate::node::context::lock;
-use crate::node::context::replicated_state::TokenTable;
+use crate::node::context::replicated_state::{AppliedState, TokenTable};
 use crate::node::reporting::audit_trail::AuditTrail;
 use crate::ports::Caller;
 use crate::transport::{ConnectionAuth, TokenCheck, WeakConnection, token_digest};
@@ -24,6 +24,7 @@ pub(super) struct TokenGate {
     act_of_call: fn(&str) -> Option<Act>,
     connections: Mutex<Vec<(TokenDigest, WeakConnection)>>,
     audit: AuditTrail,
+    applied: AppliedState,
 }
 
 impl TokenGate {
@@ -32,8 +33,9 @@ impl TokenGate {
         tokens: watch::Receiver<TokenTable>,
         act_of_call: fn(&str) -> Option<Act>,
         audit: AuditTrail,
+        applied: AppliedState,
     ) -> Arc<Self> {
-        Arc::new(Self { tokens, act_of_call, connections: Mutex::default(), audit })
+        Arc::new(Self { tokens, act_of_call, connections: Mutex::default(), audit, applied })
     }
 
     fn find_caller(&self, path: &str, digest: TokenDigest) -> Result<Caller, (String, Status)> {
@@ -96,6 +98,12 @@ impl TokenCheck for TokenGate {
         token: &str,
         connection: Option<&ConnectionAuth>,
     ) -> Result<Caller, Status> {
+        let knows_no_token = self.tokens.borrow().is_empty();
+        if knows_no_token && self.applied.latest().nodes.is_empty() {
+            return Err(Status::unavailable(
+                "this node has not heard from its leader yet, and knows no tokens",
+            ));
+        }
         let digest = token_digest(token);
         let caller = self.find_caller(path, digest).map_err(|(holder, refusal)| {
             let why = refusal.message().trim_start_matches("denied: ");

@@ -63,7 +63,7 @@ impl TokenSource {
     pub fn read_or_ask(&self, joined: bool) -> anyhow::Result<Option<String>> {
         match (&self.token, &self.token_file) {
             (Some(token), _) => Ok(Some(token.clone())),
-            (None, _) if joined => Ok(None),
+            (None, None) if joined => Ok(None),
             (None, file) => find_token(file.as_deref().unwrap_or(Path::new("-")), joined),
         }
     }

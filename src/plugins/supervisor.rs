@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -80,8 +79,11 @@ fn spawn_plugin(plugin: &PluginConfig) -> anyhow::Result<Child> {
         None => own.clone(),
     };
     let path = std::fs::canonicalize(&plugin.path)?;
-    if account.uid == 0 {
-        path.ancestors().chain(Path::new(&plugin.path).ancestors()).try_for_each(check_owned_by_root)?;
+    if account.uid == 0
+        && let Some(entry) = crate::file_modes::find_entry_open_to_others(Path::new(&plugin.path))?
+    {
+        let remedy = "close it, or name a user for the plugin or its service";
+        bail!("others than root can change {}; {remedy}", entry.display());
     }
     let mut command = Command::new(if plugin.is_python { Path::new("python3") } else { &path });
     command.args(plugin.is_python.then_some(&path)).env_clear().envs([
@@ -103,18 +105,6 @@ fn spawn_plugin(plugin: &PluginConfig) -> anyhow::Result<Child> {
     let _ = setpriority_pgrp(Some(Pid::from_child(&child)), 5);
     let _ = std::fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
     Ok(child)
-}
-
-fn check_owned_by_root(path: &Path) -> anyhow::Result<()> {
-    let about = path.symlink_metadata()?;
-    let writers = if about.gid() == 0 { 0o002 } else { 0o022 };
-    let is_sticky = about.is_dir() && about.mode() & 0o1000 != 0;
-    ensure!(
-        about.uid() == 0 && (about.is_symlink() || is_sticky || about.mode() & writers == 0),
-        "others than root can change {}; close it, or name a user for the plugin or its service",
-        path.display()
-    );
-    Ok(())
 }
 
 fn read_output(from: Option<impl Read>, has_flooded: &AtomicBool) -> String {

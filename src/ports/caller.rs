@@ -31,7 +31,8 @@ impl Caller {
 
     /// Is the present caller to see no secrets?
     pub fn is_viewer() -> bool {
-        Self::current().is_some_and(|caller| caller.purpose == TokenPurpose::Calls(Role::Viewer))
+        Self::current()
+            .is_some_and(|caller| matches!(caller.purpose, TokenPurpose::Calls(Role::Viewer | Role::Program)))
     }
 
     /// Serves a call of this caller.

@@ -1,7 +1,9 @@
 //! The few traits through which parts of the shell use one another without knowing each other.
 
+mod assets;
 mod caller;
 mod executor;
+mod gossip;
 mod instance_logs;
 mod live_migration;
 mod node;
@@ -10,11 +12,13 @@ mod raft;
 pub use crate::ports::live_migration::{
     LiveMigrator, MigrationSocket, MigrationSockets, MigrationTarget, SendProgress,
 };
+pub use assets::{AssetApi, HeldChunks};
 pub use caller::{Caller, CallerStream};
 pub use executor::{
     AdmittedRun, CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunEnd, EngineRunExit,
     EngineRunStage, Executor, ExecutorError, Guard, PrepareProgress, RunEnvironment, RunId,
 };
+pub use gossip::{LocalMember, name_gossip_event};
 pub use instance_logs::{
     InstanceLogChunk, InstanceLogPart, InstanceLogQuery, InstanceLogSelection, InstanceLogStart,
     InstanceLogStream, LogNote, RunStart,

@@ -8,10 +8,12 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use quorate_core::access::TokenDigest;
+use quorate_core::catalogue::Listing;
 use quorate_core::command::{Command, Proposal};
-use quorate_core::ids::{ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision};
+use quorate_core::ids::{ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision, ServiceName};
 use quorate_core::observation::FenceTest;
 use quorate_core::plan_report::{JointLoss, Preview};
+use quorate_core::session::SessionId;
 use quorate_core::spec::SpecDefaults;
 use quorate_core::state::{Answer, KvChange, State};
 use quorate_core::view::{ClusterView, Outlook, OutlookQuery};
@@ -159,6 +161,9 @@ pub trait NodeApi: Send + Sync + 'static {
     /// Its name.
     fn node_id(&self) -> &NodeId;
 
+    /// Its member of gossip, if that is switched on.
+    fn gossip_member(&self) -> Option<super::LocalMember>;
+
     /// Proposes a command through the leader, and waits for its answer for at most `within`. Refused within a second
     /// with `NoQuorum` when no leader with a quorum can be found.
     fn submit(&self, proposal: Proposal, within: Duration) -> BoxFuture<'_, Result<Answer, SubmitError>>;
@@ -176,6 +181,12 @@ pub trait NodeApi: Send + Sync + 'static {
 
     /// State as applied here, which may be behind.
     fn applied_state(&self) -> Arc<State>;
+
+    /// Waits until State differs from this one in more than keys.
+    fn wait_for_change(&self, seen: Arc<State>) -> BoxFuture<'_, Result<(), SubmitError>>;
+
+    /// Has the leader renew a session. False if it has ended.
+    fn renew_session(&self, id: SessionId) -> BoxFuture<'_, Result<bool, SubmitError>>;
 
     /// Fetches the loads of other nodes, which a node gets only while somebody looks. Waits a moment at most.
     fn refresh_reports(&self) -> BoxFuture<'_, ()>;
@@ -267,4 +278,12 @@ pub trait NodeApi: Send + Sync + 'static {
 
     /// Draws a new secret for the cluster: its hash, and itself sealed by the one in use.
     fn draw_secret(&self) -> anyhow::Result<([u8; 32], Vec<u8>)>;
+    /// Who offers a service, now and at each change. All who watch one name share one computation.
+    fn watch_listing(&self, service: ServiceName) -> BoxFuture<'_, watch::Receiver<Arc<Listing>>>;
+
+    /// The whole catalogue, once.
+    fn list_catalogue(&self) -> BoxFuture<'_, Result<Vec<(ServiceName, Listing)>, SubmitError>>;
+
+    /// Artifacts and secrets.
+    fn assets(&self) -> &dyn super::AssetApi;
 }

@@ -14,6 +14,8 @@ use crate::raft::types::{MemberEndpoints, TypeConfig};
 
 /// How long a change may take before its outcome is called unknown.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the voters to come may take to answer.
+const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 type RaftWriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
@@ -102,9 +104,34 @@ impl RaftHandle {
         .await
     }
 
+    /// Has most of these members store one more entry. Once an exchange of voters has begun, nothing is decided without
+    /// them, and their last heartbeat may be older than their death.
+    async fn call_roll(&self, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
+        let (shared, mut status) = (self.shared.clone(), self.subscribe_status());
+        self.run_change(async move {
+            let entry = shared.raft.change_membership(ChangeMembers::AddNodes(BTreeMap::new()), true).await;
+            let index = entry.map_err(|error| to_change_error(&shared, error))?.log_id.index();
+            let answered = status.wait_for(|status| {
+                let has_entry = |id: &&u64| {
+                    **id == shared.id
+                        || status.lag.get(id).is_some_and(|lag| status.last_log.saturating_sub(*lag) >= index)
+                };
+                voters.iter().filter(has_entry).count() * 2 > voters.len()
+            });
+            let is_complete = matches!(tokio::time::timeout(ROLL_CALL_TIMEOUT, answered).await, Ok(Ok(_)));
+            is_complete.then_some(()).ok_or_else(|| ChangeError::Refused {
+                reason: "most of the new voters do not answer".to_owned(),
+            })
+        })
+        .await
+    }
+
     /// Makes exactly these members the voters; those that were become learners. Ends an exchange that an earlier leader
     /// left half done.
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
+        if !self.shared.status.borrow().members.is_changing() {
+            self.call_roll(voters.clone()).await?;
+        }
         self.change_members(ChangeMembers::ReplaceAllVoters(voters), true).await?;
         // Whoever looks at the status next is not to ask for it again.
         let mut status = self.subscribe_status();

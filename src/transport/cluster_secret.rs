@@ -109,6 +109,12 @@ impl ClusterSecret {
         self.keys().current.text().to_owned()
     }
 
+    /// Keys for this purpose: of the secret in use, and of the one that is taken as well.
+    pub fn derive_keys(&self, purpose: &[u8]) -> ([u8; 32], Option<[u8; 32]>) {
+        let Keys { current, other } = self.keys();
+        (current.derive_key(purpose), other.map(|other| other.derive_key(purpose)))
+    }
+
     /// The secret in use.
     pub(super) fn current(&self) -> Arc<SecretKey> {
         self.keys().current

@@ -119,7 +119,8 @@ impl NodeCertificate {
 
     /// Whoever trusts the CA of the secret before this one finds the way from there.
     fn make(&self) -> anyhow::Result<CertifiedKey> {
-        let (key, secret) = (KeyPair::generate()?, self.secret.current());
+        // The library's default, P-384, makes a handshake several times as dear, and a new leader has one with every agent.
+        let (key, secret) = (KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, self.secret.current());
         let ca = ClusterCa::from_key(&secret)?;
         let mut about = CertificateParams::new(self.names.clone())?;
         about.distinguished_name = named("Quorate node");

@@ -75,7 +75,7 @@ fn every_call_is_refused_alike_without_a_token_that_is_good_for_it() {
             assert!(refused.message().starts_with("denied: "), "{path}: {refused}");
         }
         let needed = act_of_call(&path).unwrap_or_else(|| panic!("{path} has no row")).required_role();
-        for (role, token) in roles.iter().filter(|(role, _)| *role < needed) {
+        for (role, token) in roles.iter().filter(|(role, _)| !role.includes(needed)) {
             let refused = runtime.block_on(call(port, &path, Some(token))).unwrap_err();
             assert_eq!(refused.code(), Code::PermissionDenied, "{path} as {role}: {refused}");
         }

@@ -42,6 +42,12 @@ impl Scene {
     }
 
     fn deploy(&mut self) {
+        // An affinity does not wait for a node that has yet to ask its executors.
+        await_some("n3 can run a process", || {
+            let node = self.cluster.node(0, 2)?;
+            let mut executors = node["executors"].as_array().into_iter().flatten();
+            executors.any(|it| it["kind"] == "process").then_some(()).ok_or(node.to_string())
+        });
         self.cluster.deploy(0, &workload("db", ON_N3, &self.record));
         let row = self.cluster.running(0, "db", 1).remove(0);
         assert_eq!(row["node"], "n3", "{row}");
@@ -285,6 +291,21 @@ fn a_dry_run_shows_what_stops_where_it_goes_and_what_happens_if_nothing_is_done(
     assert_eq!(plan["otherwise"], serde_json::json!([]), "nothing is due");
     assert!(runs(scene.pid), "it was only looked at");
     assert_eq!(std::fs::read_to_string(&calls).unwrap_or_default(), "");
+}
+
+#[test]
+fn the_leader_of_two_nodes_gives_its_vote_away_and_is_fenced_by_the_other() {
+    let mut cluster = Cluster::prepared(2);
+    let (calls, device) = scribe(cluster.dir.path());
+    cluster.append(0, &format!("fencing: {{methods: [[{{exec: [{device}]}}]]}}\n"));
+    cluster.start(0, &[]);
+    cluster.ready(0);
+    cluster.join(1);
+    cluster.ready(1);
+    assert_eq!(cluster.leader(1), Ok(0));
+    cluster.done(1, &["fence", "n1", "--reason", "its disk fails", "--wait"]);
+    assert!(std::fs::read_to_string(calls).unwrap().contains("off"));
+    assert_eq!(cluster.leader(1), Ok(1));
 }
 
 #[test]

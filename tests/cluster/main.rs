@@ -3,8 +3,13 @@
 
 mod access;
 mod accounts;
+mod agents;
+mod artifacts;
 mod backups;
 mod bmc;
+mod catalogue;
+mod cells;
+mod configs;
 mod container;
 mod cut_off;
 mod deleted_data;
@@ -12,19 +17,23 @@ mod deploy_wait;
 mod deploys;
 mod disaster;
 mod diverged;
+mod dns;
 mod doctor;
 mod drain;
+mod elections;
 mod encryption;
 mod ended_work;
 mod fencing;
 mod files;
 mod foreign;
+mod gossip;
 mod growth;
 mod health;
 mod holders;
 mod hostile;
 mod hosts;
 mod install;
+mod jobs;
 mod joins;
 mod leadership;
 mod logs;
@@ -37,6 +46,9 @@ mod packages;
 #[path = "../common/parts.rs"]
 mod parts;
 mod plugins;
+#[path = "../common/ports.rs"]
+mod ports;
+mod programs;
 mod puts;
 mod rest;
 mod rig;

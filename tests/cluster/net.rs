@@ -35,6 +35,8 @@ pub struct Net {
     relays: BTreeMap<Way, u16>,
     gates: BTreeMap<Way, Gate>,
     over: Arc<AtomicBool>,
+    /// Node n is known as 127.0.0.n, so that instances on several can have one port.
+    pub has_own_hosts: bool,
 }
 
 impl Net {
@@ -57,14 +59,18 @@ impl Net {
             (way.clone(), relay(binds[*to], there, back, over.clone()))
         };
         let relays = gates.keys().map(relay).collect();
-        Self { segments, published, relays, gates, over }
+        Self { segments, published, relays, gates, over, has_own_hosts: false }
+    }
+
+    fn host_of(&self, at: usize) -> String {
+        format!("127.0.0.{}", if self.has_own_hosts { at + 1 } else { 1 })
     }
 
     /// The lines of a node's file that say where it is reached.
     pub fn addresses(&self, at: usize) -> String {
         let line = |segment: &String| {
             let port = self.published[&(at, segment.clone())];
-            format!("{{segment: {segment}, host: 127.0.0.1, port: {port}}}")
+            format!("{{segment: {segment}, host: {}, port: {port}}}", self.host_of(at))
         };
         format!("addresses: [{}]\n", self.segments.iter().map(line).collect::<Vec<_>>().join(", "))
     }
@@ -74,7 +80,7 @@ impl Net {
         let own = self.relays.iter().filter(|((from, ..), _)| *from == at);
         let line = |((_, to, segment), port): (&Way, &u16)| {
             let published = self.published[&(*to, segment.clone())];
-            (format!("127.0.0.1:{published}"), json!(format!("127.0.0.1:{port}")))
+            (format!("{}:{published}", self.host_of(*to)), json!(format!("127.0.0.1:{port}")))
         };
         serde_json::Value::Object(own.map(line).collect()).to_string()
     }
@@ -193,4 +199,24 @@ fn pump(mut from: TcpStream, mut to: TcpStream, gate: &Gate, over: &AtomicBool) 
     // The other pump sees the end too.
     let _ = from.shutdown(Shutdown::Both);
     let _ = to.shutdown(Shutdown::Both);
+}
+
+/// The ways from one program to some ports, which are cut together. They last as long as the test.
+pub struct ProgramLinks {
+    pub ports: Vec<u16>,
+    gate: Gate,
+}
+
+impl ProgramLinks {
+    pub fn to_ports(ports: &[u16]) -> Self {
+        let gate = Gate::default();
+        Self {
+            ports: ports.iter().map(|to| relay(*to, gate.clone(), gate.clone(), Arc::default())).collect(),
+            gate,
+        }
+    }
+
+    pub fn set_cut(&self, is_cut: bool) {
+        self.gate.0.store(is_cut, Ordering::Release);
+    }
 }

@@ -2,18 +2,18 @@
 //! instances too, hangs on a pipe that this process holds: nothing outlives a test.
 
 use std::io::Write;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use rand::RngExt;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::net::Net;
 pub use crate::parts::needs;
+use crate::ports::free_port;
 use crate::wait::await_some;
 
 /// The program that is tested.
@@ -125,7 +125,7 @@ impl Cluster {
         let mut port = || ports.pop().unwrap();
         let members = (0..count).map(|at| Member {
             name: format!("n{}", at + 1),
-            program: QUORATE.into(),
+            program: std::env::var_os("QUORATE_PROGRAM").map_or(QUORATE.into(), PathBuf::from),
             // Elections wait for a busy machine; leases are short enough for a test.
             timing: "heartbeat: {interval: 250ms, timeout: 2500ms}\n\
                      timing: {raft_heartbeat: 50ms, election_min: 300ms, election_max: 600ms}\n\
@@ -145,8 +145,18 @@ impl Cluster {
     }
 
     /// Puts the nodes on these segments, with a road between each two on each that can be cut.
-    pub fn apart(mut self, segments: &[&str]) -> Self {
-        let net = Net::new(segments, &self.members.iter().map(|member| member.bind).collect::<Vec<_>>());
+    pub fn apart(self, segments: &[&str]) -> Self {
+        self.with_net(segments, false)
+    }
+
+    /// Apart, and each known by an address of its own.
+    pub fn on_own_hosts(self) -> Self {
+        self.with_net(&["main"], true)
+    }
+
+    fn with_net(mut self, segments: &[&str], has_own_hosts: bool) -> Self {
+        let mut net = Net::new(segments, &self.members.iter().map(|member| member.bind).collect::<Vec<_>>());
+        net.has_own_hosts = has_own_hosts;
         for at in 0..self.members.len() {
             self.members[at].extra.push_str(&net.addresses(at));
             std::fs::write(self.detours(at), net.detours(at)).unwrap();
@@ -441,11 +451,7 @@ pub fn http_get(port: u16, path: &str) -> std::io::Result<String> {
     Ok(answer)
 }
 
-/// Ports that nobody uses now, below those that the kernel gives to outgoing connections.
+/// Ports of this test's own.
 pub fn free_ports(count: usize) -> Vec<u16> {
-    let mut found: Vec<TcpListener> = Vec::new();
-    while found.len() < count {
-        found.extend(TcpListener::bind((Ipv4Addr::LOCALHOST, rand::rng().random_range(12_000..32_000))));
-    }
-    found.iter().map(|one| one.local_addr().unwrap().port()).collect()
+    (0..count).map(|_| free_port()).collect()
 }

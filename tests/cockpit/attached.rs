@@ -209,3 +209,23 @@ fn the_past_is_gone_through_by_keys_at_the_cluster_and_in_a_bundle() {
     replay.press("q");
     assert_eq!(replay.ended(SOON), 0);
 }
+
+#[test]
+fn a_job_is_made_run_paused_and_read() {
+    let demo = HeadlessDemo::start();
+    let mut screen = demo.attach(&[], &[]);
+    for (keys, shown) in [
+        ("0", "no job is deployed"),
+        ("d", "greet runs next at"),
+        ("\x13", "y: yes"),
+        ("y", "scheduled"),
+        ("r", "run greet now"),
+        ("y", "run 1 succeeded"),
+        ("Z", "quorate job pause greet"),
+        ("y", "paused"),
+        ("l", "good morning"),
+    ] {
+        screen.press(keys);
+        screen.shows(shown);
+    }
+}

@@ -16,6 +16,8 @@ mod mixed;
 mod net;
 #[path = "../common/parts.rs"]
 mod parts;
+#[path = "../common/ports.rs"]
+mod ports;
 mod released;
 #[path = "../cluster/rig.rs"]
 #[expect(dead_code, reason = "the tests of clusters use the rest")]

@@ -1,6 +1,7 @@
 //! Real nodes on hosts of their own, whose networks are cut for real: by direction, by segment, at random. What
 //! happened is judged outside of the product, by what workloads and clients wrote down.
 
+mod cells;
 #[path = "../common/clients.rs"]
 mod clients;
 mod clock;

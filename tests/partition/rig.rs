@@ -141,26 +141,44 @@ impl Cluster {
 
     /// Starts all nodes and waits until they have formed a cluster.
     pub fn form(&mut self) {
-        let count = self.members.len();
-        self.start(0, &[]);
-        let token = await_some("the first node gives a token", || self.json(0, &["join-token"]));
-        let token = token["token"].as_str().unwrap().to_owned();
-        for at in 1..count {
-            self.start(at, &["--token", &token]);
-        }
-        self.await_whole();
+        self.form_of(&Vec::from_iter(0..self.members.len()));
     }
 
-    /// Waits until every node votes and is alive.
+    /// The same for these nodes alone, the first of which bootstraps. Gives their join token.
+    pub fn form_of(&mut self, nodes: &[usize]) -> String {
+        let first = nodes[0];
+        let create_token = |cluster: &Self| {
+            let token = await_some("the first node gives a token", || cluster.json(first, &["join-token"]));
+            token["token"].as_str().unwrap().to_owned()
+        };
+        self.start(first, &[]);
+        let token = create_token(self);
+        nodes[1..].iter().for_each(|at| self.start(*at, &["--token", &token]));
+        self.await_voters(first, nodes.len());
+        create_token(self)
+    }
+
+    /// Waits until every node votes, is alive and armed.
     #[track_caller]
     pub fn await_whole(&self) {
-        await_some("all nodes vote and hold a lease", || {
-            let nodes = self.json(0, &["nodes"])?;
+        self.await_voters(0, self.members.len());
+    }
+
+    #[track_caller]
+    fn await_voters(&self, at: usize, count: usize) {
+        await_some("all nodes vote, hold a lease and are armed", || {
+            let nodes = self.json(at, &["nodes"])?;
             let items = nodes["items"].as_array().cloned().unwrap_or_default();
-            let good = |node: &&Value| node["voter"] == true && node["state"] == "alive";
-            let whole = items.iter().filter(good).count() == self.members.len();
-            if whole { Ok(()) } else { Err(nodes.to_string()) }
+            // The silence of a node that is cut off before it is known as armed proves nothing.
+            let is_armed = |node: &Value| node["armed"] == true || node["witness"] == true;
+            let good = |node: &&Value| node["voter"] == true && node["state"] == "alive" && is_armed(node);
+            if items.iter().filter(good).count() == count { Ok(()) } else { Err(nodes.to_string()) }
         });
+    }
+
+    /// Changes a node's file, before it starts.
+    pub fn edit_file(&self, at: usize, edit: impl FnOnce(String) -> String) {
+        std::fs::write(self.file(at), edit(std::fs::read_to_string(self.file(at)).unwrap())).unwrap();
     }
 
     pub fn count(&self) -> usize {

@@ -1,6 +1,6 @@
 //! A network that can be cut and slowed between two nodes, laid over the real one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ pub struct Faults {
     cut: Mutex<BTreeSet<(u64, u64)>>,
     /// Questions of these nodes whether they still lead are lost.
     mute: Mutex<BTreeSet<u64>>,
+    /// How many more appends that change the membership may reach these nodes.
+    memberships_left: Mutex<BTreeMap<u64, u32>>,
 }
 
 impl Faults {
@@ -37,7 +39,20 @@ impl Faults {
         self.mute.lock().unwrap().insert(node);
     }
 
+    /// One more change of the membership reaches this node, and no later one.
+    pub fn pass_one_membership(&self, node: u64) {
+        self.memberships_left.lock().unwrap().insert(node, 1);
+    }
+
+    /// Of all appends, only those with a membership name a segment.
+    fn is_membership_lost(&self, to: u64, append: &[u8]) -> bool {
+        let mut all = self.memberships_left.lock().unwrap();
+        let left = all.get_mut(&to).filter(|_| append.windows(3).any(|word| word == b"lan"));
+        left.is_some_and(|left| std::mem::replace(left, left.saturating_sub(1)) == 0)
+    }
+
     pub fn heal(&self) {
+        self.memberships_left.lock().unwrap().clear();
         self.cut.lock().unwrap().clear();
         self.mute.lock().unwrap().clear();
     }
@@ -92,6 +107,9 @@ impl FaultyLink {
 
 impl PeerSender for FaultyLink {
     fn send_append(&self, message: Bytes, within: Duration) -> Answer {
+        if self.faults.is_membership_lost(self.peer, &message) {
+            return self.lose(Duration::from_millis(200));
+        }
         // A real stream that lost something is given up much sooner than a slow disk.
         self.pass(Duration::from_millis(200), || self.inner.send_append(message, within))
     }

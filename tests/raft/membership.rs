@@ -68,15 +68,20 @@ fn an_exchange_of_voters_that_its_leader_left_half_done_is_ended_by_the_next_one
         let endpoints = cluster.nodes[&id].endpoints();
         cluster.runtime.block_on(first.add_learner(id, endpoints)).unwrap();
     }
-    // Nobody of the new voters answers, and without them the exchange does not end.
-    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    cluster.write("before");
+    for id in [2, 3] {
+        cluster.has_applied(id, &["before".to_owned()]);
+        // The new voters answer the roll call and nothing after it, and without them the exchange does not end.
+        cluster.faults.pass_one_membership(id);
+    }
     let all = BTreeSet::from([1, 2, 3]);
     let (wanted, handle) = (all.clone(), first.clone());
     cluster.runtime.spawn(async move { handle.change_voters(wanted).await });
     cluster.wait("the exchange has begun", |cluster| {
         cluster.nodes[&1].status().members.is_changing().then_some(())
     });
-    cluster.kill(1);
+    (1..=3).rev().for_each(|id| cluster.kill(id));
+    cluster.faults.heal();
     (1..=3).for_each(|id| cluster.start(id));
     let leader = cluster.leader();
     let left = cluster.nodes[&leader].status().members;
@@ -87,4 +92,18 @@ fn an_exchange_of_voters_that_its_leader_left_half_done_is_ended_by_the_next_one
     cluster.runtime.block_on(handle.change_voters(all.clone())).unwrap();
     let ended = cluster.nodes[&leader].status().members;
     assert!(!ended.is_changing() && ended.deciding_voters() == &all, "{ended:?}");
+}
+
+#[test]
+fn the_only_vote_is_not_handed_to_a_node_that_has_just_died() {
+    let mut cluster = Cluster::of(1);
+    cluster.add(2);
+    let handle = cluster.nodes[&1].handle();
+    cluster.runtime.block_on(handle.add_learner(2, cluster.nodes[&2].endpoints())).unwrap();
+    cluster.write("before");
+    cluster.has_applied(2, &["before".to_owned()]);
+    cluster.kill(2);
+    let handed = cluster.runtime.block_on(handle.change_voters(BTreeSet::from([2])));
+    assert!(matches!(handed, Err(ChangeError::Refused { .. })), "{handed:?}");
+    cluster.write("after");
 }

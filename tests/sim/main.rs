@@ -77,6 +77,7 @@ fn clean(seeds: Range<u64>) -> SeedsReport {
         CoverageEvent::MigrationsRolledBack,
         CoverageEvent::Retried,
         CoverageEvent::RestartsWithoutLease,
+        CoverageEvent::PartsTaken,
     ];
     for what in rare {
         let times = report.counts.get(&what).copied().unwrap_or(0);
@@ -117,10 +118,10 @@ fn seeds_250_to_299_break_no_invariant() {
 }
 
 /// Worlds with a recovery that once broke something: by the decisions, by what the simulator made of a recovery, or
-/// by a wrong judgement of it. They are what they were only without upgrades.
+/// by a wrong judgement of it. They are what they were only without upgrades and agents.
 #[test]
 fn what_a_recovery_once_broke_it_breaks_no_more() {
-    let options = SimOptions { upgrades: false, ..SimOptions::default() };
+    let options = SimOptions { upgrades: false, agents: false, ..SimOptions::default() };
     for seed in [467, 2059, 2156, 2176, 2321, 3208, 3218, 4089, 4195, 4902, 8190, 8505, 9124, 9590] {
         let violations = run(seed, &options).violations;
         assert!(violations.is_empty(), "seed {seed}: {:?}", violations[0]);

@@ -7,10 +7,10 @@ use crate::files::{none_of, root, sources};
 use crate::paths::{code_of, names_after, own_modules};
 
 /// The five that decide; everything below them is words and state.
-const DECIDERS: [&str; 4] = ["detect", "plan", "reconcile", "view"];
+const DECIDERS: [&str; 5] = ["catalogue", "detect", "plan", "reconcile", "view"];
 /// Parts of the shell that each speak to one outside thing.
-const ADAPTERS: [&str; 8] =
-    ["raft", "transport", "api", "executors", "guard", "fencing", "host_usage", "telemetry"];
+const ADAPTERS: [&str; 9] =
+    ["raft", "transport", "api", "executors", "guard", "fencing", "gossip", "host_usage", "telemetry"];
 /// What the cockpit may see of core.
 const COCKPIT_SEES: [&str; 6] = ["view", "command", "access", "spec", "ids", "units"];
 
@@ -34,7 +34,8 @@ fn rank(module: &str) -> u8 {
     match module {
         "state" => 1,
         "plan_report" | "changes" => 2,
-        "sim" => 4,
+        "cell" => 4,
+        "sim" => 5,
         _ if DECIDERS.contains(&module) => 3,
         _ => 0,
     }
@@ -58,7 +59,10 @@ fn core_imports_only_downwards_and_its_deciders_never_one_another() {
             }
         }
     }
-    none_of(breaches, "words <- state <- plan_report, changes <- detect, plan, reconcile, view <- sim");
+    none_of(
+        breaches,
+        "words <- state <- plan_report, changes <- detect, plan, reconcile, view <- cell <- sim",
+    );
 }
 
 #[test]
@@ -120,6 +124,18 @@ fn adapters_import_core_and_ports_but_never_one_another_nor_the_node() {
         }
     }
     none_of(breaches, "adapters know core and src/ports.rs; only the node knows them all");
+}
+
+#[test]
+fn the_gossip_library_stands_alone_and_only_its_edge_looks_at_the_world() {
+    let manifest = std::fs::read_to_string(root().join("gossip/Cargo.toml")).expect("the crate is there");
+    assert_eq!(manifest.matches("quorate-").count(), 1, "it names another crate of this workspace");
+    let edge = ["gossip/src/sockets.rs", "gossip/src/config.rs"];
+    let files =
+        sources("gossip/src", &[".rs"]).into_iter().filter(|file| !edge.contains(&file.path.as_str()));
+    let words = ["tokio", "Instant", "SystemTime", "SystemRandom", "HashMap", "HashSet"];
+    let looks = files.filter(|file| words.iter().any(|word| code_of(&file.text).contains(word)));
+    none_of(looks.map(|file| file.path).collect(), "the engine is handed time, randomness and packets");
 }
 
 #[test]

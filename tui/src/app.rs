@@ -65,6 +65,8 @@ pub(crate) enum ScreenId {
     Links,
     Fencing,
     Raft,
+    Jobs,
+    Job(ServiceName),
 }
 
 /// A part of a screen that can have the focus.
@@ -253,6 +255,12 @@ impl App {
         self.alerts = nodes
             .map(|node| RowSubject::Node(node.name.clone()))
             .chain(services.map(|service| RowSubject::Service(service.name.clone())))
+            .chain(
+                view.jobs
+                    .values()
+                    .filter(|job| job.verdict.level >= Severity::Warning)
+                    .map(|job| RowSubject::Job(job.name.clone(), None)),
+            )
             .collect();
         match &before {
             None => self.restore_place(&view),
@@ -371,6 +379,8 @@ impl App {
                 &[TableId::Board]
             }
             ScreenId::Overview if !self.is_incident => &[TableId::Board, TableId::Running, TableId::Changes],
+            ScreenId::Jobs => return vec![Pane::Table(TableId::Jobs), Pane::Table(TableId::OpenRuns)],
+            ScreenId::Job(_) => return vec![Pane::Table(TableId::JobRuns)],
             ScreenId::Raft => return vec![Pane::Facts],
             // What a small screen leaves out of an incident has no focus either.
             ScreenId::Overview if self.is_partitioned() && self.size.1 < ROOMY_HEIGHT => {
@@ -440,7 +450,7 @@ impl App {
     pub(crate) fn table_scope(&self) -> TableScope {
         match &self.location.screen {
             ScreenId::Node(node) => TableScope::Node(node.clone()),
-            ScreenId::Service(service) => TableScope::Service(service.clone()),
+            ScreenId::Service(service) | ScreenId::Job(service) => TableScope::Service(service.clone()),
             _ => TableScope::All,
         }
     }
@@ -462,6 +472,10 @@ impl App {
     /// Rebuilds the tables of this screen from the view.
     pub(crate) fn refresh_tables(&mut self) {
         self.rebuild_tables(false);
+    }
+
+    pub(crate) fn find_job(&self, name: &ServiceName) -> Option<&quorate_core::view::JobView> {
+        self.view.as_ref()?.jobs.get(name).map(AsRef::as_ref)
     }
 
     fn rebuild_tables(&mut self, keeps_order: bool) {

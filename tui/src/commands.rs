@@ -31,6 +31,8 @@ pub(crate) const SIM: u16 = 512;
 pub(crate) const BLOCKED: u16 = 1_024;
 /// A recorded view is shown.
 pub(crate) const PAST: u16 = 2_048;
+/// A job or one of its runs is selected.
+pub(crate) const JOB: u16 = 4_096;
 
 /// What it takes to confirm a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,6 +149,11 @@ pub(crate) enum UiCommand {
     DemoCut,
     DemoHeal,
     DemoRestart,
+    Jobs,
+    RunJob,
+    PauseJob,
+    ResumeJob,
+    CancelRun,
 }
 
 impl UiCommand {
@@ -165,6 +172,10 @@ impl UiCommand {
             | C::Promote
             | C::Pause
             | C::Resume
+            | C::RunJob
+            | C::PauseJob
+            | C::ResumeJob
+            | C::CancelRun
             | C::UndoRollout => Act::ChangeServices,
             C::Migrate | C::Drain | C::Cordon | C::Uncordon | C::Cancel => Act::MoveWork,
             C::Fence | C::TestFence => Act::FenceByDevice,
@@ -258,7 +269,7 @@ mod tests {
 
     #[test]
     fn every_command_is_registered_once_under_its_own_name() {
-        assert_eq!(ALL.len(), UiCommand::DemoRestart as usize + 1, "the last command counts them all");
+        assert_eq!(ALL.len(), UiCommand::CancelRun as usize + 1, "the last command counts them all");
         for (at, entry) in ALL.iter().enumerate() {
             let others = &ALL[at + 1..];
             assert!(

@@ -95,6 +95,8 @@ fn draw_view(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView)
     match &app.location.screen {
         ScreenId::Overview if app.is_incident => screens::incident::draw(canvas, body, app, view),
         ScreenId::Overview => screens::home::draw(canvas, body, app, view),
+        ScreenId::Jobs => screens::jobs::draw_all(canvas, body, app, view),
+        ScreenId::Job(name) => screens::jobs::draw_one(canvas, body, app, view, name),
         ScreenId::Raft => screens::raft::draw(canvas, body, app, view),
         ScreenId::Nodes => screens::node_cards::draw(canvas, body, app, view),
         ScreenId::Node(node) => screens::node::draw(canvas, body, app, view, node),
@@ -126,6 +128,10 @@ fn draw_selection(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluster
         TableRow::Instance(i) => {
             (format!("{}: {}", i.slot, i.why.verdict), popups::why::next_step_lines(&i.why, ctx.age_ms))
         }
+        TableRow::Job(j) => {
+            (format!("{}: {}", j.name, j.why.verdict), popups::why::next_step_lines(&j.why, ctx.age_ms))
+        }
+        TableRow::Run(r) => (format!("run {} of {}: {}", r.run, r.job, r.detail), Vec::new()),
         TableRow::Operation(o) => (rows::operations::note_text(o), Vec::new()),
         TableRow::Countdown(c) if area.width >= table::TWO_LINE_BELOW_WIDTH => (
             format!(

@@ -227,8 +227,9 @@ pub(crate) fn draw_tabs(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect 
         ScreenId::Links => C::Links,
         ScreenId::Fencing => C::Fencing,
         ScreenId::Raft => C::Raft,
+        ScreenId::Jobs | ScreenId::Job(_) => C::Jobs,
     };
-    let gap = if area.width < 90 { "" } else { " " };
+    let gap = if area.width < 97 { "" } else { " " };
     let tabs = [
         C::Overview,
         C::Nodes,
@@ -239,6 +240,7 @@ pub(crate) fn draw_tabs(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect 
         C::Links,
         C::Fencing,
         C::Raft,
+        C::Jobs,
     ]
     .map(|cmd| {
         let (key, name) = if cmd == current {
@@ -246,9 +248,14 @@ pub(crate) fn draw_tabs(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect 
         } else {
             (TextRole::Key, TextRole::Dim)
         };
+        let title = if cmd == C::Operations && area.width < 87 {
+            "ops"
+        } else {
+            commands::entry_of(cmd).typed_name()
+        };
         let spans = vec![
             canvas.styled_span(format!(" {} ", app.keymap.name_key(cmd)), key),
-            canvas.styled_span(format!("{}{gap}", commands::entry_of(cmd).typed_name()), name),
+            canvas.styled_span(format!("{title}{gap}"), name),
         ];
         (Line::from(spans), Some(ClickTarget::Command(cmd)))
     });

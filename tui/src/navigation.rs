@@ -83,6 +83,10 @@ pub(crate) fn open_selected(app: &mut App) -> Vec<CockpitRequest> {
     let service = app.service_under(&subject).map(|service| ScreenId::Service(service.name.clone()));
     match (subject, service.filter(|service| *service != app.location.screen && !is_instance_row)) {
         (RowSubject::Node(node), _) => go_to_screen(app, ScreenId::Node(node)),
+        (RowSubject::Job(name, _), _) if app.location.screen != ScreenId::Job(name.clone()) => {
+            go_to_screen(app, ScreenId::Job(name));
+        }
+        (RowSubject::Job(..), _) => return actions::show_logs(app),
         (RowSubject::Instance(key), _)
             if is_instance_row && app.find_instance(&key).is_some_and(|it| it.pid.is_some()) =>
         {

@@ -12,8 +12,8 @@ use crate::{format, loss_text};
 /// Of the first so many nodes it is told in full what their death would lead to.
 pub const PLAIN_LOSSES: usize = 32;
 /// The names that [`plain_text`] knows.
-pub const PLAIN_SCREENS: [&str; 8] =
-    ["home", "nodes", "services", "instances", "operations", "events", "links", "fencing"];
+pub const PLAIN_SCREENS: [&str; 9] =
+    ["home", "nodes", "services", "instances", "operations", "events", "links", "fencing", "jobs"];
 
 /// Where the operator stands, the verdict, and one screen.
 pub fn plain_text(screen: &str, view: &ClusterView, outlook: &Outlook) -> String {
@@ -27,6 +27,7 @@ pub fn plain_text(screen: &str, view: &ClusterView, outlook: &Outlook) -> String
         "instances" => &[("Instances", TableId::ServiceInstances)],
         "operations" => &[("Operations", TableId::Operations)],
         "events" => &[("Events", TableId::Events)],
+        "jobs" => &[("Jobs", TableId::Jobs), ("Under way", TableId::OpenRuns)],
         "links" => &[("Links", TableId::Links)],
         "fencing" => &[("Fencing", TableId::Fencing)],
         _ => &[

@@ -15,6 +15,7 @@ pub fn shell_line(command: &Command) -> Option<String> {
         Command::Deploy { .. } | Command::DeployServices { .. } => "deploy -f FILE_WITH_THIS_SPEC".to_owned(),
         Command::RollBack { service, to: Some(to) } => format!("rollback {service} --to {to}"),
         Command::SteerRollout { service, action } => format!("rollout {} {service}", action.name()),
+        Command::SteerJob(job, action) => action.to_command_line(job),
         Command::Scale { service, replicas } => format!("scale {service} {replicas}"),
         Command::Restart { service } => format!("restart {service}"),
         Command::StopService { service } => format!("stop {service}"),

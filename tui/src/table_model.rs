@@ -31,6 +31,9 @@ pub(crate) enum TableId {
     Events,
     Links,
     Fencing,
+    Jobs,
+    OpenRuns,
+    JobRuns,
 }
 
 impl TableId {
@@ -52,6 +55,8 @@ impl TableId {
             }
             TableId::Links => RowKind::Links,
             TableId::Fencing => RowKind::Fencing,
+            TableId::Jobs => RowKind::Jobs,
+            TableId::OpenRuns | TableId::JobRuns => RowKind::Runs,
         }
     }
 }
@@ -212,6 +217,25 @@ fn build_rows(id: TableId, about: &TableScope, view: &ClusterView) -> Vec<TableR
             let mut list: Vec<_> = view.nodes.values().cloned().collect();
             list.sort_by_cached_key(|n| rows::nodes::default_order(n));
             list.into_iter().map(TableRow::Node).collect()
+        }
+        TableId::Jobs => {
+            let mut list: Vec<_> = view.jobs.values().cloned().collect();
+            list.sort_by_key(|job| job.verdict.level < quorate_core::view::Severity::Warning);
+            list.into_iter().map(TableRow::Job).collect()
+        }
+        TableId::OpenRuns | TableId::JobRuns => {
+            let runs: Vec<_> = match about {
+                TableScope::Service(name) => {
+                    view.jobs.get(name).into_iter().flat_map(|job| &job.runs).collect()
+                }
+                _ => view
+                    .jobs
+                    .values()
+                    .flat_map(|job| job.runs.iter().rev())
+                    .filter(|run| run.outcome.is_none())
+                    .collect(),
+            };
+            runs.into_iter().map(|run| TableRow::Run(run.clone().into())).collect()
         }
         TableId::Changes => view.changes.iter().cloned().map(TableRow::Change).collect(),
         TableId::Board | TableId::TopServices | TableId::Services => {

@@ -8,7 +8,7 @@ use quorate_core::view::{
     ServiceView, fence_terms,
 };
 
-use crate::actions::{earlier_versions, find_steering};
+use crate::actions::{earlier_versions, find_job_action, find_steering, name_run_output};
 use crate::app::{App, Pane, ScreenId};
 use crate::commands::{self, Confirmation, UiCommand};
 use crate::draw;
@@ -39,6 +39,7 @@ impl App {
             (Some(subject), _) if subject != RowSubject::Nothing => subject,
             (_, ScreenId::Node(node)) => RowSubject::Node(node.clone()),
             (_, ScreenId::Service(service)) => RowSubject::Service(service.clone()),
+            (_, ScreenId::Job(job)) => RowSubject::Job(job.clone(), None),
             (_, ScreenId::Logs) => self.logs.target_subject(view),
             _ => RowSubject::Nothing,
         }
@@ -60,16 +61,16 @@ impl App {
     /// Why this cockpit may not do it at all.
     pub(crate) fn explain_denial(&self, cmd: UiCommand) -> Option<String> {
         let needed = cmd.required_act().required_role();
-        let needs_present =
-            needed > Role::Viewer || matches!(cmd, UiCommand::WhatIf | UiCommand::ShowLogs | UiCommand::Logs);
+        let needs_present = needed != Role::Viewer
+            || matches!(cmd, UiCommand::WhatIf | UiCommand::ShowLogs | UiCommand::Logs);
         if self.past.is_some() && needs_present {
             return Some("this is the past".to_owned());
         }
-        if self.settings.is_read_only && needed > Role::Viewer {
+        if self.settings.is_read_only && needed != Role::Viewer {
             return Some("this cockpit is read-only".to_owned());
         }
         self.role
-            .filter(|role| *role < needed)
+            .filter(|role| !role.includes(needed))
             .map(|role| format!("it takes the role {needed}, and yours is {role}"))
     }
 
@@ -111,6 +112,7 @@ impl App {
             RowSubject::Service(_) => commands::SERVICE,
             RowSubject::Instance(_) => commands::INSTANCE,
             RowSubject::Operation(_) => commands::OPERATION,
+            RowSubject::Job(..) => commands::JOB,
             RowSubject::Nothing => 0,
         };
         if !self.blocking_nodes(subject).is_empty() {
@@ -128,12 +130,14 @@ impl App {
         let Some(view) = &self.view else { return Vec::new() };
         let instances: Vec<&InstanceView> = match subject {
             RowSubject::Instance(key) => self.find_instance(key).into_iter().collect(),
-            RowSubject::Service(name) if !self.alerts.is_empty() => {
+            RowSubject::Service(name) | RowSubject::Job(name, _) if !self.alerts.is_empty() => {
                 service_instances(view, name.as_str()).collect()
             }
-            RowSubject::Service(_) | RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => {
-                Vec::new()
-            }
+            RowSubject::Service(_)
+            | RowSubject::Node(_)
+            | RowSubject::Job(..)
+            | RowSubject::Operation(_)
+            | RowSubject::Nothing => Vec::new(),
         };
         let waits = |instance: &&InstanceView| {
             let evidence = &instance.why.evidence;
@@ -177,7 +181,9 @@ impl App {
         let placed = || match subject {
             RowSubject::Instance(key) => self.find_instance(key).is_some_and(is_placed),
             RowSubject::Service(name) => service_instances(view, name.as_str()).any(is_placed),
-            RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => false,
+            RowSubject::Node(_) | RowSubject::Job(..) | RowSubject::Operation(_) | RowSubject::Nothing => {
+                false
+            }
         };
         match cmd {
             _ if self.explain_denial(cmd).is_some() => false,
@@ -190,6 +196,13 @@ impl App {
             UiCommand::Promote | UiCommand::Pause | UiCommand::Resume | UiCommand::UndoRollout => {
                 view.standing.quorum && find_steering(self, cmd, subject).is_some()
             }
+            UiCommand::RunJob | UiCommand::PauseJob | UiCommand::ResumeJob | UiCommand::CancelRun => {
+                view.standing.quorum && find_job_action(self, cmd, subject).is_some()
+            }
+            UiCommand::ShowLogs => {
+                !matches!(subject, RowSubject::Job(name, run) if name_run_output(self, name, *run).is_none())
+            }
+            UiCommand::Jobs => self.location.screen != ScreenId::Jobs,
             UiCommand::Present => !self.settings.is_replay,
             UiCommand::WhatIf => view.standing.quorum && any_node(&|node| node.state < NodeState::Lost),
             UiCommand::OpenDetail if self.is_on_board() && self.board.is_on_group() => true,
@@ -207,6 +220,10 @@ impl App {
             UiCommand::OpenDetail => match subject {
                 RowSubject::Node(node) => self.location.screen != ScreenId::Node(node.clone()),
                 RowSubject::Service(service) => self.location.screen != ScreenId::Service(service.clone()),
+                RowSubject::Job(name, run) => {
+                    self.location.screen != ScreenId::Job(name.clone())
+                        || name_run_output(self, name, *run).is_some()
+                }
                 RowSubject::Instance(_) | RowSubject::Operation(_) => true,
                 RowSubject::Nothing => false,
             },
@@ -252,7 +269,9 @@ impl App {
             RowSubject::Instance(key) => {
                 self.find_instance(key).and_then(|instance| self.find_service(&instance.service))
             }
-            RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => None,
+            RowSubject::Node(_) | RowSubject::Job(..) | RowSubject::Operation(_) | RowSubject::Nothing => {
+                None
+            }
         }
     }
 

@@ -220,6 +220,7 @@ fn copy_text(app: &mut App, what: &str, text: String) -> Vec<CockpitRequest> {
 
 fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
     match cmd {
+        UiCommand::Jobs => go_to_screen(app, ScreenId::Jobs),
         UiCommand::Raft => go_to_screen(app, ScreenId::Raft),
         UiCommand::Alerts => Picker::of_alerts(app).open_or_say(app, "nothing needs a look"),
         UiCommand::Left => move_sideways(app, -1),
@@ -316,6 +317,10 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         | UiCommand::UndoRollout
         | UiCommand::Scale
         | UiCommand::Silence
+        | UiCommand::RunJob
+        | UiCommand::PauseJob
+        | UiCommand::ResumeJob
+        | UiCommand::CancelRun
         | UiCommand::Restart
         | UiCommand::Stop
         | UiCommand::Start

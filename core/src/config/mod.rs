@@ -2,11 +2,14 @@
 //! settings it would seed. Does not read files, resolve names or measure the host.
 
 mod backup;
+mod dns;
 mod fencing;
+mod gossip;
 mod initial_settings;
 mod keys;
 mod notes;
 mod notify;
+mod parent;
 mod parse;
 mod plugins;
 #[cfg(test)]
@@ -24,8 +27,11 @@ use crate::units::{CpuMillis, MemoryMib, Millis, QuantityError};
 
 pub use crate::document::{DocumentError as ConfigError, DocumentErrors as ConfigErrors, decode_text};
 pub use backup::BackupConfig;
+pub use dns::DnsConfig;
+pub use gossip::{GossipConfig, HandlerConfig, HandlerEvents};
 pub use keys::{NODE_KEYS, known_keys};
 pub use notify::{HttpTarget, NotifyConfig, NotifyReceiver};
+pub use parent::ParentConfig;
 pub use parse::parse;
 pub use plugins::PluginConfig;
 
@@ -53,6 +59,10 @@ pub struct Config {
     pub labels: BTreeMap<String, String>,
     /// Votes and hosts nothing.
     pub witness: bool,
+    /// Runs instances without a log or a vote.
+    pub agent: bool,
+    /// Set in a cell.
+    pub parent: Option<ParentConfig>,
     /// The heaviest healthy voter leads.
     pub weight: u32,
     /// What it offers to placement.
@@ -81,6 +91,10 @@ pub struct Config {
     pub history_size: MemoryMib,
     /// The snapshots that it saves by itself.
     pub backup: Option<BackupConfig>,
+    /// Where it answers by DNS, if it does.
+    pub dns: Option<DnsConfig>,
+    /// How it takes part in gossip, if it does.
+    pub gossip: Option<GossipConfig>,
     /// Who is told of incidents.
     pub notify: NotifyConfig,
     /// The collector of traces.
@@ -269,6 +283,8 @@ impl Config {
             join: JoinConfig::default(),
             labels: BTreeMap::new(),
             witness: false,
+            agent: false,
+            parent: None,
             weight: 1,
             resources: ResourceConfig::default(),
             default_executor: "process".to_owned(),
@@ -283,6 +299,8 @@ impl Config {
             log: LogConfig { level: LogLevel::Info, file: None },
             history_size: MemoryMib(256),
             backup: None,
+            dns: None,
+            gossip: None,
             notify: NotifyConfig::default(),
             traces: None,
             plugins: Vec::new(),

@@ -62,6 +62,13 @@ fn empty_file_error() -> crate::document::DocumentError {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConfiguredRole {
+    Member,
+    Witness,
+    Agent,
+}
+
 /// The file with its sections opened.
 pub(super) struct ConfigFile<'a> {
     pub(super) root: Fields<'a>,
@@ -97,7 +104,10 @@ impl<'a> ConfigFile<'a> {
         let grpc_port = self.parse_port("grpc_port", standard.grpc_port);
         let http_port = self.parse_port("http_port", standard.http_port);
         self.check_ports(&bind, grpc_port, http_port);
-        let (witness, weight) = self.parse_role(standard.weight);
+        let (role, weight) = self.parse_role(standard.weight);
+        if role == ConfiguredRole::Agent {
+            self.check_agent_keys();
+        }
         let (settings, given) = self.parse_settings();
         let plugins = self.parse_plugins().unwrap_or_default();
         let unread = self.get("plugin.plugins").filter(|field| plugins.is_empty() && !field.is_empty_list());
@@ -113,8 +123,10 @@ impl<'a> ConfigFile<'a> {
                 .and_then(|field| field.parse_bool())
                 .unwrap_or(standard.bootstrap),
             join: self.parse_join(),
-            labels: self.parse_labels(),
-            witness,
+            labels: self.parse_labels("labels"),
+            witness: role == ConfiguredRole::Witness,
+            agent: role == ConfiguredRole::Agent,
+            parent: self.parse_parent(),
             weight,
             resources: self.parse_resources(),
             default_executor: self
@@ -141,6 +153,8 @@ impl<'a> ConfigFile<'a> {
                 .and_then(|field| field.parse_size(0..=65_536, SizeUnit::Mib))
                 .map_or(standard.history_size, MemoryMib),
             backup: self.parse_backup(),
+            dns: self.parse_dns(),
+            gossip: self.parse_gossip(),
             notify: self.parse_notify(&plugins),
             traces: self.parse_traces(),
             plugins,
@@ -220,7 +234,7 @@ impl<'a> ConfigFile<'a> {
         (!endpoints.is_empty()).then_some(endpoints)
     }
 
-    fn parse_path(&self, key: &str) -> Option<String> {
+    pub(super) fn parse_path(&self, key: &str) -> Option<String> {
         let field = self.get(key)?;
         let path = field.parse_text(MAX_PATH_BYTES)?;
         if path.is_empty() {
@@ -266,8 +280,8 @@ impl<'a> ConfigFile<'a> {
         JoinConfig { addresses: addresses.collect(), token }
     }
 
-    fn parse_labels(&self) -> BTreeMap<String, String> {
-        let pairs = self.get("labels").and_then(|field| field.parse_text_pairs(64, 256)).unwrap_or_default();
+    pub(super) fn parse_labels(&self, key: &str) -> BTreeMap<String, String> {
+        let pairs = self.get(key).and_then(|field| field.parse_text_pairs(64, 256)).unwrap_or_default();
         let label = |TextPair { name: key, field: value, text }: TextPair<'_>| {
             let named = |c: char| c.is_ascii_alphanumeric() || "-._/".contains(c);
             if key.is_empty() || key.len() > 256 || key == "node" || !key.chars().all(named) {
@@ -281,27 +295,30 @@ impl<'a> ConfigFile<'a> {
         pairs.into_iter().filter_map(label).collect()
     }
 
-    /// Witness or not, and how heavy; pulsar's primary and secondary are weights.
-    fn parse_role(&self, standard: u32) -> (bool, u32) {
+    /// With its weight; pulsar's primary and secondary are weights.
+    fn parse_role(&self, standard: u32) -> (ConfiguredRole, u32) {
         let words = [
-            ("member", (false, standard)),
-            ("witness", (true, 0)),
-            ("primary", (false, 2)),
-            ("secondary", (false, 1)),
+            ("member", (ConfiguredRole::Member, standard)),
+            ("witness", (ConfiguredRole::Witness, 0)),
+            ("agent", (ConfiguredRole::Agent, 0)),
+            ("primary", (ConfiguredRole::Member, 2)),
+            ("secondary", (ConfiguredRole::Member, 1)),
         ];
-        let (witness, by_role) = self
+        let (role, by_role) = self
             .get("split_brain.role")
             .and_then(|field| field.parse_choice(&words))
-            .unwrap_or((false, standard));
-        let weight = self.get("split_brain.weight").and_then(|field| {
-            let weight: u32 = field.parse_whole(0..=1_000)?;
-            if witness && weight > 0 {
-                field.report_error("a witness never leads", "remove its weight")
-            } else {
-                Some(weight)
-            }
-        });
-        (witness, weight.unwrap_or(by_role))
+            .unwrap_or((ConfiguredRole::Member, standard));
+        let weight =
+            self.get("split_brain.weight").and_then(|field| match (role, field.parse_whole(0..=1_000)?) {
+                (ConfiguredRole::Witness, 1..) => {
+                    field.report_error("a witness never leads", "remove its weight")
+                }
+                (ConfiguredRole::Agent, 1..) => {
+                    field.report_error("an agent never leads", "remove its weight")
+                }
+                (_, weight) => Some(weight),
+            });
+        (role, weight.unwrap_or(by_role))
     }
 
     fn parse_resources(&self) -> ResourceConfig {

@@ -320,6 +320,7 @@ fn every_key_that_is_taken_is_explained_and_documented() {
     let files = [
         "addresses: [{segment: a, host: h, port: 1}]\nsplit_brain: {arbiters: [{name: a, tcp: 'h:1'}]}",
         "fencing: {methods: [{docker: a}]}",
+        "gossip: {port: 1, handlers: [{path: /a}]}",
         "notify: {receivers: [{mail: a}]}\nplugin: {enable: true, plugins: [{name: a, path: /a}]}",
     ];
     let mut taken = BTreeSet::new();

@@ -58,8 +58,9 @@ pub(super) struct Matrix<'a> {
 impl<'a> Matrix<'a> {
     /// Of the rows that are not older than `patience`.
     pub fn new(observed: &'a Observed, state: &'a State, patience: Millis) -> Self {
-        let nodes: Vec<&NodeId> = state.nodes.keys().collect();
-        let endpoints = state.nodes.values().map(|record| record.facts.endpoints.as_slice()).collect();
+        // Agents neither probe nor are probed.
+        let (nodes, endpoints): (Vec<&NodeId>, _) =
+            state.log_keepers().map(|(node, record)| (node, record.facts.endpoints.as_slice())).unzip();
         let mut known_rows = SortedLookup::new(&observed.reach.rows);
         let fresh = |row: &&KnownRow| observed.now.duration_since(row.at) <= patience;
         let rows: Vec<Option<&KnownRow>> =

@@ -41,7 +41,7 @@ pub fn detect(observed: &Observed, state: &State) -> Verdicts {
         links.extend(partition::judge_partition(&matrix, observed, split));
         links.extend(links::judge_links(&matrix, &split.own_side));
     }
-    links.extend(partition::judge_remaining_nodes(observed, state, &matrix, split.as_ref(), &nodes));
+    links.extend(partition::judge_remaining_nodes(observed, &matrix, split.as_ref(), &nodes));
     // The sort keeps the order within a kind.
     links.sort_by_key(|verdict| verdict.kind);
     let sides = partition::list_sides(observed, state, &matrix, split.as_ref());

@@ -210,7 +210,6 @@ fn describe_arbiters(matrix: &Matrix<'_>, me: &NodeId) -> Vec<String> {
 /// Doubts about nodes that the matrix alone does not explain.
 pub(super) fn judge_remaining_nodes(
     observed: &Observed,
-    state: &State,
     matrix: &Matrix<'_>,
     split: Option<&Partition>,
     verdicts: &BTreeMap<NodeId, NodeVerdict>,
@@ -233,7 +232,7 @@ pub(super) fn judge_remaining_nodes(
         };
         let at = matrix.index_of(node);
         let accuses = |from: &NodeIndex| at.is_some_and(|at| !matrix.broken_between(*from, at).is_empty());
-        let others = state.nodes.keys().filter(|other| *other != node).cloned().collect();
+        let others = matrix.nodes.iter().copied().filter(|other| *other != node).cloned().collect();
         found.push(LinkVerdict {
             kind,
             segment: None,
@@ -264,7 +263,7 @@ pub(super) fn list_sides(
         PartitionSide { voters: voters as u32, majority: voters * 2 > all, mine, observed, nodes }
     };
     let Some(split) = split else {
-        return vec![side(state.nodes.keys().cloned().collect(), true, false)];
+        return vec![side(matrix.node_names(0..matrix.nodes.len()), true, false)];
     };
     let mut sides = vec![side(matrix.node_names(split.own_side.iter().copied()), true, true)];
     let speaks = |at: &NodeIndex| matrix.has_recent_row(*at);

@@ -8,14 +8,9 @@ use crate::observation::{NodeVerdict, Observed, ReceivedReport};
 use crate::state::State;
 use crate::units::{BootMs, Millis};
 
-/// A node that missed this many heartbeats is suspect.
-const MISSED_HEARTBEATS: u64 = 2;
-
-/// The silence from which a node is suspect: the missed heartbeats, half of one for the way, and the delay of the
-/// observer's own timers.
+/// The silence from which a node is suspect, with the delay of the observer's own timers.
 pub(super) fn suspect_timeout(observed: &Observed, state: &State) -> Millis {
-    let heartbeat = state.cluster.settings.terms.heartbeat.0;
-    Millis(heartbeat * MISSED_HEARTBEATS + heartbeat / 2) + observed.reach.timer_delay
+    state.cluster.settings.terms.suspect_after() + observed.reach.timer_delay
 }
 
 /// The silence from which a node is lost: a lease, and the delay of the observer's own timers.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use super::{Lease, LeaseAnswer, LeaseStanding};
 use crate::ids::{BootId, LeaseEpoch};
-use crate::units::BootMs;
+use crate::units::{BootMs, Millis};
 
 /// Heartbeats that wait for an answer; older ones are given up.
 const MAX_UNANSWERED: usize = 64;
@@ -18,6 +18,8 @@ pub struct LeaseHolder {
     /// The last lease held with this data directory, and its end as the guard knows it. It may end before the first
     /// answer.
     inherited: Option<(LeaseEpoch, BootMs)>,
+    /// No lease that the guard may hold ends later, whichever data directory it was given to.
+    latest_end: BootMs,
     /// The newest epoch whose lease ran out here: only a higher one counts.
     expired_epoch: Option<LeaseEpoch>,
     /// Number and send time of heartbeats without an answer.
@@ -61,6 +63,7 @@ impl LeaseHolder {
             boot,
             lease: None,
             inherited,
+            latest_end: guarded.unwrap_or_default(),
             expired_epoch: None,
             unanswered: VecDeque::new(),
             heartbeat_number: 1,
@@ -74,6 +77,11 @@ impl LeaseHolder {
     /// The lease as it stands; check [`Lease::is_live`] before any start.
     pub fn lease(&self) -> Option<&Lease> {
         self.lease.as_ref()
+    }
+
+    /// For how long the guard may still let instances run by any lease that it was given.
+    pub fn longest_time_left(&self, now: BootMs) -> Millis {
+        now.duration_until(self.latest_end)
     }
 
     /// Notes an expiry. To be called before anything else is decided at `now`.
@@ -146,6 +154,7 @@ impl LeaseHolder {
         };
         self.lease = Some(lease);
         self.inherited = None;
+        self.latest_end = self.latest_end.max(lease.valid_until);
         self.renewal_count += 1;
         Some(LeaseRenewal { number: self.renewal_count, valid_until: lease.valid_until, epoch: lease.epoch })
     }
@@ -156,7 +165,6 @@ mod tests {
     use super::*;
     use crate::ids::Revision;
     use crate::lease::LeaseTerms;
-    use crate::units::Millis;
 
     const TERMS: LeaseTerms = LeaseTerms {
         number: 1,

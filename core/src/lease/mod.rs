@@ -81,6 +81,17 @@ impl Lease {
 }
 
 impl LeaseTerms {
+    /// The silence from which a node is suspect: two missed heartbeats, and half of one for the way.
+    pub fn suspect_after(&self) -> Millis {
+        Millis(self.heartbeat.0 * 2 + self.heartbeat.0 / 2)
+    }
+
+    /// From when a leader listens anew whose process goes on `now` after such a pause. `None` for a pause too short to
+    /// make others seem lost. Not at once: the heartbeats that waited for it meanwhile tell of the past.
+    pub fn listening_start_after(&self, pause: Millis, now: BootMs) -> Option<BootMs> {
+        (pause.0 >= self.lease.0 / 4 * 3).then(|| now + Millis(self.heartbeat.0 / 2))
+    }
+
     /// How long after the last heartbeat's receipt silence proves, by guarded deadlines, that an
     /// instance with this grace is dead: (L + g + kill margin) x (1 + rho) / (1 - rho) + timer slack,
     /// rounded up.

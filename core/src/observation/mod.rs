@@ -61,7 +61,8 @@ pub struct GuardReport {
     pub pid: u32,
     /// The guard's twin; 0 while there is none.
     pub twin_pid: u32,
-    /// Has the guard answered its node since the last heartbeat?
+    /// Has the guard answered its node since the last heartbeat? Also false while it holds a lease by terms that a recovery
+    /// has lost.
     pub answering: bool,
     /// Have guard and twin both confirmed that they can kill every instance here?
     pub armed: bool,
@@ -354,8 +355,8 @@ pub struct ReceivedReport {
 pub struct RaftObserved {
     /// Does this node lead, as far as it knows?
     pub leading: bool,
-    /// Since when it leads, on its own clock, or since it last noticed that it had not been running for
-    /// longer than a heartbeat: every wait for silence counts from here at the earliest.
+    /// Since when it leads, on its own clock, or since it listens anew after a pause, which may be a moment
+    /// ahead: every wait for silence counts from here at the earliest.
     pub leading_since: Option<BootMs>,
     /// The node it believes to lead.
     pub leader: Option<NodeId>,

@@ -56,7 +56,13 @@ pub(super) fn digest_changes(commands: &[Command], changes: &[SlotChange]) -> St
 pub(super) fn max_step_time(state: &State, commands: &[Command]) -> Millis {
     let grace_of = |slot: &SlotId| {
         let service = state.services.get(&slot.service)?;
-        state.slots.get(slot)?.claims.iter().map(|claim| service.spec_of(claim.version).stop.grace).max()
+        state
+            .slots
+            .get(slot)?
+            .claims
+            .iter()
+            .map(|claim| service.spec_of(claim.version).stop.grace + service.linger_time(claim.version))
+            .max()
     };
     let time_of = |command: &Command| match command {
         Command::StopClaim { slot, .. } => grace_of(slot),
@@ -110,7 +116,8 @@ fn list_fatal_losses(state: &State, observed: &Observed, verdicts: &Verdicts) ->
     let staying = || state.nodes.iter().filter(|(_, record)| !record.leaving);
     if seen.raft.voters.iter().any(|id| !staying().any(|(_, record)| record.raft_id == *id)) {
         // Others get the seats of voters that leave.
-        seen.raft.voters = staying().map(|(_, record)| record.raft_id).take(seen.raft.voters.len()).collect();
+        let heirs = staying().filter(|(_, record)| record.keeps_log()).map(|(_, record)| record.raft_id);
+        seen.raft.voters = heirs.take(seen.raft.voters.len()).collect();
     }
     let fatal = staying().filter_map(|(node, _)| {
         Some((node.clone(), planner.forecast_loss(state, &seen, verdicts, node)?.describe_harm()?))

@@ -109,6 +109,11 @@ fn move_claim(
             None,
         );
     }
+    if let Some((key, ..)) = ctx.state.run_in_slot(slot) {
+        round.busy = true;
+        let detail = format!("{key} ends first; to stop it: quorate job cancel {} {}", key.job, key.number);
+        return ctx.report_waiting(Subject::Operation(id), WaitCause::Throttled { detail }, None);
+    }
     let other =
         |other: &&Claim| other.token != claim.token && other.stop.is_none() && !ctx.is_lost(&other.node);
     if let Some(other) = ctx.slot_claims(slot).iter().find(other) {

@@ -89,6 +89,10 @@ pub(super) fn record_ended_runs(ctx: &mut PlanContext<'_>) {
     for (slot, record) in ctx.open_records() {
         let Some(service) = ctx.service_record(&slot.service) else { continue };
         for claim in &record.claims {
+            if service.is_job() {
+                super::job_attempts::record_attempt(ctx, slot, claim);
+                continue;
+            }
             let Some(instance) = ctx.reported_instance(slot, claim) else { continue };
             if let Some(ended) = ReportedEnd::from_report(instance) {
                 record_run(ctx, slot, service, claim, instance, &ended);

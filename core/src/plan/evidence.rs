@@ -101,8 +101,7 @@ fn silence_evidence(
 
 /// By the stricter of the terms in force and those the node may still hold.
 pub(super) fn silence_wait(state: &State, claim: &Claim, record: &NodeRecord) -> Millis {
-    let in_force = state.cluster.settings.terms.silence_wait(claim.grace);
-    in_force.max(record.held.silence_wait(claim.grace))
+    record.silence_wait(state.cluster.settings.terms, claim).max(record.silence_wait(record.held, claim))
 }
 
 /// Why silence proves nothing for this claim, if it does not.

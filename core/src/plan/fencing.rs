@@ -93,7 +93,8 @@ impl<'a> PlanContext<'a> {
         let able = |node: &NodeId| {
             node != target && self.is_alive(node) && has_tools_for(self.last_contact(node), method)
         };
-        let others = self.state.nodes.iter().map(|(node, _)| node);
+        // An agent does not hear whether the target answers again.
+        let others = self.state.log_keepers().map(|(node, _)| node);
         let first = std::iter::once(me).chain(others).find(|node| able(node));
         first.or_else(|| Some(me).filter(|me| !self.is_lost(me) && *me != target)).cloned()
     }
@@ -182,6 +183,12 @@ fn drive_fence(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation
     if record.proof().is_some() && !is_attempt_running(fence) {
         return fail(ctx, format!("{node} is attested dead: nothing is left to do"));
     }
+    // Waiting would keep all work off the node, and switch it off whenever another one comes, perhaps days later.
+    if fence.forced && *node == ctx.observed.me && !is_attempt_running(fence) && !has_successor(ctx) {
+        let because =
+            format!("{node} leads, and no other node is left to lead; let one join, then fence {node} again");
+        return fail(ctx, because);
+    }
     if let Some(why) = explain_fence_delay(ctx, fence, record) {
         return report_fence_waiting(ctx, id, fence, why);
     }
@@ -190,6 +197,12 @@ fn drive_fence(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation
     } else {
         start_attempt(ctx, id, operation, fence, record);
     }
+}
+
+/// Is there another node that could come to lead?
+fn has_successor(ctx: &PlanContext<'_>) -> bool {
+    let mut others = ctx.state.log_keepers().filter(|(node, _)| **node != ctx.observed.me);
+    others.any(|(node, record)| !record.is_lost() || ctx.heard_recently(node))
 }
 
 fn report_fence_waiting(ctx: &mut PlanContext<'_>, id: OperationId, fence: &FenceRecord, detail: String) {

@@ -156,6 +156,7 @@ fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRec
             choose_node(ctx, &PlacementRequest { required_node: Some(node), ..request }).ok()?;
             Some(PlacementChoice { node: node.clone(), because: format!("{node} ran it before") })
         });
+    let in_place = in_place.or_else(|| service.is_job().then(|| avoid_unheard_node(ctx, &request))?);
     match in_place.map_or_else(|| choose_node(ctx, &request), Ok) {
         Ok(PlacementChoice { node, because }) => {
             let left = request.previous_node.filter(|left| **left != node && request.keeps_data());
@@ -175,6 +176,22 @@ fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRec
             None => drop(ctx.refusals.insert(slot.clone(), refusals.into())),
         },
     }
+}
+
+/// The leader before this one looks alive for a while after its death. A run given to it would wait for evidence.
+fn avoid_unheard_node(ctx: &PlanContext<'_>, request: &PlacementRequest<'_>) -> Option<PlacementChoice> {
+    let best = choose_node(ctx, request).ok()?;
+    if !ctx.is_yet_to_be_heard(&best.node) || request.keeps_data() {
+        return Some(best);
+    }
+    let heard = ctx.state.nodes.keys().filter(|node| !ctx.is_yet_to_be_heard(node));
+    let fitting = heard
+        .filter(|node| choose_node(ctx, &PlacementRequest { required_node: Some(node), ..*request }).is_ok());
+    let node = fitting.min_by_key(|node| ctx.reserved.reserved_on(node).instances)?;
+    Some(PlacementChoice {
+        node: node.clone(),
+        because: format!("the new leader has not heard {} yet", best.node),
+    })
 }
 
 /// What a slot left on a node before its service was deleted.

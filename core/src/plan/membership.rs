@@ -48,7 +48,7 @@ fn has_departed(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> bo
         && !ctx.has_running_migration(node)
 }
 
-/// Every admitted node gets the log: a lost one could not come back without it, nor could a leaving one report what it
+/// Every admitted node but an agent gets the log: a lost one could not come back without it, nor could a leaving one report what it
 /// runs. A node that a recovery left behind gets none, because its old data would be taken for a member's.
 fn next_learner(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
     let members = sort_ids(ctx.observed.raft.voters.iter().chain(&ctx.observed.raft.learners).copied());
@@ -57,7 +57,7 @@ fn next_learner(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
         let wanted = stays && record.proof().is_none() && !ctx.state.is_left_behind(record);
         wanted && members.binary_search(&record.raft_id).is_err()
     };
-    let (_, record) = ctx.state.nodes.iter().filter(outside).min_by_key(|(_, record)| record.is_lost())?;
+    let (_, record) = ctx.state.log_keepers().filter(outside).min_by_key(|(_, record)| record.is_lost())?;
     Some(MembershipStep::AddLearner(record.raft_id))
 }
 
@@ -87,9 +87,11 @@ fn voter_standing(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> 
         return None;
     }
     match (is_voter(ctx, record.raft_id), record.is_lost()) {
+        // As the only voter it has nobody to hand over to, so it gives its vote away.
+        (true, _) if *node == ctx.observed.me && ctx.forced_fence(node).is_some() => Some(1),
         (true, false) => Some(GOOD_VOTER),
         // A leader that is about to be let back in, as after a recovery, gives its vote to nobody who may be gone by then.
-        (true, true) if *node == ctx.observed.me && ctx.forced_fence(node).is_none() => Some(GOOD_VOTER),
+        (true, true) if *node == ctx.observed.me => Some(GOOD_VOTER),
         (true, true) => Some(1),
         (false, false) => {
             let is_learner = ctx.observed.raft.learners.contains(&record.raft_id);
@@ -102,7 +104,7 @@ fn voter_standing(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> 
 
 fn next_voters(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
     let staying: Vec<(&NodeId, &NodeRecord)> =
-        ctx.state.nodes.iter().filter(|(node, record)| !has_departed(ctx, node, record)).collect();
+        ctx.state.log_keepers().filter(|(node, record)| !has_departed(ctx, node, record)).collect();
     let seats = largest_odd(staying.len().min(MAX_VOTERS));
     let mut chosen = choose_voters(ctx, &staying, seats);
     chosen.truncate(largest_odd(chosen.len()));
@@ -192,7 +194,7 @@ fn has_majority_following(ctx: &PlanContext<'_>, voters: &BTreeSet<RaftId>) -> b
 /// The next member to remove: one that is no node any more, has left, or was left behind by a recovery.
 fn next_removal(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
     let raft = &ctx.observed.raft;
-    let nodes = ctx.state.nodes.iter();
+    let nodes = ctx.state.log_keepers();
     let staying =
         nodes.filter(|(node, record)| !has_departed(ctx, node, record) && !ctx.state.is_left_behind(record));
     let staying = sort_ids(staying.map(|(_, record)| record.raft_id));

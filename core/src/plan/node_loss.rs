@@ -134,7 +134,12 @@ pub fn select_lost_nodes(
     let heir = voters.iter().max_by_key(|heir| voters.iter().filter(|other| can_reach(heir, other)).count());
     if let Some(heir) = heir.filter(|_| !segments.is_empty()) {
         lost.extend(
-            state.nodes.iter().filter(|(_, record)| !can_reach(heir, record)).map(|(node, _)| node.clone()),
+            state
+                .nodes
+                .iter()
+                // The parent knows no address of a cell.
+                .filter(|(_, record)| !can_reach(heir, record) && !record.facts.is_cell())
+                .map(|(node, _)| node.clone()),
         );
     }
     Ok(lost)

@@ -9,7 +9,7 @@ use crate::observation::ReceivedReport;
 use crate::plan::context::PlanContext;
 use crate::plan::siblings::{SiblingInstances, zone_of};
 use crate::plan_report::Refusal;
-use crate::spec::{Constraint, Resources, ServiceSpec, Spread};
+use crate::spec::{Constraint, Resources, RestartWhen, ServiceSpec, Spread};
 use crate::state::NodeRecord;
 
 /// A slot to be placed, and the conditions.
@@ -161,8 +161,17 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         siblings: &'r SiblingInstances<'a>,
     ) -> Self {
         let failing = ctx.state.runs.get(request.slot).into_iter().flat_map(|runs| &runs.failing_nodes);
-        let avoided =
-            failing.map(|(node, _)| node).filter(|node| ctx.is_avoided(request.slot, node)).collect();
+        let attempts = ctx
+            .state
+            .run_in_slot(request.slot)
+            .into_iter()
+            .flat_map(|(_, run, shard)| &run.shards[shard].attempts);
+        let tried = attempts.filter_map(|attempt| attempt.runner.as_node());
+        let avoided = failing
+            .map(|(node, _)| node)
+            .filter(|node| ctx.is_avoided(request.slot, node))
+            .chain(tried)
+            .collect();
         Self { ctx, request, siblings, avoided }
     }
 
@@ -188,7 +197,24 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         if request.excluded_node == Some(node) {
             return Err(Refusal::Spread(request.slot.clone()));
         }
+        if record.facts.is_cell() {
+            check_fits_cell(request.spec, node)?;
+        }
         check_executor(request.spec, record, heard)?;
+        let package = request
+            .spec
+            .assets
+            .artifact
+            .as_ref()
+            .and_then(|(name, version)| self.ctx.state.find_package(name, version));
+        let usage = &heard.report.usage;
+        // A file system that tells no size is given the benefit of the doubt.
+        if let Some(package) = package.filter(|it| {
+            usage.disk_total.0 > 0
+                && it.needed_disk().0 > usage.disk_total.0.saturating_sub(usage.disk_used.0)
+        }) {
+            return Err(Refusal::Disk(package.needed_disk()));
+        }
         match request.spec.placement.constraints.iter().find(|rule| !is_constraint_met(rule, node, record)) {
             Some(broken) => {
                 Err(Refusal::Constraint(broken.to_string(), node_attribute(broken, node, record)))
@@ -228,6 +254,40 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             id: Reverse(node),
         })
     }
+}
+
+/// Why a cell may not take a service: it starts an instance again by itself, and shares no files with its parent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CellObstacle {
+    Ends,
+    Assets,
+    StateFolder,
+}
+
+pub(super) fn find_cell_obstacle(spec: &ServiceSpec) -> Option<CellObstacle> {
+    if spec.job.is_some() || spec.restart.when != RestartWhen::Always {
+        Some(CellObstacle::Ends)
+    } else if !spec.assets.is_empty() {
+        Some(CellObstacle::Assets)
+    } else {
+        spec.state_dir.as_ref().map(|_| CellObstacle::StateFolder)
+    }
+}
+
+fn check_fits_cell(spec: &ServiceSpec, cell: &NodeId) -> Result<(), Refusal> {
+    let pins = |rule: &Constraint| rule.equal && rule.attribute == "node" && rule.value == cell.as_str();
+    let what = match find_cell_obstacle(spec) {
+        None => return Ok(()),
+        Some(CellObstacle::StateFolder) if spec.placement.constraints.iter().any(pins) => return Ok(()),
+        Some(CellObstacle::StateFolder) => {
+            format!(
+                "a state folder only with the constraint node == {cell}, since that could not leave again"
+            )
+        }
+        Some(CellObstacle::Ends) => "no work that ends".to_owned(),
+        Some(CellObstacle::Assets) => "nothing with an artifact or configuration".to_owned(),
+    };
+    Err(Refusal::Executor(format!("a cell takes {what}")))
 }
 
 fn check_capacity(

@@ -68,6 +68,12 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
         | Command::SteerRollout { .. }
         | Command::SetOnFailure(_)
         | Command::SetGroupRules { .. }
+        | Command::SteerJob(..)
+        | Command::AdvanceRun(_)
+        | Command::SetGroupLimits(..)
+        | Command::ChangeSession(_)
+        | Command::ChangeAsset(..)
+        | Command::ChangeDelegation(_)
         | Command::RecordIncident(_)
         | Command::Silence { .. }
         | Command::RecordBackup { .. } => None,

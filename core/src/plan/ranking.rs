@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{NodeId, ServiceName, SlotId};
 use crate::plan::context::PlanContext;
-use crate::plan::placement::{NodeRater, PlacementRequest, Score};
+use crate::plan::placement::{NodeRater, PlacementRequest, Score, find_cell_obstacle};
 use crate::plan::siblings::{SiblingInstances, zone_of};
 use crate::spec::ServiceSpec;
 use crate::state::NodeRecord;
@@ -42,6 +42,8 @@ fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let takes_from_host = |spec: &ServiceSpec| spec.workload.needs_exclusive_resource();
     one.resources == other.resources
         && one.placement == other.placement
+        && one.assets.artifact == other.assets.artifact
+        && find_cell_obstacle(one) == find_cell_obstacle(other)
         && one.workload.executor_kind() == other.workload.executor_kind()
         && one.required_plugins().eq(other.required_plugins())
         && (one.name == other.name || !(takes_from_host(one) || takes_from_host(other)))

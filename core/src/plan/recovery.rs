@@ -19,8 +19,14 @@ pub(super) fn take_inventory(
     if record.inventory != InventoryStatus::Unheard {
         return false;
     }
-    if !report.guard.answering {
-        let detail = format!("{node} is heard, but its guard does not tell what runs there");
+    let doubt = if !report.guard.answering {
+        Some("its guard does not tell what runs there, or holds a longer lease from before the recovery")
+    } else {
+        // Its deadlines may have been lifted in what is gone.
+        (record.facts.armed && !report.guard.armed).then_some("it has yet to tell that it is not armed")
+    };
+    if let Some(doubt) = doubt {
+        let detail = format!("{node} is heard, but {doubt}");
         ctx.report_waiting(Subject::Node(node.clone()), WaitCause::Other { detail }, None);
         return true;
     }

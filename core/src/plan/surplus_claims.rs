@@ -3,6 +3,7 @@
 
 use crate::command::Command;
 use crate::ids::SlotId;
+use crate::job::ShardStatus;
 use crate::plan::context::PlanContext;
 use crate::state::{Claim, ServiceRecord, SlotRecord};
 
@@ -38,7 +39,11 @@ fn stop_claim(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim, because: 
 
 fn stop_unwanted(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecord, service: &ServiceRecord) {
     let name = &slot.service;
-    let because = if ctx.is_finished(slot) {
+    let because = if let Some((key, run, shard)) = ctx.state.run_in_slot(slot)
+        && let ShardStatus::Stopping(result) = &run.shards[shard].status
+    {
+        format!("{key} {result}")
+    } else if ctx.is_finished(slot) || service.is_job() {
         "its work has ended".to_owned()
     } else if service.deleting {
         format!("{name} is deleted")

@@ -257,6 +257,8 @@ pub enum Refusal {
     NotWanted(NodeId),
     /// Another instance uses something of which a host has only one: a port, or a unit.
     Taken(String, SlotId),
+    /// Too little disk for its artifact, which needs so much.
+    Disk(crate::units::MemoryMib),
 }
 
 impl fmt::Display for Refusal {
@@ -267,6 +269,7 @@ impl fmt::Display for Refusal {
             Refusal::Witness => "a witness hosts nothing".to_owned(),
             Refusal::Executor(why) => why.clone(),
             Refusal::Cpu(wanted, free) => format!("cpu: {wanted} wanted, {free} free"),
+            Refusal::Disk(wanted) => format!("disk: its artifact needs {wanted}, and less is free"),
             Refusal::Memory(wanted, free) => format!("memory: {wanted} wanted, {free} free"),
             Refusal::Constraint(rule, Some(value)) => format!("{rule} does not hold: it is {value}"),
             Refusal::Constraint(rule, None) => format!("{rule} does not hold: it has no such label"),

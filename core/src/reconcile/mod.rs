@@ -6,6 +6,8 @@ mod slots;
 #[cfg(test)]
 mod tests;
 
+pub use slots::list_idle_slots;
+
 use crate::effect::Effect;
 use crate::lease::Lease;
 use crate::observation::NodeReport;

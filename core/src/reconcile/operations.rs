@@ -130,7 +130,7 @@ pub(super) fn staging_to_drop(state: &State, own: &NodeReport) -> Vec<Effect> {
     let over = |id: &OperationId| match state.operations.get(id) {
         Some(operation) => operation.ended.is_some(),
         // An operation that State does not know was forgotten, or is newer than this replica.
-        None => id.0 < state.cluster.next_operation,
+        None => id.0 < state.cluster.next_operation && state.covers_operation(*id),
     };
     let needed = |id: &OperationId| {
         state.claims_on_node(&own.node).any(|(slot, claim)| {

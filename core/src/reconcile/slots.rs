@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::effect::{Effect, Isolation, StartInstance, StopInstance};
 use crate::ids::{InstanceId, OperationId, SlotId, Token};
+use crate::job::ShardStatus;
 use crate::lease::Lease;
 use crate::observation::{
     ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeReport, SlotReport,
@@ -35,7 +36,7 @@ pub(super) fn stops_and_starts(
     now: BootMs,
 ) -> SlotEffects {
     let mut todo = SlotEffects::default();
-    let mut slots: BTreeSet<&SlotId> = own.slots.keys().collect();
+    let mut slots: BTreeSet<&SlotId> = own.slots.keys().filter(|slot| state.covers_slot(slot)).collect();
     slots.extend(state.claims_on_node(&own.node).map(|(slot, _)| slot));
     for slot in slots {
         let here = LocalSlot { state, own, lease, now, slot };
@@ -52,6 +53,7 @@ pub(super) fn stops_and_starts(
 pub(super) fn folders_to_delete(state: &State, own: &NodeReport) -> Vec<Effect> {
     let gone = |slot: &SlotId, report: &SlotReport| {
         !needs_inventory(state, own)
+            && state.covers_slot(slot)
             && report.highest_token <= state.current_token()
             && !state.services.contains_key(&slot.service)
             && state.slots.get(slot).is_none_or(|record| record.claims.is_empty())
@@ -59,6 +61,28 @@ pub(super) fn folders_to_delete(state: &State, own: &NodeReport) -> Vec<Effect> 
     };
     let slots = own.slots.iter().filter(|(slot, report)| gone(slot, report));
     slots.map(|(slot, _)| Effect::DeleteFolder { slot: slot.clone() }).collect()
+}
+
+/// The slots of jobs that have nothing to tell until their next run, with their tokens. Reports would otherwise grow with
+/// every job that ever ran here. The one with the highest token stays, since a recovery asks for that.
+pub fn list_idle_slots(state: &State, own: &NodeReport) -> Vec<(SlotId, Token)> {
+    let highest = own
+        .slots
+        .values()
+        .map(|report| report.highest_token)
+        .max()
+        .unwrap_or_default()
+        .min(state.current_token());
+    let idle = own.slots.iter().filter(|(slot, report)| {
+        state.jobs.contains_key(&slot.service)
+            && report.highest_token < highest
+            && report.instance.as_ref().is_none_or(|instance| !instance.phase.may_run())
+            && state
+                .slots
+                .get(slot)
+                .is_none_or(|record| record.claims.iter().all(|claim| claim.node != own.node))
+    });
+    idle.map(|(slot, report)| (slot.clone(), report.highest_token)).collect()
 }
 
 /// Does State still need this node's inventory, since a recovery or since it joined? A State without this node is older
@@ -184,6 +208,7 @@ impl LocalSlot<'_> {
         }
         let service = self.service()?;
         let spec = service.spec_of(claim.version);
+        let of_attempt = if service.is_job() { Some(self.spec_of_attempt(claim, spec)?) } else { None };
         let restart = match self.instance() {
             Some(instance) if instance.id.token == claim.token => {
                 if service.exclusive && self.state.may_run_elsewhere_after(&instance.phase) {
@@ -202,7 +227,7 @@ impl LocalSlot<'_> {
         };
         Some(StartInstance {
             id: InstanceId { slot: self.slot.clone(), token: claim.token },
-            spec: spec.clone(),
+            spec: of_attempt.map_or_else(|| spec.clone(), Into::into),
             version: claim.version,
             restart,
             isolation: choose_isolation(spec),
@@ -210,6 +235,18 @@ impl LocalSlot<'_> {
             state_from: self.staged_state(claim, spec).filter(|_| restart == 0 || self.all_starts_failed()),
             keeps_disk: self.should_keep_disk(claim),
         })
+    }
+
+    /// What starts under the claim of a job, if anything: once, however it ends. Only the log makes another attempt.
+    fn spec_of_attempt(&self, claim: &Claim, spec: &ServiceSpec) -> Option<ServiceSpec> {
+        let (key, run, shard) = self.state.run_in_slot(self.slot)?;
+        let is_untried = claim.token > self.highest_seen_token()
+            && self.instance().is_none_or(|it| it.id.token != claim.token);
+        let is_wanted = self
+            .state
+            .attempt_of_claim(self.slot, claim.token)
+            .is_some_and(|(_, status)| *status == ShardStatus::Running);
+        (is_untried && is_wanted).then(|| spec.with_variables(run.attempt_variables(key, shard)))
     }
 
     /// Is the claim's machine moving to another node while it runs? It may be there already, so it starts again here

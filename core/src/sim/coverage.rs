@@ -91,6 +91,10 @@ pub enum CoverageEvent {
     PlansRefused,
     PreviewsTrue,
     PreviewsOutdated,
+    JobAttempts,
+    LeadersKilledAtTick,
+    PartsTaken,
+    CellLooksWithWork,
 }
 
 impl fmt::Display for CoverageEvent {

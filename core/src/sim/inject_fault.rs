@@ -277,7 +277,10 @@ fn may_wipe(hosts: &[SimHost], ctx: &SimContext, host: usize) -> bool {
     let is_first_loss = members().max_by_key(newest).is_some_and(|host| {
         host.disk.log.newest_membership().voters.iter().all(|id| Some(*id) == own || keeps(*id))
     });
+    // From its answer to a roll call on, a node counts as a voter.
+    let mut called = hosts.iter().filter_map(|host| host.node.as_ref()?.replica.roll_call.as_ref());
     (is_first_loss || !may_shrink)
+        && called.all(|(voters, _)| voters.iter().filter(|id| keeps(**id)).count() * 2 > voters.len())
         && keeps_majority(members().max_by_key(newest))
         && keeps_majority(members().filter(|other| other.index != host).max_by_key(newest))
         && keeps_majority(members().filter(votes).max_by_key(newest))

@@ -3,6 +3,9 @@
 //! operators. Faults come first; then everything heals, and all work must run. What is right is judged from the hosts,
 //! not from State. Equal seeds give equal worlds, byte for byte.
 
+#[cfg(test)]
+mod cell_tests;
+mod cells;
 mod coverage;
 #[cfg(test)]
 mod divergence_tests;
@@ -11,6 +14,7 @@ mod hashes;
 mod host;
 mod inject_fault;
 mod invariants;
+mod jobs;
 mod join;
 mod network;
 mod operator;
@@ -47,6 +51,7 @@ pub use crate::sim::host::story::StoryLine;
 pub use crate::sim::planted_bugs::PlantedBugs;
 pub use crate::sim::playback::Playback;
 pub use crate::sim::world_setup::FenceDeviceFault;
+pub use cells::run_cell;
 pub use previews::try_previews;
 pub use scenario::Scenario;
 pub use script::Script;
@@ -64,6 +69,8 @@ pub struct SimOptions {
     pub recoveries: bool,
     /// May nodes begin with release 0.1, and operators upgrade and downgrade them?
     pub upgrades: bool,
+    /// May some hosts be agents?
+    pub agents: bool,
     /// For how long faults may come, in milliseconds of true time.
     pub faults_ms: u64,
     /// How long the cluster may take to recover after the heal, in milliseconds of true time.
@@ -95,6 +102,7 @@ impl Default for SimOptions {
             faults: 12,
             recoveries: true,
             upgrades: true,
+            agents: true,
             faults_ms: 24_000,
             heal_ms: 60_000,
             script: None,

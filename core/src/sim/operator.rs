@@ -68,6 +68,11 @@ impl SimOperator {
         &self.services
     }
 
+    /// Only before they are deployed.
+    pub(super) fn services_mut(&mut self) -> &mut [Arc<ServiceSpec>] {
+        &mut self.services
+    }
+
     pub(super) fn all_requests(&self) -> &[OperatorRequest] {
         &self.requests
     }
@@ -104,6 +109,9 @@ impl SimOperator {
         if let Some((command, expected)) = self.draw_command(hosts, state, ctx) {
             self.add_request(ctx, command, expected);
         }
+        if let Some(command) = super::jobs::draw_command(ctx, hosts.len(), state) {
+            self.add_request(ctx, command, None);
+        }
         let random = self.rollout_random.as_mut().filter(|_| state.level >= FeatureLevel(6));
         if let Some(command) = random.and_then(|random| rollouts::draw_command(random, &self.services, state))
         {
@@ -113,7 +121,15 @@ impl SimOperator {
 
     /// Lets the rollouts go on that wait for an operator.
     pub(super) fn approve_rollouts(&mut self, hosts: &[SimHost], ctx: &mut SimContext) {
-        for command in newest_state(hosts, ctx).map(rollouts::list_approvals).unwrap_or_default() {
+        let Some(state) = newest_state(hosts, ctx) else { return };
+        // Each run that is asked for again while there is no quorum would be one more to work off in the time that is left.
+        let is_open = |command: &Command| {
+            let mut open = self.requests.iter().filter(|ask| ask.answer.is_none() && ask.tries < MAX_TRIES);
+            open.any(|ask| ask.proposal.command == *command)
+        };
+        let mut last_requests = super::jobs::list_last_requests(state, hosts, ctx.now_us);
+        last_requests.retain(|command| !is_open(command));
+        for command in rollouts::list_approvals(state).into_iter().chain(last_requests) {
             self.add_request(ctx, command, None);
         }
     }
@@ -313,7 +329,7 @@ impl SimOperator {
 }
 
 /// Changes timings while other things are under way, or what the cluster may do without being asked.
-fn draw_settings_change(random: &mut SimRandom) -> Command {
+pub(super) fn draw_settings_change(random: &mut SimRandom) -> Command {
     let (name, value) = match random.draw_below(10) {
         0..=4 => ("heartbeat.timeout", ["750ms", "1s", "2s", "4s"][random.draw_index(4)]),
         5 | 6 => ("timing.profile", ["lan", "fast"][random.draw_index(2)]),
@@ -342,7 +358,7 @@ fn draw_attestation(
 fn newest_state<'a>(hosts: &'a [SimHost], ctx: &SimContext) -> Option<&'a State> {
     let states = hosts
         .iter()
-        .filter(|host| recovery::is_current_member(host, ctx))
+        .filter(|host| recovery::is_current_member(host, ctx) && !host.facts.is_agent())
         .filter_map(|host| host.node.as_ref().map(|node| &node.state));
     states.max_by_key(|state| state.revision)
 }

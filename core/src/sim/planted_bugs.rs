@@ -101,6 +101,8 @@ pub(super) enum SafetyRule {
     CountFromOwnElection,
     /// After a recovery nothing exclusive is granted until it is known what runs on every node.
     InventoriesFirst,
+    /// After a recovery a node tells what runs there only once its lease is no longer than the recovered terms give.
+    OldLeaseEndsFirst,
     /// A node that a recovery left behind is no member until it has joined again as a new node.
     FormerMembersStayOut,
     /// Commands of a new release wait until every node can read them: before they are logged, and when they are
@@ -112,6 +114,12 @@ pub(super) enum SafetyRule {
     DataRefuseOlderReleases,
     /// A release neither logs what it cannot read nor helps others to log it.
     UnreadableIsNotLogged,
+    /// An agent concludes nothing from a row that its part was not cut for.
+    PartSaysWhatItCovers,
+    /// The leader of a cell renews no lease under which an instance could outlive the parent's claim.
+    CellWithholdsLeases,
+    /// A parent waits longer for a silent cell than for a node.
+    ParentWaitsForCell,
 }
 
 /// Bugs that can be planted, at least one for each checker.
@@ -163,4 +171,19 @@ pub(super) enum BugKind {
     IdlePreemption,
     /// Nobody remembers which work has ended.
     ForgetFinishedWork,
+    /// A job's schedule falls back behind its last tick.
+    ForgetTicks,
+    /// A changed schedule goes on where the old one stood.
+    ResumeInThePast,
+    /// A run begins whatever is under way.
+    IgnoreOverlap,
+    /// Times pass without a run or a record.
+    DropTicks,
+    /// An agent is told of no operation.
+    PartWithoutOperations,
+}
+
+impl BugKind {
+    pub(super) const OF_JOBS: [Self; 4] =
+        [Self::ForgetTicks, Self::ResumeInThePast, Self::IgnoreOverlap, Self::DropTicks];
 }

@@ -32,7 +32,7 @@ pub(super) struct SimReplica {
     pub(super) role: ReplicaRole,
     pub(super) leader: Option<RaftId>,
     pub(super) commit_index: u64,
-    /// When it became leader.
+    /// When it became leader, or began to listen anew.
     pub(super) leader_since: BootMs,
     pub(super) outbox: Vec<(RaftId, SimRaftMessage)>,
     /// Does it ask for pre-votes before it campaigns, as the real engine does? Drawn worlds go without.
@@ -47,6 +47,8 @@ pub(super) struct SimReplica {
     round_times: VecDeque<(u64, BootMs)>,
     next_round_at: BootMs,
     first_own_index: u64,
+    /// The voters to come, and the round that most of them have to answer first.
+    pub(super) roll_call: Option<(BTreeSet<RaftId>, u64)>,
 }
 
 /// Entries in one message.
@@ -74,6 +76,7 @@ impl SimReplica {
             round_times: VecDeque::new(),
             next_round_at: now,
             first_own_index: 0,
+            roll_call: None,
         };
         replica.draw_timeout(random);
         replica
@@ -168,12 +171,30 @@ impl SimReplica {
         if self.has_committed_in_term() && !pending && !members.voters.is_empty() {
             let current = disk.newest_membership();
             let old = if current.voters == members.voters { BTreeSet::new() } else { current.voters.clone() };
+            if !old.is_empty() && !self.call_roll(disk, &members.voters, now) {
+                return;
+            }
             self.propose(
                 disk,
                 SimPayload::Members(Arc::new(SimMembership { old_voters: old, ..members })),
                 now,
             );
         }
+    }
+
+    /// Asks these voters to answer once more, as the real adapter does. True once most of them have.
+    fn call_roll(&mut self, disk: &SimLog, voters: &BTreeSet<RaftId>, now: BootMs) -> bool {
+        let round = self.roll_call.take().filter(|(called, _)| called == voters).map(|(_, round)| round);
+        let round = round.unwrap_or_else(|| {
+            self.begin_round(disk, now);
+            self.newest_round
+        });
+        let has_answered = |id: &&RaftId| {
+            **id == self.id || self.peers.get(id).is_some_and(|peer| peer.acknowledged_round >= round)
+        };
+        let is_complete = voters.iter().filter(has_answered).count() * 2 > voters.len();
+        self.roll_call = (!is_complete).then(|| (voters.clone(), round));
+        is_complete
     }
 
     pub(super) fn transfer_leadership(&mut self, disk: &SimLog, to: RaftId) {
@@ -222,6 +243,7 @@ impl SimReplica {
         self.leader = Some(self.id);
         self.leader_since = now;
         self.peers.clear();
+        self.roll_call = None;
         self.round_times.clear();
         (self.newest_round, self.quorum_round) = (0, 0);
         self.first_own_index = disk.append_payload(SimPayload::Empty);

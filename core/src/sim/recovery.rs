@@ -152,7 +152,8 @@ pub(super) fn restore_snapshot(
     crash: bool,
 ) {
     let host = &hosts[founder];
-    if !host.is_running() || host.disk.is_full(ctx.now_us) || host.disk.machine != host.machine_id() {
+    let is_usable = host.is_running() && !host.disk.is_full(ctx.now_us) && !host.facts.is_agent();
+    if !is_usable || host.disk.machine != host.machine_id() {
         return;
     }
     let whole =

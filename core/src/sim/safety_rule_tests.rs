@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::command::Command;
-use crate::settings::SettingChange;
+use crate::settings::{SettingChange, TimingProfile};
 use crate::sim::faults::SimFault;
 use crate::sim::planted_bugs::SafetyRule;
 use crate::sim::script::{ClusterShape, Script};
@@ -282,6 +282,30 @@ fn critical_granted_in_what_is_gone() -> Script {
 fn an_exclusive_grant_before_every_inventory_is_in_is_found() {
     assert_double_run(&[SafetyRule::InventoriesFirst], Some(critical_granted_in_what_is_gone()), 50);
     assert_whole(critical_granted_in_what_is_gone(), 10);
+}
+
+/// The majority makes leases longer, and the minority goes on without knowing. It stops hearing the others just when it
+/// has let them back in, before their guards have a lease of its own.
+fn longer_lease_in_what_is_gone(deaf_at: u64) -> Script {
+    let longer = SettingChange { name: "heartbeat.timeout".to_owned(), value: "8s".to_owned() };
+    let shape = ClusterShape { profile: TimingProfile::Fast, ..ClusterShape::default() };
+    Script::new(shape, &["db", "batch", "cache", "ledger"])
+        .with_fault(2_000, SimFault::ForcedQuorum { first: 0, ms: 1_500, crash: true })
+        .with_request(2_900, Command::ChangeSettings(vec![longer]))
+        .with_fault(deaf_at, SimFault::Deaf { host: 0, ms: 4_000 })
+}
+
+#[test]
+fn a_lease_by_terms_that_a_recovery_has_lost_is_found() {
+    let mut worlds = (3..9).flat_map(|seed| (5_600..5_900).step_by(40).map(move |at| (seed, at)));
+    let is_broken = |rules: &[SafetyRule], (seed, at): (u64, u64)| {
+        let script = Some(Arc::new(longer_lease_in_what_is_gone(at)));
+        let options =
+            SimOptions { script, planted_bugs: PlantedBugs::without_rules(rules), ..SimOptions::default() };
+        run(seed, &options).violations.iter().any(|found| DOUBLE_RUN_KIN.contains(&found.invariant.as_str()))
+    };
+    let world = worlds.find(|world| is_broken(&[SafetyRule::OldLeaseEndsFirst], *world));
+    assert!(!is_broken(&[], world.expect("no world breaks without the rule")));
 }
 
 /// The majority writes much that the minority never hears of. One of its nodes comes back with its old data.

@@ -26,9 +26,15 @@ fn a_few_worlds_break_no_invariant() {
     }
 }
 
-/// Planted bugs are looked for in worlds without recoveries and with one release.
+/// Planted bugs are looked for in worlds without recoveries and agents, and with one release.
 pub(super) fn without_disasters(broken: PlantedBugs) -> SimOptions {
-    SimOptions { planted_bugs: broken, recoveries: false, upgrades: false, ..SimOptions::default() }
+    SimOptions {
+        planted_bugs: broken,
+        recoveries: false,
+        upgrades: false,
+        agents: false,
+        ..SimOptions::default()
+    }
 }
 
 /// A planted bug is found within so many seeds, by one of its checkers.
@@ -38,7 +44,7 @@ fn finds(plant: BugKind, seeds: u64, invariants: &[&str]) {
 }
 
 #[track_caller]
-fn finds_in(options: &SimOptions, seeds: u64, invariants: &[&str]) {
+pub(super) fn finds_in(options: &SimOptions, seeds: u64, invariants: &[&str]) {
     let mut others = Vec::new();
     for seed in 0..seeds {
         for violation in run(seed, options).violations {
@@ -192,4 +198,17 @@ fn a_second_fence_of_one_target_is_found() {
 #[test]
 fn an_attempt_to_fence_beside_another_is_found() {
     finds(BugKind::RepeatedFence, 30, &["one_fence_for_each_target_at_a_time"]);
+}
+
+#[test]
+fn each_checker_of_jobs_finds_its_planted_bug() {
+    let invariants = [
+        "a_tick_runs_once",
+        "nothing_is_fired_for_the_time_before_an_edit",
+        "runs_overlap_no_more_than_allowed",
+        "every_tick_runs_or_says_why_not",
+    ];
+    for (bug, invariant) in BugKind::OF_JOBS.into_iter().zip(invariants) {
+        finds_in(&without_disasters(PlantedBugs::with_bug(bug).judged_only_by(invariant)), 12, &[invariant]);
+    }
 }

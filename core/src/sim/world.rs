@@ -43,6 +43,8 @@ pub(super) struct SimWorld {
     upgrade_steps: Vec<ScriptStep>,
     /// Nothing more can happen that matters.
     has_ended: bool,
+    /// Is it one of a cell and its parent? Those end together.
+    pub(super) is_paired: bool,
     heal_us: u64,
     end_us: u64,
 }
@@ -79,6 +81,10 @@ impl SimWorld {
             story: options.story.then(Vec::new),
             builds_views: options.builds_views || !options.expect.is_empty(),
             transcript_hash: 0,
+            job_random: None,
+            cell_setup: None,
+            has_cell: false,
+            outbox: Vec::new(),
         };
         let heal_us = options.faults_ms * 1_000;
         let mut world = Self {
@@ -99,9 +105,11 @@ impl SimWorld {
             unmet_expectations: Vec::new(),
             steps: Vec::new(),
             has_ended: false,
+            is_paired: false,
             heal_us,
             end_us: heal_us + options.heal_ms * 1_000,
         };
+        super::jobs::set_up_jobs(seed, options, &mut world.hosts, &mut world.ctx);
         world.start_world();
         world
     }
@@ -319,6 +327,7 @@ impl SimWorld {
             }
             SimEvent::Heal => self.end_all_faults(),
             SimEvent::LiftRestrictions => self.operator.lift_restrictions(ctx),
+            SimEvent::CheckSettled if self.is_paired => {}
             SimEvent::CheckSettled => self.check_settled(),
         }
     }
@@ -437,14 +446,31 @@ impl SimWorld {
         ctx.schedule_after(3_000_000, SimEvent::CheckSettled);
     }
 
+    pub(super) fn approve_rollouts(&mut self) {
+        self.operator.approve_rollouts(&self.hosts, &mut self.ctx);
+    }
+
+    /// Is every request answered, and does all work run?
+    pub(super) fn check_liveness(&self) -> Result<(), String> {
+        self.operator.check_answered().and_then(|()| self.checkers.check_liveness(&self.hosts, &self.ctx))
+    }
+
+    /// The hosts on which silence cannot be trusted now.
+    pub(super) fn excused_hosts(&self) -> Vec<usize> {
+        self.checkers.excused_hosts(&self.hosts, self.ctx.now_us)
+    }
+
+    /// Gives every host a twin, and lets its silence count. Only before anything has happened.
+    pub(super) fn arm_all_hosts(&mut self) {
+        for host in &mut self.hosts {
+            (host.twin, host.facts.silence_counts) = (Some(GuardProcess::RUNNING), true);
+        }
+    }
+
     /// Ends the world once everything is as it should be.
     fn check_settled(&mut self) {
-        self.operator.approve_rollouts(&self.hosts, &mut self.ctx);
-        let verdict = self
-            .operator
-            .check_answered()
-            .and_then(|()| self.checkers.check_liveness(&self.hosts, &self.ctx));
-        match verdict {
+        self.approve_rollouts();
+        match self.check_liveness() {
             Ok(()) => {
                 let last = self.checkers.check_final_logs(&self.hosts, self.operator.all_requests());
                 if let Err((invariant, detail)) = last {
@@ -469,6 +495,7 @@ fn tick_host(host: &mut SimHost, ctx: &mut SimContext) {
     if host.node_frozen {
         return;
     }
+    host.notice_pause(ctx.now_us);
     host.disk.log.disk_full = host.disk.is_full(ctx.now_us);
     if let Some(mut node) = host.node.take() {
         node.tick(host, ctx);
@@ -500,6 +527,7 @@ fn deliver_message(
         host.held_messages.push((from, history, message));
         return;
     }
+    host.notice_pause(ctx.now_us);
     if !recovery::should_accept_message(host, ctx, (from, history), &message) {
         return;
     }

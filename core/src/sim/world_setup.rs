@@ -112,13 +112,17 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
             person.facts.release = releases::FIRST.to_owned();
         }
     }
+    let is_new = is_new_cluster(&upgrade, options);
+    let agents = if shape.is_none() && is_new && options.agents { draw_agents(seed, &mut people) } else { 0 };
+    let voters = (1..=(people.len() - agents) as u64).map(RaftId).collect();
     let log = SimLog::with_first_entries(
-        SimMembership { voters: (1..=people.len() as u64).map(RaftId).collect(), ..SimMembership::default() },
-        bootstrap_proposals(&settings, &people, is_new_cluster(&upgrade, options)),
+        SimMembership { voters, ..SimMembership::default() },
+        bootstrap_proposals(&settings, &people, is_new),
     );
     let containers = containers(seed, count, shape);
     let hosts = people.into_iter().enumerate().map(|(index, person)| {
-        let disk = SimDisk::new(index, 1, Some(RaftId(index as u64 + 1)), log.clone());
+        let log = if person.facts.is_agent() { SimLog::default() } else { log.clone() };
+        let disk = SimDisk::new(index, 1, Some(RaftId(index as u64 + 1)), log);
         let mut host = SimHost::new(index, person.drift_ppm, disk, person.facts);
         (host.witness, host.weight) = (person.witness, person.weight);
         host.wall_offset_ms = person.wall_offset_ms;
@@ -141,6 +145,19 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
         shape.map(|shape| SimFenceDevice { fault: shape.fencing.unwrap_or_default(), slow_ms: 700 });
     let devices = (0..count).map(|_| device(random)).map(|drawn| written.unwrap_or(drawn)).collect();
     WorldSetup { hosts, services, behaviours, devices, upgrade }
+}
+
+/// Separates the random stream of agents from the world's.
+const AGENTS: u64 = 0x6167_656e_7473_5f5f;
+
+/// In half of the worlds the last hosts are agents; returns how many.
+fn draw_agents(seed: u64, people: &mut [HostSetup]) -> usize {
+    let mut random = SimRandom::new(seed.rotate_left(56) ^ AGENTS);
+    let with_log = if people.len() > 3 && random.has_chance(80) { 3 } else { 1 };
+    let count = people.iter().skip(with_log).rev().take_while(|person| !person.witness).count();
+    let count = if random.has_chance(50) { count } else { 0 };
+    people.iter_mut().rev().take(count).for_each(|person| person.facts.mark_agent());
+    count
 }
 
 /// Separates the random stream of containers from the world's.
@@ -465,6 +482,8 @@ fn build_spec(part: &ServiceSetup, name: ServiceName, random: &mut SimRandom) ->
         http: HttpOptions::default(),
     };
     ServiceSpec {
+        assets: Default::default(),
+        linger: None,
         name,
         priority: part.priority,
         replicas: part.replicas,
@@ -492,6 +511,8 @@ fn build_spec(part: &ServiceSetup, name: ServiceName, random: &mut SimRandom) ->
         keep_on_isolation: part.keep_on_isolation,
         runbook: None,
         min_uptime: None,
+        job: None,
+        source_digest: None,
         names_sigterm: false,
         update: None,
         group: None,

@@ -2,6 +2,7 @@
 //! to write. Without this, each of its keys would be called unknown.
 
 use super::ExecutorKind;
+use super::job::JOB_KEYS;
 use super::keys::SERVICE_KEYS;
 use crate::document::{DocumentError, Field, Fields, YamlValue};
 
@@ -54,9 +55,18 @@ fn executors_for(keys: &[&str]) -> Vec<&'static str> {
 pub(super) fn check_spec_is_there(root: &Field<'_>, default_executor: &str) -> Option<()> {
     let entries = root.entries();
     // Files of other tools have nothing else in common with a service.
-    if let Some((key, field)) = entries.iter().find(|(key, _)| FOREIGN_FILES.contains(key)) {
+    if let Some((key, field)) = entries.iter().find(|(key, field)| {
+        FOREIGN_FILES.contains(key) && !(key.eq_ignore_ascii_case("job") && field.is_scalar())
+    }) {
         let (message, remedy) = SERVICE_KEYS.explain_unknown_key("", key, &[]);
         return field.report_error(message, remedy);
+    }
+    let of_job = entries.iter().find(|(key, _)| *key != "spread" && JOB_KEYS.contains(key));
+    if let Some((key, field)) = of_job.filter(|_| entries.iter().all(|(key, _)| *key != "job")) {
+        return field.report_error(
+            format!("{key} is a key of jobs, and this is a service"),
+            "for a job write job: in place of name:",
+        );
     }
     let is_top_key = |key: &str| SERVICE_KEYS.find(key).is_some();
     let belongs_below = |key: &str| !is_top_key(key) && SERVICE_KEYS.find(&format!("spec.{key}")).is_some();

@@ -1,6 +1,7 @@
 //! What an operator asks for: a service, checked and complete, with every default filled in. `parse` reads it from YAML
 //! or JSON.
 
+mod assets;
 mod canonical;
 mod change_text;
 mod cluster_facts;
@@ -9,6 +10,7 @@ mod field_values;
 mod health;
 mod health_check;
 mod image;
+mod job;
 mod keys;
 mod machine;
 mod misplaced;
@@ -32,6 +34,7 @@ mod written_tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -45,9 +48,11 @@ pub use crate::document::{DocumentError as SpecError, DocumentErrors as SpecErro
 pub use crate::spec::canonical::{FieldChange, diff_services};
 pub(crate) use crate::spec::field_values::PRIORITY_NAMES;
 pub use crate::spec::field_values::{parse_signal, signal_name};
+pub use assets::{ConfigUse, OnChange, ServiceAssets};
 pub use cluster_facts::ClusterFacts;
 pub(crate) use health::parse_header;
 pub use health_check::{DEFAULT_MIN_UPTIME, HealthCheck, HealthProbe, HttpOptions};
+pub use job::JobPolicy;
 pub use keys::SERVICE_KEYS;
 pub use notes::{notes_on, notes_on_names, notes_on_unread_syntax};
 pub use parse::{EXECUTORS, MAX_REPLICAS, SpecDefaults, parse_service, parse_services};
@@ -124,6 +129,14 @@ pub struct ServiceSpec {
     pub update: Option<UpdatePolicy>,
     /// The services that it belongs with.
     pub group: Option<GroupName>,
+    /// Set if it is a job.
+    pub job: Option<Arc<JobPolicy>>,
+    /// Set where a node has filled in what only it knows: the digest of the spec in State.
+    pub source_digest: Option<u64>,
+    /// Its artifact and configurations.
+    pub assets: ServiceAssets,
+    /// From an instance's withdrawal to its stop signal; `None` leaves it to [`Self::linger_time`].
+    pub linger: Option<Millis>,
 }
 
 /// Asks a process to end, unless something else is said.
@@ -141,6 +154,8 @@ impl ServiceSpec {
             min_uptime: None,
             update: None,
             group: None,
+            linger: None,
+            assets: self.assets.fixed_part(),
             // Written out or not, a default runs the same: a file of release 0.1 deployed again replaces nothing.
             names_sigterm: false,
             health: self.health.clone().map(|check| HealthCheck {
@@ -154,7 +169,9 @@ impl ServiceSpec {
     /// The level that a cluster needs for the keys it uses.
     pub fn required_level(&self) -> FeatureLevel {
         let asks_anew = |check: &HealthCheck| check.host.is_some() || check.http != HttpOptions::default();
-        if self.update.is_some() || self.group.is_some() || self.required_plugins().next().is_some() {
+        if self.job.is_some() || self.linger.is_some() || !self.assets.is_empty() {
+            FeatureLevel(7)
+        } else if self.update.is_some() || self.group.is_some() || self.required_plugins().next().is_some() {
             FeatureLevel(6)
         } else if self.runbook.is_some()
             || self.min_uptime.is_some()
@@ -164,6 +181,28 @@ impl ServiceSpec {
         } else {
             FeatureLevel::FIRST
         }
+    }
+
+    /// How long an instance serves on once it has left the catalogue. By default only where callers have another to turn to.
+    pub fn linger_time(&self) -> Millis {
+        let has_others = self.replicas > 1 && self.find_offered_port().is_some();
+        self.linger.unwrap_or(Millis(if has_others { 1_000 } else { 0 }))
+    }
+
+    /// The port of the host that callers are sent to.
+    pub fn find_offered_port(&self) -> Option<u16> {
+        let is_on_host = match &self.workload {
+            Workload::Container(container) => container.network.as_deref() == Some("host"),
+            Workload::Machine(_) => false,
+            Workload::Process(_) | Workload::Unit(_) => true,
+        };
+        let probed = self.health.as_ref().filter(|_| is_on_host).and_then(|check| match check.probe {
+            HealthProbe::Http { port, .. } | HealthProbe::Tcp { port } | HealthProbe::Grpc { port, .. } => {
+                Some(port)
+            }
+            HealthProbe::Exec { .. } => None,
+        });
+        self.workload.host_ports().first().map(|port| port.host).or(probed)
     }
 
     /// May the image of a container say by which signal it is asked to stop?
@@ -176,8 +215,21 @@ impl ServiceSpec {
         self.instance_spec() == other.instance_spec()
     }
 
+    /// What a node starts, with these variables added. It is still known by the digest of this spec.
+    #[must_use]
+    pub fn with_variables(&self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
+        let mut spec = Self { source_digest: Some(self.run_digest()), job: None, ..self.clone() };
+        if let Some(environment) = spec.workload.environment_mut() {
+            environment.extend(variables);
+        }
+        spec
+    }
+
     /// Equal for specs that run the same. Nodes report this digest in place of the spec.
     pub fn run_digest(&self) -> u64 {
+        if let Some(digest) = self.source_digest {
+            return digest;
+        }
         // Encoding plain data into memory cannot fail; 0 would match nothing else.
         postcard::to_stdvec(&self.instance_spec()).map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(&bytes))
     }

@@ -24,6 +24,12 @@ pub fn notes_on(spec: &ServiceSpec) -> Vec<String> {
     if let Some(folder) = spec.workload.working_dir().filter(|folder| folder.starts_with(['~', '$'])) {
         notes.push(format!("spec.working_dir: {folder} is taken as written; write the whole path"));
     }
+    let file = spec.assets.configs.iter().find_map(|config| config.path.as_ref());
+    if let Some(path) =
+        file.filter(|_| spec.workload.working_dir().is_some() && spec.assets.artifact.is_none())
+    {
+        notes.push(format!("configs: {path} is written to $QUORATE_INSTANCE_DIR, not to spec.working_dir"));
+    }
     notes.into_iter().map(|note| format!("{}: {note}", spec.name)).collect()
 }
 

@@ -13,6 +13,7 @@ use crate::units::Millis;
 use super::cluster_facts::ClusterFacts;
 use super::container::parse_container;
 use super::health::{HealthSection, parse_health};
+use super::job::{JOB_KEYS, parse_job};
 use super::keys::SERVICE_KEYS as KEY_TABLE;
 use super::machine::parse_machine;
 use super::misplaced::{check_executor_fits, check_spec_is_there, find_foreign_syntax};
@@ -43,7 +44,7 @@ pub(super) const DAY: Millis = Millis(86_400_000);
 /// Every executor by name.
 pub const EXECUTORS: [&str; 5] = ["process", "docker", "podman", "systemd", "libvirt"];
 
-const SERVICE_KEYS: [&str; 17] = [
+const SERVICE_KEYS: [&str; 20] = [
     "name",
     "executor",
     "priority",
@@ -61,6 +62,9 @@ const SERVICE_KEYS: [&str; 17] = [
     "runbook",
     "update",
     "group",
+    "artifact",
+    "configs",
+    "sgrid_variables",
 ];
 
 /// What holds where the text says nothing.
@@ -176,8 +180,10 @@ pub(super) fn parse_service_document(
 ) -> Option<ServiceSpec> {
     let root = Field::root(document, faults);
     check_spec_is_there(&root, &defaults.executor)?;
-    let map = root.parse_fields(&SERVICE_KEYS)?;
-    let name = match map.get("name") {
+    let is_job = root.entries().iter().any(|(key, _)| *key == "job");
+    let map = root.parse_fields(&[&SERVICE_KEYS[..], if is_job { &JOB_KEYS } else { &[] }].concat())?;
+    let job = parse_job(&map);
+    let name = match map.get("job").or(map.get("name")) {
         Some(field) => parse_name(&field),
         None => map.report_missing("name", "write name: followed by a name such as web"),
     };
@@ -205,8 +211,12 @@ pub(super) fn parse_service_document(
     let update = map.get("update").and_then(|field| parse_update(&field));
     let group = map.get("group").and_then(|field| parse_group(&field));
     let (HealthSection { check, min_uptime }, stop, workload) = (health?, stop?, workload?);
-    let (stop, names_signal) = stop;
-    Some(ServiceSpec {
+    let (stop, names_signal, linger) = stop;
+    let spec = ServiceSpec {
+        job: None,
+        source_digest: None,
+        assets: super::assets::parse_assets(&map, &workload)?,
+        linger,
         name: name?,
         priority: priority?,
         replicas: replicas?,
@@ -228,6 +238,10 @@ pub(super) fn parse_service_document(
             Some(text) => Some(text?).filter(|text| !text.trim().is_empty()),
             None => None,
         },
+    };
+    Some(match job {
+        Some(policy) => spec.into_job(policy),
+        None => spec,
     })
 }
 
@@ -399,10 +413,13 @@ fn parse_affinity(item: &Field<'_>, remedy: &str) -> Option<Affinity> {
 }
 
 /// How to end it, and whether the signal is named or left to the default.
-fn parse_stop_policy(map: &Fields<'_>, executor: Option<ExecutorKind>) -> Option<(StopPolicy, bool)> {
+fn parse_stop_policy(
+    map: &Fields<'_>,
+    executor: Option<ExecutorKind>,
+) -> Option<(StopPolicy, bool, Option<Millis>)> {
     let standard = StopPolicy { signal: SIGTERM, grace: Millis(10_000) };
-    let Some(field) = map.get("stop") else { return Some((standard, false)) };
-    let map = field.parse_fields(&["signal", "grace"])?;
+    let Some(field) = map.get("stop") else { return Some((standard, false, None)) };
+    let map = field.parse_fields(&["signal", "grace", "linger"])?;
     let remedy = "write a name such as SIGTERM or a number from 1 to 64";
     let signal = map.get("signal").map_or(Some(standard.signal), |field| {
         let signal = field.parse_with(32, remedy, parse_signal)?;
@@ -415,7 +432,8 @@ fn parse_stop_policy(map: &Fields<'_>, executor: Option<ExecutorKind>) -> Option
         Some(signal)
     });
     let grace = map.get("grace").map_or(Some(standard.grace), |field| field.parse_duration(Millis(0)..=DAY));
-    Some((StopPolicy { signal: signal?, grace: grace? }, map.get("signal").is_some()))
+    let linger = map.get("linger").and_then(|field| field.parse_duration(Millis(0)..=Millis(300_000)));
+    Some((StopPolicy { signal: signal?, grace: grace? }, map.get("signal").is_some(), linger))
 }
 
 fn parse_restart_policy(map: &Fields<'_>) -> Option<RestartPolicy> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ServiceSpec, UnitSource, UnitWorkload, Workload};
+use super::ServiceSpec;
 
 /// Stands for what is hidden.
 const HIDDEN: &str = "(hidden)";
@@ -12,14 +12,7 @@ impl ServiceSpec {
     #[must_use]
     pub fn without_secrets(&self) -> Self {
         let mut shown = self.clone();
-        match &mut shown.workload {
-            Workload::Process(one) => hide_values(&mut one.environment),
-            Workload::Container(one) => hide_values(&mut one.environment),
-            Workload::Unit(UnitWorkload { source: UnitSource::Transient { environment, .. }, .. }) => {
-                hide_values(environment);
-            }
-            Workload::Unit(_) | Workload::Machine(_) => {}
-        }
+        shown.workload.environment_mut().into_iter().for_each(hide_values);
         if let Some(check) = &mut shown.health {
             hide_values(&mut check.http.headers);
         }

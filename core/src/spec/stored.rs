@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::de::Error as _;
 use serde::ser::Error as _;
@@ -13,8 +14,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::health_check::{HttpOptions, STORED_START_PERIOD, is_default};
 use super::{
-    HealthCheck, Placement, Priority, Resources, RestartPolicy, ServiceSpec, StopPolicy, UpdatePolicy,
-    Workload,
+    HealthCheck, JobPolicy, Placement, Priority, Resources, RestartPolicy, ServiceAssets, ServiceSpec,
+    StopPolicy, UpdatePolicy, Workload,
 };
 use crate::ids::{GroupName, ServiceName};
 use crate::units::Millis;
@@ -64,6 +65,14 @@ struct LaterKeys<'a> {
     update: Option<UpdatePolicy>,
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<GroupName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job: Option<Arc<JobPolicy>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source_digest: Option<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    assets: Cow<'a, ServiceAssets>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    linger: Option<Millis>,
 }
 
 impl<'a> LaterKeys<'a> {
@@ -78,6 +87,10 @@ impl<'a> LaterKeys<'a> {
             names_sigterm: spec.names_sigterm,
             update: spec.update,
             group: spec.group.clone(),
+            job: spec.job.clone(),
+            source_digest: spec.source_digest,
+            assets: Cow::Borrowed(&spec.assets),
+            linger: spec.linger,
         }
     }
 
@@ -146,6 +159,10 @@ impl<'de> Deserialize<'de> for ServiceSpec {
             names_sigterm: later.names_sigterm,
             update: later.update,
             group: later.group,
+            job: later.job,
+            source_digest: later.source_digest,
+            assets: later.assets.into_owned(),
+            linger: later.linger,
             runbook: later.runbook.map(Cow::into_owned),
         })
     }

@@ -77,7 +77,7 @@ impl ServiceSpec {
     #[must_use]
     pub fn rolled_back_to(&self, earlier: &Self) -> Self {
         Self {
-            replicas: self.replicas,
+            replicas: if self.job.is_some() { earlier.replicas } else { self.replicas },
             exclusive: self.exclusive,
             group: self.group.clone(),
             ..earlier.clone()

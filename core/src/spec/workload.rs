@@ -351,6 +351,17 @@ impl Workload {
         }
     }
 
+    pub(super) fn environment_mut(&mut self) -> Option<&mut BTreeMap<String, String>> {
+        match self {
+            Workload::Process(ProcessWorkload { environment, .. })
+            | Workload::Container(ContainerWorkload { environment, .. })
+            | Workload::Unit(UnitWorkload { source: UnitSource::Transient { environment, .. }, .. }) => {
+                Some(environment)
+            }
+            Workload::Unit(_) | Workload::Machine(_) => None,
+        }
+    }
+
     /// The account of the host it runs as, if its description names one.
     pub fn host_user(&self) -> Option<&str> {
         match self {

@@ -168,6 +168,7 @@ fn taken_keys() -> BTreeSet<String> {
             "{RUN}state: {{dir: a}}\nresources: {{cpu: 1}}\nstop: {{grace: 1s}}\nrestart: {{policy: never}}"
         ),
         format!("{RUN}placement: {{affinity: [{{constraint: a == b}}]}}\nupdate: {{canary: 1}}"),
+        "job: a\nspec: {command: [a]}\nconfigs: [{name: a}]".to_owned(),
     ];
     let probes = ["http: {port: 1}", "tcp: {port: 1}", "grpc: {port: 1}", "exec: {command: [a]}"];
     texts.extend(probes.map(|probe| format!("{RUN}health: {{{probe}}}")));
@@ -190,20 +191,21 @@ fn every_key_that_is_taken_is_explained_and_documented() {
     assert!(missing.is_empty(), "add these keys to core/src/spec/keys.rs: {missing:?}");
     let gone: Vec<&String> = explained.difference(&taken).collect();
     assert!(gone.is_empty(), "no parser takes these keys of core/src/spec/keys.rs: {gone:?}");
-    let page = include_str!("../../../docs/services.md");
-    assert_eq!(
-        SERVICE_KEYS.undocumented_keys(page),
-        Vec::<&str>::new(),
-        "docs/services.md says it otherwise"
+    let page = concat!(
+        include_str!("../../../docs/services.md"),
+        include_str!("../../../docs/jobs.md"),
+        include_str!("../../../docs/artifacts.md")
     );
+    assert_eq!(SERVICE_KEYS.undocumented_keys(page), Vec::<&str>::new(), "the manual says it otherwise");
 }
 
 #[test]
 fn the_examples_of_the_keys_are_taken() {
     for doc in SERVICE_KEYS.keys.iter().filter(|doc| doc.parent().is_empty() && doc.name() != "executor") {
-        let needed = ["name: a", "spec: {command: [/a]}"]
-            .into_iter()
-            .filter(|line| !line.starts_with(&format!("{}:", doc.name())));
+        let needed =
+            [if job::JOB_KEYS.contains(&doc.name()) { "job: a" } else { "name: a" }, "spec: {command: [/a]}"]
+                .into_iter()
+                .filter(|line| !line.starts_with(&format!("{}:", doc.name())));
         one(&needed.chain([doc.example]).collect::<Vec<_>>().join("\n"));
     }
 }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Actor, Command, Proposal};
+use crate::command::{Actor, Command, Proposal, SessionChange};
 use crate::ids::Revision;
 use crate::state::Answer;
 use crate::units::WallMs;
@@ -88,10 +88,20 @@ fn describe_command(command: &Command) -> Option<String> {
         Command::RollBack { service, to: None } => format!("rollback {service}"),
         Command::SteerRollout { service, action } => format!("rollout {} {service}", action.name()),
         Command::SetOnFailure(choice) => format!("settings set update.on_failure={}", choice.name()),
-        Command::SetGroupRules { group, .. } => format!("group set {group}"),
+        Command::ChangeAsset(name, change) => change.to_command_line(name),
+        Command::SteerJob(job, action) => action.to_command_line(job),
+        Command::ChangeSession(SessionChange::Evict(group, identifier)) => {
+            format!("evict {group} {identifier}")
+        }
+        Command::SetGroupRules { group, .. } | Command::SetGroupLimits(group, ..) => {
+            format!("group set {group}")
+        }
         Command::Silence { key, span, .. } if span.0 == 0 => format!("unsilence {key}"),
         Command::Silence { key, span, reason } => because(format!("silence {key} --for {span}"), reason),
         Command::Bootstrap { .. }
+        | Command::AdvanceRun(_)
+        | Command::ChangeSession(_)
+        | Command::ChangeDelegation(_)
         | Command::RecordIncident(_)
         | Command::RecordBackup { .. }
         | Command::Recover(_)

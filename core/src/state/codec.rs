@@ -109,6 +109,15 @@ const GROUPS_SECTION: u32 = 9;
 const BACKUPS_SECTION: u32 = 10;
 const INCIDENT_SECTION: u32 = 11;
 const SILENCES_SECTION: u32 = 12;
+const JOBS_SECTION: u32 = 13;
+const OPEN_RUNS_SECTION: u32 = 14;
+const PAST_RUNS_SECTION: u32 = 15;
+const FOLLOWERS_SECTION: u32 = 16;
+const RUN_LIMITS_SECTION: u32 = 17;
+const SESSIONS_SECTION: u32 = 18;
+const CONFIGS_SECTION: u32 = 19;
+const ARTIFACTS_SECTION: u32 = 20;
+const DELEGATED_SECTION: u32 = 21;
 
 /// The whole of State in its stored form: as release 0.1 wrote it, then, as soon as anything is in use that it did not
 /// know, a section for each such thing. Until then the way back to that release is open.
@@ -139,6 +148,19 @@ pub fn encode_state(state: &State) -> Vec<u8> {
         bytes = append_section(bytes, BACKUPS_SECTION, &state.backups);
         bytes = append_section(bytes, INCIDENT_SECTION, &state.incident);
         bytes = append_section(bytes, SILENCES_SECTION, &state.silences);
+    }
+    if state.level >= FeatureLevel(7) {
+        bytes = append_section(bytes, JOBS_SECTION, &state.jobs);
+        bytes = append_section(bytes, OPEN_RUNS_SECTION, &state.open_runs);
+        bytes = append_section(bytes, PAST_RUNS_SECTION, &state.past_runs);
+        bytes = append_section(bytes, FOLLOWERS_SECTION, &state.followers);
+        bytes = append_section(bytes, RUN_LIMITS_SECTION, &state.run_limits);
+        bytes = append_section(bytes, SESSIONS_SECTION, &state.sessions);
+        bytes = append_section(bytes, CONFIGS_SECTION, &state.configs);
+        bytes = append_section(bytes, ARTIFACTS_SECTION, &state.artifacts);
+    }
+    if !state.delegated.is_empty() {
+        bytes = append_section(bytes, DELEGATED_SECTION, &state.delegated);
     }
     bytes
 }
@@ -178,6 +200,15 @@ pub fn decode_state(bytes: &[u8]) -> Result<State, CodecError> {
             INCIDENT_SECTION => state.incident = postcard::from_bytes(&section).map_err(damaged)?,
             SILENCES_SECTION => state.silences = postcard::from_bytes(&section).map_err(damaged)?,
             BACKUPS_SECTION => state.backups = postcard::from_bytes(&section).map_err(damaged)?,
+            JOBS_SECTION => state.jobs = postcard::from_bytes(&section).map_err(damaged)?,
+            OPEN_RUNS_SECTION => state.open_runs = postcard::from_bytes(&section).map_err(damaged)?,
+            PAST_RUNS_SECTION => state.past_runs = postcard::from_bytes(&section).map_err(damaged)?,
+            FOLLOWERS_SECTION => state.followers = postcard::from_bytes(&section).map_err(damaged)?,
+            RUN_LIMITS_SECTION => state.run_limits = postcard::from_bytes(&section).map_err(damaged)?,
+            SESSIONS_SECTION => state.sessions = postcard::from_bytes(&section).map_err(damaged)?,
+            CONFIGS_SECTION => state.configs = postcard::from_bytes(&section).map_err(damaged)?,
+            ARTIFACTS_SECTION => state.artifacts = postcard::from_bytes(&section).map_err(damaged)?,
+            DELEGATED_SECTION => state.delegated = postcard::from_bytes(&section).map_err(damaged)?,
             _ => return Err(CodecError::Damaged { format, why: format!("section {tag} is not known") }),
         }
     }

@@ -5,9 +5,12 @@ use crate::state::State;
 impl State {
     /// Why no node may be lost without losing the cluster, if that is so.
     pub fn fault_tolerance(&self) -> Option<String> {
-        let staying: Vec<_> = self.nodes.iter().filter(|(_, record)| !record.leaving).take(3).collect();
+        let staying: Vec<_> = self.log_keepers().filter(|(_, record)| !record.leaving).take(3).collect();
         match staying.as_slice() {
             [] => None,
+            [(only, _)] if self.nodes.values().any(|record| !record.keeps_log()) => Some(format!(
+                "{only} is the only node with a log: the cluster does not survive its loss until two more join"
+            )),
             [(only, _)] => {
                 Some(format!("{only} is the only node: nothing fails over until two more nodes join"))
             }

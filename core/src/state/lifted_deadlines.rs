@@ -2,9 +2,10 @@
 //! deadlines then, so that silence proves nothing of them. A guard lets go of its deadlines only after State says so,
 //! and counts as armed only after it holds them again.
 
-use super::{NodeRecord, State};
+use super::{InventoryStatus, NodeRecord, State};
 use crate::ids::{NodeId, Revision};
 use crate::observation::{GuardReport, Unavailable};
+use crate::units::Millis;
 
 /// Begins what a node says of its guard while the switch is off.
 const SWITCHED_OFF: &str = "split_brain.autonomous_shutdown is off";
@@ -16,6 +17,14 @@ impl State {
             Some(why) => (false, Some(why)),
             None => (guard.armed, guard.unarmed.clone()),
         }
+    }
+
+    /// Does this node's guard hold a longer lease than a recovered State allows for? The terms that it was given by may be
+    /// among what is gone. Until it is short enough the node reports its guard as not answering, so that its inventory is
+    /// not taken and its silence proves nothing.
+    pub fn is_lease_of_lost_terms(&self, node: &NodeId, time_left: Millis) -> bool {
+        time_left > self.cluster.settings.terms.lease
+            && self.nodes.get(node).is_some_and(|record| record.inventory == InventoryStatus::Unheard)
     }
 
     /// May this node's guard let everything run on when its lease ends? `answered` is the revision that its newest lease

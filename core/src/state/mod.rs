@@ -3,14 +3,21 @@
 
 pub mod codec;
 
+mod addresses;
 mod apply;
+mod assets;
 mod audit;
+mod delegated;
 mod encryption;
 mod fault_tolerance;
 mod invariants;
+mod jobs;
 mod level;
 mod lifted_deadlines;
 mod messages;
+mod node_kinds;
+mod part;
+mod part_update;
 mod purges;
 mod records;
 mod rollouts;
@@ -30,8 +37,14 @@ pub use crate::command::RecoveryCause;
 pub use crate::evidence::{Evidence, NodeProof};
 pub use crate::settings::{ClusterSettings, RaftTiming, SettingChange, SettingsError, TimingProfile};
 pub use crate::state::messages::{REJOIN_REMEDY, describe_left_behind};
+pub use addresses::{find_address, format_address};
 pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
+pub use delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot, delegated_name};
+pub use jobs::{JobRecord, TIMELINE_STEP};
+pub use node_kinds::CellPromise;
+pub use part::{PartScope, PartSource};
+pub use part_update::PartUpdate;
 pub use purges::PurgeRecord;
 pub use records::{
     Claim, ClientRecord, DrainRecord, EndedClaim, FencePhase, FenceRecord, InventoryStatus, KvRecord,
@@ -46,16 +59,19 @@ pub use slot_table::{SlotTable, slot_range};
 pub use table::RecordTable;
 pub use tokens::TokenRecord;
 
+use crate::asset::{AssetVersion, ConfigBody, Package};
 use crate::backup::BackupStatus;
 use crate::event::EventRecord;
 use crate::group::GroupRules;
 use crate::ids::{
-    ClientId, ClusterId, Epoch, GroupName, NodeId, OperationId, RaftId, Revision, ServiceName, SlotId, Token,
-    TokenName,
+    AssetName, ClientId, ClusterId, Epoch, GroupName, NodeId, OperationId, RaftId, Revision, ServiceName,
+    SlotId, Token, TokenName,
 };
 use crate::incident::{Incident, Silence};
+use crate::job::{JobRun, RunKey};
 use crate::level::FeatureLevel;
 use crate::observation::{ExitKind, InstancePhase};
+use crate::session::{SessionId, SessionRecord};
 use crate::spec::OnFailure;
 
 /// The replicated state. Cheap to clone: every table is persistent.
@@ -115,6 +131,36 @@ pub struct State {
     /// By their keys. One that has ended stays until the next is made.
     #[serde(skip)]
     pub silences: RecordTable<String, Silence>,
+    /// The services that are jobs.
+    #[serde(skip)]
+    pub jobs: RecordTable<ServiceName, JobRecord>,
+    /// Their runs that wait or are under way.
+    #[serde(skip)]
+    pub open_runs: RecordTable<RunKey, JobRun>,
+    /// Their newest runs that have ended.
+    #[serde(skip)]
+    pub past_runs: RecordTable<RunKey, JobRun>,
+    /// The jobs that run after each job.
+    #[serde(skip)]
+    pub followers: RecordTable<ServiceName, Vec<ServiceName>>,
+    /// How many runs of a group's jobs may be under way at once.
+    #[serde(skip)]
+    pub run_limits: RecordTable<GroupName, u32>,
+    /// Of programs that register, campaign or work.
+    #[serde(skip)]
+    pub sessions: RecordTable<SessionId, SessionRecord>,
+    /// Configurations, by name and version.
+    #[serde(skip)]
+    pub configs: RecordTable<(AssetName, u64), AssetVersion<ConfigBody>>,
+    /// Artifacts, by name and in the order in which they were published.
+    #[serde(skip)]
+    pub artifacts: RecordTable<(AssetName, u64), AssetVersion<Package>>,
+    /// In a cell: the slots of its parent, by their names there.
+    #[serde(skip)]
+    pub delegated: RecordTable<SlotId, DelegatedSlot>,
+    /// Set where this is only an agent's part, which is never stored.
+    #[serde(skip)]
+    pub scope: Option<Arc<PartScope>>,
 }
 
 /// Cluster-wide values.
@@ -166,6 +212,8 @@ pub enum Reply {
     Removed(u64),
     /// What each part gives back, in their order. Known since level 4.
     Each(Vec<Reply>),
+    /// The number of a new run or version. Known since level 7.
+    Numbered(u64),
 }
 
 /// Why a command was refused. State did not change.
@@ -247,6 +295,16 @@ impl State {
             backups: RecordTable::new(),
             incident: None,
             silences: RecordTable::new(),
+            jobs: RecordTable::new(),
+            open_runs: RecordTable::new(),
+            past_runs: RecordTable::new(),
+            followers: RecordTable::new(),
+            run_limits: RecordTable::new(),
+            sessions: RecordTable::new(),
+            configs: RecordTable::new(),
+            artifacts: RecordTable::new(),
+            delegated: RecordTable::new(),
+            scope: None,
         }
     }
 
@@ -346,5 +404,14 @@ impl State {
             ^ self.backups.hash().rotate_left(9)
             ^ self.incident.as_ref().map_or(0, |it| it.step).rotate_left(10)
             ^ self.silences.hash().rotate_left(11)
+            ^ self.jobs.hash().rotate_left(12)
+            ^ self.open_runs.hash().rotate_left(13)
+            ^ self.past_runs.hash().rotate_left(14)
+            ^ self.followers.hash().rotate_left(15)
+            ^ self.run_limits.hash().rotate_left(16)
+            ^ self.sessions.hash().rotate_left(17)
+            ^ self.configs.hash().rotate_left(18)
+            ^ self.artifacts.hash().rotate_left(19)
+            ^ self.delegated.hash().rotate_left(20)
     }
 }

@@ -182,14 +182,23 @@ pub struct VersionRecord {
 }
 
 impl ServiceRecord {
-    /// How many slots are wanted now.
+    /// How many slots are wanted all the time.
     pub fn wanted_count(&self) -> u32 {
-        if self.stopped || self.deleting { 0 } else { self.spec.replicas }
+        if self.stopped || self.deleting || self.is_job() { 0 } else { self.spec.replicas }
     }
 
     /// The spec of one of its versions; that of the newest if it was forgotten.
     pub fn spec_of(&self, version: Version) -> &Arc<ServiceSpec> {
         self.versions.iter().find(|v| v.version == version).map_or(&self.spec, |v| &v.spec)
+    }
+
+    /// How long an instance of this version serves on once it is withdrawn.
+    pub fn linger_time(&self, version: Version) -> Millis {
+        // Scaled down to one, it had others a moment ago.
+        let recent = self.versions.iter().filter(|known| known.version == version).take(2);
+        let by_default =
+            recent.map(|known| known.spec.linger_time()).max().filter(|_| self.wanted_count() > 0);
+        self.spec.linger.or(by_default).unwrap_or_default()
     }
 }
 

@@ -1,5 +1,5 @@
 //! What the cluster remembers of the runs that ended in a slot: whether its work is done, how often it failed, and on
-//! which nodes. Without it a job that ended would run again wherever its slot is placed next.
+//! which nodes. Without it work that ended would run again wherever its slot is placed next.
 
 use serde::{Deserialize, Serialize};
 
@@ -64,8 +64,10 @@ impl State {
 
     /// Is an instance of this slot to run?
     pub fn is_slot_wanted(&self, slot: &SlotId) -> bool {
-        self.services.get(&slot.service).is_some_and(|service| slot.ordinal < service.wanted_count())
-            && self.finished_run(slot).is_none()
+        self.services.get(&slot.service).is_some_and(|service| match &service.spec.job {
+            Some(policy) => self.is_wanted_by_run(slot, policy),
+            None => slot.ordinal < service.wanted_count() && self.finished_run(slot).is_none(),
+        })
     }
 
     /// What is known of the runs of this slot in the newest version of its service.

@@ -29,6 +29,8 @@ impl State {
     pub fn nodes_without_new_secret(&self) -> impl Iterator<Item = &NodeId> {
         let change = self.secret_change.as_ref().filter(|change| change.phase < SecretPhase::Switched);
         let ready = change.map(|change| &change.ready);
-        self.nodes.keys().filter(move |node| ready.is_some_and(|ready| !ready.contains(*node)))
+        // A cell has its parent's secret from its own files.
+        let nodes = self.nodes.iter().filter(|(_, record)| !record.facts.is_cell()).map(|(node, _)| node);
+        nodes.filter(move |node| ready.is_some_and(|ready| !ready.contains(*node)))
     }
 }

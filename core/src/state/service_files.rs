@@ -4,10 +4,13 @@
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
 
+use crate::ids::ServiceName;
+use crate::job::{Timetable, format_in_zone};
 use crate::spec::{
     ClusterFacts, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, parse_services,
 };
 use crate::state::State;
+use crate::units::WallMs;
 
 impl State {
     /// The services of a file, judged by what the nodes have. What a service asked for before, it may ask for again.
@@ -38,6 +41,36 @@ impl State {
         let others = self.services.iter().map(|(name, _)| name);
         let own = specs.iter().flat_map(|spec| notes_on(spec).into_iter().chain(facts.notes_on(spec)));
         own.chain(notes_on_names(&specs, others)).collect()
+    }
+
+    /// Refuses a job that would never run. What a job asked for before, it may ask for again.
+    pub fn check_job_triggers(&self, specs: &[ServiceSpec], now: WallMs) -> Result<(), String> {
+        for (name, policy) in specs.iter().filter_map(|spec| Some((&spec.name, spec.job.as_ref()?))) {
+            let old = self.job_policy(name);
+            let has_new_times =
+                !policy.schedules.is_empty() && old.is_none_or(|old| !old.has_same_times(policy));
+            if has_new_times && Timetable::of_job(name, policy).next_after(now).is_none() {
+                let now = format_in_zone(now, &policy.time_zone);
+                return Err(format!(
+                    "{name} would never run: all times of {:?} are past; it is {now}",
+                    policy.schedules.join("; ")
+                ));
+            }
+            let is_job = |job: &ServiceName| {
+                self.jobs.contains_key(job)
+                    || specs.iter().any(|spec| spec.name == *job && spec.job.is_some())
+            };
+            if let Some(first) = policy
+                .after
+                .as_ref()
+                .filter(|first| !is_job(first) && old.is_none_or(|old| old.after != policy.after))
+            {
+                return Err(format!(
+                    "{name} is to run after {first}, and there is no such job; deploy that first, or in the same file"
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn cluster_facts(&self) -> ClusterFacts {

@@ -31,6 +31,9 @@ impl<V: PartialEq> PartialEq for HashedRecord<V> {
     }
 }
 
+/// Records that came or changed, and keys that went.
+pub(super) type RowChanges<K, V> = Vec<(K, Option<V>)>;
+
 /// Most records take no more bytes.
 const USUAL_RECORD_BYTES: usize = 512;
 
@@ -113,6 +116,44 @@ impl<K: Ord + Clone + Serialize, V: Clone + Serialize> RecordTable<K, V> {
                 &**key
             }
         })
+    }
+
+    /// What makes this table of an earlier one.
+    pub(super) fn changes_since(&self, earlier: &Self) -> RowChanges<K, V>
+    where
+        V: PartialEq,
+    {
+        self.changed_keys(earlier).map(|key| (key.clone(), self.get(key).cloned())).collect()
+    }
+
+    pub(super) fn apply_changes(&mut self, changes: RowChanges<K, V>) {
+        for (key, value) in changes {
+            match value {
+                Some(value) => self.insert(key, value),
+                None => drop(self.remove(&key)),
+            }
+        }
+    }
+
+    /// The records of these keys alone, shared with this table.
+    pub(super) fn select<'a>(&self, keys: impl IntoIterator<Item = &'a K>) -> Self
+    where
+        K: 'a,
+    {
+        let mut selected = Self::new();
+        selected.copy_from(self, keys);
+        selected
+    }
+
+    /// Shares the records that another table has for these keys.
+    pub(super) fn copy_from<'a>(&mut self, other: &Self, keys: impl IntoIterator<Item = &'a K>)
+    where
+        K: 'a,
+    {
+        for (key, row) in keys.into_iter().filter_map(|key| other.map.get_key_value(key)) {
+            let old = self.map.insert(key.clone(), row.clone());
+            self.hash_sum = self.hash_sum.wrapping_add(row.hash).wrapping_sub(old.map_or(0, |row| row.hash));
+        }
     }
 
     /// How many records there are.

@@ -92,20 +92,23 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
         if let Some(why) = view.cluster.backups.get(name).and_then(|it| it.describe_trouble(view.at)) {
             add(&format!("backup/{name}"), Severity::Warning, format!("backup of {name} {why}"));
         }
+        if let Some(why) = &node.parent_trouble {
+            add("parent", Severity::Warning, format!("this cell is out of touch with its parent: {why}"));
+        }
         for (plugin, why) in
             node.plugins.iter().filter_map(|(plugin, it)| Some((plugin, it.trouble.as_ref()?)))
         {
             add(&format!("plugin/{name}/{plugin}"), Severity::Warning, format!("on {name}, {why}"));
         }
     }
-    for service in view.services.values().filter(|service| service.verdict.level >= Severity::Warning) {
+    let services = view.services.values().map(|it| ("service", &it.spec, it.verdict.level, &it.why));
+    let jobs = view.jobs.values().map(|it| ("job", &it.spec, it.verdict.level, &it.why));
+    for (kind, spec, level, why) in
+        services.chain(jobs).filter(|(_, _, level, _)| *level >= Severity::Warning)
+    {
         let runbook =
-            service.runbook.as_ref().map(|text| format!("; its runbook says: {text}")).unwrap_or_default();
-        add(
-            &format!("service/{}", service.name),
-            service.verdict.level,
-            format!("{}{runbook}", service.why.verdict),
-        );
+            spec.runbook.as_ref().map(|text| format!("; its runbook says: {text}")).unwrap_or_default();
+        add(&format!("{kind}/{}", spec.name), level, format!("{}{runbook}", why.verdict));
     }
     alerts.sort_by_key(|alert| Reverse(alert.level));
     alerts

@@ -13,11 +13,14 @@ use crate::event::EventRecord;
 use crate::ids::{NodeId, OperationId, RaftId, ServiceName, SlotId};
 use crate::observation::{DeletedData, Observed, ReceivedReport, SlotReport};
 use crate::plan_report::Subject;
+use crate::session::{SessionId, SessionRecord};
 use crate::settings::ClusterSettings;
 use crate::state::{Operation, OperationKind, RecordTable, RolloutProgress, State, slot_range};
 use crate::view::change_log::{ChangeView, list_changes};
 use crate::view::context::{ViewContext, ViewInput};
+use crate::view::jobs::JobRowTracker;
 use crate::view::model::{ClusterView, InstanceView, NodeView, OperationView, QuorumStatus, ServiceView};
+use crate::view::sessions::session_group_view;
 use crate::view::totals::{GrantedByNode, ServiceTotals};
 use crate::view::{instances, nodes, operations, quorum_status, services};
 
@@ -41,7 +44,12 @@ pub(super) struct ViewRows {
     pub services: OrdMap<ServiceName, Arc<ServiceView>>,
     pub instances: OrdMap<String, Arc<InstanceView>>,
     pub operations: OrdMap<OperationId, Arc<OperationView>>,
+    pub jobs: OrdMap<ServiceName, Arc<super::JobView>>,
+    pub sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
     pub totals: ServiceTotals,
+    pub job_tracker: JobRowTracker,
+    seen_sessions: RecordTable<SessionId, SessionRecord>,
+    seen_assets: [u64; 2],
     pub changes: Vec<Arc<ChangeView>>,
     /// The newest event and the hashes of the tables that they were folded from. A recovery gives revisions again.
     folded_from: (Option<Arc<EventRecord>>, [u64; 3]),
@@ -122,6 +130,12 @@ impl ViewBuilder {
             changes.services.extend(rows.services.keys().cloned());
         }
         rows.update_changes(state);
+        rows.update_registry(state);
+        let assets = [state.configs.hash(), state.artifacts.hash()];
+        if std::mem::replace(&mut rows.seen_assets, assets) != assets {
+            changes.services.extend(state.assets_in_use().map(|(name, _)| name.clone()));
+        }
+        rows.job_tracker.add_outdated(state, input.at, &mut changes.services);
         rows.update_operations(&sight, &mut changes);
         for slot in changes.slots.union(tracker.unsteady_slots()) {
             rows.update_slot(&sight, slot);
@@ -145,6 +159,13 @@ impl ViewRows {
         if self.folded_from != source {
             self.folded_from = source;
             self.changes = list_changes(state);
+        }
+    }
+
+    fn update_registry(&mut self, state: &State) {
+        let before = std::mem::replace(&mut self.seen_sessions, state.sessions.clone());
+        for group in state.sessions.changed_keys(&before).map(|id| &id.group).collect::<BTreeSet<_>>() {
+            set_row(&mut self.sessions, None, group.clone(), session_group_view(state, group));
         }
     }
 
@@ -205,11 +226,16 @@ impl ViewRows {
     }
 
     fn update_service(&mut self, sight: &ViewContext<'_>, name: &ServiceName, standing: &QuorumStatus) {
-        let row = sight.state.services.get(name).map(|record| {
-            let instances: Vec<_> =
-                self.by_slot.range(slot_range(name)).flat_map(|(_, rows)| rows).cloned().collect();
-            services::service_view(sight, name, record, &instances, standing)
-        });
+        let instances: Vec<_> =
+            self.by_slot.range(slot_range(name)).flat_map(|(_, rows)| rows).cloned().collect();
+        let job = self.job_tracker.build_row(sight, name, &instances);
+        set_row(&mut self.jobs, sight.input.previous.map(|view| &view.jobs), name.clone(), job);
+        let row = sight
+            .state
+            .services
+            .get(name)
+            .filter(|record| !record.is_job())
+            .map(|record| services::service_view(sight, name, record, &instances, standing));
         self.totals.replace_service(self.services.get(name).map(AsRef::as_ref), row.as_ref());
         set_row(&mut self.services, sight.input.previous.map(|view| &view.services), name.clone(), row);
     }

@@ -81,6 +81,17 @@ pub fn diff_views(old: Option<&ClusterView>, new: &ClusterView, hides_secrets: b
         };
         put("service", name.to_string(), service.map(encode).unwrap_or_default());
     }
+    for (name, row) in changed_rows(old.map(|old| &old.jobs), &new.jobs) {
+        put(
+            "job",
+            name.to_string(),
+            row.map(|row| if hides_secrets { encode_item(&row.without_secrets()) } else { encode_item(row) })
+                .unwrap_or_default(),
+        );
+    }
+    for (name, row) in changed_rows(old.map(|old| &old.sessions), &new.sessions) {
+        put("sessions", name.to_string(), row.map(encode_item).unwrap_or_default());
+    }
     for (key, instance) in changed_rows(old.map(|old| &old.instances), &new.instances) {
         put("instance", key.clone(), instance.map(encode_item).unwrap_or_default());
     }
@@ -146,6 +157,8 @@ pub struct ViewAssembler {
     instances: OrdMap<String, Arc<InstanceView>>,
     operations: OrdMap<OperationId, Arc<OperationView>>,
     events: OrdMap<String, Arc<EventView>>,
+    jobs: OrdMap<ServiceName, Arc<super::JobView>>,
+    sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
 }
 
 impl ViewAssembler {
@@ -160,6 +173,8 @@ impl ViewAssembler {
             "service" => apply_row(&mut self.services, key.1.parse().ok(), key, json)?,
             "instance" => apply_row(&mut self.instances, Some(key.1.clone()), key, json)?,
             "operation" => apply_row(&mut self.operations, key.1.parse().ok().map(OperationId), key, json)?,
+            "job" => apply_row(&mut self.jobs, key.1.parse().ok(), key, json)?,
+            "sessions" => apply_row(&mut self.sessions, key.1.parse().ok(), key, json)?,
             "event" => apply_row(&mut self.events, Some(key.1.clone()), key, json)?,
             // Kinds of a later release are not this one's to judge.
             _ => {}
@@ -180,6 +195,8 @@ impl ViewAssembler {
             countdowns: head.countdowns,
             nodes: self.nodes.clone(),
             services: self.services.clone(),
+            sessions: self.sessions.clone(),
+            jobs: self.jobs.clone(),
             instances: self.instances.clone(),
             operations: self.operations.clone(),
             events: self.events.values().cloned().collect(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::{ClusterView, InstanceState, InstanceView, OperationKindView, ServiceView};
 use super::services::is_healthy;
-use crate::ids::{Revision, SlotId, Token};
+use crate::ids::{Revision, ServiceName, SlotId, Token};
 use crate::observation::{ExitKind, ExitReason};
 use crate::spec::RestartWhen;
 use crate::view::messages::format_count;
@@ -67,6 +67,10 @@ impl ServiceFollower {
         let (mut runs, mut hopeless) = (Vec::new(), None);
         let mut states = Vec::new();
         for name in self.services.clone() {
+            // A job has nothing to start until its time comes.
+            if name.parse().is_ok_and(|name: ServiceName| view.jobs.contains_key(&name)) {
+                continue;
+            }
             let Some((_, service)) = view.services.iter().find(|(service, _)| service.as_str() == name)
             else {
                 hopeless.get_or_insert(failure(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::event::Severity;
 use crate::plan_report::{Subject, WaitCause};
 use crate::units::Millis;
+use crate::view::builder::ViewRows;
 use crate::view::context::{OtherSide, ViewContext};
 use crate::view::messages::{format_count, join_with_and, round_to_seconds};
 use crate::view::model::{ClusterView, Headline, NodeState, NodeView, ServiceView};
@@ -42,11 +43,7 @@ impl HeadlinePart {
 }
 
 /// Of a view that is complete but for its verdict.
-pub(super) fn build_headline(
-    sight: &ViewContext<'_>,
-    view: &ClusterView,
-    totals: &ServiceTotals,
-) -> Headline {
+pub(super) fn build_headline(sight: &ViewContext<'_>, view: &ClusterView, rows: &ViewRows) -> Headline {
     if view.cluster.id.0.is_empty() {
         let sentence = format!("{} belongs to no cluster yet: bootstrap one here, or join one", view.me);
         return Headline { level: Severity::Warning, word: "no cluster".to_owned(), sentence };
@@ -68,8 +65,10 @@ pub(super) fn build_headline(
         Some(nodes_part(sight, view)),
         alarm_part(view),
         divergence_part(sight),
+        parent_part(view),
         plugins_part(view),
-        Some(services_part(view, totals)),
+        Some(services_part(view, &rows.totals)),
+        jobs_part(view, rows),
     ];
     let mut parts: Vec<HeadlinePart> = single.into_iter().flatten().collect();
     parts.extend(work::describe_operations(sight, view).into_iter().map(|(level, sentence)| {
@@ -189,6 +188,11 @@ pub(super) fn alarm_part(view: &ClusterView) -> Option<HeadlinePart> {
     Some(HeadlinePart::new(Severity::Critical, alarm.text.clone()))
 }
 
+fn parent_part(view: &ClusterView) -> Option<HeadlinePart> {
+    let why = view.nodes.values().find_map(|node| node.parent_trouble.as_ref())?;
+    Some(HeadlinePart::new(Severity::Warning, format!("This cell is out of touch with its parent: {why}")))
+}
+
 fn plugins_part(view: &ClusterView) -> Option<HeadlinePart> {
     let mut alive = view.nodes.values().filter(|node| node.state == NodeState::Alive);
     let (node, why) =
@@ -238,6 +242,19 @@ fn services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
         _ => "degraded",
     };
     HeadlinePart { level: *level, word, sentence: format!("{told}{more}") }
+}
+
+fn jobs_part(view: &ClusterView, rows: &ViewRows) -> Option<HeadlinePart> {
+    let troubled = &rows.job_tracker.troubled;
+    let Some(first) = troubled.first().and_then(|name| view.jobs.get(name)) else {
+        return (!view.jobs.is_empty())
+            .then(|| HeadlinePart::new(Severity::Ok, format_count(view.jobs.len(), "job", "jobs")));
+    };
+    let more = match troubled.len() - 1 {
+        0 => String::new(),
+        more => format!(", and {}", format_count(more, "other job needs a look", "other jobs need a look")),
+    };
+    Some(HeadlinePart::new(Severity::Warning, format!("Job {}{more}", first.why.verdict)))
 }
 
 /// Nothing is wrong with any service; some may be on their way.

@@ -23,7 +23,9 @@ pub(super) fn slot_views(sight: &ViewContext<'_>, slot: &SlotId, record: &SlotRe
     let mut rows: Vec<InstanceView> =
         record.claims.iter().map(|claim| claim_view(sight, slot, claim, service, &waiting)).collect();
     let stands = |claim: &Claim| service.exclusive || (claim.stop.is_none() && !sight.is_gone(claim));
-    if slot.ordinal < service.wanted_count() && !record.claims.iter().any(stands) {
+    if (slot.ordinal < service.wanted_count() || sight.state.is_slot_wanted(slot))
+        && !record.claims.iter().any(stands)
+    {
         rows.push(match sight.state.finished_run(slot) {
             Some(run) => ended_runs::finished_row(sight, slot, run, blank_view(slot, service)),
             None => waiting_slot_view(sight, slot, record, service, &waiting),
@@ -135,6 +137,9 @@ fn instance_state(sight: &ViewContext<'_>, claim: &Claim, report: Option<&Instan
         InstancePhase::Exited(_) | InstancePhase::StartFailed(_) if claim.stop.is_some() => {
             InstanceState::Stopped
         }
+        InstancePhase::Exited(_) if sight.state.jobs.contains_key(&report.id.slot.service) => {
+            InstanceState::Stopped
+        }
         _ if claim.stop.is_some() => InstanceState::Stopping,
         InstancePhase::Starting => InstanceState::Starting,
         InstancePhase::Running => InstanceState::Running,
@@ -244,6 +249,12 @@ fn explain_instance(
     because.extend(ended_runs::describe_failing_nodes(sight, slot));
     if let Some(stop) = &claim.stop {
         because.push(format!("it was told to stop: {}", stop.because));
+        let linger = sight.service_of(slot).map(|service| service.linger_time(claim.version));
+        if let Some(linger) = linger.filter(|linger| {
+            linger.0 > 0 && sight.instance_report(slot, claim).is_some_and(InstanceReport::is_healthy)
+        }) {
+            because.push(format!("it has left the catalogue, and serves on for {linger} (stop.linger)"));
+        }
     }
     let operation = claim.operation.map(|id| format!(" by operation {id}")).unwrap_or_default();
     let placed = match claim.because.as_str() {
@@ -251,6 +262,11 @@ fn explain_instance(
         because => format!(": {}", describe_placement(because)),
     };
     let report = sight.instance_report(slot, claim);
+    let artifact =
+        sight.service_of(slot).and_then(|service| service.spec_of(claim.version).assets.artifact.as_ref());
+    if let Some((name, version)) = artifact.filter(|_| state == InstanceState::Starting && report.is_none()) {
+        because.push(format!("{node} first copies and unpacks {name}@{version}; `quorate artifacts {name}@{version}` tells how far it is"));
+    }
     let is_seen = state == InstanceState::Running && !sight.is_silent(node);
     let checked = report.filter(|report| is_seen && report.health == Health::Healthy);
     let checked = checked.filter(|report| !report.last_probe().is_empty());
@@ -306,7 +322,15 @@ fn describe_present_state(
     let node = &claim.node;
     match state {
         InstanceState::Waiting => format!("{slot} waits"),
-        InstanceState::Starting => format!("{slot} starts on {node}"),
+        InstanceState::Starting => {
+            let is_cell = sight.state.nodes.get(node).is_some_and(|record| record.facts.is_cell());
+            let said =
+                sight.instance_report(slot, claim).filter(|it| is_cell && !it.health_detail.is_empty());
+            format!(
+                "{slot} starts on {node}{}",
+                said.map(|it| format!(": {}", it.health_detail)).unwrap_or_default()
+            )
+        }
         InstanceState::Running => {
             let report = sight.instance_report(slot, claim);
             let said = report.map(InstanceReport::last_probe).filter(|said| !said.is_empty());

@@ -2,6 +2,7 @@
 //! decides nothing; what waits and what comes next is the planner's report.
 
 mod alerts;
+mod assets;
 mod builder;
 mod change_log;
 mod context;
@@ -21,11 +22,14 @@ mod history;
 mod incident_tracker;
 mod instances;
 mod isolation_stops;
+mod job_runs;
+mod jobs;
 mod links;
 mod local_events;
 mod messages;
 mod model;
 mod nodes;
+mod operation_model;
 mod operations;
 mod outlook;
 mod past;
@@ -34,6 +38,7 @@ mod quorum_status;
 mod releases;
 mod rollouts;
 mod services;
+mod sessions;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -46,13 +51,16 @@ mod work;
 use std::sync::Arc;
 
 pub use crate::event::Severity;
+pub use crate::job::{RunOutcome, describe_next_times};
 pub use crate::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
 pub use crate::plan_report::{FailoverTrigger, LostInstance, NodeLoss};
 pub use crate::reach::LinkFault;
 pub use crate::state::RolloutStage;
+pub use crate::state::TIMELINE_STEP;
 pub use crate::view::context::ViewInput;
 pub use crate::view::fence_terms::{FenceTerms, fence_terms};
 pub use alerts::{Alert, find_alerts};
+pub use assets::AssetView;
 pub use builder::ViewBuilder;
 pub use change_log::{ChangeView, operator_name};
 pub use deleted::{describe_deletion, format_days, left_data};
@@ -62,6 +70,8 @@ pub use follow::{FollowedRun, ServiceFollower, ServiceProgress};
 pub use headline::has_left_cluster;
 pub use history::{ClusterHistory, SAMPLE_INTERVAL};
 pub use incident_tracker::{IncidentStep, IncidentTracker};
+pub use job_runs::{AttemptView, OPEN_RUN_STATES, RunFilter, RunView, list_runs};
+pub use jobs::JobView;
 pub use links::{ArbiterRow, LinkRow, LinkVerdictView, LinksView, Rtt, SideView};
 pub use messages::format_count;
 pub use model::{
@@ -75,6 +85,7 @@ pub use past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};
 pub use program_output::{EscapeFilter, OutputItem, OutputLine};
 pub use releases::{UpgradeStatus, upgrade_status};
 pub use rollouts::{RollbackView, RolloutView};
+pub use sessions::{MemberView, SessionGroupView};
 pub use text::{clean_line, clean_lines, is_unsafe_in_terminal};
 pub use traces::{TraceSpan, effect_span, operation_spans, request_span};
 pub use why::{explain_subject, explain_subjects};
@@ -122,6 +133,7 @@ fn complete_view(sight: &ViewContext<'_>, standing: QuorumStatus, rows: &ViewRow
                 .map(|(key, it)| (key.clone(), it.clone()))
                 .collect(),
             groups: state.groups.iter().map(|(name, rules)| (name.clone(), rules.clone())).collect(),
+            max_running: state.run_limits.iter().map(|(name, most)| (name.clone(), *most)).collect(),
             backups: state.backups.iter().map(|(node, status)| (node.clone(), status.clone())).collect(),
         },
         verdict: Headline { level: Severity::Warning, word: String::new(), sentence: String::new() },
@@ -129,6 +141,8 @@ fn complete_view(sight: &ViewContext<'_>, standing: QuorumStatus, rows: &ViewRow
         sightings: local_events::local_events(sight, &standing),
         nodes: rows.nodes.clone(),
         services: rows.services.clone(),
+        sessions: rows.sessions.clone(),
+        jobs: rows.jobs.clone(),
         operations: rows.operations.clone(),
         links: links::links_view(sight, &standing),
         instances: rows.instances.clone(),
@@ -136,7 +150,7 @@ fn complete_view(sight: &ViewContext<'_>, standing: QuorumStatus, rows: &ViewRow
         changes: rows.changes.clone(),
         standing,
     };
-    view.verdict = headline::build_headline(sight, &view, &rows.totals);
+    view.verdict = headline::build_headline(sight, &view, rows);
     view
 }
 

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::change_log::ChangeView;
 pub use super::explanation::{EvidenceView, Explanation, NextStepView};
-use super::fencing::{FenceRunView, FencingView};
+use super::fencing::FencingView;
 use super::links::LinksView;
+pub use super::operation_model::{BlockedView, NoteView, OperationKindView, OperationView};
 use super::rollouts::RolloutView;
 use crate::backup::BackupStatus;
 use crate::event::Severity;
@@ -62,6 +63,12 @@ pub struct ClusterView {
     pub changes: Vec<Arc<ChangeView>>,
     /// Who reaches whom.
     pub links: LinksView,
+    /// Jobs; their instances are among the others.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub jobs: OrdMap<ServiceName, Arc<super::JobView>>,
+    /// Programs that hold a session, by group.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
 }
 
 /// Which cluster this is.
@@ -92,6 +99,9 @@ pub struct ClusterSummary {
     /// Those in force, by key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub silences: BTreeMap<String, Silence>,
+    /// How many runs of a group's jobs may be under way at once.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub max_running: BTreeMap<GroupName, u32>,
 }
 
 /// The last recovery of a cluster.
@@ -226,6 +236,12 @@ pub struct NodeView {
     pub voter: bool,
     /// Votes but hosts nothing.
     pub witness: bool,
+    /// Runs instances without a log or a vote.
+    #[serde(default)]
+    pub agent: bool,
+    /// An agent that is a whole cluster.
+    #[serde(default)]
+    pub cell: bool,
     /// Does it lead?
     pub leader: bool,
     /// The heaviest leads.
@@ -267,6 +283,9 @@ pub struct NodeView {
     /// Can it notify people?
     #[serde(default)]
     pub has_receivers: bool,
+    /// Of the leader of a cell: why it is out of touch with its parent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent_trouble: Option<String>,
     /// Its plugins, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub plugins: BTreeMap<String, PluginStatus>,
@@ -340,6 +359,12 @@ pub struct ServiceView {
     pub versions: Vec<VersionView>,
     /// Why it is so and what follows.
     pub why: Arc<Explanation>,
+    /// `HOST:PORT` of its healthy instances, if it has a port.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub endpoints: Vec<String>,
+    /// Its artifact and configurations.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub assets: Vec<super::AssetView>,
 }
 
 /// One deployment of a service.
@@ -478,87 +503,6 @@ pub struct WaitingView {
     pub until_ms: Option<u64>,
 }
 
-/// An operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct OperationView {
-    /// Its number.
-    pub id: OperationId,
-    /// Which kind.
-    pub kind: OperationKindView,
-    /// The node, slot or service it is about.
-    pub target: String,
-    /// Where to, for migrations.
-    pub to: Option<NodeId>,
-    /// The drain it belongs to.
-    pub parent: Option<OperationId>,
-    /// The phase's name.
-    pub phase: String,
-    /// Steps or moves done.
-    pub done: u64,
-    /// Of how many.
-    pub total: u64,
-    /// Bytes copied.
-    pub bytes: u64,
-    /// Bytes to copy.
-    pub bytes_total: u64,
-    /// Bytes a second.
-    pub rate: u64,
-    /// Expected time left.
-    pub eta_ms: Option<u64>,
-    /// The latest end there can be, on the wall clock.
-    pub worst_case_end: Option<WallMs>,
-    /// What blocks it.
-    pub blocked: Vec<BlockedView>,
-    /// How it ended: `done`, `rolled back: ..`, `failed: ..`, `cancelled`.
-    pub result: Option<String>,
-    /// Who asked.
-    pub by: String,
-    /// When.
-    pub begun_at: WallMs,
-    /// When it ended.
-    pub ended_at: Option<WallMs>,
-    /// Can it be cancelled?
-    pub cancellable: bool,
-    /// Why it was asked for.
-    pub reason: String,
-    /// What happened, oldest first, bounded.
-    pub history: Vec<NoteView>,
-    /// How far a fencing is; absent for other kinds.
-    pub fence: Option<FenceRunView>,
-}
-
-/// One line of an operation's history.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct NoteView {
-    /// When.
-    pub at: WallMs,
-    /// What was done or said.
-    pub text: String,
-}
-
-/// Kinds of operation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum OperationKindView {
-    /// Empties a node.
-    Drain,
-    /// Moves a slot.
-    Migration,
-    /// Replaces a service's instances.
-    Rollout,
-    /// Proves a node off.
-    Fence,
-}
-
-/// One thing that blocks an operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct BlockedView {
-    /// What is blocked.
-    pub what: String,
-    /// By what.
-    pub why: String,
-}
-
 /// One event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventView {
@@ -574,6 +518,14 @@ pub struct EventView {
     pub text: String,
     /// Who asked for it, if a person did.
     pub by: Option<String>,
+}
+
+impl ClusterView {
+    /// The newest spec of a service or job, and its remembered deployments.
+    pub fn find_deployments(&self, name: &ServiceName) -> Option<(&ServiceSpec, &[VersionView])> {
+        let of_service = self.services.get(name).map(|it| (&*it.spec, &it.versions[..]));
+        of_service.or_else(|| self.jobs.get(name).map(|it| (&*it.spec, &it.versions[..])))
+    }
 }
 
 impl InstanceView {

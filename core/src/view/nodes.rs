@@ -31,7 +31,7 @@ pub(super) fn node_view(
     NodeView {
         name: id.clone(),
         raft_id: record.raft_id,
-        pid: report.map(|report| report.pid),
+        pid: report.map(|report| report.pid).filter(|_| !record.facts.is_cell()),
         guard_pid: report.map(|report| report.guard.pid).filter(|pid| *pid > 0),
         twin_pid: report.map(|report| report.guard.twin_pid).filter(|pid| *pid > 0),
         armed: record.facts.armed,
@@ -42,6 +42,8 @@ pub(super) fn node_view(
         isolated: is_isolated(sight, id),
         voter: sight.input.observed.raft.voters.contains(&record.raft_id),
         witness: record.witness,
+        agent: record.facts.is_agent(),
+        cell: record.facts.is_cell(),
         leader,
         weight: record.weight,
         // As leader its own, else by the leader's report.
@@ -49,6 +51,7 @@ pub(super) fn node_view(
         lease_left_ms: lease_left(sight, id, record).0,
         schedulable: is_schedulable(record) && state == NodeState::Alive && !is_isolated(sight, id),
         has_receivers: record.facts.has_receivers(),
+        parent_trouble: record.facts.parent_trouble().filter(|_| leader).map(str::to_owned),
         plugins: record.facts.list_plugins(),
         drained: record.cordoned && given.claims == 0,
         endpoints: BTreeMap::from([
@@ -185,9 +188,16 @@ fn list_reasons(sight: &ViewContext<'_>, id: &NodeId, record: &NodeRecord, state
     } else if record.cordoned {
         because.push("it is cordoned: nothing new is placed there".to_owned());
     }
+    if record.facts.is_cell() {
+        because.push(
+            "it is a cell: a cluster of its own, which places what it is given on its nodes".to_owned(),
+        );
+    } else if record.facts.is_agent() {
+        because.push("it is an agent: it has no log and no vote".to_owned());
+    }
     because.extend(work::describe_running_drain(sight, id));
     if !record.witness && !record.facts.armed {
-        if !sight.state.are_deadlines_lifted(id) {
+        if !sight.state.are_deadlines_lifted(id) && !record.facts.is_cell() {
             because
                 .push("guard and twin cannot both stop what it runs: its silence proves nothing".to_owned());
         }

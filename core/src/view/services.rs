@@ -14,6 +14,7 @@ use crate::event::Severity;
 use crate::ids::{NodeId, ServiceName, SlotId};
 use crate::spec::Priority;
 use crate::state::ServiceRecord;
+use crate::state::{find_address, format_address};
 use crate::view::context::ViewContext;
 use crate::view::messages;
 use crate::view::messages::format_count;
@@ -30,6 +31,13 @@ pub(super) fn service_view(
     let mut nodes: Vec<NodeId> = copies.iter().filter_map(|copy| copy.node.clone()).collect();
     nodes.sort();
     nodes.dedup();
+    let endpoints = copies.iter().filter(|copy| is_healthy(copy)).filter_map(|copy| {
+        let spec = record.spec_of(copy.version);
+        let node =
+            copy.node.as_ref().filter(|node| spec.find_offered_port().is_some() && !sight.is_silent(node))?;
+        let (host, port) = find_address(sight.state, spec, node);
+        Some(format_address(&host, port))
+    });
     ServiceView {
         name: name.clone(),
         executor: record.spec.workload.executor_kind(),
@@ -45,19 +53,25 @@ pub(super) fn service_view(
         spec: record.spec.clone(),
         runbook: record.spec.runbook.clone(),
         group: record.spec.group.clone(),
+        endpoints: endpoints.collect(),
+        assets: super::assets::asset_views(sight.state, &record.spec.assets),
         rollout: rollout_view(sight.state, name),
-        versions: record
-            .versions
-            .iter()
-            .map(|version| VersionView {
-                version: version.version,
-                at: version.at,
-                by: version.by.clone(),
-                cause: version.cause.clone(),
-                spec: (version.spec != record.spec).then(|| version.spec.clone()),
-            })
-            .collect(),
+        versions: version_views(record),
     }
+}
+
+pub(super) fn version_views(record: &ServiceRecord) -> Vec<VersionView> {
+    record
+        .versions
+        .iter()
+        .map(|version| VersionView {
+            version: version.version,
+            at: version.at,
+            by: version.by.clone(),
+            cause: version.cause.clone(),
+            spec: (version.spec != record.spec).then(|| version.spec.clone()),
+        })
+        .collect()
 }
 
 fn is_running(copy: &InstanceView) -> bool {
@@ -146,6 +160,12 @@ fn headline_with_quorum(
     };
     if record.deleting {
         return ending("deleting", "it is being forgotten");
+    }
+    if let Some((slot, _)) = sight.state.find_delegation(name).filter(|_| record.stopped) {
+        return ending(
+            "stopped",
+            &format!("it is {slot} of the parent cluster, and runs here only by its word and lease"),
+        );
     }
     if record.stopped {
         return ending("stopped", "stopped by an operator; nothing of it runs");
@@ -299,7 +319,11 @@ fn explain_service(
     if sight.quorum_advice.is_some() {
         next = messages::next_steps(sight, &[]);
     }
-    if let Some(way) = describe_way_back(name, record) {
+    if let Some((slot, _)) = sight.state.find_delegation(name).filter(|_| !record.stopped) {
+        because.push(format!("it is {slot} of the parent cluster"));
+    }
+    if let Some(way) = describe_way_back(name, record).filter(|_| sight.state.find_delegation(name).is_none())
+    {
         next.push(way);
     }
     if let Some(runbook) = record.spec.runbook.as_ref().filter(|_| verdict.level >= Severity::Warning) {

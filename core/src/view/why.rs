@@ -29,6 +29,7 @@ pub fn explain_subjects(view: &ClusterView, subject: &str) -> Vec<Arc<Explanatio
         whole,
         find_instance_explanation(view, subject),
         find_service_explanation(view, subject),
+        explain_kind(view, "job", subject),
         find_node_explanation(view, subject),
         explain_operation(view, subject),
     ];
@@ -40,6 +41,7 @@ fn explain_kind(view: &ClusterView, kind: &str, name: &str) -> Option<Arc<Explan
         "node" => find_node_explanation(view, name),
         "service" => find_service_explanation(view, name),
         "instance" | "slot" => find_instance_explanation(view, name),
+        "job" => view.jobs.get(&name.parse::<ServiceName>().ok()?).map(|job| job.why.clone()),
         "operation" => explain_operation(view, name),
         _ => None,
     }

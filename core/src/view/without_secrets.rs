@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::view::model::{ClusterView, ServiceView};
+use crate::spec::ServiceSpec;
+use crate::view::{ClusterView, JobView, ServiceView, VersionView};
 
 impl ClusterView {
     /// The same, with what service files may hold of secrets hidden.
@@ -10,17 +11,29 @@ impl ClusterView {
     pub fn without_secrets(&self) -> Self {
         let services =
             self.services.iter().map(|(name, service)| (name.clone(), Arc::new(service.without_secrets())));
-        Self { services: services.collect(), ..self.clone() }
+        let jobs = self.jobs.iter().map(|(name, job)| (name.clone(), Arc::new(job.without_secrets())));
+        Self { services: services.collect(), jobs: jobs.collect(), ..self.clone() }
     }
 }
 
 impl ServiceView {
     pub(super) fn without_secrets(&self) -> Self {
         let mut shown = self.clone();
-        let older = shown.versions.iter_mut().filter_map(|version| version.spec.as_mut());
-        for spec in older.chain([&mut shown.spec]) {
-            *spec = Arc::new(spec.without_secrets());
-        }
+        hide_secrets(&mut shown.spec, &mut shown.versions);
         shown
+    }
+}
+
+impl JobView {
+    pub(super) fn without_secrets(&self) -> Self {
+        let mut shown = self.clone();
+        hide_secrets(&mut shown.spec, &mut shown.versions);
+        shown
+    }
+}
+
+fn hide_secrets(newest: &mut Arc<ServiceSpec>, versions: &mut [VersionView]) {
+    for spec in versions.iter_mut().filter_map(|version| version.spec.as_mut()).chain([newest]) {
+        *spec = Arc::new(spec.without_secrets());
     }
 }

@@ -272,3 +272,22 @@ fn a_new_leader_takes_over_the_fencing_of_a_lost_one() {
         .collect();
     assert_eq!(by, [node("n1"), node("n2")]);
 }
+
+#[test]
+fn the_fencing_of_a_leader_fails_once_no_node_is_left_to_lead_in_its_place() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.fence_method("n1");
+    world.ask(Command::Fence { node: node("n1"), reason: "its disk fails".to_owned() });
+    world.settle();
+    assert_eq!(world.result(1), None, "n2 can take over");
+    world.lose("n2");
+    world.settle();
+    let result = world.result(1);
+    assert!(
+        matches!(result, Some(OperationResult::Failed(why)) if why.contains("no other node")),
+        "{result:?}"
+    );
+    world.deploy("name: db\n");
+    world.settle();
+    assert_eq!(world.at("db/0"), "n1", "it takes work again");
+}

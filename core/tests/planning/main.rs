@@ -1,12 +1,14 @@
 //! What the cluster decides, seen from outside: State made by `apply` alone, verdicts by `detect`, plans by
 //! `plan`, and a small world of nodes that obey them.
 
+mod assets;
 mod checklist;
 mod comings_and_goings;
 mod detect;
 mod ended_runs;
 mod failover;
 mod fencing;
+mod jobs;
 mod large;
 mod leadership;
 mod leases;
@@ -20,6 +22,7 @@ mod previews;
 mod random;
 mod recovery;
 mod rollouts;
+mod sessions;
 mod what_if;
 mod workloads;
 mod world;

@@ -206,6 +206,19 @@ fn a_lost_leader_that_is_to_be_fenced_gives_others_a_vote_and_hands_over() {
 }
 
 #[test]
+fn the_only_voter_that_is_to_be_fenced_gives_its_vote_to_the_other_node() {
+    for is_witness in [false, true] {
+        let mut world = World::new(&["n1"]);
+        world.admit("n2", |admission| admission.witness = is_witness);
+        world.fence_method("n1");
+        members(&mut world, &["n1"], &["n2"]);
+        assert_eq!(step(&world), None);
+        world.ask(Command::Fence { node: node("n1"), reason: "its disk fails".to_owned() });
+        assert_eq!(step(&world), Some(MembershipStep::SetVoters(ids(&world, &["n2"]))));
+    }
+}
+
+#[test]
 fn whoever_does_not_lead_plans_no_membership() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     members(&mut world, &["n1"], &["n2", "n3"]);

@@ -359,6 +359,21 @@ fn a_new_leader_stops_no_copy_for_a_rollout_before_it_has_heard_the_others() {
 }
 
 #[test]
+fn a_leader_that_stood_still_stops_no_copy_by_the_heartbeats_that_waited_for_it() {
+    let mut world = World::new(&["n1", "n2", "n3"]);
+    world.deploy("name: web\nreplicas: 3\n");
+    world.settle();
+    world.ask(Command::Restart { service: "web".parse().unwrap() });
+    let terms = world.state.cluster.settings.terms;
+    world.observed.raft.leading_since = terms.listening_start_after(terms.lease, world.observed.now);
+    world.obey();
+    assert!(world.plan().commands.is_empty());
+    world.pass(terms.heartbeat.0);
+    world.settle();
+    assert_eq!(world.result(1), Some(&OperationResult::Done));
+}
+
+#[test]
 fn a_new_leader_goes_on_with_a_move_once_it_has_heard_both_ends() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     world.deploy("name: db\nplacement: {affinity: [{constraint: \"node == n2\", weight: 50}]}\n");

@@ -178,6 +178,20 @@ fn a_guard_that_does_not_tell_what_runs_is_waited_for() {
 }
 
 #[test]
+fn a_node_whose_deadlines_were_lifted_since_the_snapshot_says_so_before_it_is_let_back_in() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.facts("n2", |facts| facts.armed = true);
+    let snapshot = world.state.clone();
+    world.recover(&snapshot);
+    world.reports("n2", |report| report.guard.armed = false);
+    world.settle();
+    assert!(world.state.open_recovery().is_some());
+    world.facts("n2", |facts| facts.armed = false);
+    world.settle();
+    assert!(world.state.open_recovery().is_none());
+}
+
+#[test]
 fn a_node_of_before_a_forced_quorum_gets_no_log_and_is_not_let_back_in_before_it_joins_anew() {
     let mut world = World::new(&["n1", "n2", "n3", "n4", "n5"]);
     let (old, snapshot) = (world.raft_id("n3"), world.state.clone());

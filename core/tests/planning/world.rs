@@ -58,6 +58,15 @@ pub struct World {
 }
 
 impl World {
+    /// As [`Self::new`], with this release on every node.
+    pub fn of_this_release(names: &[&str]) -> Self {
+        let mut world = Self::new(names);
+        names
+            .iter()
+            .for_each(|name| world.facts(name, |facts| facts.release = env!("CARGO_PKG_VERSION").to_owned()));
+        world
+    }
+
     /// A cluster of these nodes, all heard and obedient; the first leads.
     pub fn new(names: &[&str]) -> Self {
         let me = node(names[0]);

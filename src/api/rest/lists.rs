@@ -9,8 +9,8 @@ use http::header;
 use quorate_core::ids::{NodeId, OperationId, Revision, ServiceName};
 use quorate_core::state::codec;
 use quorate_core::view::{
-    Alert, ClusterSummary, ClusterView, Countdown, EventView, Headline, InstanceView, LinkRow, NodeView,
-    OperationView, QuorumStatus, ServiceView, find_alerts,
+    Alert, ClusterSummary, ClusterView, Countdown, EventView, Headline, InstanceView, JobView, LinkRow,
+    NodeView, OperationView, QuorumStatus, ServiceView, SessionGroupView, find_alerts,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
@@ -247,3 +247,26 @@ impl ListedRow for Alert {
         (&self.key, self.level, &self.silenced_by)
     }
 }
+
+/// For the rows of a map of the view by their names.
+macro_rules! named_rows {
+    ($row:ty, $map:ident, |$it:ident| $watched:expr) => {
+        impl ListedRow for $row {
+            fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
+                view.$map.values().map(|row| Cow::Borrowed(&**row)).collect()
+            }
+
+            fn find_row<'a>(view: &'a ClusterView, id: &str) -> Option<&'a Self> {
+                view.$map.iter().find(|(name, _)| name.as_str() == id).map(|(_, row)| &**row)
+            }
+
+            fn watched_fields(&self) -> impl Serialize {
+                let $it = self;
+                $watched
+            }
+        }
+    };
+}
+
+named_rows!(JobView, jobs, |it| (&it.name, it.version, it.next, &it.verdict.word, it.succeeded, it.failed));
+named_rows!(SessionGroupView, sessions, |it| it);

@@ -197,6 +197,7 @@ fn request_field_schema(schemas: &mut SchemaGenerator, field: &FieldDescriptor) 
         "to" | "node" if field.kind() == Kind::String => text_like(&format!("({NAME})?")),
         "slots" => text_like(&format!("{NAME}/[0-9]{{1,9}}")),
         "reason" => json!({"type": "string", "pattern": "\\S"}),
+        "states" => json!({"enum": crate::api::jobs::list_run_states()}),
         "role" => json!({"enum": Role::ALL.map(|(name, _)| name)}),
         "action" => json!({"enum": RolloutAction::ALL.map(|action| action.name())}),
         _ if field.kind() == Kind::Bytes => json!({"type": "string"}),

@@ -3,7 +3,9 @@
 use std::sync::LazyLock;
 
 use prost_reflect::{DescriptorPool, FieldDescriptor, MethodDescriptor};
-use quorate_core::view::{Alert, EventView, InstanceView, LinkRow, NodeView, OperationView, ServiceView};
+use quorate_core::view::{
+    Alert, EventView, InstanceView, JobView, LinkRow, NodeView, OperationView, ServiceView, SessionGroupView,
+};
 
 use super::lists::{ViewList, status_list, view_list};
 use crate::api::proto::DESCRIPTORS;
@@ -76,6 +78,47 @@ pub(super) static ROUTES: &[RestRoute] = &[
     list("GET /instances", view_list::<InstanceView>("instance")),
     call("POST /instances/{id}/{ordinal}/migrate", "ServiceService/MigrateService", "migrate"),
     call("GET /instances/{id}/{ordinal}/logs", "ServiceService/Logs", ""),
+    list("GET /jobs", view_list::<JobView>("job")),
+    list("GET /jobs/{id}", view_list::<JobView>("job")),
+    call("POST /jobs", "ServiceService/DeployService", "ServiceService/PlanService"),
+    call("DELETE /jobs/{id}", "ServiceService/DeleteService", "delete"),
+    call("POST /jobs/{id}/run", "JobService/RunJob", ""),
+    call("POST /jobs/{id}/pause", "JobService/PauseJob", ""),
+    call("POST /jobs/{id}/resume", "JobService/ResumeJob", ""),
+    call("POST /jobs/{id}/cancel", "JobService/CancelRuns", ""),
+    call("GET /jobs/{id}/logs", "JobService/RunLogs", ""),
+    call("GET /runs", "JobService/ListRuns", ""),
+    list("GET /sessions", view_list::<SessionGroupView>("session group")),
+    list("GET /sessions/{id}", view_list::<SessionGroupView>("session group")),
+    call("POST /sessions/{id}", "SessionService/OpenSession", ""),
+    call("POST /sessions/{id}/evict", "SessionService/EvictMember", ""),
+    call("POST /session/keep", "SessionService/KeepSession", ""),
+    call("POST /session/watch", "SessionService/WatchSession", ""),
+    call("POST /session/finish", "SessionService/FinishAttempt", ""),
+    call("POST /session/close", "SessionService/CloseSession", ""),
+    call("GET /catalogue", "CatalogueService/ListCatalogue", ""),
+    call("GET /catalogue/{id}", "CatalogueService/GetListing", ""),
+    call("GET /catalogue/{id}/watch", "CatalogueService/WatchListing", ""),
+    call("GET /configs", "ConfigService/ListConfigs", ""),
+    call("GET /configs/{id}", "ConfigService/GetConfig", ""),
+    call("GET /configs/{id}/diff", "ConfigService/DiffConfig", ""),
+    call("PUT /configs/{id}", "ConfigService/PutConfig", "ConfigService/PlanConfig"),
+    call("POST /configs/{id}/rollback", "ConfigService/RollBackConfig", "ConfigService/PlanConfigRollback"),
+    call("DELETE /configs/{id}", "ConfigService/DeleteConfig", ""),
+    call("GET /artifacts", "ArtifactService/ListArtifacts", ""),
+    call("GET /artifacts/{id}", "ArtifactService/ListCopies", ""),
+    call("POST /artifacts/{id}", "ArtifactService/PublishArtifact", ""),
+    call("DELETE /artifacts/{id}", "ArtifactService/DeleteArtifact", ""),
+    call("POST /chunks", "ArtifactService/PutChunk", ""),
+    call("POST /chunks/missing", "ArtifactService/FindMissingChunks", ""),
+    call("GET /members", "GossipService/ListMembers", ""),
+    call("POST /members/{id}/force-leave", "GossipService/ForceLeave", ""),
+    call("GET /gossip", "GossipService/GetOwnMember", ""),
+    call("GET /gossip/watch", "GossipService/WatchGossip", ""),
+    call("GET /gossip/keys", "GossipService/ListKeys", ""),
+    call("POST /gossip/events", "GossipService/SendEvent", ""),
+    call("POST /gossip/queries", "GossipService/AskMembers", ""),
+    call("PATCH /gossip/tags", "GossipService/ChangeTags", ""),
     list("GET /operations", view_list::<OperationView>("operation")),
     list("GET /operations/{id}", view_list::<OperationView>("operation")),
     call("POST /operations/{id}/cancel", "ServiceService/CancelOperation", "cancel"),
@@ -149,8 +192,21 @@ impl RestRoute {
 /// Protobuf takes a missing field for zero, and a request without `replicas` must not scale a service to nothing.
 pub(super) fn is_required(field: &FieldDescriptor) -> bool {
     [
-        "replicas", "reason", "confirm", "action", "name", "role", "key", "for_ms", "subject", "subjects",
-        "values", "at_ms",
+        "replicas",
+        "reason",
+        "confirm",
+        "action",
+        "name",
+        "role",
+        "key",
+        "for_ms",
+        "subject",
+        "subjects",
+        "values",
+        "at_ms",
+        "session",
+        "identifier",
+        "attempt",
     ]
     .contains(&field.name())
 }
@@ -177,13 +233,21 @@ mod tests {
     #[test]
     fn every_call_has_a_route_or_a_reason() {
         let reasons = [
-            ("lists read the view", "NodeService/ListNodes NodeService/GetNode ServiceService/ListServices"),
+            (
+                "lists read the view",
+                "NodeService/ListNodes NodeService/GetNode ServiceService/ListServices JobService/ListJobs",
+            ),
             (
                 "lists read the view",
                 "ServiceService/GetService ServiceService/ListInstances ServiceService/ListOperations",
             ),
             ("dry_run", "NodeService/PlanFence ServiceService/PlanService ServiceService/PlanChanges"),
+            ("dry_run", "ConfigService/PlanConfig ConfigService/PlanConfigRollback"),
             ("another route does the same", "KV/Get KV/Puts ClusterService/GetOutcome"),
+            (
+                "for members without a cluster, which serve no REST",
+                "GossipService/JoinMembers GossipService/LeaveMembers GossipService/ChangeKeys",
+            ),
             ("for nodes", "NodeService/RegisterNode NodeService/Heartbeat"),
             (
                 "half of a command that works on files",

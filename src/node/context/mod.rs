@@ -1,9 +1,11 @@
 //! The state that the parts of a running node share. Each field has one writer; locks are held for moments and never
 //! across an await.
 
+mod listings;
 mod loss_forecasts;
 pub(super) mod node_reports;
 pub(super) mod onlookers;
+pub(super) mod raft_access;
 pub(super) mod reach_state;
 pub(super) mod replicated_state;
 
@@ -14,8 +16,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use quorate_core::command::NodeFacts;
 use quorate_core::fencing::FenceLevels;
 use quorate_core::ids::{BootId, NodeId, RaftId};
-use quorate_core::lease::{Lease, LeaseHolder, LeaseIssuer};
+use quorate_core::job::WallClocks;
+use quorate_core::lease::{Lease, LeaseAnswer, LeaseHolder, LeaseIssuer};
 use quorate_core::observation::{NodeReport, Observed, RaftObserved};
+use quorate_core::plan::SessionClock;
 use quorate_core::plugin::PluginStatus;
 use quorate_core::state::State;
 use quorate_core::units::BootMs;
@@ -23,6 +27,8 @@ use quorate_core::view::{ClusterHistory, ClusterView, ViewBuilder};
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::host;
+use crate::node::agents::cell::CellLeadership;
+use crate::node::agents::part_server::AgentStreams;
 use crate::node::context::node_reports::NodeReports;
 use crate::node::context::replicated_state::{AppliedState, KvLog, RecentStateHashes, TableHashes};
 use crate::node::effects::LocalWork;
@@ -31,8 +37,9 @@ use crate::node::leader::lease_server::PendingLease;
 use crate::node::leader::proposal_stream::LeaderQueue;
 use crate::node::options::NodeOptions;
 use crate::node::peers::client::PeerClients;
+use crate::node::peers::protocol::HeartbeatHello;
 use crate::node::reach;
-use crate::raft::{RaftHandle, RaftRole, RaftStatus};
+use crate::raft::{RaftRole, RaftStatus};
 use crate::trace_export::SpanExporter;
 use crate::transport::{ClusterSecret, DatagramSocket, Dialer, LocalEpoch};
 
@@ -56,7 +63,7 @@ pub(super) struct NodeContext {
     /// By name, once each was asked.
     pub(super) plugin_statuses: Mutex<std::collections::BTreeMap<String, PluginStatus>>,
     pub(super) span_exporter: Option<SpanExporter>,
-    pub(super) raft: RaftHandle,
+    pub(super) raft: raft_access::RaftAccess,
     pub(super) raft_status: watch::Receiver<RaftStatus>,
     pub(super) applied: AppliedState,
     /// Changes of State that touch more than keys.
@@ -76,6 +83,10 @@ pub(super) struct NodeContext {
     pub(super) lease_holder: Mutex<LeaseHolder>,
     /// As leader: decides which nodes may get a lease. Made anew with each leadership.
     pub(super) lease_issuer: Mutex<LeaseIssuer>,
+    /// As leader: the same for the sessions of programs. State and the time are read while it is held.
+    pub(super) session_clock: Mutex<SessionClock>,
+    /// As leader, while there are jobs.
+    pub(super) wall_clocks: Mutex<WallClocks>,
     /// The number of the lease terms that the guard holds.
     pub(super) guard_terms: AtomicU64,
     /// When this node began to lead in its present term, if it leads: term and time.
@@ -91,6 +102,10 @@ pub(super) struct NodeContext {
     pub(super) peer_clients: PeerClients,
     pub(super) leader_queue: LeaderQueue,
     pub(super) pending_leases: mpsc::Sender<PendingLease>,
+    pub(super) agent_streams: AgentStreams,
+    pub(super) cell: CellLeadership,
+    /// Why this agent is out of touch with its leader, or this leader of a cell with its parent.
+    pub(super) link_trouble: Mutex<Option<String>>,
     /// Wakes the control loop: something changed.
     pub(super) control_wakeup: Notify,
     /// Told by each pass that finds anything changed or not as it should be.
@@ -99,6 +114,10 @@ pub(super) struct NodeContext {
     pub(super) early_heartbeat: Notify,
     /// Set when the node is to end.
     pub(super) stopping: watch::Sender<bool>,
+    pub(super) listings: listings::UsedListings,
+    pub(super) assets: Arc<super::assets::NodeAssets>,
+    /// Set at the start, if the node's file has `gossip:`.
+    pub(super) gossip: std::sync::OnceLock<crate::ports::LocalMember>,
 }
 
 /// A lock whose holder panicked still guards plain data.
@@ -170,6 +189,36 @@ impl NodeContext {
         }
     }
 
+    /// As an agent: did the leader speak just now?
+    pub(super) fn is_linked(&self) -> bool {
+        let patience = self.applied_state().cluster.settings.terms.suspect_after();
+        let heard = self.raft_status.borrow().leader_heard;
+        heard.is_some_and(|at| self.now().duration_since(at) < patience) && lock(&self.link_trouble).is_none()
+    }
+
+    pub(super) fn build_hello(&self) -> HeartbeatHello {
+        HeartbeatHello {
+            cluster: self.identity.cluster.clone(),
+            node: self.identity.node.clone(),
+            raft_id: self.raft_id,
+            disk: self.identity.disk.clone(),
+            machine: self.identity.machine.clone(),
+            boot: self.boot.clone(),
+            process_nonce: self.process_nonce,
+        }
+    }
+
+    /// Renews the lease from the moment its heartbeat was sent, here and at the guard.
+    pub(super) fn accept_lease(&self, answer: &LeaseAnswer) {
+        let state = self.applied_state();
+        let own = state.nodes.get(self.node_id()).map(|record| record.lease_standing());
+        let renewal = lock(&self.lease_holder).accept_answer(answer, own, self.now());
+        if let Some(renewal) = renewal {
+            let lifts_deadlines = state.may_lift_deadlines(self.node_id(), answer.revision);
+            self.local_work.renew_lease(renewal, answer.terms, lifts_deadlines);
+        }
+    }
+
     /// This node's next heartbeat, sent now.
     pub(super) fn next_heartbeat(&self) -> NodeReport {
         let state = self.applied_state();
@@ -186,7 +235,9 @@ impl NodeContext {
     pub(super) fn build_report(&self, state: &State) -> NodeReport {
         let own = state.nodes.get(self.node_id()).map(|record| record.lease_standing());
         let wants_rejoin = lock(&self.lease_holder).needs_rejoin(own);
-        let seen = self.local_work.local_report();
+        let mut seen = self.local_work.local_report();
+        let lease_left = lock(&self.lease_holder).longest_time_left(self.now());
+        seen.guard.answering &= !state.is_lease_of_lost_terms(self.node_id(), lease_left);
         NodeReport {
             node: self.node_id().clone(),
             boot: self.boot.clone(),

@@ -211,6 +211,11 @@ impl NodeReports {
         self.removed_since.get_or_insert(now);
     }
 
+    /// Notes that it knows this node after all.
+    pub fn unmark_removed(&mut self) {
+        self.removed_since = None;
+    }
+
     /// Is this node none of its cluster any more? A new leader says so too until it has caught up, so one that was not
     /// leaving waits for a second word.
     pub fn is_removed(&self, is_leaving: bool, now: BootMs) -> bool {

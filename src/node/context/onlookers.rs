@@ -39,7 +39,7 @@ impl Onlookers {
 impl NodeContext {
     /// Does anybody hold a view of this node, or did anybody look just now?
     pub(in crate::node) fn is_watched(&self) -> bool {
-        self.views.receiver_count() > 0 || self.onlookers.has_recent_look()
+        self.views.receiver_count() > 0 || self.onlookers.has_recent_look() || !self.listings.is_empty()
     }
 
     /// Asks the leader for what it held back, and waits for it. All looks share the deadline of the first: a leader that is

@@ -128,7 +128,7 @@ impl KvLog {
 }
 
 /// A hash of each table of State that decisions rest on: all but keys, answers and events.
-pub(in crate::node) type TableHashes = [u64; 11];
+pub(in crate::node) type TableHashes = [u64; 16];
 
 /// See [`TableHashes`].
 pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
@@ -139,6 +139,11 @@ pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
         state.slots.hash(),
         state.operations.hash(),
         state.runs.hash(),
+        state.jobs.hash(),
+        state.open_runs.hash(),
+        state.sessions.hash(),
+        state.configs.hash(),
+        state.artifacts.hash(),
         state.backups.hash(),
         state.silences.hash(),
         state.incident.as_ref().map_or(0, |it| it.step),
@@ -282,6 +287,14 @@ impl ReplicatedState {
     /// The hashes of State at recent revisions.
     pub(in crate::node) fn state_hashes(&self) -> RecentStateHashes {
         self.state_hashes.clone()
+    }
+
+    /// On an agent, which applies nothing.
+    pub(in crate::node) fn replace_part(&self, part: State) {
+        let tables = hash_tables(&part);
+        self.publish_access(&part);
+        *lock(&self.applied.0) = CachedState { state: part, shared_copy: None };
+        self.publish_table_hashes(tables);
     }
 
     fn publish_table_hashes(&self, now: TableHashes) {

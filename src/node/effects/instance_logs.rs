@@ -127,6 +127,15 @@ async fn open_logs(
     let state = context.applied_state();
     let record =
         state.nodes.get(node).ok_or_else(|| refused("that node is not known any more".to_owned()))?;
+    if record.facts.is_cell() {
+        return Err(SubmitError::Refused {
+            because: format!("the output of {slot} is in the cell {node}"),
+            remedy: format!(
+                "on a node of that cell: quorate logs {}",
+                quorate_core::state::delegated_name(&slot)
+            ),
+        });
+    }
     let mut client = context
         .peer_clients
         .bulk_calls(&record.facts.api_address)

@@ -3,6 +3,7 @@
 
 pub(super) mod deleted_data;
 pub(super) mod fencing;
+pub(super) mod idle_slots;
 pub(super) mod instance_logs;
 pub(super) mod live_migration;
 pub(super) mod migration_tunnel;
@@ -215,18 +216,31 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
     match effect {
         Effect::Start(start) => {
             let came = start.state_from;
+            let Some((start, _turn)) = super::assets::prepare_start(context, start).await else {
+                return Ok(());
+            };
             let started = instances()?.start_instance(start).await;
             if let (Some(operation), Ok(())) = (came, &started) {
                 live_migration::report_pause(context, operation);
             }
             started
         }
-        Effect::Stop(stop) => instances()?.stop_instance(stop).await,
+        Effect::Stop(stop) => {
+            // Nothing relies on a stop before it is reported, and the guard's deadline holds meanwhile.
+            let linger = find_linger(context, &stop.slot);
+            if linger.0 > 0 {
+                tokio::time::sleep(Duration::from_millis(linger.0)).await;
+            }
+            instances()?.stop_instance(stop).await
+        }
         Effect::RenewLease { valid_until, .. } => {
             let margin = context.applied_state().cluster.settings.terms.kill_margin;
             works.guard.renew_lease(valid_until, Some(margin)).await
         }
-        Effect::DeleteFolder { slot } => deleted_data::put_aside(context, instances()?, slot).await,
+        Effect::DeleteFolder { slot } => {
+            super::assets::remove_files(context, &slot).await;
+            deleted_data::put_aside(context, instances()?, slot).await
+        }
         Effect::Fetch(fetch) => {
             state_transfer::fetch_state(context, fetch).await;
             Ok(())
@@ -243,4 +257,22 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             Ok(())
         }
     }
+}
+
+/// How long the instance of this slot may still get calls from those who found it in the catalogue.
+fn find_linger(context: &NodeContext, slot: &SlotId) -> Millis {
+    let state = context.applied_state();
+    let find = || {
+        let claim = state
+            .slots
+            .get(slot)?
+            .claims
+            .iter()
+            .find(|claim| claim.node == *context.node_id() && claim.stop.is_some())?;
+        let linger = Some(state.services.get(&slot.service)?.linger_time(claim.version))
+            .filter(|linger| linger.0 > 0)?;
+        let instance = context.local_work.instances.as_ref()?.list_slots().remove(slot)?.instance?;
+        (instance.id.token == claim.token && instance.is_healthy()).then_some(linger)
+    };
+    find().unwrap_or_default()
 }

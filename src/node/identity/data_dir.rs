@@ -260,6 +260,7 @@ pub fn set_membership_aside(root: &Path) -> anyhow::Result<PathBuf> {
     let others = [
         "raft",
         "raft_timing",
+        CLUSTER_ADDRESSES,
         "lease_epoch",
         "audit.jsonl",
         "audit.jsonl.1",
@@ -299,9 +300,13 @@ fn update_identity(root: &Path, change: impl FnOnce(&mut Identity)) -> anyhow::R
 
 /// Forgets the lease epoch: a new disk has held no lease yet.
 pub fn remove_lease_epoch(root: &Path) -> anyhow::Result<()> {
-    match fs::remove_file(root.join("lease_epoch")) {
+    remove_file(root, "lease_epoch")
+}
+
+fn remove_file(root: &Path, name: &str) -> anyhow::Result<()> {
+    match fs::remove_file(root.join(name)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove lease_epoch from {}", root.display()))
+            Err(error).with_context(|| format!("cannot remove {name} from {}", root.display()))
         }
         Ok(()) | Err(_) => Ok(()),
     }
@@ -325,6 +330,29 @@ pub fn load_raft_timing(root: &Path) -> anyhow::Result<Option<RaftTiming>> {
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         Ok(text) => serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display())),
     }
+}
+
+/// Where an agent asks for the leader. Only an agent's directory has it.
+const CLUSTER_ADDRESSES: &str = "cluster_addresses";
+
+/// Stores the node-to-node addresses of the nodes with a log.
+pub fn save_cluster_addresses(root: &Path, addresses: &[String]) -> anyhow::Result<()> {
+    save_file(root, CLUSTER_ADDRESSES, (addresses.join("\n") + "\n").as_bytes())
+}
+
+/// `None` in the directory of a node with a log.
+pub fn load_cluster_addresses(root: &Path) -> anyhow::Result<Option<Vec<String>>> {
+    let path = root.join(CLUSTER_ADDRESSES);
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+        Ok(text) => Ok(Some(text.split_whitespace().map(str::to_owned).collect())),
+    }
+}
+
+/// Makes the directory that of a node with a log.
+pub fn remove_cluster_addresses(root: &Path) -> anyhow::Result<()> {
+    remove_file(root, CLUSTER_ADDRESSES)
 }
 
 /// The epoch of the last lease ever held with a data directory.

@@ -74,8 +74,10 @@ pub(in crate::node) async fn join_or_bootstrap(
             if token.is_some()
                 && let Some(reply) = ask_if_left(options, &identity, &secret, &addresses, boot, facts).await
             {
+                save_role(options, &reply.members)?;
                 return begin_anew(data, identity, secret, reply);
             }
+            check_role(options)?;
             let founder = raft_id == RaftId(1);
             return Ok(JoinOutcome {
                 identity,
@@ -120,6 +122,7 @@ pub(in crate::node) async fn join_or_bootstrap(
         config.node,
         data.root().display()
     );
+    save_role(options, &[])?;
     let secret = random_hex(32);
     // The secret first: an identity is never without one.
     data.save_secret(&secret)?;
@@ -132,6 +135,39 @@ pub(in crate::node) async fn join_or_bootstrap(
         settings: None,
         founder: true,
     })
+}
+
+/// Before the identity, so that no directory has an agent's without the addresses.
+fn save_role(options: &NodeOptions, members: &[(RaftId, Vec<Endpoint>)]) -> anyhow::Result<()> {
+    let addresses: Vec<String> =
+        members.iter().flat_map(|(_, endpoints)| endpoints).map(Endpoint::address).collect();
+    match options.config.agent {
+        true => data_dir::save_cluster_addresses(&options.data_dir, &addresses),
+        false => data_dir::remove_cluster_addresses(&options.data_dir),
+    }
+}
+
+/// A voter that went on without its log would break its promises, and an agent has none to go on with.
+fn check_role(options: &NodeOptions) -> anyhow::Result<()> {
+    let (node, was_agent) =
+        (&options.config.node, data_dir::load_cluster_addresses(&options.data_dir)?.is_some());
+    let (was, undo) = if was_agent { ("an agent", "set") } else { ("a node with a log", "take out") };
+    anyhow::ensure!(
+        was_agent == options.config.agent,
+        "{node} joined as {was}; {undo} split_brain.role: agent. To change its role: `quorate leave {node}`, then start \
+         it with a join token"
+    );
+    Ok(())
+}
+
+/// Where an agent asks for the leader at its start.
+pub(in crate::node) fn list_agent_addresses(options: &NodeOptions) -> anyhow::Result<Vec<String>> {
+    let mut addresses = data_dir::load_cluster_addresses(&options.data_dir)?.unwrap_or_default();
+    let token = options.config.join.token.as_ref().and_then(|token| JoinToken::parse(&token.0).ok());
+    addresses.extend(join_addresses(options, token.as_ref()));
+    addresses.sort();
+    addresses.dedup();
+    Ok(addresses)
 }
 
 /// A node that has left is no member, and a token says that it is to be one again: its admission, with its new number.
@@ -257,6 +293,7 @@ async fn join_cluster(
                         print_progress(&format!("warning: {}", clean_line(&why)));
                     }
                     let identity = Identity { raft_id: Some(raft_id), epoch, ..identity };
+                    save_role(options, &members)?;
                     data.save_secret(&secret)?;
                     data.save_identity(&identity)?;
                     let settings = Some(settings);

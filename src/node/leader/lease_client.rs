@@ -15,7 +15,7 @@ use crate::node::context::{NodeContext, lock};
 use crate::node::leader::lease_server;
 use crate::node::peer_level;
 use crate::node::peers::client::{classify_failure, encode_packet, member_calls};
-use crate::node::peers::protocol::{FromLeader, HeartbeatHello, ToLeader, decode_message};
+use crate::node::peers::protocol::{FromLeader, ToLeader, decode_message};
 use crate::ticks::next_tick;
 use crate::transport::TrafficClass;
 
@@ -58,8 +58,10 @@ struct LeaderStream {
 async fn check_leader_process(context: Arc<NodeContext>, leader: u64) {
     for wait_ms in [0, 3, 20] {
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-        if context.dialer.is_refusing(leader).await {
-            return context.raft.give_up_leader(leader).await;
+        if let Ok(raft) = context.raft.member()
+            && context.dialer.is_refusing(leader).await
+        {
+            return raft.give_up_leader(leader).await;
         }
     }
 }
@@ -88,7 +90,7 @@ impl LeaseClient {
         let Some(LeaderStream { up, mut down, level, can_omit_usage }) = opened else {
             return self.doubt_leader(leader).await;
         };
-        if up.send(ToLeader::Hello(Box::new(self.build_hello()))).await.is_err() {
+        if up.send(ToLeader::Hello(Box::new(self.context.build_hello()))).await.is_err() {
             return;
         }
         let mut standing = self.context.raft.subscribe_standing();
@@ -153,7 +155,9 @@ impl LeaseClient {
                     if !is_watched && !is_own {
                         self.context.onlookers.is_held_back.send_replace(true);
                     }
-                    let first = watched.into_iter().chain(row.map(ToLeader::ReachRow));
+                    let has_jobs = !self.context.applied_state().jobs.is_empty();
+                    let clock = has_jobs.then(|| ToLeader::WallClock(crate::host::wall_now()));
+                    let first = clock.into_iter().chain(watched).chain(row.map(ToLeader::ReachRow));
                     for message in first.chain(hashes).chain(news).chain([beat]) {
                         if timeout(leader_timeout, up.send(message)).await.map_or(true, |sent| sent.is_err()) {
                             return;
@@ -207,19 +211,6 @@ impl LeaseClient {
         })
     }
 
-    fn build_hello(&self) -> HeartbeatHello {
-        let identity = &self.context.identity;
-        HeartbeatHello {
-            cluster: identity.cluster.clone(),
-            node: identity.node.clone(),
-            raft_id: self.context.raft_id,
-            disk: identity.disk.clone(),
-            machine: identity.machine.clone(),
-            boot: self.context.boot.clone(),
-            process_nonce: self.context.process_nonce,
-        }
-    }
-
     fn receive_message(&self, message: FromLeader) {
         let now = self.context.now();
         match message {
@@ -245,27 +236,19 @@ impl LeaseClient {
                     *news
                 };
                 sightings.receive_leader_report(&me, news, now);
-                if !leads && self.context.views.receiver_count() > 0 {
+                if !leads && (self.context.views.receiver_count() > 0 || !self.context.listings.is_empty()) {
                     self.context.control_wakeup.notify_one();
                 }
             }
             FromLeader::CaughtUp => drop(self.context.onlookers.is_held_back.send_replace(false)),
-            FromLeader::LeaseAnswer(answer) => {
-                let state = self.context.applied_state();
-                let own = state.nodes.get(self.context.node_id()).map(|record| record.lease_standing());
-                let renewal = lock(&self.context.lease_holder).accept_answer(&answer, own, now);
-                if let Some(renewal) = renewal {
-                    let lifts_deadlines = state.may_lift_deadlines(self.context.node_id(), answer.revision);
-                    self.context.local_work.renew_lease(renewal, answer.terms, lifts_deadlines);
-                }
-            }
+            FromLeader::LeaseAnswer(answer) => self.context.accept_lease(&answer),
             FromLeader::DeletedData(deleted_data) => {
                 if !self.context.is_leader() {
                     let me = self.context.node_id();
                     lock(&self.context.node_reports).replace_deleted_data(me, deleted_data);
                 }
             }
-            FromLeader::Refused(_) | FromLeader::Removed => {}
+            FromLeader::Refused(_) | FromLeader::Removed | FromLeader::Part(_) => {}
         }
     }
 }

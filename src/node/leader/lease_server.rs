@@ -8,10 +8,12 @@ use std::time::Duration;
 use quorate_core::ids::NodeId;
 use quorate_core::lease::PendingHeartbeat;
 use quorate_core::level::FeatureLevel;
+use quorate_core::observation::NodeReport;
 use quorate_core::units::{BootMs, Millis};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use crate::node::agents::part_server;
 use crate::node::context::{NodeContext, lock};
 use crate::node::leader::report_feed::ReportFeed;
 use crate::node::peers::protocol::{FromLeader, HeartbeatHello, ToLeader};
@@ -100,7 +102,7 @@ async fn wait_for_free_round(
     waiting: &mut Vec<PendingLease>,
     usual: &LastHeartbeats,
 ) -> Option<Result<u64, NotLeading>> {
-    let round = context.raft.read_index_lazily();
+    let round = context.raft.member().ok()?.read_index_lazily();
     tokio::pin!(round);
     loop {
         tokio::select! {
@@ -139,10 +141,11 @@ fn answer_heartbeats(
 ) {
     let state = context.applied_state();
     let terms = state.cluster.settings.terms;
+    let withheld = context.list_withheld_leases(&state);
     // Under the lock that is taken before a loss is proposed: no answer follows such a proposal.
     let mut granter = lock(&context.lease_issuer);
     let answers = granter.take_answers(over, state.revision, terms, |node| {
-        state.nodes.get(node).map(|record| record.lease_standing())
+        state.nodes.get(node).filter(|_| !withheld.contains(node)).map(|record| record.lease_standing())
     });
     for (node, answer) in answers {
         let sent = replies
@@ -167,6 +170,9 @@ pub(in crate::node) async fn serve_heartbeat_stream(
         let was_removed = context.is_leader() && is_removed(&context, &hello, level);
         drop(to.send(if was_removed { FromLeader::Removed } else { FromLeader::Refused(why) }).await);
         return;
+    }
+    if context.applied_state().nodes.get(&hello.node).is_some_and(|record| !record.keeps_log()) {
+        return part_server::serve_agent(&context, (&hello, level), from, to).await;
     }
     let (mut feed, mut planned) = (ReportFeed::new(hello.node.clone(), level), context.planned.subscribe());
     loop {
@@ -194,6 +200,14 @@ pub(in crate::node) async fn serve_heartbeat_stream(
                 lock(&context.reach).accept_rows(&hello.node, vec![(row, Millis(0))], context.now(), terms);
                 continue;
             }
+            ToLeader::WallClock(reading) => {
+                let (mut clocks, now) = (lock(&context.wall_clocks), context.now());
+                if clocks.time_of(&hello.node, now).is_none() {
+                    context.control_wakeup.notify_one();
+                }
+                clocks.record_reading(&hello.node, reading, now);
+                continue;
+            }
             ToLeader::StateHashes(hashes) => {
                 lock(&context.node_reports).set_state_hashes(&hello.node, hashes);
                 continue;
@@ -204,35 +218,46 @@ pub(in crate::node) async fn serve_heartbeat_stream(
             }
             ToLeader::ReachRow(_) | ToLeader::Hello(_) => return,
         };
-        if !context.is_leader() {
-            drop(to.send(FromLeader::Refused("this node does not lead".to_owned())).await);
-            return;
-        }
-        if is_removed(&context, &hello, level) {
-            drop(to.send(FromLeader::Removed).await);
-            return;
-        }
-        if report.node != hello.node {
-            drop(to.send(FromLeader::Refused("a stream speaks for one node only".to_owned())).await);
-            return;
-        }
-        let asked = PendingHeartbeat {
-            node: report.node.clone(),
-            boot: report.boot.clone(),
-            lease_epoch: report.lease_epoch,
-            wants_rejoin: report.wants_rejoin,
-            armed: report.guard.armed,
-            heartbeat: report.heartbeat,
-        };
-        let request = PendingLease { heartbeat: asked, reply: to.clone() };
-        if lock(&context.node_reports).receive_report(*report, context.now()) {
-            context.control_wakeup.notify_one();
+        if let Err(end) = take_heartbeat(&context, (&hello, level), *report, &to).await {
+            return drop(to.send(end).await);
         }
         send_all(&to, feed.answer_heartbeat(&context)).await;
-        if to.is_closed() || context.pending_leases.send(request).await.is_err() {
+        if to.is_closed() {
             return;
         }
     }
+}
+
+/// Takes in a report, and asks for the lease that is to go to `reply`. An error is the last message of the stream.
+pub(in crate::node) async fn take_heartbeat(
+    context: &NodeContext,
+    (hello, level): (&HeartbeatHello, FeatureLevel),
+    report: NodeReport,
+    reply: &mpsc::Sender<FromLeader>,
+) -> Result<(), FromLeader> {
+    let refused = |why: &str| FromLeader::Refused(why.to_owned());
+    if !context.is_leader() {
+        return Err(refused("this node does not lead"));
+    }
+    if is_removed(context, hello, level) {
+        return Err(FromLeader::Removed);
+    }
+    if report.node != hello.node {
+        return Err(refused("a stream speaks for one node only"));
+    }
+    let heartbeat = PendingHeartbeat {
+        node: report.node.clone(),
+        boot: report.boot.clone(),
+        lease_epoch: report.lease_epoch,
+        wants_rejoin: report.wants_rejoin,
+        armed: report.guard.armed,
+        heartbeat: report.heartbeat,
+    };
+    if lock(&context.node_reports).receive_report(report, context.now()) {
+        context.control_wakeup.notify_one();
+    }
+    let request = PendingLease { heartbeat, reply: reply.clone() };
+    context.pending_leases.send(request).await.map_err(|_| refused("this node is stopping"))
 }
 
 /// A stream that has ended is noticed by the caller.

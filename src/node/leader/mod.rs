@@ -5,4 +5,5 @@ pub(super) mod lease_server;
 pub(super) mod proposal_stream;
 pub(super) mod proposals;
 mod report_feed;
+pub(super) mod sessions;
 pub(super) mod transfer;

@@ -14,6 +14,7 @@ use quorate_core::plan;
 use quorate_core::state::{Answer, REJOIN_REMEDY, Rejection, State, codec};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::node::agents::own_end;
 use crate::node::context::{NodeContext, lock};
 use crate::node::peers::protocol::{PeerRefusal, ProposalResults};
 use crate::ports::SubmitError;
@@ -31,7 +32,8 @@ pub(in crate::node) async fn propose_here(
     proposal: Bytes,
 ) -> Result<Bytes, PeerRefusal> {
     check_proposal(context, &proposal)?;
-    context.raft.propose(proposal).await.map_err(|error| to_peer_refusal(context, error))
+    let raft = context.raft.member().map_err(|error| refuse_not_leading(context, error))?;
+    raft.propose(proposal).await.map_err(|error| to_peer_refusal(context, error))
 }
 
 /// The error as another node is told it.
@@ -115,6 +117,10 @@ pub(in crate::node) fn describe_quorum(context: &NodeContext) -> String {
         Some(at) => format!("last heard from a leader {} ago", now.duration_since(at)),
         None => "no leader was heard".to_owned(),
     };
+    if context.options.config.agent {
+        let why = lock(&context.link_trouble).as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+        return format!("{heard} on agent {}{why}", context.node_id());
+    }
     format!(
         "{} of {} voters decide, {heard} on {}",
         status.members.voters.len() / 2 + 1,
@@ -266,6 +272,7 @@ pub(in crate::node) async fn submit_all(
 async fn try_once(context: &NodeContext, proposals: Vec<Bytes>) -> ProposalResults {
     let count = proposals.len();
     let tried = match context.raft.other_leader() {
+        _ if context.options.config.agent => own_end::propose_by_leader(context, proposals).await,
         Some(_) => context.leader_queue.propose(proposals).await,
         None => Ok(propose_all_here(context, proposals).await),
     };
@@ -284,7 +291,7 @@ pub(in crate::node) async fn propose_all_here(
     let good = proposals.into_iter().zip(&vetted).filter(|(_, vet)| vet.is_ok()).map(|(one, _)| one);
     let entries = join_all(split_by_size(good).into_iter().map(|proposals| async move {
         let count = proposals.len();
-        match context.raft.propose_all(proposals).await {
+        match async { context.raft.member()?.propose_all(proposals).await }.await {
             Ok(answers) => answers.into_iter().map(Ok).collect(),
             Err(error) => vec![Err(to_peer_refusal(context, error)); count],
         }
@@ -319,6 +326,10 @@ pub(in crate::node) async fn read_linearizable(
 ) -> Result<Arc<State>, SubmitError> {
     let began = Instant::now();
     let (deadline, patience) = (began + within, began + within.min(leader_search_time(context)));
+    if context.options.config.agent {
+        let because = format!("{} is an agent, which has only its part of State", context.node_id());
+        return Err(SubmitError::Refused { because, remedy: "ask a node with a log".to_owned() });
+    }
     loop {
         let round = timeout_at(deadline, read_index(context)).await;
         match round {

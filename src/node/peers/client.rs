@@ -72,6 +72,11 @@ impl PeerClients {
     }
 
     pub(in crate::node) fn peer_channel(&self, address: &str) -> Result<PeerChannel, CallError> {
+        Ok(InterceptedService::new(self.bare_channel(address)?, SecretInterceptor::new(self.secret.clone())))
+    }
+
+    /// For calls of others, which must not gain the secret on their way.
+    pub(in crate::node) fn bare_channel(&self, address: &str) -> Result<Channel, CallError> {
         let mut channels = lock(&self.channels);
         let known = channels.get(address).cloned();
         let channel = match known {
@@ -92,7 +97,7 @@ impl PeerClients {
                 channel
             }
         };
-        Ok(InterceptedService::new(channel, SecretInterceptor::new(self.secret.clone())))
+        Ok(channel)
     }
 
     /// Small and urgent calls to the node at `address`, its node-to-node port.

@@ -15,8 +15,8 @@ use quorate_core::lease::LeaseAnswer;
 use quorate_core::observation::{DeletedData, NodeReport, StateHash};
 use quorate_core::plan_report::{Subject, Waiting};
 use quorate_core::reach::ReachRow;
-use quorate_core::state::{ClusterSettings, Rejection};
-use quorate_core::units::Millis;
+use quorate_core::state::{ClusterSettings, PartUpdate, Rejection};
+use quorate_core::units::{Millis, WallMs};
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -88,6 +88,8 @@ pub enum ToLeader {
     DeletedData(Arc<DeletedData>),
     /// Whether somebody watches there, whenever that changed. Only for a leader that can hold back loads.
     Watched(bool),
+    /// What the node's clock shows. Sent only while there are jobs, which no older leader has.
+    WallClock(WallMs),
 }
 
 /// What the leader sends to a node.
@@ -105,6 +107,8 @@ pub enum FromLeader {
     Removed,
     /// All that was held back has been sent: the answer to `Watched(true)`.
     CaughtUp,
+    /// How an agent's part of State differs from the last of the same stream. Only for agents.
+    Part(Box<PartUpdate>),
 }
 
 /// What the leader passes on: only what changed since the last of the same stream.

@@ -80,7 +80,9 @@ impl AddressSync {
         let Ok(turn) = self.turn.clone().try_lock_owned() else { return };
         let context = self.context.clone();
         tokio::spawn(async move {
-            if let Err(error) = context.raft.set_endpoints(id, endpoints).await {
+            if let Ok(raft) = context.raft.member()
+                && let Err(error) = raft.set_endpoints(id, endpoints).await
+            {
                 tracing::warn!(raft_id = id, %error, "address not changed");
                 tokio::time::sleep(RETRY_DELAY).await;
             }

@@ -82,11 +82,11 @@ fn probe_interval(context: &NodeContext) -> Duration {
     (heartbeat / 2).clamp(MIN_INTERVAL, MAX_INTERVAL).max(TIME_PER_LINK * ways)
 }
 
-/// Every other node on every segment that it shares with this one; on all of its own where they share none.
+/// Every other node with a log, on every segment that it shares with this one; on all of its own where they share none.
 fn link_targets(context: &NodeContext, state: &State) -> Vec<LinkTarget> {
     let own: Vec<&Segment> =
         context.static_facts.endpoints.iter().map(|endpoint| &endpoint.segment).collect();
-    let others = state.nodes.iter().filter(|(node, _)| *node != context.node_id());
+    let others = state.log_keepers().filter(|(node, _)| *node != context.node_id());
     let of = |(node, record): (&NodeId, &quorate_core::state::NodeRecord)| {
         let all = &record.facts.endpoints;
         let shared = all.iter().any(|endpoint| own.contains(&&endpoint.segment));

@@ -64,7 +64,7 @@ fn check_agreement(context: &NodeContext, agreement: &RecoveryAgreement) -> Resu
 /// Refuses if this node's log goes further than the one that the new epoch begins with: nothing is lost without need.
 fn check_log_length(context: &NodeContext, agreement: &RecoveryAgreement) -> Result<(), SubmitError> {
     let (me, first) = (context.node_id(), &agreement.begun_by);
-    if context.raft.last_log_position() > agreement.last_log_position {
+    if context.raft.member().is_ok_and(|raft| raft.last_log_position() > agreement.last_log_position) {
         return Err(refused_error(
             format!("the log of {me} is longer than that of {first}: going on from there would lose its end"),
             format!("run it on the data of {me}, with {me} stopped and {first} running"),

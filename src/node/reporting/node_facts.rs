@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use quorate_core::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
 use quorate_core::config::PluginConfig;
-use quorate_core::ids::RaftId;
+use quorate_core::ids::{RaftId, Revision};
 use quorate_core::level::FeatureLevel;
 use quorate_core::observation::NodeReport;
 use quorate_core::plugin::PluginStatus;
 use quorate_core::spec::OnFailure;
 use quorate_core::spec::Resources;
-use quorate_core::state::State;
+use quorate_core::state::{Answer, Rejection, State};
 use tokio::sync::Mutex;
 
 use crate::host;
@@ -53,6 +53,11 @@ impl NodeFactsSync {
             Proposal { request_id: None, actor, proposed_at: host::wall_now(), expected_revision, command };
         tokio::spawn(async move {
             let refused = match proposals::submit(&context, &proposal, SUBMIT_TIMEOUT).await {
+                // Until this node is known as armed nothing of it fails over, so it tries again as soon as it can.
+                Ok(Answer { result: Err(Rejection::Stale { changed, .. }), .. }) => {
+                    drop(tokio::time::timeout(RETRY_DELAY, wait_for_revision(&context, changed)).await);
+                    None
+                }
                 Ok(answer) => answer.result.err().map(|rejection| rejection.to_string()),
                 Err(error) => Some(error.to_string()),
             };
@@ -101,6 +106,12 @@ impl NodeFactsSync {
             Some(record) => (record.facts != facts).then_some(Command::UpdateNode(facts)),
         }
     }
+}
+
+/// Ends once this node has applied the entry that changed a table at this revision.
+async fn wait_for_revision(context: &NodeContext, revision: Revision) {
+    let mut changes = context.table_changes.clone();
+    while context.applied_state().revision < revision && changes.changed().await.is_ok() {}
 }
 
 /// Asks a plugin how it and the node are, until the node ends.
@@ -157,6 +168,7 @@ fn current_facts(context: &NodeContext, state: &State, own: &NodeReport) -> Node
     if !context.options.config.notify.receivers.is_empty() {
         facts.note_receivers();
     }
+    facts.set_parent_trouble(context.describe_parent_trouble(state).as_deref());
     // Only a cluster that could turn them away has to know.
     if state.level >= FeatureLevel(5) {
         facts.set_plain_callers(plain_callers());
@@ -172,7 +184,7 @@ pub(in crate::node) fn initial_facts(
     http: String,
     measured: Resources,
 ) -> NodeFacts {
-    NodeFacts {
+    let mut facts = NodeFacts {
         node: config.node.clone(),
         endpoints,
         api_address: api,
@@ -186,5 +198,9 @@ pub(in crate::node) fn initial_facts(
         silence_counts: config.silence_counts,
         terms_number: 0,
         release: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    if config.agent {
+        facts.mark_agent();
     }
+    facts
 }

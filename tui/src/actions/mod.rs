@@ -1,6 +1,7 @@
 //! Commands that change the cluster. Each opens a dialog with its evidence and how to undo it; a confirmed dialog
 //! requests exactly the commands it listed. Nothing is sent from here.
 
+mod jobs;
 mod nodes;
 mod services;
 mod versions;
@@ -10,6 +11,7 @@ use quorate_core::ids::{NodeId, ServiceName};
 use quorate_core::units::Millis;
 use quorate_core::view::{ClusterView, Countdown, OperationKindView, Severity};
 
+pub(crate) use crate::actions::jobs::{find_job_action, name_run_output};
 pub(crate) use crate::actions::nodes::ask_about_node;
 pub(crate) use crate::actions::services::{ask_migrate, ask_scale, build_deploy_dialog, choose_target};
 pub(crate) use crate::actions::versions::{ask_rollback, describe_rollback, earlier_versions, find_steering};
@@ -32,12 +34,21 @@ const REPLACED_DATA_WARNING: &str = "data that an earlier run left on the target
 /// Starts a command that changes something.
 pub(crate) fn begin_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
     match cmd {
+        UiCommand::Deploy
+            if app.draft_spec.is_none()
+                && matches!(app.location.screen, ScreenId::Jobs | ScreenId::Job(_)) =>
+        {
+            services::open_editor(app, "NEW JOB", Some(crate::popups::editor::JOB_TEMPLATE.to_owned()));
+        }
         UiCommand::Deploy => services::open_editor(app, "NEW SERVICE", None),
         UiCommand::Edit => services::edit_service(app),
         UiCommand::Scale => services::prompt_scale(app),
         UiCommand::Migrate => services::pick_migration(app),
         UiCommand::Promote | UiCommand::Pause | UiCommand::Resume | UiCommand::UndoRollout => {
             versions::ask_steering(app, cmd, by);
+        }
+        UiCommand::RunJob | UiCommand::PauseJob | UiCommand::ResumeJob | UiCommand::CancelRun => {
+            jobs::ask_about_jobs(app, cmd, by);
         }
         UiCommand::Rollback => versions::pick_version(app, by),
         UiCommand::Restart => services::ask_about_services(app, cmd, by),
@@ -66,9 +77,11 @@ pub(crate) fn begin_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Coc
 fn selected_nodes(app: &App) -> Vec<NodeId> {
     let node = |subject| match subject {
         RowSubject::Node(node) => Some(node),
-        RowSubject::Service(_) | RowSubject::Instance(_) | RowSubject::Operation(_) | RowSubject::Nothing => {
-            None
-        }
+        RowSubject::Service(_)
+        | RowSubject::Job(..)
+        | RowSubject::Instance(_)
+        | RowSubject::Operation(_)
+        | RowSubject::Nothing => None,
     };
     app.selected_subjects().into_iter().filter_map(node).collect()
 }
@@ -78,7 +91,7 @@ fn selected_services(app: &App) -> Vec<ServiceName> {
     let mut found: Vec<ServiceName> = Vec::new();
     for subject in app.selected_subjects() {
         let name = match subject {
-            RowSubject::Service(name) => Some(name),
+            RowSubject::Service(name) | RowSubject::Job(name, _) => Some(name),
             RowSubject::Instance(key) => app.find_instance(&key).map(|i| i.service.clone()),
             RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => None,
         };
@@ -200,7 +213,11 @@ fn ask_silence(app: &mut App, by: Chord) {
     let Some(view) = &app.view else { return };
     let nodes = selected_nodes(app).into_iter().map(|node| format!("node/{node}"));
     let keys: Vec<String> =
-        nodes.chain(selected_services(app).iter().map(|service| format!("service/{service}"))).collect();
+        nodes
+            .chain(selected_services(app).iter().map(|name| {
+                format!("{}/{name}", if view.jobs.contains_key(name) { "job" } else { "service" })
+            }))
+            .collect();
     let is_ending = keys.iter().all(|key| view.cluster.silences.contains_key(key));
     let toggle = |key: String| {
         let (what, span) = match is_ending {
@@ -327,6 +344,7 @@ pub(crate) fn show_logs(app: &mut App) -> Vec<CockpitRequest> {
     let slot = match app.current_subject() {
         RowSubject::Instance(key) => app.find_instance(&key).map(|i| i.slot.clone()),
         RowSubject::Service(name) => Some(name.to_string()),
+        RowSubject::Job(name, run) => name_run_output(app, &name, run),
         RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => None,
     };
     slot.map_or_else(Vec::new, |slot| {

@@ -181,7 +181,7 @@ pub(crate) fn ask_about_node(app: &mut App, cmd: UiCommand, name: &NodeId, by: C
 /// What the node blocks, if it was not selected itself: nobody should fence another node than they think.
 fn describe_blocked(app: &App) -> String {
     match app.current_subject() {
-        RowSubject::Service(name) => format!(", which blocks {name}"),
+        RowSubject::Service(name) | RowSubject::Job(name, _) => format!(", which blocks {name}"),
         RowSubject::Instance(key) => app
             .find_instance(&key)
             .map_or_else(String::new, |instance| format!(", which blocks {}", instance.slot)),

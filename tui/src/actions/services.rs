@@ -34,9 +34,9 @@ pub(super) fn open_editor(app: &mut App, title: &str, text: Option<String>) {
 
 pub(super) fn edit_service(app: &mut App) {
     if let Some(name) = selected_services(app).first().cloned()
-        && let Some(service) = app.find_service(&name)
+        && let Some((spec, _)) = app.view.as_ref().and_then(|view| view.find_deployments(&name))
     {
-        let text = service.spec.to_yaml();
+        let text = spec.to_yaml();
         open_editor(app, &format!("EDIT {name}"), Some(text));
     }
 }
@@ -55,9 +55,10 @@ pub(crate) fn build_deploy_dialog(
     let what =
         format!("deploy {}", format::name_some(&specs.iter().map(|spec| &spec.name).collect::<Vec<_>>()));
     let known: Vec<ServiceSpec> =
-        specs.iter().filter(|spec| view.services.contains_key(&spec.name)).cloned().collect();
+        specs.iter().filter(|spec| view.find_deployments(&spec.name).is_some()).cloned().collect();
     let undo = match known.is_empty() {
         true => format!("{} deletes it", app.keymap.name_key(UiCommand::Delete)),
+        false if known.iter().all(|spec| spec.job.is_some()) => format!("quorate rollback {}", known[0].name),
         false => format!("{} goes back to the version before", app.keymap.name_key(UiCommand::Rollback)),
     };
     // Several are deployed all or none.
@@ -121,7 +122,9 @@ pub(super) fn pick_migration(app: &mut App) {
         RowSubject::Service(name) => {
             target::service_instances(&view, name.as_str()).filter(|i| target::is_placed(i)).collect()
         }
-        RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => Vec::new(),
+        RowSubject::Node(_) | RowSubject::Job(..) | RowSubject::Operation(_) | RowSubject::Nothing => {
+            Vec::new()
+        }
     };
     match found.as_slice() {
         [] => app.show_notice(Severity::Notice, "nothing of it runs, so there is nothing to move"),

@@ -144,7 +144,7 @@ impl Dialog {
             match &**command {
                 Command::Deploy { spec } => specs.push(spec.to_yaml()),
                 Command::DeployServices { specs: all } => specs.extend(all.iter().map(|spec| spec.to_yaml())),
-                Command::Silence { .. } => {}
+                Command::Silence { .. } | Command::SteerJob(..) => {}
                 other => commands.push(other.clone()),
             }
         }

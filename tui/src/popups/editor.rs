@@ -42,6 +42,16 @@ resources: {cpu: 0.1, memory_mib: 32}
 restart: {policy: always}
 ";
 
+/// What a new job starts from.
+pub(crate) const JOB_TEMPLATE: &str = "\
+job: greet
+schedule: \"30 2 * * *\"    # minute hour day month weekday
+time_zone: UTC
+timeout: 10m
+spec:
+  command: [echo, good morning]
+";
+
 /// The spec being written.
 #[derive(Debug)]
 pub(crate) struct Editor {
@@ -203,23 +213,26 @@ fn submit_spec(app: &mut App, editor: Box<Editor>, chord: Chord) -> Vec<CockpitR
 pub(crate) fn describe_changes(specs: &[ServiceSpec], view: Option<&ClusterView>) -> Vec<(String, TextRole)> {
     let mut out = Vec::new();
     for spec in specs {
-        let Some(old) = view.and_then(|view| view.services.get(&spec.name)) else {
+        let Some((old, versions)) = view.and_then(|view| view.find_deployments(&spec.name)) else {
             out.push((
                 format!(
                     "+ {}: new, {}, {}",
                     spec.name,
-                    format::count_noun(spec.replicas as usize, "instance"),
+                    spec.job.as_ref().map_or_else(
+                        || format::count_noun(spec.replicas as usize, "instance"),
+                        |job| job.describe_triggers()
+                    ),
                     spec.priority
                 ),
                 TextRole::Ok,
             ));
             continue;
         };
-        let fields = spec::diff_services(&old.spec, spec);
+        let fields = spec::diff_services(old, spec);
         if fields.is_empty() {
             out.push((format!("  {}: no change", spec.name), TextRole::Dim));
         }
-        let mut causes = old.versions.iter().map(|version| version.cause.as_str());
+        let mut causes = versions.iter().map(|version| version.cause.as_str());
         let scaled = causes.find(|cause| *cause != "restart") == Some("scale");
         for change in fields {
             let show = |value: &Option<String>| value.clone().unwrap_or_else(|| "nothing".into());

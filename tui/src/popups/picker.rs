@@ -121,6 +121,9 @@ pub(crate) fn describe_subject(app: &App, subject: &RowSubject) -> Option<(Strin
                 format!("{}, {count}{leads}", nodes::state_name(node)),
             )
         }
+        RowSubject::Job(name, _) => {
+            app.find_job(name).map(|it| (name.to_string(), it.verdict.level, it.verdict.sentence.clone()))?
+        }
         RowSubject::Service(name) => app
             .find_service(name)
             .map(|it| (name.to_string(), it.verdict.level, it.verdict.sentence.clone()))?,

@@ -74,6 +74,9 @@ fn is_healthy(app: &App, subject: &RowSubject) -> bool {
         RowSubject::Instance(key) => app
             .find_instance(key)
             .is_some_and(|instance| instances::alert_level(instance) < Severity::Warning),
+        RowSubject::Job(name, _) => {
+            app.find_job(name).is_some_and(|job| job.verdict.level < Severity::Warning)
+        }
         RowSubject::Operation(_) | RowSubject::Nothing => true,
     }
 }
@@ -150,7 +153,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, why: &WhyPopu
 fn popup_title(app: &App, subject: &RowSubject) -> String {
     match subject {
         RowSubject::Node(node) => format!("WHY node {node}"),
-        RowSubject::Service(service) => format!("WHY {service}"),
+        RowSubject::Service(service) | RowSubject::Job(service, _) => format!("WHY {service}"),
         RowSubject::Instance(key) => {
             app.find_instance(key).map_or_else(|| "WHY".into(), |i| format!("WHY {}", i.slot))
         }
@@ -164,6 +167,7 @@ pub(crate) fn answer_lines(app: &App, subject: &RowSubject, width: usize) -> Vec
     let answer = match subject {
         RowSubject::Node(node) => app.find_node(node).map(|n| &*n.why),
         RowSubject::Service(service) => app.find_service(service).map(|s| &*s.why),
+        RowSubject::Job(name, _) => app.find_job(name).map(|job| &*job.why),
         RowSubject::Instance(key) => app.find_instance(key).map(|i| &*i.why),
         RowSubject::Operation(id) => {
             return app

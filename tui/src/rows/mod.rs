@@ -6,6 +6,7 @@ pub(crate) mod countdowns;
 pub(crate) mod events;
 pub(crate) mod fencing;
 pub(crate) mod instances;
+pub(crate) mod jobs;
 pub(crate) mod links;
 pub(crate) mod nodes;
 pub(crate) mod operations;
@@ -15,8 +16,8 @@ use std::sync::Arc;
 
 use quorate_core::ids::{NodeId, OperationId, ServiceName};
 use quorate_core::view::{
-    ChangeView, ClusterView, Countdown, EventView, InstanceView, LinkRow, NodeView, OperationView,
-    ServiceView, Severity,
+    ChangeView, ClusterView, Countdown, EventView, InstanceView, JobView, LinkRow, NodeView, OperationView,
+    RunView, ServiceView, Severity,
 };
 
 use crate::theme::{Glyphs, TextRole};
@@ -113,6 +114,8 @@ pub(crate) enum RowKind {
     Events,
     Links,
     Fencing,
+    Jobs,
+    Runs,
 }
 
 /// One row; sharing, never copying, what the view holds.
@@ -128,6 +131,8 @@ pub(crate) enum TableRow {
     Link(Arc<LinkRow>),
     /// A node by how it can be fenced.
     Fencing(Arc<NodeView>),
+    Job(Arc<JobView>),
+    Run(Arc<RunView>),
 }
 
 /// What a row, or the object of a detail screen, is about.
@@ -139,6 +144,8 @@ pub(crate) enum RowSubject {
     Instance(String),
     Operation(OperationId),
     Nothing,
+    /// With one of its runs.
+    Job(ServiceName, Option<u64>),
 }
 
 fn column_headers<T>(columns: &[Column<T>]) -> Vec<ColumnHeader> {
@@ -163,6 +170,8 @@ impl RowKind {
             RowKind::Instances => column_headers(instances::COLUMNS),
             RowKind::Operations => column_headers(operations::COLUMNS),
             RowKind::Events => column_headers(events::COLUMNS),
+            RowKind::Jobs => column_headers(jobs::COLUMNS),
+            RowKind::Runs => column_headers(jobs::RUN_COLUMNS),
             RowKind::Links => column_headers(links::COLUMNS),
             RowKind::Fencing => column_headers(fencing::COLUMNS),
         }
@@ -180,6 +189,8 @@ impl TableRow {
             TableRow::Instance(i) => i.id.clone().unwrap_or_else(|| i.slot.clone()),
             TableRow::Operation(o) => o.id.to_string(),
             TableRow::Event(e) => format!("{} {} {}", e.revision, e.subject, e.text),
+            TableRow::Job(j) => j.name.to_string(),
+            TableRow::Run(r) => format!("{}#{}", r.job, r.run),
             TableRow::Link(l) => format!("{} {} {}", l.from, l.to, l.segment),
         }
     }
@@ -194,7 +205,9 @@ impl TableRow {
             | TableRow::Countdown(_)
             | TableRow::Operation(_)
             | TableRow::Event(_)
+            | TableRow::Run(_)
             | TableRow::Link(_) => self.id() == id,
+            TableRow::Job(j) => j.name.as_str() == id,
         }
     }
 
@@ -216,6 +229,8 @@ impl TableRow {
             TableRow::Instance(i) => (instances::COLUMNS[column].cell)(i, ctx),
             TableRow::Operation(o) => (operations::COLUMNS[column].cell)(o, ctx),
             TableRow::Event(e) => (events::COLUMNS[column].cell)(e, ctx),
+            TableRow::Job(j) => (jobs::COLUMNS[column].cell)(j, ctx),
+            TableRow::Run(r) => (jobs::RUN_COLUMNS[column].cell)(r, ctx),
             TableRow::Link(l) => (links::COLUMNS[column].cell)(l, ctx),
             TableRow::Fencing(n) => (fencing::COLUMNS[column].cell)(n, ctx),
         }
@@ -230,6 +245,8 @@ impl TableRow {
             TableRow::Instance(i) => (instances::COLUMNS[column].sort_key)(i),
             TableRow::Operation(o) => (operations::COLUMNS[column].sort_key)(o),
             TableRow::Event(e) => (events::COLUMNS[column].sort_key)(e),
+            TableRow::Job(j) => (jobs::COLUMNS[column].sort_key)(j),
+            TableRow::Run(r) => (jobs::RUN_COLUMNS[column].sort_key)(r),
             TableRow::Link(l) => (links::COLUMNS[column].sort_key)(l),
             TableRow::Fencing(n) => (fencing::COLUMNS[column].sort_key)(n),
         }
@@ -241,9 +258,14 @@ impl TableRow {
             TableRow::Countdown(c) => parse_subject(&c.subject, view),
             TableRow::Node(n) | TableRow::Fencing(n) => RowSubject::Node(n.name.clone()),
             TableRow::Service(s) => RowSubject::Service(s.name.clone()),
+            TableRow::Instance(i) if view.jobs.contains_key(&i.service) => {
+                RowSubject::Job(i.service.clone(), None)
+            }
             TableRow::Instance(_) => RowSubject::Instance(self.id()),
             TableRow::Operation(o) => RowSubject::Operation(o.id),
             TableRow::Event(e) => parse_subject(&e.subject, view),
+            TableRow::Job(j) => RowSubject::Job(j.name.clone(), None),
+            TableRow::Run(r) => RowSubject::Job(r.job.clone(), Some(r.run)),
             TableRow::Link(l) => RowSubject::Node(l.to.clone()),
         }
     }
@@ -267,9 +289,10 @@ pub(crate) fn parse_subject(text: &str, view: &ClusterView) -> RowSubject {
     if let Some(key) = find_instance_key(last, view) {
         return RowSubject::Instance(key);
     }
-    let service = last.split(['/', '@']).next().unwrap_or(last);
+    let service = last.split(['/', '@', '#']).next().unwrap_or(last);
     match service.parse::<ServiceName>() {
         Ok(name) if view.services.contains_key(&name) => RowSubject::Service(name),
+        Ok(name) if view.jobs.contains_key(&name) => RowSubject::Job(name, None),
         _ => RowSubject::Nothing,
     }
 }

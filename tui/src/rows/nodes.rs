@@ -104,6 +104,8 @@ pub(crate) fn raft_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
         (true, true) => "witness",
         (true, false) => "voter",
         (false, true) => "witness, new",
+        (false, false) if n.cell => "cell",
+        (false, false) if n.agent => "agent",
         (false, false) => "learner",
     };
     Cell::plain(word)

@@ -27,7 +27,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let verdicts = verdict_lines(canvas, view, age, usize::from(area.width));
     rest = draw_section(canvas, rest, "VERDICTS: what the detector makes of it", &verdicts);
     for segment in &view.links.segments {
-        let tall = u16::try_from(view.nodes.len()).unwrap_or(u16::MAX).saturating_add(2);
+        let tall =
+            u16::try_from(link_matrix::list_probed(view).count()).unwrap_or(u16::MAX).saturating_add(2);
         if tall + MIN_TABLE_ROWS > rest.height {
             break;
         }

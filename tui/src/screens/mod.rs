@@ -3,6 +3,7 @@
 pub(crate) mod fencing;
 pub(crate) mod home;
 pub(crate) mod incident;
+pub(crate) mod jobs;
 pub(crate) mod links;
 pub(crate) mod lists;
 pub(crate) mod logs;

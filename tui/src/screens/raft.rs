@@ -48,7 +48,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     };
     let behind = if log.lag.is_empty() { "BEHIND (the leader knows)" } else { "ENTRIES BEHIND" };
     canvas.draw_text(inner, 3, &line(["NODE", "STATE", "ROLE", "ID", "WEIGHT", behind]), TextRole::Dim);
-    let mut members: Vec<_> = view.nodes.values().collect();
+    let mut members: Vec<_> = view.nodes.values().filter(|node| !node.agent).collect();
     members.sort_by_key(|node| (!node.leader, !node.voter));
     for (row, node) in split_top(inner, 4).1.rows().zip(members.into_iter().skip(app.location.scroll)) {
         let (state, role) = (nodes::state_cell(node, &ctx), nodes::raft_cell(node, &ctx));

@@ -30,7 +30,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         return;
     };
     let ctx = app.cell_context(view);
-    let head = summary_lines(canvas, s, &ctx, usize::from(area.width));
+    let mut head = summary_lines(canvas, s, &ctx, usize::from(area.width));
+    head.splice(1..1, registry_lines(canvas, view, s));
     let (top, rest) = split_top(area, (head.len() as u16 + 1).min(area.height / 2));
     let inner =
         canvas.draw_rule(top, &format!("3 SERVICE {name}"), "tab: instances, spec, versions, events", false);
@@ -98,6 +99,32 @@ fn summary_lines(
     push_section(&mut lines, canvas.theme, width, "", &next_step_lines(&s.why, ctx.age_ms));
     out.extend(lines.into_iter().take(6));
     out
+}
+
+/// Where it takes calls, who leads it, and what it is given.
+fn registry_lines(canvas: &Canvas<'_>, view: &ClusterView, s: &ServiceView) -> Vec<Line<'static>> {
+    let pair = |label: &str, text: &str| {
+        vec![
+            canvas.styled_span(format!("  {label} "), TextRole::Dim),
+            canvas.styled_span(format!("{} ", format::clean(text)), TextRole::Base),
+        ]
+    };
+    let (mut offers, mut assets) = (Vec::new(), Vec::new());
+    if let Some(leader) = view.sessions.get(&s.name).and_then(|group| group.find_leader()) {
+        offers.extend(pair("leader", &leader.identifier));
+    }
+    if !s.endpoints.is_empty() {
+        offers.extend(pair("endpoints", &s.endpoints[..s.endpoints.len().min(20)].join(" ")));
+    }
+    for asset in &s.assets {
+        assets.extend(pair(&asset.kind, &format!("{}@{}", asset.name, asset.version)));
+        if asset.newest != asset.version {
+            assets.push(
+                canvas.styled_span(format!("(newest: {}) ", format::clean(&asset.newest)), TextRole::Warning),
+            );
+        }
+    }
+    [offers, assets].into_iter().filter(|spans| !spans.is_empty()).map(Line::from).collect()
 }
 
 fn draw_versions(canvas: &mut Canvas<'_>, area: Rect, s: &ServiceView, selected: usize) {

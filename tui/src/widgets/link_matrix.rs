@@ -68,13 +68,18 @@ pub(crate) fn side_lines(
     out
 }
 
+/// Agents probe nobody.
+pub(crate) fn list_probed(view: &ClusterView) -> impl Iterator<Item = &NodeId> {
+    view.nodes.iter().filter(|(_, node)| !node.agent).map(|(name, _)| name)
+}
+
 /// The columns that a matrix of all nodes takes.
 pub(crate) fn matrix_width(view: &ClusterView) -> u16 {
-    u16::try_from(name_width(view) + 4 + CELL * view.nodes.len().min(MAX_NODES)).unwrap_or(u16::MAX)
+    u16::try_from(name_width(view) + 4 + CELL * list_probed(view).count().min(MAX_NODES)).unwrap_or(u16::MAX)
 }
 
 fn name_width(view: &ClusterView) -> usize {
-    view.nodes.keys().map(|name| name.as_str().width() + 3).max().unwrap_or_default().clamp(8, 16)
+    list_probed(view).map(|name| name.as_str().width() + 3).max().unwrap_or_default().clamp(8, 16)
 }
 
 /// Who reaches whom on one segment, or on the best of all. Rows that have nothing wrong are left out where there
@@ -86,7 +91,7 @@ pub(crate) fn matrix_lines(
     age_ms: u64,
     (width, height): (u16, u16),
 ) -> Vec<Line<'static>> {
-    let names: Vec<&NodeId> = view.nodes.keys().take(MAX_NODES).collect();
+    let names: Vec<&NodeId> = list_probed(view).take(MAX_NODES).collect();
     let lead = name_width(view);
     let room = usize::from(width).saturating_sub(lead + 2) / CELL;
     let shown = names.len().min(room);

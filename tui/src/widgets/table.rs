@@ -230,7 +230,7 @@ fn min_rest_width(kind: RowKind) -> u16 {
         RowKind::Nodes | RowKind::Services | RowKind::Instances | RowKind::Fencing => 30,
         RowKind::Events => 44,
         RowKind::Countdowns | RowKind::Changes => 22,
-        RowKind::Operations => 24,
+        RowKind::Operations | RowKind::Jobs | RowKind::Runs => 24,
         RowKind::Links => 12,
     }
 }

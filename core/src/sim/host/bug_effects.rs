@@ -71,6 +71,8 @@ pub(in crate::sim) fn check_level(
 
 /// Changes State without `apply`.
 pub(in crate::sim) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
+    crate::sim::jobs::corrupt_jobs(ctx, state);
+    crate::sim::host::cell::forget_stop_times(ctx, state);
     if ctx.has_bug(BugKind::UnequalApply) && host == 1 && state.revision.0 > 60 {
         state.cluster.kv_bytes += 1;
     }
@@ -249,6 +251,20 @@ pub(in crate::sim) fn lease_standing<'a>(ctx: &SimContext, record: &'a NodeRecor
     } else {
         standing
     }
+}
+
+/// A heartbeat as it is sent: it holds back the inventory while the guard has a lease by terms that a recovery lost.
+pub(in crate::sim) fn mark_old_lease(
+    ctx: &SimContext,
+    node: &SimNode,
+    mut report: NodeReport,
+    now: BootMs,
+) -> NodeReport {
+    if !ctx.is_rule_off(SafetyRule::OldLeaseEndsFirst) {
+        let left = node.lease_holder.longest_time_left(now);
+        report.guard.answering &= !node.state.is_lease_of_lost_terms(&report.node, left);
+    }
+    report
 }
 
 /// The lease that a node believes it has.

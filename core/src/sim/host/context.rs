@@ -41,6 +41,7 @@ pub(in crate::sim) struct SimHeartbeat {
     pub(in crate::sim) report: Arc<NodeReport>,
     /// The hashes of its recent States. Release 0.1 reports none.
     pub(in crate::sim) hashes: Option<Vec<StateHash>>,
+    pub(in crate::sim) wall_clock: crate::units::WallMs,
 }
 
 /// What hosts send one another.
@@ -78,6 +79,18 @@ pub(in crate::sim) enum SimMessage {
         pass: u32,
         content: u64,
     },
+    /// An agent asks who leads.
+    FindLeader,
+    LeaderHint {
+        term: u64,
+        leader: RaftId,
+    },
+    Part {
+        session: u64,
+        part: Arc<State>,
+    },
+    /// For the leader of a cell.
+    FromParent(Box<SimMessage>),
 }
 
 /// The history of the log to which a disk belongs. A recovery begins a new one, which shares its first entries with the
@@ -243,6 +256,14 @@ pub(in crate::sim) struct SimContext {
     /// Are views built for this world?
     pub(in crate::sim) builds_views: bool,
     pub(in crate::sim) transcript_hash: u64,
+    /// Set in worlds that have jobs.
+    pub(in crate::sim) job_random: Option<SimRandom>,
+    /// Set in a world that is a cell.
+    pub(in crate::sim) cell_setup: Option<crate::cell::CellSetup>,
+    /// Is it the parent of one?
+    pub(in crate::sim) has_cell: bool,
+    /// What goes to the other of those two worlds, and from which host.
+    pub(in crate::sim) outbox: Vec<(usize, SimMessage)>,
 }
 
 impl SimContext {
@@ -286,6 +307,15 @@ impl SimContext {
         match first {
             Some(delay) => self.schedule_after(delay, SimEvent::Deliver { from, history, to, message }),
             None => self.count_event(CoverageEvent::MessagesLost),
+        }
+    }
+
+    /// The same to a node by its name, which may be a cell.
+    pub(in crate::sim) fn send_to_node(&mut self, from: usize, to: &NodeId, message: SimMessage) {
+        match self.host_by_name(to) {
+            Some(to) => self.send_message(from, to, message),
+            None if self.has_cell => self.outbox.push((from, message)),
+            None => {}
         }
     }
 
@@ -419,7 +449,13 @@ impl SimContext {
             events.iter().for_each(|record| story::tell_decision(self, record));
         }
         let tells = |record: &Arc<EventRecord>| {
-            matches!(record.event, Event::OperationEnded { .. } | Event::InventoryTaken { .. })
+            matches!(
+                record.event,
+                Event::OperationEnded { .. }
+                    | Event::InventoryTaken { .. }
+                    | Event::ServiceDeployed { .. }
+                    | Event::Noted { .. }
+            )
         };
         let entry = releases::effective_entry(state, entry);
         let state = events.iter().any(tells).then(|| Box::new(state.clone()));

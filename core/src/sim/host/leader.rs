@@ -10,18 +10,23 @@ use crate::command::{Actor, Command, Proposal};
 use crate::detect::detect;
 use crate::effect::PowerAction;
 use crate::ids::{NodeId, Revision};
+use crate::job::WallClocks;
 use crate::lease::{LeaseIssuer, PendingHeartbeat};
 use crate::level::FeatureLevel;
-use crate::observation::{Observed, RaftObserved, ReceivedReport, StateHash};
-use crate::plan::{PendingFenceAttempt, Planner, TtlClock, explain_withheld_fence, plan_key_expiry};
+use crate::observation::{NodeReport, Observed, RaftObserved, ReceivedReport, StateHash};
+use crate::plan::{
+    PendingFenceAttempt, Planner, Scheduler, TtlClock, explain_withheld_fence, plan_key_expiry,
+};
 use crate::plan_report::{MembershipStep, Plan};
 use crate::reach::Reachability;
 use crate::sim::CoverageEvent;
 use crate::sim::host::SimHost;
 use crate::sim::host::bug_effects;
+use crate::sim::host::cell::SimParentLink;
 use crate::sim::host::context::{ProposalOrigin, SimContext, SimFenceAttempt, SimHeartbeat, SimMessage};
 use crate::sim::host::node::SimNode;
 use crate::sim::host::node_view::SimLeaderReport;
+use crate::sim::jobs;
 use crate::sim::planted_bugs::{BugKind, SafetyRule};
 use crate::sim::raft_log::{SimMembership, SimPayload};
 use crate::state::{Answer, Rejection};
@@ -45,10 +50,14 @@ pub(in crate::sim) struct LeaderMemory {
     /// The entry with the last plan, while it is not decided.
     plan_in_flight: Option<u64>,
     planner: Planner,
+    scheduler: Scheduler,
+    wall_clocks: WallClocks,
     ttl_clock: TtlClock,
     pub(in crate::sim) planned_at: Option<BootMs>,
     has_news: bool,
     pub(in crate::sim) plan: Plan,
+    /// In a cell, once the leader knows all that was decided before it.
+    parent_link: Option<SimParentLink>,
 }
 
 impl LeaderMemory {
@@ -62,10 +71,25 @@ impl LeaderMemory {
             lease_issuer: LeaseIssuer::default(),
             plan_in_flight: None,
             planner: Planner::default(),
+            scheduler: Scheduler::default(),
+            wall_clocks: WallClocks::default(),
             ttl_clock: TtlClock::default(),
             planned_at: None,
             has_news: true,
             plan: Plan::default(),
+            parent_link: None,
+        }
+    }
+
+    /// The process of a node that spoke to this leader, and what it said last.
+    pub(in crate::sim) fn last_report(&self, node: &NodeId) -> Option<(u64, &NodeReport)> {
+        Some((*self.sessions.get(node)?, &self.heard.get(node)?.report))
+    }
+
+    pub(in crate::sim) fn receive_from_parent(&mut self, message: SimMessage, now: BootMs) {
+        if let Some(link) = &mut self.parent_link {
+            link.receive_message(message, now);
+            self.has_news = true;
         }
     }
 
@@ -93,13 +117,22 @@ impl SimNode {
         beat: SimHeartbeat,
         now: BootMs,
     ) {
-        let SimHeartbeat { session, report, hashes } = beat;
+        let SimHeartbeat { session, report, hashes, wall_clock } = beat;
         if !self.replica.is_leader() {
             return;
         }
         let level = if hashes.is_some() { FeatureLevel::NEWEST } else { FeatureLevel::FIRST };
         if level < self.state.level && !ctx.is_rule_off(SafetyRule::OlderReleasesStayOut) {
             ctx.count_event(CoverageEvent::OlderNodesRefused);
+            return;
+        }
+        // A cell that was restored from a snapshot is another cluster, and no stream of it is accepted before its admission.
+        if self
+            .state
+            .nodes
+            .get(&report.node)
+            .is_some_and(|it| it.facts.is_cell() && it.machine.0 != report.boot.0)
+        {
             return;
         }
         let round = self.replica.next_round();
@@ -128,6 +161,7 @@ impl SimNode {
             || !report.fencing.attempts.is_empty()
             || report.wants_rejoin;
         leading.sessions.insert(report.node.clone(), session);
+        leading.wall_clocks.record_reading(&report.node, wall_clock, now);
         leading.hashes.insert(report.node.clone(), hashes);
         leading.heard.insert(report.node.clone(), heard);
         let asked = PendingHeartbeat {
@@ -139,7 +173,8 @@ impl SimNode {
             armed: report.guard.armed || ctx.is_rule_off(SafetyRule::PromiseInState),
         };
         leading.lease_issuer.add_heartbeat(asked, round);
-        debug_assert!(ctx.host_by_name(&report.node) == Some(from));
+        debug_assert!(ctx.host_by_name(&report.node).is_none_or(|host| host == from));
+        self.send_part(host, ctx, &report.node);
     }
 
     fn current_leader_memory(&mut self, host: &SimHost) -> &mut LeaderMemory {
@@ -165,6 +200,12 @@ impl SimNode {
             ctx.log_event(&host.name, format_args!("leads term {}", host.disk.log.term));
         }
         self.current_leader_memory(host);
+        if let Some(leading) = self.leader_memory.as_mut()
+            && ctx.cell_setup.is_some()
+            && self.replica.has_committed_in_term()
+        {
+            leading.parent_link.get_or_insert_with(|| SimParentLink::new(&self.state, leading.term, ctx));
+        }
         self.append_pending(host, ctx, now);
         self.answer_heartbeats(host, ctx, now);
         self.make_plan(host, ctx, now);
@@ -197,12 +238,18 @@ impl SimNode {
             return;
         }
         let at_once = ctx.is_rule_off(SafetyRule::QuorumBeforeAnswer);
+        let mut answered = Vec::new();
         let over = if at_once { u64::MAX } else { self.replica.quorum_round() };
         if self.replica.has_committed_in_term() || at_once {
             let terms = self.state.cluster.settings.terms;
             let nodes = &self.state.nodes;
-            let standing =
-                |node: &NodeId| nodes.get(node).map(|record| bug_effects::lease_standing(ctx, record));
+            let withheld =
+                leading.parent_link.as_ref().map(|link| link.withheld_leases(&self.state, ctx, now));
+            let standing = |node: &NodeId| {
+                let record =
+                    nodes.get(node).filter(|_| !withheld.as_ref().is_some_and(|it| it.contains(node)));
+                record.map(|record| bug_effects::lease_standing(ctx, record))
+            };
             let answers = leading.lease_issuer.take_answers(over, self.state.revision, terms, standing);
             let word = (!answers.is_empty()).then(|| {
                 let waiting =
@@ -216,22 +263,22 @@ impl SimNode {
                 })
             });
             for (node, answer) in answers {
-                let (Some(to), Some(session)) = (ctx.host_by_name(&node), leading.sessions.get(&node)) else {
-                    continue;
-                };
+                let Some(session) = leading.sessions.get(&node) else { continue };
                 if let Some(heard) = leading.heard.get_mut(&node) {
                     heard.answered_at = Some(now);
                 }
-                ctx.send_message(
+                ctx.send_to_node(
                     host.index,
-                    to,
+                    &node,
                     SimMessage::LeaseAnswer { session: *session, answer, leader_report: word.clone() },
                 );
+                answered.push(node);
             }
         }
         if leading.lease_issuer.has_pending() {
             self.replica.begin_round_early(&host.disk.log, now);
         }
+        answered.iter().for_each(|node| self.send_part(host, ctx, node));
     }
 
     /// What this leader observes now.
@@ -336,11 +383,25 @@ impl SimNode {
             bug_effects::distort_observed(ctx, &self.state, seen.clone(), host.wall_clock_at(ctx.now_us));
         let verdicts = detect(&observed, &self.state);
         let Some(leading) = self.leader_memory.as_mut() else { return };
-        let mut made = leading.planner.next_plan(&self.state, &observed, &verdicts);
+        let link = leading.parent_link.as_mut();
+        let for_parent =
+            link.map(|link| link.take_steps(&self.state, &observed, host, ctx)).unwrap_or_default();
+        if for_parent.holds_plan {
+            (leading.planned_at, leading.has_news) = (Some(now), true);
+            leading.plan = Plan { commands: for_parent.commands, ..Plan::default() };
+            return self.propose_plan(host, ctx, now);
+        }
+        leading.wall_clocks.record_reading(&host.name, host.wall_clock_at(ctx.now_us), now);
+        let steps = leading.scheduler.next_steps(&self.state, &observed, &leading.wall_clocks);
+        let mut made = leading.planner.next_plan(&steps.state, &observed, &verdicts);
         bug_effects::distort_plan(ctx, &self.state, &mut made);
-        ctx.record_plan(&self.state, seen, &made);
+        ctx.record_plan(&steps.state, seen, &made);
+        steps.prepend_to(&mut made);
+        jobs::drop_ticks(ctx, &mut made);
+        jobs::cut_off_after_tick(ctx, host.index, &mut made);
         leading.planned_at = Some(now);
         leading.has_news = false;
+        made.commands.extend(for_parent.commands);
         made.commands.extend(plan_key_expiry(&self.state, &mut leading.ttl_clock, now));
         for command in &made.commands {
             if let Command::MarkLost { node, lease_epoch, .. } = command {
@@ -365,6 +426,9 @@ impl SimNode {
         if !proposals.is_empty() {
             let payload = SimPayload::Proposals(proposals.into());
             leading.plan_in_flight = self.replica.propose(&mut host.disk.log, payload, now);
+        }
+        if !matches!(step, Some(MembershipStep::SetVoters(_))) {
+            self.replica.roll_call = None;
         }
         if let Some(step) = step {
             self.change_members(host, &step, now);

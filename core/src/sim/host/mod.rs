@@ -2,7 +2,9 @@
 //! guard and twin, and a node process that may be dead or frozen. Handles power, boots and pauses; decides nothing that
 //! a node decides.
 
+pub(super) mod agent;
 pub(super) mod bug_effects;
+pub(super) mod cell;
 pub(super) mod context;
 pub(super) mod disk;
 pub(super) mod guard;
@@ -162,6 +164,10 @@ pub(super) struct SimHost {
     pub(super) twin: Option<GuardProcess>,
     pub(super) node: Option<Box<SimNode>>,
     pub(super) node_frozen: bool,
+    /// When its node process last did anything.
+    node_ran_at: BootMs,
+    /// All pauses of its node processes that were too short for a leader to listen anew.
+    pub(super) unnoticed_pauses: Millis,
     /// Messages that arrived while the node was frozen or its host paused.
     pub(super) held_messages: Vec<(usize, LogHistory, SimMessage)>,
     /// Until this true time, in microseconds, no operator notices that its data belong to a history that is over.
@@ -201,6 +207,8 @@ impl SimHost {
             twin: facts.armed.then_some(GuardProcess::RUNNING),
             node: None,
             node_frozen: false,
+            node_ran_at: BootMs(0),
+            unnoticed_pauses: Millis(0),
             held_messages: Vec::new(),
             former_noticed_us: 0,
             engine_hangs_until: 0,
@@ -310,6 +318,7 @@ impl SimHost {
         }
         self.powered_on = true;
         self.boots += 1;
+        self.unnoticed_pauses = Millis(0);
         if !self.keeps_boot {
             self.booted_us = ctx.now_us;
             self.uncounted_us = 0;
@@ -369,6 +378,19 @@ impl SimHost {
         self.deadlines_held_since_us = None;
         ctx.log_event(&self.name, format_args!("goes on"));
         self.deliver_held_messages(ctx);
+    }
+
+    /// To be called before the node process does anything, so that it finds out that it stood still.
+    pub(super) fn notice_pause(&mut self, now_us: u64) {
+        /// Longer than the time between two ticks.
+        const SHORTEST_PAUSE: Millis = Millis(100);
+        let now = self.clock_at(now_us);
+        let pause = now.duration_since(std::mem::replace(&mut self.node_ran_at, now));
+        let Some(node) = self.node.as_mut().filter(|_| pause > SHORTEST_PAUSE) else { return };
+        match node.state.cluster.settings.terms.listening_start_after(pause, now) {
+            Some(since) => node.replica.leader_since = since,
+            None => self.unnoticed_pauses = self.unnoticed_pauses + pause,
+        }
     }
 
     /// Kills the node process; unsynced log entries are lost.

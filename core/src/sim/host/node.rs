@@ -17,6 +17,7 @@ use crate::reconcile::reconcile;
 use crate::sim::CoverageEvent;
 use crate::sim::hashes::SimStateHashes;
 use crate::sim::host::SimHost;
+use crate::sim::host::agent::SimLeaderSearch;
 use crate::sim::host::bug_effects;
 use crate::sim::host::context::{
     ProposalOrigin, SimContext, SimEvent, SimFenceAttempt, SimHeartbeat, SimMessage,
@@ -55,6 +56,7 @@ pub(in crate::sim) struct SimNode {
     pub(in crate::sim) transfers: Vec<TransferReport>,
     pub(in crate::sim) fencing: Vec<FenceAttemptReport>,
     pub(in crate::sim) leader_memory: Option<LeaderMemory>,
+    pub(in crate::sim) leader_search: SimLeaderSearch,
     /// As leader: to be appended with the next entry.
     pub(in crate::sim) pending_proposals: Vec<(Proposal, ProposalOrigin)>,
     /// As leader: who waits for the answers of an entry, by index, with its term.
@@ -105,6 +107,7 @@ impl SimNode {
             transfers: Vec::new(),
             fencing: Vec::new(),
             leader_memory: None,
+            leader_search: SimLeaderSearch::default(),
             pending_proposals: Vec::new(),
             waiting_origins: BTreeMap::new(),
             known_since: BTreeMap::new(),
@@ -296,16 +299,22 @@ impl SimNode {
         let terms = self.state.cluster.settings.terms;
         self.next_heartbeat = now + terms.heartbeat;
         self.last_heartbeat = now;
+        self.doubt_leader(host, ctx);
         let Some(leader) = self.replica.leader.and_then(|id| ctx.host_by_raft_id(id)) else { return };
         let own = self.state.nodes.get(&host.name).map(|record| bug_effects::lease_standing(ctx, record));
         let beat = self.lease_holder.next_heartbeat(own, now);
         ctx.record_heartbeat(host, self.session, beat.heartbeat, now);
-        let report = Arc::new(self.build_report(host, beat));
+        let report = Arc::new(bug_effects::mark_old_lease(ctx, self, self.build_report(host, beat), now));
         let hashes = (self.level > FeatureLevel::FIRST).then(|| self.hashes.reported_hashes());
         ctx.send_message(
             host.index,
             leader,
-            SimMessage::Heartbeat(SimHeartbeat { session: self.session, report, hashes }),
+            SimMessage::Heartbeat(SimHeartbeat {
+                session: self.session,
+                report,
+                hashes,
+                wall_clock: host.wall_clock_at(ctx.now_us),
+            }),
         );
     }
 
@@ -488,6 +497,10 @@ impl SimNode {
             }
             // Receiving it was all that matters.
             SimMessage::HistoryOver => {}
+            SimMessage::FindLeader => self.answer_leader_search(host, ctx, sender),
+            SimMessage::LeaderHint { term, leader } => self.receive_leader_hint(term, leader),
+            SimMessage::Part { session, part } => self.receive_part(ctx, session, part),
+            SimMessage::FromParent(message) => self.receive_from_parent(*message, now),
             SimMessage::Heartbeat(beat) => self.receive_heartbeat(host, ctx, sender, beat, now),
             SimMessage::LeaseAnswer { session, answer, leader_report: word } => {
                 if session != self.session {

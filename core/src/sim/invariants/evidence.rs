@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::CheckResult;
 use crate::event::{Event, EventRecord};
 use crate::evidence::Evidence;
-use crate::ids::{Revision, SlotId, Token};
+use crate::ids::{NodeId, Revision, SlotId, Token};
 use crate::sim::host::{SimHost, SimProcess};
 use crate::state::State;
 
@@ -20,6 +20,9 @@ pub(super) struct EvidenceChecker {
     /// Claims that silence ended in a history that is over, and claims granted there that are gone with it.
     silenced_before_fork: BTreeSet<(SlotId, Token)>,
     lost_grants: BTreeSet<(SlotId, Token)>,
+    /// Claims that ended in entries which only a recovery made count, with their nodes. Those may have been told otherwise
+    /// by a later leader of the history that is over, until they are let back in.
+    unknown_ends: BTreeMap<(SlotId, Token), NodeId>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -48,6 +51,7 @@ impl EvidenceChecker {
                     let claim = (slot.clone(), *token);
                     self.check_claim_end(claim, node.as_str(), hosts, evidence, revision, excused)?;
                 }
+                Event::NodeRejoined { node, .. } => self.unknown_ends.retain(|_, holder| holder != node),
                 _ => {}
             }
         }
@@ -66,7 +70,8 @@ impl EvidenceChecker {
     /// Called for entries that a recovery keeps and that nobody knew to be committed: nothing can have relied on them.
     pub(super) fn observe_replay(&mut self, revision: Revision, events: &[Arc<EventRecord>]) {
         for record in events {
-            if let Event::ClaimEnded { slot, token, evidence, .. } = &record.event {
+            if let Event::ClaimEnded { slot, token, evidence, node } = &record.event {
+                self.unknown_ends.insert((slot.clone(), *token), node.clone());
                 let silence = matches!(evidence, Evidence::Silence { .. });
                 self.ended.insert((slot.clone(), *token), ClaimEnd { by_silence: silence, revision });
             }
@@ -156,7 +161,8 @@ impl EvidenceChecker {
             }
             Some(_) => {}
         }
-        if self.ended.contains_key(&id) && !self.is_excused(host, process, excused) {
+        let is_known_ended = self.ended.contains_key(&id) && !self.unknown_ends.contains_key(&id);
+        if is_known_ended && !self.is_excused(host, process, excused) {
             return Err(format!("{}@{} starts after its claim ended", process.slot, process.token));
         }
         Ok(())

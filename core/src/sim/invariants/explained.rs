@@ -8,7 +8,7 @@ use crate::state::State;
 
 pub(super) fn check_explanations(state: &State, observed: &Observed, plan: &Plan) -> CheckResult {
     for (name, service) in state.services.iter() {
-        for ordinal in 0..service.wanted_count() {
+        for ordinal in 0..service.spec.replicas {
             let slot = SlotId { service: name.clone(), ordinal };
             if !state.is_slot_wanted(&slot) {
                 continue;

@@ -17,7 +17,7 @@ use crate::units::{BootMs, Millis};
 const REPORT_DELAY: Millis = Millis(1_500);
 
 /// When a process of each slot last ended, by the clock of every host, with its boot: a leader whose host stood still
-/// knows of nothing that happened meanwhile, and cannot tell.
+/// knows of nothing that happened meanwhile, and cannot tell. Nor does it after a short pause of its process.
 #[derive(Default)]
 pub(super) struct MinimumChecker(BTreeMap<SlotId, Vec<(u64, BootMs)>>);
 
@@ -26,7 +26,7 @@ impl MinimumChecker {
         if let TrueEvent::Ended { process, .. } = truth
             && now_us >= process.ready_us
         {
-            let clocks = hosts.iter().map(|host| (host.boots, host.clock_at(now_us))).collect();
+            let clocks = hosts.iter().map(|host| (host.boots, attentive_clock(host, now_us))).collect();
             self.0.insert(process.slot.clone(), clocks);
         }
     }
@@ -81,10 +81,15 @@ impl MinimumChecker {
     fn has_run_lately(&self, slot: &SlotId, leader: &SimHost, hosts: &[SimHost], now_us: u64) -> bool {
         let ended = self.0.get(slot).and_then(|clocks| clocks.get(leader.index));
         let lately = ended.is_some_and(|(boots, at)| {
-            *boots == leader.boots && leader.clock_at(now_us).duration_since(*at) <= REPORT_DELAY
+            *boots == leader.boots && attentive_clock(leader, now_us).duration_since(*at) <= REPORT_DELAY
         });
         lately || processes_of(slot, hosts).any(|(_, process)| now_us >= process.ready_us)
     }
+}
+
+/// A host's clock, without the pauses that its node did not notice.
+fn attentive_clock(host: &SimHost, now_us: u64) -> BootMs {
+    BootMs(host.clock_at(now_us).0.saturating_sub(host.unnoticed_pauses.0))
 }
 
 /// Does this plan write down that the work of a slot has ended?

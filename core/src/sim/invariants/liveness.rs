@@ -52,6 +52,7 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
             ));
         }
     }
+    check_jobs(state, leader, hosts)?;
     check_wanted_slots(state, leader, hosts, ctx)
 }
 
@@ -249,4 +250,22 @@ fn is_refusal_true(
 
 fn count_processes(slot: &SlotId, hosts: &[SimHost]) -> usize {
     hosts.iter().flat_map(|host| &host.processes).filter(|process| &process.slot == slot).count()
+}
+
+/// The operator pauses a job once its schedule has caught up. Its runs then end, unless one finds no room.
+fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost]) -> Result<(), String> {
+    if let Some((name, job)) = state.jobs.iter().find(|(_, job)| job.paused_by.is_none()) {
+        return Err(format!("the schedule of {name} has not caught up: {job:?}"));
+    }
+    let lacks_room = state
+        .jobs
+        .keys()
+        .flat_map(|job| state.slots.range(slot_range(job)))
+        .any(|(slot, _)| has_no_room(state, leader, hosts, slot));
+    state
+        .open_runs
+        .iter()
+        .next()
+        .filter(|_| !lacks_room)
+        .map_or(Ok(()), |(key, run)| Err(format!("{key} has not ended: {run:?}")))
 }

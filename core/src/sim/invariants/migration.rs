@@ -65,6 +65,10 @@ impl MigrationChecker {
             }
             return Err(format!("{} starts on host {host} from state that was never fetched", process.slot));
         };
+        // Its disk was overwritten since with a copy of another host's, which tells nothing of what it had.
+        if source.disk.machine != source.machine_id() {
+            return Ok(());
+        }
         let staged = source.disk.staged_copies.get(&operation);
         let staged = staged.filter(|_| !self.installed_copies.contains(&(source.index, operation)));
         let left = staged.or(source.disk.state_folders.get(&process.slot)).copied().unwrap_or(0);

@@ -13,12 +13,14 @@ mod explained;
 mod finished_work;
 mod full_pass;
 mod healthy_minimum;
+mod jobs;
 mod lease;
 mod liveness;
 mod migration;
 mod no_livelock;
 mod one_fence;
 mod one_instance;
+mod parts;
 mod preemption;
 
 use std::sync::Arc;
@@ -31,7 +33,7 @@ use crate::command::{Command, Proposal};
 use crate::event::EventRecord;
 use crate::ids::{Epoch, OperationId, Revision, SlotId, Token};
 use crate::lease::LeaseAnswer;
-use crate::observation::{ExitKind, Observed};
+use crate::observation::{ExitKind, NodeReport, Observed};
 use crate::plan_report::Plan;
 use crate::sim::host::context::{LogHistory, SimContext};
 use crate::sim::raft_log::SimLogEntry;
@@ -76,6 +78,8 @@ pub(super) enum TrueEvent {
     Refused(Box<Proposal>, String),
     /// The planner's proposal was accepted.
     Accepted(Box<Command>),
+    /// A leader cut a part of its State for the agent that had sent this report.
+    PartSent { whole: Arc<State>, part: Arc<State>, report: Box<NodeReport> },
     /// A client got an answer; `first` is its earlier answer to the same request.
     Answered { ask: usize, first: Option<Answer>, answer: Answer },
 }
@@ -97,6 +101,7 @@ pub(super) struct InvariantCheckers {
     fence_attempts: one_fence::FenceAttemptChecker,
     critical: critical::CriticalChecker,
     finished_work: finished_work::FinishedWorkChecker,
+    jobs: jobs::JobChecker,
     full_pass: full_pass::FullPassChecker,
     /// The revisions that the last recovery certainly keeps, and where the recovery itself is.
     last_fork: (Revision, Revision),
@@ -121,6 +126,7 @@ impl InvariantCheckers {
             critical: critical::CriticalChecker::default(),
             finished_work: finished_work::FinishedWorkChecker::default(),
             full_pass: full_pass::FullPassChecker::default(),
+            jobs: jobs::JobChecker::default(),
             last_fork: (Revision(0), Revision(0)),
             only_invariant: only,
         }
@@ -158,10 +164,17 @@ impl InvariantCheckers {
                 self.last_fork = (*kept, *at);
                 self.evidence.observe_fork(*kept);
                 self.critical.observe_fork();
+                self.jobs.observe_fork();
                 self.finished_work.observe_fork();
                 let lost = self.acknowledged.observe_fork(*kept);
                 (0..lost).for_each(|_| ctx.count_event(CoverageEvent::WritesLost));
                 self.migration = migration::MigrationChecker::after_fork();
+            }
+            TrueEvent::PartSent { whole, part, report } => {
+                self.name_breach(
+                    "an_agent_decides_as_on_the_whole_state",
+                    parts::check_part(whole, part, report),
+                )?;
             }
             TrueEvent::Planned(seen) => {
                 let (state, observed, plan) = seen.as_ref();
@@ -176,8 +189,11 @@ impl InvariantCheckers {
                 self.name_breach("one_fence_for_each_target_at_a_time", alone)?;
                 let downward = preemption::check_preemptions(state, observed, plan, ctx);
                 self.name_breach("preemption_is_only_downward", downward)?;
-                let kept = self.minimum.check_plan(state, observed, plan, hosts, ctx.now_us);
-                self.name_breach("an_operation_never_breaks_a_minimum", kept)?;
+                // What runs in a cell is on none of this world's hosts.
+                if !ctx.has_cell {
+                    let kept = self.minimum.check_plan(state, observed, plan, hosts, ctx.now_us);
+                    self.name_breach("an_operation_never_breaks_a_minimum", kept)?;
+                }
                 // Planted bugs change plans, and each is there for a checker of its own to find.
                 if !ctx.has_planted_bugs() || self.only_invariant == Some(SAME_AS_FULL_PASS) {
                     let same = self.full_pass.check_plan(state, observed, plan);
@@ -208,6 +224,9 @@ impl InvariantCheckers {
         self.finished_work.observe_commit(entry, events);
         let at = Token { epoch: *epoch, revision: *revision };
         self.critical.observe_commit(at, events);
+        self.jobs.observe_commit(at, events, state.as_deref(), ctx.now_us);
+        let accounted = self.jobs.check_ticks(entry);
+        self.name_breach("every_tick_runs_or_says_why_not", accounted)?;
         let excused = excused_hosts::excused_hosts(hosts, &self.lease, ctx.now_us);
         // Entries that nobody knew to be committed come with the recovery after them. Nobody acts on them before all
         // nodes are unheard again.
@@ -249,6 +268,19 @@ impl InvariantCheckers {
             }
         }
         self.name_breach("no_exclusive_slot_runs_twice", alone.map(|_| ()))?;
+        if jobs::is_attempt(process) {
+            ctx.count_event(CoverageEvent::JobAttempts);
+            let once = self.jobs.check_once(process);
+            self.name_breach("a_tick_runs_once", once)?;
+            self.name_breach(
+                "nothing_is_fired_for_the_time_before_an_edit",
+                self.jobs.check_after_edit(process),
+            )?;
+            self.name_breach(
+                "runs_overlap_no_more_than_allowed",
+                jobs::check_overlap(host, process, hosts, &self.evidence, &excused),
+            )?;
+        }
         let repeated = self.finished_work.check_start(process);
         self.name_breach("what_has_finished_never_runs_again", repeated)?;
         let leased = self.lease.check_start(host, process, hosts, ctx);
@@ -262,8 +294,13 @@ impl InvariantCheckers {
 
     /// Checks one host; called at short intervals.
     pub(super) fn check_host(&mut self, host: &SimHost, ctx: &SimContext) -> Result<(), InvariantBreach> {
+        self.jobs.observe_clock(host);
         let dead = deadline::check_deadlines(host, self.lease.valid_until(host, ctx.now_us), ctx);
         self.name_breach("what_lost_its_lease_is_dead_by_its_deadline", dead)
+    }
+
+    pub(super) fn excused_hosts(&self, hosts: &[SimHost], now_us: u64) -> Vec<usize> {
+        excused_hosts::excused_hosts(hosts, &self.lease, now_us)
     }
 
     /// After the heal: does everything run that should?

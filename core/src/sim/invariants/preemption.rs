@@ -83,7 +83,7 @@ fn has_beneficiary(state: &State, victim: &ServiceRecord, node: &NodeId, kept: &
     let lost = |claim: &Claim| state.nodes.get(&claim.node).is_none_or(|record| record.is_lost());
     state.services.iter().filter(|(_, service)| service.spec.priority > victim.spec.priority).any(
         |(name, s)| {
-            let mut wanted = (0..s.wanted_count()).map(|ordinal| SlotId { service: name.clone(), ordinal });
+            let mut wanted = state.slots.range(crate::state::slot_range(name)).map(|(slot, _)| slot.clone());
             let fits = cpu + s.spec.resources.cpu.0 <= capacity.cpu.0
                 && memory + s.spec.resources.memory.0 <= capacity.memory.0;
             fits && wanted.any(|slot| {

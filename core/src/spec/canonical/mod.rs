@@ -1,5 +1,6 @@
 //! A service as canonical text, which reads back as the same service, and the differences between two.
 
+mod job;
 mod workload;
 
 use crate::document::{YamlValue, yaml_text, yaml_text_list};
@@ -8,8 +9,8 @@ use crate::units::{CpuMillis, Millis};
 use self::workload::workload_yaml;
 use crate::spec::field_values::signal_name;
 use crate::spec::{
-    Affinity, Constraint, HealthCheck, HealthProbe, HttpOptions, Placement, RestartPolicy, RestartWhen,
-    ServiceSpec, Spread, UpdatePolicy,
+    Affinity, ConfigUse, Constraint, HealthCheck, HealthProbe, HttpOptions, OnChange, Placement,
+    RestartPolicy, RestartWhen, ServiceSpec, Spread, UpdatePolicy,
 };
 
 /// One field that differs between two services.
@@ -25,7 +26,7 @@ pub struct FieldChange {
 
 /// What changes from one to the other, in the order of the canonical text; what goes comes last.
 pub fn diff_services(old: &ServiceSpec, new: &ServiceSpec) -> Vec<FieldChange> {
-    let (old, new) = (old.to_yaml_value().leaf_values(), new.to_yaml_value().leaf_values());
+    let (old, new) = (old.list_leaves(), new.list_leaves());
     let find = |leaves: &[(String, String)], path: &str| {
         leaves.iter().find(|(other, _)| other == path).map(|(_, value)| value.clone())
     };
@@ -49,6 +50,23 @@ impl ServiceSpec {
         self.to_yaml_value().to_yaml()
     }
 
+    /// Every value by its path. Configurations go by their names, so that a new version reads as one changed number.
+    fn list_leaves(&self) -> Vec<(String, String)> {
+        let mut leaves = self.to_yaml_value().leaf_values();
+        leaves.retain(|(path, _)| !path.starts_with("configs"));
+        for (at, config) in self.assets.configs.iter().enumerate() {
+            let earlier = self.assets.configs[..at].iter().filter(|other| other.name == config.name).count();
+            let name = if earlier == 0 {
+                config.name.to_string()
+            } else {
+                format!("{}#{}", config.name, earlier + 1)
+            };
+            let values = config_yaml(config).leaf_values().into_iter().skip(1);
+            leaves.extend(values.map(|(key, value)| (format!("configs[{name}].{key}"), value)));
+        }
+        leaves
+    }
+
     fn to_yaml_value(&self) -> YamlValue {
         let mut out = YamlMapBuilder::default();
         out.insert("name", yaml_text(&self.name));
@@ -61,6 +79,20 @@ impl ServiceSpec {
             "labels",
             YamlValue::Map(self.labels.iter().map(|(k, v)| (k.clone(), yaml_text(v))).collect()),
         );
+        let assets = &self.assets;
+        out.insert_if_some(
+            "artifact",
+            assets
+                .artifact
+                .as_ref()
+                .map(|(name, version)| yaml_text(format!("{name}@{version}").trim_end_matches('@'))),
+        );
+        out.insert_if_some(
+            "configs",
+            (!assets.configs.is_empty())
+                .then(|| YamlValue::List(assets.configs.iter().map(config_yaml).collect())),
+        );
+        out.insert_if_some("sgrid_variables", assets.sgrid_variables.then(|| yaml_unquoted(true)));
         out.insert("spec", workload_yaml(&self.workload));
         out.insert_if_some("state", self.state_dir.as_ref().map(|dir| yaml_map([("dir", yaml_text(dir))])));
         let resources =
@@ -73,11 +105,15 @@ impl ServiceSpec {
             stop.insert("signal", yaml_text(signal_name(self.stop.signal)));
         }
         stop.insert("grace", yaml_duration(self.stop.grace));
+        stop.insert_if_some("linger", self.linger.map(yaml_duration));
         out.insert("stop", stop.into_value());
         out.insert("restart", restart_yaml(self.restart));
         out.insert_if_some("update", self.update.map(update_yaml));
         out.insert("on_isolation", yaml_text(if self.keep_on_isolation { "keep" } else { "by_priority" }));
         out.insert_if_some("runbook", self.runbook.as_ref().map(yaml_text));
+        if let Some(policy) = &self.job {
+            out = job::job_yaml(&self.name, policy, out);
+        }
         out.into_value()
     }
 
@@ -188,6 +224,21 @@ fn insert_http_options(out: &mut YamlMapBuilder, options: &HttpOptions) {
         };
         out.insert("expected_status", YamlValue::List(options.expected_status.iter().map(range).collect()));
     }
+}
+
+fn config_yaml(config: &ConfigUse) -> YamlValue {
+    let mut out = YamlMapBuilder::default();
+    out.insert("name", yaml_text(&config.name));
+    out.insert_if_some("version", (config.version > 0).then(|| yaml_unquoted(config.version)));
+    match &config.path {
+        Some(path) => out.insert("path", yaml_text(path)),
+        None => out.insert("as", yaml_text("env")),
+    }
+    out.insert("on_change", yaml_text(config.on_change.name()));
+    if let OnChange::Rewrite(Some(signal)) = config.on_change {
+        out.insert("signal", yaml_text(signal_name(signal)));
+    }
+    out.into_value()
 }
 
 fn restart_yaml(restart: RestartPolicy) -> YamlValue {

@@ -5,6 +5,7 @@ use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_te
 use crate::command::Command;
 use crate::event::Event;
 use crate::ids::{NodeId, OperationId, SlotId, Token};
+use crate::job::Runner;
 use crate::spec::Priority;
 use crate::state::{
     Claim, EndedClaim, Evidence, MigrationPhase, NodeProof, NodeRecord, Rejection, Reply, ServiceRecord,
@@ -19,7 +20,8 @@ impl EntryApplier<'_> {
         let service = self.require_service(&slot.service)?;
         let returning = self.check_migration_grant(slot, node, *operation)?;
         let forbid = |because: String, remedy: &str| Err(refused(because, remedy));
-        if slot.ordinal >= service.wanted_count() && !returning {
+        let is_for_run = service.is_job() && self.state.is_slot_wanted(slot);
+        if slot.ordinal >= service.wanted_count() && !is_for_run && !returning {
             return forbid(format!("{slot} is not wanted"), "look again");
         }
         if let Some(run) = self.state.finished_run(slot) {
@@ -70,6 +72,9 @@ impl EntryApplier<'_> {
             grace: spec.isolation_grace(),
             critical: spec.priority == Priority::Critical || spec.keep_on_isolation,
         };
+        if let Some((key, _, shard)) = self.state.run_in_slot(slot) {
+            self.begin_attempt(&key.clone(), shard, Runner::Node(node.clone()))?;
+        }
         let reply = self.put_claim(slot, claim);
         if is_outdated {
             self.begin_missed_rollout(&slot.service);
@@ -222,8 +227,13 @@ impl EntryApplier<'_> {
             record.claims.retain(|claim| claim.token != token);
             record.last_ended = Some(ended);
         });
-        let (slot_id, node, evidence) = (slot.clone(), claim.node, evidence.clone());
-        self.emit_event(Event::ClaimEnded { slot: slot_id, node, token, evidence });
+        self.emit_event(Event::ClaimEnded {
+            slot: slot.clone(),
+            node: claim.node.clone(),
+            token,
+            evidence: evidence.clone(),
+        });
+        self.end_attempt_of_claim(slot, &claim, evidence);
         self.forget_deleted_service(&slot.service);
         Ok(Reply::Accepted)
     }
@@ -282,7 +292,7 @@ impl EntryApplier<'_> {
                 if claim.critical {
                     return no(format!("{slot} is critical and keeps running without a lease"));
                 }
-                let needed = record.held.silence_wait(claim.grace);
+                let needed = record.silence_wait(record.held, claim);
                 if *waited < needed {
                     return no(format!(
                         "{node} was silent for {} of the {} needed",

@@ -29,6 +29,30 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
+    pub(super) fn set_group_limits(
+        &mut self,
+        group: &GroupName,
+        rules: &GroupRules,
+        max_running: Option<u32>,
+    ) -> CommandResult {
+        let old = self.state.run_limits.get(group).copied();
+        if old.is_none() && self.state.run_limits.len() >= limits::GROUPS {
+            return Err(refused(
+                format!("{} groups have a max_running already", limits::GROUPS),
+                "lift that of another",
+            ));
+        }
+        let reply = self.set_group_rules(group, rules)?;
+        match max_running {
+            _ if max_running == old => return Ok(reply),
+            Some(most) => self.state.run_limits.insert(group.clone(), most),
+            None => _ = self.state.run_limits.remove(group),
+        }
+        self.state.cluster.settings_changed = self.state.revision;
+        self.emit_event(Event::SettingsChanged(vec![format!("max_running of group {group}")]));
+        Ok(Reply::Accepted)
+    }
+
     /// Makes a change, unless it takes a group past its quota. It is judged as a whole: one service of a file may give up
     /// what another takes.
     pub(super) fn within_quotas(&mut self, change: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {

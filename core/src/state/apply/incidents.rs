@@ -56,8 +56,12 @@ impl EntryApplier<'_> {
         let state = &*self.state;
         let find_node = |name: &str| state.nodes.get(&name.parse().ok()?);
         let is_service = |name: &str| name.parse().is_ok_and(|name| state.services.contains_key(&name));
+        let is_job = |name: &str| name.parse().is_ok_and(|name| state.jobs.contains_key(&name));
         let is_known = match key.splitn(3, '/').collect::<Vec<_>>()[..] {
             [kind] if kind == ALL_ALERTS || ALERT_KINDS.contains(&kind) => true,
+            ["job"] if !state.jobs.is_empty() => true,
+            ["job", name] => is_job(name),
+            [name] if is_job(name) && find_node(name).is_none() => return Ok(format!("job/{name}")),
             [name] => match (find_node(name).is_some(), is_service(name)) {
                 (true, true) => {
                     return Err(refused(

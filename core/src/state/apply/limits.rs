@@ -53,3 +53,19 @@ pub const FENCE_METHODS: usize = 16;
 pub const GROUPS: usize = 1_000;
 /// Silences at once.
 pub const SILENCES: usize = 256;
+/// Jobs, beside the services.
+pub const JOBS: usize = 20_000;
+/// Attempts remembered of all jobs; each job has an equal share.
+pub const PAST_ATTEMPTS: usize = 300_000;
+/// Fewer jobs than this get no larger share.
+pub const MIN_HISTORY_SHARES: usize = 50;
+/// Cells remembered of a job's time line.
+pub const TIMELINE_STEPS: usize = 48;
+/// Sessions.
+pub const SESSIONS: usize = 10_000;
+/// Sessions of one group.
+pub const GROUP_SESSIONS: usize = 1_000;
+/// Versions of a configuration or an artifact that are kept, beside those that a remembered deployment names.
+pub const ASSET_VERSIONS: usize = 10;
+/// What all configurations may take of State, and all lists of chunks.
+pub const ASSET_BYTES: usize = 32 * 1024 * 1024;

@@ -11,6 +11,7 @@ impl EntryApplier<'_> {
         to: Option<&NodeId>,
         parent: Option<OperationId>,
     ) -> CommandResult {
+        self.refuse_job(&slot.service, "its runs end where they are; `quorate job cancel` stops one")?;
         let service = self.require_service(&slot.service)?;
         if let Some(run) = self.state.finished_run(slot) {
             return Err(refused(

@@ -1,15 +1,19 @@
 //! The only way State changes: one log entry of proposals, applied in order, with the same result on every node. Every
 //! command gets an answer, and a refused one changes nothing. There is no clock here and nothing observed.
 
+mod assets;
 #[cfg(test)]
 mod claim_tests;
 mod claims;
 mod client_answers;
 mod cluster;
+mod delegation;
 mod groups;
 mod incidents;
 #[cfg(test)]
 mod inventory_tests;
+mod job_runs;
+mod jobs;
 mod kv;
 #[cfg(test)]
 mod level_tests;
@@ -33,6 +37,7 @@ mod secret_change;
 #[cfg(test)]
 mod service_file_tests;
 mod services;
+mod sessions;
 #[cfg(test)]
 mod testkit;
 #[cfg(test)]
@@ -42,13 +47,14 @@ mod token_tests;
 mod tokens;
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, AuditRecord, Rejection, Reply, State, codec};
+use super::{Answer, AuditRecord, Evidence, Rejection, Reply, State, codec};
 use crate::command::{Actor, Command, Proposal};
-use crate::event::{Event, EventRecord};
+use crate::event::{Event, EventRecord, Severity};
 use crate::ids::{Revision, SlotId};
 use crate::units::WallMs;
 
@@ -177,6 +183,7 @@ impl EntryApplier<'_> {
         if self.state.cluster.id.0.is_empty() && !matches!(command, Command::Bootstrap { .. }) {
             return Err(refused("there is no cluster yet", "bootstrap one first"));
         }
+        self.check_not_delegated(command)?;
         match command {
             Command::Bootstrap { cluster, name, settings } => self.bootstrap_cluster(cluster, name, settings),
             Command::Recover(recovery) => self.recover_cluster(recovery),
@@ -234,6 +241,14 @@ impl EntryApplier<'_> {
             Command::RecordBackup { node, status } => self.record_backup(node, status.as_ref()),
             Command::RecordIncident(incident) => self.record_incident(incident),
             Command::Silence { key, span, reason } => self.set_silence(key, *span, reason),
+            Command::SteerJob(job, action) => self.steer_job(job, *action),
+            Command::AdvanceRun(step) => self.advance_run(step),
+            Command::SetGroupLimits(group, rules, max_running) => {
+                self.set_group_limits(group, rules, *max_running)
+            }
+            Command::ChangeSession(change) => self.change_session(change),
+            Command::ChangeAsset(name, change) => self.change_asset(name, change),
+            Command::ChangeDelegation(step) => self.change_delegation(step),
         }
     }
 
@@ -268,10 +283,15 @@ impl EntryApplier<'_> {
             | Command::RequireEncryption { .. }
             | Command::RecordIncident(_)
             | Command::Silence { .. }
+            | Command::AdvanceRun(_)
+            | Command::ChangeSession(_)
+            | Command::ChangeAsset(..)
+            | Command::ChangeDelegation(_)
             | Command::RecordBackup { .. } => None,
-            Command::ChangeSettings(_) | Command::SetOnFailure(_) | Command::SetGroupRules { .. } => {
-                Some(("settings".to_owned(), state.cluster.settings_changed))
-            }
+            Command::ChangeSettings(_)
+            | Command::SetOnFailure(_)
+            | Command::SetGroupRules { .. }
+            | Command::SetGroupLimits(..) => Some(("settings".to_owned(), state.cluster.settings_changed)),
             Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => {
                 node(&admission.facts.node)
             }
@@ -291,6 +311,7 @@ impl EntryApplier<'_> {
                 specs.iter().filter_map(|spec| service(&spec.name)).max_by_key(|(_, changed)| *changed)
             }
             Command::Scale { service: id, .. }
+            | Command::SteerJob(id, _)
             | Command::Restart { service: id }
             | Command::RollBack { service: id, .. }
             | Command::SteerRollout { service: id, .. }
@@ -319,11 +340,29 @@ impl EntryApplier<'_> {
             by: self.operator.clone(),
             event,
         });
-        self.state.events.push_back(record.clone());
+        if !self.is_routine_of_job(&record.event) {
+            self.state.events.push_back(record.clone());
+        }
         while self.state.events.len() > limits::EVENTS {
             self.state.events.pop_front();
         }
         self.events.push(record);
+    }
+
+    fn emit_note(&mut self, kind: &str, name: &impl Display, level: Severity, text: String) {
+        self.emit_event(Event::Noted { subject: format!("{kind} {name}"), level, text });
+    }
+
+    /// Runs have a history of their own. Three events for each would soon be all that is remembered.
+    fn is_routine_of_job(&self, event: &Event) -> bool {
+        match event {
+            Event::Granted { slot, .. }
+            | Event::StopOrdered { slot, .. }
+            | Event::ClaimEnded { slot, evidence: Evidence::StopAcknowledged { .. }, .. } => {
+                self.state.jobs.contains_key(&slot.service)
+            }
+            _ => false,
+        }
     }
 
     /// Who asks, for records that people read.

@@ -36,6 +36,12 @@ impl EntryApplier<'_> {
         let same_disk =
             |(other, record): &(&NodeId, &NodeRecord)| *other != id && record.disk == admission.disk;
         if let Some((other, _)) = self.state.nodes.iter().find(same_disk) {
+            if admission.facts.is_cell() {
+                return Err(refused(
+                    format!("this cell has joined as {other}"),
+                    format!("keep that parent.name, or have {other} leave first"),
+                ));
+            }
             return Err(refused(
                 format!("the data of {id} is a copy of that of {other}"),
                 format!("start {id} on an empty data directory"),
@@ -67,6 +73,7 @@ impl EntryApplier<'_> {
     fn readmit_node(&mut self, admission: &NodeAdmission, record: &NodeRecord) -> CommandResult {
         let id = &admission.facts.node;
         self.check_not_left_behind(id, record)?;
+        check_same_kind(record, &admission.facts)?;
         let is_moved = record.machine != admission.machine;
         if is_moved && !self.state.may_node_change_host() {
             return Err(refused(
@@ -185,6 +192,7 @@ impl EntryApplier<'_> {
         self.state.check_release(&facts.node, &facts.release)?;
         let record = self.require_node(&facts.node)?;
         self.check_not_left_behind(&facts.node, record)?;
+        check_same_kind(record, facts)?;
         let terms = self.state.cluster.settings.terms;
         // Only a node that says it holds the newest terms is judged by them.
         let caught_up = facts.terms_number == terms.number && record.held != terms;
@@ -372,9 +380,11 @@ impl EntryApplier<'_> {
         }
         let stays =
             |(other, record): (&NodeId, &NodeRecord)| other != id && !record.leaving && !record.is_lost();
-        if !self.state.nodes.iter().any(stays) {
+        if !self.state.log_keepers().any(stays) {
+            let has_agents = self.state.nodes.iter().any(stays);
+            let what = if has_agents { "node with a log" } else { "node" };
             return Err(refused(
-                format!("no other node would be left alive without {id}"),
+                format!("no other {what} would be left alive without {id}"),
                 "let another node join first, or stop this one",
             ));
         }
@@ -429,6 +439,20 @@ impl State {
     pub fn may_node_change_host(&self) -> bool {
         self.nodes.len() == 1 && self.level >= FeatureLevel(5)
     }
+}
+
+/// A log cannot be given up or gained in place, and a promise of a cell does not follow a later one.
+fn check_same_kind(record: &NodeRecord, facts: &NodeFacts) -> Result<(), Rejection> {
+    let id = &facts.node;
+    if (record.facts.is_agent(), record.facts.is_cell()) != (facts.is_agent(), facts.is_cell()) {
+        let was = if record.keeps_log() { "with a log" } else { "as an agent" };
+        return Err(refused(format!("{id} has joined {was}"), format!("let {id} leave first")));
+    }
+    let made_at = |facts: &NodeFacts| facts.cell_promise().map(|promise| promise.made_at);
+    if made_at(facts) < made_at(&record.facts) {
+        return Err(refused(format!("a later leader of {id} has spoken"), "look again"));
+    }
+    Ok(())
 }
 
 fn check_lease_epoch(id: &NodeId, record: &NodeRecord, epoch: LeaseEpoch) -> Result<(), Rejection> {

@@ -233,7 +233,7 @@ impl EntryApplier<'_> {
         }
         let alive =
             |(other, record): (&NodeId, &crate::state::NodeRecord)| other != node && !record.is_lost();
-        if !record.is_lost() && !self.state.nodes.iter().any(alive) {
+        if !record.is_lost() && !self.state.log_keepers().any(alive) {
             return Err(refused(format!("{node} is the last node alive"), "let another node join first"));
         }
         let fence = FenceRecord {

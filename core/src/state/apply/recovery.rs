@@ -71,6 +71,9 @@ impl EntryApplier<'_> {
             });
         }
         self.emit_event(Event::Recovered { what, epoch, last, reason });
+        self.recover_jobs();
+        self.recover_delegations();
+        self.evict_sessions(|_, _| true);
         match &recovery.founding_node {
             Some(founder) => self.admit_node(founder),
             None => Ok(Reply::Accepted),
@@ -201,7 +204,10 @@ impl EntryApplier<'_> {
         let known = service.versions.iter().find(|known| known.spec.run_digest() == digest);
         let version = known.map_or(newest, |known| known.version);
         let known = known.is_some();
-        let wanted = found.slot.ordinal < service.wanted_count() && known && found.highest_token <= token;
+        let is_for_run = self.state.attempt_of_claim(&found.slot, token).is_some();
+        let wanted = (found.slot.ordinal < service.wanted_count() || is_for_run)
+            && known
+            && found.highest_token <= token;
         let spec = service.spec_of(version).clone();
         let Some(record) = self.state.nodes.get(node).cloned() else { return false };
         let claim = Claim {
@@ -233,7 +239,7 @@ impl EntryApplier<'_> {
         if exclusive {
             self.stop_older_duplicates(&found.slot);
         }
-        if wanted && version != newest {
+        if wanted && !is_for_run && version != newest {
             self.replace_older_versions(&found.slot.service, newest);
         }
         wanted && self.require_claim(&found.slot, token).is_ok_and(|claim| claim.stop.is_none())
@@ -349,6 +355,9 @@ impl EntryApplier<'_> {
         });
         if let Some(node) = node {
             self.emit_event(Event::ClaimEnded { slot: slot.clone(), node, token, evidence });
+        }
+        if let Some((attempt, _)) = self.state.attempt_of_claim(slot, token) {
+            self.lose_attempt(&attempt, "it had ended when the cluster was recovered".to_owned());
         }
     }
 }

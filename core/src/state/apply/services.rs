@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
 use crate::event::Event;
 use crate::ids::{Revision, ServiceName, SlotId, Token, Version};
+use crate::job::RunOutcome;
 use crate::level::FeatureLevel;
 use crate::spec::ServiceSpec;
 use crate::state::{
@@ -66,7 +67,10 @@ impl EntryApplier<'_> {
     }
 
     fn deploy_new_service(&mut self, spec: &Arc<ServiceSpec>, exclusive: bool) -> CommandResult {
-        if self.state.services.len() >= limits::SERVICES {
+        if spec.job.is_some() && self.state.jobs.len() >= limits::JOBS {
+            return Err(limit_exceeded("jobs", limits::JOBS as u64, "delete jobs that are not needed"));
+        }
+        if spec.job.is_none() && self.state.services.len() - self.state.jobs.len() >= limits::SERVICES {
             return Err(limit_exceeded(
                 "services",
                 limits::SERVICES as u64,
@@ -84,6 +88,9 @@ impl EntryApplier<'_> {
             changed: self.state.revision,
         };
         self.state.services.insert(spec.name.clone(), record);
+        if let Some(policy) = &spec.job {
+            self.update_job(&spec.name, None, policy);
+        }
         self.close_purge(&spec.name, self.state.current_token());
         self.adjust_slots(&spec.name);
         self.emit_deployed(&spec.name, Version(1), "deploy");
@@ -114,6 +121,7 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn scale_service(&mut self, name: &ServiceName, replicas: u32) -> CommandResult {
+        self.refuse_job(name, "change shards in its file")?;
         let mut record = self.require_live_service(name)?;
         if record.spec.replicas == replicas {
             return Ok(Reply::Unchanged);
@@ -126,6 +134,7 @@ impl EntryApplier<'_> {
 
     /// Restarting a stopped service starts it.
     pub(super) fn restart_service(&mut self, name: &ServiceName) -> CommandResult {
+        self.refuse_job(name, "`quorate job run` runs it now")?;
         let mut record = self.require_live_service(name)?;
         if self.is_unpromoted(name) && (record.stopped || self.state.running_rollout(name).is_some()) {
             let because = format!(
@@ -144,10 +153,12 @@ impl EntryApplier<'_> {
 
     /// Puts a changed record in place: notes the deployment, shapes the slots, and begins a rollout if
     /// older instances are to be replaced.
-    fn store_deployment(&mut self, mut record: ServiceRecord, cause: &str) -> CommandResult {
+    pub(super) fn store_deployment(&mut self, mut record: ServiceRecord, cause: &str) -> CommandResult {
         let (name, version) = (record.spec.name.clone(), record.version);
         let old = self.state.services.get(&name);
-        let raised = old.is_some_and(|old| old.version != version);
+        let old_policy = old.and_then(|old| old.spec.job.clone());
+        // A job has no rollout: its next attempt takes the new version.
+        let raised = old.is_some_and(|old| old.version != version && !old.is_job());
         let starts_again = old.is_some_and(|old| old.stopped) && self.state.level >= FeatureLevel(5);
         if raised {
             self.reset_progress(&record, cause);
@@ -156,6 +167,9 @@ impl EntryApplier<'_> {
         record.changed = self.state.revision;
         trim_versions(self.state, &name, &mut record);
         self.state.services.insert(name.clone(), record.clone());
+        if let Some(policy) = &record.spec.job {
+            self.update_job(&name, old_policy.as_deref(), policy);
+        }
         self.adjust_slots(&name);
         self.emit_deployed(&name, version, cause);
         if !raised && starts_again {
@@ -232,6 +246,7 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn stop_service(&mut self, name: &ServiceName) -> CommandResult {
+        self.refuse_job(name, "`quorate job pause` ends its ticks, `quorate job cancel` its runs")?;
         let record = self.require_live_service(name)?;
         if record.stopped {
             return Ok(Reply::Unchanged);
@@ -249,6 +264,7 @@ impl EntryApplier<'_> {
         self.change_service(name, |record| record.deleting = true);
         self.end_rollouts(name, &OperationResult::Released(format!("{name} is being deleted")));
         self.emit_event(Event::ServiceDeleting(name.clone()));
+        self.stop_runs(name, |_, _| true, &RunOutcome::Cancelled.with_detail(format!("{name} is deleted")));
         self.forget_deleted_service(name);
         Ok(Reply::Accepted)
     }
@@ -273,7 +289,7 @@ impl EntryApplier<'_> {
         self.state.purges.update(name, |purge| purge.until = Some(purge.until.unwrap_or(until)));
     }
 
-    fn change_service(&mut self, name: &ServiceName, change: impl FnOnce(&mut ServiceRecord)) {
+    pub(super) fn change_service(&mut self, name: &ServiceName, change: impl FnOnce(&mut ServiceRecord)) {
         let revision = self.state.revision;
         self.state.services.update(name, |record| {
             change(record);
@@ -288,7 +304,7 @@ impl EntryApplier<'_> {
         }
         let slots = slots_of(self.state, name);
         let claimed = |slot: &SlotId| self.state.slots.get(slot).is_some_and(|slot| !slot.claims.is_empty());
-        if slots.iter().any(claimed) {
+        if slots.iter().any(claimed) || self.state.open_runs_of(name).next().is_some() {
             return;
         }
         let of_service = |kind: &OperationKind| match kind {
@@ -303,6 +319,7 @@ impl EntryApplier<'_> {
             self.state.slots.remove(slot);
         });
         self.forget_runs(slots);
+        self.forget_job(name);
         self.state.services.remove(name);
         self.state.rollouts.remove(name);
         self.emit_event(Event::ServiceDeleted(name.clone()));
@@ -324,7 +341,7 @@ impl EntryApplier<'_> {
         self.forget_runs(surplus.iter().cloned());
         for slot in surplus {
             let idle = |slot: &SlotRecord| slot.claims.is_empty() && slot.last_ended.is_none();
-            if self.state.slots.get(&slot).is_some_and(idle) {
+            if self.state.slots.get(&slot).is_some_and(idle) && self.state.run_in_slot(&slot).is_none() {
                 self.state.slots.remove(&slot);
             }
         }
@@ -332,6 +349,8 @@ impl EntryApplier<'_> {
 
     pub(super) fn check_spec(&self, spec: &ServiceSpec, exclusive: bool) -> Result<(), Rejection> {
         let name = &spec.name;
+        self.check_job(spec)?;
+        self.check_assets(spec)?;
         let max_grace = self.state.cluster.settings.max_grace;
         if spec.stop.grace > max_grace {
             return Err(refused(
@@ -409,7 +428,7 @@ fn trim_versions(state: &State, name: &ServiceName, record: &mut ServiceRecord) 
     });
 }
 
-fn limit_exceeded(what: &str, limit: u64, remedy: &str) -> Rejection {
+pub(super) fn limit_exceeded(what: &str, limit: u64, remedy: &str) -> Rejection {
     Rejection::Limit { what: what.to_owned(), limit, remedy: remedy.to_owned() }
 }
 

@@ -1,0 +1,133 @@
+//! A cell as the report of one node. **An instance counts as running for as long as the cell could start it by itself**,
+//! since the parent takes anything else for its end.
+
+use super::{ParentLink, boot_of, facts};
+use crate::ids::{InstanceId, SlotId};
+use crate::observation::{
+    ExitKind, ExitReason, FencingReport, GuardReport, Health, InstancePhase, InstanceReport, InstanceUsage,
+    NodeReport, NodeUsage, Observed, SlotReport, TransferOutcome, TransferReport,
+};
+use crate::state::{DelegatedEnd, DelegatedRun, DelegatedSlot, NodeRecord, State};
+use crate::units::{Millis, WallMs};
+
+impl ParentLink {
+    /// The cell's report between two heartbeats; `None` where this node knows no parent.
+    pub fn build_report(&self, cell: &State, observed: &Observed, wall: WallMs) -> Option<NodeReport> {
+        let setup = self.setup.as_ref()?;
+        let own = self.own_record().map(NodeRecord::lease_standing);
+        let is_armed = Self::is_armed(cell);
+        let slots = cell.delegated.iter().filter(|(_, record)| record.parent == setup.parent).map(
+            |(slot, record)| {
+                let instance = record.run.as_ref().map(|run| InstanceReport {
+                    armed: is_armed,
+                    ..report_instance(cell, observed, wall, (slot, record, run))
+                });
+                (slot.clone(), SlotReport { highest_token: record.highest_token, instance })
+            },
+        );
+        let transfers = self.refused_transfers.iter().map(|(operation, pass)| TransferReport {
+            operation: *operation,
+            pass: *pass,
+            bytes_done: 0,
+            bytes_total: 0,
+            outcome: Some(TransferOutcome::Failed("no state folder is copied into a cell".to_owned())),
+            paused: None,
+        });
+        Some(NodeReport {
+            node: setup.name.clone(),
+            boot: boot_of(&cell.cluster.id),
+            lease_epoch: own.map_or_else(Default::default, |own| own.lease_epoch),
+            wants_rejoin: self.lease_holder.needs_rejoin(own),
+            heartbeat: 0,
+            last_answered: 0,
+            revision: self.part.revision,
+            // By this the parent sees that heartbeats are counted anew.
+            pid: self.term as u32,
+            guard: GuardReport { answering: true, armed: is_armed, ..GuardReport::default() },
+            usage: sum_usage(cell, observed),
+            executors: facts::list_executors(cell),
+            slots: slots.collect(),
+            transfers: transfers.collect(),
+            fencing: FencingReport::default(),
+        })
+    }
+}
+
+fn sum_usage(cell: &State, observed: &Observed) -> NodeUsage {
+    let mut sum = NodeUsage::default();
+    for (node, heard) in &observed.nodes {
+        if cell.nodes.get(node).is_some_and(|record| !record.witness && !record.is_lost()) {
+            let usage = &heard.report.usage;
+            sum.cpu_total.0 = sum.cpu_total.0.saturating_add(usage.cpu_total.0);
+            sum.cpu_used.0 = sum.cpu_used.0.saturating_add(usage.cpu_used.0);
+            sum.memory_total.0 = sum.memory_total.0.saturating_add(usage.memory_total.0);
+            sum.memory_used.0 = sum.memory_used.0.saturating_add(usage.memory_used.0);
+        }
+    }
+    sum
+}
+
+fn report_instance(
+    cell: &State,
+    observed: &Observed,
+    wall: WallMs,
+    (slot, record, run): (&SlotId, &DelegatedSlot, &DelegatedRun),
+) -> InstanceReport {
+    let id = InstanceId { slot: slot.clone(), token: run.token };
+    let bare = |phase, health_detail| InstanceReport {
+        id: id.clone(),
+        spec: run.spec_digest,
+        phase,
+        pid: None,
+        started_at: run.started_at,
+        phase_age: Millis(wall.0.abs_diff(run.started_at.0)),
+        last_run_length: Millis(0),
+        restarts: run.restart,
+        health: Health::Starting,
+        health_detail,
+        usage: InstanceUsage::default(),
+        last_exit: None,
+        unenforced: Vec::new(),
+        armed: false,
+    };
+    if !cell.is_delegation_wanted(record) {
+        let ended = |kind| InstancePhase::Exited(ExitReason { kind, code: None, signal: None });
+        let phase = match &run.end {
+            _ if cell.may_delegation_run(record) => InstancePhase::Stopping,
+            Some(DelegatedEnd::Refused(why)) => InstancePhase::StartFailed(why.clone()),
+            Some(DelegatedEnd::LeaseLost) => ended(ExitKind::LeaseExpired),
+            Some(DelegatedEnd::Stopped) | None => ended(ExitKind::Stopped),
+        };
+        return bare(phase, String::new());
+    }
+    let Some((own_slot, claim)) = cell.claims_of_delegation(record).last() else {
+        let name = crate::state::delegated_name(slot);
+        return bare(
+            InstancePhase::Starting,
+            format!("the cell has not placed it; there, `quorate why {name}` tells"),
+        );
+    };
+    if cell.nodes.get(&claim.node).is_none_or(NodeRecord::is_lost) {
+        return bare(
+            InstancePhase::Unknown(format!("{}, its node in the cell, is lost", claim.node)),
+            String::new(),
+        );
+    }
+    let reported =
+        observed.nodes.get(&claim.node).and_then(|heard| heard.report.slots.get(own_slot)?.instance.as_ref());
+    let Some(instance) = reported.filter(|instance| instance.id.token == claim.token) else {
+        return bare(InstancePhase::Starting, String::new());
+    };
+    let mut instance = InstanceReport { id, spec: run.spec_digest, pid: None, ..instance.clone() };
+    instance.restarts = instance.restarts.saturating_add(run.restart);
+    match std::mem::replace(&mut instance.phase, InstancePhase::Starting) {
+        InstancePhase::Exited(end) => {
+            (instance.last_exit, instance.restarts) = (Some(end), instance.restarts.saturating_add(1));
+        }
+        InstancePhase::StartFailed(why) => {
+            instance.health_detail = format!("{} in the cell: {why}", claim.node);
+        }
+        running => instance.phase = running,
+    }
+    instance
+}

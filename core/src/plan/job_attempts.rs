@@ -1,0 +1,59 @@
+//! Has the cluster remember how the attempts of jobs ended, from what their nodes report.
+
+use crate::command::{Command, RunStep};
+use crate::ids::SlotId;
+use crate::job::{AttemptEnd, RunOutcome, ShardStatus};
+use crate::observation::{ExitKind, InstancePhase, InstanceReport, RunEnd};
+use crate::plan::context::PlanContext;
+use crate::state::Claim;
+use crate::units::Millis;
+
+pub(super) fn record_attempt(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim) {
+    let Some((id, status)) = ctx.state.attempt_of_claim(slot, claim.token) else { return };
+    let step = match ctx.reported_instance(slot, claim) {
+        Some(instance) => {
+            read_end(claim, instance).map(|end| RunStep::End(id, Some(instance.started_at), end))
+        }
+        None if *status == ShardStatus::Running && is_without_trace(ctx, slot, claim) => Some(RunStep::Stop(
+            id,
+            RunOutcome::Lost.with_detail(format!("{} took it, and cannot tell whether it ran", claim.node)),
+        )),
+        None => None,
+    };
+    // An end also orders the claim to stop.
+    if let Some(step) = step.filter(|_| ctx.reserve_token(slot)) {
+        ctx.push_command(Command::AdvanceRun(step));
+    }
+}
+
+/// The guard has accepted the token and knows of no instance. A service would be started again; an attempt never is.
+fn is_without_trace(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
+    let heard = ctx.last_contact(&claim.node).filter(|heard| heard.report.boot == claim.boot);
+    heard
+        .and_then(|heard| heard.report.slots.get(slot))
+        .is_some_and(|known| known.highest_token == claim.token)
+}
+
+fn read_end(claim: &Claim, instance: &InstanceReport) -> Option<AttemptEnd> {
+    let (end, outcome, code, took) = match &instance.phase {
+        InstancePhase::StartFailed(why) => {
+            let outcome = if claim.stop.is_some() { RunOutcome::Lost } else { RunOutcome::Failed };
+            (RunEnd::StartFailed(why.clone()), outcome, None, Millis(0))
+        }
+        InstancePhase::Exited(reason) => {
+            let outcome = match reason.kind {
+                ExitKind::Completed => RunOutcome::Succeeded,
+                kind if kind == ExitKind::Lost || reason.was_ended_by_host() => RunOutcome::Lost,
+                _ => RunOutcome::Failed,
+            };
+            (RunEnd::Exited(reason.clone()), outcome, reason.code, instance.last_run_length)
+        }
+        _ => return None,
+    };
+    let (detail, output) = match (outcome, &claim.stop) {
+        (RunOutcome::Succeeded, _) => Default::default(),
+        (RunOutcome::Lost, Some(stop)) => (stop.because.clone(), String::new()),
+        _ => (format!("on {} it {end}", claim.node), instance.last_output().collect::<Vec<_>>().join("\n")),
+    };
+    Some(AttemptEnd { result: outcome.with_detail(detail), code, took, output })
+}

@@ -1,0 +1,157 @@
+//! Agents and cells in the simulator: each of their rules is needed, and a cell that is cut off does what is promised.
+
+use std::sync::Arc;
+
+use super::cells::{CELL_NAME, CellPair, ONE_OWNER};
+use super::faults::SimFault;
+use super::host::context::SimEvent;
+use super::planted_bugs::{BugKind, SafetyRule};
+use super::script::StepAction;
+use super::tests::{finds_in, without_disasters};
+use super::world::SimWorld;
+use super::{PlantedBugs, SimOptions, run_cell};
+use crate::command::Command;
+use crate::ids::SlotId;
+use crate::settings::SettingChange;
+use crate::spec::{SpecDefaults, parse_service};
+use crate::state::{PartScope, PartSource, PartUpdate, State, codec};
+
+const SECOND_US: u64 = 1_000_000;
+
+#[test]
+fn a_part_that_leads_to_other_decisions_than_the_whole_is_found() {
+    let broken = [
+        PlantedBugs::with_bug(BugKind::PartWithoutOperations),
+        PlantedBugs::without_rules(&[SafetyRule::PartSaysWhatItCovers]),
+    ];
+    for bugs in broken {
+        finds_in(
+            &SimOptions { agents: true, ..without_disasters(bugs) },
+            200,
+            &["an_agent_decides_as_on_the_whole_state"],
+        );
+    }
+}
+
+#[test]
+fn the_updates_of_a_stream_make_each_part_and_a_cell_s_state_is_stored_whole() {
+    let mut pair = CellPair::new(2, &SimOptions { faults: 0, ..SimOptions::default() });
+    let (mut sent, mut received, mut delegations) = (State::empty(), State::empty(), 0);
+    for step in 10..200 {
+        pair.run_until(step * SECOND_US / 10);
+        let Some(node) = &pair.cell.hosts[0].node else { continue };
+        assert_eq!(codec::decode_state(&codec::encode_state(&node.state)).unwrap().hash(), node.state.hash());
+        delegations += node.state.delegated.len();
+        // Of ever another node, so that rows come and go.
+        let name = &pair.cell.hosts[step as usize / 7 % pair.cell.hosts.len()].name;
+        let scope = PartScope {
+            slots: node.state.slots.keys().take(step as usize % 3).cloned().collect(),
+            ..PartScope::default()
+        };
+        let part = PartSource::new(Arc::new(node.state.clone())).cut_part(name, &Arc::new(scope));
+        let bytes = postcard::to_allocvec(&PartUpdate::between(&sent, &part)).unwrap();
+        postcard::from_bytes::<PartUpdate>(&bytes).unwrap().apply_to(&mut received);
+        assert_eq!(received, part);
+        sent = part;
+    }
+    assert!(delegations > 0);
+}
+
+#[test]
+fn a_few_cells_and_their_parents_break_no_invariant() {
+    for seed in 0..2 {
+        assert_eq!(
+            run_cell(seed, &SimOptions { faults_ms: 10_000, faults: 6, ..SimOptions::default() }).violations,
+            []
+        );
+    }
+}
+
+fn run_step(world: &mut SimWorld, step: StepAction) {
+    world.ctx.schedule_after(1, SimEvent::RunStep(step));
+}
+
+fn change_setting(world: &mut SimWorld, name: &str, value: &str) {
+    let change = SettingChange { name: name.to_owned(), value: value.to_owned() };
+    run_step(world, StepAction::Ask(Box::new(Command::ChangeSettings(vec![change]))));
+}
+
+/// After 8 s without faults, the cell runs an exclusive service of the parent for each of these priorities. The cell's lease
+/// is four times its parent's.
+fn begin_pair<const N: usize>(bugs: PlantedBugs, priorities: [&str; N]) -> (CellPair, [SlotId; N]) {
+    let mut pair = CellPair::new(
+        1,
+        &SimOptions { faults: 0, faults_ms: 60_000, operators: false, ..without_disasters(bugs) },
+    );
+    (pair.parent.ctx.no_random_faults, pair.cell.ctx.no_random_faults) = (true, true);
+    pair.cell.arm_all_hosts();
+    pair.run_until(2 * SECOND_US);
+    for world in [&mut pair.parent, &mut pair.cell] {
+        change_setting(world, "split_brain.autonomous_shutdown", "on");
+        change_setting(world, "timing.profile", "lan");
+    }
+    pair.run_until(3 * SECOND_US);
+    change_setting(&mut pair.cell, "heartbeat.timeout", "4s");
+    pair.run_until(4 * SECOND_US);
+    let slots = priorities.map(|priority| {
+        let text = format!(
+            "name: far-{priority}\npriority: {priority}\nexclusive: true\nstop: {{grace: 200ms}}\nspec: {{command: [run]}}\n\
+             placement: {{affinity: [{{constraint: 'node == {CELL_NAME}', weight: 100}}]}}\n"
+        );
+        let spec = Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap());
+        let slot = SlotId { service: spec.name.clone(), ordinal: 0 };
+        run_step(&mut pair.parent, StepAction::Ask(Box::new(Command::Deploy { spec })));
+        slot
+    });
+    pair.run_until(8 * SECOND_US);
+    assert_eq!(count_places(&pair, &slots), [(1, 0); N]);
+    (pair, slots)
+}
+
+/// How often each runs in the cell, and in the parent.
+fn count_places<const N: usize>(pair: &CellPair, slots: &[SlotId; N]) -> [(usize, usize); N] {
+    slots.each_ref().map(|slot| {
+        let in_parent =
+            pair.parent.hosts.iter().flat_map(|host| &host.processes).filter(|it| it.slot == *slot);
+        (pair.list_delegated().filter(|(_, _, other, _)| other == slot).count(), in_parent.count())
+    })
+}
+
+/// Cuts the cell off, and gives its hosts this fault in turn, `gap_us` apart. Did an instance have two owners?
+fn has_two_owners(bugs: PlantedBugs, fault: fn(usize) -> SimFault, gap_us: u64) -> bool {
+    let (mut pair, _) = begin_pair(bugs, ["normal"]);
+    pair.cuts.push((8 * SECOND_US, 25 * SECOND_US, [true, true]));
+    for turn in 0..60 {
+        let step = StepAction::Fault(fault(turn % pair.cell.hosts.len()));
+        pair.cell.ctx.schedule_after(1 + turn as u64 * gap_us, SimEvent::RunStep(step));
+    }
+    pair.run_until(22 * SECOND_US);
+    let violations = pair.into_outcome().violations;
+    assert!(violations.iter().all(|found| found.invariant == ONE_OWNER), "{violations:?}");
+    !violations.is_empty()
+}
+
+#[test]
+fn a_cell_that_falls_apart_is_waited_for() {
+    let fault = |host| SimFault::Isolate { host, ms: 20_000 };
+    assert!(!has_two_owners(PlantedBugs::default(), fault, 0));
+    assert!(has_two_owners(PlantedBugs::without_rules(&[SafetyRule::ParentWaitsForCell]), fault, 0));
+}
+
+#[test]
+fn a_cell_whose_leaders_change_too_fast_to_order_a_stop_lets_its_leases_end() {
+    let fault = |to| SimFault::Transfer { to };
+    assert!(!has_two_owners(PlantedBugs::default(), fault, 200_000));
+    assert!(has_two_owners(PlantedBugs::without_rules(&[SafetyRule::CellWithholdsLeases]), fault, 200_000));
+}
+
+#[test]
+fn a_cell_that_is_cut_off_keeps_what_is_critical_and_gives_up_the_rest() {
+    let (mut pair, slots) = begin_pair(PlantedBugs::default(), ["critical", "high", "normal", "low"]);
+    pair.cuts.push((8 * SECOND_US, 25 * SECOND_US, [true, true]));
+    for until_s in [25, 30] {
+        pair.run_until(until_s * SECOND_US);
+        assert_eq!(count_places(&pair, &slots), [(1, 0), (0, 1), (0, 1), (0, 1)]);
+    }
+    assert_eq!(pair.into_outcome().violations, []);
+}

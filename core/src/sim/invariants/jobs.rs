@@ -1,0 +1,159 @@
+//! Checks jobs by what their processes are told: a tick has one run and an attempt one process, runs overlap no more
+//! than their job allows, and nothing runs for a time before an edit. In the log, no time is passed over in silence.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::CheckResult;
+use super::evidence::EvidenceChecker;
+use crate::command::{Command, RunStep};
+use crate::event::{Event, EventRecord};
+use crate::ids::{Epoch, Revision, ServiceName, Token};
+use crate::sim::host::{SimHost, SimProcess};
+use crate::sim::jobs::JOBS;
+use crate::sim::raft_log::{SimLogEntry, SimPayload};
+use crate::state::State;
+use crate::units::{Millis, WallMs};
+
+/// A job between two deletions or recoveries, which begin its numbers anew.
+type JobLife = (ServiceName, Epoch, Option<Token>);
+
+#[derive(Default)]
+pub(super) struct JobChecker {
+    deletions: BTreeMap<ServiceName, BTreeSet<Token>>,
+    /// Each change of a schedule, with its true time.
+    edits: BTreeMap<ServiceName, BTreeMap<Token, WallMs>>,
+    /// The lowest and highest that any clock has had.
+    offsets_ms: (i64, i64),
+    runs_by_tick: BTreeMap<(JobLife, String), String>,
+    attempts: BTreeSet<(JobLife, [String; 3])>,
+    next_times: BTreeMap<(ServiceName, Revision, WallMs), Option<WallMs>>,
+}
+
+/// Empty if it has none.
+fn read_variable(process: &SimProcess, name: &str) -> String {
+    process
+        .spec
+        .workload
+        .environment()
+        .and_then(|all| all.get(&format!("QUORATE_{name}")).cloned())
+        .unwrap_or_default()
+}
+
+pub(super) fn is_attempt(process: &SimProcess) -> bool {
+    process.spec.source_digest.is_some()
+}
+
+impl JobChecker {
+    pub(super) fn observe_clock(&mut self, host: &SimHost) {
+        self.offsets_ms =
+            (self.offsets_ms.0.min(host.wall_offset_ms), self.offsets_ms.1.max(host.wall_offset_ms));
+    }
+
+    pub(super) fn observe_fork(&mut self) {
+        self.next_times.clear();
+    }
+
+    pub(super) fn observe_commit(
+        &mut self,
+        at: Token,
+        events: &[Arc<EventRecord>],
+        state: Option<&State>,
+        now_us: u64,
+    ) {
+        for record in events {
+            if let Event::ServiceDeleted(name) = &record.event {
+                self.deletions.entry(name.clone()).or_default().insert(at);
+            }
+        }
+        for (name, _) in state
+            .iter()
+            .flat_map(|state| state.jobs.iter())
+            .filter(|(_, job)| job.schedule_revision == at.revision)
+        {
+            self.edits.entry(name.clone()).or_default().insert(at, WallMs(3_600_000 + now_us / 1_000));
+        }
+    }
+
+    pub(super) fn check_ticks(&mut self, entry: &SimLogEntry) -> CheckResult {
+        let SimPayload::Proposals(proposals) = &entry.payload else { return Ok(()) };
+        for proposal in proposals.iter() {
+            let Command::AdvanceRun(RunStep::Tick(tick)) = &proposal.command else { continue };
+            let promised = tick
+                .from
+                .and_then(|from| self.next_times.get(&(tick.job.clone(), tick.schedule_revision, from)));
+            if promised.is_some_and(|next| {
+                *next != tick.missed.map(|(first, _)| first).or(tick.due.first().copied())
+            }) {
+                return Err(format!("{promised:?} is neither run nor missed by {tick:?}"));
+            }
+            self.next_times.insert((tick.job.clone(), tick.schedule_revision, tick.through), tick.next);
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_once(&mut self, process: &SimProcess) -> CheckResult {
+        let job = &process.slot.service;
+        let deleted = self.deletions.get(job).and_then(|all| all.range(..process.token).next_back());
+        let life = (job.clone(), process.token.epoch, deleted.copied());
+        let [run, shard, attempt, at, trigger] =
+            ["RUN", "SHARD", "ATTEMPT", "SCHEDULED_AT", "TRIGGER"].map(|name| read_variable(process, name));
+        if !self.attempts.insert((life.clone(), [run.clone(), shard, attempt.clone()])) {
+            return Err(format!("attempt {attempt} of run {run} of {job} starts again as {}", process.token));
+        }
+        let first = (trigger == "schedule")
+            .then(|| self.runs_by_tick.insert((life, at.clone()), run.clone()))
+            .flatten();
+        first
+            .filter(|first| *first != run)
+            .map_or(Ok(()), |first| Err(format!("{job} has the runs {first} and {run} for {at}")))
+    }
+
+    pub(super) fn check_after_edit(&self, process: &SimProcess) -> CheckResult {
+        let [trigger, attempt, shards, at] =
+            ["TRIGGER", "ATTEMPT", "SHARDS", "SCHEDULED_AT"].map(|name| read_variable(process, name));
+        let edit =
+            self.edits.get(&process.slot.service).and_then(|all| all.range(..process.token).next_back());
+        // A run of which a part had started goes on.
+        let is_first_start = [trigger, attempt, shards] == ["schedule", "1", "1"];
+        let Some((_, edited_at)) =
+            edit.filter(|(token, _)| is_first_start && token.epoch == process.token.epoch)
+        else {
+            return Ok(());
+        };
+        // A leader with a wrong clock has only readings, which may have been held up.
+        let slack =
+            Millis(self.offsets_ms.0.unsigned_abs() + if self.offsets_ms == (0, 0) { 0 } else { 30_000 });
+        let due =
+            at.parse::<jiff::Timestamp>().map_err(|error| error.to_string())?.as_millisecond().unsigned_abs();
+        if WallMs(due) + slack < *edited_at {
+            return Err(format!("{} runs for {due}, and was edited at {}", process.slot, edited_at.0));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn check_overlap(
+    host: usize,
+    process: &SimProcess,
+    hosts: &[SimHost],
+    evidence: &EvidenceChecker,
+    excused: &[usize],
+) -> CheckResult {
+    let job = &process.slot.service;
+    let all = hosts.iter().flat_map(|host| host.processes.iter().map(|other| (host.index, other)));
+    let beside = all.filter(|(there, other)| {
+        other.slot.service == *job
+            && !evidence.is_excused_beside((*there, other), process, excused)
+            && !evidence.is_excused_beside((host, process), other, excused)
+    });
+    let runs: BTreeSet<_> = beside
+        .map(|(_, other)| other)
+        .chain([process])
+        .map(|it| ["RUN", "SCHEDULED_AT"].map(|name| read_variable(it, name)))
+        .collect();
+    if JOBS.iter().any(|(name, most, _)| *name == job.as_str() && runs.len() > *most) {
+        return Err(format!("{job} has these runs at once: {runs:?}"));
+    }
+    Ok(())
+}

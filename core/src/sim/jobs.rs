@@ -1,0 +1,164 @@
+//! Jobs in half of the worlds: what operators do with them, and faults aimed at them. Drawn from a separate random
+//! stream, so that the other worlds stay the same.
+
+use crate::command::{Command, JobAction, RunStep};
+use crate::ids::ServiceName;
+use crate::plan_report::Plan;
+use crate::sim::faults::SimFault;
+use crate::sim::host::SimHost;
+use crate::sim::host::context::{SimContext, SimEvent};
+use crate::sim::planted_bugs::BugKind;
+use crate::sim::random::SimRandom;
+use crate::sim::script::StepAction;
+use crate::sim::world_setup::ServiceBehaviour;
+use crate::sim::{CoverageEvent, SimOptions};
+use crate::spec::{SpecDefaults, parse_service};
+use crate::state::State;
+use crate::units::Millis;
+
+const STREAM: u64 = 0x6a6f_6273_5f63_726f;
+
+/// Each job with the runs that it may have at once, and the keys that no edit changes.
+pub(super) const JOBS: [(&str, usize, &str); 4] = [
+    ("backup", 1, "group: nightly"),
+    ("report", 1, "group: nightly\nafter: backup"),
+    ("poll", 1, "overlap: replace"),
+    ("scan", 2, "overlap: {allow: 2}"),
+];
+
+/// Gives a world its jobs' stream, if it is to have jobs.
+pub(super) fn set_up_jobs(seed: u64, options: &SimOptions, hosts: &mut [SimHost], ctx: &mut SimContext) {
+    let mut random = SimRandom::new(seed.rotate_left(24) ^ STREAM);
+    let is_drawn =
+        options.script.is_none() && options.operators && !ctx.has_planted_bugs() && random.has_chance(50);
+    if !is_drawn && !BugKind::OF_JOBS.iter().any(|bug| ctx.has_bug(*bug)) {
+        return;
+    }
+    // Only where clocks agree is it known to the millisecond what came before an edit.
+    if random.has_chance(50) {
+        hosts.iter_mut().for_each(|host| host.wall_offset_ms = 0);
+    }
+    for name in JOBS.iter().filter_map(|(name, ..)| name.parse().ok()) {
+        let work_ms = random.draw_between(20, 2_000);
+        let behaviour = ServiceBehaviour {
+            work_ms,
+            crash_ms: work_ms * random.draw_below(3),
+            stop_ms: 100,
+            start_ms: 40,
+            ignores_stop: random.has_chance(20),
+            ..ServiceBehaviour::default()
+        };
+        ctx.behaviours.insert(name, behaviour);
+    }
+    ctx.job_random = Some(random);
+}
+
+fn draw_deploy(random: &mut SimRandom, name: &str, fixed_keys: &str) -> Option<Command> {
+    let choices: [&[&str]; 8] = [
+        &["schedule: every 1s", "schedule: '*/2 * * * * *'", "schedule: every 3s\nspread: 2s"],
+        &["missed: last", "missed: skip", "missed: all 3"],
+        &["", "", "shards: 2"],
+        &["", "retries: {max: 2, backoff: 100ms..1s}"],
+        &["", "", "timeout: 1s"],
+        &["", "", "start_within: 2s"],
+        &["", "", "on_lost: fail"],
+        &["", "priority: low", "priority: critical"],
+    ];
+    let drawn = choices.map(|lines| lines[random.draw_index(lines.len())]).join("\n");
+    let text = format!(
+        "job: {name}\n{fixed_keys}\n{drawn}\nspec: {{command: [run]}}\nstop: {{grace: 400ms}}\nresources: {{cpu: 0.1}}"
+    );
+    Some(Command::Deploy { spec: parse_service(&text, &SpecDefaults::default()).ok()?.into() })
+}
+
+/// An operator's turn. Some turns set a clock wrong instead.
+pub(super) fn draw_command(ctx: &mut SimContext, hosts: usize, state: &State) -> Option<Command> {
+    let random = ctx.job_random.as_mut()?;
+    let (name, _, fixed_keys) = JOBS[random.draw_index(JOBS.len())];
+    let job: ServiceName = name.parse().ok()?;
+    let Some(record) = state.jobs.get(&job) else { return draw_deploy(random, name, fixed_keys) };
+    Some(match random.draw_below(20) {
+        _ if record.paused_by.is_some() => Command::SteerJob(job, JobAction::Resume),
+        0..4 => return draw_deploy(random, name, fixed_keys),
+        4 | 5 => Command::SteerJob(job, JobAction::Run),
+        6 | 7 => Command::SteerJob(job, JobAction::Pause),
+        8 => Command::SteerJob(job, JobAction::Cancel(None)),
+        9 => Command::DeleteService { service: job },
+        10 => Command::SetGroupLimits("nightly".parse().ok()?, Default::default(), Some(1)),
+        11 => {
+            let by_ms = [-5_000, 5_000, -1_800_000, 5 * 3_600_000][random.draw_index(4)];
+            for host in random.draw_index(hosts)..hosts {
+                ctx.schedule_after(
+                    0,
+                    SimEvent::RunStep(StepAction::Fault(SimFault::WallJump { host, by_ms })),
+                );
+            }
+            return None;
+        }
+        _ => return None,
+    })
+}
+
+/// Now and then a leader dies after it has proposed a tick, and before the grant.
+pub(super) fn cut_off_after_tick(ctx: &mut SimContext, host: usize, plan: &mut Plan) {
+    let is_firing = |command: &Command| matches!(command, Command::AdvanceRun(RunStep::Tick(tick)) if !tick.due.is_empty());
+    let Some(at) = plan.commands.iter().position(is_firing).filter(|_| ctx.may_fail_randomly()) else {
+        return;
+    };
+    let Some(delay_us) =
+        ctx.job_random.as_mut().and_then(|random| random.has_chance(4).then(|| random.draw_below(30_000)))
+    else {
+        return;
+    };
+    plan.commands.truncate(at + 1);
+    ctx.count_event(CoverageEvent::LeadersKilledAtTick);
+    ctx.schedule_after(delay_us, SimEvent::RunStep(StepAction::Fault(SimFault::Crash { host, ms: 500 })));
+}
+
+/// After the heal, a job whose schedule has caught up is paused and run once more, so that the world can come to rest.
+pub(super) fn list_last_requests(state: &State, hosts: &[SimHost], now_us: u64) -> Vec<Command> {
+    let slowest = hosts.iter().map(|host| host.wall_clock_at(now_us) - Millis(1_000)).min();
+    let caught_up = state.jobs.iter().filter(|(_, job)| job.paused_by.is_none() && job.next > slowest);
+    caught_up
+        .flat_map(|(name, _)| {
+            [JobAction::Pause, JobAction::Run].map(|action| Command::SteerJob(name.clone(), action))
+        })
+        .collect()
+}
+
+/// The planted bugs that change State.
+pub(super) fn corrupt_jobs(ctx: &SimContext, state: &mut State) {
+    let forgets = ctx.has_bug(BugKind::ForgetTicks) && state.revision.0.is_multiple_of(10);
+    if !forgets && !ctx.has_bug(BugKind::ResumeInThePast) && !ctx.has_bug(BugKind::IgnoreOverlap) {
+        return;
+    }
+    for name in state.jobs.keys().cloned().collect::<Vec<_>>() {
+        state.jobs.update(&name, |job| {
+            if forgets || (ctx.has_bug(BugKind::ResumeInThePast) && job.through.is_none()) {
+                job.last_tick = job.last_tick - Millis(forgets.into());
+                (job.through, job.next) = (Some(job.last_tick), Some(job.last_tick));
+            }
+        });
+        if ctx.has_bug(BugKind::IgnoreOverlap) {
+            state.services.update(&name, |service| {
+                std::sync::Arc::make_mut(&mut service.spec)
+                    .job
+                    .as_mut()
+                    .map(|policy| std::sync::Arc::make_mut(policy).max_running = 3)
+            });
+            let second = crate::ids::SlotId { service: name, ordinal: 1 };
+            if !state.slots.contains_key(&second) {
+                state.slots.insert(second, Default::default());
+            }
+        }
+    }
+}
+
+/// The planted bug that changes a plan.
+pub(super) fn drop_ticks(ctx: &SimContext, plan: &mut Plan) {
+    for command in plan.commands.iter_mut().filter(|_| ctx.has_bug(BugKind::DropTicks)) {
+        if let Command::AdvanceRun(RunStep::Tick(tick)) = command {
+            tick.due.clear();
+        }
+    }
+}

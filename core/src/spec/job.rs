@@ -1,0 +1,260 @@
+//! The keys that make a job of a service file: when it runs, and what follows when it is late, fails or overlaps.
+
+use serde::{Deserialize, Serialize};
+
+use super::field_values::parse_duration_range;
+use super::parse::DAY;
+use super::{RestartWhen, ServiceSpec};
+use crate::document::{Field, Fields};
+use crate::ids::ServiceName;
+use crate::job::{MAX_WAITING_RUNS, check_schedule, parse_time_zone};
+use crate::units::Millis;
+
+const MAX_SCHEDULES: usize = 16;
+const MAX_SHARDS: u32 = 256;
+const MAX_OVERLAP: u32 = 32;
+const MAX_RETRIES: u32 = 20;
+const MAX_HISTORY: u32 = 1_000;
+const YEAR: Millis = Millis(366 * DAY.0);
+
+/// The keys that only a job has.
+pub(super) const JOB_KEYS: [&str; 14] = [
+    "job",
+    "schedule",
+    "time_zone",
+    "spread",
+    "after",
+    "overlap",
+    "missed",
+    "start_within",
+    "timeout",
+    "retries",
+    "on_lost",
+    "shards",
+    "workers",
+    "history",
+];
+/// The keys that only a service has, and what a job does without them.
+pub(super) const SERVICE_ONLY_KEYS: [(&str, &str); 7] = [
+    ("name", "job: is its name"),
+    ("replicas", "write shards: for a run in parts"),
+    ("exclusive", "overlap: says how many runs there may be at once"),
+    ("restart", "write retries: 2"),
+    ("health", "write timeout: for a run that hangs"),
+    ("update", "the next attempt takes the new version"),
+    ("on_isolation", "priority: critical keeps a run going on a node that is cut off"),
+];
+
+/// When and how a job runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobPolicy {
+    /// As they were written.
+    pub schedules: Vec<String>,
+    /// That of its schedules.
+    pub time_zone: String,
+    /// Each time is later by a fixed share of this.
+    pub spread: Millis,
+    /// It runs whenever this job has succeeded.
+    pub after: Option<ServiceName>,
+    /// How many runs may be under way at once.
+    pub max_running: u32,
+    /// Does a new run stop the one before it?
+    pub replaces: bool,
+    /// How many times are made up for that could not run when they came: the newest.
+    pub catch_up: u32,
+    /// A tick that has not started by then is missed.
+    pub start_within: Option<Millis>,
+    /// For each attempt.
+    pub timeout: Option<Millis>,
+    /// Further attempts after a failure.
+    pub retries: u32,
+    /// The shortest and the longest wait before one.
+    pub backoff: (Millis, Millis),
+    /// Is an attempt made again whose node or worker went away?
+    pub retries_lost: bool,
+    /// Parts of each run.
+    pub shards: u32,
+    /// The group of programs that take its runs in place of nodes.
+    pub workers: Option<ServiceName>,
+    /// How many runs are remembered that succeeded.
+    pub good_history: u32,
+    /// How many that did not.
+    pub bad_history: u32,
+}
+
+impl Default for JobPolicy {
+    fn default() -> Self {
+        Self {
+            schedules: Vec::new(),
+            time_zone: "UTC".to_owned(),
+            spread: Millis(0),
+            after: None,
+            max_running: 1,
+            replaces: false,
+            catch_up: 1,
+            start_within: None,
+            timeout: None,
+            retries: 0,
+            backoff: (Millis(10_000), Millis(300_000)),
+            retries_lost: true,
+            shards: 1,
+            workers: None,
+            good_history: 10,
+            bad_history: 10,
+        }
+    }
+}
+
+impl JobPolicy {
+    /// Is it due at the same times?
+    pub fn has_same_times(&self, other: &Self) -> bool {
+        (&self.schedules, &self.time_zone, self.spread) == (&other.schedules, &other.time_zone, other.spread)
+    }
+
+    /// What makes it run, in a few words.
+    pub fn describe_triggers(&self) -> String {
+        let zone = if self.time_zone == "UTC" { String::new() } else { format!(" {}", self.time_zone) };
+        let times = (!self.schedules.is_empty()).then(|| self.schedules.join("; ") + &zone);
+        let triggers: Vec<String> =
+            times.into_iter().chain(self.after.iter().map(|job| format!("after {job}"))).collect();
+        if triggers.is_empty() { "by hand".to_owned() } else { triggers.join("; ") }
+    }
+}
+
+impl ServiceSpec {
+    /// The same work as a job: it has an exclusive slot for each shard of each run that may be under way.
+    #[must_use]
+    pub fn into_job(mut self, policy: JobPolicy) -> Self {
+        self.restart.when = RestartWhen::Never;
+        Self {
+            replicas: policy.max_running * policy.shards,
+            exclusive: Some(true),
+            min_uptime: Some(Millis(0)),
+            job: Some(policy.into()),
+            ..self
+        }
+    }
+}
+
+/// Reads the keys of a job, if it is one, and refuses those of the other kind.
+pub(super) fn parse_job(map: &Fields<'_>) -> Option<JobPolicy> {
+    map.get_or_null("job")?;
+    for (key, remedy) in SERVICE_ONLY_KEYS {
+        if let Some(field) = map.get(key) {
+            field.report_error::<()>(format!("a job has no {key}"), format!("remove it: {remedy}"));
+        }
+    }
+    let standard = JobPolicy::default();
+    let time = |key, least| map.get(key)?.parse_duration(Millis(least)..=YEAR);
+    let name = |key| map.get(key)?.parse_with(256, "write one name", str::parse);
+    let zone = map
+        .get("time_zone")
+        .and_then(|it| it.parse_with(64, "write a name such as Europe/Berlin", parse_time_zone));
+    let time_zone = zone.unwrap_or(standard.time_zone);
+    let overlap = map
+        .get("overlap")
+        .and_then(|it| parse_counted(&it, &[("forbid", 1), ("replace", 0)], ("allow", MAX_OVERLAP)));
+    let missed = map
+        .get("missed")
+        .and_then(|it| parse_counted(&it, &[("last", 1), ("skip", 0)], ("all", MAX_WAITING_RUNS)));
+    let [retries, backoff] = split_short_form(map.get("retries"), ["max", "backoff"]);
+    let [good, bad] = split_short_form(map.get("history"), ["good", "bad"]);
+    let bad = bad.or(map.get("history").filter(Field::is_scalar));
+    let parse_backoff = |it: Field<'_>| {
+        it.parse_with(64, "write the shortest and the longest wait, such as 10s..5m", |text| {
+            parse_duration_range(text, Millis(10)..=DAY)
+        })
+    };
+    Some(JobPolicy {
+        schedules: map.get("schedule").and_then(|it| parse_schedules(&it, &time_zone)).unwrap_or_default(),
+        time_zone,
+        spread: time("spread", 0).unwrap_or(standard.spread),
+        after: name("after"),
+        max_running: overlap.unwrap_or(1).max(1),
+        replaces: overlap == Some(0),
+        catch_up: missed.unwrap_or(standard.catch_up),
+        start_within: time("start_within", 1_000),
+        timeout: time("timeout", 100),
+        retries: retries.and_then(|it| it.parse_whole(0..=MAX_RETRIES)).unwrap_or(standard.retries),
+        backoff: backoff.and_then(parse_backoff).unwrap_or(standard.backoff),
+        retries_lost: map
+            .get("on_lost")
+            .and_then(|it| it.parse_choice(&[("retry", true), ("fail", false)]))
+            .unwrap_or(standard.retries_lost),
+        shards: map.get("shards").and_then(|it| it.parse_whole(1..=MAX_SHARDS)).unwrap_or(standard.shards),
+        workers: name("workers"),
+        good_history: good.and_then(|it| it.parse_whole(1..=MAX_HISTORY)).unwrap_or(standard.good_history),
+        bad_history: bad.and_then(|it| it.parse_whole(1..=MAX_HISTORY)).unwrap_or(standard.bad_history),
+    })
+}
+
+fn parse_schedules(field: &Field<'_>, zone: &str) -> Option<Vec<String>> {
+    let remedy = "write \"30 2 * * *\" (minute hour day month weekday), \"@daily\", \"@every 5m\" or \"@at 2027-01-31 09:00\"";
+    let parse = |text: &str| {
+        check_schedule(text, zone).map(|()| text.split_whitespace().collect::<Vec<_>>().join(" "))
+    };
+    field.parse_list(MAX_SCHEDULES)?.iter().map(|item| item.parse_with(512, remedy, parse)).collect()
+}
+
+/// A mapping of two keys, or the value of the first alone.
+fn split_short_form<'a>(field: Option<Field<'a>>, keys: [&str; 2]) -> [Option<Field<'a>>; 2] {
+    if field.as_ref().is_some_and(Field::is_scalar) {
+        return [field, None];
+    }
+    let map = field.and_then(|field| field.parse_fields(&keys));
+    keys.map(|key| map.as_ref()?.get(key))
+}
+
+/// A word that stands for a number, or the one word that takes a number: `{allow: 3}`, `allow 3`, or `allow` for the most.
+fn parse_counted(field: &Field<'_>, words: &[(&str, u32)], (counted, most): (&str, u32)) -> Option<u32> {
+    if !field.is_scalar() {
+        return field
+            .parse_fields(&[counted])?
+            .get(counted)
+            .map_or(Some(most), |it| it.parse_whole(1..=most));
+    }
+    let text = field.parse_text(64)?.to_lowercase();
+    match text.strip_prefix(counted).and_then(|rest| rest.trim_matches([' ', ':']).parse().ok()) {
+        Some(count) if (1..=most).contains(&count) => Some(count),
+        Some(_) => {
+            field.report_error(format!("{counted} takes from 1 to {most}"), format!("write {{{counted}: 3}}"))
+        }
+        None => field.parse_choice(&[words, &[(counted, most)]].concat()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::one;
+    use super::super::{SERVICE_KEYS, SpecDefaults, parse_service};
+
+    #[test]
+    fn a_job_reads_back_from_its_text_and_from_its_stored_form() {
+        let keys = super::JOB_KEYS.map(|key| SERVICE_KEYS.find(key).unwrap().example).join("\n");
+        for keys in [
+            keys.as_str(),
+            "job: a\noverlap: Replace\nmissed: skip",
+            "job: a\nmissed: all 7\nretries: 2\nhistory: 5",
+        ] {
+            let job = one(&format!("{keys}\nspec: {{command: [run]}}"));
+            assert_eq!(one(&job.to_yaml()), job);
+            assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&job).unwrap()), Ok(job));
+        }
+    }
+
+    #[test]
+    fn mistakes_of_those_who_know_other_tools_name_the_way() {
+        for (keys, way) in [
+            ("name: a\nschedule: daily", "job: in place of name:"),
+            ("job: a\nreplicas: 2", "shards"),
+            ("job: a\nconcurrencyPolicy: Forbid", "overlap"),
+            ("job: a\nschedule: */5 * * * *", "quote"),
+            ("job: a\nschedule: @daily", "quotes"),
+        ] {
+            let errors =
+                parse_service(&format!("{keys}\nspec: {{command: [run]}}"), &SpecDefaults::default())
+                    .unwrap_err();
+            assert!(errors.to_string().contains(way), "{errors}");
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Versions of configurations and artifacts. A new configuration is a deploy of each service that follows it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::services::limit_exceeded;
+use super::{CommandResult, EntryApplier, limits, not_found, refused};
+use crate::asset::{AssetVersion, ConfigBody, Package};
+use crate::command::AssetChange;
+use crate::event::Severity;
+use crate::ids::{AssetName, Version};
+use crate::spec::{ConfigUse, OnChange, ServiceAssets, ServiceSpec};
+use crate::state::{Rejection, Reply, ServiceRecord, slot_range};
+
+/// What a version is counted for, beside its content.
+const VERSION_BYTES: usize = 1_024;
+
+impl EntryApplier<'_> {
+    pub(super) fn change_asset(&mut self, name: &AssetName, change: &AssetChange) -> CommandResult {
+        let (before, events) = (self.state.clone(), self.events.len());
+        let result = match change {
+            AssetChange::PutConfig { body, replaces, is_held } => {
+                self.put_config(name, body, *replaces, *is_held)
+            }
+            AssetChange::DeleteConfig => self.delete_config(name),
+            AssetChange::Publish(package) => self.publish_artifact(name, package),
+            AssetChange::DeleteArtifact(version) => self.delete_artifact(name, version.as_deref()),
+        };
+        if result.is_err() {
+            *self.state = before;
+            self.events.truncate(events);
+        }
+        result
+    }
+
+    pub(super) fn check_assets(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
+        if self.state.pin_assets(&spec.name, &spec.assets)? != spec.assets {
+            return Err(refused(
+                format!("{} leaves the version of an artifact or a configuration open", spec.name),
+                "name it",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Answers with the number of the version, then with what each service did.
+    fn put_config(
+        &mut self,
+        name: &AssetName,
+        body: &Arc<ConfigBody>,
+        replaces: Option<u64>,
+        is_held: bool,
+    ) -> CommandResult {
+        let newest = self.state.configs.find_version(name, 0);
+        let (mut number, is_new) =
+            newest.map_or((0, true), |(number, version)| (number, version.content != *body));
+        if let Some(expected) = replaces.filter(|expected| *expected != number) {
+            return Err(refused(
+                format!("{name} is at version {number}, not {expected}"),
+                format!("see what changed: quorate config diff {name}"),
+            ));
+        }
+        if is_new {
+            number += 1;
+            self.state.configs.insert(
+                (name.clone(), number),
+                AssetVersion { content: body.clone(), at: self.at, by: self.requester_name() },
+            );
+            self.emit_note("config", name, Severity::Ok, format!("version {number} was put"));
+        }
+        let is_behind = |config: &ConfigUse| {
+            config.name == *name && config.on_change != OnChange::Nothing && config.version != number
+        };
+        let followers = self.state.services.values().filter(|service| {
+            !is_held && !service.deleting && service.spec.assets.configs.iter().any(is_behind)
+        });
+        let (mut specs, mut replies) = (Vec::new(), vec![Reply::Numbered(number)]);
+        for mut old in followers.cloned().collect::<Vec<_>>() {
+            self.rewrite_older_versions(&mut old, name, number);
+            let mut spec = ServiceSpec::clone(&old.spec);
+            spec.assets
+                .configs
+                .iter_mut()
+                .filter(|config| is_behind(config))
+                .for_each(|config| config.version = number);
+            self.check_assets(&spec)?;
+            let (version, spec) =
+                (Version(old.version.0 + u64::from(!old.spec.has_same_instance_spec(&spec))), Arc::new(spec));
+            specs.push(spec.clone());
+            replies.push(self.store_deployment(ServiceRecord { spec, version, ..old }, "config")?);
+        }
+        if !is_new && specs.is_empty() {
+            return Ok(Reply::Unchanged);
+        }
+        self.queue_by_group(&specs, &replies[1..]);
+        let named: BTreeSet<u64> = self
+            .remembered_assets()
+            .flat_map(|assets| &assets.configs)
+            .filter(|config| config.name == *name)
+            .map(|config| config.version)
+            .collect();
+        for (old, _) in self
+            .state
+            .configs
+            .clone()
+            .versions_of(name)
+            .skip(limits::ASSET_VERSIONS)
+            .filter(|(old, _)| !named.contains(old))
+        {
+            self.state.configs.remove(&(name.clone(), old));
+        }
+        check_room("configurations", self.state.configs.values().map(|version| version.content.bytes.len()))?;
+        Ok(Reply::Each(replies))
+    }
+
+    /// During a rollout the old instances get a rewritten file too, and the way back does not take it from them.
+    fn rewrite_older_versions(&self, service: &mut ServiceRecord, name: &AssetName, number: u64) {
+        let claims =
+            self.state.slots.range(slot_range(&service.spec.name)).flat_map(|(_, slot)| &slot.claims);
+        let way_back = self
+            .state
+            .running_rollout(&service.spec.name)
+            .and_then(|_| self.state.last_good_version(&service.spec.name));
+        let mut live: BTreeSet<Version> = claims.map(|claim| claim.version).chain(way_back).collect();
+        for known in service
+            .versions
+            .iter_mut()
+            .filter(|known| known.version != service.version && live.remove(&known.version))
+        {
+            let configs = Arc::make_mut(&mut known.spec).assets.configs.iter_mut();
+            configs
+                .filter(|it| it.name == *name && matches!(it.on_change, OnChange::Rewrite(_)))
+                .for_each(|it| it.version = number);
+        }
+    }
+
+    fn publish_artifact(&mut self, name: &AssetName, package: &Package) -> CommandResult {
+        match self.state.find_package(name, &package.version) {
+            Some(known) if known.digest == package.digest => return Ok(Reply::Unchanged),
+            Some(_) if !package.version.is_empty() => {
+                return Err(refused(
+                    format!("version {} of {name} is there already, with other files", package.version),
+                    "give this one a version of its own",
+                ));
+            }
+            Some(_) | None => {}
+        }
+        let number = self.state.artifacts.find_version(name, 0).map_or(1, |(newest, _)| newest + 1);
+        let mut package = package.clone();
+        if package.version.is_empty() {
+            let taken = self
+                .state
+                .artifacts
+                .versions_of(name)
+                .filter_map(|(_, known)| known.content.version.parse::<u128>().ok());
+            package.version =
+                taken.filter_map(|taken| taken.checked_add(1)).fold(number.into(), u128::max).to_string();
+        }
+        self.emit_note("artifact", name, Severity::Ok, format!("version {} was published", package.version));
+        self.state.artifacts.insert(
+            (name.clone(), number),
+            AssetVersion { content: package.into(), at: self.at, by: self.requester_name() },
+        );
+        let named: BTreeSet<_> =
+            self.remembered_assets().filter_map(|assets| assets.artifact.clone()).collect();
+        for (old, version) in self.state.artifacts.clone().versions_of(name).skip(limits::ASSET_VERSIONS) {
+            if !named.contains(&(name.clone(), version.content.version.clone())) {
+                self.state.artifacts.remove(&(name.clone(), old));
+            }
+        }
+        check_room(
+            "artifacts",
+            self.state.artifacts.values().map(|version| size_of_val(&version.content.chunks[..])),
+        )?;
+        Ok(Reply::Numbered(number))
+    }
+
+    fn delete_config(&mut self, name: &AssetName) -> CommandResult {
+        self.state.configs.find_version(name, 0).ok_or_else(|| not_found("configuration", name))?;
+        for (number, _) in self.state.configs.clone().versions_of(name) {
+            self.state.configs.remove(&(name.clone(), number));
+        }
+        self.emit_note("config", name, Severity::Ok, "deleted".to_owned());
+        self.finish_deletion(name)
+    }
+
+    fn delete_artifact(&mut self, name: &AssetName, version: Option<&str>) -> CommandResult {
+        let full_name = version.map_or_else(|| name.to_string(), |version| format!("{name}@{version}"));
+        self.state
+            .find_package(name, version.unwrap_or_default())
+            .ok_or_else(|| not_found("artifact", &full_name))?;
+        for (number, _) in self
+            .state
+            .artifacts
+            .clone()
+            .versions_of(name)
+            .filter(|(_, known)| version.is_none_or(|it| it == known.content.version))
+        {
+            self.state.artifacts.remove(&(name.clone(), number));
+        }
+        self.emit_note("artifact", name, Severity::Ok, format!("{full_name} was unpublished"));
+        self.finish_deletion(name)
+    }
+
+    /// Refuses it if a service misses something now. Past deployments that do are forgotten: the same name and version
+    /// may come back with other content, which a rollback must not take for what once ran.
+    fn finish_deletion(&mut self, name: &AssetName) -> CommandResult {
+        let state = self.state.clone();
+        if let Some((service, _)) =
+            state.assets_in_use().find(|(service, assets)| state.pin_assets(service, assets).is_err())
+        {
+            return Err(refused(
+                format!("{service} uses {name}"),
+                "deploy it without, or delete it, and let its old instances end",
+            ));
+        }
+        for (service, record) in state.services.iter() {
+            let is_whole = |spec: &ServiceSpec| state.pin_assets(service, &spec.assets).is_ok();
+            if state.running_rollout(service).is_some()
+                && state.last_good_version(service).is_some_and(|good| !is_whole(record.spec_of(good)))
+            {
+                return Err(refused(
+                    format!("the rollout of {service} needs {name} to go back"),
+                    "let it end first",
+                ));
+            }
+            if !record.versions.iter().all(|known| is_whole(&known.spec)) {
+                self.state
+                    .services
+                    .update(service, |record| record.versions.retain(|known| is_whole(&known.spec)));
+            }
+        }
+        Ok(Reply::Accepted)
+    }
+
+    fn remembered_assets(&self) -> impl Iterator<Item = &ServiceAssets> {
+        self.state.services.values().flat_map(|service| &service.versions).map(|version| &version.spec.assets)
+    }
+}
+
+fn check_room(what: &str, sizes: impl Iterator<Item = usize>) -> Result<(), Rejection> {
+    if sizes.map(|size| size + VERSION_BYTES).sum::<usize>() > limits::ASSET_BYTES {
+        return Err(limit_exceeded(
+            &format!("bytes of State for {what}"),
+            limits::ASSET_BYTES as u64,
+            "delete those that are not needed",
+        ));
+    }
+    Ok(())
+}

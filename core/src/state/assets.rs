@@ -1,0 +1,142 @@
+//! Finds versions of configurations and artifacts, who uses them, and which nodes are to hold a package.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use super::{NodeRecord, RecordTable, Rejection, State, slot_range};
+use crate::asset::{AssetVersion, Package};
+use crate::ids::{AssetName, NodeId, ServiceName};
+use crate::spec::ServiceAssets;
+
+/// So many nodes keep a version that nothing runs.
+const KEEPERS: usize = 3;
+
+impl<T: Clone + Serialize> RecordTable<(AssetName, u64), AssetVersion<T>> {
+    /// Newest first, with their numbers.
+    pub fn versions_of<'a>(
+        &'a self,
+        name: &AssetName,
+    ) -> impl Iterator<Item = (u64, &'a AssetVersion<T>)> + use<'a, T> {
+        self.range((name.clone(), 0)..=(name.clone(), u64::MAX))
+            .rev()
+            .map(|((_, number), version)| (*number, version))
+    }
+
+    /// The version of this number; 0 stands for the newest.
+    pub fn find_version(&self, name: &AssetName, wanted: u64) -> Option<(u64, &AssetVersion<T>)> {
+        self.versions_of(name).find(|(number, _)| wanted == 0 || *number == wanted)
+    }
+}
+
+impl State {
+    /// The package of this version; none stands for the newest.
+    pub fn find_package(&self, name: &AssetName, version: &str) -> Option<&Arc<Package>> {
+        self.artifacts
+            .versions_of(name)
+            .map(|(_, known)| &known.content)
+            .find(|package| version.is_empty() || package.version == version)
+    }
+
+    /// The assets with every version filled in, or what is wrong with them.
+    pub fn pin_assets(
+        &self,
+        service: &ServiceName,
+        assets: &ServiceAssets,
+    ) -> Result<ServiceAssets, Rejection> {
+        let refuse = |what: String, remedy: String| Rejection::Refused {
+            because: format!("{service} {what}"),
+            remedy,
+        };
+        let mut pinned = assets.clone();
+        if let Some((name, version)) = &mut pinned.artifact {
+            let package =
+                self.find_package(name, version).ok_or_else(|| match self.find_package(name, "") {
+                    Some(_) => refuse(
+                        format!("needs version {version} of the artifact {name}, and there is none"),
+                        format!("see `quorate artifacts {name}`"),
+                    ),
+                    None => refuse(
+                        format!("needs the artifact {name}, and there is none"),
+                        format!("quorate publish FOLDER --name {name}"),
+                    ),
+                })?;
+            version.clone_from(&package.version);
+        }
+        for config in &mut pinned.configs {
+            let (name, wanted) = (&config.name, config.version);
+            let (number, found) = self.configs.find_version(name, wanted).ok_or_else(|| {
+                match self.configs.find_version(name, 0) {
+                    Some(_) => refuse(
+                        format!("needs version {wanted} of the configuration {name}, and there is none"),
+                        format!("see `quorate configs {name}`"),
+                    ),
+                    None => refuse(
+                        format!("needs the configuration {name}, and there is none"),
+                        format!("quorate config put {name} -f FILE"),
+                    ),
+                }
+            })?;
+            if let Some(error) = found.content.env_error.as_ref().filter(|_| config.path.is_none()) {
+                return Err(refuse(
+                    format!("takes {name} as variables, and {error}"),
+                    "write one NAME=value on each line".to_owned(),
+                ));
+            }
+            config.version = number;
+        }
+        Ok(pinned)
+    }
+
+    /// What services want now, and what their instances still run.
+    pub fn assets_in_use(&self) -> impl Iterator<Item = (&ServiceName, &ServiceAssets)> {
+        let users = self
+            .services
+            .iter()
+            .filter(|(_, service)| service.versions.iter().any(|known| !known.spec.assets.is_empty()));
+        users.flat_map(|(name, service)| {
+            let claims = self.slots.range(slot_range(name)).flat_map(|(_, slot)| &slot.claims);
+            let versions: BTreeSet<_> = claims.map(|claim| claim.version).chain([service.version]).collect();
+            versions.into_iter().map(move |version| (name, &service.spec_of(version).assets))
+        })
+    }
+
+    /// The nodes that others copy from: those with a log. Witnesses only where there are agents, which keep no more than they
+    /// run, since there all voters may be witnesses.
+    pub fn list_asset_holders(&self) -> impl Iterator<Item = (&NodeId, &NodeRecord)> {
+        let has_agents = self.nodes.values().any(|record| !record.keeps_log());
+        self.log_keepers().filter(move |(_, record)| has_agents || !record.witness)
+    }
+
+    /// Does this node fetch the artifacts and keys that its State names?
+    pub fn holds_assets(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|record| !record.witness)
+            || self.list_asset_holders().any(|(holder, _)| holder == node)
+    }
+
+    /// The nodes that hold a package whatever runs. A node that comes or goes changes at most one of them.
+    pub fn choose_keepers(&self, package: &Package) -> Vec<&NodeId> {
+        let usable = self.list_asset_holders().filter(|(_, node)| !node.leaving && !node.is_lost());
+        let mut nodes: Vec<&NodeId> = usable.map(|(id, _)| id).collect();
+        nodes.sort_by_cached_key(|node| super::table::hash_of(&(package.digest, node)));
+        nodes.truncate(KEEPERS);
+        nodes
+    }
+
+    /// Every package, and whether this node is to hold it. All hold what runs and what is newest, so that neither a
+    /// failover nor a rollout waits for a copy.
+    pub fn assign_packages(&self, node: &NodeId) -> Vec<(Arc<Package>, bool)> {
+        let used: BTreeSet<_> =
+            self.assets_in_use().filter_map(|(_, assets)| assets.artifact.as_ref()).collect();
+        let is_host = self.holds_assets(node);
+        let all =
+            self.artifacts.iter().rev().map(|((name, number), AssetVersion { content: package, .. })| {
+                let is_current =
+                    self.artifacts.find_version(name, 0).is_some_and(|(newest, _)| newest == *number)
+                        || used.contains(&(name.clone(), package.version.clone()));
+                (package.clone(), is_host && (is_current || self.choose_keepers(package).contains(&node)))
+            });
+        all.collect()
+    }
+}

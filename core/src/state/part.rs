@@ -1,0 +1,168 @@
+//! The part of State that an agent gets in place of the log: a State of one revision, without the rows that are none of
+//! its business. `reconcile` decides on it as it would on the whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterRecord, OperationKind, SecretChange, State};
+use crate::ids::{NodeId, OperationId, SlotId};
+use crate::observation::NodeReport;
+
+/// What an agent has on its host, and so has to know about even without a claim. Of anything else, a part that lacks it
+/// says nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PartScope {
+    /// Those with a folder there.
+    pub slots: BTreeSet<SlotId>,
+    /// Those with a staging folder there.
+    pub operations: BTreeSet<OperationId>,
+}
+
+impl PartScope {
+    /// All that a report names.
+    pub fn of_report(report: &NodeReport) -> Self {
+        Self {
+            slots: report.slots.keys().cloned().collect(),
+            operations: report.transfers.iter().map(|transfer| transfer.operation).collect(),
+        }
+    }
+}
+
+impl State {
+    /// Is it known here what became of this slot? Always, but in a part.
+    pub fn covers_slot(&self, slot: &SlotId) -> bool {
+        self.scope.as_ref().is_none_or(|scope| scope.slots.contains(slot) || self.slots.contains_key(slot))
+    }
+
+    /// The same for an operation.
+    pub fn covers_operation(&self, id: OperationId) -> bool {
+        self.scope
+            .as_ref()
+            .is_none_or(|scope| scope.operations.contains(&id) || self.operations.contains_key(&id))
+    }
+
+    /// May this part take the place of another? A leader that was deposed may still send older ones.
+    pub fn is_as_new_as(&self, other: &Self) -> bool {
+        (self.recovery_epoch(), self.revision) >= (other.recovery_epoch(), other.revision)
+    }
+
+    /// The nodes whose part changed in a way that they have to act on.
+    pub fn list_affected_nodes(&self, earlier: &Self) -> BTreeSet<NodeId> {
+        let mut nodes: BTreeSet<NodeId> = self.nodes.changed_keys(&earlier.nodes).cloned().collect();
+        let of_services = self.services.changed_keys(&earlier.services).map(super::slot_range);
+        let of_services = of_services.flat_map(|range| self.slots.range(range).map(|(slot, _)| slot));
+        for slot in self.slots.changed_keys(&earlier.slots).chain(of_services) {
+            let records = [self.slots.get(slot), earlier.slots.get(slot)].into_iter().flatten();
+            nodes.extend(records.flat_map(|record| &record.claims).map(|claim| claim.node.clone()));
+        }
+        for operation in
+            self.operations.changed_keys(&earlier.operations).filter_map(|id| self.operations.get(id))
+        {
+            nodes.extend(list_migrating_nodes(&operation.kind).cloned());
+        }
+        nodes
+    }
+}
+
+fn list_migrating_nodes(kind: &OperationKind) -> impl Iterator<Item = &NodeId> {
+    let migration = match kind {
+        OperationKind::Migration(migration) => Some(migration),
+        OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => None,
+    };
+    migration.into_iter().flat_map(|migration| [Some(&migration.source), migration.target.as_ref()]).flatten()
+}
+
+/// One State, ready to be cut into many parts. Each then costs what it holds, however large the cluster is.
+#[derive(Debug)]
+pub struct PartSource {
+    whole: Arc<State>,
+    /// What every part has.
+    common: State,
+    migrations: BTreeMap<NodeId, Vec<OperationId>>,
+}
+
+impl PartSource {
+    /// Looks once at every node and operation.
+    pub fn new(whole: Arc<State>) -> Self {
+        let common = State {
+            revision: whole.revision,
+            // Or each write of a key would be news.
+            cluster: ClusterRecord { kv_bytes: 0, ..whole.cluster.clone() },
+            nodes: whole.nodes.select(whole.log_keepers().map(|(node, _)| node)),
+            level: whole.level,
+            purges: whole.purges.clone(),
+            tokens: whole.tokens.clone(),
+            requires_encryption: whole.requires_encryption,
+            ..State::empty()
+        };
+        let mut migrations: BTreeMap<NodeId, Vec<OperationId>> = BTreeMap::new();
+        for (id, operation) in whole.operations.iter().filter(|(_, operation)| operation.ended.is_none()) {
+            for node in list_migrating_nodes(&operation.kind) {
+                migrations.entry(node.clone()).or_default().push(*id);
+            }
+        }
+        Self { whole, common, migrations }
+    }
+
+    /// The State that is cut.
+    pub fn whole(&self) -> &State {
+        &self.whole
+    }
+
+    /// The part of one agent.
+    pub fn cut_part(&self, node: &NodeId, scope: &Arc<PartScope>) -> State {
+        let whole = &*self.whole;
+        let of_claims = whole.claims_on_node(node).filter_map(|(_, claim)| claim.operation.as_ref());
+        let moving = self.migrations.get(node).into_iter().flatten();
+        let operations = whole.operations.select(scope.operations.iter().chain(moving).chain(of_claims));
+        let migrated = operations.values().filter_map(|operation| match &operation.kind {
+            OperationKind::Migration(migration) => Some(&migration.slot),
+            OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => None,
+        });
+        let slots: BTreeSet<&SlotId> =
+            whole.slots.claimed_by(node).chain(&scope.slots).chain(migrated).collect();
+        let services = whole.services.select(slots.iter().map(|slot| &slot.service));
+        let mut nodes = self.common.nodes.clone();
+        let peers = operations.values().flat_map(|operation| list_migrating_nodes(&operation.kind));
+        nodes.copy_from(&whole.nodes, peers.chain([node]));
+        let jobs = whole.jobs.select(services.keys());
+        let runs = jobs.keys().flat_map(|job| whole.open_runs_of(job)).map(|(key, _)| key);
+        let mut part = State {
+            nodes,
+            slots: whole.slots.select(slots).into(),
+            open_runs: whole.open_runs.select(runs),
+            secret_change: whole.secret_change.as_ref().map(|change| SecretChange {
+                ready: change.ready.get(node).cloned().into_iter().collect(),
+                sealed: change.sealed.clone(),
+                ..*change
+            }),
+            scope: Some(scope.clone()),
+            services,
+            operations,
+            jobs,
+            ..self.common.clone()
+        };
+        self.add_assets(&mut part);
+        part
+    }
+
+    fn add_assets(&self, part: &mut State) {
+        let whole = &*self.whole;
+        if whole.configs.is_empty() && whole.artifacts.is_empty() {
+            return;
+        }
+        let (mut configs, mut artifacts) = (Vec::new(), Vec::new());
+        for (_, assets) in part.assets_in_use() {
+            configs.extend(assets.configs.iter().map(|config| (config.name.clone(), config.version)));
+            if let Some((name, version)) = &assets.artifact {
+                let known =
+                    whole.artifacts.versions_of(name).find(|(_, known)| known.content.version == *version);
+                artifacts.extend(known.map(|(number, _)| (name.clone(), number)));
+            }
+        }
+        part.configs = whole.configs.select(&configs);
+        part.artifacts = whole.artifacts.select(&artifacts);
+    }
+}

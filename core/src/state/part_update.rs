@@ -1,0 +1,99 @@
+//! How a part travels to its agent: as the rows that differ from the part that was sent before on the same stream.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::table::RowChanges;
+use super::{
+    ClusterRecord, JobRecord, NodeRecord, Operation, PartScope, PurgeRecord, SecretChange, ServiceRecord,
+    SlotRecord, State, TokenRecord,
+};
+use crate::asset::{AssetVersion, ConfigBody, Package};
+use crate::ids::{AssetName, NodeId, OperationId, Revision, ServiceName, SlotId, TokenName};
+use crate::job::{JobRun, RunKey};
+use crate::level::FeatureLevel;
+
+/// Makes one part of another. The first of a stream begins with [`State::empty`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartUpdate {
+    revision: Revision,
+    head: Option<PartHead>,
+    scope: Option<Arc<PartScope>>,
+    nodes: RowChanges<NodeId, NodeRecord>,
+    services: RowChanges<ServiceName, ServiceRecord>,
+    slots: RowChanges<SlotId, SlotRecord>,
+    operations: RowChanges<OperationId, Operation>,
+    purges: RowChanges<ServiceName, PurgeRecord>,
+    tokens: RowChanges<TokenName, TokenRecord>,
+    jobs: RowChanges<ServiceName, JobRecord>,
+    open_runs: RowChanges<RunKey, JobRun>,
+    configs: RowChanges<(AssetName, u64), AssetVersion<ConfigBody>>,
+    artifacts: RowChanges<(AssetName, u64), AssetVersion<Package>>,
+}
+
+/// All of a part that is no table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct PartHead {
+    cluster: ClusterRecord,
+    level: FeatureLevel,
+    secret_change: Option<SecretChange>,
+    requires_encryption: bool,
+}
+
+impl PartHead {
+    fn of_part(part: &State) -> Self {
+        Self {
+            cluster: part.cluster.clone(),
+            level: part.level,
+            secret_change: part.secret_change.clone(),
+            requires_encryption: part.requires_encryption,
+        }
+    }
+}
+
+impl PartUpdate {
+    /// What makes `part` of `sent`.
+    pub fn between(sent: &State, part: &State) -> Self {
+        Self {
+            revision: part.revision,
+            head: Some(PartHead::of_part(part)).filter(|head| *head != PartHead::of_part(sent)),
+            scope: part.scope.clone().filter(|_| part.scope != sent.scope),
+            nodes: part.nodes.changes_since(&sent.nodes),
+            services: part.services.changes_since(&sent.services),
+            slots: part.slots.changes_since(&sent.slots),
+            operations: part.operations.changes_since(&sent.operations),
+            purges: part.purges.changes_since(&sent.purges),
+            tokens: part.tokens.changes_since(&sent.tokens),
+            jobs: part.jobs.changes_since(&sent.jobs),
+            open_runs: part.open_runs.changes_since(&sent.open_runs),
+            configs: part.configs.changes_since(&sent.configs),
+            artifacts: part.artifacts.changes_since(&sent.artifacts),
+        }
+    }
+
+    /// Changes the part that the earlier updates of the stream made.
+    pub fn apply_to(self, part: &mut State) {
+        part.revision = self.revision;
+        if let Some(PartHead { cluster, level, secret_change, requires_encryption }) = self.head {
+            (part.cluster, part.level) = (cluster, level);
+            (part.secret_change, part.requires_encryption) = (secret_change, requires_encryption);
+        }
+        part.scope = self.scope.or(part.scope.take());
+        for (slot, record) in self.slots {
+            match record {
+                Some(record) => part.slots.insert(slot, record),
+                None => drop(part.slots.remove(&slot)),
+            }
+        }
+        part.nodes.apply_changes(self.nodes);
+        part.services.apply_changes(self.services);
+        part.operations.apply_changes(self.operations);
+        part.purges.apply_changes(self.purges);
+        part.tokens.apply_changes(self.tokens);
+        part.jobs.apply_changes(self.jobs);
+        part.open_runs.apply_changes(self.open_runs);
+        part.configs.apply_changes(self.configs);
+        part.artifacts.apply_changes(self.artifacts);
+    }
+}

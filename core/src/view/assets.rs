@@ -1,0 +1,43 @@
+//! The artifact and configurations of a service, beside the newest that there are. Scripts rely on the field names.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::AssetName;
+use crate::spec::ServiceAssets;
+use crate::state::State;
+
+/// An artifact or a configuration that a service names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AssetView {
+    /// `artifact`, `config` or `secret`.
+    pub kind: String,
+    /// Its name.
+    pub name: AssetName,
+    /// The one that is deployed.
+    pub version: String,
+    /// What a deploy would take that names none.
+    pub newest: String,
+}
+
+pub(super) fn asset_views(state: &State, assets: &ServiceAssets) -> Vec<AssetView> {
+    let artifact = assets.artifact.iter().filter_map(|(name, version)| {
+        Some(AssetView {
+            kind: "artifact".to_owned(),
+            name: name.clone(),
+            version: version.clone(),
+            newest: state.find_package(name, "")?.version.clone(),
+        })
+    });
+    let configs = assets.configs.iter().filter_map(|config| {
+        let (number, newest) = state.configs.find_version(&config.name, 0)?;
+        let kind = if newest.content.sealed_by.is_some() { "secret" } else { "config" };
+        Some(AssetView {
+            kind: kind.to_owned(),
+            name: config.name.clone(),
+            version: config.version.to_string(),
+            newest: number.to_string(),
+        })
+    });
+    artifact.chain(configs).collect()
+}

@@ -1,0 +1,239 @@
+//! Runs of jobs as rows. Scripts rely on the field names.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::messages::join_with_and;
+use crate::ids::{NodeId, ServiceName};
+use crate::job::{Attempt, JobRun, RunCause, RunKey, RunOutcome, Runner, Shard, ShardStatus, format_utc};
+use crate::state::State;
+use crate::units::{Millis, WallMs};
+
+/// One run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RunView {
+    /// Its job.
+    pub job: ServiceName,
+    /// Counted from 1 for each job.
+    pub run: u64,
+    /// Its tick, or when it was asked for.
+    pub scheduled_at: WallMs,
+    /// `schedule`, `by_hand` or `after`.
+    pub trigger: String,
+    /// The operator or the run that caused it.
+    pub by: Option<String>,
+    /// `waiting`, `running`, `stopping`, or its outcome.
+    pub state: String,
+    /// Once it has ended.
+    pub outcome: Option<RunOutcome>,
+    /// What it waits for, or why it ended so.
+    pub detail: String,
+    /// Of its first attempt.
+    pub started_at: Option<WallMs>,
+    /// From then to the end of its last one.
+    pub took_ms: Option<u64>,
+    /// By shard, oldest first.
+    pub attempts: Vec<AttemptView>,
+}
+
+/// One start of one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AttemptView {
+    /// From 0.
+    pub shard: u32,
+    /// From 1.
+    pub attempt: u32,
+    /// Its fencing token.
+    pub token: String,
+    /// Where it ran, unless a worker took it.
+    pub node: Option<NodeId>,
+    /// That worker's identifier.
+    pub worker: Option<String>,
+    /// When it started.
+    pub started_at: WallMs,
+    /// Once it has ended.
+    pub took_ms: Option<u64>,
+    /// Likewise.
+    pub outcome: Option<RunOutcome>,
+    /// Its exit code.
+    pub code: Option<i32>,
+    /// Why it ended so.
+    pub detail: String,
+    /// The last lines of a failure, or what a worker reported.
+    pub output: String,
+}
+
+impl AttemptView {
+    /// Its node or worker.
+    pub fn runner_name(&self) -> &str {
+        self.node.as_ref().map(NodeId::as_str).or(self.worker.as_deref()).unwrap_or_default()
+    }
+}
+
+impl RunView {
+    /// The nodes and workers that had a part in it.
+    pub fn describe_runners(&self) -> String {
+        let names: std::collections::BTreeSet<&str> =
+            self.attempts.iter().map(AttemptView::runner_name).collect();
+        Vec::from_iter(names).join(" ")
+    }
+}
+
+/// Which runs are asked for.
+#[derive(Debug, Clone, Default)]
+pub struct RunFilter {
+    /// Those of one job.
+    pub job: Option<ServiceName>,
+    /// The one with this number.
+    pub number: Option<u64>,
+    /// In one of these states.
+    pub states: Vec<String>,
+    /// With an attempt on this node or worker.
+    pub runner: Option<String>,
+    /// Due then or later.
+    pub since: WallMs,
+}
+
+/// The states of a run that has not ended.
+pub const OPEN_RUN_STATES: [&str; 3] = ["waiting", "running", "stopping"];
+
+/// The newest first.
+pub fn list_runs<'a>(state: &'a State, filter: &'a RunFilter) -> impl Iterator<Item = RunView> + 'a {
+    let tables = [&state.open_runs, &state.past_runs].into_iter();
+    let mut runs: Vec<_> = match &filter.job {
+        Some(job) => tables.flat_map(|table| table.range(RunKey::range_of(job))).collect(),
+        None => tables.flat_map(|table| table.iter()).collect(),
+    };
+    runs.retain(|(key, run)| {
+        run.scheduled_at >= filter.since && filter.number.is_none_or(|it| it == key.number)
+    });
+    runs.sort_by_key(|(key, run)| (filter.job.is_none().then_some(run.scheduled_at), *key));
+    runs.into_iter().rev().map(|(key, run)| run_view(state, key, run)).filter(|run| {
+        (filter.states.is_empty() || filter.states.contains(&run.state))
+            && filter
+                .runner
+                .as_ref()
+                .is_none_or(|name| run.attempts.iter().any(|it| it.runner_name() == name))
+    })
+}
+
+/// From the start of its first attempt to the end of its last.
+pub(super) fn measure_run(run: &JobRun) -> Option<Millis> {
+    let end = run.all_attempts().filter_map(|it| Some(it.started_at + it.end.as_ref()?.took)).max()?;
+    Some(end.duration_since(run.all_attempts().map(|it| it.started_at).min()?))
+}
+
+pub(super) fn run_view(state: &State, key: &RunKey, run: &JobRun) -> RunView {
+    let result = run.result.as_ref().filter(|_| !state.open_runs.contains_key(key));
+    let (word, detail) = result
+        .map_or_else(|| describe_progress(state, key, run), |it| (it.outcome.name(), it.detail.clone()));
+    let shards = (0..).zip(&run.shards);
+    RunView {
+        job: key.job.clone(),
+        run: key.number,
+        scheduled_at: run.scheduled_at,
+        trigger: run.cause.name().to_owned(),
+        by: match &run.cause {
+            RunCause::Schedule => None,
+            RunCause::ByHand(by) => Some(by.clone()),
+            RunCause::After(run) => Some(run.to_string()),
+        },
+        state: word.to_owned(),
+        outcome: result.map(|it| it.outcome),
+        detail,
+        started_at: run.all_attempts().map(|it| it.started_at).min(),
+        took_ms: result.and(measure_run(run)).map(|took| took.0),
+        attempts: shards
+            .flat_map(|(at, shard)| {
+                (1..).zip(&shard.attempts).map(move |(number, it)| attempt_view(at, number, it))
+            })
+            .collect(),
+    }
+}
+
+fn attempt_view(shard: u32, number: u32, attempt: &Attempt) -> AttemptView {
+    let end = attempt.end.as_ref();
+    AttemptView {
+        shard,
+        attempt: number,
+        token: attempt.token.to_string(),
+        node: attempt.runner.as_node().cloned(),
+        worker: if let Runner::Worker(_, identifier) = &attempt.runner {
+            Some(identifier.clone())
+        } else {
+            None
+        },
+        started_at: attempt.started_at,
+        took_ms: end.map(|it| it.took.0),
+        outcome: end.map(|it| it.result.outcome),
+        code: end.and_then(|it| it.code),
+        detail: end.map(|it| it.result.detail.clone()).unwrap_or_default(),
+        output: end.map(|it| it.output.clone()).unwrap_or_default(),
+    }
+}
+
+fn describe_progress(state: &State, key: &RunKey, run: &JobRun) -> (&'static str, String) {
+    let [waiting, running, stopping] = OPEN_RUN_STATES;
+    let mut open = run.shards.iter().filter(|shard| shard.status != ShardStatus::Done);
+    let done = run.shards.len() - open.clone().count();
+    let share = if run.shards.len() > 1 {
+        format!("; {done} of {} shards have ended", run.shards.len())
+    } else {
+        String::new()
+    };
+    let Some(shard) = open.clone().find(|shard| shard.open_attempt().is_some()).or(open.next()) else {
+        return (waiting, describe_turn(state, key));
+    };
+    match (&shard.status, shard.open_attempt()) {
+        (ShardStatus::Stopping(result), attempt) => match attempt.map(|it| &it.runner) {
+            Some(Runner::Worker(session, name)) => (
+                stopping,
+                format!("it {result}; if its worker does not stop: quorate evict {} {name}", session.group),
+            ),
+            _ => (stopping, format!("it {result}")),
+        },
+        (_, Some(attempt)) => {
+            (running, format!("{} has attempt {}{share}", attempt.runner, shard.attempts.len()))
+        }
+        (_, None) => (
+            waiting,
+            describe_wait(state, key, shard).unwrap_or_else(|| "no node has taken it yet".to_owned())
+                + &share,
+        ),
+    }
+}
+
+fn describe_turn(state: &State, key: &RunKey) -> String {
+    if state.find_free_slots(&key.job).is_none() {
+        let begun = state.open_runs_of(&key.job).filter(|(_, run)| run.has_begun());
+        return format!(
+            "overlap allows no other beside run {}",
+            join_with_and(begun.map(|(key, _)| key.number))
+        );
+    }
+    state.run_limit_of(&key.job).map_or_else(
+        || "the leader has not looked at it yet".to_owned(),
+        |(group, most)| format!("group {group} is at its max_running of {most}"),
+    )
+}
+
+fn describe_wait(state: &State, key: &RunKey, shard: &Shard) -> Option<String> {
+    let policy = state.job_policy(&key.job)?;
+    if shard.status == ShardStatus::BackingOff {
+        let last = shard.attempts.last()?;
+        let at = last.started_at + last.end.as_ref()?.took + shard.retry_delay(policy);
+        return Some(format!(
+            "attempt {} {}; the next is at {}",
+            shard.attempts.len(),
+            shard.last_result()?,
+            format_utc(WallMs(at.0 / 1_000 * 1_000))
+        ));
+    }
+    let group = policy.workers.as_ref()?;
+    let has_workers = state.sessions_of(group).any(|(_, it)| it.spec.max_runs > 0);
+    Some(if has_workers {
+        format!("all workers of {group} are busy")
+    } else {
+        format!("no worker of {group} is registered")
+    })
+}

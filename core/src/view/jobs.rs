@@ -1,0 +1,346 @@
+//! Jobs as rows: what runs, what comes next, how it has gone, and what is worth an alarm.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::context::ViewContext;
+use super::job_runs::{RunView, measure_run, run_view};
+use super::model::{Explanation, Headline, InstanceState, InstanceView, NextStepView, VersionView};
+use super::services::version_views;
+use crate::event::Severity;
+use crate::ids::{GroupName, ServiceName, SlotId, Version};
+use crate::job::{JobRun, RunKey, RunOutcome, Timetable, format_in_zone};
+use crate::spec::{JobPolicy, ServiceSpec};
+use crate::state::{JobRecord, RecordTable, State, TIMELINE_STEP};
+use crate::units::{Millis, WallMs};
+
+/// A run that has not started so long after its time is late, unless `start_within` says how long it may wait.
+const LATE_AFTER: Millis = Millis(60_000);
+/// Ended runs in a row; `ListRuns` has all that are remembered.
+const SHOWN_PAST_RUNS: usize = 5;
+
+/// A job. Scripts rely on the field names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct JobView {
+    /// Its name.
+    pub name: ServiceName,
+    /// Its group.
+    pub group: Option<GroupName>,
+    /// What makes it run.
+    pub triggers: String,
+    /// Are its ticks left out?
+    pub paused: bool,
+    /// Its next tick.
+    pub next: Option<WallMs>,
+    /// In a word and a sentence.
+    pub verdict: Headline,
+    /// How many of all its runs have succeeded.
+    pub succeeded: u64,
+    /// How many have failed, timed out, were lost or missed.
+    pub failed: u64,
+    /// The median length of the successes that are remembered.
+    pub usual_ms: Option<u64>,
+    /// The worst outcome in each recent quarter of an hour in which it was due, by its beginning.
+    pub timeline: Vec<(WallMs, RunOutcome)>,
+    /// Those that have not ended and a few that have, the newest first.
+    pub runs: Vec<RunView>,
+    /// The one that its next attempt takes.
+    pub version: Version,
+    /// Its recent deployments, the newest first.
+    pub versions: Vec<VersionView>,
+    /// As it is stored.
+    #[schemars(with = "serde_json::Value")]
+    pub spec: Arc<ServiceSpec>,
+    /// The answer to `why`.
+    pub why: Arc<Explanation>,
+}
+
+impl JobView {
+    /// To work out more than its next tick; `None` while none comes.
+    pub fn to_timetable(&self) -> Option<Timetable> {
+        self.next.and(self.spec.job.as_ref()).map(|policy| Timetable::of_job(&self.name, policy))
+    }
+
+    /// Such as `98% of 51`.
+    pub fn describe_success_rate(&self) -> String {
+        let all = self.succeeded + self.failed;
+        (self.succeeded * 100).checked_div(all).map(|share| format!("{share}% of {all}")).unwrap_or_default()
+    }
+}
+
+/// Knows which rows are outdated, by a change or by time, and which need a look.
+#[derive(Debug, Clone, Default)]
+pub(super) struct JobRowTracker {
+    seen_jobs: RecordTable<ServiceName, JobRecord>,
+    seen_runs: RecordTable<RunKey, JobRun>,
+    seen_limits: [u64; 2],
+    seen_at: WallMs,
+    /// The times at which a row changes by itself.
+    turns: BTreeSet<(WallMs, ServiceName)>,
+    turns_by_job: BTreeMap<ServiceName, Vec<WallMs>>,
+    pub troubled: BTreeSet<ServiceName>,
+}
+
+impl JobRowTracker {
+    pub fn add_outdated(&mut self, state: &State, at: WallMs, outdated: &mut BTreeSet<ServiceName>) {
+        let limits = [state.sessions.hash(), state.run_limits.hash()];
+        if limits != self.seen_limits {
+            outdated.extend(state.open_runs.keys().map(|key| key.job.clone()));
+        }
+        for job in state.jobs.changed_keys(&self.seen_jobs) {
+            outdated.extend(state.followers.get(job).into_iter().flatten().chain([job]).cloned());
+        }
+        outdated.extend(state.open_runs.changed_keys(&self.seen_runs).map(|key| key.job.clone()));
+        let (from, until) = (at.min(self.seen_at), at.max(self.seen_at));
+        let passed =
+            self.turns.iter().take_while(|(turn, _)| *turn <= until).filter(|(turn, _)| *turn > from);
+        outdated.extend(passed.map(|(_, name)| name.clone()));
+        (self.seen_jobs, self.seen_runs) = (state.jobs.clone(), state.open_runs.clone());
+        (self.seen_limits, self.seen_at) = (limits, at);
+    }
+
+    /// `None` if there is no such job.
+    pub fn build_row(
+        &mut self,
+        sight: &ViewContext<'_>,
+        name: &ServiceName,
+        instances: &[Arc<InstanceView>],
+    ) -> Option<JobView> {
+        for turn in self.turns_by_job.remove(name).unwrap_or_default() {
+            self.turns.remove(&(turn, name.clone()));
+        }
+        self.troubled.remove(name);
+        let mut turns = Vec::new();
+        let row = job_view(sight, name, instances, &mut |turn| {
+            turns.push(turn);
+            turn <= sight.input.at
+        })?;
+        self.turns.extend(turns.iter().map(|turn| (*turn, name.clone())));
+        self.turns_by_job.insert(name.clone(), turns);
+        self.troubled.extend((row.verdict.level >= Severity::Warning).then(|| name.clone()));
+        Some(row)
+    }
+}
+
+fn is_held_up(instance: &InstanceView) -> bool {
+    matches!(
+        instance.state,
+        InstanceState::Waiting | InstanceState::RunningUnconfirmed | InstanceState::Unknown
+    )
+}
+
+/// `has_come` is its only way to the present, so the caller learns when the row will change.
+fn job_view(
+    sight: &ViewContext<'_>,
+    name: &ServiceName,
+    instances: &[Arc<InstanceView>],
+    has_come: &mut impl FnMut(WallMs) -> bool,
+) -> Option<JobView> {
+    let state = sight.state;
+    let (job, service, policy) = (state.jobs.get(name)?, state.services.get(name)?, state.job_policy(name)?);
+    let open = state.open_runs_of(name).rev().map(|(key, run)| {
+        let is_its = |slot: SlotId| run.slot_ordinals().contains(&slot.ordinal);
+        let held_up = instances.iter().find(|it| is_held_up(it) && it.slot.parse().is_ok_and(is_its));
+        let row = run_view(state, key, run);
+        RunView { detail: held_up.map_or(row.detail, |it| it.why.verdict.clone()), ..row }
+    });
+    let past = || state.past_runs.range(RunKey::range_of(name)).rev();
+    let is_shown = |at: usize, key: &RunKey| {
+        at < SHOWN_PAST_RUNS || job.last_failure.as_ref().is_some_and(|(number, _)| *number == key.number)
+    };
+    let shown = past().enumerate().filter(|(at, (key, _))| is_shown(*at, key));
+    let runs: Vec<RunView> = open.chain(shown.map(|(_, (key, run))| run_view(state, key, run))).collect();
+    let good =
+        past().filter(|(_, run)| run.result.as_ref().is_some_and(|it| it.outcome == RunOutcome::Succeeded));
+    let mut lengths: Vec<Millis> = good.filter_map(|(_, run)| measure_run(run)).collect();
+    lengths.sort_unstable();
+    let unconfirmed = instances.iter().find(|it| it.state == InstanceState::RunningUnconfirmed);
+    let trouble = unconfirmed.map(|it| ("blocked", it.why.verdict.clone()));
+    let trouble = trouble.or_else(|| {
+        find_trouble(state, name, &runs, lengths.last().copied().unwrap_or_default(), has_come)
+            .filter(|_| job.paused_by.is_none())
+    });
+    let (level, (word, sentence)) = match trouble {
+        _ if service.deleting => {
+            (Severity::Notice, ("deleting", "it is forgotten once its runs have stopped".to_owned()))
+        }
+        Some(trouble) => (Severity::Warning, trouble),
+        None => (
+            if job.paused_by.is_some() { Severity::Notice } else { Severity::Ok },
+            describe_job(job, policy, &runs),
+        ),
+    };
+    let verdict = Headline { level, word: word.to_owned(), sentence };
+    Some(JobView {
+        name: name.clone(),
+        group: service.spec.group.clone(),
+        triggers: policy.describe_triggers(),
+        paused: job.paused_by.is_some(),
+        next: job.next,
+        succeeded: job.succeeded,
+        failed: job.failed,
+        usual_ms: lengths.get(lengths.len() / 2).map(|length| length.0),
+        timeline: job.timeline.iter().map(|(step, worst)| (WallMs(step * TIMELINE_STEP.0), *worst)).collect(),
+        version: service.version,
+        versions: version_views(service),
+        why: explain_job(job, &service.spec, &verdict, &runs, instances).into(),
+        spec: service.spec.clone(),
+        verdict,
+        runs,
+    })
+}
+
+fn find_trouble(
+    state: &State,
+    name: &ServiceName,
+    runs: &[RunView],
+    longest_run: Millis,
+    has_come: &mut impl FnMut(WallMs) -> bool,
+) -> Option<(&'static str, String)> {
+    let (job, policy) = (state.jobs.get(name)?, state.job_policy(name)?);
+    let format_time = |at| format_in_zone(at, &policy.time_zone);
+    if let Some(next) = job.next.filter(|next| has_come(*next + LATE_AFTER)) {
+        return Some((
+            "overdue",
+            format!(
+                "its run of {} never came; that takes a leader, and the clocks of most voters",
+                format_time(next)
+            ),
+        ));
+    }
+    if let Some(ahead) =
+        job.through.filter(|through| !policy.schedules.is_empty() && !has_come(*through - LATE_AFTER))
+    {
+        return Some((
+            "ahead",
+            format!(
+                "clocks showed {} already, and no time is fired twice; if they were wrong: quorate job resume {name} --rewind",
+                format_time(ahead)
+            ),
+        ));
+    }
+    // A group's limit is there to have runs wait.
+    let is_queued =
+        state.run_limit_of(name).is_some() && state.open_runs_of(name).all(|(_, run)| !run.has_begun());
+    let mut open = runs.iter().rev().filter(|run| run.outcome.is_none());
+    // A job that has always taken longer than its interval is not late for that.
+    let patience = policy.start_within.unwrap_or(LATE_AFTER + longest_run + longest_run);
+    if let Some((since, run)) =
+        job.unserved_since.filter(|at| has_come(*at + patience)).zip(open.clone().next())
+    {
+        return Some((
+            "late",
+            format!("its times are left out since {}; {}", format_time(since), describe_run(run)),
+        ));
+    }
+    if let Some(run) = open
+        .clone()
+        .find(|run| run.started_at.is_none())
+        .filter(|run| !is_queued && has_come(run.scheduled_at + patience))
+    {
+        return Some((
+            "late",
+            format!("run {} was due {}: {}", run.run, format_time(run.scheduled_at), run.detail),
+        ));
+    }
+    let mut is_overrun = |run: &RunView| {
+        run.attempts.iter().any(|it| {
+            it.outcome.is_none()
+                && it.worker.is_some()
+                && policy.timeout.is_some_and(|timeout| has_come(it.started_at + timeout + LATE_AFTER))
+        })
+    };
+    if let Some(run) = open.find(|run| is_overrun(run)) {
+        return Some(("blocked", describe_run(run)));
+    }
+    if let Some(first) = policy.after.as_ref().filter(|first| !state.jobs.contains_key(first)) {
+        return Some(("blocked", format!("it is to run after {first}, and there is no such job")));
+    }
+    job.last_failure.as_ref().map(|(number, result)| ("failed", format!("run {number} {result}")))
+}
+
+fn describe_job(job: &JobRecord, policy: &JobPolicy, runs: &[RunView]) -> (&'static str, String) {
+    let oldest_open = runs.iter().rfind(|run| run.outcome.is_none());
+    match (&job.paused_by, oldest_open, job.next) {
+        (Some(by), ..) => ("paused", format!("{by} has paused it")),
+        (_, Some(run), _) if run.state == "waiting" => ("waiting", describe_run(run)),
+        (_, Some(run), _) => ("running", describe_run(run)),
+        (.., Some(next)) => {
+            ("scheduled", format!("its next run is {}", format_in_zone(next, &policy.time_zone)))
+        }
+        _ if policy.schedules.is_empty() => ("idle", format!("it runs {}", policy.describe_triggers())),
+        _ if job.through.is_none() => (
+            "waiting",
+            "its schedule begins once the leader knows the time, by the clocks of most voters".to_owned(),
+        ),
+        _ => ("finished", "all times of its schedule are past".to_owned()),
+    }
+}
+
+fn describe_run(run: &RunView) -> String {
+    match run.outcome {
+        Some(outcome) => format!("run {} {}", run.run, outcome.with_detail(&run.detail)),
+        None => format!("run {} is {}: {}", run.run, run.state, run.detail),
+    }
+}
+
+/// Why the last few attempts that were followed by another one ended.
+fn describe_retries(run: &RunView) -> impl Iterator<Item = String> {
+    let retried = run.attempts.windows(2).filter(|pair| pair[0].shard == pair[1].shard).map(|pair| &pair[0]);
+    retried.rev().take(SHOWN_PAST_RUNS).filter_map(|it| {
+        let end = it.outcome?.with_detail(&it.detail);
+        Some(format!("attempt {} of run {} on {} {end}", it.attempt, run.run, it.runner_name()))
+    })
+}
+
+fn explain_job(
+    job: &JobRecord,
+    spec: &ServiceSpec,
+    verdict: &Headline,
+    runs: &[RunView],
+    instances: &[Arc<InstanceView>],
+) -> Explanation {
+    let name = &spec.name;
+    let failed =
+        runs.iter().filter(|run| job.last_failure.as_ref().is_some_and(|(number, _)| *number == run.run));
+    let output = failed.flat_map(|run| &run.attempts).rfind(|it| it.outcome.is_some_and(RunOutcome::is_bad));
+    let output = output.into_iter().flat_map(|it| it.output.lines()).map(|line| format!("it wrote: {line}"));
+    // A success is no reason for a job to be paused or idle.
+    let is_reason = |run: &&RunView| {
+        run.outcome != Some(RunOutcome::Succeeded) || !matches!(verdict.word.as_str(), "paused" | "idle")
+    };
+    let others = runs.iter().take(SHOWN_PAST_RUNS).filter(is_reason).map(describe_run);
+    let others =
+        others.filter(|line| *line != verdict.sentence).chain(runs.iter().take(1).flat_map(describe_retries));
+    let held_up = instances.iter().find(|it| is_held_up(it)).map(|it| &it.why);
+    let step = |what: String, condition| NextStepView { what, when_ms: None, condition };
+    let mut next = held_up.map(|why| why.next.clone()).unwrap_or_default();
+    let tick = job.next.zip(spec.job.as_ref()).filter(|_| verdict.word != "scheduled");
+    next.extend(tick.map(|(at, policy)| {
+        step(format!("its next run is {}", format_in_zone(at, &policy.time_zone)), None)
+    }));
+    next.extend(job.paused_by.as_ref().map(|_| {
+        step("its ticks come again".to_owned(), Some(format!("you resume it: quorate job resume {name}")))
+    }));
+    next.extend(
+        job.last_failure
+            .as_ref()
+            .map(|_| step("it is tried now".to_owned(), Some(format!("you run it: quorate job run {name}")))),
+    );
+    next.extend(
+        spec.runbook
+            .as_ref()
+            .filter(|_| verdict.level >= Severity::Warning)
+            .map(|text| step(format!("its runbook says: {text}"), None)),
+    );
+    Explanation {
+        subject: format!("job {name}"),
+        verdict: format!("{name}: {}", verdict.sentence),
+        because: output.chain(others).collect(),
+        evidence: held_up.map(|why| why.evidence.clone()).unwrap_or_default(),
+        next,
+    }
+}

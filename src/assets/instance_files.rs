@@ -1,0 +1,282 @@
+//! Puts an instance's artifact and configuration files in place. An artifact is unpacked where only the node gets to, and
+//! given to the service afterwards. In what a service owns, no link is followed.
+
+use std::ffi::OsStr;
+use std::fs::{self, OpenOptions, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use quorate_core::ids::SlotId;
+use quorate_core::spec::{
+    HealthProbe, Mount, ProcessWorkload, ServiceSpec, UnitSource, UnitWorkload, Workload,
+};
+use rustix::fs::{AtFlags, Gid, Uid, chownat, symlinkat, unlinkat};
+
+use super::archive::unpack_archive;
+use crate::beneath::OpenFolder;
+use crate::file_modes::{OWNER_FILE, OWNER_ONLY, PASS_THROUGH, make_folder};
+use crate::host::Account;
+use crate::instance_folder::{InstanceFolder, InstanceOwner};
+use crate::layout::{DataLayout, slot_dir_name};
+
+/// Where a container finds its artifact.
+const MOUNTED_ARTIFACT: &str = "/artifact";
+/// Holds the versions of the configurations that the instance knows of.
+const KNOWN_VERSIONS: &str = "versions";
+/// Holds the paths of the configurations in the instance's lasting folder.
+const LASTING_CONFIGS: &str = "lasting";
+
+pub struct InstanceFiles<'a> {
+    spec: &'a ServiceSpec,
+    account: Account,
+    instance_dir: PathBuf,
+    /// The node's own folder for the slot.
+    slot_dir: PathBuf,
+    /// In that, the copy of the artifact.
+    copy_dir: PathBuf,
+}
+
+/// The versions that the instance of this slot started with, or was last told of.
+pub fn read_known_versions(layout: &DataLayout, slot: &SlotId) -> Vec<u64> {
+    let bytes = fs::read(layout.unpacked_root().join(slot_dir_name(slot)).join(KNOWN_VERSIONS));
+    serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
+}
+
+/// Removes all that was given to a slot, but for the copy of this name. No secret stays in its lasting folder.
+pub fn remove_slot_files(layout: &DataLayout, slot: &SlotId, kept: Option<&OsStr>) -> io::Result<()> {
+    let slot_dir = layout.unpacked_root().join(slot_dir_name(slot));
+    let Ok(folder) = OpenFolder::open(&slot_dir) else { return Ok(()) };
+    let paths: Vec<PathBuf> =
+        serde_json::from_slice(&fs::read(slot_dir.join(LASTING_CONFIGS)).unwrap_or_default())
+            .unwrap_or_default();
+    for (above, name) in paths.iter().filter_map(|path| path.parent().zip(path.file_name())) {
+        // What the service has moved or replaced by a folder is its own.
+        let _ = OpenFolder::open(&layout.instance_dir(slot))
+            .and_then(|own| Ok(unlinkat(own.open_below(above)?, name, AtFlags::empty())?));
+    }
+    folder
+        .read_names()?
+        .iter()
+        .filter(|name| Some(name.as_os_str()) != kept)
+        .try_for_each(|name| folder.remove_all(name))?;
+    if kept.is_none() { fs::remove_dir(slot_dir) } else { Ok(()) }
+}
+
+impl<'a> InstanceFiles<'a> {
+    /// A copy is used again for as long as `copy_key` stays the same.
+    pub fn new(
+        layout: &DataLayout,
+        slot: &SlotId,
+        spec: &'a ServiceSpec,
+        copy_key: u64,
+    ) -> anyhow::Result<Self> {
+        let account = match spec.workload.host_user() {
+            Some(name) => Account::find(name)?.with_context(|| {
+                format!("spec.user: there is no account {name:?} on this node; make it here")
+            })?,
+            None => Account::current()?,
+        };
+        let slot_dir = layout.unpacked_root().join(slot_dir_name(slot));
+        Ok(Self {
+            spec,
+            account,
+            instance_dir: layout.instance_dir(slot),
+            copy_dir: slot_dir.join(format!("{copy_key:016x}")),
+            slot_dir,
+        })
+    }
+
+    fn is_container(&self) -> bool {
+        matches!(self.spec.workload, Workload::Container(_))
+    }
+
+    pub fn is_unpacked(&self) -> bool {
+        self.copy_dir.exists()
+    }
+
+    /// Removes what other versions left.
+    pub fn clear_slot(&self, layout: &DataLayout, slot: &SlotId) -> io::Result<()> {
+        remove_slot_files(layout, slot, self.copy_dir.file_name())?;
+        make_folder(&self.slot_dir, OWNER_ONLY)?;
+        let lasting = self
+            .spec
+            .assets
+            .configs
+            .iter()
+            .filter_map(|config| self.find_lasting_path(config.path.as_ref()?));
+        fs::write(self.slot_dir.join(LASTING_CONFIGS), serde_json::to_vec(&Vec::from_iter(lasting))?)?;
+        // A container's files are open to any of its accounts, and it gets to them by mounts.
+        OpenFolder::open(&self.slot_dir)?.set_mode(if self.is_container() {
+            OWNER_ONLY
+        } else {
+            PASS_THROUGH
+        })
+    }
+
+    pub fn unpack_artifact(&self, archive: impl Read) -> anyhow::Result<()> {
+        let closed = self.slot_dir.join("new");
+        let files = closed.join("files");
+        make_folder(&closed, OWNER_ONLY)?;
+        unpack_archive(archive, &files)?;
+        let folder = OpenFolder::open(&files)?;
+        // So that what the program writes there outlasts this version.
+        if let Some((link, state)) = self.find_state_link() {
+            let (above, name) = self.open_parent(&files, &link)?;
+            above.remove_all(name)?;
+            symlinkat(self.instance_dir.join(state), &above, name)?;
+        }
+        if folder.stat()?.st_uid != self.account.uid {
+            let (uid, gid) = (Some(Uid::from_raw(self.account.uid)), Some(Gid::from_raw(self.account.gid)));
+            folder.visit_tree(|above, path, _| {
+                Ok(chownat(above, path.file_name().unwrap_or_default(), uid, gid, AtFlags::SYMLINK_NOFOLLOW)?)
+            })?;
+            self.give_to_account(&folder)?;
+        }
+        folder.set_mode(if self.is_container() { 0o755 } else { OWNER_ONLY })?;
+        fs::rename(&files, &self.copy_dir)?;
+        Ok(fs::remove_dir(closed)?)
+    }
+
+    fn give_to_account(&self, file: impl std::os::fd::AsFd) -> io::Result<()> {
+        if self.account.uid == rustix::process::geteuid().as_raw() {
+            Ok(())
+        } else {
+            fchown(file, Some(self.account.uid), Some(self.account.gid))
+        }
+    }
+
+    fn open_parent<'p>(&self, base: &Path, path: &'p Path) -> io::Result<(OpenFolder, &'p OsStr)> {
+        let (mut folder, mut parts) = (OpenFolder::open(base)?, path.iter());
+        let name = parts.next_back().unwrap_or_default();
+        for part in parts {
+            folder = match folder.open_folder(part) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => folder
+                    .create_folder(part, 0o755)
+                    .and_then(|made| self.give_to_account(&made).map(|()| made))?,
+                opened => opened?,
+            };
+        }
+        Ok((folder, name))
+    }
+
+    /// Where the copy has a link to the state folder: at the program's working folder. And that state folder.
+    fn find_state_link(&self) -> Option<(PathBuf, &Path)> {
+        let state = Path::new(self.spec.state_dir.as_ref().filter(|_| !self.is_container())?);
+        let working = Path::new(self.spec.workload.working_dir().unwrap_or_default());
+        let working = working.strip_prefix(".").unwrap_or(working);
+        Some((
+            if working.is_absolute() || state.starts_with(working) {
+                state.to_owned()
+            } else {
+                working.join(state)
+            },
+            state,
+        ))
+    }
+
+    /// Where a configuration lies in the instance's own folder, unless it lies in the copy.
+    fn find_lasting_path(&self, path: &str) -> Option<PathBuf> {
+        if self.spec.assets.artifact.is_none() {
+            return (!self.is_container()).then(|| path.into());
+        }
+        let (link, state) = self.find_state_link()?;
+        Some(state.join(Path::new(path).strip_prefix(link).ok()?))
+    }
+
+    fn mounted_config(&self, at: usize) -> PathBuf {
+        self.slot_dir.join(format!("config.{at}"))
+    }
+
+    /// Writes the file of the service's configuration at this place of its list.
+    pub fn write_config(&self, at: usize, path: &str, text: &[u8]) -> anyhow::Result<()> {
+        if self.is_container() {
+            // In place: a mount keeps the file that it was made with.
+            let mut file =
+                OpenOptions::new().write(true).create(true).truncate(false).open(self.mounted_config(at))?;
+            file.write_all(text)?;
+            file.set_len(text.len() as u64)?;
+            return Ok(file.set_permissions(Permissions::from_mode(0o644))?);
+        }
+        InstanceFolder::open_or_create(
+            &self.instance_dir,
+            InstanceOwner::of_workload(&self.spec.workload, &self.account),
+        )?;
+        let (base, path) = self
+            .find_lasting_path(path)
+            .map_or((&self.copy_dir, path.into()), |path| (&self.instance_dir, path));
+        let ((folder, name), new) = (
+            self.open_parent(base, &path).context("a part of its path is a link, or no folder")?,
+            ".new-config",
+        );
+        folder.remove_all(new)?;
+        let mut file = folder.create_file(new)?;
+        file.set_permissions(Permissions::from_mode(OWNER_FILE))?;
+        file.write_all(text)?;
+        self.give_to_account(&file)?;
+        Ok(folder.rename(new, &folder, name)?)
+    }
+
+    pub fn note_known_versions(&self) -> anyhow::Result<()> {
+        let versions = Vec::from_iter(self.spec.assets.configs.iter().map(|config| config.version));
+        Ok(fs::write(self.slot_dir.join(KNOWN_VERSIONS), serde_json::to_vec(&versions)?)?)
+    }
+
+    /// The spec with these variables, and with all that it takes to find the files.
+    pub fn point_spec_at_files(&self, mut variables: Vec<(String, String)>) -> ServiceSpec {
+        let (assets, text) = (&self.spec.assets, |path: &Path| path.display().to_string());
+        if let Some((name, version)) = &assets.artifact {
+            variables.push(("QUORATE_ARTIFACT".to_owned(), format!("{name}@{version}")));
+            variables.push((
+                "QUORATE_ARTIFACT_DIR".to_owned(),
+                if self.is_container() { MOUNTED_ARTIFACT.to_owned() } else { text(&self.copy_dir) },
+            ));
+        }
+        let mut spec = self.spec.with_variables(variables);
+        match &mut spec.workload {
+            Workload::Container(container) => {
+                container.mounts.extend(assets.artifact.iter().map(|_| Mount {
+                    source: text(&self.copy_dir),
+                    target: MOUNTED_ARTIFACT.to_owned(),
+                    read_only: false,
+                }));
+                let files = assets.configs.iter().enumerate().filter_map(|(at, config)| {
+                    Some(Mount {
+                        source: text(&self.mounted_config(at)),
+                        target: config.path.clone()?,
+                        read_only: true,
+                    })
+                });
+                container.mounts.extend(files);
+            }
+            Workload::Process(ProcessWorkload { command, working_dir, .. })
+            | Workload::Unit(UnitWorkload {
+                source: UnitSource::Transient { command, working_dir, .. },
+                ..
+            }) if assets.artifact.is_some() => {
+                let working =
+                    working_dir.as_ref().map_or_else(|| self.copy_dir.clone(), |own| self.copy_dir.join(own));
+                *working_dir = Some(text(&working));
+                let check = spec.health.as_mut().and_then(|check| {
+                    if let HealthProbe::Exec { command } = &mut check.probe {
+                        command.first_mut()
+                    } else {
+                        None
+                    }
+                });
+                for program in command.first_mut().into_iter().chain(check) {
+                    let packed = [&working, &self.copy_dir]
+                        .map(|folder| folder.join(&*program))
+                        .into_iter()
+                        .find(|path| path.starts_with(&self.copy_dir) && path.is_file());
+                    if let Some(path) = packed {
+                        *program = text(&path);
+                    }
+                }
+            }
+            Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => {}
+        }
+        spec
+    }
+}

@@ -1,0 +1,198 @@
+//! Publishes artifacts, and tells which node holds them.
+
+use std::io::{IsTerminal, Read};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use quorate_core::asset::{CHUNK_BYTES, check_version_name};
+use quorate_core::ids::AssetName;
+use serde_json::json;
+
+use super::actions::{report_write, write_call};
+use super::client::ApiClient;
+use super::table::{TextTable, format_time};
+use crate::api::error::{ApiError, ErrorCode};
+use crate::api::proto::artifact_service_client::ArtifactServiceClient;
+use crate::api::proto::{
+    ArtifactName, ChunkList, DeleteArtifactRequest, ListCopiesRequest, PublishArtifactRequest,
+    PutChunkRequest,
+};
+use crate::assets::archive::pack_path;
+use crate::assets::chunk_store::digest_bytes;
+use crate::output_format::{OutputFormat, print, print_json, print_progress};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Args)]
+#[command(
+    disable_version_flag = true,
+    after_help = "Examples:
+  quorate publish ./build --name shop
+  quorate publish shop.jar --name shop --version 1.4.2
+
+A service names it as `artifact: shop`, and takes it with its next deploy."
+)]
+pub(super) struct PublishArgs {
+    /// A folder, a single file, or a .tar or .tar.gz to be unpacked; up to 4 GiB
+    path: PathBuf,
+    /// The artifact's name
+    #[arg(long)]
+    name: AssetName,
+    /// The next number by default
+    #[arg(long, value_parser = |text: &str| check_version_name(text).map(|()| text.to_owned()))]
+    version: Option<String>,
+}
+
+pub(super) fn format_size(bytes: u64) -> String {
+    match bytes {
+        0..10_240 => format!("{bytes} B"),
+        10_240..10_485_760 => format!("{} KiB", bytes >> 10),
+        _ => format!("{} MiB", bytes >> 20),
+    }
+}
+
+/// Sends the chunks that the node lacks, so that a second try goes on where the first ended.
+async fn upload_chunks(client: &mut ApiClient, path: &Path) -> Result<Vec<String>, ApiError> {
+    let usage = |error: anyhow::Error| ApiError::new(ErrorCode::Usage, format!("{error:#}"), "");
+    let ((mut archive, writer), path) =
+        (std::io::pipe().map_err(|error| usage(error.into()))?, path.to_owned());
+    let packer = tokio::task::spawn_blocking(move || pack_path(&path, writer));
+    let (mut chunks, mut last_told) = (Vec::new(), Instant::now());
+    loop {
+        let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+        if archive
+            .by_ref()
+            .take(CHUNK_BYTES as u64)
+            .read_to_end(&mut bytes)
+            .map_err(|error| usage(error.into()))?
+            == 0
+        {
+            return packer.await.map_err(|error| usage(error.into()))?.map(|()| chunks).map_err(usage);
+        }
+        let digest = digest_bytes(&bytes).to_string();
+        if !write_call!(
+            client,
+            ArtifactServiceClient::find_missing_chunks,
+            ChunkList { chunks: vec![digest.clone()] }
+        )?
+        .chunks
+        .is_empty()
+        {
+            write_call!(client, ArtifactServiceClient::put_chunk, PutChunkRequest { value: bytes.into() })?;
+        }
+        chunks.push(digest);
+        if last_told.elapsed() > PROGRESS_INTERVAL && std::io::stderr().is_terminal() {
+            print_progress(&format!("{} MiB sent", chunks.len()));
+            last_told = Instant::now();
+        }
+    }
+}
+
+pub(super) async fn publish_artifact(
+    client: &mut ApiClient,
+    output: OutputFormat,
+    args: PublishArgs,
+) -> Result<(), ApiError> {
+    let chunks = upload_chunks(client, &args.path).await?;
+    let request = PublishArtifactRequest {
+        artifact: args.name.to_string(),
+        options: Some(client.write_options()),
+        version: args.version.unwrap_or_default(),
+        chunks,
+    };
+    let answer = loop {
+        match write_call!(client, ArtifactServiceClient::publish_artifact, request.clone()) {
+            Err(error) if error.code == ErrorCode::Unknown => print_progress(&error.message),
+            answer => break answer?,
+        }
+    };
+    if output == OutputFormat::Json {
+        return print_json(&answer);
+    }
+    let (it, done) =
+        (answer.published.unwrap_or_default(), if answer.changed { "published" } else { "unchanged:" });
+    print(&format!(
+        "{done} {}@{} ({}, sha256 {:.12}), held by {}\n",
+        it.name,
+        it.version,
+        format_size(it.bytes),
+        it.sha256,
+        answer.holders.join(" and ")
+    ))
+}
+
+fn split_version(text: &str) -> Result<(String, String), ApiError> {
+    match text.split_once(['@', ':']) {
+        // An empty variable in a script must not stand for every version.
+        Some((_, "") | ("", _)) => {
+            Err(ApiError::new(ErrorCode::Usage, format!("{text:?} is neither NAME nor NAME@VERSION"), ""))
+        }
+        Some((name, version)) => Ok((name.to_owned(), version.to_owned())),
+        None => Ok((text.to_owned(), String::new())),
+    }
+}
+
+pub(super) async fn unpublish_artifact(
+    client: &mut ApiClient,
+    output: OutputFormat,
+    name: &str,
+) -> Result<(), ApiError> {
+    let ((artifact, version), options) = (split_version(name)?, Some(client.write_options()));
+    let answer = write_call!(
+        client,
+        ArtifactServiceClient::delete_artifact,
+        DeleteArtifactRequest { artifact, options, version }
+    )?;
+    report_write(client, output, &format!("unpublished {name}"), answer, None).await
+}
+
+pub(super) async fn list_artifacts(
+    client: &mut ApiClient,
+    output: OutputFormat,
+    name: &str,
+) -> Result<(), ApiError> {
+    let (artifact, version) = split_version(name)?;
+    let items = write_call!(
+        client,
+        ArtifactServiceClient::list_artifacts,
+        ArtifactName { artifact: artifact.clone() }
+    )?
+    .items;
+    let copies = if name.is_empty() {
+        None
+    } else {
+        Some(write_call!(
+            client,
+            ArtifactServiceClient::list_copies,
+            ListCopiesRequest { artifact, version }
+        )?)
+    };
+    if output == OutputFormat::Json {
+        return print_json(&json!({"items": items, "copies": copies}));
+    }
+    let mut table = TextTable::new(["ARTIFACT", "VERSION", "SIZE", "SHA256", "PUBLISHED", "BY", "USED BY"]);
+    for it in items {
+        table.add_row([
+            it.name,
+            it.version,
+            format_size(it.bytes),
+            format!("{:.12}", it.sha256),
+            format_time(it.at_ms),
+            it.by,
+            it.used_by.join(", "),
+        ]);
+    }
+    print(&table.render("no artifacts: quorate publish FOLDER --name NAME"))?;
+    let Some(copies) = copies else { return Ok(()) };
+    let mut table = TextTable::new(["NODE", "VERSION", "HOLDS", "WHY"]);
+    for it in copies.items {
+        table.add_row([
+            it.node,
+            copies.version.clone(),
+            format!("{} %", it.chunks * 100 / copies.chunks.max(1)),
+            it.why,
+        ]);
+    }
+    print(&format!("\n{}", table.render("no node hosts anything")))
+}

@@ -1,0 +1,80 @@
+//! Who offers which service.
+
+use clap::Args;
+use quorate_core::state::format_address;
+use serde_json::json;
+
+use super::actions::write_call;
+use super::client::ApiClient;
+use super::table::{TextTable, format_duration};
+use crate::api::error::ApiError;
+use crate::api::proto::catalogue_service_client::CatalogueServiceClient;
+use crate::api::proto::{GetListingRequest, ListCatalogueRequest, Listing};
+use crate::output_format::{OutputFormat, print, print_json, print_note};
+
+#[derive(Debug, Args)]
+pub(super) struct CatalogueArgs {
+    /// Only this service
+    service: Option<String>,
+    /// Only its endpoints with this tag, such as leader
+    #[arg(long, requires = "service")]
+    tag: Option<String>,
+    /// Show it again whenever its endpoints change
+    #[arg(short, long, requires = "service")]
+    watch: bool,
+}
+
+pub(super) async fn show_catalogue(
+    client: &mut ApiClient,
+    output: OutputFormat,
+    args: CatalogueArgs,
+) -> Result<(), ApiError> {
+    let Some(service) = args.service else {
+        let items =
+            write_call!(client, CatalogueServiceClient::list_catalogue, ListCatalogueRequest {})?.items;
+        return if output == OutputFormat::Json {
+            print_json(&json!({"items": items}))
+        } else {
+            print_listings(items, "nothing is deployed or registered")
+        };
+    };
+    let mut request =
+        GetListingRequest { service, tag: args.tag.unwrap_or_default(), ..GetListingRequest::default() };
+    while args.watch || request.index.is_empty() {
+        let listing = write_call!(client, CatalogueServiceClient::get_listing, request.clone())?;
+        match output {
+            _ if std::mem::replace(&mut request.index, listing.index.clone()) == listing.index => {}
+            OutputFormat::Json => print_json(&listing)?,
+            OutputFormat::Table => {
+                print_listings(vec![listing], &format!("nobody offers {}", request.service))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn print_listings(listings: Vec<Listing>, empty: &str) -> Result<(), ApiError> {
+    if let Some(stale) = listings.iter().find(|it| it.stale) {
+        print_note(&format!(
+            "STALE: this node has heard no quorum for {}, and tells what it knew last",
+            format_duration(stale.age_ms)
+        ));
+    }
+    let mut table = TextTable::new(["SERVICE", "ID", "ADDRESS", "NODE", "TAGS", "LEFT OUT"]);
+    for Listing { service, endpoints, absent, .. } in listings {
+        for it in endpoints {
+            table.add_row([
+                service.clone(),
+                it.id,
+                format_address(&it.host, it.port as u16),
+                it.node,
+                it.tags.join(","),
+                String::new(),
+            ]);
+        }
+        for it in absent {
+            table.add_row([service.clone(), it.id, String::new(), String::new(), String::new(), it.why]);
+        }
+    }
+    print(&table.render(empty))
+}

@@ -1,0 +1,201 @@
+//! The runs of jobs: their history, their output, and waiting for one.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate_core::view::{RunOutcome, RunView};
+use serde_json::json;
+
+use super::actions::write_call;
+use super::client::ApiClient;
+use super::log_printer::{LineFormat, LogPrinter};
+use super::table::{TextTable, format_duration, format_time};
+use crate::api::error::{ApiError, ErrorCode};
+use crate::api::log_lines::LineCutter;
+use crate::api::proto::job_service_client::JobServiceClient;
+use crate::api::proto::{ListRunsRequest, Origin, RunLogsRequest};
+use crate::output_format::{OutputFormat, print, print_json, print_note};
+
+const MAX_LINE_BYTES: usize = 1 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  quorate runs backup
+  quorate runs backup 12                     its attempts, shard by shard
+  quorate runs --state failed,lost --since 24h")]
+pub(super) struct RunsArgs {
+    /// Only those of this job
+    job: Option<String>,
+    /// Only this run, with its attempts
+    run: Option<u64>,
+    /// waiting, running, stopping, succeeded, failed, timed_out, lost, missed, skipped or cancelled
+    #[arg(long, value_delimiter = ',')]
+    state: Vec<String>,
+    /// Only those with an attempt on this node or worker
+    #[arg(long, value_name = "NAME", alias = "node")]
+    on: Option<String>,
+    /// Only those due since then: 2h, 14:30, 2026-02-28
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// At most so many
+    #[arg(short = 'n', long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    limit: u32,
+    /// Answer from this node's own copy, also without a quorum
+    #[arg(long)]
+    local: bool,
+}
+
+async fn fetch_runs(
+    client: &mut ApiClient,
+    request: &ListRunsRequest,
+) -> Result<(Origin, Vec<RunView>), ApiError> {
+    let answer = client
+        .call(|connection| async {
+            JobServiceClient::new(connection)
+                .max_decoding_message_size(usize::MAX)
+                .list_runs(request.clone())
+                .await
+        })
+        .await?;
+    let runs: Result<_, _> = answer.records.iter().map(|text| serde_json::from_str(text)).collect();
+    Ok((answer.origin.unwrap_or_default(), runs.map_err(|error| ApiError::from_error(&error.into()))?))
+}
+
+pub(super) async fn list_runs(
+    client: &mut ApiClient,
+    output: OutputFormat,
+    args: RunsArgs,
+) -> Result<(), ApiError> {
+    let RunsArgs { job, run, state, on, since, limit, local } = args;
+    let since = since.map(|text| super::moment::parse_moment(&text, crate::host::wall_now())).transpose();
+    let since_ms = since
+        .map_err(|why| ApiError::new(ErrorCode::Usage, "--since is no time", why))?
+        .unwrap_or_default()
+        .0;
+    let states = state.iter().map(|word| word.trim().to_lowercase().replace(['-', ' '], "_")).collect();
+    let request = ListRunsRequest {
+        job: job.unwrap_or_default(),
+        run,
+        states,
+        runner: on.unwrap_or_default(),
+        since_ms,
+        limit,
+        local,
+    };
+    let (origin, runs) = fetch_runs(client, &request).await?;
+    if output == OutputFormat::Json {
+        return print_json(
+            &json!({"revision": origin.revision, "source": if local { "local" } else { "linearizable" }, "age_ms": origin.age_ms, "items": runs}),
+        );
+    }
+    print(&runs_table(&runs))?;
+    run.and(runs.first()).map_or(Ok(()), |run| print(&format!("\n{}", attempts_table(run))))
+}
+
+fn runs_table(runs: &[RunView]) -> String {
+    let mut table =
+        TextTable::new(["JOB", "RUN", "STATE", "DUE", "LATE", "TOOK", "ON", "ATTEMPTS", "BY", "WHY"]);
+    for run in runs {
+        table.add_row([
+            run.job.to_string(),
+            run.run.to_string(),
+            run.state.clone(),
+            format_time(run.scheduled_at.0),
+            run.started_at
+                .map(|at| format_duration(at.duration_since(run.scheduled_at).0))
+                .unwrap_or_default(),
+            run.took_ms.map(format_duration).unwrap_or_default(),
+            run.describe_runners(),
+            run.attempts.len().to_string(),
+            run.by.clone().unwrap_or_else(|| run.trigger.clone()),
+            run.detail.clone(),
+        ]);
+    }
+    table.render("no such runs are remembered")
+}
+
+fn attempts_table(run: &RunView) -> String {
+    let mut table = TextTable::new(["SHARD", "ATTEMPT", "STATE", "STARTED", "TOOK", "ON", "TOKEN", "WHY"]);
+    for it in &run.attempts {
+        table.add_row([
+            it.shard.to_string(),
+            it.attempt.to_string(),
+            it.outcome.map_or("running", RunOutcome::name).to_owned(),
+            format_time(it.started_at.0),
+            it.took_ms.map(format_duration).unwrap_or_default(),
+            it.runner_name().to_owned(),
+            it.token.clone(),
+            it.detail.clone(),
+        ]);
+    }
+    table.render("it has made no attempt")
+}
+
+pub(super) async fn print_run_logs(
+    client: &mut ApiClient,
+    output: OutputFormat,
+    request: RunLogsRequest,
+) -> Result<(), ApiError> {
+    let mut parts = write_call!(client, JobServiceClient::run_logs, request)?;
+    let mut printer = LogPrinter::new(LineFormat {
+        is_json: output == OutputFormat::Json,
+        timestamps: false,
+        name_width: 0,
+    });
+    let (mut cutter, mut shard, mut follows) = (LineCutter::new(MAX_LINE_BYTES), String::new(), false);
+    while let Some(part) = parts.message().await.map_err(|status| ApiError::from_status(&status))? {
+        for record in cutter.cut(&part) {
+            printer.print_record(0, &part.slot, &record, std::mem::replace(&mut follows, true))?;
+        }
+        shard = part.slot;
+    }
+    cutter.finish().map_or(Ok(()), |record| printer.print_record(0, &shard, &record, follows))?;
+    printer.finish()
+}
+
+/// Says what it waits for, shows its output, and ends as the run does.
+pub(super) async fn follow_run(
+    client: &mut ApiClient,
+    output: OutputFormat,
+    job: String,
+    number: u64,
+) -> Result<(), ApiError> {
+    let request = ListRunsRequest { job: job.clone(), run: Some(number), ..ListRunsRequest::default() };
+    let (mut owes_output, mut looks) = (output == OutputFormat::Table, 0);
+    let (run, outcome) = loop {
+        let run = fetch_runs(client, &request).await?.1.pop();
+        let run = run.ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::Unknown,
+                format!("run {number} of {job} is not remembered any more"),
+                "raise its history",
+            )
+        })?;
+        looks += 1;
+        if owes_output && run.started_at.is_some() {
+            owes_output = false;
+            let logs = RunLogsRequest { job: job.clone(), run: Some(number), shard: None, follow: true };
+            print_run_logs(client, output, logs).await.unwrap_or_else(|error| print_note(&error.message));
+        } else if let Some(outcome) = run.outcome {
+            break (run, outcome);
+        } else if owes_output && looks == 10 {
+            print_note(&format!("run {number} waits: {}; see `quorate why {job}`", run.detail));
+        } else {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let sentence = format!("run {number} of {job} {}", outcome.with_detail(&run.detail));
+    match output {
+        OutputFormat::Json => print_json(&run)?,
+        OutputFormat::Table if outcome == RunOutcome::Succeeded => {
+            print_note(&format!("{sentence} in {}", format_duration(run.took_ms.unwrap_or(0))));
+        }
+        OutputFormat::Table => {}
+    }
+    if outcome == RunOutcome::Succeeded {
+        Ok(())
+    } else {
+        Err(ApiError::new(ErrorCode::Failed, sentence, ""))
+    }
+}

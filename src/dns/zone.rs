@@ -1,0 +1,239 @@
+//! The names of the catalogue and their records, in the forms that Consul's users know. Every record has a TTL of 0.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use hickory_server::proto::op::ResponseCode;
+use hickory_server::proto::rr::rdata::{CNAME, PTR, SOA, SRV};
+use hickory_server::proto::rr::{Name, RData, Record, RecordType};
+use quorate_core::catalogue::{ServiceEndpoint, list_names};
+use quorate_core::ids::{NodeId, ServiceName};
+use quorate_core::state::State;
+use rand::seq::SliceRandom;
+
+use crate::ports::NodeApi;
+
+/// Drawn from all. So many fit one message over TCP, with their addresses.
+const MAX_ENDPOINTS: usize = 128;
+const MAX_ALIASES: usize = 4;
+
+pub(super) struct Zone {
+    pub node: Arc<dyn NodeApi>,
+    pub domains: Vec<String>,
+}
+
+#[derive(Default)]
+pub(super) struct ZoneAnswer {
+    pub code: ResponseCode,
+    pub records: Vec<Record>,
+    pub authority: Option<Record>,
+    pub additional: Vec<Record>,
+    pub is_stale: bool,
+}
+
+impl ZoneAnswer {
+    pub fn with_code(code: ResponseCode) -> Self {
+        Self { code, ..Self::default() }
+    }
+
+    fn with_records(name: &Name, data: impl IntoIterator<Item = RData>) -> Self {
+        Self {
+            records: data.into_iter().map(|data| Record::from_rdata(name.clone(), 0, data)).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+fn to_name(text: &str) -> Option<Name> {
+    Name::from_labels(text.trim_end_matches('.').split('.').map(str::as_bytes)).ok()
+}
+
+fn host_of_node<'a>(state: &'a State, node: &NodeId) -> Option<&'a str> {
+    Some(&state.nodes.get(node)?.facts.endpoints.first()?.host)
+}
+
+impl Zone {
+    pub async fn answer_question(&self, name: &Name, kind: RecordType) -> ZoneAnswer {
+        let mut answer = self.look_up(name, kind).await;
+        // Stub resolvers do not follow an alias themselves.
+        let mut followed = vec![name.clone()];
+        while let Some(RData::CNAME(CNAME(alias))) = answer.records.last().map(|record| record.data.clone())
+            && followed.len() <= MAX_ALIASES
+            && !followed.contains(&alias)
+        {
+            let found = self.look_up(&alias, kind).await.records.into_iter();
+            answer.records.extend(
+                found.filter(|it| it.record_type().is_ip_addr() || it.record_type() == RecordType::CNAME),
+            );
+            followed.push(alias);
+        }
+        answer
+    }
+
+    async fn look_up(&self, name: &Name, kind: RecordType) -> ZoneAnswer {
+        let state = self.node.applied_state();
+        let text: String = name
+            .iter()
+            .flat_map(|label| b".".iter().chain(label))
+            .map(|byte| char::from(byte.to_ascii_lowercase()))
+            .collect();
+        let splits = self
+            .domains
+            .iter()
+            .filter_map(|domain| Some((text.strip_suffix(domain)?.strip_suffix('.')?, domain)));
+        let Some((inside, domain)) = splits.min_by_key(|(inside, _)| inside.len()) else {
+            let found = self
+                .domains
+                .first()
+                .filter(|_| matches!(kind, RecordType::PTR | RecordType::ANY))
+                .and_then(|domain| find_name_of_address(&state, name, domain));
+            return found.map_or(ZoneAnswer::with_code(ResponseCode::Refused), |found| {
+                ZoneAnswer::with_records(name, [RData::PTR(PTR(found))])
+            });
+        };
+        // A node that has just started knows nothing yet, which is not to say that there is nothing.
+        if state.nodes.is_empty() {
+            return ZoneAnswer::with_code(ResponseCode::ServFail);
+        }
+        let [zone, server, contact] =
+            ["", "ns.", "hostmaster."].map(|label| to_name(&format!("{label}{domain}")).unwrap_or_default());
+        let soa = RData::SOA(SOA::new(server, contact, state.revision.0 as u32, 3_600, 600, 86_400, 0));
+        let (subject, class) =
+            inside.strip_suffix(".dc1").unwrap_or(inside).rsplit_once('.').unwrap_or_default();
+        let found = match (subject.trim_start_matches('.'), class) {
+            ("", "" | "service" | "node" | "addr") => Some(ZoneAnswer::with_records(
+                name,
+                (inside.is_empty() && kind == RecordType::SOA).then(|| soa.clone()),
+            )),
+            (subject, "service") => self.answer_service(&state, name, kind, subject, domain).await,
+            (subject, tag) if tag.starts_with('_') => {
+                self.answer_service(&state, name, kind, &format!("{subject}.{class}"), domain).await
+            }
+            (subject, "node") => {
+                let host = state
+                    .nodes
+                    .keys()
+                    .find(|node| node.as_str().eq_ignore_ascii_case(subject))
+                    .and_then(|node| host_of_node(&state, node));
+                host.map(|host| answer_hosts(name, kind, &[host]))
+            }
+            (subject, "addr") => {
+                parse_hex_address(subject).map(|address| answer_hosts(name, kind, &[&address.to_string()]))
+            }
+            _ => None,
+        };
+        let mut answer = found.unwrap_or_else(|| ZoneAnswer::with_code(ResponseCode::NXDomain));
+        answer.authority = answer.records.is_empty().then(|| Record::from_rdata(zone, 0, soa));
+        answer
+    }
+
+    async fn answer_service(
+        &self,
+        state: &State,
+        name: &Name,
+        kind: RecordType,
+        subject: &str,
+        domain: &str,
+    ) -> Option<ZoneAnswer> {
+        let (service, tag) = find_service(state, subject)?;
+        let listing = self.node.watch_listing(service).await.borrow().clone();
+        let has_tag = |it: &&ServiceEndpoint| {
+            tag.is_none_or(|tag| it.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
+        };
+        let mut seen = BTreeSet::new();
+        let mut endpoints: Vec<_> = listing
+            .endpoints
+            .iter()
+            .filter(has_tag)
+            .filter(|it| seen.insert((&it.host, (kind == RecordType::SRV).then_some(it.port))))
+            .collect();
+        endpoints.shuffle(&mut rand::rng());
+        endpoints.truncate(MAX_ENDPOINTS);
+        let answer = match kind {
+            _ if endpoints.is_empty() => ZoneAnswer::with_code(ResponseCode::NXDomain),
+            RecordType::SRV => answer_ports(state, name, domain, &endpoints),
+            _ => answer_hosts(name, kind, &Vec::from_iter(endpoints.iter().map(|it| it.host.as_str()))),
+        };
+        Some(ZoneAnswer { is_stale: listing.is_stale, ..answer })
+    }
+}
+
+/// Reads `NAME`, `TAG.NAME` and `_NAME._TAG`. Both may hold dots, so the longest name counts that there is.
+fn find_service<'t>(state: &State, subject: &'t str) -> Option<(ServiceName, Option<&'t str>)> {
+    let underscored = subject
+        .strip_prefix('_')
+        .and_then(|rest| rest.rsplit_once("._"))
+        .map(|(name, tag)| (name, Some(tag).filter(|tag| !["tcp", "udp"].contains(tag))));
+    let tagged = subject.match_indices('.').take(8).map(|(at, _)| (&subject[at + 1..], Some(&subject[..at])));
+    let readings: Vec<_> = underscored.into_iter().chain([(subject, None)]).chain(tagged).collect();
+    let is_deployed = |name: &ServiceName| state.services.get(name).is_some_and(|service| !service.is_job());
+    // What is deployed comes first, so that no program takes its calls by a name such as `leader.web`.
+    let exact = readings.iter().find_map(|(name, tag)| Some((name.parse().ok().filter(is_deployed)?, *tag)));
+    exact.or_else(|| {
+        let found = readings.iter().filter_map(|(name, tag)| {
+            Some((list_names(state).find(|known| known.as_str().eq_ignore_ascii_case(name))?.clone(), *tag))
+        });
+        found.min_by_key(|(name, _)| !is_deployed(name))
+    })
+}
+
+/// The addresses among the hosts, or else one alias: a name cannot have both, or two.
+fn answer_hosts(name: &Name, kind: RecordType, hosts: &[&str]) -> ZoneAnswer {
+    let addresses: Vec<RData> =
+        hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok()).map(RData::from).collect();
+    if addresses.is_empty() {
+        let alias = hosts.iter().filter_map(|host| to_name(host)).find(|host| host != name);
+        return ZoneAnswer::with_records(name, alias.map(|host| RData::CNAME(CNAME(host))));
+    }
+    ZoneAnswer::with_records(
+        name,
+        addresses.into_iter().filter(|data| kind == RecordType::ANY || data.record_type() == kind),
+    )
+}
+
+fn answer_ports(state: &State, name: &Name, domain: &str, endpoints: &[&ServiceEndpoint]) -> ZoneAnswer {
+    let mut answer = ZoneAnswer::default();
+    for ServiceEndpoint { node, host, port, .. } in endpoints {
+        let address = host.parse::<IpAddr>().ok();
+        let target = match (address, node) {
+            (None, _) => host.clone(),
+            (_, Some(node)) if host_of_node(state, node) == Some(host) => format!("{node}.node.{domain}"),
+            (Some(IpAddr::V4(address)), _) => format!("{:08x}.addr.{domain}", address.to_bits()),
+            (Some(IpAddr::V6(address)), _) => format!("{:032x}.addr.{domain}", address.to_bits()),
+        };
+        let Some(target) = to_name(&target) else { continue };
+        let glue = address
+            .map(|address| Record::from_rdata(target.clone(), 0, address.into()))
+            .filter(|glue| !answer.additional.contains(glue));
+        answer.additional.extend(glue);
+        answer.records.push(Record::from_rdata(name.clone(), 0, RData::SRV(SRV::new(1, 1, *port, target))));
+    }
+    answer
+}
+
+fn parse_hex_address(text: &str) -> Option<IpAddr> {
+    match text.len() {
+        8 => Some(u32::from_str_radix(text, 16).ok()?.to_be_bytes().into()),
+        32 => Some(u128::from_str_radix(text, 16).ok()?.to_be_bytes().into()),
+        _ => None,
+    }
+}
+
+/// The node with this address, or else the service of a program that registered it.
+fn find_name_of_address(state: &State, reversed: &Name, domain: &str) -> Option<Name> {
+    let address =
+        reversed.parse_arpa_name().ok().filter(|net| net.prefix_len() == net.max_prefix_len())?.addr();
+    let is_asked = |host: &str| host.parse() == Ok(address);
+    let nodes = state
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.facts.endpoints.iter().any(|it| is_asked(&it.host)))
+        .map(|(node, _)| format!("{node}.node.{domain}"));
+    let programs = state
+        .sessions
+        .iter()
+        .filter(|(id, it)| is_asked(&it.spec.host) && !state.services.contains_key(&id.group))
+        .map(|(id, _)| format!("{}.service.{domain}", id.group));
+    to_name(&nodes.chain(programs).next()?)
+}

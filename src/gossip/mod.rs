@@ -1,0 +1,100 @@
+//! Runs a member of gossip in this process: its files, its handlers, and the way to those who watch. Does not know
+//! whether it belongs to a node.
+
+mod handlers;
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use quorate_core::config::HandlerConfig;
+use quorate_gossip::{
+    GossipClock, GossipDelegate, GossipEngine, GossipEvent, GossipHandle, Keyring, MemberConfig,
+    RejoinSnapshot, SocketTransport, StartValues, TokioClock, drive_engine,
+};
+use tokio::sync::broadcast;
+
+use self::handlers::EventHandlers;
+pub(crate) use self::handlers::check_handler;
+use crate::file_modes::OWNER_FILE;
+use crate::ports::{LocalMember, name_gossip_event};
+
+const SNAPSHOT_FILE: &str = "gossip.snapshot";
+/// Of a member without a cluster.
+pub(crate) const KEYRING_FILE: &str = "keyring";
+/// A watcher that falls further behind is told how much it has missed.
+const WATCHED_EVENTS: usize = 1_024;
+
+struct MemberReactions {
+    dir: PathBuf,
+    handlers: EventHandlers,
+    events: broadcast::Sender<GossipEvent>,
+}
+
+/// Returns the member, and the future that runs it until it has left. Has to be called within a runtime.
+pub(crate) fn start_member(
+    mut config: MemberConfig,
+    transport: SocketTransport,
+    dir: &Path,
+    handlers: &[HandlerConfig],
+) -> anyhow::Result<(LocalMember, impl Future<Output = ()> + use<>)> {
+    config.snapshot =
+        RejoinSnapshot::from_text(&fs::read_to_string(dir.join(SNAPSHOT_FILE)).unwrap_or_default());
+    let (is_node, clock) = (!config.shares_keys, TokioClock::default());
+    let engine = GossipEngine::new(config, StartValues::from_system()?, clock.now())?;
+    let events = broadcast::Sender::new(WATCHED_EVENTS);
+    let handlers = EventHandlers::start(handlers, dir);
+    let reactions = MemberReactions { dir: dir.to_owned(), handlers, events: events.clone() };
+    let (handle, running) = drive_engine(engine, transport, clock, reactions);
+    Ok((LocalMember { handle, events, is_node }, running))
+}
+
+impl GossipDelegate for MemberReactions {
+    fn handle_event(&mut self, event: GossipEvent, gossip: &GossipHandle) {
+        let Some((kind, name)) = name_gossip_event(&event) else { return };
+        match &event {
+            GossipEvent::Member(_, member) => {
+                tracing::info!(name, accusers = ?member.accusers, "gossip: {kind}");
+            }
+            GossipEvent::NameConflict { holder, claimant, .. } => {
+                tracing::warn!(name, %holder, %claimant, "gossip: two members claim one name");
+            }
+            _ => tracing::debug!(name, "gossip: {kind}"),
+        }
+        self.handlers.enqueue_event(&event, gossip);
+        // Mostly nobody watches.
+        let _ = self.events.send(event);
+    }
+
+    /// Not synced: every event changes it, and after a crash of the host no rumour of before is still going round.
+    fn save_snapshot(&mut self, snapshot: &RejoinSnapshot) {
+        if let Err(error) = replace_file(&self.dir.join(SNAPSHOT_FILE), &snapshot.to_string(), false) {
+            tracing::warn!(%error, "{SNAPSHOT_FILE} cannot be written");
+        }
+    }
+
+    fn save_keys(&mut self, keys: &Keyring) {
+        if let Err(error) = save_keyring(&self.dir, keys) {
+            tracing::error!(%error, "{KEYRING_FILE} cannot be written; a restart would go back to the old keys");
+        }
+    }
+}
+
+pub(crate) fn save_keyring(dir: &Path, keys: &Keyring) -> io::Result<()> {
+    replace_file(&dir.join(KEYRING_FILE), &keys.to_text(), true)?;
+    File::open(dir)?.sync_all()
+}
+
+/// All or nothing, for this account's eyes only, and through no link.
+fn replace_file(path: &Path, text: &str, is_synced: bool) -> io::Result<()> {
+    let draft = path.with_added_extension("new");
+    // If it is there and stays, making it fails.
+    let _ = fs::remove_file(&draft);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(OWNER_FILE).open(&draft)?;
+    file.write_all(text.as_bytes())?;
+    if is_synced {
+        file.sync_all()?;
+    }
+    fs::rename(draft, path)
+}

@@ -1,0 +1,142 @@
+//! A node as a member of gossip, if its file says so. Its keys follow from the cluster's secret, and it finds the others
+//! by State. Nothing that gossip believes goes into a decision.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use quorate_core::config::Config;
+use quorate_core::ids::Endpoint;
+use quorate_gossip::{
+    GossipEngine, GossipHandle, GossipKey, Keyring, MemberConfig, MemberStatus, SocketTransport,
+};
+use rand::seq::IndexedRandom;
+use tokio::net::lookup_host;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::context::NodeContext;
+use crate::api::proto::GetOwnMemberRequest;
+use crate::api::proto::gossip_service_client::GossipServiceClient;
+use crate::own_address::find_own_address;
+use crate::transport::{ClusterSecret, SecretInterceptor, connect_client};
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Nodes without gossip stay unknown for ever, so they are asked less and less often.
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// A node that has just joined takes itself for removed until its State has caught up, and a goodbye is final.
+const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+const ASKED_AT_ONCE: usize = 3;
+
+/// The open port of gossip, and the address by which others reach it.
+pub(super) struct GossipPort(SocketTransport, SocketAddr);
+
+/// Opens nothing unless the file has the section.
+pub(super) async fn open_port(config: &Config, endpoints: &[Endpoint]) -> anyhow::Result<Option<GossipPort>> {
+    let Some(gossip) = &config.gossip else { return Ok(None) };
+    let bind = lookup_host((config.bind.host.as_str(), gossip.port))
+        .await?
+        .next()
+        .context("bind_addr has no address")?;
+    let transport =
+        SocketTransport::bind(bind).await.with_context(|| format!("gossip cannot listen on {bind}"))?;
+    let host = endpoints.first().map_or(&config.bind.host, |endpoint| &endpoint.host);
+    let found = lookup_host((host.as_str(), transport.local_address()?.port())).await;
+    let address = found.ok().and_then(|found| found.min_by_key(|it| it.is_ipv4() != bind.is_ipv4()));
+    let mut address = address.with_context(|| format!("gossip cannot resolve {host}"))?;
+    // Debian resolves a host's own name to 127.0.1.1, where no other host finds it.
+    let is_own_name = host.parse::<IpAddr>().is_err() && host != "localhost";
+    if is_own_name && address.ip().is_loopback() && !bind.ip().is_loopback() {
+        address.set_ip(if bind.ip().is_unspecified() { find_own_address()? } else { bind.ip() });
+    }
+    Ok(Some(GossipPort(transport, address)))
+}
+
+/// Has to be called within the runtime that the member is to run on.
+pub(super) fn start_member(context: &Arc<NodeContext>, port: Option<GossipPort>) -> anyhow::Result<()> {
+    let (Some(GossipPort(transport, address)), Some(section)) = (port, &context.options.config.gossip) else {
+        return Ok(());
+    };
+    let profile: quorate_gossip::GossipProfile = section.profile.parse().map_err(anyhow::Error::msg)?;
+    let config = MemberConfig {
+        cluster: context.identity.cluster.to_string(),
+        tags: section.tags.clone(),
+        shares_keys: false,
+        timing: profile.into(),
+        ..MemberConfig::new(context.node_id().as_str(), address, derive_keyring(&context.secret))
+    };
+    // A handler is no reason to keep a node from its services.
+    for error in section.handlers.iter().filter_map(|it| crate::gossip::check_handler(it).err()) {
+        tracing::warn!("{error:#}");
+    }
+    let (member, running) =
+        crate::gossip::start_member(config, transport, &context.options.data_dir, &section.handlers)?;
+    tokio::spawn(running);
+    tokio::spawn(follow_state(context.clone(), context.gossip.get_or_init(|| member).handle.clone()));
+    // The secret may have changed since the keys were derived.
+    follow_secret(context);
+    Ok(())
+}
+
+fn derive_keyring(secret: &ClusterSecret) -> Keyring {
+    let (current, other) = secret.derive_keys(b"quorate gossip");
+    let mut keys = Keyring::new(GossipKey::from_bytes(current));
+    // Two keys always fit.
+    let _ = other.map(|other| keys.add_key(GossipKey::from_bytes(other)));
+    keys
+}
+
+/// Has to be called before the node confirms a step of a change of the secret.
+pub(super) fn follow_secret(context: &NodeContext) {
+    if let Some(member) = context.gossip.get() {
+        member.handle.call_engine(|engine, now| engine.replace_keys(now, derive_keyring(&context.secret)));
+    }
+}
+
+/// Joins the nodes that State has and gossip has not, and gives up members whose node was removed.
+async fn follow_state(context: Arc<NodeContext>, gossip: GossipHandle) {
+    let (mut last_unknown, mut pause, mut ask_at) = (Vec::new(), LOOK_INTERVAL, Instant::now());
+    let mut belonged_at = Instant::now();
+    loop {
+        let (state, members) = (context.applied_state(), gossip.members());
+        if !context.has_left(&state) {
+            belonged_at = Instant::now();
+        } else if belonged_at.elapsed() > REMOVAL_PATIENCE {
+            return gossip.call_engine(GossipEngine::leave);
+        }
+        // Only the leader's State is sure to have every node.
+        for member in members.iter().filter(|it| it.status == MemberStatus::Failed && context.is_leader()) {
+            if !state.nodes.keys().any(|node| node.as_str() == member.name) {
+                // It may be back by now.
+                let _ = gossip.call_engine(|engine, now| engine.force_leave(now, &member.name, false));
+            }
+        }
+        let is_known = |name: &str| members.binary_search_by(|it| it.name.as_str().cmp(name)).is_ok();
+        let unknown = state.nodes.iter().filter(|(node, _)| !is_known(node.as_str()));
+        let unknown: Vec<String> = unknown.map(|(_, record)| record.facts.api_address.clone()).collect();
+        drop(state);
+        if unknown != last_unknown {
+            (pause, ask_at) = (LOOK_INTERVAL, Instant::now());
+        }
+        if ask_at <= Instant::now() {
+            let chosen: Vec<_> = unknown.sample(&mut rand::rng(), ASKED_AT_ONCE).collect();
+            let asked = chosen.into_iter().map(|api| timeout(ASK_TIMEOUT, ask_address(&context.secret, api)));
+            let found: Vec<_> =
+                futures::future::join_all(asked).await.into_iter().flatten().flatten().collect();
+            gossip.call_engine(|engine, now| engine.join(now, &found));
+            (ask_at, pause) = (Instant::now() + pause, LONGEST_PAUSE.min(pause * 2));
+        }
+        last_unknown = unknown;
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// State has the address of a node's API, and the node knows that of its gossip.
+async fn ask_address(secret: &ClusterSecret, api: &str) -> Option<SocketAddr> {
+    let secret = SecretInterceptor::new(secret.clone());
+    let channel = connect_client(api, &secret, |endpoint| endpoint).await.ok()?;
+    let mut client =
+        GossipServiceClient::new(tonic::service::interceptor::InterceptedService::new(channel, secret));
+    client.get_own_member(GetOwnMemberRequest {}).await.ok()?.into_inner().address.parse().ok()
+}

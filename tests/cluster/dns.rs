@@ -1,0 +1,120 @@
+//! The catalogue as dig and the resolver of the C library find it.
+
+use std::process::Command;
+
+use crate::foreign::{Curl, run_to_success};
+use crate::rig::{Cluster, free_ports, needs};
+
+/// What dig says, with single blanks between the words.
+pub fn run_dig(port: u16, question: &str) -> String {
+    let said = run_to_success(
+        Command::new("dig").args(["-r", "@127.0.0.1", "-p", &port.to_string()]).args(question.split(' ')),
+    );
+    Vec::from_iter(said.split_whitespace()).join(" ")
+}
+
+fn start_registry(dns: &str) -> Cluster {
+    let cluster =
+        Cluster::prepared(1).also(0, &format!("dns: {{{dns}, domains: [quorate, Consul.]}}\n")).form();
+    cluster.deploy(0, "name: Shop.eu\nlabels: {tags: 'blue, v1.2'}\nspec: {command: [sleep, '600'], port: 8080}\n---\nname: down\nspec: {command: [/none]}");
+    let curl = Curl::of_node(&cluster, 0);
+    let named = [
+        ("cache", "192.0.2.7"),
+        ("cache", "192.0.2.7"),
+        ("cache", "2001:db8::7"),
+        ("cache", "elsewhere.example"),
+        ("hosted", "a.example"),
+        ("hosted", "b.example"),
+        ("inner", "n1.node.quorate"),
+        ("outer", "inner.service.quorate"),
+        ("ring", "ring.service.quorate"),
+        ("Shop.eu", "192.0.2.66"),
+        ("blue.shop.eu", "192.0.2.66"),
+    ];
+    let many = (0..60).map(|at| ("many", format!("198.51.100.{at}")));
+    for (at, (group, host)) in
+        named.into_iter().map(|(group, host)| (group, host.to_owned())).chain(many).enumerate()
+    {
+        curl.expect_json(&format!(r#"POST /sessions/{group} {{"identifier": "p{at}", "host": "{host}", "port": 70, "campaign": true, "ttl_ms": 600000}}"#), 200);
+    }
+    cluster.await_text("catalogue", "Shop.eu/0 127.0.0.1:8080");
+    cluster
+}
+
+/// Each question, and what its answer holds.
+#[rustfmt::skip]
+const CASES: &[(&str, &[&str])] = &[
+    ("shop.eu.service.quorate", &["flags: qr aa", "ANSWER: 1", "0 IN A 127.0.0.1"]),
+    ("SHOP.eu.Service.dc1.CONSUL SRV", &["SHOP.eu.Service.dc1.CONSUL. 0 IN SRV 1 1 8080 n1.node.consul.", "n1.node.consul. 0 IN A 127.0.0.1"]),
+    ("blue.shop.eu.service.quorate", &["ANSWER: 1", "A 127.0.0.1"]),
+    ("v1.2.shop.eu.service.quorate", &["A 127.0.0.1"]),
+    ("_shop.eu._tcp.service.quorate SRV", &["1 1 8080"]),
+    ("_shop.eu._blue.service.quorate SRV", &["1 1 8080"]),
+    ("_shop.eu._tcp.quorate SRV", &["1 1 8080"]),
+    ("_shop.eu._blue.dc1.consul SRV", &["1 1 8080"]),
+    ("green.shop.eu.service.quorate", &["NXDOMAIN", "0 IN SOA"]),
+    ("shop.eu.service.quorate AAAA", &["NOERROR", "ANSWER: 0", "0 IN SOA"]),
+    ("down.service.quorate", &["NXDOMAIN"]),
+    ("none.service.consul SRV", &["NXDOMAIN", "AUTHORITY: 1", "consul. 0 IN SOA"]),
+    ("service.quorate", &["NOERROR", "ANSWER: 0"]),
+    ("quorate SOA", &["ANSWER: 1"]),
+    ("N1.node.quorate", &["A 127.0.0.1"]),
+    ("n9.node.quorate", &["NXDOMAIN"]),
+    ("cache.service.quorate ANY", &["ANSWER: 2", "A 192.0.2.7", "AAAA 2001:db8::7"]),
+    ("cache.service.quorate SRV", &["ANSWER: 3", "70 c0000207.addr.quorate.", "70 20010db8000000000000000000000007.addr.quorate.", "70 elsewhere.example."]),
+    ("leader.cache.service.quorate SRV", &["ANSWER: 1", "c0000207.addr.quorate. 0 IN A 192.0.2.7"]),
+    ("20010db8000000000000000000000007.addr.dc1.consul AAAA", &["AAAA 2001:db8::7"]),
+    ("c0000207.addr.quorate AAAA", &["NOERROR", "ANSWER: 0"]),
+    ("hosted.service.quorate", &["ANSWER: 1", "CNAME"]),
+    ("inner.service.quorate", &["CNAME n1.node.quorate.", "A 127.0.0.1"]),
+    ("outer.service.quorate", &["ANSWER: 3", "CNAME n1.node.quorate.", "A 127.0.0.1"]),
+    ("ring.service.quorate", &["NOERROR", "ANSWER: 0"]),
+    ("-x 127.0.0.1", &["PTR n1.node.quorate."]),
+    ("7.2.0.192.in-addr.arpa ANY", &["PTR cache.service.quorate."]),
+    ("-x 2001:db8::7", &["PTR cache.service.quorate."]),
+    ("elsewhere.example", &["REFUSED"]),
+    ("shop.eu.service.notquorate", &["REFUSED"]),
+    ("many.service.quorate +noedns +ignore", &["flags: qr aa tc"]),
+    ("many.service.quorate +ignore", &["ANSWER: 60", "(UDP)"]),
+    ("many.service.quorate SRV", &["ANSWER: 60", "(TCP)"]),
+    ("quorate +edns=1 +noednsnegotiation", &["BADVERS"]),
+];
+
+#[test]
+fn dig_is_answered_in_the_forms_of_consul() {
+    let port = free_ports(1)[0];
+    let _cluster = start_registry(&format!("port: {port}"));
+    let answers = CASES.iter().map(|(question, wanted)| (run_dig(port, question), wanted));
+    let wrong = Vec::from_iter(answers.filter(|(said, wanted)| {
+        said.contains("malformed") || !wanted.iter().all(|words| said.contains(words))
+    }));
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn the_c_library_resolves_services() {
+    // It asks port 53 alone, and reads its servers from a file that only root can mount over.
+    if !needs("netns", rustix::process::getuid().is_root()) {
+        return;
+    }
+    let host = format!("127.53.{}.{}", rand::random::<u8>(), rand::random_range(1..255));
+    let cluster = start_registry(&format!("port: 53, host: {host}"));
+    let settings = cluster.write_text("resolv.conf", &format!("nameserver {host}\nsearch service.quorate\n"));
+    let getent = |words: &str| {
+        run_to_success(
+            Command::new("unshare")
+                .args([
+                    "-m",
+                    "sh",
+                    "-c",
+                    &format!("mount --bind $0 /etc/resolv.conf && getent -s dns {words}"),
+                ])
+                .arg(&settings),
+        )
+    };
+    assert!(getent("ahosts shop.eu.service.quorate").starts_with("127.0.0.1"));
+    assert!(getent("hosts inner").starts_with("127.0.0.1"));
+    assert!(getent("hosts cache").starts_with("2001:db8::7"));
+    assert!(getent("hosts 192.0.2.7").contains("cache.service.quorate"));
+    assert_eq!(getent("ahosts many").matches("STREAM").count(), 60);
+}
