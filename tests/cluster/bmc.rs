@@ -2,7 +2,6 @@
 //! belongs to the node (node, guard, instances) by its pids, and really starts the node again.
 
 use std::fs::Permissions;
-use std::net::{Ipv4Addr, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -64,7 +63,7 @@ impl Bmc {
         let name = &cluster.members[at].name;
         let dir = cluster.dir.path().join(format!("bmc-{name}"));
         std::fs::create_dir_all(dir.join("state")).unwrap();
-        let port = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port();
+        let port = crate::ports::free_port();
         let write = |file: &str, text: &str| std::fs::write(dir.join(file), text).unwrap();
         write("marks", &format!("{}\n{}\n", cluster.data(at).display(), cluster.file(at).display()));
         let start = cluster.command(at);

@@ -14,6 +14,7 @@ use quorate_core::units::Millis;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::ports::free_port;
 use crate::rig::{PATIENCE, QUORATE, Rig, alive, script, service, signal_process, slot, stop, until};
 
 /// The executor on the rig's guard, which it takes over.
@@ -23,10 +24,6 @@ pub async fn executor(rig: &mut Rig) -> (Instances, Arc<GuardClient>) {
         Instances::new(guard.clone(), Vec::new(), rig.layout.clone(), NodeId::new("n1").unwrap(), Millis(0));
     assert!(executor.wait_for_first_survey(PATIENCE).await);
     (executor, guard)
-}
-
-pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 pub fn checked(name: &str, command: &[&str], health: Value) -> StartInstance {

@@ -17,6 +17,8 @@ mod node;
 mod output;
 #[path = "../common/parts.rs"]
 mod parts;
+#[path = "../common/ports.rs"]
+mod ports;
 mod rig;
 mod twin;
 #[path = "../common/unit_host.rs"]

@@ -131,9 +131,7 @@ impl Cluster {
 
     /// Starts a node with an empty folder, which is a member of nothing yet.
     pub fn add(&mut self, id: u64) {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        drop(listener);
+        let address = ([127, 0, 0, 1], crate::ports::free_port()).into();
         let dir = match &self.root {
             Some(root) => tempfile::tempdir_in(root).unwrap(),
             None => tempfile::tempdir().unwrap(),

@@ -1,7 +1,6 @@
 //! A run from its start to its end.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::sync::Arc;
 
 use bollard::models::ContainerCreateBody;
@@ -16,6 +15,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::{Bed, Kind};
+use crate::ports::free_port;
 use crate::rig::{alive, signal_process, slot, stop, until, until_so};
 
 /// Changes what a container is made of.
@@ -158,10 +158,6 @@ pub async fn it_outlives_the_node_and_the_guard(kind: Kind) {
     bed.emptied("web").await;
     assert!(!alive(pid));
     bed.nothing_left().await;
-}
-
-pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 pub async fn checks_are_asked_inside(kind: Kind) {
