@@ -110,6 +110,19 @@ pub(super) fn has_unrecorded_end(state: &State, observed: &Observed, slot: &Slot
     })
 }
 
+/// Has the claim's work ended well for good, in a cluster whose level cannot write that down? It keeps its claim there.
+pub(super) fn has_finished_unrecorded(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
+    if ctx.state.level >= FeatureLevel(4) || claim.stop.is_some() {
+        return false;
+    }
+    let phase = ctx.reported_instance(slot, claim).map(|instance| &instance.phase);
+    let (Some(service), Some(InstancePhase::Exited(reason))) = (ctx.service_record(&slot.service), phase)
+    else {
+        return false;
+    };
+    reason.kind == ExitKind::Completed && !reason.should_restart(service.spec_of(claim.version).restart.when)
+}
+
 fn is_record_due(
     state: &State,
     slot: &SlotId,

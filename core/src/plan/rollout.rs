@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::ended_runs::has_finished_unrecorded;
 use super::rollout_failure::{choose_last_step, explain_dead_version, is_failing};
 use crate::command::{Command, OperationStep, WatchedInstance};
 use crate::ids::{OperationId, ServiceName, SlotId};
@@ -292,6 +293,9 @@ fn time_to_proof(
     slot: &SlotId,
     claim: &Claim,
 ) -> Option<Millis> {
+    if claim.version == it.record.version && has_finished_unrecorded(ctx, slot, claim) {
+        return Some(Millis(0));
+    }
     let run = find_healthy_run(ctx, it, slot, claim)?;
     let healthy_for = watched_since(it, run).map_or(0, |since| run.age.0.saturating_sub(since.0));
     Some(Millis(it.policy.healthy_for.0.saturating_sub(healthy_for)))
@@ -334,7 +338,10 @@ fn report_unhealthy_slots(
     rollout: &RolloutRecord,
     service: &ServiceRecord,
 ) -> bool {
-    let is_ready = |slot: &SlotId| ctx.slot_claims(slot).iter().any(|claim| ctx.is_healthy(slot, claim));
+    let is_ready = |slot: &SlotId| {
+        let mut claims = ctx.slot_claims(slot).iter();
+        claims.any(|claim| ctx.is_healthy(slot, claim) || has_finished_unrecorded(ctx, slot, claim))
+    };
     let missing: Vec<String> = wanted_slots(&rollout.service, service)
         .filter(|slot| ctx.is_wanted(slot) && !is_ready(slot))
         .map(|slot| slot.to_string())

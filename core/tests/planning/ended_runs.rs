@@ -106,6 +106,32 @@ fn at_the_first_level_nothing_is_remembered() {
 }
 
 #[test]
+fn a_rollout_of_work_that_ends_well_before_it_is_seen_healthy_ends_at_every_level() {
+    for level in [newest, World::new] {
+        let mut world = level(&["n1", "n2"]);
+        world.deploy("name: job\nreplicas: 2\nrestart: {policy: on_failure}\n");
+        world.settle();
+        let slots = ["job/0", "job/1"];
+        for name in slots {
+            world.instance_on(&world.at(name), name, |instance| instance.health = Health::Starting);
+        }
+        world.ask(Command::Restart { service: "job".parse().unwrap() });
+        for _ in 0..20 {
+            world.step();
+            world.obey();
+            for name in slots {
+                let mut claims =
+                    world.state.slots.get(&slot(name)).into_iter().flat_map(|record| &record.claims);
+                if claims.any(|claim| claim.version.0 == 2) {
+                    world.instance_on(&world.at(name), name, ends(0, 0, 0));
+                }
+            }
+        }
+        assert_eq!(world.result(1), Some(&OperationResult::Done));
+    }
+}
+
+#[test]
 fn a_service_that_crashes_all_the_time_is_told_of_once_a_minute() {
     let mut world = newest(&["n1"]);
     world.deploy("name: web\n");
