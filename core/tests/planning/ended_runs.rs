@@ -120,10 +120,9 @@ fn a_rollout_of_work_that_ends_well_before_it_is_seen_healthy_ends_at_every_leve
             world.step();
             world.obey();
             for name in slots {
-                let mut claims =
-                    world.state.slots.get(&slot(name)).into_iter().flat_map(|record| &record.claims);
-                if claims.any(|claim| claim.version.0 == 2) {
-                    world.instance_on(&world.at(name), name, ends(0, 0, 0));
+                let newest = world.state.slots.get(&slot(name)).and_then(|record| record.claims.last());
+                if let Some(claim) = newest.filter(|it| it.version.0 == 2 && it.stop.is_none()).cloned() {
+                    world.instance_on(claim.node.as_str(), name, ends(0, 0, 0));
                 }
             }
         }
