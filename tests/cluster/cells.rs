@@ -55,6 +55,10 @@ fn a_cell_runs_what_its_parent_places_there_and_both_say_what_is_wrong() {
     parent.expect_text("secret change --wait", "the cell site needs a new");
     cell.write_text("parent.token", &create_token(&parent, &[]));
     parent.expect_text("secret end-old", "");
+    // A link that is open would go on without the new secret.
+    parent.kill(0);
+    parent.start(0, &[]);
+    parent.ready(0);
     parent.expect_text("scale web 3 --wait", "");
     parent.expect_text("delete web --wait", "");
     await_some("nothing is left in the cell", || {

@@ -135,10 +135,12 @@ pub(in crate::node) async fn join_parent(context: Arc<NodeContext>, parent: Pare
         let term = standing.borrow().term;
         let speak = async {
             drop(status.wait_for(|status| status.may_propose_plans()).await.map(drop));
-            // Outlasts a new token, or a parent that was recovered long ago would seem to be so again.
-            let epoch = LocalEpoch::default();
+            // Both outlast a new token, or a parent that was recovered long ago would seem to be so again, and a cell
+            // that was told to leave would join anew.
+            let (epoch, membership) = (LocalEpoch::default(), Mutex::default());
             loop {
-                if let Err(error) = speak_to_parent(&context, &parent, term, epoch.clone()).await {
+                if let Err(error) = speak_to_parent(&context, &parent, term, epoch.clone(), &membership).await
+                {
                     note_trouble(&context, &format!("{error:#}"));
                     sleep(LOOK_INTERVAL).await;
                 }
@@ -170,6 +172,7 @@ async fn speak_to_parent(
     parent: &ParentConfig,
     term: u64,
     epoch: LocalEpoch,
+    membership: &Mutex<CellMembership>,
 ) -> anyhow::Result<()> {
     let token = read_parent_token(parent)?;
     ensure!(
@@ -181,18 +184,10 @@ async fn speak_to_parent(
     let secret = ClusterSecret::new(&token.secret)?;
     let ways = (context.options.address_overrides.clone(), epoch.clone());
     let route = LinkRoute::new(token.cluster.clone(), secret, token.addresses.clone(), ways);
-    let end = CellEnd {
-        context,
-        term,
-        epoch,
-        token: &token,
-        membership: Mutex::default(),
-        new_leader: Notify::new(),
-    };
+    lock(membership).is_token_stale = false;
+    let end = CellEnd { context, term, epoch, token: &token, membership, new_leader: Notify::new() };
     let change = async {
-        // A new token must not bring back a cell that has left.
-        while lock(&end.membership).has_left || read_parent_token(parent).ok().is_none_or(|now| now == token)
-        {
+        while read_parent_token(parent).ok().is_none_or(|now| now == token) {
             sleep(LOOK_INTERVAL).await;
         }
     };
@@ -222,7 +217,7 @@ struct CellEnd<'a> {
     /// The parent's.
     epoch: LocalEpoch,
     token: &'a JoinToken,
-    membership: Mutex<CellMembership>,
+    membership: &'a Mutex<CellMembership>,
     new_leader: Notify,
 }
 
@@ -236,12 +231,12 @@ impl CellEnd<'_> {
 
     fn forget_membership(&self) {
         self.with_link(|link, cell| link.forget_membership(&cell.cluster.id));
-        lock(&self.membership).hello = None;
+        lock(self.membership).hello = None;
         self.context.cell.facts_changed.notify_one();
     }
 
     fn leave_parent(&self) {
-        lock(&self.membership).has_left = true;
+        lock(self.membership).has_left = true;
         self.forget_membership();
     }
 
@@ -270,7 +265,7 @@ impl CellEnd<'_> {
             return Err(why);
         }
         let (leader, is_admitted) = {
-            let known = lock(&self.membership);
+            let known = lock(self.membership);
             if known.has_left {
                 return Err("the cell has left it; take `parent:` out of the files of its nodes".to_owned());
             }
@@ -291,7 +286,7 @@ impl CellEnd<'_> {
             }
         }
         let AdmissionRequest { cluster, admission } = request;
-        lock(&self.membership).hello = Some(HeartbeatHello {
+        lock(self.membership).hello = Some(HeartbeatHello {
             cluster,
             node: admission.facts.node,
             raft_id: outcome?.raft_id,
@@ -308,7 +303,7 @@ impl CellEnd<'_> {
 
 impl LinkEnd for CellEnd<'_> {
     fn build_hello(&self) -> Option<HeartbeatHello> {
-        lock(&self.membership).hello.clone()
+        lock(self.membership).hello.clone()
     }
 
     fn next_heartbeat(&self) -> Option<NodeReport> {
@@ -326,7 +321,7 @@ impl LinkEnd for CellEnd<'_> {
         let is_token_stale =
             !addresses.is_empty() && !self.token.addresses.iter().any(|it| addresses.contains(it));
         {
-            let mut known = lock(&self.membership);
+            let mut known = lock(self.membership);
             (known.unknown_since, known.is_token_stale) = (None, is_token_stale);
         }
         let was_removed = self.with_link(|link, _| {
@@ -341,7 +336,7 @@ impl LinkEnd for CellEnd<'_> {
 
     fn accept_answer(&self, answer: &LeaseAnswer) {
         self.with_link(|link, _| link.accept_answer(answer, self.context.now()));
-        if lock(&self.membership).is_token_stale {
+        if lock(self.membership).is_token_stale {
             let why = "from its next election on, since parent.token_file names none of the parent's nodes any more; \
                        put a new token there";
             note_trouble(self.context, why);
@@ -358,18 +353,18 @@ impl LinkEnd for CellEnd<'_> {
                 if hint.epoch > self.epoch.current() && self.epoch.enter(hint.epoch).is_ok() {
                     self.forget_membership();
                 }
-                if lock(&self.membership).leader.replace(hint.clone()).as_ref() != Some(hint) {
+                if lock(self.membership).leader.replace(hint.clone()).as_ref() != Some(hint) {
                     self.new_leader.notify_waiters();
                 }
                 self.context.cell.facts_changed.notify_one();
             }
-            LinkEvent::Trouble(_) if lock(&self.membership).has_left => {}
+            LinkEvent::Trouble(_) if lock(self.membership).has_left => {}
             LinkEvent::Trouble(why) => note_trouble(self.context, why),
             LinkEvent::NoLease => {
                 note_trouble(self.context, "its leader gives no lease; `quorate status` there says why");
             }
             LinkEvent::Removed => {
-                let since = *lock(&self.membership).unknown_since.get_or_insert_with(Instant::now);
+                let since = *lock(self.membership).unknown_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= REMOVAL_CONFIRMATION_TIME {
                     self.leave_parent();
                 }
