@@ -15,6 +15,9 @@ const AGENT_ROLE: &str = "split_brain: {role: agent}\n";
 fn form_with_agents() -> Cluster {
     let mut cluster = Cluster::prepared(5);
     for at in 0..5 {
+        // A new leader and an agent's restart have to fit into one lease.
+        cluster.members[at].timing = "heartbeat: {interval: 250ms, timeout: 5s}\n\
+            timing: {raft_heartbeat: 50ms, election_min: 300ms, election_max: 600ms}\nservice: {min_uptime: 0s}\n";
         cluster.append(at, if AGENTS.contains(&at) { AGENT_ROLE } else { "split_brain: {role: witness}\n" });
     }
     cluster.start(0, &[]);
@@ -46,7 +49,7 @@ fn agents_keep_their_instances_over_a_new_leader_and_a_restart_and_give_them_up_
     let first = cluster.running(4, "solo", 1).remove(0);
     let (home, other) = if first["node"] == "n4" { (3, 4) } else { (4, 3) };
     assert!(!cluster.data(home).join("raft").exists());
-    cluster.expect_text("nodes", "n4 alive agent");
+    cluster.await_text("nodes", "n4 alive agent");
     cluster.expect_failure("raft transfer n4", "n4 is an agent");
     assert!(http_get(cluster.members[home].http, "/v1/nodes").unwrap().contains("this is an agent"));
 
@@ -61,6 +64,7 @@ fn agents_keep_their_instances_over_a_new_leader_and_a_restart_and_give_them_up_
     assert_eq!(cluster.running(home, "solo", 1)[0]["pid"], first["pid"]);
     assert_eq!(AGENTS.map(|at| cluster.node(0, at).unwrap()["lease_epoch"].clone()), [1, 1]);
 
+    cluster.await_armed(home);
     cluster.signal(home, Signal::STOP);
     await_place(&cluster, "solo", other);
     cluster.signal(home, Signal::CONT);
@@ -105,16 +109,18 @@ fn state_assets_jobs_logs_and_a_new_secret_reach_agents() {
     cluster.write_text("words", "WORD=hush");
     cluster.expect_text("publish build --name shop --version 1", "held by n1 and n");
     cluster.expect_text("config put words --secret -f words", "put words");
+    cluster.expect_text("cordon n5", "");
     let command =
         "[sh, -c, 'echo $QUORATE_NODE >> data/homes; echo $(cat greeting data/homes) $WORD; exec sleep 600']";
     cluster.deploy(
         0,
         &format!(
             "name: shop\nexclusive: true\nartifact: shop\nconfigs: [{{name: words, as: env}}]\nstate: data\n\
-             placement: {{affinity: [node == n4]}}\nspec: {{command: {command}}}"
+             spec: {{command: {command}}}"
         ),
     );
     cluster.await_text("logs shop", "hello n4 hush");
+    cluster.expect_text("uncordon n5", "");
     cluster.expect_text("secret change --wait", "");
     cluster.expect_text("secret end-old", "");
     assert_eq!(
@@ -124,7 +130,7 @@ fn state_assets_jobs_logs_and_a_new_secret_reach_agents() {
     cluster.expect_text("migrate shop/0 --to n5 --wait", "");
     cluster.await_text("logs shop", "hello n4 n5 hush");
 
-    cluster.deploy(0, "job: tick\nschedule: every 1s\nspec: {command: [echo, ticked]}\n");
+    cluster.deploy(0, "job: tick\nschedule: every 1s\nmissed: {all: 100}\nspec: {command: [echo, ticked]}\n");
     cluster.await_text("job logs tick 3", "ticked");
     cluster.expect_text("delete tick", "");
     cluster.expect_text("delete shop --wait", "");

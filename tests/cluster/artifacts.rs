@@ -127,9 +127,16 @@ fn a_start_that_outlasts_its_claim_while_it_unpacks_is_dropped() {
     let bytes = std::fs::read(&chunk).unwrap();
     std::fs::remove_file(&chunk).unwrap();
     run_to_success(Command::new("mkfifo").arg(&chunk));
-    cluster.deploy(0, "name: db\npriority: low\nartifact: shop\nplacement: {affinity: [node == n3]}\nspec: {command: [sh, run.sh]}");
+    cluster.await_armed(2);
+    for line in ["cordon n1", "cordon n2"] {
+        cluster.expect_text(line, "");
+    }
+    cluster.deploy(0, "name: db\npriority: low\nartifact: shop\nspec: {command: [sh, run.sh]}");
     let mut pipe = std::fs::File::options().write(true).open(&chunk).unwrap();
     cluster.await_text("why db/0", "n3 first copies and unpacks shop@1");
+    for line in ["uncordon n1", "uncordon n2"] {
+        cluster.expect_text(line, "");
+    }
     cluster.signal(2, Signal::STOP);
     let elsewhere = cluster.running(0, "db", 1)[0]["node"].take();
     cluster.signal(2, Signal::CONT);
@@ -181,8 +188,11 @@ fn java_node_and_a_binary_run_by_artifact_and_find_one_another() {
         cluster.expect_text("deploy -f shop.yaml --wait --timeout 90s", "deployed stock, prices, front")
     );
     cluster.expect_text("artifacts front", "n1 1 100 % - n2 1 100 % - n3 1 100 %");
-    let front = access.client().resolve_service("front").unwrap().list_endpoints();
-    assert_eq!(front.len(), 3);
+    let resolver = access.client().resolve_service("front").unwrap();
+    let front = await_some("all three are listed", || {
+        let listed = resolver.list_endpoints();
+        if listed.len() == 3 { Ok(listed) } else { Err(format!("{listed:?}")) }
+    });
     for endpoint in front {
         let page = fetch_page(&endpoint.host, endpoint.port).unwrap();
         assert!(

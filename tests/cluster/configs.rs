@@ -65,6 +65,8 @@ fn a_secret_reaches_instances_and_nothing_else() {
     cluster.start(0, &[]);
     cluster.await_text("logs app", "started hushsecond.");
     cluster.ready(0);
+    // Until then files come and go under the search below.
+    cluster.await_text("secret status", "every node uses the new secret");
     cluster.write_text("body", "hush without a name");
     cluster.expect_failure("config put words -f body", "line 1 is not NAME=value");
     for line in [
@@ -75,7 +77,7 @@ fn a_secret_reaches_instances_and_nothing_else() {
         "events",
         "snapshot save all.snapshot",
     ] {
-        assert!(!cluster.await_text(line, "").contains("hush"), "{line}");
+        assert!(!cluster.await_success(line).contains("hush"), "{line}");
     }
     let found = Command::new("grep")
         .current_dir(cluster.dir.path())

@@ -72,6 +72,7 @@ job: report
 schedule: 30 2 29 2 *
 time_zone: Europe/Berlin
 shards: 3
+placement: {spread: require}
 spec: {command: [sh, -c, 'echo part $QUORATE_SHARD of run $QUORATE_RUN']}
 ---
 job: mail

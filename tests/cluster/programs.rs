@@ -111,6 +111,15 @@ impl Cluster {
         assert!(!is_done && said.contains(words), "{line}: {said}");
     }
 
+    /// What a command says once it succeeds.
+    #[track_caller]
+    pub fn await_success(&self, line: &str) -> String {
+        await_some(&format!("`{line}` succeeds"), || match self.run_typed(line) {
+            (true, said) => Ok(said),
+            (false, said) => Err(said),
+        })
+    }
+
     #[track_caller]
     pub fn await_text(&self, line: &str, words: &str) -> String {
         await_some(&format!("`{line}` says {words}"), || match self.run_typed(line) {

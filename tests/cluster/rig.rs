@@ -282,6 +282,14 @@ impl Cluster {
         );
     }
 
+    /// Waits until the cluster knows a node as armed: before that, its silence proves nothing.
+    pub fn await_armed(&self, of: usize) {
+        await_some("the node is armed", || {
+            self.node(0, of)
+                .and_then(|node| if node["armed"] == true { Ok(()) } else { Err(node.to_string()) })
+        });
+    }
+
     fn log_tail(&self, at: usize) -> String {
         let text = std::fs::read_to_string(self.data(at).join("quorate.log")).unwrap_or_default();
         let lines: Vec<&str> = text.lines().rev().take(8).collect();

@@ -3,15 +3,22 @@
 use std::os::unix::fs::PermissionsExt;
 
 use crate::judge::runs::{Reader, Span};
-use crate::rig::{Cluster, Service, boottime_ns, ms};
+use crate::rig::{Cluster, LEASE, Service, boottime_ns, ms};
 use crate::wait::await_some;
 
 const PARENT: [usize; 3] = [0, 1, 2];
 const CELL: [usize; 3] = [3, 4, 5];
 const STOPPING: [&str; 3] = ["high", "normal", "low"];
+/// A new leader of the cell has two fifths of it to reach the parent, with six nodes on one machine.
+const LONG_LEASE_MS: u32 = 5_000;
 
 fn form_pair() -> Option<Cluster> {
     let mut cluster = Cluster::prepared(6)?;
+    let timeout = |lease_ms: u128| format!("timeout: {lease_ms}ms");
+    for at in PARENT.into_iter().chain(CELL) {
+        cluster
+            .edit_file(at, |text| text.replace(&timeout(LEASE.as_millis()), &timeout(LONG_LEASE_MS.into())));
+    }
     let token = cluster.form_of(&PARENT);
     let file = cluster.dir.path().join("parent.token");
     std::fs::write(&file, token).unwrap();
@@ -67,7 +74,7 @@ fn a_cell_that_is_cut_off_keeps_its_services_by_their_priorities_and_nothing_has
     let changed = boottime_ns();
     await_some("two leases have passed", || {
         let beat = cluster.await_life(&mut reader, &in_cell("low"), &CELL).last;
-        if ms(changed, beat) > 5_000 { Ok(()) } else { Err(String::new()) }
+        if ms(changed, beat) > 2 * i64::from(LONG_LEASE_MS) { Ok(()) } else { Err(String::new()) }
     });
     assert_eq!(pids(&cluster, &mut reader), before);
 
