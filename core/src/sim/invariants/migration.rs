@@ -98,11 +98,8 @@ pub(super) fn check_migration_end(
         check_single_owner(state, moved, *well)?;
         let all = hosts.iter().flat_map(|host| host.processes.iter().map(|process| (host.index, process)));
         for (host, process) in all.filter(|(_, process)| process.slot == moved.slot) {
-            let twin = one_instance::duplicate_processes(host, process, hosts)
-                .find(|(other, twin)| !evidence.is_excused(*other, twin, excused));
-            if let Some((other, _)) = twin.filter(|_| !evidence.is_excused(host, process, excused)) {
-                return Err(format!("{} runs on hosts {host} and {other} as its move ends", moved.slot));
-            }
+            one_instance::check_single_instance(host, process, hosts, evidence, excused)
+                .map_err(|twice| format!("{twice}, as its move ends"))?;
         }
     }
     Ok(())
