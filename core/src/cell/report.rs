@@ -80,7 +80,7 @@ fn report_instance(
         phase,
         pid: None,
         started_at: run.started_at,
-        phase_age: Millis(wall.0.abs_diff(run.started_at.0)),
+        phase_age: Millis(wall.0.abs_diff(run.changed_at.0)),
         last_run_length: Millis(0),
         restarts: run.restart,
         health: Health::Starting,

@@ -12,9 +12,10 @@ use super::world::SimWorld;
 use super::{PlantedBugs, SimOptions, run_cell};
 use crate::command::Command;
 use crate::ids::SlotId;
+use crate::observation::RunEnd;
 use crate::settings::SettingChange;
 use crate::spec::{SpecDefaults, parse_service};
-use crate::state::{PartScope, PartSource, PartUpdate, State, codec};
+use crate::state::{DelegatedEnd, PartScope, PartSource, PartUpdate, State, codec, delegated_name};
 
 const SECOND_US: u64 = 1_000_000;
 
@@ -96,7 +97,7 @@ fn begin_pair<const N: usize>(bugs: PlantedBugs, priorities: [&str; N]) -> (Cell
     let slots = priorities.map(|priority| {
         let text = format!(
             "name: far-{priority}\npriority: {priority}\nexclusive: true\nstop: {{grace: 200ms}}\nspec: {{command: [run]}}\n\
-             placement: {{affinity: [{{constraint: 'node == {CELL_NAME}', weight: 100}}]}}\n"
+             restart: {{backoff: 1s..1s}}\nplacement: {{affinity: [{{constraint: 'node == {CELL_NAME}', weight: 100}}]}}\n"
         );
         let spec = Arc::new(parse_service(&text, &SpecDefaults::default()).unwrap());
         let slot = SlotId { service: spec.name.clone(), ordinal: 0 };
@@ -154,4 +155,31 @@ fn a_cell_that_is_cut_off_keeps_what_is_critical_and_gives_up_the_rest() {
         assert_eq!(count_places(&pair, &slots), [(1, 0), (0, 1), (0, 1), (0, 1)]);
     }
     assert_eq!(pair.into_outcome().violations, []);
+}
+
+#[test]
+fn what_no_host_of_a_cell_takes_is_told_to_the_parent_at_once_and_then_runs_there() {
+    let (mut pair, slots) = begin_pair(PlantedBugs::default(), ["normal"]);
+    let hosts = Vec::from_iter(pair.cell.hosts.iter().map(|host| host.name.clone()));
+    for node in hosts {
+        run_step(&mut pair.cell, StepAction::Ask(Box::new(Command::Cordon { node, on: true })));
+    }
+    pair.run_until(9 * SECOND_US);
+    let service = delegated_name(&slots[0]).parse().unwrap();
+    run_step(&mut pair.cell, StepAction::Ask(Box::new(Command::StopService { service })));
+    let state_of = |world: &SimWorld| world.hosts[0].node.as_ref().unwrap().state.clone();
+    let mut tenths_given_back = 0;
+    for tenth in 90..250 {
+        pair.run_until(tenth * SECOND_US / 10);
+        let run = state_of(&pair.cell).delegated.get(&slots[0]).and_then(|record| record.run.clone());
+        tenths_given_back +=
+            u32::from(run.is_some_and(|it| matches!(it.end, Some(DelegatedEnd::Refused(_)))));
+    }
+    assert!(tenths_given_back >= 9, "started again after {tenths_given_back} tenths of a second");
+    let known = state_of(&pair.parent).runs.get(&slots[0]).map(|runs| runs.end.clone());
+    assert!(matches!(known, Some(RunEnd::StartFailed(_))), "{known:?}");
+    // With a shorter lease, its five failures come before the simulator heals the cell.
+    change_setting(&mut pair.cell, "heartbeat.timeout", "1s");
+    pair.run_until(59 * SECOND_US);
+    assert_eq!(count_places(&pair, &slots), [(0, 1)]);
 }

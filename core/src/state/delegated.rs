@@ -31,6 +31,8 @@ pub struct DelegatedRun {
     pub spec_digest: u64,
     /// By the clock of the cell's leader.
     pub started_at: WallMs,
+    /// When it got its `end`, or else began. The wait before another start counts from here.
+    pub changed_at: WallMs,
     /// The time its stop may take once the parent's lease is over; `None` if it runs on without one.
     pub grace: Option<Millis>,
     /// Why it is not wanted any more.

@@ -51,6 +51,7 @@ impl EntryApplier<'_> {
                     restart: *restart,
                     spec_digest: spec.run_digest(),
                     started_at: self.at,
+                    changed_at: self.at,
                     grace: (!spec.may_run_without_lease()).then(|| spec.isolation_grace()),
                     end: outcome.err().map(|why| DelegatedEnd::Refused(why.to_string())),
                 });
@@ -128,8 +129,8 @@ impl EntryApplier<'_> {
             DelegatedEnd::Refused(_) => Some("no host takes it, so the parent cluster gets it back"),
             DelegatedEnd::LeaseLost => None,
         };
-        if let Some(run) = &mut record.run {
-            run.end.get_or_insert(end);
+        if let Some(run) = record.run.as_mut().filter(|run| run.end.is_none()) {
+            (run.end, run.changed_at) = (Some(end), self.at);
         }
         let Some(name) = record.service.clone().filter(|name| self.state.services.contains_key(name)) else {
             return;
