@@ -113,9 +113,10 @@ fn check_wanted_slots(
                 let mut processes = host.processes.iter();
                 processes.any(|p| p.slot == slot && p.token == claim.token && ctx.now_us >= p.ready_us)
             });
-            // Before the cluster can remember that work is done, it stays where it ended.
+            // Work stays where it ended if the cluster cannot remember that it is done, or if the version that was to
+            // replace it is held back.
             let policy = service.spec_of(claim.version).restart.when;
-            let has_ended = state.level < FeatureLevel(4)
+            let has_ended = (state.level < FeatureLevel(4) || claim.version < service.version)
                 && policy != RestartWhen::Always
                 && why().is_some_and(|lines| {
                     lines.iter().any(|line| matches!(line.cause, WaitCause::Ended { .. }))
