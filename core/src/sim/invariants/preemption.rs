@@ -55,7 +55,8 @@ pub(super) fn check_preemptions(
             })
             .collect();
         if !has_beneficiary(state, service, &claim.node, &kept) {
-            return Err(format!("{slot} ({}) stops on {} for nobody", service.spec.priority, claim.node));
+            let (priority, commands) = (service.spec.priority, &plan.commands);
+            return Err(format!("{slot} ({priority}) stops on {} for nobody, by {commands:?}", claim.node));
         }
     }
     Ok(())
@@ -84,10 +85,14 @@ fn has_beneficiary(state: &State, victim: &ServiceRecord, node: &NodeId, kept: &
     state.services.iter().filter(|(_, service)| service.spec.priority > victim.spec.priority).any(
         |(name, s)| {
             let mut wanted = state.slots.range(crate::state::slot_range(name)).map(|(slot, _)| slot.clone());
-            let fits = cpu + s.spec.resources.cpu.0 <= capacity.cpu.0
-                && memory + s.spec.resources.memory.0 <= capacity.memory.0;
-            fits && wanted.any(|slot| {
-                if !state.is_slot_wanted(&slot) {
+            let fits = |service: &ServiceRecord| {
+                cpu + service.spec.resources.cpu.0 <= capacity.cpu.0
+                    && memory + service.spec.resources.memory.0 <= capacity.memory.0
+            };
+            wanted.any(|slot| {
+                // Until a new version is promoted, a slot may start in the one before it.
+                let has_room = fits(s) || state.service_to_start(&slot).is_some_and(|kept| fits(&kept));
+                if !has_room || !state.is_slot_wanted(&slot) {
                     return false;
                 }
                 let claims = state.slots.get(&slot).map_or(&[][..], |record| record.claims.as_slice());
