@@ -1,11 +1,10 @@
 //! The runs that an engine has for this node: listed each time, and inspected one by one only where that may show
 //! something new.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 
-use quorate_core::observation::{Health, InstanceUsage};
+use quorate_core::observation::Health;
 use quorate_core::spec::parse_signal;
-use quorate_core::units::{BootMs, CpuMillis, MemoryMib};
 use serde::Deserialize;
 
 use crate::executors::container::engine_access::ReachableEngine;
@@ -15,7 +14,8 @@ use crate::executors::container::labels::{
 };
 use crate::executors::container::raw_api;
 use crate::executors::container::raw_api::{RawApiError, escape_query};
-use crate::host::{ProcessStat, boot_now, is_process_alive, process_ids, resident_kib};
+use crate::executors::container::usage::{CpuReading, fill_usage};
+use crate::host::{ProcessStat, is_process_alive};
 use crate::ports::{EngineRun, EngineRunExit, EngineRunStage, RunId};
 
 /// How often a list is asked for again.
@@ -153,9 +153,6 @@ struct CachedContainer {
     engine_run: EngineRun,
 }
 
-/// Processor time of a run at a reading.
-type CpuReading = (BootMs, u64);
-
 /// What earlier surveys found.
 #[derive(Default)]
 pub(super) struct ContainerCache {
@@ -237,45 +234,4 @@ pub(super) async fn list_runs(
         fill_usage(&mut all, &mut memory.cpu_readings);
     }
     Ok(all)
-}
-
-/// Fills in the usage of runs that are in no group of the guard, from every process in their process namespace.
-fn fill_usage(all: &mut [EngineRun], readings: &mut BTreeMap<RunId, CpuReading>) {
-    let space = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let mut spaces: HashMap<_, (u64, u64, u32)> = HashMap::new();
-    let mains: Vec<_> = all
-        .iter()
-        .map(|one| match one.stage {
-            EngineRunStage::Running(pid) => space(pid),
-            EngineRunStage::Created | EngineRunStage::AwaitingRelease(_) | EngineRunStage::Exited(_) => None,
-        })
-        .collect();
-    let wanted: HashSet<_> = mains.iter().flatten().cloned().collect();
-    if !wanted.is_empty() {
-        for pid in process_ids() {
-            let Some(space) = space(pid).filter(|space| wanted.contains(space)) else { continue };
-            let Some(stat) = ProcessStat::read(pid) else { continue };
-            let sum = spaces.entry(space).or_default();
-            sum.0 += stat.cpu_ticks;
-            sum.1 += resident_kib(pid).unwrap_or(0);
-            sum.2 += stat.threads;
-        }
-    }
-    let now = boot_now();
-    let mut kept = BTreeMap::new();
-    for (one, space) in all.iter_mut().zip(mains) {
-        let Some((ticks, kib, tasks)) = space.and_then(|space| spaces.get(&space).copied()) else { continue };
-        let cpu = readings.get(&one.run).map_or(0, |(at, before)| {
-            // A tick is ten milliseconds, a thousandth of a core a microsecond in each of them.
-            ticks.saturating_sub(*before) * 10_000 / now.duration_since(*at).0.max(1)
-        });
-        one.usage = Some(InstanceUsage {
-            cpu: CpuMillis(u32::try_from(cpu).unwrap_or(u32::MAX)),
-            memory: MemoryMib(kib.div_ceil(1 << 10)),
-            tasks,
-            ..InstanceUsage::default()
-        });
-        kept.insert(one.run.clone(), (now, ticks));
-    }
-    *readings = kept;
 }

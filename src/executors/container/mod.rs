@@ -16,6 +16,7 @@ mod preflight;
 mod pull;
 mod raw_api;
 mod state;
+mod usage;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;

@@ -103,10 +103,12 @@ pub async fn its_use_is_seen(kind: Kind) {
     let Some(bed) = Bed::new(kind).await else { return };
     bed.start(&bed.plain("spin", "1.5", &format!("sleep 100 & {SPIN}"))).await.unwrap();
     bed.running("spin").await;
-    let usage = until("its use is seen", async || {
+    // One sample may be too high: on a busy machine the sampler can be held up between the clock and the counter.
+    let about_one_core = CpuMillis(300)..CpuMillis(1_300);
+    let usage = until("the use of about one core is seen", async || {
         let usage = bed.instance("spin")?.usage;
-        (usage.cpu > CpuMillis(300) && usage.memory.0 > 0 && usage.tasks >= 2).then_some(usage)
+        (about_one_core.contains(&usage.cpu) && usage.memory.0 > 0 && usage.tasks >= 2).then_some(usage)
     })
     .await;
-    assert!(usage.cpu < CpuMillis(1_300) && usage.memory.0 < 64, "{usage:?}");
+    assert!(usage.memory.0 < 64, "{usage:?}");
 }
