@@ -238,6 +238,35 @@ fn a_drain_names_what_blocks_it_and_ends_when_room_comes() {
 }
 
 #[test]
+fn a_move_that_loses_its_only_target_lets_that_node_leave_and_its_drain_waits_for_room() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.deploy(&format!("name: db\nstate: {{dir: data}}\n{ON_N1}"));
+    world.settle();
+    let before = world.claim("db/0").token;
+    world.ask(Command::Drain { node: node("n1"), max_in_flight: 1 });
+    until(&mut world, is_step(|step| matches!(step, OperationStep::Prepare { .. })));
+    world.ask(Command::Leave { node: node("n2") });
+    world.settle();
+    assert!(
+        matches!(world.result(2), Some(OperationResult::Failed(why)) if why.contains("no node can take db/0")),
+        "{:?}",
+        world.result(2)
+    );
+    assert_eq!(world.claim("db/0").token, before, "the source was never stopped");
+    let waiting = world.plan().waiting;
+    assert!(matches!(waiting[&Subject::Operation(OperationId(1))][0].cause, WaitCause::NoNodeFits { .. }));
+    let leaving = &waiting[&Subject::Node(node("n2"))][0].cause;
+    assert!(
+        matches!(leaving, WaitCause::Other { detail } if detail.contains("taken out of the quorum next"))
+    );
+
+    world.admit("n3", |_| {});
+    world.settle();
+    assert_eq!(world.at("db/0"), "n3");
+    assert_eq!(world.result(1), Some(&OperationResult::Done));
+}
+
+#[test]
 fn a_drain_gives_up_a_slot_after_three_failed_moves_and_says_why() {
     let mut world = World::new(&["n1", "n2"]);
     world.deploy(&format!("name: db\n{ON_N1}"));
