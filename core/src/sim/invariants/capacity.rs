@@ -1,13 +1,22 @@
 //! Checks that what truly runs on a host fits into its capacity.
 
 use super::CheckResult;
+use super::evidence::EvidenceChecker;
 use crate::sim::host::SimHost;
 use crate::sim::world_setup::HOST_CAPACITY;
 
-pub(super) fn check_capacity(host: usize, hosts: &[SimHost]) -> CheckResult {
+/// What outlives its claim because the clock of its host stood still is not counted: the cluster takes it for ended.
+pub(super) fn check_capacity(
+    host: usize,
+    hosts: &[SimHost],
+    evidence: &EvidenceChecker,
+    excused: &[usize],
+) -> CheckResult {
     let Some(host) = hosts.get(host) else { return Ok(()) };
-    let cpu: u32 = host.processes.iter().map(|process| process.spec.resources.cpu.0).sum();
-    let memory: u64 = host.processes.iter().map(|process| process.spec.resources.memory.0).sum();
+    let counted =
+        || host.processes.iter().filter(|process| !evidence.is_excused(host.index, process, excused));
+    let cpu: u32 = counted().map(|process| process.spec.resources.cpu.0).sum();
+    let memory: u64 = counted().map(|process| process.spec.resources.memory.0).sum();
     if cpu > HOST_CAPACITY.cpu.0 || memory > HOST_CAPACITY.memory.0 {
         return Err(format!("host {} runs {cpu} of {} mCPU, {memory} MiB", host.index, HOST_CAPACITY.cpu.0));
     }

@@ -287,7 +287,8 @@ impl InvariantCheckers {
         self.name_breach("nothing_starts_without_a_live_lease", leased)?;
         let current = self.evidence.check_start(host, process, &excused);
         self.name_breach("nothing_starts_under_a_token_that_is_not_current", current)?;
-        self.name_breach("capacity_is_never_exceeded", capacity::check_capacity(host, hosts))?;
+        let fits = capacity::check_capacity(host, hosts, &self.evidence, &excused);
+        self.name_breach("capacity_is_never_exceeded", fits)?;
         let whole = self.migration.check_start(host, process, hosts, ctx.now_us);
         self.name_breach("a_migration_loses_no_state", whole)
     }

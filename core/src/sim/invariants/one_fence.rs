@@ -9,18 +9,38 @@ use crate::plan_report::Plan;
 use crate::sim::host::SimHost;
 use crate::state::{OperationKind, State};
 
-/// A node that was answered within this time is heard, in true microseconds: the shortest heartbeat interval.
+/// A node is heard if a heartbeat that it sent within this time was answered, in true microseconds: the shortest
+/// heartbeat interval.
 const HEARD_US: u64 = 100_000;
 
-/// When each host was last answered, and by which leader.
+/// What tells whether the node that makes an attempt is heard.
 #[derive(Default)]
-pub(super) struct FenceAttemptChecker(BTreeMap<usize, (usize, u64)>);
+pub(super) struct FenceAttemptChecker {
+    /// The newest heartbeat of each host: its session and number, and when it was sent.
+    sent: BTreeMap<usize, ((u64, u64), u64)>,
+    /// Which leader last answered each host, and when the answered heartbeat was sent. When the answer came says
+    /// nothing: a node that wakes up reads the answers to what it sent before it was frozen.
+    answered: BTreeMap<usize, (usize, u64)>,
+}
 
 impl FenceAttemptChecker {
     pub(super) fn observe_event(&mut self, truth: &TrueEvent, now_us: u64) {
-        if let TrueEvent::LeaseAnswered { host, by, .. } = truth {
-            self.0.insert(*host, (*by, now_us));
+        if let TrueEvent::HeartbeatSent { host, session, heartbeat, .. } = truth {
+            self.sent.insert(*host, ((*session, *heartbeat), now_us));
         }
+        if let TrueEvent::LeaseAnswered { host, by, session, answer } = truth
+            && let Some((newest, sent_us)) = self.sent.get(host)
+            && *newest == (*session, answer.heartbeat)
+        {
+            self.answered.insert(*host, (*by, *sent_us));
+        }
+    }
+
+    fn is_heard(&self, host: usize, leader: Option<usize>, now_us: u64) -> bool {
+        // One that wakes up may still take itself for the leader, and answer itself.
+        self.answered.get(&host).is_some_and(|(by, sent_us)| {
+            now_us.saturating_sub(*sent_us) < HEARD_US && leader.is_none_or(|leader| leader == *by)
+        })
     }
 
     /// Checks that no plan orders another attempt while the last one is still being made.
@@ -50,10 +70,7 @@ impl FenceAttemptChecker {
             };
             // Nothing is asked any more of a node that is committed lost.
             let counts = state.nodes.get(&first.name).is_some_and(|record| !record.is_lost());
-            // One that wakes up may still take itself for the leader, and answer itself.
-            let heard = self.0.get(&first.index).is_some_and(|(by, at)| {
-                now_us.saturating_sub(*at) < HEARD_US && leader.is_none_or(|leader| leader.index == *by)
-            });
+            let heard = self.is_heard(first.index, leader.map(|leader| leader.index), now_us);
             let is_made = node.fencing.iter().any(|made| {
                 made.operation == *operation && made.attempt == fence.attempt && made.outcome.is_none()
             });
@@ -81,8 +98,9 @@ pub(super) fn check_single_fence(state: &State) -> CheckResult {
 mod tests {
     use super::*;
     use crate::ids::{LeaseEpoch, NodeId, OperationId, Revision};
+    use crate::lease::{LeaseAnswer, LeaseTerms};
     use crate::state::{FencePhase, FenceRecord, Operation};
-    use crate::units::WallMs;
+    use crate::units::{BootMs, Millis, WallMs};
 
     fn fence(node: &str) -> Operation {
         let record = FenceRecord {
@@ -117,5 +135,36 @@ mod tests {
         assert_eq!(check_single_fence(&state), Ok(()));
         state.operations.insert(OperationId(3), fence("n1"));
         assert!(check_single_fence(&state).is_err());
+    }
+
+    #[test]
+    fn an_answer_that_waited_for_a_frozen_node_does_not_make_it_heard() {
+        let terms = LeaseTerms {
+            number: 1,
+            heartbeat: Millis(100),
+            lease: Millis(1_000),
+            kill_margin: Millis(200),
+            clock_drift_pcm: 1_000,
+        };
+        let sent = |heartbeat| TrueEvent::HeartbeatSent {
+            host: 0,
+            session: 1,
+            heartbeat,
+            at: BootMs(0),
+            armed: true,
+        };
+        let answered = |heartbeat| {
+            let answer = LeaseAnswer { heartbeat, lease_epoch: LeaseEpoch(1), revision: Revision(1), terms };
+            TrueEvent::LeaseAnswered { host: 0, by: 4, session: 1, answer }
+        };
+        let mut checker = FenceAttemptChecker::default();
+        checker.observe_event(&sent(1), 0);
+        checker.observe_event(&answered(1), 658_000);
+        assert!(!checker.is_heard(0, Some(4), 660_000));
+
+        checker.observe_event(&sent(2), 660_000);
+        checker.observe_event(&answered(2), 670_000);
+        assert!(checker.is_heard(0, Some(4), 680_000));
+        assert!(!checker.is_heard(0, Some(3), 680_000), "another leader has not heard it");
     }
 }
