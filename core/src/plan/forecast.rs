@@ -77,6 +77,20 @@ pub(super) fn with_leader(observed: &Observed, leader: NodeId) -> Observed {
     seen
 }
 
+/// The observations once the leader has heard every node that is alive. A leader that has just begun, or stood still,
+/// decides nothing about a node before; that takes one heartbeat, and is not what a command would wait for.
+pub(super) fn hear_alive_nodes(mut observed: Observed, verdicts: &Verdicts) -> Observed {
+    let since = observed.raft.leading_since.unwrap_or_default();
+    for (node, verdict) in &verdicts.nodes {
+        if matches!(verdict, NodeVerdict::Alive)
+            && let Some(heard) = observed.nodes.get_mut(node)
+        {
+            heard.received_at = heard.received_at.max(since);
+        }
+    }
+    observed
+}
+
 /// The observations some time later: healthy nodes keep reporting, silent ones stay silent.
 pub(super) fn advance_time(observed: &Observed, verdicts: &Verdicts, time: Millis) -> Observed {
     let mut next = observed.clone();

@@ -12,7 +12,8 @@ use crate::event::describe_placement;
 use crate::ids::{NodeId, Revision, SlotId};
 use crate::observation::{Observed, Verdicts};
 use crate::plan::forecast::{
-    advance_time, age_watched_instances, as_leader, complete_all_work, forecast_verdicts, with_leader,
+    advance_time, age_watched_instances, as_leader, complete_all_work, forecast_verdicts, hear_alive_nodes,
+    with_leader,
 };
 use crate::plan_report::{
     DisplacedInstance, ForecastItem, MembershipStep, Plan, Preview, Subject, WaitCause,
@@ -67,7 +68,7 @@ pub fn preview_commands(
             return Preview { revision: state.revision, rejected: Some(rejection), ..Preview::default() };
         }
     }
-    let observed = &as_leader(observed);
+    let observed = &hear_alive_nodes(as_leader(observed), verdicts);
     let anyway = Forecast::from_state(state.clone(), observed, verdicts, options.at);
     let then = Forecast::from_state(after, observed, verdicts, options.at);
     let known: BTreeMap<&String, Millis> =
@@ -271,7 +272,7 @@ impl Forecast {
                 let heir = next_leader(&state, &next).filter(|_| leaders < MAX_LEADER_CHANGES);
                 if let Some(heir) = heir {
                     leaders += 1;
-                    seen = with_leader(&seen, heir);
+                    seen = hear_alive_nodes(with_leader(&seen, heir), verdicts);
                     continue;
                 }
                 // What is being started or copied right now comes to its end too.

@@ -31,6 +31,23 @@ fn a_deploy_is_previewed_with_its_places_and_with_what_will_not_fit() {
 }
 
 #[test]
+fn a_move_is_previewed_the_same_just_after_a_leader_began_or_stood_still() {
+    let mut world = World::new(&["n1", "n2", "n3"]);
+    world.deploy(&format!("name: db\nstate: {{dir: data}}\n{ON_N1}"));
+    world.settle();
+    let migrate = Command::Migrate { slot: slot("db/0"), to: Some(node("n3")), parent: None };
+    let usual = foresee(&world, migrate.clone());
+    assert_eq!(usual.actions[0], "db/0 moves from n1 to n3");
+    world.observed.now = world.observed.now + Millis(10);
+    // A leader that stood still listens anew from a moment that is yet to come.
+    for ahead in [0, 100] {
+        world.observed.raft.leading_since = Some(world.observed.now + Millis(ahead));
+        let shown = foresee(&world, migrate.clone());
+        assert_eq!((&shown.actions, &shown.waiting), (&usual.actions, &usual.waiting));
+    }
+}
+
+#[test]
 fn a_drain_is_previewed_to_its_end() {
     let mut world = World::new(&["n1", "n2", "n3"]);
     world.deploy(&format!("name: a\n{ON_N1}"));
