@@ -78,7 +78,7 @@ pub(super) fn with_leader(observed: &Observed, leader: NodeId) -> Observed {
 }
 
 /// The observations once the leader has heard every node that is alive. A leader that has just begun, or stood still,
-/// decides nothing about a node before; that takes one heartbeat, and is not what a command would wait for.
+/// decides nothing about a node until its next heartbeat. That wait is too short to show in a preview.
 pub(super) fn hear_alive_nodes(mut observed: Observed, verdicts: &Verdicts) -> Observed {
     let since = observed.raft.leading_since.unwrap_or_default();
     for (node, verdict) in &verdicts.nodes {

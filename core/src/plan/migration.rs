@@ -234,7 +234,8 @@ fn choose_target(ctx: &mut PlanContext<'_>, it: &RunningMigration<'_>, wanted: O
         (Err(refusals), None) => {
             // A node that is only away may soon be back; everything else stays until somebody changes it.
             let hope = refusals.iter().any(|(_, refusal)| matches!(refusal, Refusal::NotAlive(_)));
-            // A move that has a target would hold room there and keep that node from leaving: it ends, and its drain waits.
+            // A drain's move waits for room only until it has a target. After that it would reserve room on the old target
+            // and keep that node from leaving, so it fails and the drain waits instead.
             if hope || (it.record.parent.is_some() && it.record.target.is_none()) {
                 return it.report_waiting(ctx, WaitCause::NoNodeFits { refusals: refusals.into() });
             }

@@ -424,7 +424,7 @@ impl SimHost {
         }
         let Some(node) = SimNode::start_from_disk(self, ctx) else { return };
         ctx.log_event(&self.name, format_args!("node process starts at revision {}", node.state.revision));
-        // A real guard closes the session before as it tells a new process of its lease: no renewal of that one follows.
+        // When a new node process connects, a real guard closes the old session, so late renewals from it are dropped.
         self.guard_state.newest_renewal = (node.session, 0);
         self.node = Some(Box::new(node));
     }

@@ -5,7 +5,8 @@ use super::evidence::EvidenceChecker;
 use crate::sim::host::SimHost;
 use crate::sim::world_setup::HOST_CAPACITY;
 
-/// What outlives its claim because the clock of its host stood still is not counted: the cluster takes it for ended.
+/// A process is not counted if silence ended its claim while its host's clock, or guard and twin, stood still: the
+/// cluster cannot know that it still runs.
 pub(super) fn check_capacity(
     host: usize,
     hosts: &[SimHost],

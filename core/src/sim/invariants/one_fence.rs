@@ -9,8 +9,8 @@ use crate::plan_report::Plan;
 use crate::sim::host::SimHost;
 use crate::state::{OperationKind, State};
 
-/// A node is heard if a heartbeat that it sent within this time was answered, in true microseconds: the shortest
-/// heartbeat interval.
+/// A node is heard if an answered heartbeat of it was sent within this time: the shortest heartbeat interval, in true
+/// microseconds.
 const HEARD_US: u64 = 100_000;
 
 /// What tells whether the node that makes an attempt is heard.
