@@ -19,6 +19,9 @@ pub(super) struct CriticalChecker {
     /// When each node's inventory was taken since a recovery, and which of its instances are claimed again. The node
     /// stops the others, because the recovered cluster does not know them.
     inventories_taken: BTreeMap<NodeId, (Token, BTreeSet<(SlotId, Token)>)>,
+    /// What an inventory had left unclaimed and still ran at a later recovery. Its stop may be under way, or come from a
+    /// node that has yet to hear of that recovery.
+    unclaimed_at_fork: BTreeSet<(NodeId, SlotId, Token)>,
 }
 
 impl CriticalChecker {
@@ -42,15 +45,24 @@ impl CriticalChecker {
     }
 
     /// After a recovery a node stops nothing for want of a claim until its inventory is taken.
-    pub(super) fn observe_fork(&mut self) {
+    pub(super) fn observe_fork(&mut self, hosts: &[SimHost]) {
+        for host in hosts {
+            for process in &host.processes {
+                if self.is_unclaimed(&host.name, process) {
+                    self.unclaimed_at_fork.insert((host.name.clone(), process.slot.clone(), process.token));
+                }
+            }
+        }
         self.inventories_taken.clear();
     }
 
     fn is_unclaimed(&self, node: &NodeId, process: &SimProcess) -> bool {
         let claim = (process.slot.clone(), process.token);
-        self.inventories_taken
+        let is_left_out = self
+            .inventories_taken
             .get(node)
-            .is_some_and(|(at, claims)| process.token < *at && !claims.contains(&claim))
+            .is_some_and(|(at, claims)| process.token < *at && !claims.contains(&claim));
+        is_left_out || self.unclaimed_at_fork.contains(&(node.clone(), claim.0, claim.1))
     }
 
     pub(super) fn check_end(
@@ -73,5 +85,35 @@ impl CriticalChecker {
             _ => return Ok(()),
         };
         Err(format!("{}@{} was stopped on host {} {because}", process.slot, process.token, host.index))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Revision;
+    use crate::sim::SimOptions;
+    use crate::sim::script::{ClusterShape, Script};
+    use crate::sim::world::SimWorld;
+
+    #[test]
+    fn a_stop_that_an_inventory_called_for_may_end_after_the_next_recovery() {
+        let script = Script::new(ClusterShape::default(), &["vital"]);
+        let mut world =
+            SimWorld::new(1, &SimOptions { script: Some(Arc::new(script)), ..SimOptions::default() });
+        while world.hosts.iter().all(|host| host.processes.is_empty()) {
+            assert!(world.run_next_event());
+        }
+        let host = world.hosts.iter().find(|host| !host.processes.is_empty()).unwrap();
+        let process = &host.processes[0];
+        let later = Token { revision: Revision(u64::MAX), ..process.token };
+        let judge_stop_after_fork = |claims| {
+            let mut checker = CriticalChecker::default();
+            checker.inventories_taken.insert(host.name.clone(), (later, claims));
+            checker.observe_fork(&world.hosts);
+            checker.check_end(host, process, Some(ExitKind::Stopped))
+        };
+        assert_eq!(judge_stop_after_fork(BTreeSet::new()), Ok(()));
+        assert!(judge_stop_after_fork([(process.slot.clone(), process.token)].into()).is_err());
     }
 }

@@ -163,7 +163,7 @@ impl InvariantCheckers {
             TrueEvent::Forked { kept, at, .. } => {
                 self.last_fork = (*kept, *at);
                 self.evidence.observe_fork(*kept);
-                self.critical.observe_fork();
+                self.critical.observe_fork(hosts);
                 self.jobs.observe_fork();
                 self.finished_work.observe_fork();
                 let lost = self.acknowledged.observe_fork(*kept);
