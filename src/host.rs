@@ -14,7 +14,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use quorate_core::ids::BootId;
-use quorate_core::units::{BootMs, WallMs};
+use quorate_core::units::{BootMs, CpuMillis, Millis, WallMs};
 use rand::RngExt;
 use rustix::fs::Mode;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with};
@@ -219,6 +219,11 @@ impl ProcessStat {
         BootMs(self.start_time * 10)
     }
 
+    /// Its processor time so far, in microseconds.
+    pub fn cpu_time_us(&self) -> u64 {
+        self.cpu_ticks * 10_000
+    }
+
     /// A zombie counts as dead.
     pub fn is_dead(&self) -> bool {
         matches!(self.state, b'Z' | b'X' | b'x')
@@ -395,6 +400,16 @@ fn find_account(query: AccountQuery<'_>) -> io::Result<Option<Account>> {
         }
     };
     Ok(Some(account))
+}
+
+/// The shortest time over which processor use is measured. The kernel counts it in ticks of 10 ms, and one tick between
+/// two close readings would read as several cores.
+pub const MIN_CPU_INTERVAL: Millis = Millis(500);
+
+/// Mean processor use, where `used_us` microseconds were used while `passed` went by.
+pub fn mean_cpu_use(used_us: u64, passed: Millis) -> CpuMillis {
+    // Microseconds of use in a millisecond are thousandths of one core.
+    CpuMillis(u32::try_from(used_us / passed.0.max(1)).unwrap_or(u32::MAX))
 }
 
 #[cfg(test)]

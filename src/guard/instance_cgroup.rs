@@ -13,7 +13,7 @@ use quorate_core::units::{BootMs, CpuMillis, MemoryMib};
 
 use crate::guard::cgroup_trees::{CgroupController, CgroupTree};
 use crate::guard::signal;
-use crate::host::{read_counter, read_text};
+use crate::host::{mean_cpu_use, read_counter, read_text};
 
 /// Where swap is limited in version 2, and in version 1 the sum of memory and swap. Kernels without swap, or that do not
 /// count it for each group, lack the file.
@@ -371,10 +371,7 @@ fn visit_groups(folder: &Path, see: &mut dyn FnMut(&Path)) {
 /// Mean processor use between two readings.
 pub fn cpu_between(before: Option<UsageReading>, now: Option<UsageReading>) -> CpuMillis {
     let (Some(before), Some(now)) = (before, now) else { return CpuMillis(0) };
-    let passed_ms = now.at.duration_since(before.at).0.max(1);
-    let used_us = now.used_us.saturating_sub(before.used_us);
-    // Microseconds of use in a millisecond are thousandths of one core.
-    CpuMillis(u32::try_from(used_us / passed_ms).unwrap_or(u32::MAX))
+    mean_cpu_use(now.used_us.saturating_sub(before.used_us), now.at.duration_since(before.at))
 }
 
 /// What went through the network of a process, if that is not the host's: there nothing can be told apart.

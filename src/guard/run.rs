@@ -15,7 +15,7 @@ use super::records::{RunEnding, RunRecord};
 use super::signal;
 use crate::guard::instance_cgroup::{InstanceCgroup, UsageReading, cpu_between};
 use crate::guard::supervisor::ReplyTo;
-use crate::host::{ProcessStat, is_process_alive, process_ids, resident_kib};
+use crate::host::{MIN_CPU_INTERVAL, ProcessStat, is_process_alive, process_ids, resident_kib};
 use crate::ports::{EngineRunEnd, EngineRunExit};
 
 /// How a main process ended, as the kernel reported it.
@@ -260,7 +260,7 @@ impl InstanceRun {
 
     /// What it uses; processor time is measured anew at most twice a second.
     pub fn measure_usage(&mut self, now: BootMs) -> InstanceUsage {
-        if self.last_reading.is_some_and(|reading| now.duration_since(reading.at).0 < 500) {
+        if self.last_reading.is_some_and(|reading| now.duration_since(reading.at) < MIN_CPU_INTERVAL) {
             return self.usage;
         }
         self.usage = match &self.group {
@@ -277,9 +277,7 @@ impl InstanceRun {
 
     fn measure_main_usage(&mut self, now: BootMs) -> InstanceUsage {
         let Some(stat) = self.record.pid.and_then(ProcessStat::read) else { return InstanceUsage::default() };
-        // The unit of both is fixed on every machine that Rust's standard library runs on with Linux.
-        let reading =
-            Some(UsageReading { at: now, used_us: stat.cpu_ticks * 10_000, ..UsageReading::default() });
+        let reading = Some(UsageReading { at: now, used_us: stat.cpu_time_us(), ..UsageReading::default() });
         let cpu: CpuMillis = cpu_between(self.last_reading, reading);
         self.last_reading = reading;
         let memory = MemoryMib(resident_kib(self.record.pid.unwrap_or(0)).unwrap_or(0).div_ceil(1 << 10));

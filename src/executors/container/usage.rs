@@ -5,38 +5,32 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use quorate_core::observation::InstanceUsage;
 use quorate_core::units::{BootMs, CpuMillis, MemoryMib};
 
-use crate::host::{ProcessStat, boot_now, process_ids, resident_kib};
+use crate::host::{MIN_CPU_INTERVAL, ProcessStat, boot_now, mean_cpu_use, process_ids, resident_kib};
 use crate::ports::{EngineRun, EngineRunStage, RunId};
-
-/// The kernel counts processor time in ticks of 10 ms. Two surveys may be closer than that, and one tick between them
-/// would read as several cores.
-const MIN_INTERVAL_MS: u64 = 500;
 
 /// The processor time of a run at a moment, and its mean use up to then.
 #[derive(Clone, Copy)]
 pub(super) struct CpuReading {
     at: BootMs,
-    ticks: u64,
+    used_us: u64,
     mean: CpuMillis,
 }
 
 impl CpuReading {
     /// The reading that follows `last`, which stands until enough time has passed to measure anew.
-    fn follow(last: Option<Self>, now: BootMs, ticks: u64) -> Self {
-        let Some(last) = last else { return Self { at: now, ticks, mean: CpuMillis(0) } };
-        let passed_ms = now.duration_since(last.at).0;
-        if passed_ms < MIN_INTERVAL_MS {
+    fn follow(last: Option<Self>, now: BootMs, used_us: u64) -> Self {
+        let Some(last) = last else { return Self { at: now, used_us, mean: CpuMillis(0) } };
+        let passed = now.duration_since(last.at);
+        if passed < MIN_CPU_INTERVAL {
             return last;
         }
-        // Microseconds of use in a millisecond are thousandths of one core.
-        let mean = ticks.saturating_sub(last.ticks) * 10_000 / passed_ms;
-        Self { at: now, ticks, mean: CpuMillis(u32::try_from(mean).unwrap_or(u32::MAX)) }
+        Self { at: now, used_us, mean: mean_cpu_use(used_us.saturating_sub(last.used_us), passed) }
     }
 }
 
 #[derive(Clone, Copy, Default)]
 struct NamespaceTotals {
-    ticks: u64,
+    used_us: u64,
     resident_kib: u64,
     tasks: u32,
 }
@@ -58,7 +52,7 @@ pub(super) fn fill_usage(runs: &mut [EngineRun], readings: &mut BTreeMap<RunId, 
             let Some(namespace) = namespace_of(pid).filter(|it| wanted.contains(it)) else { continue };
             let Some(stat) = ProcessStat::read(pid) else { continue };
             let total = totals.entry(namespace).or_default();
-            total.ticks += stat.cpu_ticks;
+            total.used_us += stat.cpu_time_us();
             total.resident_kib += resident_kib(pid).unwrap_or(0);
             total.tasks += stat.threads;
         }
@@ -67,7 +61,7 @@ pub(super) fn fill_usage(runs: &mut [EngineRun], readings: &mut BTreeMap<RunId, 
     let earlier = std::mem::take(readings);
     for (run, namespace) in runs.iter_mut().zip(&namespaces) {
         let Some(total) = namespace.as_ref().and_then(|it| totals.get(it)) else { continue };
-        let reading = CpuReading::follow(earlier.get(&run.run).copied(), now, total.ticks);
+        let reading = CpuReading::follow(earlier.get(&run.run).copied(), now, total.used_us);
         run.usage = Some(InstanceUsage {
             cpu: reading.mean,
             memory: MemoryMib(total.resident_kib.div_ceil(1 << 10)),
@@ -85,7 +79,7 @@ mod tests {
     fn means(surveys: &[(u64, u64)]) -> Vec<u32> {
         let mut last = None;
         let mut survey = |(at, ticks): &(u64, u64)| {
-            let reading = CpuReading::follow(last, BootMs(*at), *ticks);
+            let reading = CpuReading::follow(last, BootMs(*at), ticks * 10_000);
             last = Some(reading);
             reading.mean.0
         };
