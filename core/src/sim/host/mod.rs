@@ -145,6 +145,8 @@ pub(super) struct SimHost {
     /// Time of this boot that its clock did not count.
     uncounted_us: u64,
     pub(super) paused: Option<HostPause>,
+    /// When it last went on after a pause or a suspend, in true microseconds.
+    pub(super) resumed_at_us: Option<u64>,
     /// Until then, by its own clock, it may hold a lease that was paused together with it.
     paused_lease_until: BootMs,
     /// Since when, in true microseconds, its deadlines have been enforced without a break.
@@ -195,6 +197,7 @@ impl SimHost {
             uncounted_us: 0,
             paused: None,
             paused_lease_until: BootMs(0),
+            resumed_at_us: None,
             deadlines_held_since_us: None,
             deadlines_back_at_us: 0,
             terms_taken_at_us: 0,
@@ -375,6 +378,7 @@ impl SimHost {
             self.uncounted_us += ctx.now_us.saturating_sub(pause.since_us);
             self.paused_lease_until = self.clock_at(ctx.now_us) + LONGEST_LEASE;
         }
+        self.resumed_at_us = Some(ctx.now_us);
         self.deadlines_held_since_us = None;
         ctx.log_event(&self.name, format_args!("goes on"));
         self.deliver_held_messages(ctx);

@@ -11,7 +11,8 @@ pub(super) fn excused_hosts(hosts: &[SimHost], leases: &LeaseTracker, now_us: u6
     let excused = hosts.iter().filter(|host| {
         let unheld = !were_deadlines_held(host, now_us) && leases.was_armed(host);
         // While it is paused nothing on it runs; when it resumes, its kills take their time.
-        host.paused.is_some() || host.may_hold_paused_lease(now_us) || unheld
+        let has_just_resumed = host.resumed_at_us.is_some_and(|at| now_us - at <= KILL_MARGIN.0 * 1_000);
+        host.paused.is_some() || has_just_resumed || host.may_hold_paused_lease(now_us) || unheld
     });
     excused.map(|host| host.index).collect()
 }

@@ -224,8 +224,11 @@ fn is_refusal_true(
 ) -> bool {
     let Some(record) = state.nodes.get(node) else { return false };
     let Some(host) = hosts.iter().find(|host| host.name == *node) else { return false };
-    let others = || host.processes.iter().filter(|process| process.slot != *slot);
-    // What waits for its next start needs its room too.
+    // What waits for its next start needs its room too, and so does finished work at a level where it keeps its claim.
+    let others = || {
+        let running = host.processes.iter().map(|process| &process.slot);
+        running.chain(state.claims_on_node(node).map(|(other, _)| other)).filter(|other| *other != slot)
+    };
     let claimed = || {
         let claims = state.claims_on_node(node).filter(|(other, _)| *other != slot);
         claims.filter_map(|(other, claim)| {
@@ -235,8 +238,8 @@ fn is_refusal_true(
     match refusal {
         Refusal::Witness => record.witness,
         Refusal::Cordoned => record.leaving,
-        Refusal::Taken(_, by) => others().any(|process| process.slot == *by),
-        Refusal::Spread(_) => others().any(|process| process.slot.service == slot.service),
+        Refusal::Taken(_, by) => others().any(|other| other == by),
+        Refusal::Spread(_) => others().any(|other| other.service == slot.service),
         Refusal::Cpu(wanted, _) => {
             let taken: u32 = claimed().map(|resources| resources.cpu.0).sum();
             taken + wanted.0 > HOST_CAPACITY.cpu.0
