@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{NodeId, ServiceName, SlotId};
+use crate::job::{JobRun, RunKey};
 use crate::observation::{NodeVerdict, Observed, ReceivedReport, SlotReport, SlotReports, Verdicts};
 use crate::sorted::{SortedLookup, join_sorted};
 use crate::state::{NodeRecord, RecordTable, ServiceRecord, SlotRecord, SlotRuns, State, slot_range};
@@ -20,6 +21,7 @@ pub struct ChangeTracker {
     services: RecordTable<ServiceName, ServiceRecord>,
     slots: RecordTable<SlotId, SlotRecord>,
     runs: RecordTable<SlotId, SlotRuns>,
+    open_runs: RecordTable<RunKey, JobRun>,
     reports: BTreeMap<NodeId, SlotReports>,
     /// The nodes whose report names a slot, in order.
     reporters: BTreeMap<SlotId, Vec<NodeId>>,
@@ -30,7 +32,7 @@ pub struct ChangeTracker {
 /// What differs from the last look.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// Slots whose record, service, report or node changed.
+    /// Slots whose record, service, run, report or node changed.
     pub slots: BTreeSet<SlotId>,
     /// Services whose record changed.
     pub services: BTreeSet<ServiceName>,
@@ -59,6 +61,7 @@ impl ChangeTracker {
     ) -> Changes {
         let mut changes = Changes::default();
         self.compare_state(state, &mut changes);
+        self.compare_open_runs(state, &mut changes);
         self.compare_nodes(state, observed, verdicts, &mut changes);
         self.compare_reports::<I>(observed, &mut changes);
         for slot in &changes.slots {
@@ -103,6 +106,21 @@ impl ChangeTracker {
         self.services = state.services.clone();
         self.slots = RecordTable::clone(&state.slots);
         self.runs = state.runs.clone();
+    }
+
+    /// A job's slot is wanted by a run. Its own record may look the same with and without one, where a recovery gave a
+    /// revision again.
+    fn compare_open_runs(&mut self, state: &State, changes: &mut Changes) {
+        let before = std::mem::replace(&mut self.open_runs, state.open_runs.clone());
+        for key in state.open_runs.changed_keys(&before) {
+            let [old, new] = [before.get(key), state.open_runs.get(key)]
+                .map(|run| run.into_iter().flat_map(|run| run.slot_ordinals().zip(&run.shards)))
+                .map(BTreeMap::from_iter);
+            let changed = join_sorted(&old, &new).filter(|(_, old, new)| old != new);
+            changes
+                .slots
+                .extend(changed.map(|(ordinal, ..)| SlotId { service: key.job.clone(), ordinal: *ordinal }));
+        }
     }
 
     fn compare_nodes(

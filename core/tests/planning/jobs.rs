@@ -1,11 +1,13 @@
 //! What the time brings for jobs.
 
 use quorate_core::command::{Command, JobAction};
+use quorate_core::detect::detect;
 use quorate_core::job::{RunOutcome, WallClocks};
 use quorate_core::observation::{ExitKind, ExitReason, InstancePhase};
 use quorate_core::plan::Scheduler;
 use quorate_core::plan_report::Plan;
-use quorate_core::units::WallMs;
+use quorate_core::units::{Millis, WallMs};
+use quorate_core::view::{ClusterKind, ViewBuilder, ViewInput};
 
 use crate::world::{World, node};
 
@@ -119,4 +121,31 @@ fn a_run_that_never_started_gives_way_and_its_job_keeps_its_place_in_line() {
     world.settle();
     [12, 13].into_iter().for_each(|hour| set_clocks(&mut world, [hour; 3]));
     assert_eq!(list_open(&world), [(13, false), (13, true)]);
+}
+
+/// After a recovery, revisions are given again: a slot's record may then be the same in two States, and its run not.
+#[test]
+fn a_waiting_attempt_comes_and_goes_in_the_view_with_its_run_alone() {
+    let mut world = start_world("");
+    NODES.into_iter().for_each(|name| drop(world.ask(Command::Cordon { node: node(name), on: true })));
+    set_clocks(&mut world, [11; 3]);
+    let mut without_run = world.state.clone();
+    without_run.open_runs.remove(world.state.open_runs.keys().next().unwrap());
+    let mut builder = ViewBuilder::default();
+    let is_shown = [&without_run, &world.state, &without_run].map(|state| {
+        let view = builder.next_view(&ViewInput {
+            state,
+            observed: &world.observed,
+            verdicts: &detect(&world.observed, state),
+            waiting: &world.plan().waiting,
+            waiting_age: Millis(0),
+            removed: false,
+            lease: None,
+            at: WallMs(11 * HOUR),
+            kind: ClusterKind::Real,
+            previous: None,
+        });
+        view.instances.contains_key("sum/0")
+    });
+    assert_eq!(is_shown, [false, true, false]);
 }
