@@ -341,6 +341,9 @@ pub(in crate::sim) fn tick_guard(host: &mut SimHost, ctx: &mut SimContext) {
     // What is true, whatever a test switched off.
     host.deadlines_held_since_us =
         if host.can_hold_deadlines() { host.deadlines_held_since_us.or(Some(ctx.now_us)) } else { None };
+    if host.is_armed() && !host.guard_state.deadlines_lifted {
+        host.last_armed_at = now;
+    }
     let spares = !ctx.has_bug(BugKind::KillCritical);
     if held && !forgets {
         enforce_deadlines(host, ctx, now);

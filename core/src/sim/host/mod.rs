@@ -151,6 +151,8 @@ pub(super) struct SimHost {
     paused_lease_until: BootMs,
     /// Since when, in true microseconds, its deadlines have been enforced without a break.
     pub(super) deadlines_held_since_us: Option<u64>,
+    /// When both guard and twin last held its deadlines, by the clock of this boot.
+    pub(super) last_armed_at: BootMs,
     /// When its guard last learnt that deadlines count again which an operator had lifted.
     pub(super) deadlines_back_at_us: u64,
     /// When its guard last heard of other lease terms: they may end a lease that it held for longer until then.
@@ -198,6 +200,7 @@ impl SimHost {
             paused: None,
             paused_lease_until: BootMs(0),
             resumed_at_us: None,
+            last_armed_at: BootMs(0),
             deadlines_held_since_us: None,
             deadlines_back_at_us: 0,
             terms_taken_at_us: 0,
@@ -299,6 +302,7 @@ impl SimHost {
         ctx.log_event(&self.name, format_args!("loses power"));
         self.powered_on = false;
         self.paused = None;
+        self.last_armed_at = BootMs(0);
         for process in std::mem::take(&mut self.processes) {
             self.disk.save_process_state(&process, ctx.now_us);
             ctx.record_end(self.index, process, None);

@@ -21,3 +21,44 @@ pub(super) fn excused_hosts(hosts: &[SimHost], leases: &LeaseTracker, now_us: u6
 pub(super) fn were_deadlines_held(host: &SimHost, now_us: u64) -> bool {
     host.deadlines_held_since_us.is_some_and(|since| now_us - since > KILL_MARGIN.0 * 1_000)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::SimOptions;
+    use crate::sim::invariants::TrueEvent;
+    use crate::sim::world::SimWorld;
+    use crate::units::BootMs;
+
+    #[test]
+    fn a_host_that_wakes_up_unarmed_is_excused_for_the_kill_margin_and_no_longer() {
+        let mut world = SimWorld::new(1, &SimOptions::default());
+        while !world.hosts[0].is_running() {
+            assert!(world.run_next_event());
+        }
+        let unarmed = LeaseTracker::new(world.hosts.len());
+        world.hosts[0].pause(&mut world.ctx, true);
+        world.hosts[0].resume(&mut world.ctx);
+        let margin_ends_us = world.ctx.now_us + KILL_MARGIN.0 * 1_000;
+        assert_eq!(excused_hosts(&world.hosts, &unarmed, margin_ends_us), [0]);
+        assert!(excused_hosts(&world.hosts, &unarmed, margin_ends_us + 1).is_empty());
+    }
+
+    #[test]
+    fn a_host_that_was_armed_after_its_last_heartbeat_is_excused_once_guard_and_twin_stand_still() {
+        let mut world = SimWorld::new(1, &SimOptions::default());
+        while !world.hosts[0].is_running() {
+            assert!(world.run_next_event());
+        }
+        let mut leases = LeaseTracker::new(world.hosts.len());
+        let unarmed =
+            TrueEvent::HeartbeatSent { host: 0, session: 1, heartbeat: 1, at: BootMs(0), armed: false };
+        leases.observe_event(&unarmed, &world.hosts, world.ctx.now_us);
+        world.hosts[0].deadlines_held_since_us = None;
+        let is_excused = [BootMs(0), BootMs(1)].map(|at| {
+            world.hosts[0].last_armed_at = at;
+            excused_hosts(&world.hosts, &leases, world.ctx.now_us).contains(&0)
+        });
+        assert_eq!(is_excused, [false, true]);
+    }
+}

@@ -58,9 +58,11 @@ impl LeaseTracker {
         Some(known.held_until(host, now_us)).filter(|until| *until > BootMs(0))
     }
 
-    /// Did both guard and twin answer when this boot's lease was asked for?
+    /// Did both guard and twin answer when this boot's lease was asked for, or since? A node tells at once that it
+    /// is armed again, without waiting for its next heartbeat.
     pub(super) fn was_armed(&self, host: &SimHost) -> bool {
-        self.0.get(host.index).is_some_and(|known| known.boots == host.boots && known.armed)
+        let known = self.0.get(host.index).filter(|known| known.boots == host.boots);
+        known.is_some_and(|known| known.armed || host.last_armed_at > known.newest_sent)
     }
 
     fn current_lease(&mut self, host: &SimHost) -> &mut TrackedLease {

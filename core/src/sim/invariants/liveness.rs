@@ -273,3 +273,34 @@ fn check_jobs(state: &State, leader: &SimNode, hosts: &[SimHost]) -> Result<(), 
         .filter(|_| !lacks_room)
         .map_or(Ok(()), |(key, run)| Err(format!("{key} has not ended: {run:?}")))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::sim::SimOptions;
+    use crate::sim::script::{ClusterShape, Script};
+    use crate::sim::world::SimWorld;
+
+    #[test]
+    fn a_claim_without_a_process_keeps_its_siblings_off_that_node_alone() {
+        let script = Script::new(ClusterShape::default(), &["vital"]);
+        let mut world =
+            SimWorld::new(1, &SimOptions { script: Some(Arc::new(script)), ..SimOptions::default() });
+        while world.hosts.iter().all(|host| host.processes.is_empty()) {
+            assert!(world.run_next_event());
+        }
+        let holder = world.hosts.iter().position(|host| !host.processes.is_empty()).unwrap();
+        let claimed = world.hosts[holder].processes.remove(0).slot;
+        let sibling = SlotId { ordinal: claimed.ordinal + 1, ..claimed.clone() };
+        let state = &world.hosts[holder].node.as_ref().unwrap().state;
+        for host in &world.hosts {
+            let refusal = Refusal::Spread(claimed.clone());
+            assert_eq!(
+                is_refusal_true(state, &world.hosts, &sibling, &host.name, &refusal),
+                host.index == holder
+            );
+        }
+    }
+}
