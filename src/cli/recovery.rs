@@ -15,7 +15,7 @@ use crate::api::proto;
 use crate::api::proto::cluster_service_client::ClusterServiceClient;
 use crate::cli::GlobalArgs;
 use crate::cli::client::{ApiClient, user_name};
-use crate::cli::recovery_losses::{awaited_nodes, describe_losses, lost_instances};
+use crate::cli::recovery_losses::{UNKNOWN_NODES_WARNING, awaited_nodes, describe_losses, lost_instances};
 use crate::cli::table::format_time;
 use crate::host;
 use crate::local_discovery::default_data_dir;
@@ -267,14 +267,17 @@ pub(super) fn restore_snapshot(global: &GlobalArgs, args: &RestoreArgs) -> Resul
             "cluster": header.name, "reason": reason, "to_be_heard": state.nodes.keys().collect::<Vec<_>>(),
         }),
         losses: vec![
-            format!("every acknowledged write after revision {} (saved {})", header.revision, format_time(header.saved_at.0)),
-            "nodes that joined after it are not known: make sure that nothing of them runs, or let them join anew"
-                .to_owned(),
+            format!(
+                "every acknowledged write after revision {} (saved {})",
+                header.revision,
+                format_time(header.saved_at.0)
+            ),
             format!(
                 "instances started after it are found where they run; nothing exclusive starts until \
                  each of {} has reported what it runs, or was fenced or attested dead",
                 awaited_nodes(&state)
             ),
+            UNKNOWN_NODES_WARNING.to_owned(),
         ],
         next_steps: next,
         recovered: done,

@@ -36,6 +36,10 @@ fn describe_instances(copies: &[Value]) -> Option<String> {
     (!words.is_empty()).then(|| format!("instances that last ran there: {}", words.join("; ")))
 }
 
+/// Letting such a node join anew is not enough: exclusive services start as soon as the known nodes have reported.
+pub(super) const UNKNOWN_NODES_WARNING: &str = "any node that is not named here joined later and is not waited for: \
+    switch its host off first, or an exclusive service that runs there may run twice";
+
 /// What a forced quorum may lose: writes, and what ran on the lost nodes.
 pub(super) fn describe_losses(
     lost: &[String],
@@ -62,6 +66,7 @@ pub(super) fn describe_losses(
          {} has reported what it runs, or was fenced or attested dead",
         awaited_nodes(state)
     ));
+    losses.push(UNKNOWN_NODES_WARNING.to_owned());
     losses
 }
 

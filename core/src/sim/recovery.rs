@@ -139,6 +139,7 @@ pub(super) fn force_quorum(
     }
     discard_after_fork(ctx, &fork);
     fork.write_to_host(&mut hosts[first], ctx);
+    switch_off_unknown_hosts(hosts, ctx, first, ms);
     return_lost_hosts(hosts, ctx, &lost, ms);
     hosts[first].start_node(ctx);
 }
@@ -189,6 +190,7 @@ pub(super) fn restore_snapshot(
     hosts[founder].set_history(ctx, history);
     discard_after_fork(ctx, &fork);
     fork.write_to_host(&mut hosts[founder], ctx);
+    switch_off_unknown_hosts(hosts, ctx, founder, ms);
     return_lost_hosts(hosts, ctx, &lost, ms);
     hosts[founder].start_node(ctx);
 }
@@ -302,6 +304,17 @@ fn replay_log(disk: &SimDisk, mut seen: impl FnMut(&State, &SimLogEntry, &[Arc<E
 /// The host loses power. With `crash` only its node process ends, and the guard keeps the instances running.
 fn take_host_down(host: &mut SimHost, ctx: &mut SimContext, crash: bool) {
     if crash { host.kill_node(ctx) } else { host.power_off(ctx) }
+}
+
+/// The recovered State cannot wait for a node that it does not know, so operators are told to switch off such a host.
+fn switch_off_unknown_hosts(hosts: &mut [SimHost], ctx: &mut SimContext, recovered: usize, ms: u64) {
+    let known = hosts[recovered].disk.snapshot.nodes.clone();
+    for host in hosts.iter_mut().filter(|host| host.powered_on && !known.contains_key(&host.name)) {
+        if host.guard_state.registry.values().any(|run| run.phase.may_run()) {
+            host.power_off(ctx);
+            schedule_return(host, ctx, ms);
+        }
+    }
 }
 
 fn schedule_return(host: &SimHost, ctx: &mut SimContext, ms: u64) {
