@@ -21,6 +21,8 @@ const MAX_RETRY_DELAY: Millis = Millis(300_000);
 /// More alerts than this are no news any more.
 const MAX_TOLD: usize = 500;
 const MAX_LISTED: usize = 20;
+/// A service that crashes at every start is up for a moment. Told then as a warning, it would be told again at once.
+const CRITICAL_HOLD: Millis = Millis(5_000);
 
 /// What a node does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +53,8 @@ struct AlertAge {
     present: Millis,
     critical: Millis,
     absent: Millis,
+    /// For how much longer it is told as critical, whatever it is at that moment.
+    critical_hold: Millis,
 }
 
 impl IncidentTracker {
@@ -173,12 +177,16 @@ impl IncidentTracker {
     fn age_alerts(&mut self, view: &ClusterView, alerts: &[Alert], now: BootMs) {
         let passed = now.duration_since(self.last_look.replace(now).unwrap_or(now)).min(MAX_LOOK_GAP);
         self.quorum_age = if view.standing.quorum { self.quorum_age + passed } else { Millis(0) };
-        self.alerts.values_mut().for_each(|age| age.absent = age.absent + passed);
+        for age in self.alerts.values_mut() {
+            (age.absent, age.critical_hold) = (age.absent + passed, age.critical_hold - passed);
+        }
         for alert in alerts {
             let grow = |age: &mut AlertAge| {
-                let critical =
-                    if alert.level == Severity::Critical { age.critical + passed } else { age.critical };
-                *age = AlertAge { present: age.present + passed, critical, absent: Millis(0) };
+                (age.present, age.absent) = (age.present + passed, Millis(0));
+                if alert.level == Severity::Critical {
+                    (age.critical, age.critical_hold) =
+                        (age.critical + passed, CRITICAL_HOLD.min(self.after));
+                }
             };
             self.alerts.entry(alert.key.clone()).and_modify(grow).or_default();
         }
@@ -204,14 +212,17 @@ impl IncidentTracker {
         let delivery = Delivery { sender: Some(view.me.clone()), ..Delivery::default() };
         let sequence = open.map_or(1, |it| it.notification.sequence + 1);
         if let Some(news) = loud.iter().find(is_news) {
+            let mut worst = open.map_or(Severity::Ok, |it| it.notification.level);
             for alert in std::iter::once(news).chain(loud.iter().take(MAX_TOLD)) {
-                let level = told.entry(alert.key.clone()).or_insert(alert.level);
-                *level = alert.level.max(*level);
+                let held =
+                    if age_of(alert).critical_hold > Millis(0) { Severity::Critical } else { alert.level };
+                let level = told.entry(alert.key.clone()).or_insert(held);
+                (*level, worst) = (held.max(*level), held.max(worst));
             }
             let notification = Notification {
                 status: if open.is_some() { IncidentStatus::Worse } else { IncidentStatus::Firing },
                 sequence,
-                level: open.map_or(Severity::Ok, |it| it.notification.level).max(loud.first()?.level),
+                level: worst,
                 at: view.at,
                 summary: format!("{:.160}", clean_line(&news.text)),
                 details: describe_alerts(view, &loud),

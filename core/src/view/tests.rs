@@ -2,6 +2,7 @@
 
 mod alone;
 mod follow;
+mod incidents;
 mod planned;
 mod releases;
 mod split;
