@@ -54,23 +54,16 @@ impl JobChecker {
         self.next_times.clear();
     }
 
-    pub(super) fn observe_commit(
-        &mut self,
-        at: Token,
-        events: &[Arc<EventRecord>],
-        state: Option<&State>,
-        now_us: u64,
-    ) {
+    pub(super) fn observe_deletions(&mut self, at: Token, events: &[Arc<EventRecord>]) {
         for record in events {
             if let Event::ServiceDeleted(name) = &record.event {
                 self.deletions.entry(name.clone()).or_default().insert(at);
             }
         }
-        for (name, _) in state
-            .iter()
-            .flat_map(|state| state.jobs.iter())
-            .filter(|(_, job)| job.schedule_revision == at.revision)
-        {
+    }
+
+    pub(super) fn observe_edits(&mut self, at: Token, state: &State, now_us: u64) {
+        for (name, _) in state.jobs.iter().filter(|(_, job)| job.schedule_revision == at.revision) {
             self.edits.entry(name.clone()).or_default().insert(at, WallMs(3_600_000 + now_us / 1_000));
         }
     }

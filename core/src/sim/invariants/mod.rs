@@ -224,14 +224,19 @@ impl InvariantCheckers {
         self.finished_work.observe_commit(entry, events);
         let at = Token { epoch: *epoch, revision: *revision };
         self.critical.observe_commit(at, events);
-        self.jobs.observe_commit(at, events, state.as_deref(), ctx.now_us);
-        let accounted = self.jobs.check_ticks(entry);
-        self.name_breach("every_tick_runs_or_says_why_not", accounted)?;
-        let excused = excused_hosts::excused_hosts(hosts, &self.lease, ctx.now_us);
         // Entries that nobody knew to be committed come with the recovery after them. Nobody acts on them before all
         // nodes are unheard again.
         let (kept, begun) = self.last_fork;
-        if *revision > kept && *revision < begun {
+        let is_replay = *revision > kept && *revision < begun;
+        self.jobs.observe_deletions(at, events);
+        // A replayed edit was made earlier than now, and hosts of the old history may still start what followed it.
+        if let Some(state) = state.as_deref().filter(|_| !is_replay) {
+            self.jobs.observe_edits(at, state, ctx.now_us);
+        }
+        let accounted = self.jobs.check_ticks(entry);
+        self.name_breach("every_tick_runs_or_says_why_not", accounted)?;
+        let excused = excused_hosts::excused_hosts(hosts, &self.lease, ctx.now_us);
+        if is_replay {
             self.evidence.observe_replay(*revision, events);
         } else {
             let ended = self.evidence.check_commit(*revision, events, hosts, &excused);
