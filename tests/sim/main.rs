@@ -127,3 +127,15 @@ fn what_a_recovery_once_broke_it_breaks_no_more() {
         assert!(violations.is_empty(), "seed {seed}: {:?}", violations[0]);
     }
 }
+
+#[test]
+fn an_edit_that_a_recovery_replays_is_not_taken_for_a_new_one() {
+    let violations = run(2_480_286_449, &SimOptions::default()).violations;
+    assert!(violations.is_empty(), "{:?}", violations[0]);
+}
+
+#[test]
+fn a_machine_starts_when_a_recovery_repeats_the_end_of_its_migration() {
+    let violations = run(2_737_776_432, &SimOptions::default()).violations;
+    assert!(violations.is_empty(), "{:?}", violations[0]);
+}

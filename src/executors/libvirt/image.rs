@@ -141,11 +141,20 @@ pub(super) async fn prepare_overlay(
 pub(super) fn adopt_disk(folder: &Path, token: Token, disk: &Path) -> Result<(), String> {
     let disks = SlotDisks::open(folder)?;
     let (own, came) = (OsString::from(format!("{token}{ENDING}")), disk.file_name().unwrap_or_default());
-    disks.remove_files(disks.other_overlays(&own).into_iter().filter(|name| name != came));
+    let mut others = disks.other_overlays(&own);
+    // A recovery may repeat the end of a migration whose files are removed. Its disk is then the last one used here.
+    let came = match disks.folder.stat_entry(came) {
+        Ok(_) => came.to_owned(),
+        Err(_) if disks.last_written(&own).is_some() => return Ok(()),
+        Err(error) => others
+            .pop_if(|last| disks.last_written(last).is_some())
+            .ok_or_else(|| format!("cannot find {}, which came with the machine: {error}", disk.display()))?,
+    };
+    disks.remove_files(others.into_iter().filter(|name| *name != came));
     if disks.last_written(&own).is_none() {
         disks.remove_files([own.clone()]);
     }
-    match linkat(&disks.folder, came, &disks.folder, &own, AtFlags::empty()) {
+    match linkat(&disks.folder, &came, &disks.folder, &own, AtFlags::empty()) {
         Ok(()) | Err(Errno::EXIST) => Ok(()),
         Err(error) => Err(format!("cannot keep {} as {}: {error}", disk.display(), own.display())),
     }
@@ -194,6 +203,26 @@ pub(super) async fn create_overlay(fresh: &Path, image: &str) -> Result<(), Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_arrival_that_a_recovery_repeats_goes_on_with_the_disk_that_came() {
+        use quorate_core::ids::{Epoch, Revision};
+
+        let folder = tempfile::tempdir().unwrap();
+        let came = folder.path().join(format!("move-7{ENDING}"));
+        let adopt_and_read = |epoch| {
+            let token = Token { epoch: Epoch(epoch), revision: Revision(81) };
+            adopt_disk(folder.path(), token, &came)
+                .map(|()| std::fs::read_to_string(folder.path().join(format!("{token}{ENDING}"))).unwrap())
+        };
+        assert!(adopt_and_read(1).unwrap_err().contains("move-7"));
+        std::fs::write(&came, "written").unwrap();
+        // Only a file of root or of the emulator counts as a disk.
+        let expected = rustix::process::getuid().is_root().then(|| "written".to_owned());
+        assert_eq!(adopt_and_read(1).unwrap(), "written");
+        std::fs::remove_file(&came).unwrap();
+        assert_eq!([adopt_and_read(2).ok(), adopt_and_read(2).ok()], [expected.clone(), expected]);
+    }
 
     #[tokio::test]
     async fn what_is_no_image_is_told() {

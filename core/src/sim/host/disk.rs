@@ -41,6 +41,8 @@ pub(in crate::sim) struct SimDisk {
     pub(in crate::sim) state_folders: BTreeMap<SlotId, u64>,
     /// Copies fetched for an operation.
     pub(in crate::sim) staged_copies: BTreeMap<OperationId, u64>,
+    /// The operation whose copy each slot's state folder was last made from.
+    pub(in crate::sim) installed_copies: BTreeMap<SlotId, OperationId>,
     /// Nothing can be written before this true time, in microseconds.
     pub(in crate::sim) full_until_us: u64,
 }
@@ -64,6 +66,7 @@ impl SimDisk {
             forgotten_slots: BTreeSet::new(),
             state_folders: BTreeMap::new(),
             staged_copies: BTreeMap::new(),
+            installed_copies: BTreeMap::new(),
             full_until_us: 0,
         }
     }
@@ -77,6 +80,7 @@ impl SimDisk {
         disk.forgotten_slots.clone_from(&self.forgotten_slots);
         disk.state_folders.clone_from(&self.state_folders);
         disk.staged_copies.clone_from(&self.staged_copies);
+        disk.installed_copies.clone_from(&self.installed_copies);
         disk.full_until_us = self.full_until_us;
         disk
     }

@@ -52,6 +52,7 @@ pub(in crate::sim) fn receive_call(host: &mut SimHost, ctx: &mut SimContext, cal
             if host.guard_state.registry.get(&slot).is_none_or(|known| !known.phase.may_run()) {
                 host.guard_state.registry.remove(&slot);
                 host.disk.state_folders.remove(&slot);
+                host.disk.installed_copies.remove(&slot);
                 host.disk.forgotten_slots.insert(slot);
             }
         }
@@ -151,6 +152,7 @@ fn engine_delay(host: &SimHost, ctx: &mut SimContext, slot: &SlotId) -> u64 {
 fn install_staged_state(host: &mut SimHost, ctx: &mut SimContext, operation: OperationId, id: &InstanceId) {
     if let Some(content) = host.disk.staged_copies.remove(&operation) {
         host.disk.state_folders.insert(id.slot.clone(), content);
+        host.disk.installed_copies.insert(id.slot.clone(), operation);
         ctx.record_installed_state(host.index, id, operation, content);
     }
 }
@@ -198,7 +200,8 @@ pub(in crate::sim) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, sl
     if let Some(operation) = arrived_by {
         // One that has ended since it came starts anew from the disk that came with it.
         host.guard_state.arrived_machines.remove(&operation);
-        if !host.disk.staged_copies.contains_key(&operation) {
+        let is_installed = host.disk.installed_copies.get(slot) == Some(&operation);
+        if !is_installed && !host.disk.staged_copies.contains_key(&operation) {
             return mark_start_failed(host, slot, now, "the disk of the machine that came is gone");
         }
         install_staged_state(host, ctx, operation, &InstanceId { slot: slot.clone(), token });
