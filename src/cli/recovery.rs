@@ -25,6 +25,9 @@ use crate::output_format::{OutputFormat, print, print_json};
 use crate::raft::offline_recovery::LogPosition;
 use crate::snapshot_file::{self, SnapshotHeader, SnapshotWriter};
 
+/// The step before every recovery: see [`UNKNOWN_NODES_WARNING`].
+const SWITCH_OFF_STEP: &str = "switch off the host of any node that is not named above";
+
 /// The last step of every recovery.
 const NEXT_EVIDENCE_STEP: &str = "see what is still waited for: quorate why cluster; for a node that is gone for good: \
                                 quorate attest NODE --dead --reason WHY";
@@ -247,7 +250,7 @@ pub(super) fn restore_snapshot(global: &GlobalArgs, args: &RestoreArgs) -> Resul
     let start = format!("start this node: quorate node --config {}", args.config.display());
     let next = match &done {
         None => vec![format!(
-            "stop every node of the old cluster, then add --confirm {} --reason WHY",
+            "stop every node of the old cluster, {SWITCH_OFF_STEP}, then add --confirm {} --reason WHY",
             header.name
         )],
         Some(_) => {
@@ -414,7 +417,7 @@ pub(super) async fn recover_quorum(global: &GlobalArgs, args: &RecoverArgs) -> R
         state.nodes.iter().filter(|(_, record)| !record.facts.is_cell()).map(|(node, _)| node.as_str());
     let left_behind: Vec<&str> = hosts.filter(|node| !is_survivor(args, node)).collect();
     let next = match &done {
-        None => vec![format!("add --confirm {name} --reason WHY")],
+        None => vec![format!("{SWITCH_OFF_STEP}, then add --confirm {name} --reason WHY")],
         Some(_) => vec![
             format!("start {me}; the other survivors have agreed, and follow by themselves"),
             format!(

@@ -131,6 +131,7 @@ fn a_lost_majority_is_gone_on_without_and_its_nodes_are_refused_until_they_join_
     assert!(shown["applied"] == false && shown["logs"].as_array().unwrap().len() == 2, "{shown}");
     assert!(shown["possible_losses"][0].as_str().unwrap().contains("n3, n4, n5 acknowledged"), "{shown}");
     assert!(shown["possible_losses"].to_string().contains("switch its host off first"), "{shown}");
+    assert!(shown["next"][0].as_str().unwrap().contains("switch off the host of any node"), "{shown}");
     let sure =
         |name: &'static str| [&survivors[..], &["--confirm", name, "--reason", "their rack burnt"]].concat();
     let (code, text) = said(&cluster, first, &sure("other"));
@@ -227,6 +228,7 @@ fn a_restored_cluster_adopts_what_runs_and_waits_for_every_node_it_knew() {
         "{shown}"
     );
     assert!(shown["possible_losses"].to_string().contains("switch its host off first"), "{shown}");
+    assert!(shown["next"][0].as_str().unwrap().contains("switch off the host of any node"), "{shown}");
     let wrong = ["snapshot", "restore", file, "--config", config, "--confirm", "x", "--reason", "y"];
     assert_eq!(said(&cluster, 0, &wrong).0, 6);
     assert_eq!(said(&cluster, 0, &["snapshot", "restore", "/nowhere", "--config", config]).0, 4);
