@@ -199,6 +199,20 @@ mod tests {
     }
 
     #[test]
+    fn the_guard_may_go_by_a_longer_lease_from_before_the_terms_were_shortened() {
+        let boot = boot();
+        let mut holder = LeaseHolder::new(boot.clone(), None, None, BootMs(0));
+        let shorter = LeaseTerms { number: 2, lease: Millis(2_000), ..TERMS };
+        for (number, terms) in [(1, TERMS), (2, shorter)] {
+            let now = BootMs(number * 1_000);
+            holder.next_heartbeat(standing(&boot, 1), now);
+            holder.accept_answer(&LeaseAnswer { terms, ..answer(number, 1) }, standing(&boot, 1), now);
+        }
+        assert_eq!(holder.longest_time_left(BootMs(2_000)), Millis(4_000));
+        assert_eq!(holder.longest_time_left(BootMs(7_000)), Millis(0));
+    }
+
+    #[test]
     fn a_lease_names_the_newest_revision_that_any_of_its_answers_named() {
         let boot = boot();
         let mut holder = LeaseHolder::new(boot.clone(), None, None, BootMs(0));

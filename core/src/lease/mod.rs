@@ -109,15 +109,22 @@ impl LeaseTerms {
 mod tests {
     use super::*;
 
+    const TERMS: LeaseTerms = LeaseTerms {
+        number: 1,
+        heartbeat: Millis(1_000),
+        lease: Millis(5_000),
+        kill_margin: Millis(200),
+        clock_drift_pcm: 1_000,
+    };
+
+    #[test]
+    fn a_leader_listens_anew_after_a_pause_of_three_quarters_of_a_lease() {
+        assert_eq!(TERMS.listening_start_after(Millis(3_749), BootMs(9_000)), None);
+        assert_eq!(TERMS.listening_start_after(Millis(3_750), BootMs(9_000)), Some(BootMs(9_500)));
+    }
+
     #[test]
     fn silence_waits_longer_than_any_deadline_under_drift() {
-        let terms = LeaseTerms {
-            number: 1,
-            heartbeat: Millis(1_000),
-            lease: Millis(5_000),
-            kill_margin: Millis(200),
-            clock_drift_pcm: 1_000,
-        };
-        assert_eq!(terms.silence_wait(Millis(10_000)), Millis(15_508 + 50));
+        assert_eq!(TERMS.silence_wait(Millis(10_000)), Millis(15_508 + 50));
     }
 }

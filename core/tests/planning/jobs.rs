@@ -15,7 +15,7 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const HOUR: u64 = 3_600_000;
 
 /// With an hourly job that was deployed at hour 10.
-fn start_world(more: &str) -> World {
+pub fn start_world(more: &str) -> World {
     let mut world = World::of_this_release(&NODES);
     world.observed.raft.voters = NODES.map(|name| world.raft_id(name)).into();
     world.deploy(&format!("job: sum\nschedule: '@hourly'\n{more}"));
@@ -24,7 +24,7 @@ fn start_world(more: &str) -> World {
 }
 
 /// Each time by a new leader, which knows State alone.
-fn set_clocks(world: &mut World, hours: [u64; 3]) {
+pub fn set_clocks(world: &mut World, hours: [u64; 3]) {
     let (mut clocks, mut plan) = (WallClocks::default(), Plan::default());
     for (name, hour) in NODES.into_iter().zip(hours) {
         clocks.record_reading(&node(name), WallMs(hour * HOUR), world.observed.now);

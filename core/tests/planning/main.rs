@@ -8,6 +8,7 @@ mod detect;
 mod ended_runs;
 mod failover;
 mod fencing;
+mod job_slots;
 mod jobs;
 mod large;
 mod leadership;

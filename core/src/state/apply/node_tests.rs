@@ -3,9 +3,10 @@
 use super::limits;
 use super::testkit::{Cluster, admission, facts, node, slot};
 use crate::command::{Command, NodeAdmission, NodeFacts, OperationStep};
-use crate::ids::{BootId, DiskId, LeaseEpoch, MachineId, RaftId, Revision};
+use crate::ids::{BootId, DiskId, Epoch, LeaseEpoch, MachineId, RaftId, Revision};
 use crate::level::FeatureLevel;
-use crate::state::{Claim, Reply, codec};
+use crate::state::{CellPromise, Claim, Reply, codec};
+use crate::units::Millis;
 
 #[test]
 fn a_node_has_to_name_its_disk_its_machine_and_its_boot() {
@@ -137,4 +138,29 @@ fn neither_end_of_a_running_migration_is_removed() {
     }
     c.lose("n3");
     c.ok(Command::RemoveNode { node: node("n3") });
+}
+
+/// A node of this release; a cell, if it has a promise of that term.
+fn facts_with_promise(name: &str, term: Option<u64>) -> NodeFacts {
+    let mut facts = NodeFacts { release: env!("CARGO_PKG_VERSION").to_owned(), ..facts(name) };
+    if let Some(term) = term {
+        facts.set_cell_promise(CellPromise { stop_time: Millis(0), made_at: (Epoch(1), term, Revision(9)) });
+    }
+    facts
+}
+
+#[test]
+fn a_node_keeps_its_kind_and_a_cell_its_latest_promise() {
+    let mut c = Cluster::of(&["n1"]);
+    c.ok(Command::UpdateNode(facts_with_promise("n1", None)));
+    c.ok(Command::AdmitNode(NodeAdmission {
+        facts: facts_with_promise("edge", Some(5)),
+        ..admission("edge")
+    }));
+    let update = |name, term| Command::UpdateNode(facts_with_promise(name, term));
+    assert!(c.refused(update("n1", Some(5))).contains("n1 has joined with a log"));
+    assert!(c.refused(update("edge", None)).contains("edge has joined as an agent"));
+    assert!(c.refused(update("edge", Some(4))).contains("a later leader of edge has spoken"));
+    c.ok(update("edge", Some(5)));
+    c.ok(update("edge", Some(6)));
 }

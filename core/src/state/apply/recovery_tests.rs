@@ -88,6 +88,16 @@ fn numbers_of_operations_that_were_lost_are_not_given_again() {
 }
 
 #[test]
+fn numbers_of_operations_jump_by_a_million_for_each_epoch_that_passes() {
+    let mut c = Cluster::of(&["n1"]);
+    c.ok(forced(&["n1"]));
+    let before = c.state.cluster.next_operation;
+    let Command::Recover(recovery) = forced(&["n1"]) else { unreachable!() };
+    c.ok(Command::Recover(Recovery { latest_epoch: Epoch(4), ..recovery }));
+    assert_eq!((c.state.cluster.epoch, c.state.cluster.next_operation), (Epoch(5), before + 3_000_000));
+}
+
+#[test]
 fn nothing_exclusive_is_granted_before_every_node_is_heard_or_proven_dead() {
     let mut c = Cluster::of(&["n1", "n2", "n3"]);
     c.deploy("db", "");
