@@ -101,8 +101,11 @@ impl KvReport {
     pub(super) fn format_text(&self) -> String {
         let mut text = format!(
             "{} byte values, 3 nodes on loopback, every put durable on a majority, up to {} connections;\n\
-             quorate's puts go by {}, etcd's by call\n",
-            self.size, self.connections, self.puts_by
+             quorate's puts go by {}{}\n",
+            self.size,
+            self.connections,
+            self.puts_by,
+            if self.peer == Some("etcd") { ", etcd's by call" } else { "" }
         );
         let heading = format!(
             "{:<10}{:<6}{:>8}{:>12}{:>10}{:>10}{:>8}{:>8}",
