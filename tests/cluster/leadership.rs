@@ -34,3 +34,13 @@ fn the_heaviest_voter_leads_again_once_it_is_back_and_a_witness_only_votes() {
     cluster.ready(2);
     leads(&cluster, 0, 2);
 }
+
+#[test]
+fn a_founder_gets_its_first_lease_without_being_turned_away_as_a_stranger() {
+    let cluster = Cluster::formed(1);
+    let log = await_some("the lease is in the log", || {
+        let log = std::fs::read_to_string(cluster.data(0).join("quorate.log")).unwrap();
+        if log.contains("lease given") { Ok(log) } else { Err(log) }
+    });
+    assert!(!log.contains("is not a node of this cluster"), "{log}");
+}

@@ -74,6 +74,10 @@ impl LeaseClient {
     /// Sends heartbeats to one leader until another leads or this one no longer answers.
     async fn send_to_leader(&self, leader: u64) {
         let is_own = leader == self.context.raft_id.0;
+        // A founder leads before it is admitted. Asked now, it would tell itself that it was removed.
+        if is_own && self.context.applied_state().nodes.is_empty() {
+            return tokio::time::sleep(RETRY_DELAY).await;
+        }
         let opened = if is_own {
             let (up, from) = mpsc::channel(16);
             let (to, down) = mpsc::channel(16);
