@@ -29,8 +29,10 @@ use crate::node::reach::address_sync;
 use crate::node::reporting::{node_facts, view_publisher};
 use crate::raft::RaftRole;
 
-/// Two passes are at least this far apart, so that a burst of entries costs few passes.
+/// Passes that keep coming are at least this far apart, so that a flood of entries costs few of them.
 const MIN_PASS_GAP: Duration = Duration::from_millis(10);
+/// After a quiet time so many passes need no gap before them: from a deploy to its start takes a few in a row.
+const PASSES_WITHOUT_GAP: u32 = 3;
 /// While anything is under way a pass is made at least this often, since time alone changes decisions.
 const MAX_PASS_GAP: Duration = Duration::from_millis(250);
 /// How long a planned command may take.
@@ -98,6 +100,8 @@ pub(super) async fn run(context: Arc<NodeContext>) {
         refuses_first_release: false,
     };
     let mut changes = context.local_work.instances.as_ref().map(Instances::subscribe_changes);
+    // When the next pass would be due if each one had kept its gap.
+    let mut paced = Instant::now();
     loop {
         let began = Instant::now();
         let mut key_changes = context.kv_log.subscribe_changes();
@@ -122,8 +126,10 @@ pub(super) async fn run(context: Arc<NodeContext>) {
             this.last_activity = Instant::now();
         }
         // What else changes within the gap is seen by the same pass. Where all is quiet it is long over.
-        if began.elapsed() < MIN_PASS_GAP {
-            sleep_until(began + MIN_PASS_GAP).await;
+        paced = paced.max(began) + MIN_PASS_GAP;
+        let wait = paced.duration_since(Instant::now() + MIN_PASS_GAP * PASSES_WITHOUT_GAP);
+        if !wait.is_zero() {
+            tokio::time::sleep(wait).await;
         }
     }
 }
