@@ -3,9 +3,9 @@
 # simulated worlds have to notice each of them.
 #
 #   tests/mutants.sh [FAULTS] [SEED]   draws so many faults by a seed; 20 by default. A run prints its own seed.
-#   tests/mutants.sh all               every fault there is: hours
+#   tests/mutants.sh all               every fault there is: some minutes more
 #
-# The build with all faults takes some minutes, then each takes 5 to 60 seconds of a core. What nobody noticed is listed
+# The build with all faults takes some minutes, then most take less than a second. What nobody noticed is listed
 # at the end, and the exit code is 2 then. Installs cargo-mutants, which says what the faults are, if it is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
