@@ -165,14 +165,7 @@ mod tests {
     use super::*;
     use crate::ids::Revision;
     use crate::lease::LeaseTerms;
-
-    const TERMS: LeaseTerms = LeaseTerms {
-        number: 1,
-        heartbeat: Millis(1_000),
-        lease: Millis(5_000),
-        kill_margin: Millis(200),
-        clock_drift_pcm: 1_000,
-    };
+    use crate::lease::tests::TERMS;
 
     fn boot() -> BootId {
         BootId("boot".to_owned())

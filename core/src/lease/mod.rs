@@ -109,7 +109,7 @@ impl LeaseTerms {
 mod tests {
     use super::*;
 
-    const TERMS: LeaseTerms = LeaseTerms {
+    pub(super) const TERMS: LeaseTerms = LeaseTerms {
         number: 1,
         heartbeat: Millis(1_000),
         lease: Millis(5_000),
