@@ -3,7 +3,7 @@
 # simulated worlds have to notice each of them.
 #
 #   tests/mutants.sh [FAULTS] [SEED]   draws so many faults by a seed; 20 by default. A run prints its own seed.
-#   tests/mutants.sh all               every fault there is: some minutes more
+#   tests/mutants.sh all               every fault that can be planted: some minutes more
 #
 # The build with all faults takes some minutes, then most take less than a second. What nobody noticed is listed
 # at the end, and the exit code is 2 then. Installs cargo-mutants, which says what the faults are, if it is missing.
