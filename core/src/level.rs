@@ -11,17 +11,20 @@ use serde::{Deserialize, Serialize};
 pub struct FeatureLevel(pub u8);
 
 /// Since which release a level is known, in order.
-const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 5] = [
+const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 6] = [
     (FeatureLevel::FIRST, (0, 1)),
     (FeatureLevel(4), (0, 2)),
     (FeatureLevel(5), (0, 3)),
     (FeatureLevel(6), (0, 4)),
     (FeatureLevel(7), (0, 5)),
+    (FeatureLevel::DATA, (0, 6)),
 ];
 
 impl FeatureLevel {
     /// That of release 0.1.
     pub const FIRST: Self = Self(3);
+    /// That of release 0.6, from which on State records where the data of each slot are.
+    pub const DATA: Self = Self(8);
     /// The highest one that this release knows.
     pub const NEWEST: Self = LEVEL_RELEASES[LEVEL_RELEASES.len() - 1].0;
 
@@ -75,7 +78,7 @@ mod tests {
     fn a_release_knows_what_came_with_it_and_before_it() {
         let level = |release| FeatureLevel::of_release(release).0;
         assert_eq!(["0.1.0", "0.1.9", "", "main"].map(level), [3; 4]);
-        assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 7]);
+        assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 8]);
         assert_eq!(FeatureLevel(4).first_release(), "0.2");
         assert_eq!(FeatureLevel::of_release(env!("CARGO_PKG_VERSION")), FeatureLevel::NEWEST);
     }

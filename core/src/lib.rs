@@ -8,7 +8,7 @@
 //!
 //! Reading order: [`ids`] and [`units`] name things; [`document`] parses what people write; [`spec`] is what an
 //! operator wants; [`access`] is who may ask for it; [`lease`] is a node's right to run it; [`level`] is what nodes of
-//! several releases have in common;
+//! several releases have in common; [`data`] is how an instance's stored data are identified;
 //! [`observation`] and [`reach`] are what drivers report, [`effect`] what they are told to do; [`state`] is what the
 //! cluster agrees on; [`detect`] judges who is alive; [`plan`] decides what to do next and explains what waits;
 //! [`reconcile`] makes one node follow State, and [`cell`] a whole cluster that of its parent.
@@ -21,6 +21,7 @@ pub mod cell;
 mod changes;
 pub mod command;
 pub mod config;
+pub mod data;
 pub mod detect;
 pub mod document;
 pub mod effect;

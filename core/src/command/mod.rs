@@ -2,12 +2,14 @@
 //! them.
 
 mod assets;
+mod data;
 mod delegation;
 mod jobs;
 mod nodes;
 mod steps;
 
 pub use assets::AssetChange;
+pub use data::DataChange;
 pub use delegation::{DelegationAction, DelegationStep};
 pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
 pub use nodes::{FoundSlot, NodeAdmission, NodeFacts, Recovery, RecoveryCause};
@@ -29,7 +31,7 @@ use crate::incident::Incident;
 use crate::level::FeatureLevel;
 use crate::observation::RunEnd;
 use crate::settings::{ClusterSettings, SettingChange};
-use crate::spec::{OnFailure, ServiceSpec};
+use crate::spec::{MaxLoss, OnFailure, ServiceSpec};
 use crate::units::{Millis, WallMs};
 
 /// A command with who proposes it: what is proposed, answered, and remembered for retries.
@@ -417,6 +419,10 @@ pub enum Command {
     ChangeAsset(AssetName, AssetChange),
     /// In a cell: starts or stops a slot of its parent.
     ChangeDelegation(DelegationStep),
+    /// Records where a slot's data are, or which data an operator chose for it.
+    ChangeData(SlotId, DataChange),
+    /// Says what an instance may lose of its data where the service does not.
+    SetMaxLoss(MaxLoss),
 }
 
 /// What follows the end of a run.
@@ -443,6 +449,7 @@ impl Command {
             Command::AdmitNode(admission) => admission.facts.required_level(),
             Command::AdmitByToken { admission, .. } => admission.facts.required_level().max(FeatureLevel(5)),
             Command::RecordRunEnd { .. } | Command::PurgeService { .. } => FeatureLevel(4),
+            Command::ChangeData(..) | Command::SetMaxLoss(_) => FeatureLevel::DATA,
             Command::SteerJob(..)
             | Command::AdvanceRun(_)
             | Command::SetGroupLimits(..)

@@ -484,6 +484,8 @@ fn build_spec(part: &ServiceSetup, name: ServiceName, random: &mut SimRandom) ->
     ServiceSpec {
         assets: Default::default(),
         linger: None,
+        max_loss: None,
+        data_generation: None,
         name,
         priority: part.priority,
         replicas: part.replicas,

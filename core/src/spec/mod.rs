@@ -39,7 +39,8 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{GroupName, ServiceName};
+pub use crate::data::MaxLoss;
+use crate::ids::{GroupName, ServiceName, Token};
 use crate::level::FeatureLevel;
 use crate::spec::health_check::STORED_START_PERIOD;
 use crate::units::{CpuMillis, MemoryMib, Millis};
@@ -137,6 +138,10 @@ pub struct ServiceSpec {
     pub assets: ServiceAssets,
     /// From an instance's withdrawal to its stop signal; `None` leaves it to [`Self::linger_time`].
     pub linger: Option<Millis>,
+    /// What an instance may lose of its state folder; `None` leaves it to the cluster's setting.
+    pub max_loss: Option<MaxLoss>,
+    /// Set only in a start: the generation that the state folder has to carry, or the guard refuses the start.
+    pub data_generation: Option<Token>,
 }
 
 /// Asks a process to end, unless something else is said.
@@ -155,6 +160,8 @@ impl ServiceSpec {
             update: None,
             group: None,
             linger: None,
+            max_loss: None,
+            data_generation: None,
             assets: self.assets.fixed_part(),
             // Written out or not, a default runs the same: a file of release 0.1 deployed again replaces nothing.
             names_sigterm: false,
@@ -169,7 +176,9 @@ impl ServiceSpec {
     /// The level that a cluster needs for the keys it uses.
     pub fn required_level(&self) -> FeatureLevel {
         let asks_anew = |check: &HealthCheck| check.host.is_some() || check.http != HttpOptions::default();
-        if self.job.is_some() || self.linger.is_some() || !self.assets.is_empty() {
+        if self.max_loss.is_some() {
+            FeatureLevel::DATA
+        } else if self.job.is_some() || self.linger.is_some() || !self.assets.is_empty() {
             FeatureLevel(7)
         } else if self.update.is_some() || self.group.is_some() || self.required_plugins().next().is_some() {
             FeatureLevel(6)

@@ -194,7 +194,8 @@ pub(super) fn parse_service_document(
     let exclusive = map.get("exclusive").and_then(|field| field.parse_bool());
     let executor = parse_executor(&map, defaults);
     let workload = executor.and_then(|kind| parse_workload(&map, kind));
-    let state_dir = map.get("state").and_then(|field| parse_state_dir(&field, workload.as_ref()));
+    let state = map.get("state").and_then(|field| parse_state(&field, workload.as_ref()));
+    let (state_dir, max_loss) = state.unzip();
     let resources = parse_resources(&map, workload.as_ref());
     if let Some((cluster, service)) = defaults.cluster.as_ref().zip(name.as_ref()) {
         cluster.check_memory(&map, service);
@@ -217,6 +218,8 @@ pub(super) fn parse_service_document(
         source_digest: None,
         assets: super::assets::parse_assets(&map, &workload)?,
         linger,
+        max_loss: max_loss.flatten(),
+        data_generation: None,
         name: name?,
         priority: priority?,
         replicas: replicas?,
@@ -329,15 +332,23 @@ fn parse_workload(map: &Fields<'_>, executor: ExecutorKind) -> Option<Workload> 
     }
 }
 
-fn parse_state_dir(field: &Field<'_>, workload: Option<&Workload>) -> Option<String> {
+fn parse_state(field: &Field<'_>, workload: Option<&Workload>) -> Option<(String, Option<super::MaxLoss>)> {
     // A folder alone can mean only this.
-    let dir = if field.is_scalar() {
-        field.clone()
-    } else {
-        let map = field.parse_fields(&["dir"])?;
-        let Some(dir) = map.get("dir") else { return map.report_missing("dir", "write dir: data") };
-        dir
-    };
+    if field.is_scalar() {
+        return Some((parse_state_dir(field, workload)?, None));
+    }
+    let map = field.parse_fields(&["dir", "max_loss"])?;
+    let max_loss = map.get("max_loss").and_then(|field| {
+        field.parse_text(64)?.parse().map_or_else(
+            |why: String| field.report_error(why, "write 0s to wait for the newest data, or all for a cache"),
+            Some,
+        )
+    });
+    let Some(dir) = map.get("dir") else { return map.report_missing("dir", "write dir: data") };
+    Some((parse_state_dir(&dir, workload)?, max_loss))
+}
+
+fn parse_state_dir(dir: &Field<'_>, workload: Option<&Workload>) -> Option<String> {
     let text = dir.parse_text(256)?;
     let none = match workload {
         Some(Workload::Machine(_)) => "a virtual machine",

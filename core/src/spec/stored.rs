@@ -17,7 +17,8 @@ use super::{
     HealthCheck, JobPolicy, Placement, Priority, Resources, RestartPolicy, ServiceAssets, ServiceSpec,
     StopPolicy, UpdatePolicy, Workload,
 };
-use crate::ids::{GroupName, ServiceName};
+use crate::data::MaxLoss;
+use crate::ids::{GroupName, ServiceName, Token};
 use crate::units::Millis;
 
 /// Labels that people write hold no blank.
@@ -73,6 +74,10 @@ struct LaterKeys<'a> {
     assets: Cow<'a, ServiceAssets>,
     #[serde(skip_serializing_if = "Option::is_none")]
     linger: Option<Millis>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_loss: Option<MaxLoss>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data_generation: Option<Token>,
 }
 
 impl<'a> LaterKeys<'a> {
@@ -91,6 +96,8 @@ impl<'a> LaterKeys<'a> {
             source_digest: spec.source_digest,
             assets: Cow::Borrowed(&spec.assets),
             linger: spec.linger,
+            max_loss: spec.max_loss,
+            data_generation: spec.data_generation,
         }
     }
 
@@ -163,6 +170,8 @@ impl<'de> Deserialize<'de> for ServiceSpec {
             source_digest: later.source_digest,
             assets: later.assets.into_owned(),
             linger: later.linger,
+            max_loss: later.max_loss,
+            data_generation: later.data_generation,
             runbook: later.runbook.map(Cow::into_owned),
         })
     }

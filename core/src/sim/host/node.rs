@@ -347,7 +347,7 @@ impl SimNode {
         match effect {
             Effect::Start(start) => ctx.call_guard(host, GuardCall::Start(start)),
             Effect::Stop(stop) => ctx.call_guard(host, GuardCall::Stop(stop)),
-            Effect::RenewLease { .. } => {}
+            Effect::RenewLease { .. } | Effect::PrepareData(_) => {}
             Effect::DeleteFolder { slot } => ctx.call_guard(host, GuardCall::Forget(slot)),
             Effect::Fetch(fetch) => self.start_fetch(host, ctx, &fetch, now),
             Effect::CancelTransfer { operation } => self.cancel_transfer(host, operation),

@@ -94,7 +94,12 @@ impl ServiceSpec {
         );
         out.insert_if_some("sgrid_variables", assets.sgrid_variables.then(|| yaml_unquoted(true)));
         out.insert("spec", workload_yaml(&self.workload));
-        out.insert_if_some("state", self.state_dir.as_ref().map(|dir| yaml_map([("dir", yaml_text(dir))])));
+        if let Some(dir) = &self.state_dir {
+            let mut state = YamlMapBuilder::default();
+            state.insert("dir", yaml_text(dir));
+            state.insert_if_some("max_loss", self.max_loss.map(|loss| yaml_text(loss.name())));
+            out.insert("state", state.into_value());
+        }
         let resources =
             [("cpu", yaml_cores(self.resources.cpu)), ("memory_mib", yaml_unquoted(self.resources.memory.0))];
         out.insert("resources", yaml_map(resources));

@@ -1,0 +1,50 @@
+//! Changes to what the cluster knows and has decided about the data of one slot.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{NodeId, SlotId, Token};
+
+/// One such change. The first three are decisions of an operator, the others are observations of the planner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataChange {
+    /// The next instance starts on this copy instead of the newest data.
+    UseCopy {
+        /// The node that has the copy.
+        node: NodeId,
+        /// The copy's generation.
+        generation: Token,
+    },
+    /// The next instance starts with an empty folder.
+    StartEmpty,
+    /// The data that the slot has now are the right ones: displaced data become an ordinary older copy, and a choice
+    /// that has not been carried out is withdrawn.
+    KeepCurrent,
+    /// The node has prepared the folder for this generation, so the instance may start.
+    Confirm {
+        /// The generation.
+        generation: Token,
+        /// The generation whose data the folder holds; `None` if it is empty.
+        base: Option<Token>,
+    },
+    /// After a recovery, a node has data that were written in the part of the log that is lost.
+    Discover {
+        /// The node.
+        node: NodeId,
+        /// The generation of its folder.
+        generation: Token,
+    },
+}
+
+impl DataChange {
+    /// What an operator asks for, in the words of the command line.
+    pub fn to_command_line(&self, slot: &SlotId) -> Option<String> {
+        match self {
+            Self::UseCopy { node, generation } => {
+                Some(format!("state {slot} --use-copy {node}@{generation}"))
+            }
+            Self::StartEmpty => Some(format!("state {slot} --empty")),
+            Self::KeepCurrent => Some(format!("state {slot} --keep")),
+            Self::Confirm { .. } | Self::Discover { .. } => None,
+        }
+    }
+}
