@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::data::DataSource;
 use crate::fencing::FenceMethod;
 use crate::ids::{InstanceId, NodeId, OperationId, SlotId, Token, Version};
 use crate::spec::ServiceSpec;
@@ -45,6 +46,21 @@ pub enum Effect {
     },
     /// Fence a node by one of its methods.
     Fence(FenceNode),
+    /// Put the right data into a slot's state folder, and mark it with a generation. Done when State has confirmed that.
+    PrepareData(PrepareData),
+}
+
+/// Prepares a state folder, as [`crate::data::choose_preparation`] decides.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrepareData {
+    /// The slot.
+    pub slot: SlotId,
+    /// The generation that begins.
+    pub generation: Token,
+    /// The state folder, relative to the instance's own folder.
+    pub dir: String,
+    /// What it is to hold.
+    pub source: DataSource,
 }
 
 /// Starts one instance.

@@ -286,7 +286,10 @@ impl ParentLink {
                     self.refused_transfers.remove(&operation);
                     continue;
                 }
-                Effect::RenewLease { .. } | Effect::CancelTransfer { .. } | Effect::Fence(_) => continue,
+                Effect::RenewLease { .. }
+                | Effect::CancelTransfer { .. }
+                | Effect::Fence(_)
+                | Effect::PrepareData(_) => continue,
             };
             let record = cell.delegated.get(&slot);
             let is_due = match action {

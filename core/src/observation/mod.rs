@@ -11,6 +11,7 @@ use imbl::OrdMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::data::DataReport;
 use crate::fencing::FenceTool;
 use crate::ids::{BootId, LeaseEpoch, NodeId, OperationId, RaftId, Revision, SlotId, Token};
 use crate::reach::{LinkVerdict, PartitionSide, Reachability};
@@ -274,13 +275,17 @@ pub struct Observed {
     pub deleted_data: BTreeMap<NodeId, Arc<DeletedData>>,
 }
 
-/// The data of deleted services that a node keeps for a time.
+/// What a node has on its disk: the data that it has put aside and keeps for a time, and its state folders.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeletedData {
     /// For how long; 0 erases them at once.
     pub keep_for: Millis,
     /// What it keeps, by slot, the newest of each first.
     pub folders: Vec<KeptFolder>,
+    /// The state folders of all services, once the node has looked. Release 0.5 does not know them, so they travel beside
+    /// the other fields, in a message of their own kind.
+    #[serde(skip)]
+    pub state_folders: Option<DataReport>,
 }
 
 /// The folder of a slot whose service was deleted.

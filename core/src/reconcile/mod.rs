@@ -1,6 +1,7 @@
 //! Decides what this node is to do now, from State, its own report and its lease; the same again until it is done.
 //! Stopping needs no lease. Knows nothing of other nodes' instances, and not how effects are carried out.
 
+mod data;
 mod operations;
 mod slots;
 #[cfg(test)]
@@ -24,6 +25,7 @@ pub fn reconcile(state: &State, own: &NodeReport, lease: Option<&Lease>, now: Bo
     effects.extend(operations::nodes_to_fence(state, own));
     effects.extend(operations::staging_to_drop(state, own));
     effects.extend(slots::folders_to_delete(state, own));
+    effects.extend(data::data_to_prepare(state, own, lease, now));
     effects.append(&mut todo.starts);
     effects
 }

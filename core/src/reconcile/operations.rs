@@ -15,6 +15,14 @@ fn running_operations(state: &State) -> impl Iterator<Item = (&OperationId, &Ope
     state.operations.iter().filter(|(_, operation)| operation.ended.is_none())
 }
 
+/// The running migrations that move only data.
+pub(super) fn running_data_moves(state: &State) -> impl Iterator<Item = &MigrationRecord> {
+    running_operations(state).filter_map(|(_, operation)| match &operation.kind {
+        OperationKind::Migration(migration) => Some(migration).filter(|it| it.moves_only_data()),
+        OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => None,
+    })
+}
+
 /// State folders to fetch now. Only if State is as new as the answer that gave a live lease: a replica that is behind
 /// would overwrite newer state with an old copy.
 pub(super) fn states_to_fetch(
@@ -86,7 +94,8 @@ fn pass_due(state: &State, migration: &MigrationRecord, me: &NodeId) -> Option<(
         MigrationPhase::RollingBack => {
             // Only what ran at the target can have written there.
             let ended = slot.last_ended.as_ref();
-            let target_ran = ended.is_some_and(|e| Some(e.token) == migration.granted && &e.node == target);
+            let target_ran = ended.is_some_and(|e| Some(e.token) == migration.granted && &e.node == target)
+                && state.data_home(&migration.slot).is_none_or(|home| home.node == *target);
             let due = me == source && *passes + 1 == PASS_BACK && target_ran && slot.claims.is_empty();
             due.then(|| (PASS_BACK, target.clone()))
         }

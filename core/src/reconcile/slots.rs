@@ -2,6 +2,7 @@
 //! stops unless a claim made for this node, Raft id and boot has its token.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::effect::{Effect, Isolation, StartInstance, StopInstance};
 use crate::ids::{InstanceId, OperationId, SlotId, Token};
@@ -12,7 +13,7 @@ use crate::observation::{
 };
 use crate::spec::ServiceSpec;
 use crate::state::{
-    Claim, InventoryStatus, MigrationPhase, OperationKind, PASS_STOPPED, ServiceRecord, State,
+    Claim, DataReadiness, InventoryStatus, MigrationPhase, OperationKind, PASS_STOPPED, ServiceRecord, State,
 };
 use crate::units::{BootMs, Millis};
 
@@ -209,6 +210,11 @@ impl LocalSlot<'_> {
         let service = self.service()?;
         let spec = service.spec_of(claim.version);
         let of_attempt = if service.is_job() { Some(self.spec_of_attempt(claim, spec)?) } else { None };
+        let data_generation = match self.state.data_readiness(self.slot, claim) {
+            DataReadiness::Unchecked => None,
+            DataReadiness::Confirmed => Some(claim.token),
+            DataReadiness::Pending | DataReadiness::Superseded => return None,
+        };
         let restart = match self.instance() {
             Some(instance) if instance.id.token == claim.token => {
                 if service.exclusive && self.state.may_run_elsewhere_after(&instance.phase) {
@@ -225,14 +231,20 @@ impl LocalSlot<'_> {
             Some(_) | None if !self.may_start_claim(claim) => return None,
             Some(_) | None => 0,
         };
+        let mut spec_to_run = of_attempt.map_or_else(|| spec.clone(), Arc::new);
+        if data_generation.is_some() {
+            Arc::make_mut(&mut spec_to_run).data_generation = data_generation;
+        }
+        // A confirmed folder has had the copy moved into it already.
+        let takes_copy = data_generation.is_none() && (restart == 0 || self.all_starts_failed());
         Some(StartInstance {
             id: InstanceId { slot: self.slot.clone(), token: claim.token },
-            spec: of_attempt.map_or_else(|| spec.clone(), Into::into),
+            spec: spec_to_run,
             version: claim.version,
             restart,
             isolation: choose_isolation(spec),
             host: self.advertised_host(),
-            state_from: self.staged_state(claim, spec).filter(|_| restart == 0 || self.all_starts_failed()),
+            state_from: self.staged_state(claim, spec).filter(|_| takes_copy),
             keeps_disk: self.should_keep_disk(claim),
         })
     }

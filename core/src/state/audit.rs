@@ -88,6 +88,8 @@ fn describe_command(command: &Command) -> Option<String> {
         Command::RollBack { service, to: None } => format!("rollback {service}"),
         Command::SteerRollout { service, action } => format!("rollout {} {service}", action.name()),
         Command::SetOnFailure(choice) => format!("settings set update.on_failure={}", choice.name()),
+        Command::SetMaxLoss(max_loss) => format!("settings set state.max_loss={max_loss}"),
+        Command::ChangeData(slot, change) => change.to_command_line(slot)?,
         Command::ChangeAsset(name, change) => change.to_command_line(name),
         Command::SteerJob(job, action) => action.to_command_line(job),
         Command::ChangeSession(SessionChange::Evict(group, identifier)) => {

@@ -118,6 +118,8 @@ const SESSIONS_SECTION: u32 = 18;
 const CONFIGS_SECTION: u32 = 19;
 const ARTIFACTS_SECTION: u32 = 20;
 const DELEGATED_SECTION: u32 = 21;
+const DATA_SECTION: u32 = 22;
+const MAX_LOSS_SECTION: u32 = 23;
 
 /// The whole of State in its stored form: as release 0.1 wrote it, then, as soon as anything is in use that it did not
 /// know, a section for each such thing. Until then the way back to that release is open.
@@ -161,6 +163,10 @@ pub fn encode_state(state: &State) -> Vec<u8> {
     }
     if !state.delegated.is_empty() {
         bytes = append_section(bytes, DELEGATED_SECTION, &state.delegated);
+    }
+    if state.records_data() {
+        bytes = append_section(bytes, DATA_SECTION, &state.data);
+        bytes = append_section(bytes, MAX_LOSS_SECTION, &state.max_loss);
     }
     bytes
 }
@@ -209,6 +215,8 @@ pub fn decode_state(bytes: &[u8]) -> Result<State, CodecError> {
             CONFIGS_SECTION => state.configs = postcard::from_bytes(&section).map_err(damaged)?,
             ARTIFACTS_SECTION => state.artifacts = postcard::from_bytes(&section).map_err(damaged)?,
             DELEGATED_SECTION => state.delegated = postcard::from_bytes(&section).map_err(damaged)?,
+            DATA_SECTION => state.data = postcard::from_bytes(&section).map_err(damaged)?,
+            MAX_LOSS_SECTION => state.max_loss = postcard::from_bytes(&section).map_err(damaged)?,
             _ => return Err(CodecError::Damaged { format, why: format!("section {tag} is not known") }),
         }
     }

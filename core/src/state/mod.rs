@@ -7,6 +7,7 @@ mod addresses;
 mod apply;
 mod assets;
 mod audit;
+mod data;
 mod delegated;
 mod encryption;
 mod fault_tolerance;
@@ -40,6 +41,7 @@ pub use crate::state::messages::{REJOIN_REMEDY, describe_left_behind};
 pub use addresses::{find_address, format_address};
 pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
+pub use data::{DataChoice, DataHome, DataReadiness, DisplacedData, PendingData, SlotData};
 pub use delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot, delegated_name};
 pub use jobs::{JobRecord, TIMELINE_STEP};
 pub use node_kinds::CellPromise;
@@ -72,7 +74,7 @@ use crate::job::{JobRun, RunKey};
 use crate::level::FeatureLevel;
 use crate::observation::{ExitKind, InstancePhase};
 use crate::session::{SessionId, SessionRecord};
-use crate::spec::OnFailure;
+use crate::spec::{MaxLoss, OnFailure};
 
 /// The replicated state. Cheap to clone: every table is persistent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -158,9 +160,20 @@ pub struct State {
     /// In a cell: the slots of its parent, by their names there.
     #[serde(skip)]
     pub delegated: RecordTable<SlotId, DelegatedSlot>,
+    /// Where the data of each slot with a state folder are.
+    #[serde(skip)]
+    pub data: RecordTable<SlotId, SlotData>,
+    /// What an instance may lose of its data where the service does not say.
+    #[serde(skip, default = "max_loss_after_upgrade")]
+    pub max_loss: MaxLoss,
     /// Set where this is only an agent's part, which is never stored.
     #[serde(skip)]
     pub scope: Option<Arc<PartScope>>,
+}
+
+/// An upgraded cluster keeps failing over as it did. A new one changes the setting when it is founded.
+fn max_loss_after_upgrade() -> MaxLoss {
+    MaxLoss::All
 }
 
 /// Cluster-wide values.
@@ -304,6 +317,8 @@ impl State {
             configs: RecordTable::new(),
             artifacts: RecordTable::new(),
             delegated: RecordTable::new(),
+            data: RecordTable::new(),
+            max_loss: max_loss_after_upgrade(),
             scope: None,
         }
     }
@@ -413,5 +428,7 @@ impl State {
             ^ self.configs.hash().rotate_left(18)
             ^ self.artifacts.hash().rotate_left(19)
             ^ self.delegated.hash().rotate_left(20)
+            ^ self.data.hash().rotate_left(21)
+            ^ u64::from(self.max_loss == MaxLoss::Nothing).rotate_left(22)
     }
 }

@@ -62,6 +62,9 @@ impl State {
         {
             nodes.extend(list_migrating_nodes(&operation.kind).cloned());
         }
+        for data in self.data.changed_keys(&earlier.data).filter_map(|slot| self.data.get(slot)) {
+            nodes.extend(data.nodes().cloned());
+        }
         nodes
     }
 }
@@ -126,6 +129,8 @@ impl PartSource {
         let services = whole.services.select(slots.iter().map(|slot| &slot.service));
         let mut nodes = self.common.nodes.clone();
         let peers = operations.values().flat_map(|operation| list_migrating_nodes(&operation.kind));
+        let data = whole.data.select(slots.iter().copied());
+        nodes.copy_from(&whole.nodes, data.values().filter_map(|data| Some(&data.home.as_ref()?.node)));
         nodes.copy_from(&whole.nodes, peers.chain([node]));
         let jobs = whole.jobs.select(services.keys());
         let runs = jobs.keys().flat_map(|job| whole.open_runs_of(job)).map(|(key, _)| key);
@@ -142,6 +147,7 @@ impl PartSource {
             services,
             operations,
             jobs,
+            data,
             ..self.common.clone()
         };
         self.add_assets(&mut part);

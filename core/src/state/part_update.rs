@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::table::RowChanges;
 use super::{
     ClusterRecord, JobRecord, NodeRecord, Operation, PartScope, PurgeRecord, SecretChange, ServiceRecord,
-    SlotRecord, State, TokenRecord,
+    SlotData, SlotRecord, State, TokenRecord,
 };
 use crate::asset::{AssetVersion, ConfigBody, Package};
 use crate::ids::{AssetName, NodeId, OperationId, Revision, ServiceName, SlotId, TokenName};
@@ -30,6 +30,15 @@ pub struct PartUpdate {
     open_runs: RowChanges<RunKey, JobRun>,
     configs: RowChanges<(AssetName, u64), AssetVersion<ConfigBody>>,
     artifacts: RowChanges<(AssetName, u64), AssetVersion<Package>>,
+    /// Last, because the updates of release 0.5 end before it, and its agents read no further.
+    #[serde(deserialize_with = "deserialize_trailing_rows")]
+    data: RowChanges<SlotId, SlotData>,
+}
+
+fn deserialize_trailing_rows<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<RowChanges<SlotId, SlotData>, D::Error> {
+    Ok(Deserialize::deserialize(from).unwrap_or_default())
 }
 
 /// All of a part that is no table.
@@ -69,6 +78,7 @@ impl PartUpdate {
             open_runs: part.open_runs.changes_since(&sent.open_runs),
             configs: part.configs.changes_since(&sent.configs),
             artifacts: part.artifacts.changes_since(&sent.artifacts),
+            data: part.data.changes_since(&sent.data),
         }
     }
 
@@ -95,5 +105,6 @@ impl PartUpdate {
         part.open_runs.apply_changes(self.open_runs);
         part.configs.apply_changes(self.configs);
         part.artifacts.apply_changes(self.artifacts);
+        part.data.apply_changes(self.data);
     }
 }

@@ -348,7 +348,7 @@ pub struct DrainRecord {
     pub node: NodeId,
     /// Moves at a time.
     pub max_in_flight: u32,
-    /// Claims it had at the beginning.
+    /// Claims it had at the beginning, and slots without a claim whose data it had.
     pub total: u32,
     /// Was it cordoned already? Then undo leaves it so.
     pub was_cordoned: bool,
@@ -368,7 +368,7 @@ pub struct MigrationRecord {
     pub slot: SlotId,
     /// From where.
     pub source: NodeId,
-    /// The claim it moves.
+    /// The claim it moves; the zero token if it moves only data.
     pub source_token: Token,
     /// The target that the operator named, if any.
     pub wanted_target: Option<NodeId>,

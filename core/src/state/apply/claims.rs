@@ -55,6 +55,7 @@ impl EntryApplier<'_> {
         if service.exclusive {
             self.check_all_settled(slot)?;
         }
+        let pending = self.check_data_for_grant(slot, *version, node, *operation)?;
         let spec = service.spec_of(*version);
         let claim = Claim {
             token: self.state.current_token(),
@@ -76,6 +77,9 @@ impl EntryApplier<'_> {
             self.begin_attempt(&key.clone(), shard, Runner::Node(node.clone()))?;
         }
         let reply = self.put_claim(slot, claim);
+        if pending.is_some() {
+            self.set_pending_data(slot, pending);
+        }
         if is_outdated {
             self.begin_missed_rollout(&slot.service);
         } else if self.state.has_finished_once(slot) && self.is_unpromoted(&slot.service) {
@@ -163,7 +167,7 @@ impl EntryApplier<'_> {
         if operation != Some(active) {
             return wrong(format!("operation {active} moves {slot}, no other"));
         }
-        if migration.next_holder() != Some(node) {
+        if migration.next_holder() != Some(node) || migration.moves_only_data() {
             return wrong(format!(
                 "operation {active} is {} and grants {node} nothing",
                 migration.phase.name()
@@ -233,6 +237,7 @@ impl EntryApplier<'_> {
             token,
             evidence: evidence.clone(),
         });
+        self.abandon_pending_data(slot, token);
         self.end_attempt_of_claim(slot, &claim, evidence);
         self.forget_deleted_service(&slot.service);
         Ok(Reply::Accepted)

@@ -50,7 +50,11 @@ impl EntryApplier<'_> {
         let level = proposal.command.required_level();
         if level > self.state.level {
             self.state.check_level(level)?;
+            let recorded_data = self.state.records_data();
             self.state.level = level;
+            if self.state.records_data() && !recorded_data {
+                self.record_existing_data();
+            }
             self.at = proposal.proposed_at;
             self.operator = operator_name(&proposal.actor);
             self.emit_event(Event::LevelRaised(level));

@@ -69,3 +69,5 @@ pub const GROUP_SESSIONS: usize = 1_000;
 pub const ASSET_VERSIONS: usize = 10;
 /// What all configurations may take of State, and all lists of chunks.
 pub const ASSET_BYTES: usize = 32 * 1024 * 1024;
+/// Generations that one slot has continued without, and that no operator has settled.
+pub const DISPLACED_DATA: usize = 8;

@@ -1,7 +1,7 @@
 //! Migrations: how they begin and what is recorded. Their steps are in `operation_steps`.
 
 use super::{CommandResult, EntryApplier, not_found, refused};
-use crate::ids::{NodeId, OperationId, SlotId};
+use crate::ids::{NodeId, OperationId, SlotId, Token};
 use crate::state::{Claim, MigrationPhase, MigrationRecord, OperationKind, Rejection, Reply};
 
 impl EntryApplier<'_> {
@@ -11,6 +11,9 @@ impl EntryApplier<'_> {
         to: Option<&NodeId>,
         parent: Option<OperationId>,
     ) -> CommandResult {
+        if let Some(source) = self.find_idle_data(slot) {
+            return self.begin_data_move(slot, source, to, parent);
+        }
         self.refuse_job(&slot.service, "its runs end where they are; `quorate job cancel` stops one")?;
         let service = self.require_service(&slot.service)?;
         if let Some(run) = self.state.finished_run(slot) {
@@ -22,12 +25,7 @@ impl EntryApplier<'_> {
         if slot.ordinal >= service.wanted_count() {
             return Err(refused(format!("{slot} is not wanted"), "deploy or scale the service first"));
         }
-        if let Some((running, _)) = self.migration_of(slot) {
-            return Err(refused(
-                format!("operation {running} moves {slot} already"),
-                format!("wait for it, or cancel operation {running}"),
-            ));
-        }
+        self.check_not_moving(slot)?;
         let record = self.state.slots.get(slot).ok_or_else(|| not_found("slot", slot))?;
         let standing = || record.claims.iter().rev().filter(|claim| claim.stop.is_none());
         let alive = |claim: &&Claim| self.state.nodes.get(&claim.node).is_some_and(|node| !node.is_lost());
@@ -44,21 +42,52 @@ impl EntryApplier<'_> {
         if let Some(to) = to {
             self.check_target(slot, &claim.node, to)?;
         }
-        if let Some(parent) = parent {
-            let drain = self.require_running_operation(parent)?;
-            if drain.cancelling
-                || !matches!(&drain.kind, OperationKind::Drain(drain) if drain.node == claim.node)
-            {
-                return Err(refused(
-                    format!("operation {parent} does not drain {}", claim.node),
-                    "look again",
-                ));
-            }
+        self.check_parent_drain(parent, &claim.node)?;
+        self.begin_migration(slot, claim.node.clone(), claim.token, to, parent)
+    }
+
+    pub(super) fn check_not_moving(&self, slot: &SlotId) -> Result<(), Rejection> {
+        if let Some((running, _)) = self.migration_of(slot) {
+            return Err(refused(
+                format!("operation {running} moves {slot} already"),
+                format!("wait for it, or cancel operation {running}"),
+            ));
+        }
+        Ok(())
+    }
+
+    /// A move that names a drain as its parent has to leave the node of that drain.
+    pub(super) fn check_parent_drain(
+        &self,
+        parent: Option<OperationId>,
+        source: &NodeId,
+    ) -> Result<(), Rejection> {
+        let Some(parent) = parent else { return Ok(()) };
+        let drain = self.require_running_operation(parent)?;
+        if drain.cancelling || !matches!(&drain.kind, OperationKind::Drain(drain) if drain.node == *source) {
+            return Err(refused(format!("operation {parent} does not drain {source}"), "look again"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn begin_migration(
+        &mut self,
+        slot: &SlotId,
+        source: NodeId,
+        source_token: Token,
+        to: Option<&NodeId>,
+        parent: Option<OperationId>,
+    ) -> CommandResult {
+        if self.state.data.get(slot).is_some_and(|data| data.choice.is_some()) {
+            return Err(refused(
+                format!("{slot} is about to start on other data, as an operator chose"),
+                format!("wait for that, or withdraw the choice: quorate state {slot} --keep"),
+            ));
         }
         let migration = MigrationRecord {
             slot: slot.clone(),
-            source: claim.node.clone(),
-            source_token: claim.token,
+            source,
+            source_token,
             wanted_target: to.cloned(),
             target: None,
             live: None,

@@ -7,6 +7,8 @@ mod claim_tests;
 mod claims;
 mod client_answers;
 mod cluster;
+mod data;
+mod data_moves;
 mod delegation;
 mod groups;
 mod incidents;
@@ -249,6 +251,8 @@ impl EntryApplier<'_> {
             Command::ChangeSession(change) => self.change_session(change),
             Command::ChangeAsset(name, change) => self.change_asset(name, change),
             Command::ChangeDelegation(step) => self.change_delegation(step),
+            Command::ChangeData(slot, change) => self.change_data(slot, change),
+            Command::SetMaxLoss(max_loss) => self.set_max_loss(*max_loss),
         }
     }
 
@@ -290,6 +294,7 @@ impl EntryApplier<'_> {
             | Command::RecordBackup { .. } => None,
             Command::ChangeSettings(_)
             | Command::SetOnFailure(_)
+            | Command::SetMaxLoss(_)
             | Command::SetGroupRules { .. }
             | Command::SetGroupLimits(..) => Some(("settings".to_owned(), state.cluster.settings_changed)),
             Command::AdmitNode(admission) | Command::AdmitByToken { admission, .. } => {
@@ -322,6 +327,7 @@ impl EntryApplier<'_> {
             | Command::StopClaim { slot: id, .. }
             | Command::EndClaim { slot: id, .. }
             | Command::RecordRunEnd { slot: id, .. }
+            | Command::ChangeData(id, _)
             | Command::Migrate { slot: id, .. } => slot(id),
             Command::CancelOperation { operation: id } | Command::Advance { operation: id, .. } => {
                 operation(id)

@@ -76,6 +76,12 @@ impl EntryApplier<'_> {
     ) -> CommandResult {
         use MigrationPhase::{Copying, Planned, Preparing, RollingBack, Switchover, Verifying};
         match (step, migration.phase) {
+            (OperationStep::Fail { .. }, _) if migration.moves_only_data() && operation.cancelling => {
+                self.finish_operation(id, step, OperationResult::Cancelled)
+            }
+            _ if migration.moves_only_data() && !matches!(step, OperationStep::Fail { .. }) => {
+                self.advance_data_move(id, migration, step)
+            }
             (OperationStep::Prepare { target, live }, Planned | Preparing | Copying)
                 if !migration.has_left_source() =>
             {

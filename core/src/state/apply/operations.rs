@@ -3,10 +3,10 @@
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::event::Event;
 use crate::fencing::FenceAction;
-use crate::ids::{NodeId, OperationId};
+use crate::ids::{NodeId, OperationId, SlotId};
 use crate::state::{
-    DrainRecord, FencePhase, FenceRecord, MigrationPhase, NodeProof, Operation, OperationEnd, OperationKind,
-    OperationResult, Rejection, Reply,
+    DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, NodeProof, Operation,
+    OperationEnd, OperationKind, OperationResult, Rejection, Reply,
 };
 
 impl EntryApplier<'_> {
@@ -52,6 +52,7 @@ impl EntryApplier<'_> {
         {
             self.note_rollout_end(&rollout.service, well);
         }
+        self.abandon_data_move(id);
         let what = self.change_operation(id, |operation| {
             let what = format!("{}: {}", operation.kind.describe(), result.describe());
             operation.ended = Some(OperationEnd { at, result });
@@ -149,10 +150,14 @@ impl EntryApplier<'_> {
             let because = format!("{max_in_flight} moves at a time are not possible");
             return Err(refused(because, format!("use 1 to {}", limits::DRAIN_IN_FLIGHT)));
         }
+        let is_unclaimed = |slot: &&SlotId| {
+            self.state.slots.get(slot).is_none_or(|it| it.claims.iter().all(|claim| claim.node != *node))
+        };
+        let idle_data = self.state.list_needed_data(node).into_iter().filter(is_unclaimed).count();
         let drain = DrainRecord {
             node: node.clone(),
             max_in_flight,
-            total: self.state.claims_on_node(node).count() as u32,
+            total: (self.state.claims_on_node(node).count() + idle_data) as u32,
             was_cordoned: record.cordoned,
         };
         let id = self.begin_operation(OperationKind::Drain(drain), String::new())?;
@@ -396,11 +401,11 @@ impl OperationKind {
         match self {
             OperationKind::Drain(drain) => format!("drain of {}", drain.node),
             OperationKind::Migration(migration) => {
+                let MigrationRecord { slot, source, .. } = migration;
+                let data = if migration.moves_only_data() { "the data of " } else { "" };
                 match migration.target.as_ref().or(migration.wanted_target.as_ref()) {
-                    Some(target) => {
-                        format!("move of {} from {} to {target}", migration.slot, migration.source)
-                    }
-                    None => format!("move of {} from {}", migration.slot, migration.source),
+                    Some(target) => format!("move of {data}{slot} from {source} to {target}"),
+                    None => format!("move of {data}{slot} from {source}"),
                 }
             }
             OperationKind::Rollout(rollout) => {

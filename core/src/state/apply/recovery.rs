@@ -71,6 +71,7 @@ impl EntryApplier<'_> {
             });
         }
         self.emit_event(Event::Recovered { what, epoch, last, reason });
+        self.recover_data();
         self.recover_jobs();
         self.recover_delegations();
         self.evict_sessions(|_, _| true);
@@ -228,6 +229,9 @@ impl EntryApplier<'_> {
             critical: !known || spec.priority == Priority::Critical || spec.keep_on_isolation,
         };
         let stands = self.put_found_claim(&found.slot, claim);
+        if known {
+            self.adopt_data(&found.slot, version, node, token);
+        }
         if !wanted && stands {
             let because = if known {
                 "it is not wanted, or was told to stop already"

@@ -320,6 +320,7 @@ impl EntryApplier<'_> {
         });
         self.forget_runs(slots);
         self.forget_job(name);
+        self.forget_data(name);
         self.state.services.remove(name);
         self.state.rollouts.remove(name);
         self.emit_event(Event::ServiceDeleted(name.clone()));

@@ -1,0 +1,39 @@
+//! The state folders that this node has to prepare before an instance may start on them.
+
+use crate::effect::{Effect, PrepareData};
+use crate::lease::Lease;
+use crate::observation::NodeReport;
+use crate::state::State;
+use crate::units::BootMs;
+
+/// Preparations that are due. They need a State that is as new as a live lease, so that a replica that is catching up
+/// repeats no old one, and a folder that no process uses.
+pub(super) fn data_to_prepare(
+    state: &State,
+    own: &NodeReport,
+    lease: Option<&Lease>,
+    now: BootMs,
+) -> Vec<Effect> {
+    let is_current = lease.is_some_and(|lease| lease.is_live(now) && state.revision >= lease.revision);
+    if !is_current || !own.guard.answering || state.data.is_empty() {
+        return Vec::new();
+    }
+    let claimed =
+        state.claims_on_node(&own.node).filter(|(_, claim)| claim.stop.is_none() && claim.boot == own.boot);
+    let claimed = claimed.map(|(slot, claim)| (slot, Some(claim.token)));
+    let moved = super::operations::running_data_moves(state).map(|migration| (&migration.slot, None));
+    let due = claimed.chain(moved).filter_map(|(slot, claim_token)| {
+        let pending = state.data.get(slot)?.pending.as_ref()?;
+        let instance = own.slots.get(slot).and_then(|report| report.instance.as_ref());
+        let is_due = pending.node == own.node
+            && claim_token.is_none_or(|token| token == pending.generation)
+            && instance.is_none_or(|instance| !instance.phase.may_run());
+        is_due.then(|| PrepareData {
+            slot: slot.clone(),
+            generation: pending.generation,
+            dir: pending.dir.clone(),
+            source: pending.source,
+        })
+    });
+    due.map(Effect::PrepareData).collect()
+}

@@ -1,0 +1,269 @@
+//! Keeps the record of each slot's data: a grant begins a generation, a confirmation makes it the newest, and only
+//! `state.max_loss` or an operator lets a slot continue without its newest data.
+
+use super::{CommandResult, EntryApplier, limits, not_found, refused};
+use crate::command::DataChange;
+use crate::data::{DataSource, MaxLoss};
+use crate::event::{Event, Severity};
+use crate::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Version};
+use crate::state::{
+    DataChoice, DataHome, DisplacedData, OperationKind, OperationResult, PendingData, Rejection, Reply,
+    SlotData, slot_range,
+};
+
+impl EntryApplier<'_> {
+    pub(super) fn set_max_loss(&mut self, max_loss: MaxLoss) -> CommandResult {
+        if std::mem::replace(&mut self.state.max_loss, max_loss) == max_loss {
+            return Ok(Reply::Unchanged);
+        }
+        self.state.cluster.settings_changed = self.state.revision;
+        // What a cluster is founded with is no change.
+        if !self.state.nodes.is_empty() {
+            self.emit_event(Event::SettingsChanged(vec![format!("state.max_loss = {max_loss}")]));
+        }
+        Ok(Reply::Accepted)
+    }
+
+    /// When an upgrade is finished, each slot's data are taken to be where its instance ran last.
+    pub(super) fn record_existing_data(&mut self) {
+        for slot in self.state.slots.keys().cloned().collect::<Vec<_>>() {
+            let Some((node, token)) = self.state.find_last_writer(&slot) else { continue };
+            let home = DataHome { is_marked: false, ..self.build_home(node, token) };
+            self.update_data(&slot, |data| data.home = Some(home));
+        }
+    }
+
+    /// The generation that a grant would begin, if the slot has data to keep track of. Refuses a grant that would leave
+    /// data behind that may not be lost.
+    pub(super) fn check_data_for_grant(
+        &self,
+        slot: &SlotId,
+        version: Version,
+        node: &NodeId,
+        operation: Option<OperationId>,
+    ) -> Result<Option<PendingData>, Rejection> {
+        let Some(dir) = self.state.tracked_state_dir(slot, version, node) else { return Ok(None) };
+        let source = self.state.choose_data_source(slot, node, operation).map_err(|home| {
+            refused(format!("the data of {slot} are on {home}"), format!("start it on {home}"))
+        })?;
+        let choice = self.state.data.get(slot).and_then(|data| data.choice.as_ref());
+        Ok(Some(PendingData {
+            generation: self.state.current_token(),
+            node: node.clone(),
+            dir: dir.clone(),
+            source,
+            chosen_by: choice.map(|choice| choice.by.clone()),
+        }))
+    }
+
+    /// Replaces the generation that is being prepared. The earlier one can never be confirmed afterwards.
+    pub(super) fn set_pending_data(&mut self, slot: &SlotId, pending: Option<PendingData>) {
+        self.update_data(slot, |data| {
+            if let Some(earlier) = std::mem::replace(&mut data.pending, pending) {
+                data.abandoned = data.abandoned.max(earlier.generation);
+            }
+        });
+    }
+
+    /// Gives up a generation if it is still being prepared: its claim has ended.
+    pub(super) fn abandon_pending_data(&mut self, slot: &SlotId, generation: Token) {
+        if self.pending_data(slot).is_some_and(|pending| pending.generation == generation) {
+            self.set_pending_data(slot, None);
+        }
+    }
+
+    pub(super) fn pending_data(&self, slot: &SlotId) -> Option<&PendingData> {
+        self.state.data.get(slot)?.pending.as_ref()
+    }
+
+    pub(super) fn change_data(&mut self, slot: &SlotId, change: &DataChange) -> CommandResult {
+        self.require_service(&slot.service)?;
+        match change {
+            DataChange::UseCopy { node, generation } => {
+                self.choose_data(slot, Some((node.clone(), *generation)))
+            }
+            DataChange::StartEmpty => self.choose_data(slot, None),
+            DataChange::KeepCurrent => self.keep_current_data(slot),
+            DataChange::Confirm { generation, base } => self.confirm_data(slot, *generation, *base),
+            DataChange::Discover { node, generation } => self.discover_data(slot, node, *generation),
+        }
+    }
+
+    /// The record of a slot that an operator decides about.
+    fn require_data(&self, slot: &SlotId) -> Result<&SlotData, Rejection> {
+        if let Some(data) = self.state.data.get(slot) {
+            return Ok(data);
+        }
+        if self.require_service(&slot.service)?.spec.state_dir.is_none() {
+            return Err(refused(
+                format!("{} has no state folder", slot.service),
+                "add state.dir to its file if it stores data",
+            ));
+        }
+        Err(not_found("data of instance", slot))
+    }
+
+    fn choose_data(&mut self, slot: &SlotId, copy: Option<(NodeId, Token)>) -> CommandResult {
+        let data = self.require_data(slot)?;
+        if let Some((operation, _)) = self.migration_of(slot) {
+            return Err(refused(
+                format!("operation {operation} is moving {slot}"),
+                format!("wait for it, or cancel it first: quorate cancel {operation}"),
+            ));
+        }
+        if data.choice.as_ref().is_some_and(|choice| choice.copy == copy) {
+            return Ok(Reply::Unchanged);
+        }
+        let text = match &copy {
+            Some((node, generation)) => {
+                self.require_node(node)?;
+                let is_newest =
+                    |home: &DataHome| home.node == *node && home.marked_generation() == *generation;
+                if data.home.as_ref().is_some_and(is_newest) {
+                    return Err(refused(
+                        format!("that copy on {node} holds the data that {slot} uses now"),
+                        format!("name another copy, or keep these data: quorate state {slot} --keep"),
+                    ));
+                }
+                format!("{slot} will start on the copy of its data on {node}, generation {generation}")
+            }
+            None => format!("{slot} will start with an empty state folder"),
+        };
+        let choice = DataChoice { copy, token: self.state.current_token(), by: self.requester_name() };
+        self.update_data(slot, |data| data.choice = Some(choice));
+        self.emit_data_note(slot, Severity::Warning, text);
+        Ok(Reply::Accepted)
+    }
+
+    fn keep_current_data(&mut self, slot: &SlotId) -> CommandResult {
+        let data = self.require_data(slot)?;
+        // Withdrawing a choice gives up nothing, so the same command does not give up displaced data too.
+        let text = if data.choice.is_some() {
+            if let Some(pending) = data.pending.as_ref().filter(|pending| pending.chosen_by.is_some()) {
+                self.abandon_pending_data(slot, pending.generation);
+            }
+            self.update_data(slot, |data| data.choice = None);
+            format!("the choice of other data for {slot} is withdrawn")
+        } else if data.displaced.is_empty() {
+            return Ok(Reply::Unchanged);
+        } else {
+            self.update_data(slot, |data| data.displaced.clear());
+            format!(
+                "{slot} keeps its current data; the data that it left behind are an older copy from now on"
+            )
+        };
+        self.emit_data_note(slot, Severity::Notice, text);
+        Ok(Reply::Accepted)
+    }
+
+    fn confirm_data(&mut self, slot: &SlotId, generation: Token, base: Option<Token>) -> CommandResult {
+        let Some(pending) = self.pending_data(slot).filter(|it| it.generation == generation).cloned() else {
+            return Err(refused(
+                format!("generation {generation} of {slot} is not being prepared"),
+                "look again",
+            ));
+        };
+        // A rollback that has begun relies on the data not having moved.
+        if self.require_claim(slot, generation).is_ok_and(|claim| claim.stop.is_some()) {
+            return Err(refused(format!("{slot}@{generation} was told to stop"), "look again"));
+        }
+        let holds = |home: &DataHome| {
+            let is_reachable =
+                home.node == pending.node || matches!(pending.source, DataSource::Copied { .. });
+            is_reachable && base == Some(home.marked_generation())
+        };
+        let mut data = self.state.data.get(slot).cloned().unwrap_or_default();
+        let left = data.home.replace(self.build_home(&pending.node, generation)).filter(|home| !holds(home));
+        data.pending = None;
+        data.choice.take_if(|choice| choice.token <= generation && pending.chosen_by.is_some());
+        let mut note = None;
+        if let Some(left) = left {
+            let returned = data.displaced.iter().position(|displaced| holds(&displaced.home));
+            returned.into_iter().for_each(|index| drop(data.displaced.remove(index)));
+            let node = &pending.node;
+            note = Some(if returned.is_some() && pending.chosen_by.is_some() {
+                (Severity::Notice, format!("{slot} returns to the data that it had left on {node}"))
+            } else {
+                let what = if base.is_none() { "an empty folder" } else { "an older copy of its data" };
+                let text =
+                    format!("{slot} starts on {node} with {what}; its newest data were on {}", left.node);
+                let (started_empty, chosen_by) = (base.is_none(), pending.chosen_by.clone());
+                data.displaced.push(DisplacedData { home: left, at: self.at, started_empty, chosen_by });
+                (Severity::Warning, text)
+            });
+        }
+        // The first entry has the data from before any loss, so a later one makes room.
+        if data.displaced.len() > limits::DISPLACED_DATA {
+            data.displaced.remove(1);
+        }
+        self.state.data.insert(slot.clone(), data);
+        if let Some((level, text)) = note {
+            self.emit_data_note(slot, level, text);
+        }
+        self.finish_data_move(slot);
+        Ok(Reply::Accepted)
+    }
+
+    fn discover_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) -> CommandResult {
+        self.require_node(node)?;
+        if !self.state.is_unrecorded_generation(slot, generation) {
+            return Err(refused(format!("generation {generation} of {slot} is not newer"), "look again"));
+        }
+        self.record_found_data(slot, node, generation);
+        let text =
+            format!("the newest data of {slot} are on {node}; the recovered cluster did not know them");
+        self.emit_data_note(slot, Severity::Notice, text);
+        Ok(Reply::Accepted)
+    }
+
+    /// An instance that a recovery finds running has the newest data, unless a later generation is known.
+    pub(super) fn adopt_data(&mut self, slot: &SlotId, version: Version, node: &NodeId, token: Token) {
+        let is_newer = self.state.data_home(slot).is_none_or(|home| home.generation < token);
+        if is_newer && self.state.tracked_state_dir(slot, version, node).is_some() {
+            self.record_found_data(slot, node, token);
+        }
+    }
+
+    fn record_found_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) {
+        let home = self.build_home(node, generation);
+        self.update_data(slot, |data| data.home = Some(home));
+    }
+
+    /// Preparations, choices and copies from before a recovery may have been overtaken in the part of the log that is
+    /// lost. Carrying them out now could put old data in place of newer ones.
+    pub(super) fn recover_data(&mut self) {
+        let slots: Vec<SlotId> = self.state.data.keys().cloned().collect();
+        for slot in &slots {
+            self.update_data(slot, |data| (data.pending, data.choice) = (None, None));
+        }
+        let copies_data = |kind: &OperationKind| matches!(kind, OperationKind::Migration(migration) if slots.binary_search(&migration.slot).is_ok());
+        for operation in self.running_operations(copies_data) {
+            let why = "the cluster was recovered, and the copy of the data may be outdated".to_owned();
+            self.end_operation(operation, OperationResult::Failed(why));
+        }
+    }
+
+    /// The nodes put the folders of a deleted service aside, and keep them for a time by themselves.
+    pub(super) fn forget_data(&mut self, service: &ServiceName) {
+        let slots: Vec<SlotId> =
+            self.state.data.range(slot_range(service)).map(|(slot, _)| slot.clone()).collect();
+        for slot in slots {
+            self.state.data.remove(&slot);
+        }
+    }
+
+    fn build_home(&self, node: &NodeId, generation: Token) -> DataHome {
+        let disk = self.state.nodes.get(node).map(|record| record.disk.clone()).unwrap_or_default();
+        DataHome { node: node.clone(), disk, generation, is_marked: true, since: self.state.revision }
+    }
+
+    fn update_data(&mut self, slot: &SlotId, change: impl FnOnce(&mut SlotData)) {
+        let mut data = self.state.data.get(slot).cloned().unwrap_or_default();
+        change(&mut data);
+        self.state.data.insert(slot.clone(), data);
+    }
+
+    fn emit_data_note(&mut self, slot: &SlotId, level: Severity, text: String) {
+        self.emit_event(Event::Noted { subject: slot.to_string(), level, text });
+    }
+}

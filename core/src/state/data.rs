@@ -1,0 +1,272 @@
+//! Where the data of each slot are, and the rules that follow from that: which data a grant begins with, when an
+//! instance may start, and which folders must not be erased. [`crate::data`] explains generations.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Claim, MigrationPhase, MigrationRecord, OperationKind, PASS_BACK, PASS_STOPPED, State};
+use crate::data::{DataMark, DataSource, MaxLoss, UNMARKED};
+use crate::ids::{DiskId, NodeId, OperationId, Revision, ServiceName, SlotId, Token, Version};
+use crate::level::FeatureLevel;
+use crate::units::WallMs;
+
+/// What the cluster knows about the data of one slot.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SlotData {
+    /// The data that were written last; `None` before the first start.
+    pub home: Option<DataHome>,
+    /// The generation that a node is preparing.
+    pub pending: Option<PendingData>,
+    /// An operator's decision that has not been carried out yet.
+    pub choice: Option<DataChoice>,
+    /// Data that were the newest when the slot continued without them, oldest first. They stay here, and on their node,
+    /// until an operator settles the matter.
+    pub displaced: Vec<DisplacedData>,
+    /// The highest generation that was to begin and never did. A folder may carry its mark, and nothing wrote under it.
+    pub abandoned: Token,
+}
+
+/// One generation of a slot's data, on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataHome {
+    /// The node.
+    pub node: NodeId,
+    /// The node's data directory at that time. It explains why data are missing; the folder's mark decides if they are.
+    pub disk: DiskId,
+    /// The generation.
+    pub generation: Token,
+    /// False for a folder that was last started on before the cluster recorded data.
+    pub is_marked: bool,
+    /// The revision that recorded it.
+    pub since: Revision,
+}
+
+impl DataHome {
+    /// The generation by which its node finds the folder.
+    pub fn marked_generation(&self) -> Token {
+        if self.is_marked { self.generation } else { UNMARKED }
+    }
+}
+
+/// A generation that is about to begin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingData {
+    /// The token of its grant, or of the step that moved data without an instance.
+    pub generation: Token,
+    /// The node that prepares the folder.
+    pub node: NodeId,
+    /// The state folder, relative to the instance's own folder.
+    pub dir: String,
+    /// What the folder is to hold.
+    pub source: DataSource,
+    /// The operator whose choice this carries out.
+    pub chosen_by: Option<String>,
+}
+
+/// An operator's decision to start a slot on other data than its newest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataChoice {
+    /// The node and generation of the chosen copy; `None` for an empty folder.
+    pub copy: Option<(NodeId, Token)>,
+    /// Claims with a lower token stop for it.
+    pub token: Token,
+    /// Who decided.
+    pub by: String,
+}
+
+/// Data that a slot has continued without.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DisplacedData {
+    /// Where they are.
+    pub home: DataHome,
+    /// Since when, for people.
+    pub at: WallMs,
+    /// True if the slot continued with an empty folder, false if with an older copy.
+    pub started_empty: bool,
+    /// The operator who chose that; `None` if `state.max_loss` allowed it.
+    pub chosen_by: Option<String>,
+}
+
+/// What its data mean for the start of a claim's instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DataReadiness {
+    /// Nothing is recorded that could be checked.
+    Unchecked,
+    /// The folder must carry the claim's token as its generation.
+    Confirmed,
+    /// The node prepares the folder first.
+    Pending,
+    /// The slot has continued on other data. The claim never starts again, and is told to stop.
+    Superseded,
+}
+
+impl SlotData {
+    /// Every node that has or gets data that matter.
+    pub fn nodes(&self) -> impl Iterator<Item = &NodeId> {
+        let homes = self.home.iter().chain(self.displaced.iter().map(|displaced| &displaced.home));
+        let chosen = self.choice.iter().filter_map(|choice| Some(&choice.copy.as_ref()?.0));
+        homes.map(|home| &home.node).chain(self.pending.iter().map(|pending| &pending.node)).chain(chosen)
+    }
+
+    /// The generation by which an operator names a folder: that of the newest or displaced data if it holds them.
+    pub fn name_generation(&self, node: &NodeId, mark: DataMark) -> Token {
+        let homes = self.home.iter().chain(self.displaced.iter().rev().map(|displaced| &displaced.home));
+        let mut known = homes.filter(|home| home.node == *node).map(DataHome::marked_generation);
+        known.find(|generation| mark.holds(*generation)).unwrap_or(mark.generation)
+    }
+}
+
+impl MigrationRecord {
+    /// Does it move the data of a slot that has no instance?
+    pub fn moves_only_data(&self) -> bool {
+        self.source_token == Token::default()
+    }
+}
+
+impl State {
+    /// Does the cluster record where data are? An upgraded one begins to when the upgrade is finished.
+    pub fn records_data(&self) -> bool {
+        self.level >= FeatureLevel::DATA
+    }
+
+    /// What an instance of this service may lose: by its own file, or else by the cluster's setting.
+    pub fn max_loss_of(&self, service: &ServiceName) -> MaxLoss {
+        self.services.get(service).and_then(|record| record.spec.max_loss).unwrap_or(self.max_loss)
+    }
+
+    /// The recorded place of the slot's newest data.
+    pub fn data_home(&self, slot: &SlotId) -> Option<&DataHome> {
+        self.data.get(slot)?.home.as_ref()
+    }
+
+    /// The node with the slot's newest data: as recorded or, before the cluster records data, as its claims tell.
+    pub fn find_data_node(&self, slot: &SlotId) -> Option<&NodeId> {
+        if self.records_data() {
+            return self.data_home(slot).map(|home| &home.node);
+        }
+        self.find_last_writer(slot).map(|(node, _)| node)
+    }
+
+    /// The node and token of the instance that ran last, if the service has a state folder.
+    pub(super) fn find_last_writer(&self, slot: &SlotId) -> Option<(&NodeId, Token)> {
+        self.services.get(&slot.service)?.spec.state_dir.as_ref()?;
+        let record = self.slots.get(slot)?;
+        let claim = record.claims.iter().max_by_key(|claim| (claim.stop.is_none(), claim.token));
+        let ended = record.last_ended.as_ref().map(|ended| (&ended.node, ended.token));
+        let writer = claim.map(|claim| (&claim.node, claim.token)).or(ended);
+        writer.filter(|(node, _)| !self.is_cell_node(node))
+    }
+
+    /// A cell keeps the record of its data itself.
+    fn is_cell_node(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|record| record.facts.is_cell())
+    }
+
+    /// The state folder of this version of the slot's service, if the cluster keeps track of it on that node.
+    pub fn tracked_state_dir(&self, slot: &SlotId, version: Version, node: &NodeId) -> Option<&String> {
+        let dir = self.services.get(&slot.service)?.spec_of(version).state_dir.as_ref();
+        dir.filter(|_| self.records_data() && !self.is_cell_node(node))
+    }
+
+    /// The data that a grant to this node would begin with. If that would lose data that may not be lost, or go against
+    /// an operator's choice, the error is the node that the slot has to start on.
+    pub fn choose_data_source(
+        &self,
+        slot: &SlotId,
+        node: &NodeId,
+        operation: Option<OperationId>,
+    ) -> Result<DataSource, &NodeId> {
+        match self.data.get(slot).and_then(|data| data.choice.as_ref()).map(|choice| &choice.copy) {
+            Some(None) => return Ok(DataSource::Empty),
+            Some(Some((chosen, generation))) if chosen == node => {
+                return Ok(DataSource::Generation(*generation));
+            }
+            Some(Some((chosen, _))) => return Err(chosen),
+            None => {}
+        }
+        let Some(home) = self.data_home(slot) else { return Ok(DataSource::Local { newest: None }) };
+        let newest = home.marked_generation();
+        if let Some(operation) = operation.filter(|id| self.find_copy_origin(*id) == Some(&home.node)) {
+            return Ok(DataSource::Copied { operation, generation: Some(newest) });
+        }
+        match (self.max_loss_of(&slot.service), home.node == *node) {
+            (MaxLoss::Nothing, true) => Ok(DataSource::Generation(newest)),
+            (MaxLoss::Nothing, false) => Err(&home.node),
+            (MaxLoss::All, is_home) => Ok(DataSource::Local { newest: is_home.then_some(newest) }),
+        }
+    }
+
+    /// The node from which a migration has made a complete copy since the instance there stopped.
+    fn find_copy_origin(&self, operation: OperationId) -> Option<&NodeId> {
+        let OperationKind::Migration(migration) = &self.operations.get(&operation)?.kind else { return None };
+        if migration.phase == MigrationPhase::RollingBack {
+            migration.target.as_ref().filter(|_| migration.passes >= PASS_BACK)
+        } else {
+            Some(&migration.source).filter(|_| migration.passes >= PASS_STOPPED)
+        }
+    }
+
+    /// Whether a claim's instance may start, as far as its data decide that.
+    pub fn data_readiness(&self, slot: &SlotId, claim: &Claim) -> DataReadiness {
+        let tracked = self.tracked_state_dir(slot, claim.version, &claim.node);
+        let Some(data) = tracked.and_then(|_| self.data.get(slot)) else { return DataReadiness::Unchecked };
+        if data.pending.as_ref().is_some_and(|pending| pending.generation == claim.token) {
+            return DataReadiness::Pending;
+        }
+        match data.home.as_ref().filter(|home| home.generation == claim.token) {
+            Some(home) if home.is_marked => DataReadiness::Confirmed,
+            Some(_) => DataReadiness::Unchecked,
+            None => DataReadiness::Superseded,
+        }
+    }
+
+    /// Is this a generation from the part of the log that a recovery has lost, and newer than all that State knows?
+    pub fn is_unrecorded_generation(&self, slot: &SlotId, generation: Token) -> bool {
+        let is_newer = |data: &SlotData| {
+            data.pending.is_none()
+                && generation > data.abandoned
+                && data.home.as_ref().is_none_or(|home| generation > home.generation)
+        };
+        generation != UNMARKED
+            && generation.epoch < self.cluster.epoch
+            && self.services.get(&slot.service).is_some_and(|service| service.spec.state_dir.is_some())
+            && !self.is_purged(slot, generation)
+            && self.data.get(slot).is_none_or(is_newer)
+    }
+
+    /// The slots whose newest data are on this node and will be needed at their next start, with or without an instance.
+    pub fn list_needed_data<'a>(&'a self, node: &NodeId) -> Vec<&'a SlotId> {
+        let is_needed = |slot: &SlotId, data: &SlotData| {
+            let service = self.services.get(&slot.service);
+            data.home.as_ref().is_some_and(|home| home.node == *node)
+                && data.choice.is_none()
+                && service.is_some_and(|service| service.spec.state_dir.is_some() && !service.deleting)
+        };
+        self.data.iter().filter(|(slot, data)| is_needed(slot, data)).map(|(slot, _)| slot).collect()
+    }
+
+    /// Could an instance of the slot be writing to its newest data, or be about to get other data?
+    pub fn is_data_in_use(&self, slot: &SlotId) -> bool {
+        let home = self.data_home(slot).map(|home| &home.node);
+        let counts = |claim: &Claim| {
+            Some(&claim.node) == home || self.nodes.get(&claim.node).is_some_and(|record| !record.is_lost())
+        };
+        self.slots.get(slot).is_some_and(|record| record.claims.iter().any(counts))
+    }
+
+    /// Must this node keep a folder that it has put aside, even if its time is over or the disk is full? That holds for
+    /// the newest data, displaced data and a chosen copy, and for every copy while the newest data are out of reach.
+    pub fn must_keep_data(&self, node: &NodeId, slot: &SlotId, mark: DataMark) -> bool {
+        let Some(data) = self.data.get(slot) else { return false };
+        let holds = |home: &DataHome| home.node == *node && mark.holds(home.marked_generation());
+        let is_chosen = data
+            .choice
+            .iter()
+            .flat_map(|choice| &choice.copy)
+            .any(|(on, generation)| on == node && mark.holds(*generation));
+        let is_out_of_reach =
+            |home: &DataHome| self.nodes.get(&home.node).is_none_or(|record| record.is_lost());
+        is_chosen
+            || data.home.as_ref().is_some_and(|home| holds(home) || is_out_of_reach(home))
+            || data.displaced.iter().any(|displaced| holds(&displaced.home))
+    }
+}
