@@ -11,7 +11,9 @@ use crate::ids::{NodeId, ServiceName, SlotId};
 use crate::job::{JobRun, RunKey};
 use crate::observation::{NodeVerdict, Observed, ReceivedReport, SlotReport, SlotReports, Verdicts};
 use crate::sorted::{SortedLookup, join_sorted};
-use crate::state::{NodeRecord, RecordTable, ServiceRecord, SlotRecord, SlotRuns, State, slot_range};
+use crate::state::{
+    NodeRecord, RecordTable, ServiceRecord, SlotData, SlotRecord, SlotRuns, State, slot_range,
+};
 
 /// What was seen at the last look. It compares and is never told of a change, so none can be forgotten: any State may
 /// follow any other.
@@ -21,6 +23,7 @@ pub struct ChangeTracker {
     services: RecordTable<ServiceName, ServiceRecord>,
     slots: RecordTable<SlotId, SlotRecord>,
     runs: RecordTable<SlotId, SlotRuns>,
+    data: RecordTable<SlotId, SlotData>,
     open_runs: RecordTable<RunKey, JobRun>,
     reports: BTreeMap<NodeId, SlotReports>,
     /// The nodes whose report names a slot, in order.
@@ -103,6 +106,8 @@ impl ChangeTracker {
                 .extend(records.flat_map(|record| &record.claims).map(|claim| claim.node.clone()));
         }
         changes.slots.extend(state.runs.changed_keys(&self.runs).cloned());
+        changes.slots.extend(state.data.changed_keys(&self.data).cloned());
+        self.data = state.data.clone();
         self.services = state.services.clone();
         self.slots = RecordTable::clone(&state.slots);
         self.runs = state.runs.clone();

@@ -51,6 +51,8 @@ pub(super) struct PlanContext<'a> {
     stopping: BTreeSet<(SlotId, Token)>,
     /// Slots of which this pass finds that their work has ended.
     pub finished: BTreeSet<SlotId>,
+    /// Slots of which this pass finds newer data than State knows.
+    pub discovered: BTreeSet<SlotId>,
     /// Nodes that this pass lets back in.
     pub rejoining: BTreeSet<NodeId>,
     /// Slots that got a token in this pass: there is one grant or stop for each slot and pass.
@@ -99,6 +101,7 @@ impl<'a> PlanContext<'a> {
             ending: BTreeSet::new(),
             stopping: BTreeSet::new(),
             finished: BTreeSet::new(),
+            discovered: BTreeSet::new(),
             rejoining: BTreeSet::new(),
             reserved_tokens: BTreeSet::new(),
             grants: BTreeMap::new(),
@@ -159,6 +162,11 @@ impl<'a> PlanContext<'a> {
     /// Reserves the one token that a slot may get in a pass. False if it is used up: then the next pass decides.
     pub fn reserve_token(&mut self, slot: &SlotId) -> bool {
         self.reserved_tokens.insert(slot.clone())
+    }
+
+    /// Has this pass decided on the slot already?
+    pub fn has_used_token(&self, slot: &SlotId) -> bool {
+        self.reserved_tokens.contains(slot)
     }
 
     /// May this claim's instance be stopped to make room for another? Not if it is stopping already or an operation is

@@ -1,12 +1,14 @@
 //! Drives drains: starts migrations one after another, the most important first and within the limits, and names what
-//! blocks them. A drain is done when no claim is left on the node.
+//! blocks them. A drain is done when no claim is left on the node, and no needed data that another node could take.
 
 use std::cmp::Reverse;
 
+use super::data_placement::explain_failed_preparation;
+use super::drain_data::move_idle_data;
 use super::migration::describe_held_back;
 use super::placement::{PlacementRequest, choose_node};
 use crate::command::{Command, OperationStep};
-use crate::ids::{OperationId, SlotId};
+use crate::ids::{NodeId, OperationId, SlotId};
 use crate::observation::{Health, InstancePhase, InstanceReport};
 use crate::plan::context::PlanContext;
 use crate::plan_report::{Refusal, Subject, WaitCause};
@@ -53,9 +55,7 @@ fn drive_drain(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation
     }
     let mut claims: Vec<(&SlotId, &Claim)> = ctx.state.claims_on_node(&drain.node).collect();
     // A move may still give its slot back to this node.
-    if claims.is_empty() && !drain_migrations(ctx, id).any(|(_, child, _)| child.ended.is_none()) {
-        return ctx.advance_operation(id, operation, OperationStep::Finish);
-    }
+    let is_empty = claims.is_empty() && !drain_migrations(ctx, id).any(|(_, child, _)| child.ended.is_none());
     claims.sort_by_key(|(slot, _)| {
         (Reverse(ctx.service_record(&slot.service).map(|s| s.spec.priority)), slot.ordinal, *slot)
     });
@@ -73,18 +73,21 @@ fn drive_drain(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation
         }
         move_claim(ctx, id, drain, slot, claim, &mut round);
     }
+    if !move_idle_data(ctx, id, drain, &mut round) && is_empty {
+        return ctx.advance_operation(id, operation, OperationStep::Finish);
+    }
     if let Some(because) = round.failure.filter(|_| !round.busy) {
         ctx.advance_operation(id, operation, OperationStep::Fail { because });
     }
 }
 
 /// What one pass over a drain's claims keeps count of.
-struct DrainProgress {
-    in_flight: u32,
+pub(super) struct DrainProgress {
+    pub in_flight: u32,
     /// A slot that this drain gave up on.
-    failure: Option<String>,
+    pub failure: Option<String>,
     /// Is anything else under way, or waiting for something that may happen?
-    busy: bool,
+    pub busy: bool,
     /// The slot whose turn it is. None overtakes it while it only waits for a move that goes on: the order decides the
     /// targets, and a preview could not foretell one that depends on which move is quicker.
     next: Option<SlotId>,
@@ -99,7 +102,7 @@ fn move_claim(
     round: &mut DrainProgress,
 ) {
     let node = &drain.node;
-    if claim.stop.is_some() || ctx.is_lost(node) || !ctx.is_wanted(slot) {
+    if ctx.is_stopping(slot, claim) || ctx.is_lost(node) || !ctx.is_wanted(slot) {
         round.busy = true;
         let because = if ctx.is_lost(node) { format!("{node} is lost") } else { "its stop".to_owned() };
         return ctx.report_operation_waiting(
@@ -130,6 +133,12 @@ fn move_claim(
         let detail = describe_held_back(ctx, slot, claim, service);
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator { detail }, None);
     }
+    if ctx.pending_data(slot).is_some() {
+        round.busy = true;
+        let cause =
+            explain_failed_preparation(ctx, slot).unwrap_or(WaitCause::Starting { node: node.clone() });
+        return ctx.report_waiting(Subject::Operation(id), cause, None);
+    }
     if has_nothing_to_move(ctx, slot, claim) && ctx.reserve_token(slot) {
         round.busy = true;
         return ctx.push_command(Command::StopClaim {
@@ -146,6 +155,16 @@ fn move_claim(
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator { detail }, None);
     }
     if let Err(cause) = reserve_move(ctx, drain, slot, round) {
+        if needs_help(&cause) && may_pause(ctx, node, slot) && ctx.reserve_token(slot) {
+            round.busy = true;
+            ctx.interrupted.insert(slot.clone());
+            return ctx.push_command(Command::StopClaim {
+                slot: slot.clone(),
+                token: claim.token,
+                because: format!("it fits on no other node, and will start again when {node} is uncordoned"),
+                operation: Some(id),
+            });
+        }
         round.busy |= !needs_help(&cause);
         return ctx.report_operation_waiting(id, slot, cause, None);
     }
@@ -154,8 +173,15 @@ fn move_claim(
     ctx.push_command(Command::Migrate { slot: slot.clone(), to: None, parent: Some(id) });
 }
 
+/// May an instance that fits nowhere else stop until its node is uncordoned? Only if the service has other instances,
+/// which the caller has found healthy, and the node is expected back.
+fn may_pause(ctx: &PlanContext<'_>, node: &NodeId, slot: &SlotId) -> bool {
+    ctx.node_record(node).is_some_and(|record| !record.leaving)
+        && ctx.service_record(&slot.service).is_some_and(|service| service.wanted_count() > 1)
+}
+
 /// Does this end only once somebody changes something, and not by itself?
-fn needs_help(cause: &WaitCause) -> bool {
+pub(super) fn needs_help(cause: &WaitCause) -> bool {
     let stays = |refusal: &Refusal| !matches!(refusal, Refusal::NotAlive(_));
     matches!(cause, WaitCause::NoNodeFits { refusals } if refusals.iter().all(|(_, refusal)| stays(refusal)))
 }

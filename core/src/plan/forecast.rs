@@ -2,22 +2,27 @@
 //! instance that fails today keeps failing, a silent node stays silent, and a fenced one falls silent.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use crate::data::{DataFolder, DataMark, DataSource, choose_preparation};
 use crate::ids::{InstanceId, NodeId, SlotId};
 use crate::observation::{
     FenceAttemptReport, FenceOutcome, Health, InstancePhase, InstanceReport, InstanceUsage, NodeReport,
     NodeVerdict, Observed, ReceivedReport, SlotReport, TransferOutcome, TransferReport, Verdicts,
 };
-use crate::state::{Claim, FencePhase, OperationKind, State, slot_range};
+use crate::state::{Claim, DataReadiness, FencePhase, OperationKind, State, slot_range};
 use crate::units::{Millis, WallMs};
 
 /// Has all nodes obey. If they have obeyed an earlier State, only those are looked at that have something new to do.
 pub(super) fn complete_all_work(state: &State, obeyed: Option<&State>, observed: &mut Observed) {
     observed.raft.applied = state.revision;
+    complete_preparations(state, obeyed, observed);
     let nodes: BTreeSet<&NodeId> = match obeyed.filter(|earlier| earlier.nodes.hash() == state.nodes.hash()) {
         None => state.nodes.keys().collect(),
         Some(earlier) => {
-            let slots = state.slots.changed_keys(&earlier.slots).filter_map(|slot| state.slots.get(slot));
+            let changed =
+                state.slots.changed_keys(&earlier.slots).chain(state.data.changed_keys(&earlier.data));
+            let slots = changed.filter_map(|slot| state.slots.get(slot));
             let running = state.operations.values().filter(|operation| operation.ended.is_none());
             let working = running.filter_map(|operation| match &operation.kind {
                 OperationKind::Migration(migration) => migration.active_copy().map(|(node, _)| node),
@@ -37,6 +42,41 @@ pub(super) fn complete_all_work(state: &State, obeyed: Option<&State>, observed:
         {
             complete_node_work(state, node, &mut heard.report);
         }
+    }
+}
+
+/// Has the nodes prepare the state folders that State asks for. A node that fails at it today keeps failing.
+pub(super) fn complete_preparations(state: &State, obeyed: Option<&State>, observed: &mut Observed) {
+    let slots: Vec<&SlotId> = match obeyed {
+        Some(earlier) => state.data.changed_keys(&earlier.data).collect(),
+        None => state.data.keys().collect(),
+    };
+    for slot in slots {
+        let Some(pending) = state.data.get(slot).and_then(|data| data.pending.as_ref()) else { continue };
+        let stored = Arc::make_mut(observed.deleted_data.entry(pending.node.clone()).or_default());
+        let report = stored.state_folders.get_or_insert_default();
+        if report.find_failure(slot, pending.generation).is_some() {
+            continue;
+        }
+        let chosen = choose_preparation(report.folders_of(slot), pending.generation, pending.source);
+        // The report may be older than the folder, so a preview trusts State about the data that must be there.
+        let base = match (pending.source, chosen) {
+            (DataSource::Generation(required) | DataSource::Local { newest: Some(required) }, _) => {
+                Some(required)
+            }
+            (_, chosen) => chosen.and_then(|(_, mark)| mark.base),
+        };
+        let mark = DataMark { generation: pending.generation, base };
+        let folder = DataFolder {
+            slot: slot.clone(),
+            mark,
+            is_aside: false,
+            path: String::new(),
+            bytes: None,
+            written_at: None,
+        };
+        report.folders.retain(|other| other.slot != *slot || other.is_aside);
+        report.folders.insert(report.folders.partition_point(|other| other.slot < *slot), folder);
     }
 }
 
@@ -147,6 +187,7 @@ pub(super) fn complete_node_work(state: &State, node: &NodeId, report: &mut Node
         let known = report.slots.get(slot);
         let next = match &claim.stop {
             Some(stop) => SlotReport { highest_token: stop.token, instance: None },
+            None if state.data_readiness(slot, claim) == DataReadiness::Pending => continue,
             None if known
                 .is_some_and(|known| known.highest_token >= claim.token && !is_first_start(known)) =>
             {

@@ -10,7 +10,7 @@ use crate::ids::{NodeId, OperationId, ServiceName, SlotId};
 use crate::observation::KeptFolder;
 use crate::plan::context::PlanContext;
 use crate::plan::placement::{PlacementChoice, PlacementRequest, choose_node};
-use crate::plan::{preemption, recovery};
+use crate::plan::{data_placement, preemption, recovery};
 use crate::plan_report::{Subject, WaitCause};
 use crate::state::{Claim, EndedClaim, OperationKind, ServiceRecord};
 
@@ -36,8 +36,10 @@ pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
             _ => None,
         })
         .collect();
-    services.sort_by_key(|(name, service, _)| {
-        (Reverse(service.spec.priority), !rolling_services.contains(name), *name)
+    // Before both come those that have data: they fit on one node only.
+    services.sort_by_cached_key(|(name, service, slots)| {
+        let has_data = slots.iter().any(|slot| ctx.state.find_data_node(slot).is_some());
+        (Reverse(service.spec.priority), !has_data, !rolling_services.contains(name), *name)
     });
     let mut kept = KeptFolders::new();
     for (node, data) in &ctx.observed.deleted_data {
@@ -59,6 +61,7 @@ pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
                 let is_nowhere = !ctx.is_full_pass()
                     && ctx.slot_claims(slot).is_empty()
                     && !ctx.is_moving(slot)
+                    && !service.versions.iter().any(|known| known.spec.state_dir.is_some())
                     && ctx.state.kept_version(slot).is_none();
                 match last_refusals.filter(|_| is_nowhere) {
                     Some(refusals) => drop(ctx.refusals.insert(slot.clone(), refusals)),
@@ -136,14 +139,19 @@ fn choose_version<'a>(
 }
 
 fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRecord, kept: &KeptFolders<'a>) {
+    if data_placement::place_by_data(ctx, slot, service) {
+        return;
+    }
     let same_raft_id =
         |end: &&EndedClaim| ctx.node_record(&end.node).is_some_and(|record| record.raft_id == end.raft_id);
     let last_ended = ctx.state.slots.get(slot).and_then(|record| record.last_ended.as_ref());
     let earlier = if last_ended.is_none() { find_earlier_data(ctx, slot, kept) } else { None };
     let request = PlacementRequest {
-        previous_node: last_ended
-            .filter(same_raft_id)
-            .map(|end| &end.node)
+        previous_node: ctx
+            .state
+            .data_home(slot)
+            .map(|home| &home.node)
+            .or(last_ended.filter(same_raft_id).map(|end| &end.node))
             .or(earlier.as_ref().map(|data| data.node)),
         has_kept_data: earlier.as_ref().is_some_and(|data| data.folder.is_some()),
         ..PlacementRequest::anywhere(slot, &service.spec)

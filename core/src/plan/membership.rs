@@ -46,6 +46,7 @@ fn has_departed(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> bo
         && record.is_settled()
         && ctx.state.claims_on_node(node).next().is_none()
         && !ctx.has_running_migration(node)
+        && super::drain_data::find_remaining_data(ctx, node).is_none()
 }
 
 /// Every admitted node but an agent gets the log: a lost one could not come back without it, nor could a leaving one report what it

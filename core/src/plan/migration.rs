@@ -7,7 +7,7 @@ use crate::command::OperationStep;
 use crate::ids::{NodeId, OperationId, SlotId};
 use crate::observation::{Health, InstancePhase, InstanceReport, TransferOutcome, TransferReport};
 use crate::plan::context::PlanContext;
-use crate::plan::{grants, live_migration};
+use crate::plan::{data_move, grants, live_migration};
 use crate::plan_report::{Refusal, WaitCause};
 use crate::spec::{RestartWhen, ServiceSpec};
 use crate::state::{
@@ -79,6 +79,12 @@ impl<'a> RunningMigration<'a> {
         if let Some(detail) = grants::explain_duplicate_claims(ctx, &self.slot().service, self.service) {
             return self.report_waiting(ctx, WaitCause::Other { detail });
         }
+        if ctx.state.tracked_state_dir(self.slot(), self.service.version, node).is_some()
+            && let Err(home) = ctx.state.choose_data_source(self.slot(), node, Some(self.id))
+        {
+            let cause = self.record.rollback.as_ref().map(|why| format!("{why}; ")).unwrap_or_default();
+            return self.fail(ctx, format!("{cause}the newest data of {} stay on {home}", self.slot()));
+        }
         match grants::blocking_claim(ctx, self.slot(), self.service, node) {
             None => grants::try_grant_slot(ctx, self.slot(), self.service, node, Some(self.id), because),
             Some(claim) if claim.stop.is_none() && !ctx.is_lost(&claim.node) => {
@@ -107,7 +113,7 @@ pub(super) fn drive_migrations(ctx: &mut PlanContext<'_>) {
             fail(ctx, format!("{} does not exist any more", record.slot.service));
             continue;
         };
-        if ctx.is_finished(&record.slot) {
+        if ctx.is_finished(&record.slot) && !record.moves_only_data() {
             // It was moved well, and its work ended there.
             if record.phase == MigrationPhase::Verifying {
                 ctx.advance_operation(id, operation, OperationStep::Finish);
@@ -116,7 +122,7 @@ pub(super) fn drive_migrations(ctx: &mut PlanContext<'_>) {
             }
             continue;
         }
-        if !ctx.is_wanted(&record.slot) {
+        if !ctx.is_wanted(&record.slot) && !record.moves_only_data() {
             fail(ctx, format!("{} is not wanted any more", record.slot));
             continue;
         }
@@ -129,6 +135,7 @@ pub(super) fn drive_migrations(ctx: &mut PlanContext<'_>) {
             continue;
         }
         match record.phase {
+            _ if record.moves_only_data() => data_move::drive_data_move(ctx, &it),
             MigrationPhase::Planned => drive_planned(ctx, &it),
             MigrationPhase::Copying if record.live.is_some() => live_migration::drive_live_copy(ctx, &it),
             MigrationPhase::Preparing | MigrationPhase::Copying => drive_copying(ctx, &it),
@@ -197,6 +204,13 @@ pub(super) fn describe_held_back(
 fn drive_planned(ctx: &mut PlanContext<'_>, it: &RunningMigration<'_>) {
     if let Some(why) = explain_obsolete_move(ctx, it) {
         return it.fail(ctx, why);
+    }
+    if let Some((node, why)) = ctx.find_data_failure(it.slot()) {
+        return it.fail(ctx, format!("{node} cannot provide the data of {}: {why}", it.slot()));
+    }
+    // Until the source's folder is confirmed, it is not known which data would be copied.
+    if ctx.pending_data(it.slot()).is_some() {
+        return it.report_waiting(ctx, WaitCause::Starting { node: it.record.source.clone() });
     }
     if let Err(detail) = ctx.check_may_interrupt(it.slot())
         && let Some(other) = ctx.other_unplaced_slot(it.slot())
@@ -402,6 +416,9 @@ fn explain_rollback(
     }
     if claim.stop.is_some() {
         return Some(format!("the instance on {target} was told to stop"));
+    }
+    if let Some((_, why)) = ctx.find_data_failure(it.slot()) {
+        return Some(format!("{target} cannot put the copy of its data in place: {why}"));
     }
     let instance = ctx.reported_instance(it.slot(), claim)?;
     explain_failed_start(instance, it.service.spec_of(claim.version))

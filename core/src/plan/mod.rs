@@ -5,7 +5,11 @@
 mod capacity;
 mod consequences;
 mod context;
+mod data;
+mod data_move;
+mod data_placement;
 mod drain;
+mod drain_data;
 mod ended_runs;
 mod evidence;
 mod fencing;
@@ -91,7 +95,7 @@ impl SlotInterest for Planner {
     }
 
     fn needs_attention(state: &State, observed: &Observed, slot: &SlotId) -> bool {
-        ended_runs::has_unrecorded_end(state, observed, slot)
+        ended_runs::has_unrecorded_end(state, observed, slot) || data::has_outdated_claim(state, slot)
     }
 }
 
@@ -102,7 +106,10 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     evidence::end_proven_claims(&mut ctx);
     nodes::plan_node_changes(&mut ctx);
     fencing::drive_fencing(&mut ctx);
+    data::discover_data(&mut ctx);
     migration::drive_migrations(&mut ctx);
+    // After the migrations, so that a folder is not confirmed in the pass that rolls its move back.
+    data::follow_data(&mut ctx);
     drain::drive_drains(&mut ctx);
     surplus_claims::stop_surplus_claims(&mut ctx);
     rollout::drive_rollouts(&mut ctx);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Planner;
 use super::evidence::{explain_useless_silence, silence_wait};
 use super::fencing::has_tools_for;
-use super::forecast::{as_leader, complete_node_work};
+use super::forecast::{as_leader, complete_node_work, complete_preparations};
 use super::preview::{NOT_FORESEEN, apply_commands};
 use crate::command::{Actor, Command};
 use crate::ids::{NodeId, SlotId};
@@ -235,7 +235,9 @@ fn carry_out(state: &mut State, seen: &mut Observed, commands: &[Command]) {
     let before = state.clone();
     apply_commands(state, &Actor::Planner, WallMs(0), commands);
     seen.raft.applied = state.revision;
-    let changed = state.slots.changed_keys(&before.slots).filter_map(|slot| state.slots.get(slot));
+    complete_preparations(state, Some(&before), seen);
+    let changed = state.slots.changed_keys(&before.slots).chain(state.data.changed_keys(&before.data));
+    let changed = changed.filter_map(|slot| state.slots.get(slot));
     let nodes: BTreeSet<&NodeId> = changed.flat_map(|slot| &slot.claims).map(|claim| &claim.node).collect();
     for node in nodes.into_iter().filter(|node| state.nodes.get(node).is_some_and(|record| !record.is_lost()))
     {

@@ -1,6 +1,7 @@
 //! Decides when nodes are committed lost, let back in with their inventory, and forgotten after they leave. Also
 //! answers whether an operator may attest that a node is dead.
 
+use super::drain_data::find_remaining_data;
 use super::recovery;
 use crate::command::Command;
 use crate::ids::{NodeId, SlotId, Token};
@@ -152,6 +153,15 @@ fn drive_leaving_node(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRec
         let detail = format!("{node} leaves once the moves that concern it have ended");
         return ctx.report_waiting(subject, WaitCause::Other { detail }, None);
     }
+    let draining = ctx
+        .running_operations()
+        .any(|(_, operation)| matches!(&operation.kind, OperationKind::Drain(drain) if drain.node == *node));
+    if let Some(data) = find_remaining_data(ctx, node).filter(|_| claims == 0) {
+        if data.is_movable && !draining {
+            ctx.push_command(Command::Drain { node: node.clone(), max_in_flight: LEAVING_IN_FLIGHT });
+        }
+        return ctx.report_waiting(subject, data.cause, None);
+    }
     if claims == 0 {
         let members = &ctx.observed.raft;
         let member = members.voters.contains(&record.raft_id) || members.learners.contains(&record.raft_id);
@@ -166,9 +176,6 @@ fn drive_leaving_node(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRec
         }
         return;
     }
-    let draining = ctx
-        .running_operations()
-        .any(|(_, operation)| matches!(&operation.kind, OperationKind::Drain(drain) if drain.node == *node));
     if !draining && !record.is_lost() {
         ctx.push_command(Command::Drain { node: node.clone(), max_in_flight: LEAVING_IN_FLIGHT });
     }

@@ -74,6 +74,8 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
         | Command::ChangeSession(_)
         | Command::ChangeAsset(..)
         | Command::ChangeDelegation(_)
+        | Command::ChangeData(..)
+        | Command::SetMaxLoss(_)
         | Command::RecordIncident(_)
         | Command::Silence { .. }
         | Command::RecordBackup { .. } => None,
@@ -83,6 +85,11 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
 /// What a step does, and why where it says so.
 fn describe_step(kind: &OperationKind, step: &OperationStep) -> Option<(String, Option<String>)> {
     match (kind, step) {
+        (OperationKind::Migration(migration), OperationStep::Prepare { target, .. })
+            if migration.moves_only_data() =>
+        {
+            Some((format!("the data of {} move from {} to {target}", migration.slot, migration.source), None))
+        }
         (OperationKind::Migration(migration), OperationStep::Prepare { target, live }) => {
             let how = if *live { ", and runs on meanwhile" } else { "" };
             Some((format!("{} moves from {} to {target}{how}", migration.slot, migration.source), None))

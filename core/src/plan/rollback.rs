@@ -1,5 +1,5 @@
 //! Rolls a migration back after its source has stopped: ends the target's claim, copies back what it wrote, and gives
-//! the source a new grant, never the old token. Data that cannot be copied back is reported.
+//! the source a new grant, never the old token. If data cannot be copied back and may not be lost, the slot stays with them.
 
 use super::migration::{RunningMigration, explain_failed_start, record_copy_pass, transfer_report};
 use super::placement::{PlacementRequest, choose_node};
@@ -87,6 +87,7 @@ fn source_refusal(ctx: &PlanContext<'_>, it: &RunningMigration<'_>) -> Option<Re
 fn has_run_at_target(ctx: &PlanContext<'_>, it: &RunningMigration<'_>) -> bool {
     let ended = ctx.state.slots.get(it.slot()).and_then(|slot| slot.last_ended.as_ref());
     it.has_state()
+        && ctx.state.data_home(it.slot()).is_none_or(|home| Some(&home.node) == it.record.target.as_ref())
         && it.record.passes + 1 >= PASS_BACK
         && ended.is_some_and(|end| {
             Some(end.token) == it.record.granted && Some(&end.node) == it.record.target.as_ref()
@@ -122,7 +123,7 @@ fn finish_rollback(ctx: &mut PlanContext<'_>, it: &RunningMigration<'_>, claim: 
         instance.phase == InstancePhase::Running
             || explain_failed_start(instance, it.service.spec_of(claim.version)).is_some()
     });
-    if settled || ctx.is_lost(source) || claim.stop.is_some() {
+    if settled || ctx.find_data_failure(it.slot()).is_some() || ctx.is_lost(source) || claim.stop.is_some() {
         return it.take_step(ctx, OperationStep::Finish);
     }
     it.report_waiting(ctx, WaitCause::Starting { node: source.clone() });

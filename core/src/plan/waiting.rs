@@ -1,8 +1,8 @@
 //! Writes the waiting report: for every slot that should be healthy and is not, what it waits for; for every slot that
 //! should be gone and is not, what keeps it. No such slot is ever without a line.
 
-use super::evidence;
 use super::placement::{PlacementRequest, choose_node};
+use super::{data_placement, evidence};
 use crate::ids::{NodeId, SlotId};
 use crate::observation::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeVerdict};
 use crate::plan::context::PlanContext;
@@ -99,7 +99,10 @@ fn explain_instance(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceR
         (Some(heard), _) if heard.report.wants_rejoin => {
             other(format!("the lease of {node} ran out, and it is not let back in yet"))
         }
-        (Some(_), None) => (WaitCause::Starting { node }, None),
+        (Some(_), None) => (
+            data_placement::explain_failed_preparation(ctx, slot).unwrap_or(WaitCause::Starting { node }),
+            None,
+        ),
         (Some(heard), Some(instance)) => {
             let age = ctx.observed.now.duration_since(heard.received_at);
             phase_wait_cause(node, service.spec_of(claim.version), instance, age)
@@ -178,7 +181,12 @@ fn explain_missing_evidence(
     let items = evidence::evidence_items(ctx, slot, claim);
     let left = items.iter().filter_map(|item| item.left).min();
     let proven = items.iter().any(|item| item.holds);
-    let then = ctx.is_wanted(slot).then(|| expected_node(ctx, slot, service)).flatten();
+    let tie = data_placement::explain_tie_to(ctx, slot, &claim.node).filter(|_| ctx.is_wanted(slot));
+    let then = (ctx.is_wanted(slot) && tie.is_none()).then(|| expected_node(ctx, slot, service)).flatten();
+    // First, because no evidence will make it start elsewhere.
+    if let Some(cause) = tie.filter(|_| ctx.is_lost(&claim.node) && !ctx.rejoining.contains(&claim.node)) {
+        report_slot_waiting(ctx, slot, cause, None);
+    }
     let node = claim.node.clone();
     let cause = WaitCause::Evidence { node: node.clone(), token: claim.token, then, items };
     report_slot_waiting(ctx, slot, cause, left);
@@ -210,5 +218,8 @@ fn explain_missing_evidence(
 
 /// Where the slot would start if its claim ended now.
 fn expected_node(ctx: &PlanContext<'_>, slot: &SlotId, service: &ServiceRecord) -> Option<NodeId> {
-    choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).ok().map(|choice| choice.node)
+    let choice = ctx.state.data.get(slot).and_then(|data| data.choice.as_ref());
+    let required_node = choice.and_then(|choice| Some(&choice.copy.as_ref()?.0));
+    let request = PlacementRequest { required_node, ..PlacementRequest::anywhere(slot, &service.spec) };
+    choose_node(ctx, &request).ok().map(|choice| choice.node)
 }

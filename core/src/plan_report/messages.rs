@@ -60,9 +60,10 @@ fn describe_cause(cause: &WaitCause) -> String {
                 unheard.iter().map(|(node, lacks)| format!("{node} ({lacks})")).collect();
             format!("{detail}: nothing exclusive starts before it is known what runs on {}", nodes.join(", "))
         }
-        WaitCause::Throttled { detail } | WaitCause::Operator { detail } | WaitCause::Other { detail } => {
-            detail.clone()
-        }
+        WaitCause::Throttled { detail }
+        | WaitCause::Operator { detail }
+        | WaitCause::Other { detail }
+        | WaitCause::Data { detail, .. } => detail.clone(),
     }
 }
 

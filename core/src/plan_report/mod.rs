@@ -232,6 +232,13 @@ pub enum WaitCause {
         /// The cause, as a sentence.
         detail: String,
     },
+    /// The data that it has to start on are out of reach. Known since level 8.
+    Data {
+        /// The node that should have them.
+        node: NodeId,
+        /// Why they are out of reach, and the ways out.
+        detail: String,
+    },
 }
 
 /// Why a node cannot take a slot.

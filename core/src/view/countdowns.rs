@@ -124,6 +124,9 @@ fn describe_wait(
             detail.clone(),
             "what it held can start elsewhere once it is off".to_owned(),
         ),
+        WaitCause::Data { detail, .. } => {
+            line("waits for its data".to_owned(), detail.clone(), String::new())
+        }
         WaitCause::Operator { detail } => line("waits for you".to_owned(), detail.clone(), String::new()),
         WaitCause::NoNodeFits { .. } => {
             let why = messages::describe_cause(&waiting.cause);

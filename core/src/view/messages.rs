@@ -67,7 +67,9 @@ fn step_after_wait(waiting: &Waiting) -> Option<NextStepView> {
             Some("each of them is heard, or proven dead: quorate attest NODE --dead --reason WHY"),
         ),
         WaitCause::Health { .. } | WaitCause::Copying { .. } | WaitCause::Other { .. } => None,
-        WaitCause::Fencing { detail, .. } | WaitCause::Operator { detail } => step(detail.clone(), None),
+        WaitCause::Fencing { detail, .. }
+        | WaitCause::Operator { detail }
+        | WaitCause::Data { detail, .. } => step(detail.clone(), None),
     }
 }
 
@@ -88,6 +90,7 @@ pub(super) fn evidence_checklist(waiting: &[Waiting]) -> Vec<EvidenceView> {
         | WaitCause::Copying { .. }
         | WaitCause::Fencing { .. }
         | WaitCause::Operator { .. }
+        | WaitCause::Data { .. }
         | WaitCause::Other { .. } => None,
     });
     items

@@ -76,6 +76,7 @@ pub fn effect_span(state: &State, effect: &Effect, now: WallMs) -> Option<TraceS
         Effect::RenewLease { .. }
         | Effect::DeleteFolder { .. }
         | Effect::CancelTransfer { .. }
+        | Effect::PrepareData(_)
         | Effect::DropStaging { .. } => return None,
     };
     Some(child_span(state, operation, name, now))

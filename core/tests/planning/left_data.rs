@@ -11,7 +11,10 @@ use super::world::{World, node, slot};
 fn keep(world: &mut World, name: &str, token: &str) {
     let (token, path): (Token, _) = (token.parse().unwrap(), format!("/data/{name}/deleted/db.0@{token}"));
     let folders = vec![KeptFolder { slot: slot("db/0"), token, path, erased_at: WallMs(0) }];
-    world.observed.deleted_data.insert(node(name), Arc::new(DeletedData { keep_for: Millis(1), folders }));
+    world
+        .observed
+        .deleted_data
+        .insert(node(name), Arc::new(DeletedData { keep_for: Millis(1), folders, state_folders: None }));
 }
 
 fn reason(world: &World) -> String {

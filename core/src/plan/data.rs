@@ -1,0 +1,133 @@
+//! Keeps the record of data in step with what nodes report: confirms prepared folders, finds newer data after a recovery,
+//! and stops instances whose data are no longer the slot's.
+
+use std::collections::BTreeMap;
+
+use crate::command::{Command, DataChange};
+use crate::data::DataReport;
+use crate::ids::{NodeId, SlotId, Token};
+use crate::plan::context::PlanContext;
+use crate::state::{Claim, DataReadiness, PendingData, State};
+
+impl<'a> PlanContext<'a> {
+    /// What a node has reported of its state folders.
+    pub fn data_report(&self, node: &NodeId) -> Option<&'a DataReport> {
+        self.observed.deleted_data.get(node)?.state_folders.as_ref()
+    }
+
+    /// The generation of the slot that a node is preparing.
+    pub fn pending_data(&self, slot: &SlotId) -> Option<&'a PendingData> {
+        self.state.data.get(slot)?.pending.as_ref()
+    }
+
+    /// Why the node cannot prepare the slot's folder, if it has tried and failed.
+    pub fn find_data_failure(&self, slot: &SlotId) -> Option<(&'a NodeId, &'a str)> {
+        let pending = self.pending_data(slot)?;
+        Some((&pending.node, self.data_report(&pending.node)?.find_failure(slot, pending.generation)?))
+    }
+}
+
+/// Does a healthy instance of this slot have to stop because of its data?
+pub(super) fn has_outdated_claim(state: &State, slot: &SlotId) -> bool {
+    let mut claims = state.slots.get(slot).into_iter().flat_map(|record| &record.claims);
+    claims.any(|claim| explain_outdated_claim(state, slot, claim).is_some())
+}
+
+fn explain_outdated_claim(state: &State, slot: &SlotId, claim: &Claim) -> Option<String> {
+    let data = state.data.get(slot).filter(|_| claim.stop.is_none())?;
+    let readiness = state.data_readiness(slot, claim);
+    if readiness == DataReadiness::Superseded {
+        return Some(format!("the data that it was to use are no longer those of {slot}"));
+    }
+    let choice = data.choice.as_ref().filter(|choice| claim.token <= choice.token)?;
+    // A job's run ends first, and the choice holds for the next one.
+    let is_running_job = state.jobs.contains_key(&slot.service) && readiness != DataReadiness::Pending;
+    state.tracked_state_dir(slot, claim.version, &claim.node)?;
+    (!is_running_job).then(|| format!("{} chose other data for it", choice.by))
+}
+
+/// Stops outdated claims, and confirms the folders of the others.
+pub(super) fn follow_data(ctx: &mut PlanContext<'_>) {
+    if ctx.state.data.is_empty() {
+        return;
+    }
+    for (slot, record) in ctx.open_records() {
+        for claim in &record.claims {
+            if ctx.is_ending(slot, claim) || ctx.is_lost(&claim.node) || ctx.has_used_token(slot) {
+                continue;
+            }
+            if let Some(because) = explain_outdated_claim(ctx.state, slot, claim) {
+                ctx.reserve_token(slot);
+                ctx.interrupted.insert(slot.clone());
+                ctx.push_command(Command::StopClaim {
+                    slot: slot.clone(),
+                    token: claim.token,
+                    because,
+                    operation: None,
+                });
+            } else if claim.stop.is_none() && ctx.state.data_readiness(slot, claim) == DataReadiness::Pending
+            {
+                confirm_if_prepared(ctx, slot);
+            }
+        }
+    }
+}
+
+/// Confirms the slot's pending generation once its node reports the marked folder.
+pub(super) fn confirm_if_prepared(ctx: &mut PlanContext<'_>, slot: &SlotId) {
+    // Confirming a node that is in doubt would tie the slot to it for nothing.
+    let Some(pending) = ctx.pending_data(slot).filter(|it| ctx.check_usable(&it.node).is_ok()) else {
+        return;
+    };
+    let report = ctx.data_report(&pending.node);
+    if let Some(mark) = report.and_then(|report| report.find_prepared(slot, pending.generation)) {
+        let change = DataChange::Confirm { generation: mark.generation, base: mark.base };
+        ctx.push_command(Command::ChangeData(slot.clone(), change));
+    }
+}
+
+/// After a recovery, nodes may have generations that State has never heard of. The highest one is the newest.
+pub(super) fn discover_data(ctx: &mut PlanContext<'_>) {
+    if !ctx.state.records_data() || ctx.state.cluster.recovery.is_none() {
+        return;
+    }
+    let mut newest: BTreeMap<&SlotId, (Token, &NodeId)> = BTreeMap::new();
+    for node in ctx.observed.deleted_data.keys().filter(|node| ctx.node_record(node).is_some()) {
+        let folders = ctx.data_report(node).into_iter().flat_map(|report| &report.folders);
+        for folder in folders.filter(|folder| !folder.is_aside) {
+            let found = (folder.mark.generation, node);
+            if ctx.state.is_unrecorded_generation(&folder.slot, found.0) {
+                newest.entry(&folder.slot).and_modify(|known| *known = found.max(*known)).or_insert(found);
+            }
+        }
+    }
+    for (slot, (generation, node)) in newest {
+        // A claim may have been adopted with data of its own. Once it has ended, the record is looked at again.
+        let runs_elsewhere =
+            |claim: &Claim| claim.node != *node && claim.stop.is_none() && !ctx.is_lost(&claim.node);
+        if !ctx.slot_claims(slot).iter().any(runs_elsewhere) && ctx.reserve_token(slot) {
+            let change = DataChange::Discover { node: node.clone(), generation };
+            ctx.push_command(Command::ChangeData(slot.clone(), change));
+            ctx.discovered.insert(slot.clone());
+        }
+    }
+}
+
+/// Since a recovery, the record of this slot's data may be outdated. What is still needed to know that it is not?
+pub(super) fn explain_unchecked_data(ctx: &PlanContext<'_>, slot: &SlotId) -> Option<String> {
+    let recovery = ctx.state.cluster.recovery.as_ref().filter(|_| ctx.state.records_data())?;
+    if ctx.discovered.contains(slot) {
+        return Some("its newest data were just found, and it starts there next".to_owned());
+    }
+    if ctx.state.data_home(slot).is_some_and(|home| home.generation.epoch >= recovery.epoch) {
+        return None;
+    }
+    let (node, _) = ctx.state.nodes.iter().find(|(node, record)| {
+        let may_have_data = !record.witness && !record.facts.is_cell();
+        let is_awaited = !record.is_lost() && ctx.data_report(node).is_none();
+        may_have_data && (is_awaited || !record.is_settled())
+    })?;
+    Some(format!(
+        "the cluster was recovered, and {node} has not yet reported whether it has newer data of {slot}"
+    ))
+}

@@ -1,0 +1,92 @@
+//! Drives a migration that moves only data: choose a target, copy once, and confirm the folder there. Any failure leaves
+//! the newest data at the source.
+
+use crate::command::OperationStep;
+use crate::ids::{OperationId, SlotId};
+use crate::plan::context::PlanContext;
+use crate::plan::data::{confirm_if_prepared, explain_unchecked_data};
+use crate::plan::migration::{RunningMigration, record_copy_pass};
+use crate::plan::placement::{PlacementRequest, choose_node};
+use crate::plan_report::WaitCause;
+use crate::state::{MigrationPhase, OperationKind, OperationResult, PASS_STOPPED};
+
+/// After this many failures the planner leaves the next attempt to an operator.
+pub(super) const MAX_DATA_MOVE_FAILURES: usize = 3;
+
+pub(super) fn drive_data_move(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
+    if let Some(why) = explain_obsolete_data_move(ctx, migration) {
+        return migration.fail(ctx, why);
+    }
+    let slot = migration.slot();
+    if let Some(detail) = explain_unchecked_data(ctx, slot) {
+        return migration.report_waiting(ctx, WaitCause::Other { detail });
+    }
+    let Some(target) = &migration.record.target else { return choose_data_target(ctx, migration) };
+    if migration.record.phase == MigrationPhase::Switchover {
+        return record_copy_pass(ctx, migration, target, PASS_STOPPED, |ctx, why| migration.fail(ctx, why));
+    }
+    if let Some((_, why)) = ctx.find_data_failure(slot) {
+        return migration.fail(ctx, format!("{target} cannot put the copy in place: {why}"));
+    }
+    confirm_if_prepared(ctx, slot);
+    let detail = format!("{target} is putting the copy of the data in place");
+    migration.report_waiting(ctx, WaitCause::Other { detail });
+}
+
+fn explain_obsolete_data_move(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>) -> Option<String> {
+    let (slot, record) = (migration.slot(), migration.record);
+    // Once the copy is complete, the source is no longer needed.
+    let source = Some(&record.source).filter(|_| record.passes < PASS_STOPPED);
+    let lost = [source, record.target.as_ref()].into_iter().flatten().find(|node| ctx.is_lost(node));
+    if migration.operation.cancelling {
+        Some("cancelled".to_owned())
+    } else if let Some(node) = lost {
+        Some(format!("{node} is lost"))
+    } else if ctx.service_record(&slot.service).is_none_or(|it| it.spec.state_dir.is_none() || it.deleting) {
+        Some(format!("{} does not need its data any more", slot.service))
+    } else if ctx.state.is_data_in_use(slot) || ctx.state.find_data_node(slot) != Some(&record.source) {
+        Some(format!("{slot} has an instance again"))
+    } else {
+        None
+    }
+}
+
+fn choose_data_target(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
+    let (slot, spec, source) = (migration.slot(), &migration.service.spec, &migration.record.source);
+    let wanted = migration.record.wanted_target.as_ref();
+    let request = PlacementRequest {
+        required_node: wanted,
+        excluded_node: Some(source),
+        ..PlacementRequest::anywhere(slot, spec)
+    };
+    match choose_node(ctx, &request) {
+        Ok(choice) => {
+            ctx.reserved.reserve_instance(slot, &choice.node, spec);
+            migration.take_step(ctx, OperationStep::Prepare { target: choice.node, live: false });
+        }
+        Err(refusals) => {
+            let asked =
+                refusals.iter().filter(|(node, _)| node != source && wanted.is_none_or(|it| it == node));
+            let reasons: Vec<String> = asked.map(|(node, refusal)| format!("{node}: {refusal}")).collect();
+            migration.fail(ctx, format!("no node can take {slot}: {}", reasons.join("; ")));
+        }
+    }
+}
+
+/// Why the moves of the slot's data failed, newest first: those of one drain, or else all since the data came to their
+/// node and that node last changed. A node that was restarted deserves another try.
+pub(super) fn list_data_move_failures<'a>(
+    ctx: &PlanContext<'a>,
+    slot: &SlotId,
+    drain: Option<OperationId>,
+) -> Vec<&'a str> {
+    let Some(home) = ctx.state.data_home(slot) else { return Vec::new() };
+    let since = ctx.node_record(&home.node).map_or(home.since, |record| record.changed.max(home.since));
+    let failures = ctx.state.operations.values().rev().filter_map(|operation| {
+        let OperationKind::Migration(migration) = &operation.kind else { return None };
+        let OperationResult::Failed(why) = &operation.ended.as_ref()?.result else { return None };
+        let is_recent = if drain.is_some() { migration.parent == drain } else { operation.changed > since };
+        (migration.slot == *slot && migration.moves_only_data() && is_recent).then_some(why.as_str())
+    });
+    failures.collect()
+}

@@ -1,0 +1,161 @@
+//! Places a slot that has data. It starts where its data are; if that node is alive and cannot take it, the data move
+//! first; if that node is gone, it waits, unless `state.max_loss` or an operator says otherwise.
+
+use crate::command::Command;
+use crate::data::MaxLoss;
+use crate::ids::{NodeId, SlotId};
+use crate::plan::context::PlanContext;
+use crate::plan::data::explain_unchecked_data;
+use crate::plan::data_move::{MAX_DATA_MOVE_FAILURES, list_data_move_failures};
+use crate::plan::placement::{PlacementRequest, choose_node};
+use crate::plan::{grants, preemption};
+use crate::plan_report::{Refusal, Subject, WaitCause};
+use crate::state::{OperationKind, ServiceRecord};
+
+/// Grants the slot, begins to move its data, or reports why it waits. False if its data do not tie it to a node.
+pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceRecord) -> bool {
+    if service.spec.state_dir.is_none() {
+        return false;
+    }
+    if let Some(detail) = explain_unchecked_data(ctx, slot) {
+        return wait(ctx, slot, WaitCause::Other { detail });
+    }
+    if ctx.state.records_data() && ctx.is_moving(slot) && ctx.slot_claims(slot).is_empty() {
+        return wait(ctx, slot, WaitCause::Other { detail: "a move of it has to end first".to_owned() });
+    }
+    let state = ctx.state;
+    let choice = state.data.get(slot).and_then(|data| data.choice.as_ref());
+    let chosen = choice.map(|choice| choice.copy.as_ref().map(|(node, _)| node));
+    let Some(node) = chosen.unwrap_or_else(|| state.find_data_node(slot)) else { return false };
+    let refusal = match check_fits(ctx, slot, service, node) {
+        Ok(()) => {
+            let because = match choice {
+                Some(choice) => format!("{} chose the copy of its data on {node}", choice.by),
+                None => format!("{node} holds its state"),
+            };
+            grants::try_grant_slot(ctx, slot, service, node, None, because);
+            return true;
+        }
+        Err(refusal) => refusal,
+    };
+    if is_briefly_away(ctx, node) {
+        let detail = format!("its data are on {node}, which is not ready for it yet: {refusal}");
+        return wait(ctx, slot, WaitCause::Other { detail });
+    }
+    let may_lose = choice.is_none() && state.max_loss_of(&slot.service) == MaxLoss::All;
+    if !state.records_data() || (may_lose && ctx.is_lost(node)) {
+        return false;
+    }
+    if let Some(detail) = preemption::make_room(ctx, slot, service, &[(node.clone(), refusal.clone())]) {
+        return wait(ctx, slot, WaitCause::Other { detail });
+    }
+    if choice.is_some() {
+        let detail = format!(
+            "the copy that was chosen for it is on {node}, which cannot take it: {refusal}. To withdraw the choice: \
+             quorate state {slot} --keep"
+        );
+        return wait(ctx, slot, WaitCause::Data { node: node.clone(), detail });
+    }
+    if ctx.is_lost(node) {
+        return wait(ctx, slot, explain_unreachable_data(ctx, slot, node));
+    }
+    move_data_away(ctx, slot, service, node, &refusal)
+}
+
+/// The node with the data is alive and refuses the slot, so the data go to a node that takes it.
+fn move_data_away(
+    ctx: &mut PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    home: &NodeId,
+    refusal: &Refusal,
+) -> bool {
+    let request = PlacementRequest::anywhere(slot, &service.spec);
+    let target = match choose_node(ctx, &request) {
+        Ok(choice) => choice.node,
+        Err(refusals) => {
+            match preemption::make_room(ctx, slot, service, &refusals) {
+                Some(detail) => drop(wait(ctx, slot, WaitCause::Other { detail })),
+                None => drop(ctx.refusals.insert(slot.clone(), refusals.into())),
+            }
+            return true;
+        }
+    };
+    let failures = list_data_move_failures(ctx, slot, None);
+    if failures.len() >= MAX_DATA_MOVE_FAILURES {
+        let detail = format!(
+            "its data are on {home}, which cannot take it ({refusal}), and moving them failed: {}. To try again: \
+             quorate migrate {slot}",
+            failures[0]
+        );
+        return ctx.state.max_loss_of(&slot.service) == MaxLoss::Nothing
+            && wait(ctx, slot, WaitCause::Data { node: home.clone(), detail });
+    }
+    let is_drained = ctx.running_operations().any(|(_, operation)| {
+        matches!(&operation.kind, OperationKind::Drain(drain) if drain.node == *home && !operation.cancelling)
+    });
+    // A drain moves data itself, so that it can limit and count the moves.
+    if !is_drained && !ctx.is_moving(slot) && !ctx.state.is_data_in_use(slot) {
+        ctx.reserved.reserve_instance(slot, &target, &service.spec);
+        ctx.planned_moves.insert(slot.clone());
+        ctx.push_command(Command::Migrate { slot: slot.clone(), to: None, parent: None });
+    }
+    let detail = format!("its data are moved first, because {home} cannot take it: {refusal}");
+    wait(ctx, slot, WaitCause::Other { detail })
+}
+
+fn check_fits(
+    ctx: &PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    node: &NodeId,
+) -> Result<(), Refusal> {
+    let request =
+        PlacementRequest { required_node: Some(node), ..PlacementRequest::anywhere(slot, &service.spec) };
+    let Err(refusals) = choose_node(ctx, &request) else { return Ok(()) };
+    let own = refusals.into_iter().find(|(other, _)| other == node).map(|(_, refusal)| refusal);
+    Err(own.unwrap_or_else(|| Refusal::NotAlive("no longer a node of the cluster".to_owned())))
+}
+
+/// Is the node in doubt, or on its way back? It will soon be either usable or lost, which is worth waiting for.
+fn is_briefly_away(ctx: &PlanContext<'_>, node: &NodeId) -> bool {
+    (!ctx.is_lost(node) || ctx.rejoining.contains(node)) && ctx.check_usable(node).is_err()
+}
+
+fn wait(ctx: &mut PlanContext<'_>, slot: &SlotId, cause: WaitCause) -> bool {
+    ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
+    true
+}
+
+/// Why the slot will not start elsewhere when its claim on this lost node ends, if its data keep it there.
+pub(super) fn explain_tie_to(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId) -> Option<WaitCause> {
+    let data = ctx.state.data.get(slot).filter(|data| data.choice.is_none())?;
+    ctx.service_record(&slot.service)?.spec.state_dir.as_ref()?;
+    let is_tied =
+        data.home.as_ref()?.node == *node && ctx.state.max_loss_of(&slot.service) == MaxLoss::Nothing;
+    is_tied.then(|| explain_unreachable_data(ctx, slot, node))
+}
+
+fn explain_unreachable_data(ctx: &PlanContext<'_>, slot: &SlotId, node: &NodeId) -> WaitCause {
+    let detail = match ctx.node_record(node) {
+        Some(_) => {
+            format!("its newest data are on {node}, which is lost, and it will start when {node} is back")
+        }
+        None => format!("its newest data were on {node}, which has left the cluster"),
+    };
+    WaitCause::Data { node: node.clone(), detail: format!("{detail}. {}", describe_ways_out(slot)) }
+}
+
+/// Why the node of a claim cannot prepare its folder, if it has tried and failed.
+pub(super) fn explain_failed_preparation(ctx: &PlanContext<'_>, slot: &SlotId) -> Option<WaitCause> {
+    let (node, why) = ctx.find_data_failure(slot)?;
+    let home = ctx.state.data_home(slot).filter(|home| home.node == *node);
+    let is_replaced = home.zip(ctx.node_record(node)).is_some_and(|(home, record)| home.disk != record.disk);
+    let disk = if is_replaced { ", and it has joined with a new data directory" } else { "" };
+    let detail = format!("{node} cannot provide its data: {why}{disk}. {}", describe_ways_out(slot));
+    Some(WaitCause::Data { node: node.clone(), detail })
+}
+
+fn describe_ways_out(slot: &SlotId) -> String {
+    format!("To start it on an older copy or empty instead: quorate state {slot}")
+}

@@ -1,0 +1,123 @@
+//! The part of a drain that concerns data without an instance: those of stopped services, of jobs between their runs,
+//! and of instances whose move failed after they had stopped.
+
+use crate::command::Command;
+use crate::data::MaxLoss;
+use crate::ids::{NodeId, OperationId, SlotId};
+use crate::plan::context::PlanContext;
+use crate::plan::data_move::{MAX_DATA_MOVE_FAILURES, list_data_move_failures};
+use crate::plan::drain::{DrainProgress, needs_help};
+use crate::plan::placement::{PlacementRequest, choose_node};
+use crate::plan_report::{Subject, WaitCause};
+use crate::state::DrainRecord;
+
+/// Moves the needed data that no claim on the node covers. Returns whether any of them keep the drain from finishing.
+pub(super) fn move_idle_data(
+    ctx: &mut PlanContext<'_>,
+    id: OperationId,
+    drain: &DrainRecord,
+    progress: &mut DrainProgress,
+) -> bool {
+    let mut is_left = false;
+    for slot in ctx.state.list_needed_data(&drain.node) {
+        if ctx.slot_claims(slot).iter().all(|claim| claim.node != drain.node) {
+            is_left |= move_slot_data(ctx, id, drain, slot, progress);
+        }
+    }
+    is_left
+}
+
+/// False if the data may stay: they fit nowhere else, and the node is expected back.
+fn move_slot_data(
+    ctx: &mut PlanContext<'_>,
+    id: OperationId,
+    drain: &DrainRecord,
+    slot: &SlotId,
+    progress: &mut DrainProgress,
+) -> bool {
+    let node = &drain.node;
+    let Some(service) = ctx.state.service_to_start(slot) else { return false };
+    let is_leaving = ctx.node_record(node).is_some_and(|record| record.leaving);
+    let failures = list_data_move_failures(ctx, slot, Some(id).filter(|_| !is_leaving));
+    let mut wait = |ctx: &mut PlanContext<'_>, detail: String| {
+        progress.busy = true;
+        ctx.report_waiting(Subject::Operation(id), WaitCause::Throttled { detail }, None);
+        true
+    };
+    if ctx.is_moving(slot) || ctx.state.is_data_in_use(slot) {
+        return wait(ctx, format!("the newest data of {slot} are still on {node}"));
+    }
+    if ctx.is_lost(node) {
+        progress.failure.get_or_insert(format!("{node} was lost while it had the newest data of {slot}"));
+        return true;
+    }
+    if let Err(refusal) = ctx.check_usable(node) {
+        return wait(ctx, format!("nothing is moved from {node} until it is heard or lost: {refusal}"));
+    }
+    if failures.len() >= MAX_DATA_MOVE_FAILURES {
+        progress.failure.get_or_insert(format!("the data of {slot} could not be moved: {}", failures[0]));
+        return true;
+    }
+    let request =
+        PlacementRequest { excluded_node: Some(node), ..PlacementRequest::anywhere(slot, &service.spec) };
+    let target = match choose_node(ctx, &request) {
+        Ok(choice) => choice.node,
+        Err(refusals) => {
+            let cause = WaitCause::NoNodeFits { refusals: refusals.into() };
+            if needs_help(&cause) && !is_leaving {
+                return false;
+            }
+            return wait(ctx, format!("the data of {slot} cannot be moved: {cause}"));
+        }
+    };
+    if progress.in_flight >= drain.max_in_flight.max(1) {
+        progress.busy = true;
+        return true;
+    }
+    (progress.busy, progress.in_flight) = (true, progress.in_flight + 1);
+    ctx.reserved.reserve_instance(slot, &target, &service.spec);
+    ctx.planned_moves.insert(slot.clone());
+    ctx.push_command(Command::Migrate { slot: slot.clone(), to: None, parent: Some(id) });
+    true
+}
+
+/// Data that keep a node from leaving the cluster.
+pub(super) struct RemainingData {
+    /// For the waiting report.
+    pub cause: WaitCause,
+    /// True if a drain can move them, false if an operator has to decide.
+    pub is_movable: bool,
+}
+
+/// The data that would be lost if this node left now. A lost node may go: its data are out of reach either way.
+pub(super) fn find_remaining_data(ctx: &PlanContext<'_>, node: &NodeId) -> Option<RemainingData> {
+    if ctx.is_lost(node) {
+        return None;
+    }
+    let needed = ctx.state.list_needed_data(node);
+    let is_stuck = |slot: &SlotId| list_data_move_failures(ctx, slot, None).len() >= MAX_DATA_MOVE_FAILURES;
+    let stuck = needed.iter().find(|slot| is_stuck(slot));
+    if let Some(slot) = needed.first().filter(|_| stuck.is_none()) {
+        let detail = format!("{node} leaves once the data of {slot} have moved");
+        return Some(RemainingData { cause: WaitCause::Other { detail }, is_movable: true });
+    }
+    let unsettled = || {
+        ctx.state.data.iter().find_map(|(slot, data)| {
+            let is_here = data.displaced.iter().any(|displaced| displaced.home.node == *node);
+            (is_here && ctx.state.max_loss_of(&slot.service) == MaxLoss::Nothing).then_some(slot)
+        })
+    };
+    let detail = match stuck {
+        Some(slot) => format!(
+            "{node} cannot leave: the data of {slot} could not be moved. To try again: quorate migrate {slot}. To give \
+             them up: quorate state {slot} --empty"
+        ),
+        None => {
+            let slot = unsettled()?;
+            format!(
+                "{node} cannot leave while it has data that {slot} left behind. To decide: quorate state {slot}"
+            )
+        }
+    };
+    Some(RemainingData { cause: WaitCause::Operator { detail }, is_movable: false })
+}
