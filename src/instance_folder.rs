@@ -7,14 +7,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use quorate_core::spec::Workload;
-use rustix::fs::FileType;
+use rustix::fs::{AtFlags, FileType, chownat};
+use rustix::process::{Gid, Uid};
 
 use crate::beneath::{OpenFolder, file_type};
 use crate::file_modes::{OWNER_ONLY, PASS_THROUGH, make_folder, restrict_mode};
 use crate::host::Account;
-
-/// Where the state that a copy replaces waits to be removed, beside it.
-const REPLACED_STATE_NAME: &str = ".replaced-state";
 
 /// The owner of an instance's folder.
 #[derive(Debug, Clone)]
@@ -108,22 +106,41 @@ impl InstanceFolder {
         Ok(state)
     }
 
-    /// Moves a copy from another folder to the place of the state folder, and replaces whatever is there.
-    pub fn replace_state(&self, dir: &str, from: &OpenFolder, name: &OsStr) -> anyhow::Result<()> {
-        let (dir, path) = (Path::new(dir), self.path.join(dir));
-        let last = dir.file_name().context("state.dir: names no folder")?;
-        let above =
-            self.open_subfolder(dir.parent().unwrap_or(Path::new("")), true)?.context("it was not made")?;
-        let aside = || format!("cannot move {} aside", path.display());
-        above.remove_all(REPLACED_STATE_NAME).with_context(aside)?;
-        match above.rename(last, &above, REPLACED_STATE_NAME) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).with_context(aside),
-            Ok(()) | Err(_) => {}
+    /// The instance's folder itself.
+    pub fn as_folder(&self) -> &OpenFolder {
+        &self.folder
+    }
+
+    /// Moves a copy from another folder to the place of the state folder, which has to be free.
+    pub fn install_state(&self, dir: &str, from: &OpenFolder, name: &OsStr) -> anyhow::Result<()> {
+        if let InstanceOwner::Account(account) = &self.owner {
+            let copy = from.open_folder(name).context("cannot open the state copy")?;
+            change_copy_owner(&copy, account)
+                .with_context(|| format!("cannot give the state copy to {}", account.name))?;
         }
-        from.rename(name, &above, last)
-            .with_context(|| format!("cannot move the state copy to {}", path.display()))?;
-        let _ = above.remove_all(REPLACED_STATE_NAME);
-        Ok(())
+        self.move_into_place(dir, from, name)
+    }
+
+    /// Moves the state folder into another instance's folder, to a place that has to be free. A link is moved itself.
+    pub fn move_state(&self, dir: &str, to: &InstanceFolder, new_dir: &str) -> anyhow::Result<()> {
+        let (parent, name) = self.open_parent(dir, false)?;
+        to.move_into_place(new_dir, &parent, name)
+    }
+
+    fn move_into_place(&self, dir: &str, from: &OpenFolder, name: &OsStr) -> anyhow::Result<()> {
+        let (parent, last) = self.open_parent(dir, true)?;
+        let moved = from.rename(name, &parent, last).and_then(|()| Ok(rustix::fs::fsync(&parent)?));
+        moved.with_context(|| format!("cannot move a state folder to {}", self.path.join(dir).display()))
+    }
+
+    /// The folder that holds the state folder, and the name of the state folder in it.
+    fn open_parent<'d>(&self, dir: &'d str, make: bool) -> anyhow::Result<(OpenFolder, &'d OsStr)> {
+        let dir = Path::new(dir);
+        let parent = self.open_subfolder(dir.parent().unwrap_or(Path::new("")), make)?;
+        Ok((
+            parent.context("the state folder is gone")?,
+            dir.file_name().context("state.dir: names no folder")?,
+        ))
     }
 
     /// Opens a folder below this one step by step; `make` creates what is missing.
@@ -208,6 +225,24 @@ impl InstanceFolder {
         let given = folder.set_owner(uid, gid).and_then(|()| folder.set_mode(about.st_mode & 0o7755));
         given.with_context(|| format!("cannot give {} to account {uid}", path.display()))
     }
+}
+
+/// Gives a copy to an account unless it came with its owners: one that an earlier release took in belongs to the node.
+fn change_copy_owner(copy: &OpenFolder, account: &Account) -> anyhow::Result<()> {
+    let before = copy.stat()?.st_uid;
+    if before == account.uid {
+        return Ok(());
+    }
+    let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
+    copy.visit_tree(|folder, path, about| {
+        if about.st_uid == before
+            && let Some(name) = path.file_name()
+        {
+            chownat(folder, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        Ok(())
+    })?;
+    Ok(copy.set_owner(account.uid, account.gid)?)
 }
 
 fn own_uid() -> u32 {

@@ -44,7 +44,12 @@ impl DataLayout {
 
     /// The folder of one slot: kept over restarts and new grants on this node.
     pub fn instance_dir(&self, slot: &SlotId) -> PathBuf {
-        self.root.join("instances").join(slot_dir_name(slot))
+        self.instances_root().join(slot_dir_name(slot))
+    }
+
+    /// The folder of all slots' folders.
+    pub fn instances_root(&self) -> PathBuf {
+        self.root.join("instances")
     }
 
     /// The state folder of one slot, if its spec names one.
@@ -62,7 +67,7 @@ impl DataLayout {
         ["instances", "logs"].map(|name| self.root.join(name)).to_vec()
     }
 
-    /// The folder of what deleted services left.
+    /// The folder of what deleted services left, and of state folders that were put aside.
     pub fn deleted_root(&self) -> PathBuf {
         self.root.join("deleted")
     }

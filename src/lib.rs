@@ -7,6 +7,7 @@ pub mod bench;
 pub mod beneath;
 pub mod cli;
 pub mod cockpit;
+mod data_folder;
 pub mod demo;
 mod dns;
 pub mod executors;

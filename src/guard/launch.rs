@@ -12,12 +12,12 @@ use anyhow::{Context, anyhow, bail};
 use quorate_core::effect::StartInstance;
 use quorate_core::ids::OperationId;
 use quorate_core::plugin::plugin_name;
-use quorate_core::spec::Workload;
-use rustix::fs::{AtFlags, Mode, OFlags, chownat, open};
+use quorate_core::spec::{MaxLoss, Workload};
+use rustix::fs::{Mode, OFlags, open};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Gid, Uid};
 
-use crate::beneath::OpenFolder;
+use crate::data_folder::{SlotFolders, check_generation};
 use crate::guard::background_io::ProcessLaunch;
 use crate::guard::guard_log::GuardLog;
 use crate::guard::instance_cgroup::InstanceCgroup;
@@ -240,42 +240,25 @@ fn explain_launch_error(
     }
 }
 
-/// The slot's folder and state folder, with a staged copy of the state moved into place.
+/// The slot's folder and state folder, with a staged copy of the state moved into place. Refuses a state folder of another
+/// generation than the start names.
 fn make_instance_folders(
     layout: &DataLayout,
     start: &StartInstance,
     staged: Option<OperationId>,
     runs_as: InstanceOwner,
 ) -> anyhow::Result<()> {
-    let own = InstanceFolder::open_or_create(&layout.instance_dir(&start.id.slot), runs_as.clone())?;
+    let slot = &start.id.slot;
+    let own = InstanceFolder::open_or_create(&layout.instance_dir(slot), runs_as.clone())?;
     let Some(dir) = start.spec.state_dir.as_deref() else { return Ok(()) };
-    if let Some(operation) = staged {
-        let stagings = OpenFolder::open(&layout.staging_root()).context("cannot open the state copy")?;
-        let name = operation.to_string();
-        if let InstanceOwner::Account(account) = &runs_as {
-            let copy = stagings.open_folder(&name).context("cannot open the state copy")?;
-            change_copy_owner(&copy, account)
-                .with_context(|| format!("cannot give the state copy to {}", account.name))?;
+    match (start.spec.data_generation, staged) {
+        // A cache may have its folder removed at any time.
+        (Some(_), _) if start.spec.max_loss == Some(MaxLoss::All) => {}
+        (Some(generation), _) => check_generation(layout, slot, generation)?,
+        (None, Some(operation)) => {
+            SlotFolders::open(layout, slot, dir, runs_as)?.replace_with_copy(operation, start.id.token)?;
         }
-        own.replace_state(dir, &stagings, name.as_ref())?;
+        (None, None) => {}
     }
     own.open_or_create_state(dir).map(drop)
-}
-
-/// Gives a copy to an account unless it came with its owners: one that an earlier release took in belongs to the node.
-fn change_copy_owner(copy: &OpenFolder, account: &Account) -> anyhow::Result<()> {
-    let before = copy.stat()?.st_uid;
-    if before == account.uid {
-        return Ok(());
-    }
-    let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
-    copy.visit_tree(|folder, path, about| {
-        if about.st_uid == before
-            && let Some(name) = path.file_name()
-        {
-            chownat(folder, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-        }
-        Ok(())
-    })?;
-    Ok(copy.set_owner(account.uid, account.gid)?)
 }

@@ -10,6 +10,7 @@ use quorate_core::ids::{SlotId, Token};
 use rustix::fs::FileType;
 
 use crate::beneath::{OpenFolder, file_type};
+use crate::data_folder::MARK_FILE;
 use crate::file_modes::{OWNER_ONLY, make_folder};
 use crate::layout::{DISK_SUFFIX, DataLayout, LeftData};
 
@@ -33,7 +34,7 @@ fn holds_data(folder: &Path) -> bool {
         Err(error) => return error.kind() != io::ErrorKind::NotFound,
         Ok(folder) => folder.visit_tree(|_, path, about| {
             let disk = path.as_os_str().as_encoded_bytes().ends_with(DISK_SUFFIX.as_bytes());
-            if file_type(about) != FileType::Directory && !disk {
+            if file_type(about) != FileType::Directory && !disk && path != Path::new(MARK_FILE) {
                 bail!("this is data");
             }
             Ok(())

@@ -58,6 +58,7 @@ use anyhow::{Context, bail};
 pub use crate::guard::cgroup_trees::ProcessTracking;
 pub use adopt::find_root_container_slots;
 pub use client::{GuardClient, GuardOptions, GuardStatus};
+pub use left_data::take_up;
 
 use crate::file_modes::{PASS_THROUGH, make_folder};
 

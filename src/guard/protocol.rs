@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::ports::{CgroupPlacement, EngineRunEnd, ExecutorError, RunId};
 
 /// Counts changes of the messages below and of their meaning. Node and guard come from one binary, but a guard outlives updates.
-pub const PROTOCOL_VERSION: u16 = 8;
+pub const PROTOCOL_VERSION: u16 = 9;
 
 /// In place of a kill margin: everything runs on when the lease ends.
 pub const DEADLINES_LIFTED: Millis = Millis(u64::MAX);
