@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::{Fuse, FusedFuture, FutureExt};
 use quorate_core::ids::{ClusterId, Endpoint, LeaseEpoch, NodeId};
 use quorate_core::lease::{LeaseAnswer, LeaseTerms};
+use quorate_core::level::FeatureLevel;
 use quorate_core::observation::{DeletedData, NodeReport};
 use quorate_core::state::State;
 use rand::seq::SliceRandom;
@@ -202,7 +203,7 @@ struct LinkStream {
     up: mpsc::Sender<Packet>,
     /// What the updates of this stream have made.
     part: State,
-    sent_deleted_data: Option<Arc<DeletedData>>,
+    sent_deleted_data: Option<(Arc<DeletedData>, FeatureLevel)>,
 }
 
 impl<'a, E: LinkEnd> Link<'a, E> {
@@ -267,9 +268,10 @@ impl<'a, E: LinkEnd> Link<'a, E> {
 
     /// False if the node has to be silent.
     fn send_heartbeat(&self, stream: &mut LinkStream) -> Result<bool, String> {
-        let kept = self.end.deleted_data();
-        if let Some(news) = kept.clone().filter(|_| kept != stream.sent_deleted_data) {
-            self.send(stream, &ToLeader::DeletedData(news))?;
+        // The leader knows at least the level of the part that it has sent.
+        let kept = self.end.deleted_data().map(|kept| (kept, stream.part.level));
+        if let Some((news, level)) = kept.clone().filter(|_| kept != stream.sent_deleted_data) {
+            self.send(stream, &ToLeader::of_stored_data(news, level))?;
             stream.sent_deleted_data = kept;
         }
         let Some(report) = self.end.next_heartbeat() else { return Ok(false) };

@@ -145,6 +145,13 @@ pub(in crate::node) async fn serve_agent(
                     kept = Some(data);
                     continue;
                 }
+                Some(ToLeader::StoredData(stored)) => {
+                    let data: Arc<DeletedData> = stored.into();
+                    lock(&context.node_reports).set_deleted_data(&hello.node, data.clone());
+                    context.control_wakeup.notify_one();
+                    kept = Some(data);
+                    continue;
+                }
                 _ => return,
             }
         };

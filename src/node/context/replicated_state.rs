@@ -128,7 +128,7 @@ impl KvLog {
 }
 
 /// A hash of each table of State that decisions rest on: all but keys, answers and events.
-pub(in crate::node) type TableHashes = [u64; 16];
+pub(in crate::node) type TableHashes = [u64; 19];
 
 /// See [`TableHashes`].
 pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
@@ -146,6 +146,9 @@ pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
         state.artifacts.hash(),
         state.backups.hash(),
         state.silences.hash(),
+        state.rollouts.hash(),
+        state.delegated.hash(),
+        state.data.hash(),
         state.incident.as_ref().map_or(0, |it| it.step),
         settings,
         state.level.0.into(),

@@ -1,20 +1,24 @@
-//! The data of deleted services that this node keeps. The guard puts them aside and gives them back to a slot that
-//! starts here again. They are erased when their time is over, when State orders it, or when the disk has no room left.
+//! The data that this node has put aside: those of deleted services, and state folders that other data replaced. They are
+//! erased when their time is over, when State orders it, or when the disk has no room left, but never while State says
+//! that they are needed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_core::data::DataMark;
 use quorate_core::ids::{NodeId, SlotId};
 use quorate_core::observation::{DeletedData, KeptFolder, NodeUsage};
 use quorate_core::state::State;
 use quorate_core::units::{BootMs, Millis, WallMs};
 use tokio::time::{Instant, sleep};
 
+use super::state_folders::FolderInventory;
 use crate::beneath::OpenFolder;
+use crate::data_folder::inspect;
 use crate::executors::Instances;
 use crate::host;
 use crate::layout::{DataLayout, LeftData};
@@ -43,7 +47,11 @@ const ERASED_PREFIX: &str = ".erased.";
 /// What is kept, as last seen, and the record behind it.
 pub(in crate::node) struct DeletedDataStore {
     latest: Mutex<Arc<DeletedData>>,
-    record: Arc<Mutex<KeptRecord>>,
+    /// Held while state folders are moved, so that a look neither reports nor erases one half-way.
+    record: Mutex<KeptRecord>,
+    pub(super) inventory: FolderInventory,
+    /// A preparation waits for the deletions before it, which would take its folder away.
+    pub(super) folder_turns: tokio::sync::RwLock<()>,
 }
 
 impl DeletedDataStore {
@@ -58,8 +66,10 @@ impl DeletedDataStore {
             made_room_at: None,
         };
         Self {
-            latest: Mutex::new(Arc::new(DeletedData { keep_for, folders: Vec::new() })),
-            record: Arc::new(Mutex::new(record)),
+            latest: Mutex::new(Arc::new(DeletedData { keep_for, ..DeletedData::default() })),
+            record: Mutex::new(record),
+            inventory: FolderInventory::default(),
+            folder_turns: tokio::sync::RwLock::default(),
         }
     }
 
@@ -72,9 +82,17 @@ impl DeletedDataStore {
 /// Looks after what is kept until the node ends.
 pub(in crate::node) async fn tend_deleted_data(context: Arc<NodeContext>) {
     let mut every = aligned_interval(LOOK_INTERVAL);
+    let mut measuring: Option<tokio::task::JoinHandle<()>> = None;
     while !*context.stopping.borrow() {
         every.tick().await;
         look_once(&context).await;
+        if context.local_work.deleted.inventory.has_folders()
+            && measuring.as_ref().is_none_or(|it| it.is_finished())
+        {
+            let context = context.clone();
+            measuring =
+                Some(tokio::task::spawn_blocking(move || context.local_work.deleted.inventory.measure_due()));
+        }
     }
 }
 
@@ -96,16 +114,44 @@ pub(super) async fn put_aside(
 }
 
 async fn look_once(context: &Arc<NodeContext>) {
-    let (works, me) = (&context.local_work, context.node_id().clone());
-    let (record, state, usage) = (works.deleted.record.clone(), context.applied_state(), *lock(&works.usage));
-    let look = move || lock(&record).tend(&state, &me, &usage, host::boot_now(), host::wall_now());
+    change_folders(context, || {}).await;
+}
+
+/// Changes folders on a thread that may block, then looks at all of them and tells the leader what is new.
+pub(super) async fn change_folders(context: &Arc<NodeContext>, change: impl FnOnce() + Send + 'static) {
+    let (works, shared) = (&context.local_work, context.clone());
+    let look = move || {
+        let works = &shared.local_work;
+        let mut record = lock(&works.deleted.record);
+        change();
+        let (state, usage, me) = (shared.applied_state(), *lock(&works.usage), shared.node_id());
+        // A State that is behind may not know yet that a folder is needed.
+        let is_current = shared
+            .current_lease()
+            .is_some_and(|lease| lease.is_live(shared.now()) && state.revision >= lease.revision);
+        let is_needed = |path: &Path, left: &LeftData| {
+            let is_unknown = !(is_current && state.covers_slot(&left.slot));
+            let find_mark =
+                || inspect(path, &left.slot, Some(left.token), None).map(|found| found.report.mark);
+            (left.superseded && is_unknown)
+                || (state.data.contains_key(&left.slot)
+                    && state.must_keep_data(
+                        me,
+                        &left.slot,
+                        find_mark().unwrap_or(DataMark { generation: left.token, base: None }),
+                    ))
+        };
+        let (mut seen, erased) =
+            record.tend((&state, me), &usage, is_needed, host::boot_now(), host::wall_now());
+        seen.state_folders = Some(works.deleted.inventory.build_report(&works.layout, &state));
+        let seen = Arc::new(seen);
+        (std::mem::replace(&mut *lock(&works.deleted.latest), seen.clone()) != seen, erased)
+    };
     // A panic there leaves everything as it is.
-    let Ok((seen, erased)) = tokio::task::spawn_blocking(look).await else { return };
-    let seen = Arc::new(seen);
-    let changed = std::mem::replace(&mut *lock(&works.deleted.latest), seen.clone()) != seen;
+    let Ok((changed, erased)) = tokio::task::spawn_blocking(look).await else { return };
     let unknown = lock(&context.node_reports).deleted_data_of(context.node_id()).is_none();
     if changed || unknown {
-        lock(&context.node_reports).set_deleted_data(context.node_id(), seen);
+        lock(&context.node_reports).set_deleted_data(context.node_id(), works.deleted.latest());
         context.early_heartbeat.notify_one();
         context.control_wakeup.notify_one();
     }
@@ -116,7 +162,7 @@ async fn look_once(context: &Arc<NodeContext>) {
     }
 }
 
-fn erase_folders(root: &std::path::Path, names: &[String]) {
+fn erase_folders(root: &Path, names: &[String]) {
     for name in names {
         if let Err(error) = OpenFolder::open(root).and_then(|root| root.remove_all(name)) {
             tracing::warn!(%error, name, "cannot erase what a deleted service left");
@@ -142,9 +188,9 @@ impl KeptRecord {
     /// Takes out of the way what is to be erased, and returns the rest with the names of what is to be removed now.
     fn tend(
         &mut self,
-        state: &State,
-        me: &NodeId,
+        (state, me): (&State, &NodeId),
         usage: &NodeUsage,
+        is_needed: impl Fn(&Path, &LeftData) -> bool,
         now: BootMs,
         wall: WallMs,
     ) -> (DeletedData, Vec<String>) {
@@ -166,12 +212,15 @@ impl KeptRecord {
         let mut erased: Vec<String> =
             names.iter().filter(|name| first && name.starts_with(ERASED_PREFIX)).cloned().collect();
         let mut kept: Vec<(LeftData, String, Millis)> = Vec::new();
+        let mut needed = BTreeSet::new();
         for name in names {
             let Some(mut left) = LeftData::parse_folder_name(&name) else { continue };
-            let age = before.get(&name).map_or(Millis(0), |age| *age + passed);
+            // Only the time in which a folder is not needed counts.
+            let is_kept = is_needed(&self.root.join(&name), &left);
+            let age = before.get(&name).map_or(Millis(0), |age| if is_kept { *age } else { *age + passed });
             let why = if state.is_purged(&left.slot, left.token) {
                 "an operator ordered it"
-            } else if age >= self.keep_for {
+            } else if age >= self.keep_for && !is_kept {
                 "its time is over"
             } else {
                 let name = if !left.superseded && state.is_superseded(me, &left.slot, left.token) {
@@ -180,12 +229,15 @@ impl KeptRecord {
                 } else {
                     name
                 };
+                if is_kept {
+                    needed.insert(name.clone());
+                }
                 kept.push((left, name, age));
                 continue;
             };
             erased.extend(self.take_away(&name, why, now));
         }
-        if let Some(name) = self.find_one_too_many(&kept, usage, now) {
+        if let Some(name) = self.find_one_too_many(&kept, &needed, usage, now) {
             erased.extend(self.take_away(&name, "the disk is nearly full", now));
             kept.retain(|(_, other, _)| *other != name);
         }
@@ -198,10 +250,11 @@ impl KeptRecord {
         (self.describe(kept, wall), erased)
     }
 
-    /// The oldest folder, if there is too little room on the disk.
+    /// The oldest folder that is not needed, if there is too little room on the disk.
     fn find_one_too_many(
         &mut self,
         kept: &[(LeftData, String, Millis)],
+        needed: &BTreeSet<String>,
         usage: &NodeUsage,
         now: BootMs,
     ) -> Option<String> {
@@ -211,7 +264,8 @@ impl KeptRecord {
         if !short || waits {
             return None;
         }
-        let oldest = kept.iter().max_by_key(|(_, _, age)| *age)?;
+        let oldest =
+            kept.iter().filter(|(_, name, _)| !needed.contains(name)).max_by_key(|(_, _, age)| *age)?;
         self.made_room_at = Some(now);
         Some(oldest.1.clone())
     }
@@ -247,7 +301,7 @@ impl KeptRecord {
             folders.push(KeptFolder { slot: left.slot, token: left.token, path, erased_at });
         }
         folders.sort_by(|one, two| (&one.slot, two.token).cmp(&(&two.slot, one.token)));
-        DeletedData { keep_for: self.keep_for, folders }
+        DeletedData { keep_for: self.keep_for, folders, state_folders: None }
     }
 
     fn load_ages(&self) -> BTreeMap<String, Millis> {
@@ -278,7 +332,7 @@ mod tests {
 
     use super::*;
 
-    fn kept(root: &std::path::Path) -> Vec<String> {
+    fn kept(root: &Path) -> Vec<String> {
         let names =
             fs::read_dir(root).unwrap().flatten().map(|entry| entry.file_name().into_string().unwrap());
         let mut names: Vec<String> = names.filter(|name| !name.starts_with('.')).collect();
@@ -294,7 +348,13 @@ mod tests {
         let open = || DeletedDataStore::new(&layout, Millis(10_000));
         let roomy = NodeUsage::default();
         let tend = |store: &DeletedDataStore, usage: &NodeUsage, now| {
-            lock(&store.record).tend(&state, &me, usage, BootMs(now), WallMs(1_000_000))
+            lock(&store.record).tend(
+                (&state, &me),
+                usage,
+                |_, left| left.slot.ordinal == 9,
+                BootMs(now),
+                WallMs(1_000_000),
+            )
         };
         let store = open();
         assert!(tend(&store, &roomy, 0).0.folders.is_empty());
@@ -318,5 +378,10 @@ mod tests {
         assert!(kept(&root).is_empty() && erased.len() == 1);
         // Left by a crash.
         assert_eq!(tend(&open(), &roomy, 0).1, erased);
+        fs::create_dir_all(root.join("db.9@1.8@old")).unwrap();
+        for now in [200_000, 300_000, 400_000] {
+            tend(&store, &full, now);
+        }
+        assert_eq!(kept(&root), ["db.9@1.8@old"], "what is needed outlasts its time and a full disk");
     }
 }

@@ -7,6 +7,8 @@ pub(super) mod idle_slots;
 pub(super) mod instance_logs;
 pub(super) mod live_migration;
 pub(super) mod migration_tunnel;
+pub(super) mod prepare_data;
+mod state_folders;
 pub(super) mod state_transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -204,6 +206,7 @@ fn effect_key(effect: &Effect) -> String {
         Effect::Fetch(fetch) => format!("fetch {} {}", fetch.operation, fetch.pass),
         Effect::CancelTransfer { operation } => format!("call off {operation}"),
         Effect::DropStaging { operation } => format!("drop {operation}"),
+        Effect::PrepareData(order) => format!("prepare {} {}", order.slot, order.generation),
         Effect::Fence(fence) => format!("fence {} {}", fence.operation, fence.attempt),
     }
 }
@@ -238,6 +241,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             works.guard.renew_lease(valid_until, Some(margin)).await
         }
         Effect::DeleteFolder { slot } => {
+            let _turn = works.deleted.folder_turns.read().await;
             super::assets::remove_files(context, &slot).await;
             deleted_data::put_aside(context, instances()?, slot).await
         }
@@ -252,6 +256,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
         Effect::DropStaging { operation } => {
             state_transfer::drop_staging(context, operation).await.map_err(ExecutorError::Failed)
         }
+        Effect::PrepareData(order) => prepare_data::prepare_data(context, order).await,
         Effect::Fence(order) => {
             fencing::fence_node(context, order).await;
             Ok(())

@@ -107,7 +107,10 @@ pub(in crate::node) fn mark_staged(layout: &DataLayout, operation: OperationId) 
 }
 
 /// The account that a slot's state belongs to on this node, and the owner of its folders that follows from it.
-fn state_account(context: &NodeContext, slot: &SlotId) -> anyhow::Result<(Account, InstanceOwner)> {
+pub(in crate::node) fn state_account(
+    context: &NodeContext,
+    slot: &SlotId,
+) -> anyhow::Result<(Account, InstanceOwner)> {
     let state = context.applied_state();
     let service = state.services.get(&slot.service).with_context(|| format!("{slot} is not known"))?;
     let claims = state.slots.get(slot).into_iter().flat_map(|slot| &slot.claims);

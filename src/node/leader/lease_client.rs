@@ -150,7 +150,7 @@ impl LeaseClient {
                     });
                     let deleted_data = self.context.local_work.deleted.latest();
                     let news = (level > FeatureLevel::FIRST && sent_deleted_data.as_ref() != Some(&deleted_data))
-                        .then(|| ToLeader::DeletedData(deleted_data.clone()));
+                        .then(|| ToLeader::of_stored_data(deleted_data.clone(), level));
                     sent_deleted_data = Some(deleted_data);
                     let beat = ToLeader::Heartbeat(Box::new(self.context.next_heartbeat()));
                     let is_watched = !can_omit_usage || (!is_own && self.context.is_watched());
@@ -251,6 +251,10 @@ impl LeaseClient {
                     let me = self.context.node_id();
                     lock(&self.context.node_reports).replace_deleted_data(me, deleted_data);
                 }
+            }
+            FromLeader::StoredData(stored) => {
+                let stored = stored.into_iter().map(|(node, data)| (node, data.into()));
+                self.receive_message(FromLeader::DeletedData(stored.collect()));
             }
             FromLeader::Refused(_) | FromLeader::Removed | FromLeader::Part(_) => {}
         }

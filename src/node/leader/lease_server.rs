@@ -216,6 +216,12 @@ pub(in crate::node) async fn serve_heartbeat_stream(
                 lock(&context.node_reports).set_deleted_data(&hello.node, kept);
                 continue;
             }
+            ToLeader::StoredData(stored) => {
+                lock(&context.node_reports).set_deleted_data(&hello.node, stored.into());
+                // An instance may be waiting for its folder to be confirmed.
+                context.control_wakeup.notify_one();
+                continue;
+            }
             ToLeader::ReachRow(_) | ToLeader::Hello(_) => return,
         };
         if let Err(end) = take_heartbeat(&context, (&hello, level), *report, &to).await {

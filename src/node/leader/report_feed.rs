@@ -50,7 +50,10 @@ impl ReportFeed {
         let kept = lock(&context.node_reports).deleted_data_since(self.sent_deleted);
         let kept = kept.filter(|_| self.level > FeatureLevel::FIRST).map(|(version, kept)| {
             self.sent_deleted = version;
-            FromLeader::DeletedData(kept)
+            if self.level < FeatureLevel::DATA {
+                return FromLeader::DeletedData(kept);
+            }
+            FromLeader::StoredData(kept.into_iter().map(|(node, data)| (node, data.into())).collect())
         });
         let report = LeaderReport { rows, ..self.build_report(context, detail) };
         kept.into_iter().chain([FromLeader::Report(Box::new(report))]).collect()

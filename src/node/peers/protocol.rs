@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::command::NodeAdmission;
+use quorate_core::data::DataReport;
 use quorate_core::ids::{
     BootId, ClusterId, DiskId, Endpoint, Epoch, InstanceId, MachineId, NodeId, OperationId, RaftId, Revision,
     SlotId,
 };
 use quorate_core::lease::LeaseAnswer;
+use quorate_core::level::FeatureLevel;
 use quorate_core::observation::{DeletedData, NodeReport, StateHash};
 use quorate_core::plan_report::{Subject, Waiting};
 use quorate_core::reach::ReachRow;
@@ -90,6 +92,32 @@ pub enum ToLeader {
     Watched(bool),
     /// What the node's clock shows. Sent only while there are jobs, which no older leader has.
     WallClock(WallMs),
+    /// In place of `DeletedData`, for a leader that knows level 8.
+    StoredData(StoredData),
+}
+
+/// All that a node has on its disk, including the part that the encoding of [`DeletedData`] leaves out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredData(Arc<DeletedData>, Option<DataReport>);
+
+impl From<Arc<DeletedData>> for StoredData {
+    fn from(data: Arc<DeletedData>) -> Self {
+        let state_folders = data.state_folders.clone();
+        Self(data, state_folders)
+    }
+}
+
+impl From<StoredData> for Arc<DeletedData> {
+    fn from(StoredData(data, state_folders): StoredData) -> Self {
+        Arc::new(DeletedData { state_folders, ..Arc::unwrap_or_clone(data) })
+    }
+}
+
+impl ToLeader {
+    /// What a node has on its disk, as far as a leader of this level can read it.
+    pub fn of_stored_data(data: Arc<DeletedData>, level: FeatureLevel) -> Self {
+        if level >= FeatureLevel::DATA { Self::StoredData(data.into()) } else { Self::DeletedData(data) }
+    }
 }
 
 /// What the leader sends to a node.
@@ -109,6 +137,8 @@ pub enum FromLeader {
     CaughtUp,
     /// How an agent's part of State differs from the last of the same stream. Only for agents.
     Part(Box<PartUpdate>),
+    /// In place of `DeletedData`, for nodes that know level 8.
+    StoredData(BTreeMap<NodeId, StoredData>),
 }
 
 /// What the leader passes on: only what changed since the last of the same stream.

@@ -11,8 +11,8 @@ use quorate_core::ids::{RaftId, Revision};
 use quorate_core::level::FeatureLevel;
 use quorate_core::observation::NodeReport;
 use quorate_core::plugin::PluginStatus;
-use quorate_core::spec::OnFailure;
 use quorate_core::spec::Resources;
+use quorate_core::spec::{MaxLoss, OnFailure};
 use quorate_core::state::{Answer, Rejection, State};
 use tokio::sync::Mutex;
 
@@ -96,6 +96,13 @@ impl NodeFactsSync {
                 && state.on_failure == OnFailure::Hold =>
             {
                 Some(Command::SetOnFailure(OnFailure::RollBack))
+            }
+            None if first
+                && context.is_leader()
+                && state.nodes.is_empty()
+                && state.max_loss == MaxLoss::All =>
+            {
+                Some(Command::SetMaxLoss(MaxLoss::Nothing))
             }
             None if first && context.is_leader() => Some(Command::AdmitNode(build_admission(context, facts))),
             None => None,

@@ -1,0 +1,101 @@
+//! Prepares a slot's state folder for a new generation, and tells the leader at once, which then lets the instance start.
+//! Also finds the folder with the newest data for a copy to another node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use quorate_core::data::{DataFolder, DataSource, find_generation};
+use quorate_core::effect::{PrepareData, StopInstance};
+use quorate_core::ids::SlotId;
+use quorate_core::state::State;
+use quorate_core::units::Millis;
+
+use super::{deleted_data, state_transfer};
+use crate::beneath::OpenFolder;
+use crate::data_folder::{SlotFolders, list_slot_folders};
+use crate::guard::take_up;
+use crate::instance_folder::{InstanceFolder, InstanceOwner};
+use crate::node::context::NodeContext;
+use crate::ports::ExecutorError;
+
+/// `reconcile` asks for a preparation until State has confirmed it. It is carried out again at most this often.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn prepare_data(
+    context: &Arc<NodeContext>,
+    order: PrepareData,
+) -> Result<(), ExecutorError> {
+    let mut changes = context.table_changes.clone();
+    announce_slot(context, &order).await?;
+    let turn = context.local_work.deleted.folder_turns.write().await;
+    let (own_context, own_order) = (context.clone(), order.clone());
+    deleted_data::change_folders(context, move || {
+        // It may have waited for its turn, and State may have moved on meanwhile.
+        if is_pending(&own_context.applied_state(), &own_order) {
+            let failure = prepare_folder(&own_context, &own_order).err().map(|error| format!("{error:#}"));
+            own_context.local_work.deleted.inventory.set_outcome(
+                &own_order.slot,
+                own_order.generation,
+                failure,
+            );
+        }
+    })
+    .await;
+    drop(turn);
+    let confirmed =
+        async { while is_pending(&context.applied_state(), &order) && changes.changed().await.is_ok() {} };
+    let _repeated_after_timeout = tokio::time::timeout(REPEAT_INTERVAL, confirmed).await;
+    Ok(())
+}
+
+fn is_pending(state: &State, order: &PrepareData) -> bool {
+    let pending = state.data.get(&order.slot).and_then(|data| data.pending.as_ref());
+    pending.is_some_and(|pending| pending.generation == order.generation)
+}
+
+/// Data that arrive without an instance would be unknown to the guard, which puts folders aside when their service is
+/// deleted. A stop makes the slot known to it, and stops nothing.
+async fn announce_slot(context: &NodeContext, order: &PrepareData) -> Result<(), ExecutorError> {
+    let has_claim =
+        context.applied_state().claims_on_node(context.node_id()).any(|(slot, _)| *slot == order.slot);
+    let is_moved_here = matches!(order.source, DataSource::Copied { .. }) && !has_claim;
+    let Some(instances) = context.local_work.instances.as_ref().filter(|_| is_moved_here) else {
+        return Ok(());
+    };
+    let (slot, because) = (order.slot.clone(), "its data are moved here".to_owned());
+    let stop =
+        StopInstance { slot, token: order.generation, signal: libc::SIGTERM, grace: Millis(0), because };
+    instances.stop_instance(stop).await
+}
+
+fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<()> {
+    let layout = &context.local_work.layout;
+    let (_, owner) = state_transfer::state_account(context, &order.slot)?;
+    if matches!(order.source, DataSource::Local { .. })
+        && let Some(left) = take_up(layout, &order.slot)?
+    {
+        tracing::info!(slot = %order.slot, "continues with the data in {}", left.display());
+    }
+    SlotFolders::open(layout, &order.slot, &order.dir, owner)?.prepare(order)
+}
+
+/// Opens the slot's newest data if State says that this node has them. If they are gone that is an error: an empty or an
+/// older folder must not arrive elsewhere as the newest.
+pub(in crate::node) fn open_newest_data(
+    context: &NodeContext,
+    slot: &SlotId,
+    dir: &str,
+    owner: InstanceOwner,
+) -> anyhow::Result<Option<OpenFolder>> {
+    let state = context.applied_state();
+    let Some(home) = state.data_home(slot).filter(|home| home.node == *context.node_id()) else {
+        return Ok(None);
+    };
+    let found = list_slot_folders(&context.local_work.layout, slot, dir);
+    let reports: Vec<DataFolder> = found.iter().map(|folder| folder.report.clone()).collect();
+    let gone = || format!("the newest data of {slot} are not on this node any more");
+    let folder = &found[find_generation(&reports, home.marked_generation()).with_context(gone)?];
+    let holder = InstanceFolder::open_if_exists(&folder.holder, owner)?.with_context(gone)?;
+    holder.open_state(&folder.dir)?.with_context(gone).map(Some)
+}

@@ -1,0 +1,152 @@
+//! Lists this node's state folders for the leader, with their sizes and ages. Sizes are measured in the background and
+//! reported only when they have changed noticeably, because every report travels to all nodes with a log.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use quorate_core::data::{DataFailure, DataMark, DataReport};
+use quorate_core::ids::{SlotId, Token};
+use quorate_core::state::State;
+use quorate_core::units::WallMs;
+use rustix::fs::FileType;
+
+use crate::beneath::{OpenFolder, file_type};
+use crate::data_folder::{FoundFolder, inspect, list_aside};
+use crate::layout::{DataLayout, parse_slot_dir_name};
+use crate::node::context::lock;
+
+/// A folder is measured at most this often, and so that measuring takes at most a small share of a processor.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
+const MEASURE_SHARE: u32 = 200;
+/// While a folder keeps changing, the time of its last write is reported this coarsely.
+const WRITTEN_ERROR_MS: u64 = 60_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Extent {
+    bytes: u64,
+    written_at: WallMs,
+}
+
+struct Measurement {
+    mark: DataMark,
+    last: Extent,
+    reported: Extent,
+    due: Instant,
+}
+
+/// What this node knows of its state folders beyond what their marks say.
+#[derive(Default)]
+pub(in crate::node) struct FolderInventory {
+    /// As of the last listing.
+    found: Mutex<Vec<FoundFolder>>,
+    /// By path.
+    measurements: Mutex<BTreeMap<String, Measurement>>,
+    failures: Mutex<BTreeMap<SlotId, DataFailure>>,
+}
+
+impl FolderInventory {
+    /// Records how the last preparation of a slot went.
+    pub(super) fn set_outcome(&self, slot: &SlotId, generation: Token, failure: Option<String>) {
+        let mut failures = lock(&self.failures);
+        match failure {
+            Some(why) => failures.insert(slot.clone(), DataFailure { slot: slot.clone(), generation, why }),
+            None => failures.remove(slot),
+        };
+    }
+
+    /// Reads the marks of all folders, and adds what was last measured.
+    pub(super) fn build_report(&self, layout: &DataLayout, state: &State) -> DataReport {
+        let found = list_folders(layout, state);
+        let measurements = lock(&self.measurements);
+        let folders = found.iter().map(|folder| {
+            let extent = measurements.get(&folder.report.path).map(|measured| measured.reported);
+            let mut report = folder.report.clone();
+            (report.bytes, report.written_at) = extent.map(|it| (it.bytes, it.written_at)).unzip();
+            report
+        });
+        let folders = folders.collect();
+        drop(measurements);
+        *lock(&self.found) = found;
+        let mut failures = lock(&self.failures);
+        failures.retain(|slot, failure| {
+            let pending = state.data.get(slot).and_then(|data| data.pending.as_ref());
+            pending.is_some_and(|pending| pending.generation == failure.generation)
+        });
+        DataReport { folders, failures: failures.values().cloned().collect() }
+    }
+
+    /// Is there any folder to measure?
+    pub(super) fn has_folders(&self) -> bool {
+        !lock(&self.found).is_empty()
+    }
+
+    /// Measures the folders that are due. It takes as long as the disk does, and holds no lock meanwhile.
+    pub(super) fn measure_due(&self) {
+        let found = lock(&self.found).clone();
+        let paths: std::collections::BTreeSet<&String> = found.iter().map(|it| &it.report.path).collect();
+        lock(&self.measurements).retain(|path, _| paths.contains(path));
+        for folder in &found {
+            let (begun, mark) = (Instant::now(), folder.report.mark);
+            let known = lock(&self.measurements)
+                .get(&folder.report.path)
+                .filter(|it| it.mark == mark)
+                .map(|it| (it.last, it.reported, it.due));
+            // Nothing writes to a folder that was put aside.
+            if known.is_some_and(|(.., due)| folder.report.is_aside || begun < due) {
+                continue;
+            }
+            let Some(extent) = measure(folder) else { continue };
+            let reported =
+                known.map_or(extent, |(last, reported, _)| choose_reported(reported, last, extent));
+            let due = Instant::now() + MEASURE_INTERVAL.max(begun.elapsed() * MEASURE_SHARE);
+            lock(&self.measurements)
+                .insert(folder.report.path.clone(), Measurement { mark, last: extent, reported, due });
+        }
+    }
+}
+
+/// A folder at rest is reported exactly, and one that is being written to within a tenth of its size.
+fn choose_reported(reported: Extent, last: Extent, now: Extent) -> Extent {
+    let is_far_off = now.bytes.abs_diff(reported.bytes) > reported.bytes / 10
+        || now.written_at.0.abs_diff(reported.written_at.0) > WRITTEN_ERROR_MS;
+    if is_far_off || now == last { now } else { reported }
+}
+
+fn list_folders(layout: &DataLayout, state: &State) -> Vec<FoundFolder> {
+    let dir_of = |slot: &SlotId| {
+        let service = state.services.get(&slot.service)?;
+        Some(service.versions.iter().find_map(|known| known.spec.state_dir.as_deref()))
+    };
+    let entries = std::fs::read_dir(layout.instances_root()).into_iter().flatten().flatten();
+    let in_place = entries.filter_map(|entry| {
+        let slot = parse_slot_dir_name(entry.file_name().to_str()?)?;
+        // Most services have no state folder, and their instances need no look.
+        let dir = dir_of(&slot);
+        (dir != Some(None)).then(|| inspect(&entry.path(), &slot, None, dir.flatten()))?
+    });
+    let aside = list_aside(layout).filter_map(|(path, left)| {
+        inspect(&path, &left.slot, Some(left.token), dir_of(&left.slot).flatten())
+    });
+    let mut found: Vec<FoundFolder> = in_place.chain(aside).collect();
+    found.sort_by_cached_key(|it| (it.report.slot.clone(), it.report.is_aside, it.report.mark.generation));
+    found
+}
+
+/// `None` for a folder that lies behind a link: it may be anywhere, and of any size.
+fn measure(folder: &FoundFolder) -> Option<Extent> {
+    let root =
+        OpenFolder::open(&folder.holder).and_then(|holder| holder.open_below(Path::new(&folder.dir))).ok()?;
+    let written_at =
+        |stat: &rustix::fs::Stat| WallMs(u64::try_from(stat.st_mtime).unwrap_or(0).saturating_mul(1_000));
+    let mut extent = Extent { bytes: 0, written_at: written_at(&root.stat().ok()?) };
+    let visited = root.visit_tree(|_, _, stat| {
+        if file_type(stat) == FileType::RegularFile {
+            extent.bytes = extent.bytes.saturating_add(u64::try_from(stat.st_size).unwrap_or(0));
+        }
+        extent.written_at = extent.written_at.max(written_at(stat));
+        Ok(())
+    });
+    visited.ok().map(|()| extent)
+}
