@@ -12,6 +12,7 @@ mod cells;
 mod configs;
 mod container;
 mod cut_off;
+mod data;
 mod deleted_data;
 mod deploy_wait;
 mod deploys;

@@ -4,7 +4,9 @@
 mod assets;
 mod checklist;
 mod comings_and_goings;
+mod data;
 mod detect;
+mod disks;
 mod ended_runs;
 mod failover;
 mod fencing;

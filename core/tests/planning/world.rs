@@ -23,8 +23,8 @@ use quorate_core::reach::{KnownRow, LinkReport, ReachRow, Reachability};
 use quorate_core::settings::{ClusterSettings, SettingChange};
 use quorate_core::spec::{ExecutorKind, Resources, SpecDefaults, parse_service};
 use quorate_core::state::{
-    Answer, Claim, FencePhase, InventoryStatus, MigrationPhase, MigrationRecord, OperationKind,
-    OperationResult, RecoveryCause, State,
+    Answer, Claim, DataReadiness, FencePhase, InventoryStatus, MigrationPhase, MigrationRecord,
+    OperationKind, OperationResult, RecoveryCause, State,
 };
 use quorate_core::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
 
@@ -338,6 +338,7 @@ impl World {
             let mut report = next.unwrap();
             self.obedient(&id, &mut report);
             self.hear(&id, |old| *old = report);
+            super::disks::prepare_folders(&self.state, &id, &mut self.observed);
         }
     }
 
@@ -365,7 +366,8 @@ impl World {
                     let gone = SlotReport { highest_token: stop.token, instance: None };
                     report.slots.insert(slot.clone(), gone);
                 }
-                None if report.wants_rejoin => {}
+                None if report.wants_rejoin
+                    || self.state.data_readiness(slot, claim) == DataReadiness::Pending => {}
                 None => {
                     let instance = self.instance(id, slot, claim);
                     let running = SlotReport { highest_token: claim.token, instance: Some(instance) };

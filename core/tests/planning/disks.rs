@@ -1,0 +1,44 @@
+//! The state folders of the small world's nodes. A node's report of them is all there is of its disk.
+
+use std::sync::Arc;
+
+use quorate_core::data::{DataFailure, DataFolder, Preparation, choose_preparation};
+use quorate_core::ids::NodeId;
+use quorate_core::observation::Observed;
+use quorate_core::state::State;
+
+/// Has a node prepare the folders that State asks of it.
+pub fn prepare_folders(state: &State, node: &NodeId, observed: &mut Observed) {
+    if !state.records_data() {
+        return;
+    }
+    let stored = Arc::make_mut(observed.deleted_data.entry(node.clone()).or_default());
+    let report = stored.state_folders.get_or_insert_default();
+    report.failures.clear();
+    for (slot, data) in state.data.iter() {
+        let Some(pending) = data.pending.as_ref().filter(|pending| pending.node == *node) else { continue };
+        let mut folders = report.folders_of(slot).to_vec();
+        let Some((step, mark)) = choose_preparation(&folders, pending.generation, pending.source) else {
+            let why = "the folder is gone".to_owned();
+            report.failures.push(DataFailure { slot: slot.clone(), generation: pending.generation, why });
+            continue;
+        };
+        match step {
+            Preparation::KeepInPlace => folders.retain(|folder| folder.is_aside),
+            Preparation::TakeBack(index) => drop(folders.remove(index)),
+            Preparation::InstallCopy(_) | Preparation::CreateEmpty => {}
+        }
+        report.folders.retain(|folder| folder.slot != *slot);
+        report.folders.extend(folders.into_iter().map(|folder| DataFolder { is_aside: true, ..folder }));
+        let path = format!("/{node}/{slot}");
+        report.folders.push(DataFolder {
+            slot: slot.clone(),
+            mark,
+            is_aside: false,
+            path,
+            bytes: None,
+            written_at: None,
+        });
+        report.folders.sort_by(|one, other| one.slot.cmp(&other.slot));
+    }
+}
