@@ -13,6 +13,7 @@
 # systemd as init) and cgroup2 (an emulated guest with version 2 alone), both made from Debian's archive into
 # $QUORATE_PARTS, /var/tmp/quorate-test-parts by default, as is what libvirt needs (the driver of virtual machines is
 # built and tested with emulated guests; without it that driver is left out).
+# postgres is Debian's PostgreSQL 15, whose data are followed through faults.
 # testers, prometheus and collector are programs of other makers: see tests/parts/foreign.sh.
 # With CI=true the lock file must be current and the runner is a required part.
 set -euo pipefail
@@ -48,15 +49,18 @@ has_libvirt() {
   pkg-config --exists libvirt && command -v libvirtd && command -v virsh && command -v qemu-img &&
     command -v qemu-system-x86_64 && command -v setpriv
 }
-install_libvirt() {
-  local packages=(libvirt-daemon-system libvirt-daemon-driver-qemu libvirt-clients libvirt-dev qemu-system-x86 seabios
-    busybox-static cpio pkg-config)
+# The tests start daemons of their own; the packages are to start none.
+forbid_daemons() {
   local policy=/usr/sbin/policy-rc.d
-  # The tests start daemons of their own; the packages are to start none.
   if [ ! -e "$policy" ]; then
     printf '#!/bin/sh\nexit 101\n' >"$policy" && chmod +x "$policy"
     trap 'rm -f /usr/sbin/policy-rc.d' EXIT
   fi
+}
+install_libvirt() {
+  local packages=(libvirt-daemon-system libvirt-daemon-driver-qemu libvirt-clients libvirt-dev qemu-system-x86 seabios
+    busybox-static cpio pkg-config)
+  forbid_daemons
   # A newer qemu-utils than the emulator, as backports bring it, is at odds with it.
   apt_install --allow-downgrades "${packages[@]}" 'qemu-utils=1:7.2*' 2>/dev/null || apt_install "${packages[@]}" qemu-utils
 }
@@ -67,9 +71,9 @@ has_cgroups() {
 
 for part in ${require//,/ }; do
   case "$part" in
-    nextest | cgroups | etcd | deny | fencing | docker | netns | faketime | released | python | systemd | cgroup2 | podman | podman-rootless | libvirt | testers | prometheus | collector) ;;
+    nextest | cgroups | etcd | deny | fencing | docker | netns | faketime | released | python | systemd | cgroup2 | podman | podman-rootless | libvirt | testers | prometheus | collector | postgres) ;;
     *)
-      printf 'tests/all.sh: QUORATE_REQUIRE names %s; parts are nextest, cgroups, etcd, deny, fencing, docker, netns, faketime, released, python, systemd, cgroup2, podman, podman-rootless, libvirt, testers, prometheus, collector\n' "$part" >&2
+      printf 'tests/all.sh: QUORATE_REQUIRE names %s; parts are nextest, cgroups, etcd, deny, fencing, docker, netns, faketime, released, python, systemd, cgroup2, podman, podman-rootless, libvirt, testers, prometheus, collector, postgres\n' "$part" >&2
       exit 2
       ;;
   esac
@@ -100,6 +104,12 @@ fi
 command -v ip >/dev/null && command -v nft >/dev/null || absent netns "ip or nft is missing; install iproute2 and nftables"
 [ "$(id -u)" = 0 ] || absent netns "only root may make network namespaces"
 command -v tmux >/dev/null || apt_install tmux || { echo "tests/all.sh: tmux is missing; install it" >&2; exit 1; }
+has_postgres() { [ -x /usr/lib/postgresql/15/bin/postgres ] && id postgres >/dev/null 2>&1; }
+if required postgres && [ "$(id -u)" = 0 ] && ! has_postgres; then
+  forbid_daemons
+  apt_install postgresql-15 || true
+fi
+has_postgres || absent postgres "not installed; Debian 12 has it as postgresql-15"
 has_faketime() { compgen -G "/usr/lib/*/faketime/libfaketime.so.1" >/dev/null; }
 if { required faketime || [ "$ci" = true ]; } && ! has_faketime; then
   apt_install libfaketime || true

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# The long forms of tests. Two run on real hosts with real cuts: root, iproute2 and nftables are needed.
+# The long forms of tests. Three run on real hosts with real cuts: root, iproute2 and nftables are needed.
 #
 #   tests/long.sh seeds [COUNT]               simulated clusters, from a seed that is drawn now; 10,000 clusters
 #   tests/long.sh rounds [ROUNDS]             a cluster split three to two, with random timings; 50 rounds
 #   tests/long.sh soak [SECONDS] [SERVICES]   random faults on five nodes; 1800 seconds, 50 services
+#   tests/long.sh postgres [FAULTS]           PostgreSQL on three hosts through reboots, cuts, kills and moves; 100 faults
 #   tests/long.sh upgrades [ROUNDS]           a cluster at work, changed from the released program to this one and back;
 #                                             10 rounds
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
@@ -94,6 +95,11 @@ case "${1:-}" in
   soak)
     export QUORATE_SOAK="${2:-1800}" QUORATE_SERVICES="${3:-50}"
     test=soak::random_faults_run_nothing_twice_lose_no_write_and_leave_all_work_running
+    ;;
+  postgres)
+    export QUORATE_FAULTS="${2:-100}" QUORATE_SEED="${QUORATE_SEED:-$RANDOM}"
+    part=netns,postgres
+    test=data_faults::every_start_of_postgresql_has_every_acknowledged_row
     ;;
   upgrades)
     export QUORATE_ROUNDS="${2:-10}"

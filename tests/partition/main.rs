@@ -5,6 +5,7 @@ mod cells;
 #[path = "../common/clients.rs"]
 mod clients;
 mod clock;
+mod data_faults;
 mod encryption;
 mod engines;
 mod hosts;
@@ -14,6 +15,7 @@ mod lab;
 mod leaders;
 #[path = "../common/parts.rs"]
 mod parts;
+mod postgres;
 mod rig;
 mod soak;
 mod split;

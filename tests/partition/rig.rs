@@ -217,6 +217,11 @@ impl Cluster {
         // A host is a machine of its own: what else this one does, such as compiling, is not to slow it.
         let apart = "echo -15 >/proc/self/autogroup; exec \"$0\" \"$@\"";
         let mut command = self.members[at].host.command("setsid");
+        let boot_id = self.boot_file(at);
+        if boot_id.exists() {
+            let mount = "mount --bind \"$0\" /proc/sys/kernel/random/boot_id && exec \"$@\"";
+            command.args(["unshare", "--mount", "sh", "-c", mount]).arg(boot_id);
+        }
         command
             .args(["sh", "-c", apart, QUORATE, "node", "--demo", "--hold", "0", "--config"])
             .arg(self.file(at))
@@ -227,6 +232,16 @@ impl Cluster {
             .stderr(said);
         let spawned = self.lab.within(at, || command.spawn());
         self.members[at].child = Some(spawned.unwrap());
+    }
+
+    /// Starts a host whose power was cut. Its node sees a new boot id, as after a real reboot.
+    pub fn boot(&mut self, at: usize) {
+        std::fs::write(self.boot_file(at), std::fs::read("/proc/sys/kernel/random/uuid").unwrap()).unwrap();
+        self.start(at, &[]);
+    }
+
+    fn boot_file(&self, at: usize) -> PathBuf {
+        self.dir.path().join(format!("{}.boot", self.members[at].name))
     }
 
     /// Cuts the power of a host: node, guard and workloads are gone at once.
