@@ -15,6 +15,7 @@ mod idle;
 mod jobs;
 mod load;
 mod model_cluster;
+mod moves;
 mod played_cluster;
 mod quorate_cluster;
 mod report;
@@ -40,6 +41,7 @@ pub use self::gossip::BenchGossipArgs;
 pub use self::history::BenchHistoryArgs;
 pub use self::jobs::BenchJobsArgs;
 use self::load::{KvCall, LoadRound};
+pub use self::moves::BenchMoveArgs;
 use self::quorate_cluster::{ClusterProgram, QuorateCluster};
 use self::report::{BenchTarget, KvReport};
 use crate::file_modes::OWNER_ONLY;
@@ -60,6 +62,8 @@ pub enum BenchCommand {
     Failover(FailoverArgs),
     /// From the command to a running process: an engine by itself, and a cluster on top of it
     Start(BenchStartArgs),
+    /// How long a service with state stands still when it moves, beside rsync's second pass
+    Move(BenchMoveArgs),
     /// What the leader's decisions take as a cluster grows, without nodes
     Scale(BenchScaleArgs),
     /// Placement through the log, and the leader's traffic: three real nodes and many played ones
@@ -328,6 +332,11 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
             &runtime.block_on(jobs::measure_jobs(&args).boxed_local())?,
             output,
             jobs::LatencyReport::format_text,
+        ),
+        BenchCommand::Move(args) => print_report(
+            &runtime.block_on(moves::measure_moves(&args).boxed_local())?,
+            output,
+            moves::MoveReport::format_text,
         ),
         BenchCommand::Start(args) => {
             if args.rounds == 0 {

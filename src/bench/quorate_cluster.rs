@@ -123,6 +123,11 @@ impl QuorateCluster {
         Ok(codec::decode_state(&bytes)?)
     }
 
+    /// The cluster's private folder, which is removed with it.
+    pub(super) fn folder(&self) -> &Path {
+        &self.file.dir
+    }
+
     /// Every node's API address.
     pub(super) fn api_endpoints(&self) -> &[String] {
         &self.file.endpoints

@@ -27,9 +27,13 @@ mod played_node;
 mod reach;
 pub(crate) mod recovery;
 mod reporting;
+#[cfg(test)]
+mod second_pass_tests;
 mod secret_keeper;
 mod servers;
 mod start;
+mod state_blocks;
+mod state_manifest;
 mod state_reader;
 mod state_writer;
 mod token_gate;
@@ -46,4 +50,5 @@ pub use played_node::{HeartbeatTraffic, PlayedNode, play_instance};
 #[cfg(test)]
 pub(crate) use reporting::view_publisher::initial_view;
 pub use start::Node;
+pub(crate) use state_manifest::CALM_SECONDS;
 pub use token_source::{TokenSource, VARIABLE as TOKEN_VARIABLE, read_token};

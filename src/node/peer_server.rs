@@ -198,6 +198,7 @@ async fn admit_node(
 #[tonic::async_trait]
 impl Bulk for BulkCallServer {
     type StateFolderStream = PacketStream;
+    type StateChangesStream = PacketStream;
     type OutputStream = PacketStream;
     type LogsStream = PacketStream;
     type MachineStream = PacketStream;
@@ -206,8 +207,16 @@ impl Bulk for BulkCallServer {
     async fn state_folder(&self, request: Request<Packet>) -> Result<Response<PacketStream>, Status> {
         self.0.local_epoch.check_caller(request.metadata())?;
         let request: StateFolderRequest = decode_packet(request.get_ref())?;
-        let pieces = state_transfer::serve_state_folder(&self.0, request)
-            .ok_or_else(|| Status::resource_exhausted("too many state folders are being copied from here"))?;
+        let pieces = state_transfer::serve_state_folder(&self.0, request)?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(pieces).map(|piece| Ok(encode_packet(&piece?))))))
+    }
+
+    async fn state_changes(
+        &self,
+        request: Request<Streaming<Packet>>,
+    ) -> Result<Response<PacketStream>, Status> {
+        self.0.local_epoch.check_caller(request.metadata())?;
+        let pieces = state_transfer::serve_state_changes(&self.0, request.into_inner()).await?;
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces).map(|piece| Ok(encode_packet(&piece?))))))
     }
 

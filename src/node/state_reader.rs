@@ -4,20 +4,23 @@
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use rustix::fs::{FileType, SeekFrom, Stat, fstat, readlinkat, seek};
+use rustix::fs::{FileType, Stat, fstat, readlinkat};
+use rustix::time::{ClockId, clock_gettime};
 
+use super::state_blocks::BlockReader;
+use super::state_manifest::{BlockHashes, FileStamp, ManifestEntry, StateManifest, split_manifest};
 use crate::beneath::{OpenFolder, file_type, is_gone};
 use crate::file_owners::{FileOwner, FileOwners};
-use crate::host::Account;
+use crate::host::{Account, boot_id};
 use crate::node::effects::state_transfer::StateDigest;
 use crate::node::peers::protocol::{EntryKind, StateEntry, StatePiece};
 
-const PIECE_BYTES: u64 = 256 * 1024;
+/// Progress is reported after so many unchanged entries, so that the stream does not seem to stall.
+const UNCHANGED_PER_PIECE: u32 = 1_000;
 /// A state folder may have at most so many entries.
 pub(super) const MAX_ENTRIES: u64 = 1_000_000;
 /// Names are held in memory until they are copied, so they may be at most so long together.
@@ -40,11 +43,126 @@ struct ListedEntry {
     bytes: u64,
 }
 
+/// How a pass relates to the one before it and the one after it. By default it stands alone.
+#[derive(Default)]
+pub(super) struct PassOptions {
+    /// The manifest of the copy that the other node has.
+    pub(super) earlier: Option<StateManifest>,
+    /// Set if a manifest is wanted: the second in which this pass began, by the clock that gives files their times.
+    pub(super) began: Option<i64>,
+}
+
+impl PassOptions {
+    /// The options of a pass that begins now. A manifest that cannot be read counts as none.
+    pub(super) fn new(manifest: &[u8], wants_manifest: bool) -> Self {
+        let began = wants_manifest.then(|| clock_gettime(ClockId::Realtime).tv_sec);
+        Self { earlier: StateManifest::decode(manifest), began }
+    }
+}
+
+/// A pass in progress: compares entries with the earlier manifest, sends what differs, and collects the next manifest.
+struct Comparison {
+    /// The entries of the earlier pass that were not seen again yet, by path.
+    earlier: HashMap<Bytes, ManifestEntry>,
+    began: Option<i64>,
+    next: StateManifest,
+    /// The unchanged entries that were not reported yet, and their bytes.
+    unchanged: (u32, u64),
+}
+
+impl Comparison {
+    fn new(options: PassOptions) -> Self {
+        let boot = boot_id().ok();
+        let mut earlier = HashMap::new();
+        if let Some(manifest) = options.earlier {
+            let is_same_boot = boot.is_some() && boot == manifest.boot;
+            for mut known in manifest.entries {
+                known.stamp = known.stamp.filter(|_| is_same_boot);
+                earlier.insert(known.entry.path.clone(), known);
+            }
+        }
+        let next = StateManifest { boot, entries: Vec::new() };
+        Self { earlier, began: options.began, next, unchanged: (0, 0) }
+    }
+
+    /// Sends an entry, and the contents of `file`, as far as the other node does not have them.
+    fn send_entry(
+        &mut self,
+        entry: StateEntry,
+        file: Option<&File>,
+        about: &Stat,
+        send: &mut impl FnMut(StatePiece) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let length = file.map_or(0, |_| about.st_size.cast_unsigned());
+        let known = self.earlier.remove(&entry.path).filter(|known| known.entry.kind == entry.kind);
+        let is_unchanged = |known: &ManifestEntry| {
+            known.entry == entry
+                && match entry.kind {
+                    EntryKind::File => known.stamp == Some(FileStamp::of_stat(about)),
+                    EntryKind::Link { .. } | EntryKind::Pipe => true,
+                    // A change inside a folder changes the times of its copy, and the file behind a second name may
+                    // have been replaced.
+                    EntryKind::Folder | EntryKind::SameFile { .. } => false,
+                }
+        };
+        let sent = match (known, file) {
+            (Some(known), _) if is_unchanged(&known) => {
+                self.unchanged = (self.unchanged.0 + 1, self.unchanged.1 + length);
+                if self.unchanged.0 >= UNCHANGED_PER_PIECE {
+                    self.report_unchanged(send)?;
+                }
+                known
+            }
+            (known, Some(file)) => {
+                self.report_unchanged(send)?;
+                let stamp = self.began.and_then(|began| FileStamp::take_if_reliable(file, about, began));
+                let piece = if known.is_some() { StatePiece::ChangedFile } else { StatePiece::Entry };
+                send(piece(entry.clone()))?;
+                let hashes = known.map(|known| known.blocks).or(self.began.map(|_| BlockHashes::new()));
+                let blocks = BlockReader::new(file, length, true).send_blocks(hashes.as_ref(), send)?;
+                ManifestEntry { entry, stamp, blocks }
+            }
+            (_, None) => {
+                send(StatePiece::Entry(entry.clone()))?;
+                ManifestEntry { entry, stamp: None, blocks: BlockHashes::new() }
+            }
+        };
+        if self.began.is_some() {
+            self.next.entries.push(sent);
+        }
+        Ok(())
+    }
+
+    fn report_unchanged(
+        &mut self,
+        send: &mut impl FnMut(StatePiece) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        match std::mem::take(&mut self.unchanged) {
+            (0, _) => Ok(()),
+            (_, bytes) => send(StatePiece::Unchanged(bytes)),
+        }
+    }
+
+    /// Names the entries that are gone, and sends the next manifest if one is wanted.
+    fn finish(mut self, send: &mut impl FnMut(StatePiece) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        self.report_unchanged(send)?;
+        // A folder goes before its entries, which are then gone already.
+        let mut gone: Vec<Bytes> = self.earlier.into_keys().collect();
+        gone.sort_unstable();
+        gone.into_iter().try_for_each(|path| send(StatePiece::Removed(path)))?;
+        if self.began.is_some() {
+            split_manifest(&self.next.encode()).try_for_each(|part| send(StatePiece::Manifest(part)))?;
+        }
+        Ok(())
+    }
+}
+
 impl StateReader<'_> {
     /// Sends a folder; one that was never made is an empty one.
     pub(super) fn send_folder(
         &self,
         root: Option<&OpenFolder>,
+        options: PassOptions,
         mut send: impl FnMut(StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let found = root.map(|root| self.list_entries(root)).transpose()?.unwrap_or_default();
@@ -54,13 +172,18 @@ impl StateReader<'_> {
             digest.add_piece(&piece);
             send(piece)
         };
+        if options.earlier.is_some() {
+            counted(StatePiece::Changes)?;
+        }
+        let mut comparison = Comparison::new(options);
         counted(StatePiece::Total { entries: found.len() as u64, bytes })?;
         if let Some(root) = root {
             if self.knows_entries {
                 counted(self.entry_piece(Path::new(""), EntryKind::Folder, &root.stat()?)?)?;
             }
-            self.send_entries(root, found, &mut counted)?;
+            self.send_entries(root, found, &mut comparison, &mut counted)?;
         }
+        comparison.finish(&mut counted)?;
         send(StatePiece::End { digest: digest.to_hex() })
     }
 
@@ -114,6 +237,7 @@ impl StateReader<'_> {
         &self,
         root: &OpenFolder,
         found: Vec<ListedEntry>,
+        comparison: &mut Comparison,
         send: &mut impl FnMut(StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut at = (PathBuf::new(), root.open_below(Path::new(""))?);
@@ -162,12 +286,16 @@ impl StateReader<'_> {
                 }
                 _ => EntryKind::File,
             };
-            let is_file = what == EntryKind::File;
-            send(self.entry_piece(&path, what, &about)?)?;
-            if let Some(file) = file.filter(|_| is_file) {
-                self.send_file(&file, about.st_size.cast_unsigned(), send)
-                    .with_context(|| format!("cannot read {}", path.display()))?;
-            }
+            let file = file.as_ref().filter(|_| what == EntryKind::File);
+            let sent = match self.entry_piece(&path, what, &about)? {
+                StatePiece::Entry(entry) => comparison.send_entry(entry, file, &about, send),
+                plain => send(plain).and_then(|()| {
+                    let blocks =
+                        file.map(|file| BlockReader::new(file, about.st_size.cast_unsigned(), false));
+                    blocks.map_or(Ok(()), |blocks| blocks.send_blocks(None, send).map(drop))
+                }),
+            };
+            sent.with_context(|| format!("cannot read {}", path.display()))?;
         }
         Ok(())
     }
@@ -203,42 +331,6 @@ impl StateReader<'_> {
             }
             EntryKind::File | EntryKind::SameFile { .. } | EntryKind::Pipe => StatePiece::File { path, mode },
         })
-    }
-
-    /// Sends what a file held when it was opened: one that grows all the time would have no end.
-    fn send_file(
-        &self,
-        file: &File,
-        length: u64,
-        send: &mut impl FnMut(StatePiece) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let mut at = 0;
-        while at < length {
-            // Where a file system knows no holes everything is data.
-            let data = match seek(file, SeekFrom::Data(at)) {
-                _ if !self.knows_entries => at,
-                Err(rustix::io::Errno::NXIO) => length,
-                found => found.unwrap_or(at).min(length),
-            };
-            if data > at {
-                send(StatePiece::Hole(data - at))?;
-                at = data;
-            }
-            let end =
-                if self.knows_entries { seek(file, SeekFrom::Hole(at)).unwrap_or(length) } else { length };
-            let end = end.min(length);
-            while at < end {
-                let mut piece = vec![0; usize::try_from(PIECE_BYTES.min(end - at))?];
-                let count = file.read_at(&mut piece, at)?;
-                if count == 0 {
-                    return Ok(());
-                }
-                piece.truncate(count);
-                at += count as u64;
-                send(StatePiece::Bytes(piece.into()))?;
-            }
-        }
-        Ok(())
     }
 }
 

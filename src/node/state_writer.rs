@@ -1,23 +1,27 @@
 //! Writes a state folder from the pieces that another node sends, into a draft that takes the place of an earlier pass
-//! once it is whole. No piece reaches anything outside of the draft. Does not know where they come from.
+//! once it is whole. A pass that brings only changes makes the earlier copy its draft. No piece reaches anything outside
+//! of the draft. Does not know where they come from.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{Seek, SeekFrom, Write};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use rustix::fs::{
-    AtFlags, Gid, Mode, Timespec, Timestamps, UTIME_OMIT, Uid, chmodat, chownat, fchmod, fchown, futimens,
-    linkat, mkfifoat, symlinkat, utimensat,
+    AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid, chmodat,
+    chownat, fallocate, fchmod, fchown, fstat, fsync, futimens, linkat, mkfifoat, openat, symlinkat,
+    utimensat,
 };
 use tokio::sync::mpsc;
 
+use super::state_manifest::append_manifest_part;
 use super::state_reader::MAX_ENTRIES;
-use crate::beneath::OpenFolder;
+use crate::beneath::{OpenFolder, file_type, is_gone};
 use crate::file_owners::{FileOwner, FileOwners};
 use crate::node::effects::state_transfer::StateDigest;
 use crate::node::peers::protocol::{EntryKind, StateEntry, StatePiece};
@@ -52,37 +56,125 @@ impl Attributes {
     }
 }
 
+/// The file that is being written.
+struct DraftFile {
+    file: File,
+    attributes: Attributes,
+    /// The offset of the next piece.
+    at: u64,
+    /// The length that an earlier pass left.
+    earlier_length: u64,
+}
+
+impl DraftFile {
+    /// Moves on by so many bytes, and returns the offset before that.
+    fn advance(&mut self, count: u64) -> anyhow::Result<u64> {
+        let start = self.at;
+        self.at = start.checked_add(count).context("a file is too long")?;
+        Ok(start)
+    }
+
+    fn write_bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        let start = self.advance(bytes.len() as u64)?;
+        Ok(self.file.write_all_at(bytes, start)?)
+    }
+
+    fn keep_bytes(&mut self, count: u64) -> anyhow::Result<()> {
+        self.advance(count)?;
+        ensure!(
+            self.at <= self.earlier_length,
+            "a file of the earlier pass is shorter than its manifest says"
+        );
+        Ok(())
+    }
+
+    /// Leaves a hole, and erases what an earlier pass wrote there.
+    fn write_hole(&mut self, count: u64) -> anyhow::Result<()> {
+        let (mut start, end) = (self.advance(count)?, self.at.min(self.earlier_length));
+        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        if start < end && fallocate(&self.file, punch, start, end - start).is_err() {
+            // Not every file system can make holes.
+            let zeros = vec![0; (end - start).min(1 << 20) as usize];
+            while start < end {
+                let zeros = &zeros[..(end - start).min(zeros.len() as u64) as usize];
+                self.file.write_all_at(zeros, start)?;
+                start += zeros.len() as u64;
+            }
+        }
+        Ok(())
+    }
+
+    fn close(self) -> anyhow::Result<()> {
+        if self.file.metadata()?.len() != self.at {
+            self.file.set_len(self.at)?;
+        }
+        self.attributes.apply_to(&self.file)?;
+        Ok(self.file.sync_all()?)
+    }
+}
+
 /// A copy that is being written.
 struct StateDraft<'a> {
     root: OpenFolder,
     owners: &'a FileOwners,
-    file: Option<(File, Attributes)>,
+    /// True if the draft began as the copy of an earlier pass.
+    is_patched: bool,
+    file: Option<DraftFile>,
     folders: Vec<(PathBuf, Attributes)>,
+    /// The folders in which an entry was made or removed.
+    changed_folders: BTreeSet<PathBuf>,
     /// The folder that was written to last, by its path.
     current_folder: Option<(PathBuf, OpenFolder)>,
 }
 
-/// Writes a copy, and moves it to `folder` under that name once all of it came. Gives its digest.
+/// What a finished pass leaves beside its copy.
+#[derive(Debug)]
+pub(super) struct WrittenState {
+    pub(super) digest: String,
+    /// Empty if the other node sent none.
+    pub(super) manifest: Bytes,
+}
+
+/// Writes a copy, and moves it to `folder` under that name once all of it came.
 pub(super) fn write_state(
     folder: &OpenFolder,
     name: &str,
     owners: &FileOwners,
     mut pieces: mpsc::Receiver<StatePiece>,
-) -> anyhow::Result<String> {
+) -> anyhow::Result<WrittenState> {
     let part = format!("{name}.part");
     folder.remove_all(&part).context("cannot clear an earlier copy")?;
-    let root = folder.create_folder(&part, 0o700).context("cannot make a folder for the copy")?;
-    let mut draft = StateDraft { root, owners, file: None, folders: Vec::new(), current_folder: None };
+    let mut pieces = std::iter::from_fn(|| pieces.blocking_recv()).peekable();
+    let is_patched = pieces.next_if_eq(&StatePiece::Changes).is_some();
+    let mut digest = StateDigest::default();
+    let root = if is_patched {
+        digest.add_piece(&StatePiece::Changes);
+        // A copy that is half patched must never be taken for a whole one.
+        let taken = folder.rename(name, folder, &part).and_then(|()| folder.open_folder(&part));
+        taken.context("cannot open the copy of the earlier pass")?
+    } else {
+        folder.create_folder(&part, 0o700).context("cannot make a folder for the copy")?
+    };
+    let mut draft = StateDraft {
+        root,
+        owners,
+        is_patched,
+        file: None,
+        folders: Vec::new(),
+        changed_folders: BTreeSet::new(),
+        current_folder: None,
+    };
     // Earlier releases send nothing about the state folder itself.
     draft.add_entry(plain_entry("", EntryKind::Folder, 0o755))?;
-    let (mut digest, mut unsynced) = (StateDigest::default(), 0);
-    while let Some(piece) = pieces.blocking_recv() {
+    let (mut manifest, mut unsynced) = (Vec::new(), 0);
+    for piece in pieces {
         digest.add_piece(&piece);
         match piece {
             StatePiece::Total { entries, .. } if entries > MAX_ENTRIES => {
                 bail!("{entries} entries are too many")
             }
-            StatePiece::Total { .. } => {}
+            StatePiece::Total { .. } | StatePiece::Unchanged(_) => {}
+            StatePiece::Changes => bail!("changes were announced in the middle of a copy"),
             StatePiece::Folder { path, mode } => {
                 draft.add_entry(plain_entry(&path, EntryKind::Folder, mode))?;
             }
@@ -91,31 +183,46 @@ pub(super) fn write_state(
                 draft.add_entry(plain_entry(&path, EntryKind::Link { to: to.into() }, 0))?;
             }
             StatePiece::Entry(entry) => draft.add_entry(entry)?,
+            StatePiece::ChangedFile(entry) => {
+                let path = Path::new(OsStr::from_bytes(&entry.path));
+                draft
+                    .reopen_file(path, &entry)
+                    .with_context(|| format!("cannot change {}", path.display()))?;
+            }
+            StatePiece::Removed(path) => {
+                let path = Path::new(OsStr::from_bytes(&path));
+                draft.remove_entry(path).with_context(|| format!("cannot remove {}", path.display()))?;
+            }
             StatePiece::Bytes(bytes) => {
-                draft.current_file()?.write_all(&bytes)?;
+                draft.current_file()?.write_bytes(&bytes)?;
                 unsynced += bytes.len();
                 if unsynced >= SYNC_BYTES {
-                    draft.current_file()?.sync_data()?;
+                    draft.current_file()?.file.sync_data()?;
                     unsynced = 0;
                 }
             }
-            StatePiece::Hole(count) => {
-                let end = draft.current_file()?.seek(SeekFrom::Current(i64::try_from(count)?))?;
-                draft.current_file()?.set_len(end)?;
-            }
+            StatePiece::Hole(count) => draft.current_file()?.write_hole(count)?,
+            StatePiece::Kept(count) => draft.current_file()?.keep_bytes(count)?,
+            StatePiece::Manifest(part) => append_manifest_part(&mut manifest, &part)?,
             StatePiece::End { digest: theirs } => {
                 let ours = digest.to_hex();
                 if ours != theirs {
                     bail!("the digest differs: {theirs} was sent, {ours} came");
                 }
                 draft.finish()?;
-                folder.remove_all(name).context("cannot clear an earlier pass")?;
-                folder.rename(&part, folder, name).context("cannot keep the copy")?;
-                return Ok(ours);
+                keep_draft(folder, &part, name)?;
+                return Ok(WrittenState { digest: ours, manifest: manifest.into() });
             }
         }
     }
     bail!("the copy ended early")
+}
+
+/// Makes a whole draft the staged copy.
+fn keep_draft(folder: &OpenFolder, part: &str, name: &str) -> anyhow::Result<()> {
+    folder.remove_all(name).context("cannot clear an earlier pass")?;
+    folder.rename(part, folder, name).context("cannot keep the copy")?;
+    fsync(folder).context("cannot sync the copy")
 }
 
 /// An entry as earlier releases send it: everything belongs to the service.
@@ -125,14 +232,42 @@ fn plain_entry(path: &str, kind: EntryKind, mode: u32) -> StateEntry {
 }
 
 impl StateDraft<'_> {
-    fn current_file(&mut self) -> anyhow::Result<&mut File> {
-        Ok(&mut self.file.as_mut().context("bytes without a file")?.0)
+    fn current_file(&mut self) -> anyhow::Result<&mut DraftFile> {
+        self.file.as_mut().context("bytes without a file")
     }
 
     fn close_file(&mut self) -> anyhow::Result<()> {
-        if let Some((file, attributes)) = self.file.take() {
-            attributes.apply_to(&file)?;
-            file.sync_all()?;
+        self.file.take().map_or(Ok(()), DraftFile::close)
+    }
+
+    /// Opens a file of the earlier pass, to change it in place.
+    fn reopen_file(&mut self, path: &Path, entry: &StateEntry) -> anyhow::Result<()> {
+        self.close_file()?;
+        let (above, name) = split_path(path)?;
+        let folder = self.root.open_below(above)?;
+        let found = folder.open_file(name)?;
+        let about = fstat(&found)?;
+        ensure!(file_type(&about) == FileType::RegularFile, "the earlier pass left no file there");
+        // A node without root's rights could not write to a read-only file.
+        fchmod(&found, Mode::RUSR | Mode::WUSR)?;
+        let file =
+            openat(&folder, name, OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?.into();
+        let attributes = self.entry_attributes(entry)?;
+        self.file =
+            Some(DraftFile { file, attributes, at: 0, earlier_length: about.st_size.cast_unsigned() });
+        Ok(())
+    }
+
+    /// Removes an entry of the earlier pass, unless it went with its folder.
+    fn remove_entry(&mut self, path: &Path) -> anyhow::Result<()> {
+        let (above, name) = split_path(path)?;
+        self.current_folder = None;
+        match self.root.open_below(above) {
+            Err(error) if is_gone(&error) => {}
+            folder => {
+                folder?.remove_all(name)?;
+                self.changed_folders.insert(above.to_owned());
+            }
         }
         Ok(())
     }
@@ -152,12 +287,27 @@ impl StateDraft<'_> {
             self.current_folder = Some((above.to_owned(), self.root.open_below(above).with_context(failed)?));
         }
         let Some((_, folder)) = &self.current_folder else { return Ok(()) };
+        if self.is_patched {
+            if entry.kind == EntryKind::Folder
+                && let Ok(kept) = folder.open_folder(name)
+            {
+                // A node without root's rights could change nothing in a read-only folder.
+                kept.set_mode(0o700).with_context(failed)?;
+                self.folders.push((path.to_owned(), attributes));
+                return Ok(());
+            }
+            folder.remove_all(name).with_context(failed)?;
+        }
+        self.changed_folders.insert(above.to_owned());
         match entry.kind {
             EntryKind::Folder => {
                 folder.create_folder(name, 0o700).with_context(failed)?;
                 self.folders.push((path.to_owned(), attributes));
             }
-            EntryKind::File => self.file = Some((folder.create_file(name).with_context(failed)?, attributes)),
+            EntryKind::File => {
+                let file = folder.create_file(name).with_context(failed)?;
+                self.file = Some(DraftFile { file, attributes, at: 0, earlier_length: 0 });
+            }
             EntryKind::Link { to } => {
                 symlinkat(OsStr::from_bytes(&to), folder, name).with_context(failed)?;
                 attributes.apply_to_entry(folder, name).with_context(failed)?;
@@ -206,6 +356,9 @@ impl StateDraft<'_> {
     /// Sets the attributes of folders last, innermost first: a folder that is not writable could not be filled.
     fn finish(&mut self) -> anyhow::Result<()> {
         self.close_file()?;
+        for path in &self.changed_folders {
+            fsync(self.root.open_below(path)?).with_context(|| format!("cannot sync {}", path.display()))?;
+        }
         for (path, attributes) in self.folders.iter().rev() {
             attributes
                 .apply_to(self.root.open_below(path)?)

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
-use super::state_reader::StateReader;
+use super::state_reader::{PassOptions, StateReader};
 use super::state_writer;
 use crate::beneath::OpenFolder;
 use crate::file_owners::FileOwners;
@@ -69,7 +69,7 @@ fn read(root: &Path, account: &Account, entries: bool) -> anyhow::Result<Vec<Sta
     let mut pieces = Vec::new();
     let reader = StateReader { account, owners: &FileOwners::load(account), knows_entries: entries };
     let root = OpenFolder::open(root).ok();
-    reader.send_folder(root.as_ref(), |piece| {
+    reader.send_folder(root.as_ref(), PassOptions::default(), |piece| {
         pieces.push(piece);
         Ok(())
     })?;
@@ -88,6 +88,7 @@ fn write(folder: &Path, account: &Account, pieces: Vec<StatePiece>) -> anyhow::R
         &FileOwners::load(account),
         receive,
     )
+    .map(|written| written.digest)
 }
 
 fn copy(root: &Path, folder: &Path) -> anyhow::Result<String> {

@@ -54,6 +54,7 @@ mod puts;
 mod rest;
 mod rig;
 mod rollouts;
+mod second_pass;
 mod secret_change;
 mod segments;
 mod services;

@@ -1,6 +1,7 @@
 //! What an operator reads in each situation, whole, as text.
 
 mod alone;
+mod copy_progress;
 mod follow;
 mod incidents;
 mod planned;

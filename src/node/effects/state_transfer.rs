@@ -1,23 +1,25 @@
 //! Copies of state folders between nodes, for migrations: the source streams its folder, the target has it written into
 //! the operation's staging folder, which nobody else may enter. Both know whose state it is from the service's
-//! description.
+//! description. The target keeps the manifest of the first pass, and returns it to get only the changes in the second.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind::{AlreadyExists, NotFound};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use bytes::Bytes;
 use futures::StreamExt;
 use quorate_core::effect::{FetchState, MigratedState};
 use quorate_core::ids::{OperationId, SlotId};
 use quorate_core::observation::{TransferOutcome, TransferReport};
 use quorate_core::spec::Workload;
+use quorate_core::state::PASS_RUNNING;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status, Streaming};
 
 use crate::beneath::OpenFolder;
 use crate::file_modes::{OWNER_ONLY, make_folder};
@@ -27,9 +29,13 @@ use crate::instance_folder::{InstanceFolder, InstanceOwner};
 use crate::layout::DataLayout;
 use crate::node::context::{NodeContext, lock};
 use crate::node::effects::live_migration;
-use crate::node::peers::client::encode_packet;
-use crate::node::peers::protocol::{StateFolderRequest, StatePiece, decode_message, encode_message};
-use crate::node::state_reader::StateReader;
+use crate::node::peers::client::{BulkCalls, decode_packet, encode_packet};
+use crate::node::peers::proto::Packet;
+use crate::node::peers::protocol::{
+    StateChangesRequest, StateFolderRequest, StatePiece, decode_message, encode_message,
+};
+use crate::node::state_manifest::{append_manifest_part, split_manifest};
+use crate::node::state_reader::{PassOptions, StateReader};
 use crate::node::state_writer;
 
 /// A stream in which nothing comes for so long has failed.
@@ -39,32 +45,76 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_STREAMS: usize = 16;
 static STREAM_PERMITS: Semaphore = Semaphore::const_new(MAX_STREAMS);
 
-/// Streams a slot's state folder to the node that asked; an error if too many others are streamed.
+/// For each operation, the manifest of the copy that its first pass staged here, or no bytes. A pass holds the inner lock
+/// while it writes. Manifests are in memory only: after a restart of this node the next pass copies everything.
+pub(in crate::node) type StagedManifests = Mutex<BTreeMap<OperationId, Arc<tokio::sync::Mutex<Bytes>>>>;
+
+type PieceReceiver = mpsc::Receiver<Result<StatePiece, Status>>;
+
+/// Streams a slot's whole state folder to a node of an earlier release.
 pub(in crate::node) fn serve_state_folder(
     context: &Arc<NodeContext>,
     request: StateFolderRequest,
-) -> Option<mpsc::Receiver<Result<StatePiece, Status>>> {
-    let place = STREAM_PERMITS.try_acquire().ok()?;
+) -> Result<PieceReceiver, Status> {
+    Ok(spawn_reader(context, reserve_stream()?, request, Vec::new(), false))
+}
+
+/// Streams what changed in a slot's state folder since the pass whose manifest the other node sends.
+pub(in crate::node) async fn serve_state_changes(
+    context: &Arc<NodeContext>,
+    mut requests: Streaming<Packet>,
+) -> Result<PieceReceiver, Status> {
+    let (place, mut manifest) = (reserve_stream()?, Vec::new());
+    loop {
+        let next = timeout(STALL_TIMEOUT, requests.message()).await;
+        let packet = next.map_err(|_| Status::deadline_exceeded("the request stalled"))??;
+        match decode_packet(&packet.ok_or_else(|| Status::invalid_argument("the request names no folder"))?)?
+        {
+            StateChangesRequest::Manifest(part) => append_manifest_part(&mut manifest, &part)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?,
+            StateChangesRequest::Send { folder, wants_manifest } => {
+                let folder = StateFolderRequest { knows_entries: true, ..folder };
+                return Ok(spawn_reader(context, place, folder, manifest, wants_manifest));
+            }
+        }
+    }
+}
+
+fn reserve_stream() -> Result<SemaphorePermit<'static>, Status> {
+    let place = STREAM_PERMITS.try_acquire();
+    place.map_err(|_| Status::resource_exhausted("too many state folders are being copied from here"))
+}
+
+fn spawn_reader(
+    context: &Arc<NodeContext>,
+    place: SemaphorePermit<'static>,
+    request: StateFolderRequest,
+    manifest: Vec<u8>,
+    wants_manifest: bool,
+) -> PieceReceiver {
     let (to, receive) = mpsc::channel(8);
     let (context, runtime) = (context.clone(), Handle::current());
     tokio::task::spawn_blocking(move || {
         let _held = place;
+        let options = PassOptions::new(&manifest, wants_manifest);
+        drop(manifest);
         // A receiver that reads nothing must not keep this thread.
         let send = |piece| match runtime.block_on(async { timeout(STALL_TIMEOUT, to.send(piece)).await }) {
             Ok(sent) => sent.context("the other node left"),
             Err(_) => bail!("the other node takes in nothing"),
         };
-        if let Err(error) = read_state_folder(&context, &request, |piece| send(Ok(piece))) {
+        if let Err(error) = read_state_folder(&context, &request, options, |piece| send(Ok(piece))) {
             tracing::warn!(operation = request.operation.0, slot = %request.slot, "state copy broken off: {error:#}");
             let _ = send(Err(Status::failed_precondition(format!("{error:#}"))));
         }
     });
-    Some(receive)
+    receive
 }
 
 fn read_state_folder(
     context: &NodeContext,
     request: &StateFolderRequest,
+    options: PassOptions,
     send: impl FnMut(StatePiece) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     ensure!(!request.state_dir.is_empty(), "no state folder was named");
@@ -83,8 +133,11 @@ fn read_state_folder(
         Err(error) => return Err(error).context("cannot open what was staged here"),
     };
     let owners = FileOwners::load(&account);
-    StateReader { account: &account, owners: &owners, knows_entries: request.knows_entries }
-        .send_folder(root.as_ref(), send)
+    StateReader { account: &account, owners: &owners, knows_entries: request.knows_entries }.send_folder(
+        root.as_ref(),
+        options,
+        send,
+    )
 }
 
 /// The folder of all state copies that came here, closed to others: an earlier release may have made it wider.
@@ -152,7 +205,14 @@ impl StateDigest {
                 self.0.update(to);
             }
             StatePiece::Bytes(bytes) => self.0.update(bytes),
-            StatePiece::Entry(_) | StatePiece::Hole(_) => self.0.update(encode_message(piece)),
+            StatePiece::Entry(_)
+            | StatePiece::Hole(_)
+            | StatePiece::Changes
+            | StatePiece::ChangedFile(_)
+            | StatePiece::Kept(_)
+            | StatePiece::Unchanged(_)
+            | StatePiece::Removed(_)
+            | StatePiece::Manifest(_) => self.0.update(encode_message(piece)),
         }
     }
 
@@ -211,14 +271,19 @@ async fn receive_state_folder(
     // Checked before anything is stopped for it: without its account the service could not run here.
     let (own, whose) = (context.clone(), fetch.slot.clone());
     let account = tokio::task::spawn_blocking(move || state_account(&own, &whose)).await??.0;
-    let mut client = context.peer_clients.bulk_calls(&source.facts.api_address)?;
+    let client = context.peer_clients.bulk_calls(&source.facts.api_address)?;
     let (slot, state_dir) = (fetch.slot.clone(), state_dir.to_owned());
     let request = StateFolderRequest { operation, slot, state_dir, knows_entries: true };
-    let stream = timeout(STALL_TIMEOUT, client.state_folder(encode_packet(&request)))
-        .await
-        .context("no answer in time")?;
-    let mut stream =
-        stream.map_err(|status| anyhow::anyhow!("{}: {}", fetch.from, status.message()))?.into_inner();
+    let staged = lock(&context.local_work.staged_manifests).entry(operation).or_default().clone();
+    let mut staged = staged.lock().await;
+    // Only the first pass leaves a manifest, and it is used once. So only a copy from which no instance can start is
+    // ever patched, and a pass that is repeated writes a new copy beside the whole one.
+    let (earlier, wants_manifest) = (std::mem::take(&mut *staged), fetch.pass == PASS_RUNNING);
+    let refused = |status: Status| anyhow::anyhow!("{}: {}", fetch.from, status.message());
+    // A large manifest takes its time on a slow link: one timeout more for each 4 MiB.
+    let patience = STALL_TIMEOUT * (1 + (earlier.len() >> 22) as u32);
+    let stream = timeout(patience, request_state(client, request, &earlier, wants_manifest)).await;
+    let mut stream = stream.context("no answer in time")?.map_err(refused)?;
 
     let (pieces, written) = mpsc::channel(8);
     let layout = context.local_work.layout.clone();
@@ -226,29 +291,82 @@ async fn receive_state_folder(
         let name = operation.to_string();
         state_writer::write_state(&open_staging(&layout)?, &name, &FileOwners::load(&account), written)
     });
-    let (mut have, mut total) = (0, 0);
-    loop {
-        let next = timeout(STALL_TIMEOUT, stream.next()).await.context("the copy stalled")?;
-        let Some(packet) = next else { break };
-        let packet = packet.map_err(|status| anyhow::anyhow!("{}: {}", fetch.from, status.message()))?;
-        let piece: StatePiece = decode_message(&packet.body)?;
-        match &piece {
-            StatePiece::Total { bytes, .. } => total = *bytes,
-            StatePiece::Bytes(bytes) => have += bytes.len() as u64,
-            StatePiece::Hole(count) => have += count,
+    let mut counted = CopyProgress::default();
+    let received = async {
+        while let Some(packet) = timeout(STALL_TIMEOUT, stream.next()).await.context("the copy stalled")? {
+            let piece: StatePiece = decode_message(&packet.map_err(refused)?.body)?;
+            counted.add_piece(&piece);
+            if pieces.send(piece).await.is_err() {
+                break;
+            }
+            progress(counted.sent, counted.most());
+        }
+        anyhow::Ok(())
+    }
+    .await;
+    drop(pieces);
+    // The writer ends before the lock is released, also after an error.
+    let written = writer.await.context("the writer failed");
+    received?;
+    let written = written??;
+    *staged = written.manifest;
+    Ok(written.digest)
+}
+
+/// Asks for the changes since the pass with this manifest, or for everything if the other node cannot compare.
+async fn request_state(
+    mut client: BulkCalls,
+    folder: StateFolderRequest,
+    manifest: &Bytes,
+    wants_manifest: bool,
+) -> Result<Streaming<Packet>, Status> {
+    let whole = encode_packet(&folder);
+    let mut requests: Vec<_> = split_manifest(manifest).map(StateChangesRequest::Manifest).collect();
+    requests.push(StateChangesRequest::Send { folder, wants_manifest });
+    let packets: Vec<_> = requests.iter().map(encode_packet).collect();
+    let answer = match client.state_changes(futures::stream::iter(packets)).await {
+        Err(status) if status.code() == Code::Unimplemented => client.state_folder(whole).await,
+        answer => answer,
+    };
+    Ok(answer?.into_inner())
+}
+
+/// How far a pass is.
+#[derive(Default)]
+pub(in crate::node) struct CopyProgress {
+    /// The bytes of files that came over the network.
+    pub(in crate::node) sent: u64,
+    /// The bytes that the other node has yet to send or to skip.
+    left: u64,
+}
+
+impl CopyProgress {
+    pub(in crate::node) fn add_piece(&mut self, piece: &StatePiece) {
+        match piece {
+            StatePiece::Total { bytes, .. } => self.left = *bytes,
+            StatePiece::Bytes(bytes) => {
+                self.sent += bytes.len() as u64;
+                self.left = self.left.saturating_sub(bytes.len() as u64);
+            }
+            StatePiece::Hole(count) | StatePiece::Kept(count) | StatePiece::Unchanged(count) => {
+                self.left = self.left.saturating_sub(*count);
+            }
+            StatePiece::End { .. } => self.left = 0,
             StatePiece::Entry(_)
             | StatePiece::Folder { .. }
             | StatePiece::File { .. }
             | StatePiece::Link { .. }
-            | StatePiece::End { .. } => {}
+            | StatePiece::Changes
+            | StatePiece::ChangedFile(_)
+            | StatePiece::Removed(_)
+            | StatePiece::Manifest(_) => {}
         }
-        if pieces.send(piece).await.is_err() {
-            break;
-        }
-        progress(have, total.max(have));
     }
-    drop(pieces);
-    writer.await.context("the writer failed")?
+
+    /// The most that this pass will send. It shrinks with each hole and each unchanged block.
+    pub(in crate::node) fn most(&self) -> u64 {
+        self.sent.saturating_add(self.left)
+    }
 }
 
 /// Copies that an earlier process of this node had made or begun: each goes with its operation, or is fetched anew.
@@ -280,6 +398,7 @@ pub(in crate::node) async fn drop_staging(
     });
     // A panic there leaves a folder behind, no more.
     drop(gone.await);
+    lock(&context.local_work.staged_manifests).remove(&operation);
     lock(&context.local_work.transfers).remove(&operation);
     Ok(())
 }

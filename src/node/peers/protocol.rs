@@ -44,7 +44,8 @@ pub enum DecodeError {
 /// A message as bytes.
 pub fn encode_message<T: Serialize>(message: &T) -> Vec<u8> {
     // Plain data into memory: postcard cannot fail on it. An empty message would be refused as damaged.
-    postcard::to_extend(message, vec![PROTOCOL_VERSION]).unwrap_or_default()
+    // `to_extend` would copy byte by byte in a build without optimization.
+    postcard::to_io(message, vec![PROTOCOL_VERSION]).unwrap_or_default()
 }
 
 pub fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
@@ -301,6 +302,20 @@ fn deserialize_optional_bool<'de, D: Deserializer<'de>>(from: D) -> Result<bool,
     Ok(bool::deserialize(from).unwrap_or_default())
 }
 
+/// Asks for what changed in a slot's state folder. The answer may hold every kind of [`StatePiece`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StateChangesRequest {
+    /// The next part of the manifest of the copy that the asking node has. Without one, everything is sent.
+    Manifest(Bytes),
+    /// The last message.
+    Send {
+        /// Which folder.
+        folder: StateFolderRequest,
+        /// True if another pass will follow, which needs a manifest of this one.
+        wants_manifest: bool,
+    },
+}
+
 /// A piece of a state folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StatePiece {
@@ -341,6 +356,19 @@ pub enum StatePiece {
     Entry(StateEntry),
     /// So many bytes more of the current file are zeros that take no place on the disk; as [`StatePiece::Entry`].
     Hole(u64),
+    /// Before all others: the pieces change the copy whose manifest was sent. Entries that they do not name stay. This
+    /// and the following kinds are sent only in answer to a [`StateChangesRequest`].
+    Changes,
+    /// A file of the earlier pass begins, and is changed in place.
+    ChangedFile(StateEntry),
+    /// So many bytes more of the current file stay as they are.
+    Kept(u64),
+    /// Whole files of so many bytes stay as they are. This only reports progress.
+    Unchanged(u64),
+    /// The entry of the earlier pass at this path is gone.
+    Removed(Bytes),
+    /// The next part of this pass's manifest.
+    Manifest(Bytes),
 }
 
 /// A file, or what else lies in a state folder, with all that belongs to it.

@@ -115,12 +115,23 @@ pub(crate) fn percent_done(o: &OperationView) -> Option<u64> {
     if let Some(result) = &o.result {
         // How far one got that was given up is not recorded.
         (result == "done").then_some(100)
-    } else if o.bytes_total > 0 {
-        Some(format::percent_of(o.bytes, o.bytes_total).min(100))
+    } else if o.kind == OperationKindView::Migration && (o.phase == "copying" || o.bytes_total > 0) {
+        Some(percent_moved(o))
     } else if o.total > 0 {
         Some(format::percent_of(o.done, o.total).min(100))
     } else {
         None
+    }
+}
+
+/// The progress of a migration with state, which only moves forward. The first pass takes most of the time; the bytes
+/// of the second are not known before it ends.
+fn percent_moved(o: &OperationView) -> u64 {
+    match o.phase.as_str() {
+        "copying" if o.bytes_total == 0 => 0,
+        "copying" => format::percent_of(o.bytes, o.bytes_total).min(90),
+        "switchover" => 90,
+        _ => 95,
     }
 }
 
@@ -180,4 +191,49 @@ fn note_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
     let text = restored_version(o, ctx.view)
         .map_or_else(|| note_text(o), |version| format!("back to the spec of version {version}"));
     Cell::new(text, if is_held_up(o, ctx.view) { TextRole::Warning } else { TextRole::Dim })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_progress_of_a_migration_only_moves_forward() {
+        let steps = [
+            ("planned", 0, 0, 0),
+            ("copying", 2, 0, 0),
+            ("copying", 2, 100, 300),
+            ("copying", 2, 300, 300),
+            ("switchover", 3, 300, 300),
+            ("switchover", 3, 301, 600),
+            ("verifying", 4, 301, 301),
+        ];
+        let shown = steps.map(|(phase, done, bytes, bytes_total)| {
+            percent_done(&OperationView {
+                id: quorate_core::ids::OperationId(1),
+                kind: OperationKindView::Migration,
+                target: "db/0".to_owned(),
+                to: None,
+                parent: None,
+                phase: phase.to_owned(),
+                done,
+                total: 5,
+                bytes,
+                bytes_total,
+                rate: 0,
+                eta_ms: None,
+                worst_case_end: None,
+                blocked: Vec::new(),
+                result: None,
+                by: String::new(),
+                begun_at: quorate_core::units::WallMs(0),
+                ended_at: None,
+                cancellable: true,
+                reason: String::new(),
+                history: Vec::new(),
+                fence: None,
+            })
+        });
+        assert_eq!(shown, [0, 0, 33, 90, 90, 90, 95].map(Some));
+    }
 }

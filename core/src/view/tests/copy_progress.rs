@@ -1,0 +1,45 @@
+//! The progress of a state copy names its pass, and its bytes never fall back.
+
+use super::*;
+use crate::observation::{TransferOutcome, TransferReport};
+
+/// Has n2 report a pass with so many bytes of 1,000, and returns the operation's bytes and its wait.
+fn report_pass(
+    s: &mut Scene,
+    operation: OperationId,
+    pass: u32,
+    done: u64,
+    is_complete: bool,
+) -> (u64, String) {
+    let outcome = is_complete.then(|| TransferOutcome::Complete { digest: String::new() });
+    let mut heard = s.observed.nodes.get(&id("n2")).unwrap().clone();
+    heard.report.transfers =
+        vec![TransferReport { operation, pass, bytes_done: done, bytes_total: 1_000, outcome, paused: None }];
+    s.observed.nodes.insert(id("n2"), heard);
+    s.waiting.clear();
+    s.waits(Subject::Operation(operation), WaitCause::Copying { done, total: 1_000 }, None);
+    let view = s.view(None);
+    (view.operations[&operation].bytes, view.operations[&operation].blocked[0].why.clone())
+}
+
+#[test]
+fn each_pass_is_named_and_adds_to_the_bytes() {
+    let mut s = Scene::new(&["n1", "n2", "n3"]);
+    s.deploy("db", "state: {dir: data}");
+    s.runs("db/0", "n1", InstancePhase::Running, Health::Healthy);
+    let migrate = Command::Migrate { slot: slot("db/0"), to: Some(id("n2")), parent: None };
+    let Reply::Began(operation) = s.ok(migrate) else { panic!("nothing began") };
+    let advance = |from_step, step| Command::Advance { operation, from_step, step };
+    s.ok(advance(0, OperationStep::Prepare { target: id("n2"), live: false }));
+    let (bytes, why) = report_pass(&mut s, operation, 1, 400, false);
+    assert!(bytes == 400 && why.starts_with("pass 1 of 2: copied 400"), "{bytes}, {why}");
+    assert_eq!(report_pass(&mut s, operation, 1, 1_000, true).0, 1_000, "before State knows of it");
+
+    s.ok(advance(1, OperationStep::Copied { pass: 1, bytes: 1_000, digest: String::new() }));
+    s.ok(advance(2, OperationStep::Switchover));
+    let (bytes, why) = report_pass(&mut s, operation, 2, 10, false);
+    assert!(
+        bytes == 1_010 && why.starts_with("pass 2 of 2, while it is stopped: copied 10"),
+        "{bytes}, {why}"
+    );
+}
