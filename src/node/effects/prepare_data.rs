@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use quorate_core::data::{DataFolder, DataSource, find_generation};
 use quorate_core::effect::{PrepareData, StopInstance};
 use quorate_core::ids::SlotId;
@@ -80,18 +80,20 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<
     SlotFolders::open(layout, &order.slot, &order.dir, owner)?.prepare(order)
 }
 
-/// Opens the slot's newest data if State says that this node has them. If they are gone that is an error: an empty or an
-/// older folder must not arrive elsewhere as the newest.
-pub(in crate::node) fn open_newest_data(
+/// Opens the state folder that another node asks for. If State says that this node has the newest data and they are gone,
+/// that is an error: an empty or an older folder must not arrive elsewhere as the newest.
+pub(super) fn open_state_to_copy(
     context: &NodeContext,
     slot: &SlotId,
     dir: &str,
     owner: InstanceOwner,
 ) -> anyhow::Result<Option<OpenFolder>> {
     let state = context.applied_state();
-    let Some(home) = state.data_home(slot).filter(|home| home.node == *context.node_id()) else {
-        return Ok(None);
+    let Some(home) = state.data_home(slot) else {
+        let own = InstanceFolder::open_if_exists(&context.local_work.layout.instance_dir(slot), owner)?;
+        return Ok(own.map(|own| own.open_state(dir)).transpose()?.flatten());
     };
+    ensure!(home.node == *context.node_id(), "the newest data of {slot} are on {}", home.node);
     let found = list_slot_folders(&context.local_work.layout, slot, dir);
     let reports: Vec<DataFolder> = found.iter().map(|folder| folder.report.clone()).collect();
     let gone = || format!("the newest data of {slot} are not on this node any more");

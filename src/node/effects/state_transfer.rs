@@ -25,10 +25,10 @@ use crate::beneath::OpenFolder;
 use crate::file_modes::{OWNER_ONLY, make_folder};
 use crate::file_owners::FileOwners;
 use crate::host::Account;
-use crate::instance_folder::{InstanceFolder, InstanceOwner};
+use crate::instance_folder::InstanceOwner;
 use crate::layout::DataLayout;
 use crate::node::context::{NodeContext, lock};
-use crate::node::effects::live_migration;
+use crate::node::effects::{live_migration, prepare_data};
 use crate::node::peers::client::{BulkCalls, decode_packet, encode_packet};
 use crate::node::peers::proto::Packet;
 use crate::node::peers::protocol::{
@@ -124,11 +124,7 @@ fn read_state_folder(
     let root = match staged {
         Ok(staged) => Some(staged),
         Err(error) if error.kind() == NotFound => {
-            let own = InstanceFolder::open_if_exists(
-                &context.local_work.layout.instance_dir(&request.slot),
-                runs_as,
-            )?;
-            own.map(|own| own.open_state(&request.state_dir)).transpose()?.flatten()
+            prepare_data::open_state_to_copy(context, &request.slot, &request.state_dir, runs_as)?
         }
         Err(error) => return Err(error).context("cannot open what was staged here"),
     };
