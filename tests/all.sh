@@ -28,7 +28,7 @@ if [ "$ci" = true ]; then
   require="${require}nextest,"
 fi
 
-say() { printf '\n== %s\n' "$*"; }
+say() { printf '\n== %s (at %d:%02d)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
 required() { [[ "$require" == *",$1,"* ]]; }
 absent() { # PART WHY
   if required "$1"; then
@@ -213,6 +213,7 @@ fi
 say "compiling"
 "${compile[@]}"
 # After the tests, whose dependencies it shares.
+say "the last release"
 tests/parts/released.sh || absent released "its commit is not in this checkout's history, or it cannot be built"
 
 say "tests"
@@ -220,3 +221,4 @@ for line in "${left_out[@]}"; do
   printf 'left out: %s\n' "$line"
 done
 "${run[@]}"
+say "done"

@@ -26,23 +26,24 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+# The short forms have fixed seeds, so that a change never fails for an old bug. New seeds are drawn here.
+export QUORATE_SEED="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
+echo "QUORATE_SEED=$QUORATE_SEED" >&2
+
 binary=partition part=netns
 case "${1:-}" in
   seeds)
     count="${2:-10000}"
-    from="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
-    exec cargo run --release --bin quorate -- sim --seeds "$from..$((from + count - 1))"
+    exec cargo run --release --bin quorate -- sim --seeds "$QUORATE_SEED..$((QUORATE_SEED + count - 1))"
     ;;
   previews)
-    from="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
-    exec cargo run --release --bin quorate -- sim --previews --seeds "$from..$((from + ${2:-1000} - 1))"
+    exec cargo run --release --bin quorate -- sim --previews --seeds "$QUORATE_SEED..$((QUORATE_SEED + ${2:-1000} - 1))"
     ;;
   cells)
-    from="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
-    exec cargo run --release --bin quorate -- sim --cells --seeds "$from..$((from + ${2:-3000} - 1))"
+    exec cargo run --release --bin quorate -- sim --cells --seeds "$QUORATE_SEED..$((QUORATE_SEED + ${2:-3000} - 1))"
     ;;
   migrations)
-    export QUORATE_ROUNDS="${2:-200}" QUORATE_SEED="${QUORATE_SEED:-$RANDOM}"
+    export QUORATE_ROUNDS="${2:-200}"
     binary=cluster part=
     test=moves::a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state
     ;;
@@ -62,7 +63,7 @@ case "${1:-}" in
     test=monitoring::the_series_do_not_grow_with_deployments
     ;;
   api)
-    export QUORATE_EXAMPLES="${2:-100}" QUORATE_SEED="${QUORATE_SEED:-$RANDOM}"
+    export QUORATE_EXAMPLES="${2:-100}"
     binary=cluster part=testers
     tests/parts/foreign.sh testers
     test=rest::drawn_requests_find_nothing
@@ -97,7 +98,7 @@ case "${1:-}" in
     test=soak::random_faults_run_nothing_twice_lose_no_write_and_leave_all_work_running
     ;;
   postgres)
-    export QUORATE_FAULTS="${2:-100}" QUORATE_SEED="${QUORATE_SEED:-$RANDOM}"
+    export QUORATE_FAULTS="${2:-100}"
     part=netns,postgres
     test=data_faults::every_start_of_postgresql_has_every_acknowledged_row
     ;;
@@ -114,7 +115,7 @@ case "${1:-}" in
     test=deploy_wait::what_deploy_wait_says_is_what_an_observer_of_the_processes_sees
     ;;
   keys)
-    export QUORATE_SECONDS="${2:-3600}" QUORATE_SEED="${QUORATE_SEED:-$RANDOM}"
+    export QUORATE_SECONDS="${2:-3600}"
     QUORATE_ROUNDS=500 cargo test --workspace --test screens -- drawn::
     binary=cockpit part=
     test=attached::drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal

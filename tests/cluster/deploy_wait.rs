@@ -125,7 +125,7 @@ fn observe(mark: &str, replicas: u32) -> Result<(), String> {
 #[test]
 fn what_deploy_wait_says_is_what_an_observer_of_the_processes_sees() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seed = number("QUORATE_SEED").unwrap_or_else(|| rand::rng().random_range(0..1_000_000));
+    let seed = number("QUORATE_SEED").unwrap_or(1);
     let count = number("QUORATE_DEPLOYS").unwrap_or(12);
     println!("QUORATE_SEED={seed}, {count} deployments");
     let mut random = StdRng::seed_from_u64(seed);

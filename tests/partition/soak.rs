@@ -203,7 +203,7 @@ fn random_faults_run_nothing_twice_lose_no_write_and_leave_all_work_running() {
     let Some(cluster) = Cluster::formed(5) else { return };
     let length = Duration::from_secs(setting("QUORATE_SOAK").unwrap_or(SHORT));
     let count = usize::try_from(setting("QUORATE_SERVICES").unwrap_or(10)).unwrap();
-    let seed = setting("QUORATE_SEED").unwrap_or_else(|| rand::rng().random_range(0..1_000_000));
+    let seed = setting("QUORATE_SEED").unwrap_or(1);
     println!("{} s, {count} services, QUORATE_SEED={seed}", length.as_secs());
     let mut random = SmallRng::seed_from_u64(seed);
     let services: Vec<Service> = (0..count).map(|number| service(number, &mut random)).collect();

@@ -61,7 +61,7 @@ impl Draw {
 fn a_split_of_three_to_two_stops_each_service_by_its_deadline_and_starts_it_elsewhere_only_after() {
     let Some(mut cluster) = Cluster::formed(5) else { return };
     let rounds = setting("QUORATE_ROUNDS").unwrap_or(3);
-    let seed = setting("QUORATE_SEED").unwrap_or_else(|| rand::rng().random_range(0..1_000_000));
+    let seed = setting("QUORATE_SEED").unwrap_or(1);
     println!("{rounds} rounds with QUORATE_SEED={seed}");
     let mut random = SmallRng::seed_from_u64(seed);
     let mut reader = Reader::default();
