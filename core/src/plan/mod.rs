@@ -27,6 +27,7 @@ mod nodes;
 mod placement;
 mod preemption;
 mod preview;
+mod preview_data;
 mod preview_lines;
 mod ranking;
 mod recovery;

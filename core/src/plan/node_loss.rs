@@ -9,10 +9,12 @@ use super::evidence::{explain_useless_silence, silence_wait};
 use super::fencing::has_tools_for;
 use super::forecast::{as_leader, complete_node_work, complete_preparations};
 use super::preview::{NOT_FORESEEN, apply_commands};
+use super::preview_data::ReportedFolders;
 use crate::command::{Actor, Command};
+use crate::data::MaxLoss;
 use crate::ids::{NodeId, SlotId};
 use crate::observation::{NodeVerdict, Observed, Verdicts};
-use crate::plan_report::{FailoverTrigger, LostInstance, NodeLoss, Plan, Subject};
+use crate::plan_report::{DataFate, FailoverTrigger, LostInstance, NodeLoss, Plan, Subject};
 use crate::state::{Claim, NodeRecord, Rejection, State, slot_range};
 use crate::units::WallMs;
 
@@ -55,6 +57,10 @@ impl Planner {
                     .claims_on_node(node)
                     .map(|(slot, claim)| (slot.clone(), find_trigger(state, slot, claim, record, is_fenced))),
             );
+            // An instance between two nodes, and a job between two runs, depend on the node by their data alone.
+            for slot in state.list_needed_data(node) {
+                stopped.entry(slot.clone()).or_insert(FailoverTrigger::Loss);
+            }
             lost.push(Command::MarkLost {
                 node: node.clone(),
                 lease_epoch: record.lease_epoch,
@@ -81,8 +87,7 @@ impl Planner {
                 carry_out(&mut after, &mut seen, &plan.commands);
             }
         }
-        let instances =
-            list_instances(&after, &plan, nodes, &stopped, |slot| is_untried(state, observed, slot));
+        let instances = list_instances(state, observed, &after, &plan, nodes, &stopped);
         NodeLoss { instances, ..NodeLoss::default() }
     }
 }
@@ -247,18 +252,47 @@ fn carry_out(state: &mut State, seen: &mut Observed, commands: &[Command]) {
     }
 }
 
+/// What the slot has in the end instead of its newest data, if those are on one of the lost nodes.
+fn find_data_fate(
+    now: &State,
+    observed: &Observed,
+    end: &State,
+    nodes: &BTreeSet<NodeId>,
+    slot: &SlotId,
+) -> Option<DataFate> {
+    let newest = now.data_home(slot).filter(|home| nodes.contains(&home.node))?;
+    let data = end.data.get(slot)?;
+    let home = data.home.as_ref()?;
+    if nodes.contains(&home.node) {
+        let needs_them = end.services.get(&slot.service)?.spec.state_dir.is_some() && data.choice.is_none();
+        return (needs_them && end.max_loss_of(&slot.service) == MaxLoss::Nothing).then_some(DataFate::Waits);
+    }
+    if data.displaced.last().filter(|displaced| displaced.home == *newest)?.started_empty {
+        return Some(DataFate::Empty);
+    }
+    let copy = ReportedFolders { observed, at: WallMs(0) }.find_in_place(&home.node, slot);
+    Some(DataFate::OlderCopy { written_at: copy.and_then(|folder| folder.written_at) })
+}
+
 fn list_instances(
+    now: &State,
+    observed: &Observed,
     end: &State,
     plan: &Plan,
     nodes: &BTreeSet<NodeId>,
     stopped: &BTreeMap<SlotId, FailoverTrigger>,
-    is_untried: impl Fn(&SlotId) -> bool,
 ) -> Vec<LostInstance> {
-    let wanted = stopped.iter().filter(|(slot, _)| end.is_slot_wanted(slot));
-    let mut lost: Vec<_> = wanted
+    let mut lost: Vec<_> = stopped
+        .iter()
         .filter_map(|(slot, after)| {
+            let (service, data) =
+                (end.services.get(&slot.service)?, find_data_fate(now, observed, end, nodes, slot));
+            let holds_up_job = service.is_job() && data == Some(DataFate::Waits);
+            if !end.is_slot_wanted(slot) && !holds_up_job {
+                return None;
+            }
             let (spec, mut claims) =
-                (&end.services.get(&slot.service)?.spec, end.slots.get(slot)?.claims.iter());
+                (&service.spec, end.slots.get(slot).into_iter().flat_map(|it| &it.claims));
             let to = claims
                 .find(|claim| claim.stop.is_none() && !nodes.contains(&claim.node))
                 .map(|claim| claim.node.clone());
@@ -266,9 +300,12 @@ fn list_instances(
                 match plan.waiting.get(&Subject::Slot(slot.clone())).and_then(|lines| lines.first()) {
                     _ if to.is_some() => String::new(),
                     Some(line) => line.cause.to_string(),
+                    None if holds_up_job => "its next run waits for its data".to_owned(),
                     None => NOT_FORESEEN.to_owned(),
                 };
-            let leaves_data = spec.state_dir.is_some();
+            // A move whose copy is complete, or an instance that is stopped for another one, takes its data along.
+            let keeps_data = data.is_none() && to.is_some() && now.data_home(slot).is_some();
+            let leaves_data = spec.state_dir.is_some() && !keeps_data;
             Some((
                 spec.priority,
                 LostInstance {
@@ -277,7 +314,8 @@ fn list_instances(
                     obstacle,
                     after: *after,
                     leaves_data,
-                    is_untried: is_untried(slot),
+                    is_untried: is_untried(now, observed, slot),
+                    data,
                 },
             ))
         })

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::consequences::{describe_tolerance_change, digest_changes, list_changed_slots, max_step_time};
+use super::preview_data::ReportedFolders;
 use super::preview_lines::describe_command;
 use super::{Planner, check_attestation, check_leaving};
 use crate::command::{Actor, Command, Proposal};
@@ -16,7 +17,7 @@ use crate::plan::forecast::{
     with_leader,
 };
 use crate::plan_report::{
-    DisplacedInstance, ForecastItem, MembershipStep, Plan, Preview, Subject, WaitCause,
+    DisplacedInstance, ForecastItem, MembershipStep, Plan, Preview, Subject, WITHOUT_NEWEST_DATA, WaitCause,
 };
 use crate::state::{Claim, Rejection, State};
 use crate::units::{Millis, WallMs};
@@ -103,6 +104,12 @@ pub fn preview_commands(
     };
     preview.worst_case = (!then.cut_short && !preview.actions.is_empty()).then_some(then.worst_case);
     if let (Some(without), Some(with)) = (&anyway.end, &then.end) {
+        let folders = ReportedFolders { observed, at: options.at };
+        let untouched = commands
+            .iter()
+            .filter(|_| !then.cut_short)
+            .flat_map(|it| folders.describe_untouched(state, with, it));
+        preview.actions.extend(truncate_lines(untouched));
         preview.slots = list_changed_slots(state, without, with);
         preview.digest = digest_changes(commands, &preview.slots);
         let is_known = options.checks_losses && !then.cut_short;
@@ -127,6 +134,7 @@ fn is_about(state: &State, command: &Command, slot: &SlotId) -> bool {
         | Command::StopService { service }
         | Command::DeleteService { service }
         | Command::RollBack { service, .. }
+        | Command::ChangeData(SlotId { service, .. }, _)
         | Command::Migrate { slot: SlotId { service, .. }, .. } => *service == slot.service,
         Command::Drain { node, .. } | Command::Fence { node, .. } => {
             state.slots.get(slot).is_some_and(|record| record.claims.iter().any(|claim| claim.node == *node))
@@ -145,7 +153,15 @@ fn displaced_instances(
         let service = state.services.get(&slot.service)?;
         let spec = service.spec_of(claim.version);
         let (to, because) = match (then.starts.get(slot), then.wait_reasons.get(slot)) {
-            (Some((to, because)), _) => (Some(to.clone()), describe_placement(because)),
+            (Some((to, because)), _) => {
+                let prefix = format!("{slot} ");
+                let mut lines = then.actions.iter().filter_map(|action| action.what.strip_prefix(&prefix));
+                let loss = lines.find(|line| line.contains(WITHOUT_NEWEST_DATA));
+                (
+                    Some(to.clone()),
+                    loss.map_or_else(|| describe_placement(because), |loss| format!("it {loss}")),
+                )
+            }
             (None, Some(because)) => (None, because.clone()),
             (None, None) if then.cut_short => (None, NOT_FORESEEN.to_owned()),
             (None, None) => match then.end.as_ref().map(|end| find_other_instance(end, slot, node)) {
@@ -256,7 +272,7 @@ struct Forecast {
 impl Forecast {
     fn from_state(mut state: State, observed: &Observed, verdicts: &Verdicts, at: WallMs) -> Self {
         let before = state.clone();
-        let mut course = Forecast::default();
+        let (mut course, folders) = (Forecast::default(), ReportedFolders { observed, at });
         let (mut seen, mut planner) = (observed.clone(), Planner::default());
         let (mut after, mut jumps, mut leaders) = (Millis(0), 0, 0);
         let (last_round, mut obeyed) = (count_rounds(&state), None);
@@ -290,7 +306,7 @@ impl Forecast {
                     next_moment(&next).filter(|left| jumps < MAX_TIME_JUMPS && after + *left <= HORIZON);
                 let left = watch.filter_map(|line| line.left).chain(other).min();
                 let Some(left) = left else {
-                    course.record_waiting(&next);
+                    course.record_waiting(&next, |slot| folders.describe_newest(&before, slot));
                     break;
                 };
                 (after, jumps) = (after + left, jumps + u32::from(other == Some(left)));
@@ -300,8 +316,11 @@ impl Forecast {
                 continue;
             }
             course.worst_case = course.worst_case + max_step_time(&state, &next.commands);
-            let descriptions =
-                next.commands.iter().map(|command| describe_command(&state, command)).collect::<Vec<_>>();
+            let describe = |command| {
+                let data = folders.describe_confirmation(&before, &state, command).into_iter();
+                describe_command(&state, command).into_iter().chain(data.map(|line| (line, None))).collect()
+            };
+            let descriptions: Vec<Vec<_>> = next.commands.iter().map(describe).collect();
             let taken = apply_commands(&mut state, &Actor::Planner, at, &next.commands);
             for ((command, description), taken) in next.commands.iter().zip(descriptions).zip(&taken) {
                 if taken.is_err() {
@@ -310,7 +329,11 @@ impl Forecast {
                 if let Command::Grant { slot, node, because, .. } = command {
                     course.starts.entry(slot.clone()).or_insert_with(|| (node.clone(), because.clone()));
                 }
-                course.actions.extend(description.map(|(what, why)| ForecastAction { what, why, after }));
+                course.actions.extend(description.into_iter().map(|(what, why)| ForecastAction {
+                    what,
+                    why,
+                    after,
+                }));
             }
             // If the whole plan was refused, it would only be made again.
             if taken.iter().all(Result::is_err) {
@@ -322,14 +345,20 @@ impl Forecast {
         course
     }
 
-    fn record_waiting(&mut self, plan: &Plan) {
+    fn record_waiting(&mut self, plan: &Plan, describe_newest: impl Fn(&SlotId) -> String) {
         // An operation waits for what its node or its instance waits for: that is said once.
         let is_operation = |subject: &Subject| matches!(subject, Subject::Operation(_));
         let is_said =
             |line| plan.waiting.iter().any(|(other, lines)| !is_operation(other) && lines.contains(line));
         for (subject, lines) in &plan.waiting {
             for line in lines.iter().filter(|line| !(is_operation(subject) && is_said(line))) {
-                self.waiting.push(format!("{subject} waits: {}", line.cause));
+                let what = match (subject, &line.cause) {
+                    (Subject::Slot(slot), WaitCause::Data { .. }) => {
+                        format!(" for its data{}", describe_newest(slot))
+                    }
+                    _ => String::new(),
+                };
+                self.waiting.push(format!("{subject} waits{what}: {}", line.cause));
                 if let Subject::Slot(slot) = subject {
                     self.wait_reasons.entry(slot.clone()).or_insert_with(|| line.cause.to_string());
                 }

@@ -95,7 +95,7 @@ fn describe_refusals(refusals: &[(NodeId, Refusal)]) -> String {
 }
 
 /// A number of bytes for people.
-fn format_bytes(count: u64) -> String {
+pub fn format_bytes(count: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = count;
     let mut rest = 0;

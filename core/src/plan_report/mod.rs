@@ -1,11 +1,13 @@
 //! What `plan` answers with: commands to propose, what waits and why, and what a preview foretells. Nodes send it to one
 //! another, and `view` shows it. Nothing of it is replicated state.
 
+mod contents;
 mod messages;
-
 mod node_loss;
 
-pub use node_loss::{FailoverTrigger, JointLoss, LostInstance, NodeLoss};
+pub use contents::{WITHOUT_NEWEST_DATA, describe_contents, format_data_age};
+pub use messages::format_bytes;
+pub use node_loss::{DataFate, FailoverTrigger, JointLoss, LostInstance, NodeLoss};
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
+use crate::units::WallMs;
 
 /// The planner's answer to "what if this node died now?".
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -40,6 +41,24 @@ pub struct LostInstance {
     pub leaves_data: bool,
     /// Would it start in a newer version that is healthy nowhere?
     pub is_untried: bool,
+    /// What it would have instead of its newest data, if the cluster records that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataFate>,
+}
+
+/// What becomes of an instance whose newest data are out of reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum DataFate {
+    /// It waits for them.
+    Waits,
+    /// It starts on an older copy.
+    OlderCopy {
+        /// When that copy was last written, if its node has measured it.
+        written_at: Option<WallMs>,
+    },
+    /// It starts with an empty folder.
+    Empty,
 }
 
 /// What lets an instance start elsewhere, from the harmless to the one that wakes somebody up.
@@ -73,6 +92,7 @@ impl NodeLoss {
         }
         let worst = self.instances.iter().find(|instance| !instance.is_replaced())?;
         Some(match worst.to {
+            None if worst.data == Some(DataFate::Waits) => format!("{} would wait for its data", worst.slot),
             None => format!("{} would stay down: {}", worst.slot, worst.obstacle),
             Some(_) if worst.is_untried => {
                 format!("{} would start in a version that is healthy nowhere", worst.slot)

@@ -18,11 +18,12 @@ use crate::settings::ClusterSettings;
 use crate::state::{Operation, OperationKind, RecordTable, RolloutProgress, State, slot_range};
 use crate::view::change_log::{ChangeView, list_changes};
 use crate::view::context::{ViewContext, ViewInput};
+use crate::view::data::DataRowTracker;
 use crate::view::jobs::JobRowTracker;
 use crate::view::model::{ClusterView, InstanceView, NodeView, OperationView, QuorumStatus, ServiceView};
 use crate::view::sessions::session_group_view;
 use crate::view::totals::{GrantedByNode, ServiceTotals};
-use crate::view::{instances, nodes, operations, quorum_status, services};
+use crate::view::{data_advice, instances, nodes, operations, quorum_status, services};
 
 /// Rows of steady nodes whose ages each view brings up to date, in turn. In a larger cluster the others show theirs as of
 /// their last heartbeat at the earliest.
@@ -46,6 +47,8 @@ pub(super) struct ViewRows {
     pub operations: OrdMap<OperationId, Arc<OperationView>>,
     pub jobs: OrdMap<ServiceName, Arc<super::JobView>>,
     pub sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
+    pub data: OrdMap<String, Arc<super::DataView>>,
+    data_tracker: DataRowTracker,
     pub totals: ServiceTotals,
     pub job_tracker: JobRowTracker,
     seen_sessions: RecordTable<SessionId, SessionRecord>,
@@ -60,6 +63,8 @@ pub(super) struct ViewRows {
     /// Was there a quorum, and what was advised without one? Every row tells of that.
     seen_quorum: (bool, Option<String>),
     seen_by_nodes: Option<NodeRowInputs>,
+    /// The hashes of the tables that say what is left on a cordoned node.
+    seen_by_cordoned: [u64; 5],
     /// The nodes whose row told of something that passes.
     eventful_nodes: BTreeSet<NodeId>,
     last_aged_node: Option<NodeId>,
@@ -95,10 +100,12 @@ impl SlotInterest for ViewBuilder {
 
     /// These rows say how long ago something was.
     fn needs_attention(state: &State, _: &Observed, slot: &SlotId) -> bool {
-        state
+        let has_ended_runs = state
             .runs
             .get(slot)
-            .is_some_and(|runs| !runs.failing_nodes.is_empty() || state.finished_run(slot).is_some())
+            .is_some_and(|runs| !runs.failing_nodes.is_empty() || state.finished_run(slot).is_some());
+        has_ended_runs
+            || state.data.get(slot).is_some_and(|data| !data.displaced.is_empty() || data.choice.is_some())
     }
 }
 
@@ -135,6 +142,7 @@ impl ViewBuilder {
         if std::mem::replace(&mut rows.seen_assets, assets) != assets {
             changes.services.extend(state.assets_in_use().map(|(name, _)| name.clone()));
         }
+        rows.data_tracker.add_outdated(&sight, &mut changes);
         rows.job_tracker.add_outdated(state, input.at, &mut changes.services);
         rows.update_operations(&sight, &mut changes);
         for slot in changes.slots.union(tracker.unsteady_slots()) {
@@ -189,13 +197,15 @@ impl ViewRows {
                 OperationKind::Fence(fence) => changes.nodes.insert(fence.node.clone()),
             };
         }
+        let has_changed = !outdated.is_empty();
         let is_outdated = |operation: &Operation| match &operation.kind {
             _ if operation.ended.is_none() => true,
             OperationKind::Migration(migration) => migration.active_copy().is_some(),
             OperationKind::Rollout(rollout) => {
                 changes.slots.range(slot_range(&rollout.service)).next().is_some()
             }
-            OperationKind::Drain(_) => false,
+            // An ended drain counts its moves.
+            OperationKind::Drain(_) => has_changed,
             OperationKind::Fence(fence) => changes.nodes.contains(&fence.node),
         };
         outdated.extend(all.iter().filter(|(_, operation)| is_outdated(operation)).map(|(id, _)| *id));
@@ -205,11 +215,28 @@ impl ViewRows {
         }
     }
 
+    fn update_data(&mut self, sight: &ViewContext<'_>, slot: &SlotId) -> Option<Arc<super::DataView>> {
+        let row = self.data_tracker.build_row(sight, slot);
+        if row.is_none() && self.data.is_empty() {
+            return None;
+        }
+        let row = set_row(&mut self.data, sight.input.previous.map(|view| &view.data), slot.to_string(), row);
+        self.data_tracker.keep_row(slot, row.clone());
+        row
+    }
+
     fn update_slot(&mut self, sight: &ViewContext<'_>, slot: &SlotId) {
         fn key_of(row: &InstanceView) -> &String {
             row.id.as_ref().unwrap_or(&row.slot)
         }
-        let claimed = sight.state.slots.get(slot).map(|record| instances::slot_views(sight, slot, record));
+        let mut claimed =
+            sight.state.slots.get(slot).map(|record| instances::slot_views(sight, slot, record));
+        if let Some(data) = self.update_data(sight, slot) {
+            for row in claimed.iter_mut().flatten() {
+                row.displaced = !data.displaced.is_empty();
+                data_advice::add_to_instance(sight, Arc::make_mut(&mut row.why), &data);
+            }
+        }
         let previous = sight.input.previous.map(|view| &view.instances);
         let rows = claimed.into_iter().flatten().chain(instances::unclaimed_views(sight, slot));
         let rows: Vec<Arc<InstanceView>> = rows
@@ -228,14 +255,15 @@ impl ViewRows {
     fn update_service(&mut self, sight: &ViewContext<'_>, name: &ServiceName, standing: &QuorumStatus) {
         let instances: Vec<_> =
             self.by_slot.range(slot_range(name)).flat_map(|(_, rows)| rows).cloned().collect();
-        let job = self.job_tracker.build_row(sight, name, &instances);
+        let data = self.data_tracker.rows_of(name);
+        let job = self.job_tracker.build_row(sight, name, &instances, &data);
         set_row(&mut self.jobs, sight.input.previous.map(|view| &view.jobs), name.clone(), job);
         let row = sight
             .state
             .services
             .get(name)
             .filter(|record| !record.is_job())
-            .map(|record| services::service_view(sight, name, record, &instances, standing));
+            .map(|record| services::service_view(sight, name, record, &instances, &data, standing));
         self.totals.replace_service(self.services.get(name).map(AsRef::as_ref), row.as_ref());
         set_row(&mut self.services, sight.input.previous.map(|view| &view.services), name.clone(), row);
     }
@@ -277,6 +305,16 @@ impl ViewRows {
         }
         outdated.extend(std::mem::replace(&mut self.eventful_nodes, find_eventful_nodes(sight, standing)));
         outdated.extend(self.eventful_nodes.iter().cloned().chain(changes.nodes));
+        let tables = [
+            state.operations.hash(),
+            state.data.hash(),
+            state.services.hash(),
+            state.slots.hash(),
+            state.runs.hash(),
+        ];
+        if std::mem::replace(&mut self.seen_by_cordoned, tables) != tables {
+            outdated.extend(state.nodes.iter().filter(|(_, it)| it.cordoned).map(|(node, _)| node.clone()));
+        }
         if is_all {
             outdated.extend(state.nodes.keys().cloned());
         }

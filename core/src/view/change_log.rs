@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::messages::{format_count, join_with_and};
+use super::messages::join_with_and;
 use crate::event::{Event, EventRecord, Severity};
 use crate::ids::{NodeId, OperationId, Revision, ServiceName, SlotId, Version};
 use crate::spec::diff_services;
@@ -186,17 +186,15 @@ impl ChangeView {
             OperationKind::Rollout(_) => return None,
             OperationKind::Drain(drain) => {
                 self.subject = format!("node {}", drain.node);
-                (
-                    format!("drain{ending} {}", drain.node),
-                    format!("{} moved", format_count(drain.total as usize, "instance", "instances")),
-                )
+                (format!("drain{ending} {}", drain.node), super::drains::describe_outcome(state, id, drain))
             }
             OperationKind::Migration(migration) => {
                 let to = migration.target.as_ref().map(|to| format!(" to {to}")).unwrap_or_default();
                 let copied =
                     Some(migration.bytes >> 20).filter(|mib| *mib > 0).map(|mib| format!("{mib} MiB copied"));
+                let data = if migration.moves_only_data() { "the data of " } else { "" };
                 (
-                    format!("mov{ending} {} from {}{to}", migration.slot, migration.source),
+                    format!("mov{ending} {data}{} from {}{to}", migration.slot, migration.source),
                     copied.unwrap_or_default(),
                 )
             }

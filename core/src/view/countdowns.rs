@@ -18,9 +18,12 @@ pub(super) fn list_countdowns(sight: &ViewContext<'_>, standing: &QuorumStatus) 
     let electing = standing.voters_heard >= standing.voters_needed && standing.lease_left_ms > 0;
     if standing.quorum || electing {
         for (subject, waiting) in sight.input.waiting {
+            // Evidence frees no instance that waits for its data, so it is not counted down.
+            let is_tied = messages::waits_for_data(waiting);
             all.extend(
                 waiting
                     .iter()
+                    .filter(|waiting| !(is_tied && matches!(waiting.cause, WaitCause::Evidence { .. })))
                     .filter_map(|waiting| build_countdown(sight, subject, &sight.age_wait(waiting))),
             );
         }
@@ -143,6 +146,13 @@ fn describe_wait(
                 // The instance that it is about has a line of its own.
                 Subject::Operation(_) => return None,
             };
+            let pausing = match subject {
+                Subject::Slot(slot) => super::drains::find_pausing_node(sight, slot),
+                Subject::Node(_) | Subject::Operation(_) => None,
+            };
+            if let Some(node) = pausing {
+                return line("stays stopped".to_owned(), why, format!("starts when {node} is uncordoned"));
+            }
             match runs_on {
                 Some(claim) => {
                     line(format!("stays on {}", claim.node), why, "moves as soon as a node fits".to_owned())

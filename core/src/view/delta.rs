@@ -92,6 +92,9 @@ pub fn diff_views(old: Option<&ClusterView>, new: &ClusterView, hides_secrets: b
     for (name, row) in changed_rows(old.map(|old| &old.sessions), &new.sessions) {
         put("sessions", name.to_string(), row.map(encode_item).unwrap_or_default());
     }
+    for (key, row) in changed_rows(old.map(|old| &old.data), &new.data) {
+        put("data", key.clone(), row.map(encode_item).unwrap_or_default());
+    }
     for (key, instance) in changed_rows(old.map(|old| &old.instances), &new.instances) {
         put("instance", key.clone(), instance.map(encode_item).unwrap_or_default());
     }
@@ -159,6 +162,7 @@ pub struct ViewAssembler {
     events: OrdMap<String, Arc<EventView>>,
     jobs: OrdMap<ServiceName, Arc<super::JobView>>,
     sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
+    data: OrdMap<String, Arc<super::DataView>>,
 }
 
 impl ViewAssembler {
@@ -175,6 +179,7 @@ impl ViewAssembler {
             "operation" => apply_row(&mut self.operations, key.1.parse().ok().map(OperationId), key, json)?,
             "job" => apply_row(&mut self.jobs, key.1.parse().ok(), key, json)?,
             "sessions" => apply_row(&mut self.sessions, key.1.parse().ok(), key, json)?,
+            "data" => apply_row(&mut self.data, Some(key.1.clone()), key, json)?,
             "event" => apply_row(&mut self.events, Some(key.1.clone()), key, json)?,
             // Kinds of a later release are not this one's to judge.
             _ => {}
@@ -197,6 +202,7 @@ impl ViewAssembler {
             services: self.services.clone(),
             sessions: self.sessions.clone(),
             jobs: self.jobs.clone(),
+            data: self.data.clone(),
             instances: self.instances.clone(),
             operations: self.operations.clone(),
             events: self.events.values().cloned().collect(),

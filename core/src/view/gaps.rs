@@ -22,6 +22,8 @@ pub(super) struct ServiceGaps {
     pub(super) planned: Vec<SlotId>,
     /// On their way and in time, in place of what was lost.
     pub(super) being_replaced: Vec<SlotId>,
+    /// Stopped by a drain until their node is uncordoned, while other instances are healthy.
+    pub(super) paused: Vec<SlotId>,
     /// No node can take them.
     pub(super) unplaceable: Vec<SlotId>,
     /// Anything else.
@@ -43,7 +45,12 @@ pub(super) fn find_gaps(
     let mut gaps = ServiceGaps::default();
     for ordinal in 0..service.wanted_count() {
         let slot = SlotId { service: name.clone(), ordinal };
-        if !healthy.contains(slot.to_string().as_str()) {
+        if healthy.contains(slot.to_string().as_str()) {
+            continue;
+        }
+        if !healthy.is_empty() && super::drains::find_pausing_node(sight, &slot).is_some() {
+            gaps.paused.push(slot);
+        } else {
             classify_gap(sight, slot, service, &mut gaps);
         }
     }

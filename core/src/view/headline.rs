@@ -11,7 +11,7 @@ use crate::view::context::{OtherSide, ViewContext};
 use crate::view::messages::{format_count, join_with_and, round_to_seconds};
 use crate::view::model::{ClusterView, Headline, NodeState, NodeView, ServiceView};
 use crate::view::totals::ServiceTotals;
-use crate::view::{releases, work};
+use crate::view::{data_advice, releases, work};
 
 /// How the planner's alarm begins about a node whose State differs from that of the others.
 pub(super) const DIVERGED_PREFIX: &str = "DIVERGED STATE";
@@ -234,6 +234,7 @@ fn services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
     let stuck = bad.iter().all(|service| service.verdict.word == "stuck");
     let told = match word.as_str() {
         "stuck" => sentence.clone(),
+        data_advice::DISPLACED => format!("{} ({}): {sentence}", worst.name, worst.priority),
         _ => format!("{} ({}) is {word}: {sentence}", worst.name, worst.priority),
     };
     let word = match level {
@@ -246,7 +247,8 @@ fn services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
 
 fn jobs_part(view: &ClusterView, rows: &ViewRows) -> Option<HeadlinePart> {
     let troubled = &rows.job_tracker.troubled;
-    let Some(first) = troubled.first().and_then(|name| view.jobs.get(name)) else {
+    let jobs = troubled.iter().rev().filter_map(|name| view.jobs.get(name));
+    let Some(first) = jobs.max_by_key(|job| job.verdict.level) else {
         return (!view.jobs.is_empty())
             .then(|| HeadlinePart::new(Severity::Ok, format_count(view.jobs.len(), "job", "jobs")));
     };
@@ -254,7 +256,7 @@ fn jobs_part(view: &ClusterView, rows: &ViewRows) -> Option<HeadlinePart> {
         0 => String::new(),
         more => format!(", and {}", format_count(more, "other job needs a look", "other jobs need a look")),
     };
-    Some(HeadlinePart::new(Severity::Warning, format!("Job {}{more}", first.why.verdict)))
+    Some(HeadlinePart::new(first.verdict.level, format!("Job {}{more}", first.why.verdict)))
 }
 
 /// Nothing is wrong with any service; some may be on their way.

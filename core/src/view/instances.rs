@@ -165,7 +165,11 @@ fn waiting_slot_view(
             "no leader is heard here, and only a leader grants".to_owned()
         });
     }
-    let verdict = format!("{slot} waits: {}", because[0]);
+    let verdict = match super::drains::find_pausing_node(sight, slot) {
+        Some(node) if !waiting.is_empty() => format!("{slot} is stopped until {node} is uncordoned"),
+        _ if messages::waits_for_data(waiting) => format!("{slot} waits for its data"),
+        _ => format!("{slot} waits: {}", because[0]),
+    };
     because.extend(ended_runs::describe_failing_nodes(sight, slot));
     because.extend(describe_ended_claim(record));
     let why = Explanation {
@@ -204,6 +208,7 @@ fn blank_view(slot: &SlotId, service: &ServiceRecord) -> InstanceView {
         usage: InstanceUsage::default(),
         version: service.version,
         waiting: Vec::new(),
+        displaced: false,
         unenforced: Vec::new(),
         observed: true,
         why: Arc::new(Explanation {
@@ -345,12 +350,13 @@ fn describe_present_state(
         }
         InstanceState::RunningUnconfirmed => {
             let exclusive = sight.service_of(slot).is_some_and(|service| service.exclusive);
-            let silence = sight
-                .current_slot_waits(slot)
+            let waiting = sight.current_slot_waits(slot);
+            let silence = waiting
                 .iter()
                 .any(|waiting| waiting.left.is_some() && matches!(waiting.cause, WaitCause::Evidence { .. }));
             let then = match (exclusive, silence) {
                 (_, _) if sight.quorum_advice.is_some() => "nothing replaces it from here without a quorum",
+                (_, _) if messages::waits_for_data(&waiting) => "it waits for its data, which are there",
                 (false, _) => "replaced elsewhere meanwhile",
                 (true, true) => "free to start elsewhere once its guarded deadline has passed",
                 (true, false) => "blocked until fenced or confirmed",
@@ -419,6 +425,7 @@ fn unclaimed_view(
         usage: report.usage,
         version: sight.service_of(slot).map_or_else(Default::default, |service| service.version),
         waiting: Vec::new(),
+        displaced: false,
         unenforced: Vec::new(),
         observed: sight.is_seen(node),
         why: Arc::new(why),

@@ -10,6 +10,7 @@ use super::context::ViewContext;
 use super::job_runs::{RunView, measure_run, run_view};
 use super::model::{Explanation, Headline, InstanceState, InstanceView, NextStepView, VersionView};
 use super::services::version_views;
+use super::{DataView, data_advice};
 use crate::event::Severity;
 use crate::ids::{GroupName, ServiceName, SlotId, Version};
 use crate::job::{JobRun, RunKey, RunOutcome, Timetable, format_in_zone};
@@ -108,13 +109,14 @@ impl JobRowTracker {
         sight: &ViewContext<'_>,
         name: &ServiceName,
         instances: &[Arc<InstanceView>],
+        data: &[Arc<DataView>],
     ) -> Option<JobView> {
         for turn in self.turns_by_job.remove(name).unwrap_or_default() {
             self.turns.remove(&(turn, name.clone()));
         }
         self.troubled.remove(name);
         let mut turns = Vec::new();
-        let row = job_view(sight, name, instances, &mut |turn| {
+        let row = job_view(sight, name, instances, data, &mut |turn| {
             turns.push(turn);
             turn <= sight.input.at
         })?;
@@ -137,6 +139,7 @@ fn job_view(
     sight: &ViewContext<'_>,
     name: &ServiceName,
     instances: &[Arc<InstanceView>],
+    data: &[Arc<DataView>],
     has_come: &mut impl FnMut(WallMs) -> bool,
 ) -> Option<JobView> {
     let state = sight.state;
@@ -173,7 +176,12 @@ fn job_view(
             describe_job(job, policy, &runs),
         ),
     };
-    let verdict = Headline { level, word: word.to_owned(), sentence };
+    let mut verdict = Headline { level, word: word.to_owned(), sentence };
+    if !service.deleting {
+        data_advice::judge_data(&mut verdict, data, |_| false);
+    }
+    let mut why = explain_job(job, &service.spec, &verdict, &runs, instances);
+    data_advice::add_to_service(sight, &mut why, data);
     Some(JobView {
         name: name.clone(),
         group: service.spec.group.clone(),
@@ -186,7 +194,7 @@ fn job_view(
         timeline: job.timeline.iter().map(|(step, worst)| (WallMs(step * TIMELINE_STEP.0), *worst)).collect(),
         version: service.version,
         versions: version_views(service),
-        why: explain_job(job, &service.spec, &verdict, &runs, instances).into(),
+        why: why.into(),
         spec: service.spec.clone(),
         verdict,
         runs,

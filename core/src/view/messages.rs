@@ -10,9 +10,16 @@ pub(super) fn describe_cause(cause: &WaitCause) -> String {
     cause.to_string()
 }
 
+/// Does an instance wait for its data? Then no evidence lets it start elsewhere.
+pub(super) fn waits_for_data(waiting: &[Waiting]) -> bool {
+    waiting.iter().any(|waiting| matches!(waiting.cause, WaitCause::Data { .. }))
+}
+
 /// What follows for something that waits. Where nobody can decide, nothing does but what brings a quorum back.
 pub(super) fn next_steps(sight: &ViewContext<'_>, waiting: &[Waiting]) -> Vec<NextStepView> {
     match &sight.quorum_advice {
+        // Its steps are the ways out, which come with its data.
+        None if waits_for_data(waiting) => Vec::new(),
         None => waiting.iter().filter_map(step_after_wait).collect(),
         Some(way) => vec![NextStepView {
             what: "changes are decided from here again".to_owned(),
@@ -66,10 +73,11 @@ fn step_after_wait(waiting: &Waiting) -> Option<NextStepView> {
             "it starts".to_owned(),
             Some("each of them is heard, or proven dead: quorate attest NODE --dead --reason WHY"),
         ),
-        WaitCause::Health { .. } | WaitCause::Copying { .. } | WaitCause::Other { .. } => None,
-        WaitCause::Fencing { detail, .. }
-        | WaitCause::Operator { detail }
-        | WaitCause::Data { detail, .. } => step(detail.clone(), None),
+        WaitCause::Health { .. }
+        | WaitCause::Copying { .. }
+        | WaitCause::Data { .. }
+        | WaitCause::Other { .. } => None,
+        WaitCause::Fencing { detail, .. } | WaitCause::Operator { detail } => step(detail.clone(), None),
     }
 }
 

@@ -7,8 +7,12 @@ mod builder;
 mod change_log;
 mod context;
 mod countdowns;
+mod data;
+mod data_advice;
+mod data_model;
 mod deleted;
 pub mod delta;
+mod drains;
 mod encryption;
 mod ended_runs;
 mod evidence;
@@ -53,7 +57,7 @@ use std::sync::Arc;
 pub use crate::event::Severity;
 pub use crate::job::{RunOutcome, describe_next_times};
 pub use crate::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
-pub use crate::plan_report::{FailoverTrigger, LostInstance, NodeLoss};
+pub use crate::plan_report::{DataFate, FailoverTrigger, LostInstance, NodeLoss};
 pub use crate::reach::LinkFault;
 pub use crate::state::RolloutStage;
 pub use crate::state::TIMELINE_STEP;
@@ -63,6 +67,8 @@ pub use alerts::{Alert, find_alerts};
 pub use assets::AssetView;
 pub use builder::ViewBuilder;
 pub use change_log::{ChangeView, operator_name};
+pub use data_advice::{WayOut, describe_data, list_ways_out};
+pub use data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
 pub use deleted::{describe_deletion, format_days, left_data};
 pub use encryption::{encrypts, is_beyond_loopback, unencrypted_nodes};
 pub use fencing::{FenceMethodView, FenceRunView, FenceTestView, FencingView, MissingToolView};
@@ -122,6 +128,7 @@ fn complete_view(sight: &ViewContext<'_>, standing: QuorumStatus, rows: &ViewRow
             }),
             kind: look.kind,
             level: state.level,
+            max_loss: Some(state.max_loss),
             incident: state
                 .incident
                 .clone()
@@ -143,6 +150,7 @@ fn complete_view(sight: &ViewContext<'_>, standing: QuorumStatus, rows: &ViewRow
         services: rows.services.clone(),
         sessions: rows.sessions.clone(),
         jobs: rows.jobs.clone(),
+        data: rows.data.clone(),
         operations: rows.operations.clone(),
         links: links::links_view(sight, &standing),
         instances: rows.instances.clone(),

@@ -15,6 +15,7 @@ use super::links::LinksView;
 pub use super::operation_model::{BlockedView, NoteView, OperationKindView, OperationView};
 use super::rollouts::RolloutView;
 use crate::backup::BackupStatus;
+use crate::data::MaxLoss;
 use crate::event::Severity;
 use crate::group::GroupRules;
 use crate::ids::{
@@ -69,6 +70,9 @@ pub struct ClusterView {
     /// Programs that hold a session, by group.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
+    /// The data of instances with a state folder, by `SERVICE/ORDINAL`.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub data: OrdMap<String, Arc<super::DataView>>,
 }
 
 /// Which cluster this is.
@@ -87,6 +91,9 @@ pub struct ClusterSummary {
     /// What every node has to be able to read. A node of release 0.1 tells nothing of it.
     #[serde(default)]
     pub level: FeatureLevel,
+    /// The cluster's `state.max_loss`. A node of a release before 0.6 tells nothing of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_loss: Option<MaxLoss>,
     /// The groups that have a quota or windows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<GroupName, GroupRules>,
@@ -252,8 +259,11 @@ pub struct NodeView {
     pub lease_left_ms: u64,
     /// Is anything new placed there?
     pub schedulable: bool,
-    /// Cordoned, drained and empty.
+    /// Cordoned, without instances, and without needed data that another node could take.
     pub drained: bool,
+    /// Of a cordoned node: the instances that are stopped until it is uncordoned, and the data that are still there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drain_notes: Vec<String>,
     /// Where it listens: `grpc`, `http`.
     pub endpoints: BTreeMap<String, String>,
     /// Its addresses by segment.
@@ -438,6 +448,9 @@ pub struct InstanceView {
     pub version: Version,
     /// What it waits for.
     pub waiting: Vec<WaitingView>,
+    /// True if it has continued without its newest data, and no operator has settled that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub displaced: bool,
     /// Limits that its host does not enforce.
     pub unenforced: Vec<String>,
     /// Seen, or inferred from what was last heard?

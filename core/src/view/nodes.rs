@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::fencing;
 use super::model::{Explanation, NextStepView, NodeResources, NodeState, NodeView, QuorumStatus};
+use super::{drains, fencing};
 use crate::fencing::FenceMethod;
 use crate::ids::NodeId;
 use crate::observation::{NodeUsage, NodeVerdict};
@@ -28,6 +28,9 @@ pub(super) fn node_view(
     let given = sight.granted_to(id);
     let leader = standing.leader.as_ref() == Some(id);
     let kept = sight.input.observed.deleted_data.get(id);
+    let drain_notes = if record.cordoned { drains::list_drain_notes(sight, id) } else { Vec::new() };
+    let mut why = explain_node(sight, id, record, state);
+    why.because.extend(drain_notes.iter().cloned());
     NodeView {
         name: id.clone(),
         raft_id: record.raft_id,
@@ -53,7 +56,8 @@ pub(super) fn node_view(
         has_receivers: record.facts.has_receivers(),
         parent_trouble: record.facts.parent_trouble().filter(|_| leader).map(str::to_owned),
         plugins: record.facts.list_plugins(),
-        drained: record.cordoned && given.claims == 0,
+        drained: record.cordoned && given.claims == 0 && drains::is_drained(sight.state, id),
+        drain_notes,
         endpoints: BTreeMap::from([
             ("grpc".to_owned(), record.facts.api_address.clone()),
             ("http".to_owned(), record.facts.http_address.clone()),
@@ -74,7 +78,7 @@ pub(super) fn node_view(
         keeps_deleted_ms: kept.map(|kept| kept.keep_for.0),
         deleted_data: kept.map(|kept| kept.folders.clone()).unwrap_or_default(),
         observed: sight.is_seen(id),
-        why: Arc::new(explain_node(sight, id, record, state)),
+        why: Arc::new(why),
     }
 }
 

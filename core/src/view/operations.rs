@@ -2,16 +2,16 @@
 
 use super::model::{BlockedView, NoteView, OperationKindView, OperationView};
 use crate::ids::{OperationId, SlotId};
-use crate::observation::TransferReport;
+use crate::observation::{TransferOutcome, TransferReport};
 use crate::plan_report::{Subject, WaitCause};
 use crate::spec::ServiceSpec;
 use crate::state::{
     FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationKind, OperationResult,
-    RolloutRecord, RolloutStage, slot_range,
+    PASS_RUNNING, PASS_STOPPED, RolloutRecord, RolloutStage, slot_range,
 };
 use crate::units::{Millis, WallMs};
 use crate::view::context::ViewContext;
-use crate::view::messages;
+use crate::view::{drains, messages};
 
 pub(super) fn operation_view(
     sight: &ViewContext<'_>,
@@ -50,7 +50,10 @@ pub(super) fn operation_view(
     let mut row = match &operation.kind {
         OperationKind::Drain(drain) => {
             // What comes to the node after the drain is none of its business.
-            let left = if running { u64::from(sight.granted_to(&drain.node).claims) } else { 0 };
+            let left = match running {
+                true => drains::count_remaining(sight, &drain.node) as u64,
+                false => u64::from(drain.total - drains::count_moved(sight.state, id, drain)),
+            };
             let total = u64::from(drain.total).max(left);
             let worst = latest_drain_end(sight, operation, drain.max_in_flight, &drain.node);
             OperationView {
@@ -111,7 +114,7 @@ fn list_blockers(sight: &ViewContext<'_>, id: OperationId, operation: &Operation
     let mut blocked: Vec<BlockedView> = waiting
         .iter()
         .filter(|waiting| !matches!(waiting.cause, WaitCause::Fencing { under_way: true, .. }))
-        .map(|waiting| BlockedView { what: what.clone(), why: messages::describe_cause(&waiting.cause) })
+        .map(|waiting| BlockedView { what: what.clone(), why: describe_wait(operation, &waiting.cause) })
         .collect();
     if let OperationKind::Drain(drain) = &operation.kind {
         let slots: Vec<&SlotId> =
@@ -135,6 +138,20 @@ fn list_blockers(sight: &ViewContext<'_>, id: OperationId, operation: &Operation
     blocked
 }
 
+/// The wait of an operation in words. The copy of a state folder names its pass.
+fn describe_wait(operation: &Operation, cause: &WaitCause) -> String {
+    let text = messages::describe_cause(cause);
+    let (OperationKind::Migration(migration), WaitCause::Copying { .. }) = (&operation.kind, cause) else {
+        return text;
+    };
+    match migration.active_copy().filter(|_| migration.live.is_none()) {
+        Some((_, PASS_RUNNING)) => format!("pass 1 of 2: {text}"),
+        Some((_, PASS_STOPPED)) => format!("pass 2 of 2, while it is stopped: {text}"),
+        Some(_) => format!("copying back: {text}"),
+        None => text,
+    }
+}
+
 fn migration_row(
     sight: &ViewContext<'_>,
     id: OperationId,
@@ -147,7 +164,10 @@ fn migration_row(
     let since = operation.history.last().map_or(operation.begun_at, |note| note.at);
     let elapsed = sight.wall_age(since).0;
     let rate = done.saturating_mul(1_000).checked_div(elapsed).unwrap_or(0);
-    let eta = (rate > 0 && total > done).then(|| (total - done).saturating_mul(1_000) / rate);
+    // The second pass skips what is unchanged, so its total is only an upper bound.
+    let is_total_known = migration.phase != MigrationPhase::Switchover;
+    let eta =
+        (is_total_known && rate > 0 && total > done).then(|| (total - done).saturating_mul(1_000) / rate);
     OperationView {
         kind: OperationKindView::Migration,
         target: migration.slot.to_string(),
@@ -171,7 +191,8 @@ fn migration_row(
     }
 }
 
-/// The copy under way, as the node that fetches it reports.
+/// The copy under way, as the node that fetches it reports. A complete one counts until State has its bytes, so that
+/// progress never falls back.
 fn running_transfer<'a>(
     sight: &ViewContext<'a>,
     id: OperationId,
@@ -183,7 +204,8 @@ fn running_transfer<'a>(
         .report
         .transfers
         .iter()
-        .find(|copy| copy.operation == id && copy.pass == migration.passes + 1 && copy.outcome.is_none())
+        .filter(|copy| !matches!(copy.outcome, Some(TransferOutcome::Failed(_))))
+        .find(|copy| copy.operation == id && copy.pass == migration.passes + 1)
 }
 
 fn rollout_row(

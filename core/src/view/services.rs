@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::ended_runs;
 use super::gaps::{self, ServiceGaps, find_gaps};
 use super::model::{
     Explanation, Headline, InstanceState, InstanceView, NextStepView, QuorumStatus, ReplicaCounts,
     ServiceView, VersionView,
 };
 use super::rollouts::{describe_rollout, rollout_view};
+use super::{DataView, data_advice, drains, ended_runs};
 use crate::event::Severity;
 use crate::ids::{NodeId, ServiceName, SlotId};
 use crate::spec::Priority;
@@ -24,10 +24,13 @@ pub(super) fn service_view(
     name: &ServiceName,
     record: &ServiceRecord,
     copies: &[Arc<InstanceView>],
+    data: &[Arc<DataView>],
     standing: &QuorumStatus,
 ) -> ServiceView {
     let replicas = count_replicas(record, copies);
-    let verdict = service_headline(sight, name, record, copies, replicas, standing);
+    let verdict = service_headline(sight, name, record, copies, data, replicas, standing);
+    let mut why = explain_service(sight, name, record, copies, &verdict);
+    data_advice::add_to_service(sight, &mut why, data);
     let mut nodes: Vec<NodeId> = copies.iter().filter_map(|copy| copy.node.clone()).collect();
     nodes.sort();
     nodes.dedup();
@@ -45,7 +48,7 @@ pub(super) fn service_view(
         exclusive: record.exclusive,
         replicas,
         version: record.version,
-        why: Arc::new(explain_service(sight, name, record, copies, &verdict)),
+        why: Arc::new(why),
         verdict,
         deleting: record.deleting,
         stopped: record.stopped,
@@ -128,10 +131,20 @@ fn service_headline(
     name: &ServiceName,
     record: &ServiceRecord,
     copies: &[Arc<InstanceView>],
+    data: &[Arc<DataView>],
     replicas: ReplicaCounts,
     standing: &QuorumStatus,
 ) -> Headline {
     let mut verdict = headline_with_quorum(sight, name, record, copies, replicas);
+    // A drained node may reboot while one of several instances is stopped for it.
+    let is_paused = |row: &DataView| {
+        row.waits
+            && replicas.healthy > 0
+            && row.instance.parse().is_ok_and(|slot| drains::find_pausing_node(sight, &slot).is_some())
+    };
+    if !record.deleting {
+        data_advice::judge_data(&mut verdict, data, is_paused);
+    }
     if !standing.quorum {
         verdict.level = verdict.level.max(Severity::Warning);
         verdict.word = "unknown".to_owned();
@@ -222,6 +235,9 @@ fn headline_with_quorum(
     match (moves, describe_rollout(sight.state, record)) {
         (Some(moves), _) => say(Severity::Notice, "moving", format!("{ready} while {moves}")),
         (None, Some(rollout)) => say(Severity::Notice, "rolling out", format!("{ready}; {rollout}")),
+        (None, None) if gaps.planned.is_empty() && !gaps.paused.is_empty() => {
+            say(Severity::Notice, "reduced", told(&gaps.paused))
+        }
         (None, None) => say(Severity::Notice, "starting", told(&gaps.planned)),
     }
 }
@@ -295,7 +311,11 @@ fn explain_service(
         if !verdict.sentence.contains(own) {
             because.push(own.clone());
         }
-        let more = copy.waiting.iter().filter(|waiting| !own.contains(&waiting.reason));
+        let is_told = |reason: &str| {
+            own.contains(reason)
+                || verdict.sentence.contains(&format!("{} waits for its data: {reason}", copy.slot))
+        };
+        let more = copy.waiting.iter().filter(|waiting| !is_told(&waiting.reason));
         because.extend(more.map(|waiting| format!("{}: {}", copy.slot, waiting.reason)));
         because
             .extend(ended_runs::describe_output(&copy.output).map(|line| format!("{}: {line}", copy.slot)));

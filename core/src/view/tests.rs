@@ -2,6 +2,8 @@
 
 mod alone;
 mod copy_progress;
+mod data;
+mod data_previews;
 mod follow;
 mod incidents;
 mod planned;
@@ -180,7 +182,11 @@ impl Scene {
     }
 
     fn view(&self, previous: Option<&ClusterView>) -> ClusterView {
-        view(&ViewInput {
+        view(&self.input(previous))
+    }
+
+    fn input<'a>(&'a self, previous: Option<&'a ClusterView>) -> ViewInput<'a> {
+        ViewInput {
             state: &self.state,
             observed: &self.observed,
             verdicts: &self.verdicts,
@@ -191,7 +197,7 @@ impl Scene {
             at: self.at,
             kind: ClusterKind::Real,
             previous,
-        })
+        }
     }
 }
 

@@ -59,7 +59,9 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
 fn find_instance_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>> {
     let whole = view.instances.get(name);
     let of_slot = || view.instances.values().rev().find(|copy| copy.slot == name);
-    whole.or_else(of_slot).map(|copy| copy.why.clone())
+    let of_data =
+        || view.data.get(name).map(|data| Arc::new(super::data_advice::explain_idle_data(data, view.at)));
+    whole.or_else(of_slot).map(|copy| copy.why.clone()).or_else(of_data)
 }
 
 fn explain_operation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>> {

@@ -82,7 +82,11 @@ pub(super) fn describe_running_drain(sight: &ViewContext<'_>, node: &NodeId) -> 
             && matches!(&operation.kind, OperationKind::Drain(drain) if drain.node == *node)
     })?;
     let slots: Vec<&SlotId> = sight.state.claims_on_node(node).map(|(slot, _)| slot).collect();
-    let left = format_count(slots.len(), "instance is still there", "instances are still there");
+    let left = format_count(
+        super::drains::count_remaining(sight, node),
+        "instance is still there",
+        "instances are still there",
+    );
     let held = slots.into_iter().filter_map(|slot| explain_held_slot(sight, slot)).take(MAX_NAMED);
     Some(held.fold(format!("operation {id} drains it: {left}"), |told, why| format!("{told}; {why}")))
 }
@@ -109,7 +113,8 @@ pub(super) fn describe_cordoned_nodes(sight: &ViewContext<'_>, view: &ClusterVie
     }
     let told = nodes.into_iter().map(|node| {
         let word = if node.drained { "drained" } else { "cordoned" };
-        format!("{} is {word}{}", node.name, describe_cordoning(sight, &node.name))
+        let notes: String = node.drain_notes.iter().map(|note| format!(", {note}")).collect();
+        format!("{} is {word}{}{notes}", node.name, describe_cordoning(sight, &node.name))
     });
     let told: Vec<String> = told.collect();
     (!told.is_empty()).then(|| join_with_and(told))

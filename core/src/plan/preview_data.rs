@@ -1,0 +1,132 @@
+//! The lines of a preview that name data: those that would be copied, put aside or left, with their size and age.
+
+use crate::command::{Command, DataChange};
+use crate::data::{DataFolder, DataSource, find_generation};
+use crate::ids::{NodeId, SlotId, Token};
+use crate::observation::Observed;
+use crate::plan_report::{WITHOUT_NEWEST_DATA, describe_contents};
+use crate::state::{DataHome, State};
+use crate::units::WallMs;
+
+/// The folders as the nodes report them now. A forecast changes its own copy of the reports, and measures nothing.
+#[derive(Clone, Copy)]
+pub(super) struct ReportedFolders<'a> {
+    pub observed: &'a Observed,
+    pub at: WallMs,
+}
+
+impl<'a> ReportedFolders<'a> {
+    fn list(self, node: &NodeId, slot: &SlotId) -> &'a [DataFolder] {
+        let report = self.observed.deleted_data.get(node).and_then(|stored| stored.state_folders.as_ref());
+        report.map_or(&[], |report| report.folders_of(slot))
+    }
+
+    /// The folder that an instance would find on the node.
+    pub fn find_in_place(self, node: &NodeId, slot: &SlotId) -> Option<&'a DataFolder> {
+        self.list(node, slot).iter().find(|folder| !folder.is_aside)
+    }
+
+    fn find(self, node: &NodeId, slot: &SlotId, generation: Token) -> Option<&'a DataFolder> {
+        let folders = self.list(node, slot);
+        find_generation(folders, generation).map(|index| &folders[index])
+    }
+
+    fn find_home(self, slot: &SlotId, home: &DataHome) -> Option<&'a DataFolder> {
+        self.find(&home.node, slot, home.marked_generation())
+    }
+
+    fn describe(self, folder: Option<&DataFolder>) -> String {
+        folder.map(|it| describe_contents(it.bytes, it.written_at, self.at)).unwrap_or_default()
+    }
+
+    /// The size and age of the slot's newest data, to follow a noun.
+    pub fn describe_newest(self, state: &State, slot: &SlotId) -> String {
+        self.describe(state.data_home(slot).and_then(|home| self.find_home(slot, home)))
+    }
+
+    /// What happens to data when the planner confirms a folder. `now` is the real State, `state` the forecast one.
+    pub fn describe_confirmation(self, now: &State, state: &State, command: &Command) -> Vec<String> {
+        let Command::ChangeData(slot, DataChange::Confirm { base, .. }) = command else { return Vec::new() };
+        let Some(data) = state.data.get(slot) else { return Vec::new() };
+        let Some((home, pending)) = data.home.as_ref().zip(data.pending.as_ref()) else { return Vec::new() };
+        let (from, to) = (&home.node, &pending.node);
+        let newest = now.data_home(slot).and_then(|home| self.find_home(slot, home));
+        let is_copied = matches!(pending.source, DataSource::Copied { .. });
+        if from == to && *base == Some(home.marked_generation()) {
+            return Vec::new();
+        }
+        let used = base.filter(|_| !is_copied).and_then(|base| self.find(to, slot, base));
+        let has_files = |folder: &DataFolder| folder.bytes != Some(0);
+        let mut lines = Vec::new();
+        if !is_copied {
+            let start = match base {
+                Some(_) => format!("the copy on {to}{}", self.describe(used)),
+                None => format!("an empty folder on {to}"),
+            };
+            let (contents, fate) = (self.describe(newest), if from == to { "are put aside" } else { "stay" });
+            lines.push(format!(
+                "{slot} gets {start}, {WITHOUT_NEWEST_DATA}{contents}, which {fate} on {from}"
+            ));
+        } else if newest.is_none_or(has_files) {
+            lines.push(format!("{slot} takes its data{} from {from} to {to}", self.describe(newest)));
+        }
+        let in_place = self.find_in_place(to, slot);
+        let is_among = |folder: &DataFolder, other: Option<&DataFolder>| {
+            other.is_some_and(|it| std::ptr::eq(folder, it))
+        };
+        if let Some(folder) =
+            in_place.filter(|it| has_files(it) && !is_among(it, used) && !is_among(it, newest))
+        {
+            let mut left = data.displaced.iter().filter(|it| it.home.node == *to);
+            let is_left = left.any(|it| is_among(folder, self.find_home(slot, &it.home)));
+            let what = if is_left { "the data that it left behind" } else { "an older copy" };
+            lines.push(format!(
+                "{slot} has {what} on {to}{}; that folder is put aside",
+                self.describe(in_place)
+            ));
+        }
+        lines
+    }
+
+    /// What an operator's command means for data that no forecast start touches. `end` is the State after all follows.
+    pub fn describe_untouched(self, now: &State, end: &State, command: &Command) -> Vec<String> {
+        match command {
+            Command::Drain { node, .. } | Command::Leave { node } => {
+                let left = end.list_needed_data(node).into_iter().filter(|slot| !end.is_data_in_use(slot));
+                left.map(|slot| {
+                    format!("{slot} leaves its data{} on {node}", self.describe_newest(now, slot))
+                })
+                .collect()
+            }
+            Command::ChangeData(slot, DataChange::KeepCurrent) => {
+                let Some(data) = now.data.get(slot) else { return Vec::new() };
+                if data.choice.is_some() {
+                    return vec![format!(
+                        "{slot} keeps its newest data; the choice of other data is withdrawn"
+                    )];
+                }
+                let lines = data.displaced.iter().map(|it| {
+                    let (node, contents) = (&it.home.node, self.describe(self.find_home(slot, &it.home)));
+                    format!(
+                        "{slot} gives up the data that it left on {node}{contents}; they become an older copy"
+                    )
+                });
+                lines.collect()
+            }
+            Command::ChangeData(slot, _) => {
+                let Some(choice) = end.data.get(slot).and_then(|data| data.choice.as_ref()) else {
+                    return Vec::new();
+                };
+                let start = choice.copy.as_ref().map_or_else(
+                    || "an empty folder".to_owned(),
+                    |(node, generation)| {
+                        format!("the copy on {node}{}", self.describe(self.find(node, slot, *generation)))
+                    },
+                );
+                let contents = self.describe_newest(now, slot);
+                vec![format!("{slot} gets {start} at its next start, {WITHOUT_NEWEST_DATA}{contents}")]
+            }
+            _ => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The data of instances as rows: what State records, joined with the folders that the nodes report.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::context::ViewContext;
+use super::data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
+use crate::changes::Changes;
+use crate::data::{DataFolder, MaxLoss, UNMARKED, find_generation};
+use crate::ids::{NodeId, ServiceName, SlotId, Token};
+use crate::observation::DeletedData;
+use crate::plan_report::WaitCause;
+use crate::sorted::join_sorted;
+use crate::state::{SlotData, slot_range};
+
+/// Keeps the rows, and knows which of them a change outdates.
+#[derive(Debug, Clone, Default)]
+pub(super) struct DataRowTracker {
+    rows: BTreeMap<SlotId, Arc<DataView>>,
+    /// The nodes that report a folder of each slot.
+    holders: BTreeMap<SlotId, BTreeSet<NodeId>>,
+    seen_reports: BTreeMap<NodeId, Arc<DeletedData>>,
+    /// The cluster's `state.max_loss`, and whether it records data.
+    seen_rules: Option<(MaxLoss, bool)>,
+}
+
+fn list_folders(report: Option<&Arc<DeletedData>>) -> Option<&[DataFolder]> {
+    Some(&report?.state_folders.as_ref()?.folders)
+}
+
+impl DataRowTracker {
+    /// Adds the slots whose row is outdated by something that the change tracker does not follow.
+    pub fn add_outdated(&mut self, sight: &ViewContext<'_>, changes: &mut Changes) {
+        let (state, reports) = (sight.state, &sight.input.observed.deleted_data);
+        let mut nodes: BTreeSet<&NodeId> = changes.nodes.iter().collect();
+        let before = std::mem::replace(&mut self.seen_reports, reports.clone());
+        for (node, old, new) in join_sorted(&before, reports) {
+            if old.zip(new).is_some_and(|(old, new)| Arc::ptr_eq(old, new)) {
+                continue;
+            }
+            let (old, new) = (list_folders(old), list_folders(new));
+            // A node's first report also tells which recorded folders are missing there.
+            nodes.extend((old.is_some() != new.is_some()).then_some(node));
+            self.compare_folders(node, old.unwrap_or_default(), new.unwrap_or_default(), &mut changes.slots);
+        }
+        let rules = Some((state.max_loss, state.records_data()));
+        if std::mem::replace(&mut self.seen_rules, rules) != rules {
+            changes
+                .slots
+                .extend(self.rows.keys().chain(state.data.keys()).chain(state.slots.keys()).cloned());
+        }
+        if !nodes.is_empty() {
+            let rows = self.rows.iter();
+            let touched = rows.filter(|(_, row)| row.copies.iter().any(|copy| nodes.contains(&copy.node)));
+            changes.slots.extend(touched.map(|(slot, _)| slot.clone()));
+        }
+        for name in &changes.services {
+            let shown = self.rows.range(slot_range(name)).map(|(slot, _)| slot);
+            changes
+                .slots
+                .extend(state.data.range(slot_range(name)).map(|(slot, _)| slot).chain(shown).cloned());
+        }
+    }
+
+    fn compare_folders(
+        &mut self,
+        node: &NodeId,
+        old: &[DataFolder],
+        new: &[DataFolder],
+        outdated: &mut BTreeSet<SlotId>,
+    ) {
+        let [old, new] = [old, new].map(|folders| {
+            let by_slot = folders.chunk_by(|one, next| one.slot == next.slot);
+            by_slot.map(|folders| (&folders[0].slot, folders)).collect::<BTreeMap<_, _>>()
+        });
+        for (&slot, _, folders) in join_sorted(&old, &new).filter(|(_, old, new)| old != new) {
+            let holders = self.holders.entry(slot.clone()).or_default();
+            if folders.is_some() {
+                holders.insert(node.clone());
+            } else if holders.remove(node) && holders.is_empty() {
+                self.holders.remove(slot);
+            }
+            outdated.insert(slot.clone());
+        }
+    }
+
+    /// The rows of one service, in the order of its instances.
+    pub fn rows_of(&self, service: &ServiceName) -> Vec<Arc<DataView>> {
+        self.rows.range(slot_range(service)).map(|(_, row)| row.clone()).collect()
+    }
+
+    /// Remembers the row that is shown for a slot.
+    pub fn keep_row(&mut self, slot: &SlotId, row: Option<Arc<DataView>>) {
+        match row {
+            Some(row) => drop(self.rows.insert(slot.clone(), row)),
+            None => drop(self.rows.remove(slot)),
+        }
+    }
+
+    /// `None` for a slot without data.
+    pub fn build_row(&self, sight: &ViewContext<'_>, slot: &SlotId) -> Option<DataView> {
+        let state = sight.state;
+        let (data, node) = (state.data.get(slot), state.find_data_node(slot));
+        if data.is_none() && node.is_none() {
+            return None;
+        }
+        let is_unsteady = sight.tracker.unsteady_slots().contains(slot);
+        let waits = if is_unsteady { sight.current_slot_waits(slot) } else { Vec::new() };
+        let wait_reason = waits.into_iter().find_map(|waiting| match waiting.cause {
+            WaitCause::Data { detail, .. } => Some(detail),
+            _ => None,
+        });
+        let choice = data.and_then(|data| data.choice.as_ref()).map(|choice| DataChoiceView {
+            node: choice.copy.as_ref().map(|(node, _)| node.clone()),
+            generation: choice.copy.as_ref().map(|(_, generation)| generation.to_string()),
+            by: choice.by.clone(),
+        });
+        let displaced = data.into_iter().flat_map(|data| &data.displaced).map(|it| DisplacedView {
+            node: it.home.node.clone(),
+            generation: it.home.marked_generation().to_string(),
+            at: it.at,
+            started_empty: it.started_empty,
+            chosen_by: it.chosen_by.clone(),
+        });
+        Some(DataView {
+            instance: slot.to_string(),
+            service: slot.service.clone(),
+            node: node.cloned(),
+            max_loss: state.max_loss_of(&slot.service),
+            waits: wait_reason.is_some(),
+            wait_reason,
+            choice,
+            displaced: displaced.collect(),
+            copies: self.list_copies(sight, slot, data, node),
+        })
+    }
+
+    fn list_copies(
+        &self,
+        sight: &ViewContext<'_>,
+        slot: &SlotId,
+        data: Option<&SlotData>,
+        newest_node: Option<&NodeId>,
+    ) -> Vec<DataCopyView> {
+        let newest = sight.state.data_home(slot).map_or(UNMARKED, |home| home.marked_generation());
+        let left = data.into_iter().flat_map(|data| data.displaced.iter().rev());
+        let left = left.map(|it| (&it.home.node, it.home.marked_generation(), DataCopyKind::LeftBehind));
+        let recorded = newest_node.map(|node| (node, newest, DataCopyKind::Newest)).into_iter().chain(left);
+        let (mut copies, mut named) = (Vec::new(), BTreeSet::new());
+        for (node, generation, kind) in recorded {
+            let folders = find_folders(sight, node, slot);
+            let index = folders.and_then(|folders| find_generation(folders, generation));
+            let folder =
+                folders.zip(index.filter(|index| named.insert((node, *index)))).map(|(all, at)| &all[at]);
+            let missing = folders.is_some() && folder.is_none();
+            copies.push(DataCopyView { missing, ..copy_view(sight, node, generation, kind, folder) });
+        }
+        // A folder that is being prepared is about to become the newest, and is no copy to choose.
+        let pending = data.and_then(|data| data.pending.as_ref()).map(|pending| pending.generation);
+        let mut older: Vec<(&NodeId, &DataFolder)> = Vec::new();
+        for node in self.holders.get(slot).into_iter().flatten() {
+            let folders = find_folders(sight, node, slot).unwrap_or_default().iter().enumerate();
+            let others = folders
+                .filter(|(at, it)| !named.contains(&(node, *at)) && Some(it.mark.generation) != pending);
+            older.extend(others.map(|(_, folder)| (node, folder)));
+        }
+        older.sort_by_key(|(_, folder)| Reverse(folder.mark.generation));
+        copies.extend(older.into_iter().map(|(node, folder)| {
+            copy_view(sight, node, folder.mark.generation, DataCopyKind::Older, Some(folder))
+        }));
+        copies
+    }
+}
+
+/// `None` if the node has not reported its folders.
+fn find_folders<'a>(sight: &ViewContext<'a>, node: &NodeId, slot: &SlotId) -> Option<&'a [DataFolder]> {
+    Some(sight.input.observed.deleted_data.get(node)?.state_folders.as_ref()?.folders_of(slot))
+}
+
+fn copy_view(
+    sight: &ViewContext<'_>,
+    node: &NodeId,
+    generation: Token,
+    kind: DataCopyKind,
+    folder: Option<&DataFolder>,
+) -> DataCopyView {
+    DataCopyView {
+        node: node.clone(),
+        generation: generation.to_string(),
+        kind,
+        bytes: folder.and_then(|folder| folder.bytes),
+        written_at: folder.and_then(|folder| folder.written_at),
+        path: folder.map(|folder| folder.path.clone()),
+        missing: false,
+        aside: folder.is_some_and(|folder| folder.is_aside),
+        protected: kind != DataCopyKind::Older
+            || folder.is_some_and(|folder| sight.state.must_keep_data(node, &folder.slot, folder.mark)),
+        reachable: sight.state.nodes.get(node).is_some_and(|record| !record.is_lost()),
+    }
+}

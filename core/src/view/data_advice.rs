@@ -1,0 +1,154 @@
+//! What the data of instances add to verdicts and to `why`: the wait, the mark of displaced data, and the ways out.
+
+use std::sync::Arc;
+
+use super::context::ViewContext;
+use super::data_model::{DataCopyKind, DataView};
+use super::model::{Explanation, Headline, NextStepView};
+use crate::event::Severity;
+use crate::plan_report::{describe_contents, format_data_age};
+use crate::units::WallMs;
+
+/// The verdict of a service or job that runs, or will run, on other data than its newest.
+pub(super) const DISPLACED: &str = "displaced";
+/// `why` names so many copies or instances; `quorate state` lists them all.
+const MAX_NAMED: usize = 3;
+
+/// One thing that an operator can do about the data of an instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WayOut {
+    /// What follows from it, such as `it starts with an empty folder`.
+    pub outcome: String,
+    /// The command line.
+    pub command: String,
+}
+
+/// The decisions that are open to an operator, the safest first. Waiting takes no command, and is not among them.
+pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
+    let way = |outcome: String, option: &str| WayOut {
+        outcome,
+        command: format!("quorate state {} {option}", data.instance),
+    };
+    let mut ways = Vec::new();
+    if data.choice.is_some() {
+        ways.push(way("the choice is withdrawn".to_owned(), "--keep"));
+    } else if !data.displaced.is_empty() {
+        ways.push(way("it keeps its current data, and the mark is cleared".to_owned(), "--keep"));
+    }
+    ways.extend(data.other_copies().map(|copy| {
+        way(format!("it starts on {}", copy.describe(now)), &format!("--use-copy {}", copy.name()))
+    }));
+    ways.push(way("it starts with an empty folder".to_owned(), "--empty"));
+    ways
+}
+
+fn describe_wait(data: &DataView) -> Option<String> {
+    Some(format!("{} waits for its data: {}", data.instance, data.wait_reason.as_ref()?))
+}
+
+fn describe_mark(data: &DataView) -> Option<String> {
+    let DataView { instance, displaced, .. } = data;
+    Some(format!("{instance} {}; to settle that: quorate state {instance}", displaced.last()?.describe()))
+}
+
+/// The reasons that `why` gives about the data of an instance.
+pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
+    let instance = &data.instance;
+    let mut lines = Vec::from_iter(
+        data.choice.iter().map(|it| format!("{} for the next start of {instance}", it.describe())),
+    );
+    for displaced in data.displaced.iter().rev().take(MAX_NAMED) {
+        let copy = data.copies.iter().find(|copy| {
+            copy.kind == DataCopyKind::LeftBehind
+                && (&copy.node, &copy.generation) == (&displaced.node, &displaced.generation)
+        });
+        let contents = copy.map(|it| describe_contents(it.bytes, it.written_at, now)).unwrap_or_default();
+        let allowed = match &displaced.chosen_by {
+            Some(by) => format!("{} chose that", super::operator_name(by)),
+            None => "state.max_loss allowed that".to_owned(),
+        };
+        let ago = format_data_age(displaced.at, now);
+        lines.push(format!("{instance} {}{contents}; {allowed} {ago}", displaced.describe()));
+    }
+    // The size and age of data in use change all the time, and would fill the recorded history.
+    lines.extend(data.newest_copy().map(|copy| match data.waits {
+        true => format!("{instance} needs {}", copy.describe(now)),
+        false => format!("the data of {instance} are on {}", copy.node),
+    }));
+    lines
+}
+
+fn list_steps(data: &DataView, now: WallMs) -> Vec<NextStepView> {
+    let step =
+        |what: String, condition: String| NextStepView { what, when_ms: None, condition: Some(condition) };
+    let lost = data.newest_copy().filter(|copy| data.waits && !copy.reachable && data.choice.is_none());
+    let wait =
+        lost.map(|copy| step("it starts with all its data".to_owned(), format!("{} comes back", copy.node)));
+    let mut ways = if data.is_unsettled() { list_ways_out(data, now) } else { Vec::new() };
+    // The empty folder comes last, and is a way out only for an instance that cannot start.
+    let empty = ways.pop().filter(|_| data.waits);
+    ways.truncate(if data.choice.is_some() { 1 } else { MAX_NAMED });
+    let ways =
+        ways.into_iter().chain(empty).map(|way| step(way.outcome, format!("you type: {}", way.command)));
+    wait.into_iter().chain(ways).collect()
+}
+
+/// The answer to `why` for data whose instance does not run.
+pub(super) fn explain_idle_data(data: &DataView, now: WallMs) -> Explanation {
+    Explanation {
+        subject: data.instance.clone(),
+        verdict: format!("{} does not run", data.instance),
+        because: describe_data(data, now),
+        evidence: Vec::new(),
+        next: list_steps(data, now),
+    }
+}
+
+/// Adds the data of an instance to its explanation.
+pub(super) fn add_to_instance(sight: &ViewContext<'_>, why: &mut Explanation, data: &DataView) {
+    why.because.extend(describe_data(data, sight.input.at));
+    if let Some(displaced) = data.displaced.last() {
+        why.verdict = format!("{}; it {}", why.verdict, displaced.describe());
+    }
+    if sight.quorum_advice.is_none() {
+        why.next.extend(list_steps(data, sight.input.at));
+    }
+}
+
+/// Adds the data of its instances to the explanation of a service or job, unless it has taken them from an instance.
+pub(super) fn add_to_service(sight: &ViewContext<'_>, why: &mut Explanation, rows: &[Arc<DataView>]) {
+    let (unsettled, settled): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_unsettled());
+    for data in unsettled.into_iter().chain(settled).take(MAX_NAMED) {
+        why.because.extend(describe_data(data, sight.input.at));
+        for step in list_steps(data, sight.input.at).into_iter().filter(|_| sight.quorum_advice.is_none()) {
+            let named = NextStepView { what: format!("{}: {}", data.instance, step.what), ..step.clone() };
+            if !why.next.contains(&step) && !why.next.contains(&named) {
+                why.next.push(named);
+            }
+        }
+    }
+}
+
+/// Raises the verdict of a service or job: critical while an instance waits for its data, a warning while one carries
+/// the mark. `is_planned` says which waits belong to planned work.
+pub(super) fn judge_data(
+    verdict: &mut Headline,
+    rows: &[Arc<DataView>],
+    is_planned: impl Fn(&DataView) -> bool,
+) {
+    let and_others = |mut sentences: Vec<String>| match sentences.len() {
+        0 | 1 => sentences.pop(),
+        count => Some(format!("{} (and {} more)", sentences.swap_remove(0), count - 1)),
+    };
+    let waits = rows.iter().filter(|row| !is_planned(row)).filter_map(|row| describe_wait(row));
+    if let Some(sentence) = and_others(waits.collect()) {
+        // That an instance may still run on the lost node is worth its own word.
+        let word = if verdict.word == "unconfirmed" { "unconfirmed" } else { "waiting" };
+        *verdict = Headline { level: Severity::Critical, word: word.to_owned(), sentence };
+    } else if let Some(sentence) = and_others(rows.iter().filter_map(|row| describe_mark(row)).collect()) {
+        if verdict.level < Severity::Warning {
+            (verdict.level, verdict.word) = (Severity::Warning, DISPLACED.to_owned());
+        }
+        verdict.sentence = format!("{}; {sentence}", verdict.sentence);
+    }
+}

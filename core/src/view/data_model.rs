@@ -1,0 +1,182 @@
+//! The data of instances as people and scripts see them. Scripts rely on the field names.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::model::ClusterView;
+use crate::data::MaxLoss;
+use crate::ids::{NodeId, ServiceName};
+use crate::plan_report::describe_contents;
+use crate::units::WallMs;
+
+/// The data of one instance of a service or job with a state folder, whether or not the instance runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DataView {
+    /// As `SERVICE/ORDINAL`.
+    pub instance: String,
+    /// The service or job.
+    pub service: ServiceName,
+    /// The node with the newest data; absent before the first start.
+    pub node: Option<NodeId>,
+    /// What the instance may lose without an operator's decision.
+    pub max_loss: MaxLoss,
+    /// True if the instance cannot start because its data are out of reach.
+    pub waits: bool,
+    /// Why they are out of reach.
+    pub wait_reason: Option<String>,
+    /// An operator's decision that has not been carried out yet.
+    pub choice: Option<DataChoiceView>,
+    /// Data that the instance has continued without, oldest first, until an operator settles the matter.
+    pub displaced: Vec<DisplacedView>,
+    /// Every known copy: the newest data first, then those left behind, then older ones.
+    pub copies: Vec<DataCopyView>,
+}
+
+/// An operator's decision to start an instance on other data than its newest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DataChoiceView {
+    /// The node with the chosen copy; absent for an empty folder.
+    pub node: Option<NodeId>,
+    /// The generation of the chosen copy.
+    pub generation: Option<String>,
+    /// Who decided.
+    pub by: String,
+}
+
+/// Data that were the newest when an instance continued without them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DisplacedView {
+    /// The node that has them.
+    pub node: NodeId,
+    /// Their generation.
+    pub generation: String,
+    /// When the instance continued without them.
+    pub at: WallMs,
+    /// True if it continued with an empty folder, false if with an older copy.
+    pub started_empty: bool,
+    /// The operator who chose that; absent if `state.max_loss` allowed it.
+    pub chosen_by: Option<String>,
+}
+
+/// One state folder on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DataCopyView {
+    /// The node.
+    pub node: NodeId,
+    /// Names the copy among those of its node; `0.0` for a folder without a mark.
+    pub generation: String,
+    /// What the copy is to its instance.
+    pub kind: DataCopyKind,
+    /// The size of its files when the node last measured them.
+    pub bytes: Option<u64>,
+    /// When it was last written, as of that measurement.
+    pub written_at: Option<WallMs>,
+    /// Its path on the node; absent if the node has not reported the folder.
+    pub path: Option<String>,
+    /// True if the node has reported its folders and this one is not among them.
+    pub missing: bool,
+    /// True if it was put aside, as the data of deleted services are.
+    pub aside: bool,
+    /// True if the node must not erase it, however old it is.
+    pub protected: bool,
+    /// False while its node is lost, or has left the cluster.
+    pub reachable: bool,
+}
+
+/// What a copy is to its instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DataCopyKind {
+    /// The data that were written last.
+    Newest,
+    /// Displaced data: the instance has continued without them.
+    LeftBehind,
+    /// Any other copy, such as the one that a move leaves.
+    Older,
+}
+
+impl DataCopyKind {
+    /// Its name in tables.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Newest => "newest",
+            Self::LeftBehind => "left behind",
+            Self::Older => "older",
+        }
+    }
+}
+
+impl DataCopyView {
+    /// As `--use-copy` takes it: `NODE@GENERATION`.
+    pub fn name(&self) -> String {
+        format!("{}@{}", self.node, self.generation)
+    }
+
+    /// Such as `the older copy on n2 (42 MiB, last written 3 min ago)`.
+    pub fn describe(&self, now: WallMs) -> String {
+        let what = match self.kind {
+            DataCopyKind::Newest => "the newest data",
+            DataCopyKind::LeftBehind => "the data left behind",
+            DataCopyKind::Older => "the older copy",
+        };
+        let lost = if self.reachable { "" } else { ", out of reach now" };
+        format!("{what} on {}{}{lost}", self.node, describe_contents(self.bytes, self.written_at, now))
+    }
+}
+
+impl DataChoiceView {
+    /// Such as `alice chose an empty folder`.
+    pub fn describe(&self) -> String {
+        let by = super::operator_name(&self.by);
+        match &self.node {
+            Some(node) => format!("{by} chose the copy on {node}"),
+            None => format!("{by} chose an empty folder"),
+        }
+    }
+}
+
+impl DisplacedView {
+    /// Such as `started empty, without its data on n1`.
+    pub fn describe(&self) -> String {
+        let how = if self.started_empty { "empty" } else { "on an older copy" };
+        format!("started {how}, without its data on {}", self.node)
+    }
+}
+
+impl DataView {
+    /// The copy that the instance uses, or waits for.
+    pub fn newest_copy(&self) -> Option<&DataCopyView> {
+        self.copies.first().filter(|copy| copy.kind == DataCopyKind::Newest)
+    }
+
+    /// The copies that an operator can choose instead, the most valuable first.
+    pub fn other_copies(&self) -> impl Iterator<Item = &DataCopyView> {
+        self.copies.iter().filter(|copy| copy.kind != DataCopyKind::Newest && !copy.missing)
+    }
+
+    /// True if an operator has something to decide, or a decision is not carried out yet.
+    pub fn is_unsettled(&self) -> bool {
+        self.waits || self.choice.is_some() || !self.displaced.is_empty()
+    }
+}
+
+impl ClusterView {
+    /// The data of the instances of one service or job.
+    pub fn data_of<'a>(&'a self, service: &ServiceName) -> impl Iterator<Item = &'a DataView> + use<'a> {
+        let prefix = format!("{service}/");
+        let rest = self.data.range(prefix.clone()..);
+        rest.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, row)| &**row)
+    }
+
+    /// The services and jobs that would start without their data only because the cluster's setting allows it.
+    pub fn list_endangered_services(&self) -> Vec<&ServiceName> {
+        if self.cluster.max_loss != Some(MaxLoss::All) {
+            return Vec::new();
+        }
+        let specs = self.services.values().map(|it| &it.spec).chain(self.jobs.values().map(|it| &it.spec));
+        specs
+            .filter(|spec| spec.state_dir.is_some() && spec.max_loss.is_none())
+            .map(|spec| &spec.name)
+            .collect()
+    }
+}

@@ -1,0 +1,118 @@
+//! How far a drain really is: what has left the node, what is still there, and what is stopped until it is uncordoned.
+
+use std::collections::BTreeSet;
+
+use super::context::ViewContext;
+use super::messages::{format_count, join_with_and};
+use crate::evidence::Evidence;
+use crate::ids::{NodeId, OperationId, SlotId};
+use crate::state::{DrainRecord, MigrationRecord, Operation, OperationKind, OperationResult, State};
+
+/// More instances than this are counted instead of named.
+const MAX_NAMED: usize = 3;
+
+fn list_migrations(state: &State) -> impl Iterator<Item = (&MigrationRecord, Option<&OperationResult>)> {
+    state.operations.values().filter_map(|operation| match &operation.kind {
+        OperationKind::Migration(migration) => {
+            Some((migration, operation.ended.as_ref().map(|end| &end.result)))
+        }
+        OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => None,
+    })
+}
+
+fn list_moving_from<'a>(state: &'a State, node: &NodeId) -> impl Iterator<Item = &'a SlotId> {
+    let moving = list_migrations(state).filter(move |(it, result)| result.is_none() && it.source == *node);
+    moving.map(|(migration, _)| &migration.slot)
+}
+
+fn find_last_drain<'a>(state: &'a State, node: &NodeId) -> Option<&'a Operation> {
+    state
+        .operations
+        .values()
+        .rev()
+        .find(|it| matches!(&it.kind, OperationKind::Drain(drain) if drain.node == *node))
+}
+
+/// The cordoned node on which one of several instances was stopped, if the instance has found no other place since.
+pub(super) fn find_pausing_node<'a>(sight: &ViewContext<'a>, slot: &SlotId) -> Option<&'a NodeId> {
+    let state = sight.state;
+    let ended = state.slots.get(slot).filter(|record| record.claims.is_empty())?.last_ended.as_ref()?;
+    let is_paused = state.nodes.get(&ended.node).is_some_and(|record| record.cordoned && !record.leaving)
+        && matches!(ended.evidence, Evidence::StopAcknowledged { .. })
+        && sight.service_of(slot).is_some_and(|service| !service.is_job() && service.wanted_count() > 1)
+        && state.is_slot_wanted(slot)
+        && state.finished_run(slot).is_none()
+        && sight.running_move(slot).is_none();
+    is_paused.then_some(&ended.node)
+}
+
+fn list_paused<'a>(sight: &ViewContext<'a>, node: &NodeId) -> Vec<&'a SlotId> {
+    let unsteady = sight.tracker.unsteady_slots().iter();
+    unsteady.filter(|slot| find_pausing_node(sight, slot) == Some(node)).collect()
+}
+
+/// The instances that have not left the node. One counts until its move has ended, and while its data are there.
+pub(super) fn count_remaining(sight: &ViewContext<'_>, node: &NodeId) -> usize {
+    let state = sight.state;
+    let mut slots: BTreeSet<&SlotId> = state.slots.claimed_by(node).collect();
+    slots.extend(list_moving_from(state, node).chain(state.list_needed_data(node)));
+    slots.extend(list_paused(sight, node));
+    slots.len()
+}
+
+/// May a cordoned node without instances be switched off? Data that a finished drain has left there fit nowhere else.
+pub(super) fn is_drained(state: &State, node: &NodeId) -> bool {
+    let has_finished =
+        |drain: &Operation| drain.ended.as_ref().is_some_and(|end| end.result == OperationResult::Done);
+    list_moving_from(state, node).next().is_none()
+        && (find_last_drain(state, node).is_some_and(has_finished) || state.list_needed_data(node).is_empty())
+}
+
+/// What still depends on a cordoned node without running there, in sentences.
+pub(super) fn list_drain_notes(sight: &ViewContext<'_>, node: &NodeId) -> Vec<String> {
+    let name = |slots: &[&SlotId]| match slots.len() {
+        ..=MAX_NAMED => join_with_and(slots),
+        count => format!("{count} instances"),
+    };
+    let (mut notes, paused) = (Vec::new(), list_paused(sight, node));
+    if !paused.is_empty() {
+        let verb = if paused.len() == 1 { "is" } else { "are" };
+        notes.push(format!("{} {verb} stopped until {node} is uncordoned", name(&paused)));
+    }
+    let mut idle = sight.state.list_needed_data(node);
+    idle.retain(|slot| !sight.state.is_data_in_use(slot));
+    if !idle.is_empty() {
+        notes.push(format!("the data of {} are still on {node}", name(&idle)));
+    }
+    notes
+}
+
+/// How many instances an ended drain has moved.
+pub(super) fn count_moved(state: &State, id: OperationId, drain: &DrainRecord) -> u32 {
+    let result = state.operations.get(&id).and_then(|it| it.ended.as_ref()).map(|end| &end.result);
+    // Only so many ended operations are remembered, so a long drain has forgotten its first moves.
+    let next = OperationId(id.0 + 1);
+    let has_forgotten = next.0 < state.cluster.next_operation && !state.operations.contains_key(&next);
+    if has_forgotten && result == Some(&OperationResult::Done) {
+        return drain.total;
+    }
+    let moves = list_migrations(state)
+        .filter(|(it, result)| it.parent == Some(id) && *result == Some(&OperationResult::Done));
+    (moves.map(|(migration, _)| &migration.slot).collect::<BTreeSet<_>>().len() as u32).min(drain.total)
+}
+
+/// What a finished drain has achieved, such as `2 of 3 instances moved; 1 move failed`.
+pub(super) fn describe_outcome(state: &State, id: OperationId, drain: &DrainRecord) -> String {
+    let (moved, all) =
+        (count_moved(state, id, drain), format_count(drain.total as usize, "instance", "instances"));
+    let outcome =
+        if moved == drain.total { format!("{all} moved") } else { format!("{moved} of {all} moved") };
+    let failures = list_migrations(state).filter(|(it, result)| {
+        it.parent == Some(id)
+            && matches!(result, Some(OperationResult::Failed(_) | OperationResult::RolledBack(_)))
+    });
+    match failures.count() {
+        0 => outcome,
+        count => format!("{outcome}; {} failed", format_count(count, "move", "moves")),
+    }
+}

@@ -1,0 +1,244 @@
+//! What an operator reads about data: the wait, the mark, the ways out, and drains that tell the truth.
+
+use super::*;
+use crate::command::DataChange;
+use crate::data::{DataFolder, DataMark, MaxLoss};
+use crate::evidence::Evidence;
+use crate::level::FeatureLevel;
+use crate::observation::ExecutorFact;
+use crate::spec::ExecutorKind;
+use crate::units::MemoryMib;
+use crate::view::delta::{ViewAssembler, diff_views};
+use crate::view::{DataCopyKind, ViewBuilder, find_alerts};
+
+pub(super) const STATEFUL: &str = "state: {dir: data}";
+
+/// Three nodes with room, in a cluster that records data and lets none be lost.
+pub(super) fn recording_cluster() -> Scene {
+    let mut s = Scene::new(&["n1", "n2", "n3"]);
+    let executors = vec![ExecutorFact {
+        kind: ExecutorKind::Process,
+        version: String::new(),
+        capabilities: Vec::new(),
+        unavailable: None,
+    }];
+    for name in ["n1", "n2", "n3"] {
+        let capacity = Resources { cpu: CpuMillis(4_000), memory: MemoryMib(4_096) };
+        let (release, executors) = (env!("CARGO_PKG_VERSION").to_owned(), executors.clone());
+        s.observed.nodes.get_mut(&id(name)).unwrap().report.executors.clone_from(&executors);
+        s.ok(Command::UpdateNode(NodeFacts { capacity, release, executors, ..admission(name).facts }));
+    }
+    s.ok(Command::RaiseLevel { to: FeatureLevel::DATA });
+    s.ok(Command::SetMaxLoss(MaxLoss::Nothing));
+    s
+}
+
+impl Scene {
+    /// The node reports a folder in place, of this size and last written so many minutes ago.
+    pub(super) fn has_folder(&mut self, at: &str, on: &str, generation: Token, mib: u64, minutes: u64) {
+        let stored = Arc::make_mut(self.observed.deleted_data.entry(id(on)).or_default());
+        let folders = &mut stored.state_folders.get_or_insert_default().folders;
+        folders.retain(|folder| folder.slot != slot(at));
+        folders.push(DataFolder {
+            slot: slot(at),
+            mark: DataMark { generation, base: None },
+            is_aside: false,
+            path: format!("/{on}/data"),
+            bytes: Some(mib << 20),
+            written_at: Some(WallMs(AT.0 - minutes * 60_000)),
+        });
+        folders.sort_by_key(|folder| folder.slot.clone());
+    }
+
+    /// Starts an instance on an empty folder, into which it writes 42 MiB.
+    pub(super) fn runs_with_data(&mut self, at: &str, on: &str) -> Token {
+        let generation = self.runs(at, on, InstancePhase::Running, Health::Healthy);
+        self.ok(Command::ChangeData(slot(at), DataChange::Confirm { generation, base: None }));
+        self.has_folder(at, on, generation, 42, 2);
+        generation
+    }
+
+    /// Its node acknowledges the stop, which the planner orders unless a move has.
+    pub(super) fn ends(&mut self, at: &str, token: Token) {
+        let claim = |s: &Self| s.state.slots.get(&slot(at)).unwrap().claims[0].clone();
+        if claim(self).stop.is_none() {
+            self.ok(Command::StopClaim {
+                slot: slot(at),
+                token,
+                because: "told".to_owned(),
+                operation: None,
+            });
+        }
+        let (node, stop) = (claim(self).node, claim(self).stop.unwrap().token);
+        let stopped = SlotReport { highest_token: stop, instance: None };
+        self.observed.nodes.get_mut(&node).unwrap().report.slots.insert(slot(at), stopped);
+        self.ok(Command::EndClaim { slot: slot(at), token, evidence: Evidence::StopAcknowledged { stop } });
+    }
+
+    /// The view with the real planner's report. The builder that has seen every earlier one must make the same.
+    fn look(&mut self, builder: &mut ViewBuilder) -> ClusterView {
+        self.waiting = crate::plan::plan(&self.state, &self.observed, &self.verdicts).waiting;
+        let kept = builder.next_view(&self.input(None));
+        assert_eq!(kept, self.view(None));
+        kept
+    }
+}
+
+/// The generation of a copy that an earlier move has left.
+pub(super) fn older() -> Token {
+    "1.2".parse().unwrap()
+}
+
+fn alerts(view: &ClusterView) -> Vec<(String, Severity)> {
+    find_alerts(view).into_iter().map(|alert| (alert.key, alert.level)).collect()
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in:\n{text}"));
+}
+
+#[test]
+fn an_instance_that_waits_for_its_data_is_critical_and_why_gives_the_ways_out() {
+    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    s.deploy("db", &format!("replicas: 2\n{STATEFUL}"));
+    s.runs_with_data("db/0", "n2");
+    s.runs_with_data("db/1", "n1");
+    assert_eq!(s.look(builder).verdict.level, Severity::Ok);
+    s.has_folder("db/0", "n3", older(), 40, 12);
+    assert_eq!(s.look(builder).data["db/0"].copies.len(), 2);
+    s.silent("n2", 6_000);
+    s.lose("n2");
+    let view = s.look(builder);
+    assert!(view.data["db/0"].waits && !view.data["db/1"].waits);
+    assert_eq!(alerts(&view)[0], ("service/db".to_owned(), Severity::Critical), "though db/1 is healthy");
+    for subject in ["db", "db/0"] {
+        let why = why_text(&view, subject);
+        assert_has(
+            &why,
+            &[
+                "db/0 needs the newest data on n2 (42 MiB, last written 2 min ago)",
+                "it starts with all its data, if n2 comes back",
+                "the older copy on n3 (40 MiB, last written 12 min ago), if you type: quorate state db/0 --use-copy n3@1.2",
+            ],
+        );
+        assert_eq!(why.matches("quorate state db/0 --empty").count(), 1, "{why}");
+        assert!(!why.contains("start elsewhere"), "{why}");
+    }
+    let actions: Vec<&str> = view.countdowns.iter().map(|it| it.action.as_str()).collect();
+    assert_eq!(actions, ["waits for its data"]);
+}
+
+#[test]
+fn displaced_data_keep_the_status_from_being_ok_until_an_operator_settles_them() {
+    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    s.deploy("db", "state: {dir: data, max_loss: all}");
+    let first = s.runs_with_data("db/0", "n2");
+    s.look(builder);
+    s.ends("db/0", first);
+    s.runs_with_data("db/0", "n3");
+    let view = s.look(builder);
+    assert_eq!(alerts(&view), [("service/db".to_owned(), Severity::Warning)]);
+    assert_eq!(view.verdict.level, Severity::Warning);
+    assert_has(&view.verdict.sentence, &["db/0 started empty, without its data on n2"]);
+    assert!(view.instances.values().all(|row| row.displaced));
+    assert_has(&why_text(&view, "db"), &["--keep", &format!("--use-copy n2@{first}")]);
+    let left = &view.data["db/0"].copies[1];
+    assert_eq!((left.kind, left.protected), (DataCopyKind::LeftBehind, true));
+
+    s.at = WallMs(AT.0 + 600_000);
+    assert_has(&why_text(&s.look(builder), "db/0"), &["state.max_loss allowed that 10 min ago"]);
+    s.ok(Command::ChangeData(slot("db/0"), DataChange::KeepCurrent));
+    let view = s.look(builder);
+    assert_eq!((view.verdict.level, alerts(&view)), (Severity::Ok, Vec::new()));
+    let left = &view.data["db/0"].copies[1];
+    assert_eq!((left.kind, left.protected), (DataCopyKind::Older, false));
+}
+
+#[test]
+fn the_data_of_a_stopped_service_are_shown_and_follow_their_node() {
+    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    s.deploy("db", STATEFUL);
+    let token = s.runs_with_data("db/0", "n2");
+    s.ok(Command::StopService { service: "db".parse().unwrap() });
+    s.ends("db/0", token);
+    let view = s.look(builder);
+    assert_has(&why_text(&view, "db"), &["the data of db/0 are on n2"]);
+    assert_has(&why_text(&view, "db/0"), &["the data of db/0 are on n2"]);
+    s.ok(Command::Cordon { node: id("n2"), on: true });
+    assert!(!s.look(builder).nodes[&id("n2")].drained, "its data are still needed");
+
+    Arc::make_mut(s.observed.deleted_data.get_mut(&id("n2")).unwrap()).state_folders =
+        Some(Default::default());
+    assert!(s.look(builder).data["db/0"].copies[0].missing);
+    s.lose("n2");
+    assert!(!s.look(builder).data["db/0"].copies[0].reachable);
+    s.ok(Command::SetMaxLoss(MaxLoss::All));
+    let view = s.look(builder);
+    assert_eq!(view.data["db/0"].max_loss, MaxLoss::All);
+
+    let mut assembler = ViewAssembler::default();
+    diff_views(None, &view, false).iter().for_each(|(key, json)| assembler.apply_item(key, json).unwrap());
+    assert_eq!(assembler.to_view().unwrap().data, view.data);
+}
+
+#[test]
+fn the_setting_of_an_upgraded_cluster_endangers_only_services_without_a_key_of_their_own() {
+    let mut s = recording_cluster();
+    for (name, more) in [("db", STATEFUL), ("cache", "state: {dir: data, max_loss: all}"), ("web", "")] {
+        s.deploy(name, more);
+    }
+    let before = s.view(None);
+    assert!(before.list_endangered_services().is_empty());
+    s.ok(Command::SetMaxLoss(MaxLoss::All));
+    let view = s.view(None);
+    assert_eq!(view.list_endangered_services(), [&slot("db/0").service]);
+    assert_eq!(view.verdict, before.verdict);
+}
+
+#[test]
+fn a_drain_counts_no_instance_whose_data_are_still_on_the_node_and_no_failed_move() {
+    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    s.deploy("db", STATEFUL);
+    let token = s.runs_with_data("db/0", "n2");
+    let Reply::Began(drain) = s.ok(Command::Drain { node: id("n2"), max_in_flight: 2 }) else { panic!() };
+    let migrate = Command::Migrate { slot: slot("db/0"), to: None, parent: Some(drain) };
+    let Reply::Began(migration) = s.ok(migrate) else { panic!() };
+    let advance = |s: &mut Scene, operation, step| {
+        let from_step = s.state.operations.get(&operation).unwrap().step;
+        s.ok(Command::Advance { operation, from_step, step });
+    };
+    advance(&mut s, migration, OperationStep::Prepare { target: id("n3"), live: false });
+    advance(&mut s, migration, OperationStep::Copied { pass: 1, bytes: 1, digest: String::new() });
+    advance(&mut s, migration, OperationStep::Switchover);
+    s.ends("db/0", token);
+    let view = s.look(builder);
+    assert_has(&view.verdict.sentence, &["n2 is being drained: 0 of 1 instance moved"]);
+    assert!(!view.nodes[&id("n2")].drained);
+    let loss = crate::plan::Planner::default().forecast_loss(&s.state, &s.observed, &s.verdicts, &id("n2"));
+    assert_eq!(loss.unwrap().describe_harm().unwrap(), "db/0 would wait for its data");
+
+    advance(&mut s, migration, OperationStep::Fail { because: "the disk is full".to_owned() });
+    advance(&mut s, drain, OperationStep::Fail { because: "db/0 could not be moved".to_owned() });
+    let view = s.look(builder);
+    assert_eq!((view.operations[&drain].done, view.nodes[&id("n2")].drained), (0, false));
+}
+
+#[test]
+fn a_replica_that_is_stopped_until_uncordon_is_said_to_be_and_wakes_nobody() {
+    let (mut s, builder) = (recording_cluster(), &mut ViewBuilder::default());
+    s.deploy("web", &format!("replicas: 3\nplacement: {{spread: require}}\n{STATEFUL}"));
+    let tokens = [("web/0", "n1"), ("web/1", "n2"), ("web/2", "n3")].map(|(at, on)| s.runs_with_data(at, on));
+    let Reply::Began(operation) = s.ok(Command::Drain { node: id("n3"), max_in_flight: 2 }) else { panic!() };
+    s.look(builder);
+    s.ends("web/2", tokens[2]);
+    s.ok(Command::Advance { operation, from_step: 0, step: OperationStep::Finish });
+    let view = s.look(builder);
+    let told =
+        ["n3 is drained", "web/2 is stopped until n3 is uncordoned", "the data of web/2 are still on n3"];
+    assert_has(&view.verdict.sentence, &told);
+    assert_eq!(view.changes[0].outcome, "0 of 1 instance moved");
+    assert_eq!((view.verdict.level, alerts(&view)), (Severity::Notice, Vec::new()));
+    s.lose("n3");
+    assert_eq!(alerts(&s.look(builder)), [], "the drained node reboots");
+}
