@@ -62,6 +62,7 @@ const ACTS: [(Act, &[&str]); 12] = [
             "/quorate.v1.ServiceService/RestartService",
             "/quorate.v1.ServiceService/DeleteService",
             "/quorate.v1.ServiceService/PurgeService",
+            "/quorate.v1.ServiceService/ChooseData",
             "/quorate.v1.ServiceService/ScaleService",
             "/quorate.v1.ServiceService/RollBackService",
             "/quorate.v1.ServiceService/SteerRollout",

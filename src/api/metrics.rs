@@ -120,7 +120,7 @@ fn add_nodes(all: &mut MetricFamilies, view: &ClusterView, outlook: &Outlook) {
         let labels = &[("node", name.as_str())];
         all.add("node_alive", labels, node.state == NodeState::Alive, "Whether the leader hears it.");
         all.add("node_schedulable", labels, node.schedulable, "Whether anything new is placed there.");
-        all.add("node_drained", labels, node.drained, "Whether it is cordoned and empty.");
+        all.add("node_drained", labels, node.drained, "Whether it is cordoned, and nothing is left to move.");
         all.add("node_instances", labels, node.instances, "Instances there.");
         for (part, it) in [("capacity", node.resources.capacity), ("reserved", node.resources.reserved)] {
             let labels = &[labels[0], ("part", part)];

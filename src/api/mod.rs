@@ -13,6 +13,7 @@ mod artifacts;
 mod catalogue;
 mod cluster;
 mod configs;
+mod data;
 mod deploy;
 mod gossip;
 mod history;

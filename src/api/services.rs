@@ -15,12 +15,13 @@ use tonic::{Request, Response, Status};
 use super::error::{ApiError, ErrorCode};
 use super::proto::service_service_server::ServiceService;
 use super::proto::{
-    CancelOperationRequest, DeployServiceRequest, GetRequest, ListInstancesResponse, ListOperationsResponse,
-    ListRequest, ListServicesResponse, LogNote, LogsRequest, LogsResponse, MigrateServiceRequest,
-    PlanChangesRequest, PlanResponse, RollBackServiceRequest, RunStart, ScaleServiceRequest, Service,
-    ServiceRequest, SteerRolloutRequest, WhyRequest, WhyResponse, WriteResponse,
+    CancelOperationRequest, ChooseDataRequest, DeployServiceRequest, GetRequest, ListInstancesResponse,
+    ListOperationsResponse, ListRequest, ListServicesResponse, LogNote, LogsRequest, LogsResponse,
+    MigrateServiceRequest, PlanChangesRequest, PlanResponse, RollBackServiceRequest, RunStart,
+    ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest, WhyRequest, WhyResponse,
+    WriteResponse,
 };
-use super::{deploy, not_found_error, read, rollouts, run_logs, what_if, write};
+use super::{data, deploy, not_found_error, read, rollouts, run_logs, what_if, write};
 use crate::api::stream_limit::StreamLimit;
 use crate::ports::{InstanceLogPart, InstanceLogSelection, InstanceLogStart, NodeApi};
 
@@ -198,6 +199,15 @@ impl ServiceService for ServicesApi {
         let slot = find_slot(&self.0.applied_state(), &text)?;
         let to = if to.is_empty() { None } else { Some(to.parse().map_err(ApiError::from)?) };
         write::submit_for_response(&*self.0, options, Command::Migrate { slot, to, parent: None }).await
+    }
+
+    async fn choose_data(
+        &self,
+        request: Request<ChooseDataRequest>,
+    ) -> Result<Response<WriteResponse>, Status> {
+        let command = data::data_command(&self.0.applied_state(), request.get_ref())?;
+        data::check_copy_exists(&read::load_view(&*self.0, true).await?.0, &command)?;
+        write::submit_for_response(&*self.0, request.into_inner().options, command).await
     }
 
     async fn list_services(

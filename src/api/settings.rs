@@ -12,11 +12,13 @@ use super::proto::{SetGroupRequest, SetSettingsRequest};
 /// These have commands of their own: the log has the others as the first release wrote them.
 const ENCRYPTION_SETTING: &str = "encryption.required";
 const ON_FAILURE_SETTING: &str = "update.on_failure";
+const MAX_LOSS_SETTING: &str = "state.max_loss";
 
 pub(super) fn list_settings(state: &State) -> impl Iterator<Item = (String, String)> {
     let later = [
         (ENCRYPTION_SETTING, if state.requires_encryption { "on" } else { "off" }),
         (ON_FAILURE_SETTING, state.on_failure.name()),
+        (MAX_LOSS_SETTING, state.max_loss.name()),
     ];
     let all = state
         .cluster
@@ -30,8 +32,9 @@ pub(super) fn list_settings(state: &State) -> impl Iterator<Item = (String, Stri
 pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, ApiError> {
     let values: BTreeMap<&str, &str> =
         request.values.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    let Some((&name, &value)) =
-        [ENCRYPTION_SETTING, ON_FAILURE_SETTING].iter().find_map(|name| values.get_key_value(name))
+    let Some((&name, &value)) = [ENCRYPTION_SETTING, ON_FAILURE_SETTING, MAX_LOSS_SETTING]
+        .iter()
+        .find_map(|name| values.get_key_value(name))
     else {
         let change = |(name, value): (&str, &str)| SettingChange {
             value: normalize_setting(name, value),
@@ -52,6 +55,7 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
         (ON_FAILURE_SETTING, _) => {
             value.parse().map(Command::SetOnFailure).map_err(|_| wrong("use roll_back or hold"))
         }
+        (MAX_LOSS_SETTING, _) => value.parse().map(Command::SetMaxLoss).map_err(|_| wrong("use 0s or all")),
         (_, switch @ ("on" | "off")) => Ok(Command::RequireEncryption { on: switch == "on" }),
         _ => Err(wrong("use on or off")),
     }

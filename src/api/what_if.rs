@@ -53,6 +53,7 @@ fn parse_change(state: &State, planned: &PlannedChange) -> Result<Command, ApiEr
             let to = (!it.to.is_empty()).then(|| it.to.parse()).transpose()?;
             Command::Migrate { slot: services::find_slot(state, &it.slot)?, to, parent: None }
         }
+        Change::ChooseData(it) => super::data::data_command(state, it)?,
         Change::Restart(it) => Command::Restart { service: it.service.parse()? },
         Change::Scale(it) => Command::Scale { service: it.service.parse()?, replicas: it.replicas },
         Change::Stop(it) => Command::StopService { service: it.service.parse()? },

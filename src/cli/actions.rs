@@ -40,9 +40,10 @@ pub(super) struct ScaleArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate migrate db               the planner chooses where to
-  quorate migrate web/2 --to n3 --wait")]
+  quorate migrate web/2 --to n3 --wait
+  quorate migrate backup --to n2   the data of a job between its runs, or of a stopped service")]
 pub(super) struct MigrateArgs {
-    /// SERVICE with one instance, or SERVICE/ORDINAL
+    /// A service or job with one instance, or SERVICE/ORDINAL
     pub(super) slot: String,
     /// Name of the target node
     #[arg(long, value_name = "NODE")]

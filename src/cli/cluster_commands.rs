@@ -6,7 +6,7 @@ use quorate_core::units::Millis;
 use super::{
     GlobalArgs, access, actions, alerts, artifacts, backups, bundle, catalogue, client, cluster, configs,
     deleted, deploy, dry_run, fence, groups, jobs, kv, links, lock, logs, past, recovery, rollouts, runs,
-    sessions, show, version, what_if, why,
+    sessions, show, state, version, what_if, why,
 };
 use crate::api::error::ApiError;
 
@@ -111,9 +111,11 @@ pub(super) enum ClusterCommand {
     Scale(actions::ScaleArgs),
     /// Forget a service once nothing of it runs; its data are kept for a time
     Delete(deleted::DeleteArgs),
-    /// What is kept of deleted services, where and until when
+    /// List the data of deleted services and the folders that were put aside, with when they will be erased
     Deleted(show::ListArgs),
-    /// Move one instance to another node
+    /// Show where the data of instances are, or start an instance on other data
+    State(state::StateArgs),
+    /// Move one instance to another node, or only its data if it does not run
     Migrate(actions::MigrateArgs),
     /// Move everything off a node, one by one
     Drain(actions::DrainArgs),
@@ -172,6 +174,7 @@ impl ClusterCommand {
             | Self::Backups(list)
             | Self::Deleted(list) => !list.watch,
             Self::Alerts(args) => !args.test && !args.list.watch,
+            Self::State(args) => !args.is_decision(),
             Self::Why(_) | Self::Versions(_) | Self::History(_) => true,
             _ => false,
         }
@@ -254,6 +257,7 @@ pub(super) async fn run_cluster_command(
         ClusterCommand::Scale(args) => actions::scale_service(client, global.output, args).await,
         ClusterCommand::Delete(args) => deleted::delete_service(client, global.output, args).await,
         ClusterCommand::Deleted(args) => deleted::list_deleted(client, global.output, &args).await,
+        ClusterCommand::State(args) => state::run_state_command(client, global.output, &args).await,
         ClusterCommand::Migrate(args) => actions::migrate_instance(client, global.output, args).await,
         ClusterCommand::Drain(args) => actions::drain_node(client, global.output, args).await,
         ClusterCommand::Cordon(args) => actions::cordon_node(client, global.output, args).await,

@@ -1,11 +1,14 @@
-//! `quorate delete`, and what the nodes keep of deleted services.
+//! `quorate delete`, and what the nodes keep: the data of deleted services, and state folders that were put aside.
 
 use std::io::{IsTerminal, Write};
+use std::path::Path;
 
 use clap::Args;
 use quorate_core::ids::{NodeId, ServiceName};
 use quorate_core::units::Millis;
-use quorate_core::view::{ClusterView, KeptFolder, describe_deletion, format_days, left_data};
+use quorate_core::view::{
+    ClusterView, DataCopyKind, DataCopyView, KeptFolder, describe_deletion, format_days, left_data,
+};
 use serde_json::{Value, json};
 
 use super::table::TextTable;
@@ -130,7 +133,7 @@ pub(super) async fn tell_left_data(
     // Nothing is held up by it: the write says what is wrong.
     let Ok(seen) = show::fetch_view(client, true).await else { return Ok(()) };
     for name in names.iter().filter_map(|name| name.parse::<ServiceName>().ok()) {
-        if seen.view.services.contains_key(&name) {
+        if seen.view.find_deployments(&name).is_some() {
             continue;
         }
         if let Some((node, kept)) = left_data(&seen.view, &name).first() {
@@ -152,15 +155,37 @@ pub(super) async fn list_deleted(
     show::print_list(client, output, args, ListFormat { rows: deleted_rows, table: deleted_table }).await
 }
 
+/// The copy of an existing instance's data that lies in a kept folder.
+fn find_copy<'a>(view: &'a ClusterView, node: &NodeId, kept: &KeptFolder) -> Option<&'a DataCopyView> {
+    let is_inside = |path: &String| Path::new(path).starts_with(&kept.path);
+    let mut copies = view.data.get(&kept.slot.to_string())?.copies.iter();
+    copies.find(|copy| copy.node == *node && copy.path.as_ref().is_some_and(is_inside))
+}
+
+fn describe_origin(view: &ClusterView, kept: &KeptFolder, copy: Option<&DataCopyView>) -> &'static str {
+    match copy.map(|copy| copy.kind) {
+        Some(DataCopyKind::Newest) => "newest data, put aside",
+        Some(DataCopyKind::LeftBehind) => "left behind, put aside",
+        Some(DataCopyKind::Older) => "older copy, put aside",
+        None if view.find_deployments(&kept.slot.service).is_some() => "put aside",
+        None => "service deleted",
+    }
+}
+
 fn deleted_rows(view: &ClusterView) -> Vec<Value> {
     let row = |node: &NodeId, kept: &KeptFolder| {
+        let copy = find_copy(view, node, kept);
+        let is_protected = copy.is_some_and(|copy| copy.protected);
         json!({
             "slot": kept.slot.to_string(),
             "service": kept.slot.service,
             "node": node,
             "path": kept.path,
             "token": kept.token.to_string(),
-            "erased_at": kept.erased_at,
+            "erased_at": (!is_protected).then_some(kept.erased_at),
+            "protected": is_protected,
+            "kind": copy.map(|copy| copy.kind),
+            "generation": copy.map(|copy| &copy.generation),
         })
     };
     let all =
@@ -169,15 +194,24 @@ fn deleted_rows(view: &ClusterView) -> Vec<Value> {
 }
 
 fn deleted_table(view: &ClusterView, filter: &str) -> String {
-    let mut table = TextTable::new(["INSTANCE", "NODE", "ERASED IN", "FOLDER"]);
+    let mut table = TextTable::new(["INSTANCE", "NODE", "ERASED IN", "WHAT", "FOLDER"]);
+    let mut instance = None;
     for node in view.nodes.values() {
         for kept in &node.deleted_data {
             let left = Millis(kept.erased_at.0.saturating_sub(view.at.0) / 60_000 * 60_000);
-            let row = [kept.slot.to_string(), node.name.to_string(), format_days(left), kept.path.clone()];
+            let copy = find_copy(view, &node.name, kept);
+            let left =
+                if copy.is_some_and(|copy| copy.protected) { "kept".to_owned() } else { format_days(left) };
+            let what = describe_origin(view, kept, copy).to_owned();
+            let row = [kept.slot.to_string(), node.name.to_string(), left, what, kept.path.clone()];
             if row.iter().any(|cell| cell.contains(filter)) {
+                instance = instance.or(copy.map(|_| &kept.slot));
                 table.add_row(row);
             }
         }
     }
-    table.render("nothing is kept: no service that stored anything was deleted of late")
+    let hint =
+        instance.map(|slot| format!("\nto take back a folder that was put aside: quorate state {slot}\n"));
+    table.render("nothing is kept: no service with data was deleted recently, and no folder was put aside")
+        + &hint.unwrap_or_default()
 }

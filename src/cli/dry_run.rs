@@ -7,7 +7,7 @@ use super::client::ApiClient;
 use super::cluster::{SettingsCommand, parse_assignments};
 use super::cluster_commands::ClusterCommand;
 use super::deploy::{change_json, change_lines, plan_deploy};
-use super::{fence, show};
+use super::{fence, show, state};
 use crate::api::error::ApiError;
 use crate::api::proto::planned_change::Change;
 use crate::api::proto::service_service_client::ServiceServiceClient;
@@ -25,6 +25,7 @@ pub(super) fn has_plan(command: &ClusterCommand) -> bool {
         ClusterCommand::Deploy(_) => true,
         ClusterCommand::Config(command) => command.has_plan(),
         ClusterCommand::Fence(args) => !args.test && !args.without_quorum,
+        ClusterCommand::State(args) => args.is_decision(),
         other => !matches!(build_change(other), Ok(None)),
     }
 }
@@ -99,8 +100,13 @@ pub(super) async fn print_dry_run(
         }
         _ => {}
     }
-    let request =
-        proto::PlanChangesRequest { changes: vec![proto::PlannedChange { change: build_change(&command)? }] };
+    let (change, output) = match &command {
+        ClusterCommand::State(args) => {
+            (Some(Change::ChooseData(state::build_request(client, args).await?)), args.choose_output(output))
+        }
+        other => (build_change(other)?, output),
+    };
+    let request = proto::PlanChangesRequest { changes: vec![proto::PlannedChange { change }] };
     let mut plan = write_call!(client, ServiceServiceClient::plan_changes, request)?;
     if let ClusterCommand::Delete(args) = &command
         && args.purge

@@ -39,6 +39,7 @@ mod runs;
 mod sessions;
 mod show;
 mod sim;
+mod state;
 mod table;
 mod terminal;
 mod version;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::table::{TextTable, format_duration, format_time};
 use super::what_if::{LossTolerance, fetch_outlook};
-use super::{alerts, backups, past};
+use super::{alerts, backups, past, state};
 use crate::api::AGENT_HEADER;
 use crate::api::error::{ApiError, ErrorCode};
 use crate::api::proto;
@@ -308,6 +308,7 @@ fn instances_table(view: &ClusterView, filter: &str) -> String {
 fn describe_state(instance: &InstanceView) -> String {
     match &instance.finished {
         Some(finished) if finished.well => "finished".to_owned(),
+        Some(_) | None if instance.displaced => format!("{}, displaced", serialized_name(&instance.state)),
         Some(_) | None => serialized_name(&instance.state),
     }
 }
@@ -398,6 +399,7 @@ pub(super) async fn show_status(
             "standing": seen.view.standing,
             "verdict": seen.view.verdict,
             "countdowns": seen.view.countdowns,
+            "endangered": seen.view.list_endangered_services(),
             "unencrypted": unencrypted_nodes(&seen.view),
             "nodes": json_rows(seen.view.nodes.values()),
             "services": json_rows(seen.view.services.values()),
@@ -425,6 +427,7 @@ fn status_text(view: &ClusterView, tolerance: Option<String>) -> String {
         view.cluster.name, view.cluster.id, view.me, view.standing.sentence, view.verdict.sentence
     );
     text.extend(tolerance.map(|sentence| format!("-- {sentence}\n")));
+    text.push_str(&state::status_lines(view));
     text.push_str(&backups::status_lines(view));
     text.push_str(&alerts::status_lines(view));
     let unencrypted: Vec<&str> = unencrypted_nodes(view).into_iter().map(NodeId::as_str).collect();

@@ -1,14 +1,15 @@
 //! Waits until what was asked for is done: a line on stderr for every change, how runs ended that nobody ended, a
 //! deadline, and an error that names what is still missing.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorate_core::ids::{OperationId, Revision};
 use quorate_core::units::Millis;
 use quorate_core::view::{
-    ClusterView, FollowedRun, InstanceState, NodeState, OperationKindView, OperationView, ServiceFollower,
-    ServiceProgress, has_left_cluster,
+    ClusterView, FollowedRun, InstanceState, NodeState, NodeView, OperationKindView, OperationView,
+    ServiceFollower, ServiceProgress, has_left_cluster,
 };
 
 use super::show;
@@ -53,6 +54,8 @@ pub(super) enum WaitGoal {
     Gone(String),
     /// The node is gone.
     Left(String),
+    /// The instance has the data that an operator chose, and is healthy if it is to run.
+    DataChosen(String),
 }
 
 /// Waits until the goal is reached, and prints every change.
@@ -181,7 +184,7 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal) -> ServiceProgress {
         WaitGoal::None | WaitGoal::Services(_) => ServiceProgress::Done("done".to_owned()),
         WaitGoal::Operation(id) => match view.operations.get(&OperationId(*id)) {
             None => ServiceProgress::Done(format!("operation {id} ended long ago")),
-            Some(operation) => operation_progress(operation),
+            Some(operation) => operation_progress(view, operation),
         },
         WaitGoal::Stopped(name) => {
             let left = running_instances(view, name).count();
@@ -199,6 +202,28 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal) -> ServiceProgress {
             Some((_, service)) => ServiceProgress::Doing(service.verdict.sentence.clone()),
         },
         WaitGoal::Left(name) => leave_progress(view, name),
+        WaitGoal::DataChosen(instance) => choice_progress(view, instance),
+    }
+}
+
+fn choice_progress(view: &ClusterView, instance: &str) -> ServiceProgress {
+    let Some(data) = view.data.get(instance) else {
+        return ServiceProgress::Done(format!("{instance} is gone"));
+    };
+    let row = view.instances.values().rfind(|row| row.slot == instance && row.finished.is_none());
+    // A job's run ends on the data that it has.
+    let row = row.filter(|row| !view.jobs.contains_key(&row.service) || row.state != InstanceState::Running);
+    match (row, &data.choice) {
+        (Some(row), None) if row.state == InstanceState::Running && row.health.is_good() => {
+            ServiceProgress::Done(row.why.verdict.clone())
+        }
+        (Some(row), _) => {
+            ServiceProgress::Doing(data.wait_reason.as_ref().unwrap_or(&row.why.verdict).clone())
+        }
+        (None, Some(_)) => {
+            ServiceProgress::Done(format!("the choice holds for the next start of {instance}"))
+        }
+        (None, None) => ServiceProgress::Done(format!("{instance} has the chosen data")),
     }
 }
 
@@ -238,11 +263,19 @@ fn running_instances<'a>(view: &'a ClusterView, name: &'a str) -> impl Iterator<
     .map(|_| ())
 }
 
-fn operation_progress(operation: &OperationView) -> ServiceProgress {
+fn operation_progress(view: &ClusterView, operation: &OperationView) -> ServiceProgress {
     let id = operation.id;
     let left = operation.eta_ms.map(|ms| format!(", about {} left", format_duration(ms))).unwrap_or_default();
     match operation.result.as_deref() {
-        Some("done") => ServiceProgress::Done(format!("operation {id} done")),
+        Some("done") => {
+            let is_drained = |node: &&Arc<NodeView>| {
+                operation.kind == OperationKindView::Drain && node.name.as_str() == operation.target
+            };
+            let notes = view.nodes.values().filter(is_drained).flat_map(|node| &node.drain_notes);
+            ServiceProgress::Done(
+                notes.fold(format!("operation {id} done"), |text, note| format!("{text}; {note}")),
+            )
+        }
         Some(result) => ServiceProgress::Failed {
             because: format!("operation {id} ended: {result}"),
             remedy: format!("`quorate why operation/{id}` tells more"),

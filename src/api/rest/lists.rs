@@ -9,8 +9,8 @@ use http::header;
 use quorate_core::ids::{NodeId, OperationId, Revision, ServiceName};
 use quorate_core::state::codec;
 use quorate_core::view::{
-    Alert, ClusterSummary, ClusterView, Countdown, EventView, Headline, InstanceView, JobView, LinkRow,
-    NodeView, OperationView, QuorumStatus, ServiceView, SessionGroupView, find_alerts,
+    Alert, ClusterSummary, ClusterView, Countdown, DataView, EventView, Headline, InstanceView, JobView,
+    LinkRow, NodeView, OperationView, QuorumStatus, ServiceView, SessionGroupView, find_alerts,
 };
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Serialize;
@@ -201,6 +201,18 @@ impl ListedRow for InstanceView {
 
     fn watched_fields(&self) -> impl Serialize {
         (&self.slot, &self.token, &self.node, self.state, self.health, self.restarts, self.version, self.pid)
+    }
+}
+
+impl ListedRow for DataView {
+    fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
+        view.data.values().map(|row| Cow::Borrowed(&**row)).collect()
+    }
+
+    fn watched_fields(&self) -> impl Serialize {
+        let copies: Vec<_> =
+            self.copies.iter().map(|it| (it.name(), it.kind, it.aside, it.reachable)).collect();
+        (&self.instance, self.max_loss, self.waits, &self.choice, &self.displaced, copies)
     }
 }
 

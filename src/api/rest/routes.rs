@@ -4,7 +4,8 @@ use std::sync::LazyLock;
 
 use prost_reflect::{DescriptorPool, FieldDescriptor, MethodDescriptor};
 use quorate_core::view::{
-    Alert, EventView, InstanceView, JobView, LinkRow, NodeView, OperationView, ServiceView, SessionGroupView,
+    Alert, DataView, EventView, InstanceView, JobView, LinkRow, NodeView, OperationView, ServiceView,
+    SessionGroupView,
 };
 
 use super::lists::{ViewList, status_list, view_list};
@@ -77,6 +78,8 @@ pub(super) static ROUTES: &[RestRoute] = &[
     call("POST /services/{id}/migrate", "ServiceService/MigrateService", "migrate"),
     list("GET /instances", view_list::<InstanceView>("instance")),
     call("POST /instances/{id}/{ordinal}/migrate", "ServiceService/MigrateService", "migrate"),
+    list("GET /state", view_list::<DataView>("instance with data")),
+    call("POST /instances/{id}/{ordinal}/state", "ServiceService/ChooseData", "choose_data"),
     call("GET /instances/{id}/{ordinal}/logs", "ServiceService/Logs", ""),
     list("GET /jobs", view_list::<JobView>("job")),
     list("GET /jobs/{id}", view_list::<JobView>("job")),
