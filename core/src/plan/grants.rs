@@ -38,7 +38,8 @@ pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
         .collect();
     // Before both come those that have data: they fit on one node only.
     services.sort_by_cached_key(|(name, service, slots)| {
-        let has_data = slots.iter().any(|slot| ctx.state.find_data_node(slot).is_some());
+        let mut free = slots.iter().filter(|slot| can_grant_slot(ctx, slot, service));
+        let has_data = free.any(|slot| ctx.state.find_data_node(slot).is_some());
         (Reverse(service.spec.priority), !has_data, !rolling_services.contains(name), *name)
     });
     let mut kept = KeptFolders::new();
