@@ -95,6 +95,12 @@ pub enum CoverageEvent {
     LeadersKilledAtTick,
     PartsTaken,
     CellLooksWithWork,
+    StartsOnNewestData,
+    LossesAllowed,
+    PreparationsFailed,
+    FoldersTakenBack,
+    FoldersErased,
+    DataMoved,
 }
 
 impl fmt::Display for CoverageEvent {

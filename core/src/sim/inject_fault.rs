@@ -108,7 +108,7 @@ pub(super) fn inject_fault(hosts: &mut [SimHost], ctx: &mut SimContext, fault: S
             releases::install_release(&mut hosts[host], ctx, releases::NEWEST, ms);
         }
         SimFault::Downgrade { host, ms } => {
-            releases::install_release(&mut hosts[host], ctx, releases::FIRST, ms);
+            releases::install_release(&mut hosts[host], ctx, ctx.older_release, ms);
         }
         SimFault::Transfer { to } => transfer_leadership(hosts, ctx, to),
         SimFault::CrashLeader { ms } => {

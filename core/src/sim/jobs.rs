@@ -20,7 +20,7 @@ const STREAM: u64 = 0x6a6f_6273_5f63_726f;
 
 /// Each job with the runs that it may have at once, and the keys that no edit changes.
 pub(super) const JOBS: [(&str, usize, &str); 4] = [
-    ("backup", 1, "group: nightly"),
+    ("backup", 1, "group: nightly\nstate: {dir: data}"),
     ("report", 1, "group: nightly\nafter: backup"),
     ("poll", 1, "overlap: replace"),
     ("scan", 2, "overlap: {allow: 2}"),

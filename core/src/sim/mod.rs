@@ -7,6 +7,9 @@
 mod cell_tests;
 mod cells;
 mod coverage;
+mod data_choices;
+#[cfg(test)]
+mod data_tests;
 #[cfg(test)]
 mod divergence_tests;
 pub mod faults;
@@ -67,7 +70,7 @@ pub struct SimOptions {
     pub faults: u32,
     /// May a part of the log be lost, by a forced quorum or a restore?
     pub recoveries: bool,
-    /// May nodes begin with release 0.1, and operators upgrade and downgrade them?
+    /// May nodes begin with release 0.1 or 0.5, and operators upgrade and downgrade them?
     pub upgrades: bool,
     /// May some hosts be agents?
     pub agents: bool,

@@ -13,7 +13,7 @@ use crate::ids::{ClientId, NodeId, RequestId, Revision, SlotId};
 use crate::level::FeatureLevel;
 use crate::settings::SettingChange;
 use crate::sim::host::context::{LogHistory, ProposalOrigin, SimContext, SimEvent, SimMessage};
-use crate::sim::{recovery, rollouts};
+use crate::sim::{data_choices, recovery, rollouts};
 use crate::spec::ServiceSpec;
 use crate::state::{Answer, State};
 use crate::units::{Millis, WallMs};
@@ -44,6 +44,8 @@ pub(super) struct SimOperator {
     upgrade_random: Option<SimRandom>,
     /// Where they steer rollouts.
     rollout_random: Option<SimRandom>,
+    /// Where they decide about data without need.
+    data_random: Option<SimRandom>,
 }
 
 impl SimOperator {
@@ -52,6 +54,7 @@ impl SimOperator {
         busy: bool,
         upgrade: Option<SimRandom>,
         rollout_random: Option<SimRandom>,
+        data_random: Option<SimRandom>,
     ) -> Self {
         Self {
             services,
@@ -61,6 +64,7 @@ impl SimOperator {
             lifting_restrictions: false,
             upgrade_random: upgrade,
             rollout_random,
+            data_random,
         }
     }
 
@@ -117,9 +121,15 @@ impl SimOperator {
         {
             self.add_request(ctx, command, None);
         }
+        let random = self.data_random.as_mut();
+        if let Some(command) =
+            random.and_then(|random| data_choices::draw_command(random, &self.services, state, hosts))
+        {
+            self.add_request(ctx, command, None);
+        }
     }
 
-    /// Lets the rollouts go on that wait for an operator.
+    /// Lets the rollouts, jobs and slots go on that wait for an operator.
     pub(super) fn approve_rollouts(&mut self, hosts: &[SimHost], ctx: &mut SimContext) {
         let Some(state) = newest_state(hosts, ctx) else { return };
         // Each run that is asked for again while there is no quorum would be one more to work off in the time that is left.
@@ -128,6 +138,7 @@ impl SimOperator {
             open.any(|ask| ask.proposal.command == *command)
         };
         let mut last_requests = super::jobs::list_last_requests(state, hosts, ctx.now_us);
+        last_requests.extend(data_choices::list_last_requests(hosts, ctx));
         last_requests.retain(|command| !is_open(command));
         for command in rollouts::list_approvals(state).into_iter().chain(last_requests) {
             self.add_request(ctx, command, None);

@@ -181,9 +181,14 @@ pub(super) enum BugKind {
     DropTicks,
     /// An agent is told of no operation.
     PartWithoutOperations,
+    /// A node that lacks the data of a generation prepares whatever it has.
+    PrepareAnyFolder,
+    /// A node erases what it has put aside without asking State.
+    EraseKeptData,
 }
 
 impl BugKind {
+    pub(super) const OF_DATA: [Self; 2] = [Self::PrepareAnyFolder, Self::EraseKeptData];
     pub(super) const OF_JOBS: [Self; 4] =
         [Self::ForgetTicks, Self::ResumeInThePast, Self::IgnoreOverlap, Self::DropTicks];
 }

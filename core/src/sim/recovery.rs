@@ -280,6 +280,9 @@ impl LogFork {
         let (index, kept) = (host.index, self.kept_revision);
         let state = replay_log(&host.disk, |state, entry, events| {
             if state.revision > kept {
+                if state.revision <= ctx.newest_revision {
+                    ctx.record_commit(state, entry, events);
+                }
                 ctx.record_applied(index, state, entry, events);
             }
         });

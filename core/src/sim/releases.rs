@@ -16,16 +16,26 @@ use crate::state::{Answer, AppliedEntry, Rejection, State};
 
 /// The release without feature levels.
 pub(super) const FIRST: &str = "0.1.0";
+/// The last release that does not record where data are.
+const PREVIOUS: &str = "0.5.0";
 /// The first release with the newest level.
 pub(super) const NEWEST: &str = "0.6.0";
 
 /// Separates the random stream of upgrades from the world's.
 const STREAM: u64 = 0x7570_6772_6164_6573;
 
+/// Separates the choice of the older release from the rest of an upgrade.
+const OLDER_RELEASE: u64 = 0x6f6c_6465_725f_7265;
+
+/// The release from which the cluster of a drawn world is upgraded, if it is.
+pub(super) fn draw_older_release(seed: u64) -> &'static str {
+    if SimRandom::new(seed.rotate_left(20) ^ OLDER_RELEASE).has_chance(40) { PREVIOUS } else { FIRST }
+}
+
 /// The upgrade that operators of a drawn world make; most worlds have none.
 #[derive(Default)]
 pub(super) struct UpgradePlan {
-    /// Hosts that begin with release 0.1.
+    /// Hosts that begin with the older release.
     pub(super) older_hosts: Vec<usize>,
     pub(super) steps: Vec<ScriptStep>,
     /// Draws the requests that operators send meanwhile.
@@ -70,7 +80,7 @@ impl UpgradePlan {
     }
 }
 
-/// A host is downgraded to release 0.1, mostly for a short time.
+/// A host is downgraded to the older release, mostly for a short time.
 fn add_downgrade(random: &mut SimRandom, steps: &mut Vec<ScriptStep>, host: usize, at_us: u64) {
     steps.push(ScriptStep {
         at_us,
@@ -113,7 +123,7 @@ pub(super) fn install_release(host: &mut SimHost, ctx: &mut SimContext, release:
     if !host.is_running() || host.facts.release == release {
         return;
     }
-    ctx.count_event(if release == FIRST { CoverageEvent::Downgrades } else { CoverageEvent::Upgrades });
+    ctx.count_event(if release == NEWEST { CoverageEvent::Upgrades } else { CoverageEvent::Downgrades });
     host.facts.release = release.to_owned();
     host.kill_node(ctx);
     ctx.schedule_after(ms * 1_000, SimEvent::StartNode { host: host.index });

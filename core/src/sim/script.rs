@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::faults::SimFault;
 use crate::command::Command;
+use crate::data::MaxLoss;
 use crate::settings::TimingProfile;
 use crate::sim::world_setup::FenceDeviceFault;
 
@@ -32,6 +33,8 @@ pub struct ClusterShape {
     pub silence_counts: bool,
     /// How the fence devices behave; `None` without any.
     pub fencing: Option<FenceDeviceFault>,
+    /// What instances may lose, if the newest release founds the cluster.
+    pub max_loss: MaxLoss,
     /// Hosts that vote and host nothing.
     pub witnesses: Vec<usize>,
     /// Hosts that begin with release 0.1.
@@ -69,6 +72,7 @@ impl Default for ClusterShape {
             armed: true,
             silence_counts: true,
             fencing: None,
+            max_loss: MaxLoss::Nothing,
             witnesses: Vec::new(),
             older: Vec::new(),
             containers: Vec::new(),

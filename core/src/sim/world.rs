@@ -81,6 +81,7 @@ impl SimWorld {
             story: options.story.then(Vec::new),
             builds_views: options.builds_views || !options.expect.is_empty(),
             transcript_hash: 0,
+            older_release: scene.older_release,
             job_random: None,
             cell_setup: None,
             has_cell: false,
@@ -95,6 +96,8 @@ impl SimWorld {
                 scene.upgrade.random,
                 // Some planted bugs show in few worlds, which their tests name.
                 super::rollouts::draw_stream(seed).filter(|_| options.planted_bugs == Default::default()),
+                super::data_choices::draw_stream(seed)
+                    .filter(|_| !ctx.has_planted_bugs() || ctx.has_bug(BugKind::EraseKeptData)),
             ),
             upgrade_steps: scene.upgrade.steps,
             hosts: scene.hosts,

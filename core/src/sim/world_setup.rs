@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
+use crate::data::MaxLoss;
 use crate::fencing::{FenceAction, FenceMethod};
 use crate::ids::{ClusterId, DiskId, Endpoint, NodeId, RaftId, Segment, ServiceName};
 use crate::level::FeatureLevel;
@@ -84,6 +85,7 @@ pub(super) struct WorldSetup {
     pub(super) behaviours: BTreeMap<ServiceName, ServiceBehaviour>,
     pub(super) devices: Vec<SimFenceDevice>,
     pub(super) upgrade: UpgradePlan,
+    pub(super) older_release: &'static str,
 }
 
 /// What placement may reserve on one host.
@@ -107,9 +109,11 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
         None if options.upgrades => UpgradePlan::draw(seed, people.len(), options.faults_ms * 1_000),
         None => UpgradePlan::default(),
     };
+    let is_drawn = shape.is_none() && options.upgrades;
+    let older_release = if is_drawn { releases::draw_older_release(seed) } else { releases::FIRST };
     for older in &upgrade.older_hosts {
         if let Some(person) = people.get_mut(*older) {
-            person.facts.release = releases::FIRST.to_owned();
+            person.facts.release = older_release.to_owned();
         }
     }
     let is_new = is_new_cluster(&upgrade, options);
@@ -117,7 +121,12 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
     let voters = (1..=(people.len() - agents) as u64).map(RaftId).collect();
     let log = SimLog::with_first_entries(
         SimMembership { voters, ..SimMembership::default() },
-        bootstrap_proposals(&settings, &people, is_new),
+        bootstrap_proposals(
+            &settings,
+            &people,
+            if is_new { releases::NEWEST } else { older_release },
+            choose_max_loss(options),
+        ),
     );
     let containers = containers(seed, count, shape);
     let hosts = people.into_iter().enumerate().map(|(index, person)| {
@@ -144,7 +153,7 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
     let written =
         shape.map(|shape| SimFenceDevice { fault: shape.fencing.unwrap_or_default(), slow_ms: 700 });
     let devices = (0..count).map(|_| device(random)).map(|drawn| written.unwrap_or(drawn)).collect();
-    WorldSetup { hosts, services, behaviours, devices, upgrade }
+    WorldSetup { hosts, services, behaviours, devices, upgrade, older_release }
 }
 
 /// Separates the random stream of agents from the world's.
@@ -295,8 +304,22 @@ fn is_new_cluster(upgrade: &UpgradePlan, options: &SimOptions) -> bool {
         && !written.iter().chain(replaced).any(of_releases)
 }
 
-/// The commands that make the cluster and admit all hosts.
-fn bootstrap_proposals(settings: &ClusterSettings, people: &[HostSetup], is_new: bool) -> Vec<Proposal> {
+/// What a new cluster may lose. Most planted bugs show only when an instance fails over, so their worlds allow that.
+fn choose_max_loss(options: &SimOptions) -> MaxLoss {
+    let bugs = &options.planted_bugs;
+    if *bugs != Default::default() && !BugKind::OF_DATA.iter().any(|bug| bugs.has_bug(*bug)) {
+        return MaxLoss::All;
+    }
+    options.script.as_ref().map_or(MaxLoss::Nothing, |script| script.shape.max_loss)
+}
+
+/// The commands that make the cluster as this release does, and admit all hosts.
+fn bootstrap_proposals(
+    settings: &ClusterSettings,
+    people: &[HostSetup],
+    release: &str,
+    max_loss: MaxLoss,
+) -> Vec<Proposal> {
     let bootstrap = Command::Bootstrap {
         cluster: ClusterId("sim".to_owned()),
         name: "sim".to_owned(),
@@ -312,8 +335,11 @@ fn bootstrap_proposals(settings: &ClusterSettings, people: &[HostSetup], is_new:
             facts: person.facts.clone(),
         })
     };
-    let newest = is_new.then_some(Command::RaiseLevel { to: FeatureLevel::NEWEST });
-    let commands = std::iter::once(bootstrap).chain(newest).chain(people.iter().enumerate().map(admit));
+    let level = FeatureLevel::of_release(release);
+    let raise = (level > FeatureLevel::FIRST).then_some(Command::RaiseLevel { to: level });
+    let keep_data = (level >= FeatureLevel::DATA).then_some(Command::SetMaxLoss(max_loss));
+    let founding = std::iter::once(bootstrap).chain(raise).chain(keep_data);
+    let commands = founding.chain(people.iter().enumerate().map(admit));
     let actor = Actor::Operator { name: "sim".to_owned(), from: "sim".to_owned() };
     let propose = |command| Proposal {
         request_id: None,

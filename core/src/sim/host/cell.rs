@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::cell::{CellSteps, ParentLink, WithheldLeases};
 use crate::command::{Actor, Command, Proposal};
 use crate::ids::Epoch;
+use crate::level::FeatureLevel;
 use crate::observation::Observed;
 use crate::sim::host::SimHost;
 use crate::sim::host::context::{ProposalOrigin, SimContext, SimHeartbeat, SimMessage};
@@ -93,7 +94,14 @@ impl SimParentLink {
             self.next_heartbeat =
                 now + if self.link.lease().is_some() { interval } else { ADMISSION_INTERVAL };
             let (session, report) = (self.session, Arc::new(report));
-            let beat = SimHeartbeat { session, report, hashes: Some(Vec::new()), wall_clock: wall };
+            let beat = SimHeartbeat {
+                session,
+                report,
+                level: FeatureLevel::NEWEST,
+                folders: None,
+                hashes: Some(Vec::new()),
+                wall_clock: wall,
+            };
             ctx.outbox.push((host.index, SimMessage::Heartbeat(beat)));
         }
         self.link.next_steps(cell, observed, wall)

@@ -11,9 +11,11 @@ use crate::command::Proposal;
 use crate::event::{Event, EventRecord};
 use crate::ids::{InstanceId, NodeId, OperationId, RaftId, Revision, ServiceName, SlotId};
 use crate::lease::LeaseAnswer;
-use crate::observation::{ExitKind, NodeReport, Observed, StateHash};
+use crate::level::FeatureLevel;
+use crate::observation::{DeletedData, ExitKind, NodeReport, Observed, StateHash};
 use crate::plan_report::Plan;
 use crate::sim::CoverageEvent;
+use crate::sim::host::folders::Writes;
 use crate::sim::host::guard::GuardCall;
 use crate::sim::host::live_migration::MigrationMessage;
 use crate::sim::host::node_view::SimLeaderReport;
@@ -39,6 +41,10 @@ const LAST_LINES: usize = 60;
 pub(in crate::sim) struct SimHeartbeat {
     pub(in crate::sim) session: u64,
     pub(in crate::sim) report: Arc<NodeReport>,
+    /// The feature level that its release can read.
+    pub(in crate::sim) level: FeatureLevel,
+    /// Its state folders.
+    pub(in crate::sim) folders: Option<Arc<DeletedData>>,
     /// The hashes of its recent States. Release 0.1 reports none.
     pub(in crate::sim) hashes: Option<Vec<StateHash>>,
     pub(in crate::sim) wall_clock: crate::units::WallMs,
@@ -77,7 +83,8 @@ pub(in crate::sim) enum SimMessage {
     StateReply {
         operation: OperationId,
         pass: u32,
-        content: u64,
+        /// `None` if the source does not have the data.
+        content: Option<Writes>,
     },
     /// An agent asks who leads.
     FindLeader,
@@ -256,6 +263,8 @@ pub(in crate::sim) struct SimContext {
     /// Are views built for this world?
     pub(in crate::sim) builds_views: bool,
     pub(in crate::sim) transcript_hash: u64,
+    /// The release to which a downgrade goes back.
+    pub(in crate::sim) older_release: &'static str,
     /// Set in worlds that have jobs.
     pub(in crate::sim) job_random: Option<SimRandom>,
     /// Set in a world that is a cell.
@@ -445,6 +454,7 @@ impl SimContext {
         let (revision, hash) = (state.revision, state.hash());
         let (history, epoch) = (self.disk_histories[host], state.cluster.epoch);
         if history == self.current_history && revision > self.newest_revision {
+            self.record_commit(state, entry, events);
             self.newest_revision = revision;
             events.iter().for_each(|record| story::tell_decision(self, record));
         }
@@ -470,6 +480,17 @@ impl SimContext {
             events,
             state,
         });
+    }
+
+    /// An entry has become part of the history that goes on.
+    pub(in crate::sim) fn record_commit(
+        &mut self,
+        state: &State,
+        entry: &SimLogEntry,
+        events: &[Arc<EventRecord>],
+    ) {
+        let (state, entry, events) = (Box::new(state.clone()), entry.clone(), events.to_vec());
+        self.true_events.push(TrueEvent::Committed { state, entry, events });
     }
 
     /// The log continued as a new history: it certainly keeps everything up to `kept`, and the recovery is at `at`.

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{DiskId, Epoch, LeaseEpoch, MachineId, OperationId, RaftId, Revision, SlotId, Token};
 use crate::level::FeatureLevel;
-use crate::sim::host::{SimProcess, machine_id};
+use crate::sim::host::folders::{SimFolders, Writes};
+use crate::sim::host::machine_id;
 use crate::sim::raft_log::SimLog;
-use crate::spec::Workload;
 use crate::state::State;
 
 /// A data directory.
@@ -37,10 +37,10 @@ pub(in crate::sim) struct SimDisk {
     pub(in crate::sim) stopped_slots: BTreeSet<SlotId>,
     /// Slots whose folder was dropped: only their token is kept.
     pub(in crate::sim) forgotten_slots: BTreeSet<SlotId>,
-    /// How much each slot's state folder has grown to.
-    pub(in crate::sim) state_folders: BTreeMap<SlotId, u64>,
+    /// The state folders, and the disks of virtual machines.
+    pub(in crate::sim) folders: SimFolders,
     /// Copies fetched for an operation.
-    pub(in crate::sim) staged_copies: BTreeMap<OperationId, u64>,
+    pub(in crate::sim) staged_copies: BTreeMap<OperationId, Writes>,
     /// The operation whose copy each slot's state folder was last made from.
     pub(in crate::sim) installed_copies: BTreeMap<SlotId, OperationId>,
     /// Nothing can be written before this true time, in microseconds.
@@ -64,7 +64,7 @@ impl SimDisk {
             highest_tokens: BTreeMap::new(),
             stopped_slots: BTreeSet::new(),
             forgotten_slots: BTreeSet::new(),
-            state_folders: BTreeMap::new(),
+            folders: SimFolders::default(),
             staged_copies: BTreeMap::new(),
             installed_copies: BTreeMap::new(),
             full_until_us: 0,
@@ -78,7 +78,7 @@ impl SimDisk {
         disk.highest_tokens.clone_from(&self.highest_tokens);
         disk.stopped_slots.clone_from(&self.stopped_slots);
         disk.forgotten_slots.clone_from(&self.forgotten_slots);
-        disk.state_folders.clone_from(&self.state_folders);
+        disk.folders.clone_from(&self.folders);
         disk.staged_copies.clone_from(&self.staged_copies);
         disk.installed_copies.clone_from(&self.installed_copies);
         disk.full_until_us = self.full_until_us;
@@ -98,17 +98,4 @@ impl SimDisk {
     pub(in crate::sim) fn reset_snapshots(&mut self, state: &State) {
         (self.snapshot, self.older_snapshot) = (state.clone(), state.clone());
     }
-
-    /// Saves what a process has written by now to its folder.
-    pub(in crate::sim) fn save_process_state(&mut self, process: &SimProcess, now_us: u64) {
-        // A virtual machine always has a disk.
-        if process.spec.state_dir.is_some() || matches!(process.spec.workload, Workload::Machine(_)) {
-            self.state_folders.insert(process.slot.clone(), state_size(process, now_us));
-        }
-    }
-}
-
-/// The size of a process's state, which grows by one every ten milliseconds.
-pub(in crate::sim) fn state_size(process: &SimProcess, now_us: u64) -> u64 {
-    process.initial_state_size + 1 + now_us.saturating_sub(process.started_us) / 10_000
 }

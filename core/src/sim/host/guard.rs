@@ -13,6 +13,7 @@ use crate::observation::{
 };
 use crate::sim::CoverageEvent;
 use crate::sim::host::context::{SimContext, SimEvent};
+use crate::sim::host::folders::SimFolder;
 use crate::sim::host::{RegisteredRun, SimHost, SimProcess};
 use crate::sim::planted_bugs::{BugKind, SafetyRule};
 use crate::spec::Workload;
@@ -51,7 +52,6 @@ pub(in crate::sim) fn receive_call(host: &mut SimHost, ctx: &mut SimContext, cal
         GuardCall::Forget(slot) => {
             if host.guard_state.registry.get(&slot).is_none_or(|known| !known.phase.may_run()) {
                 host.guard_state.registry.remove(&slot);
-                host.disk.state_folders.remove(&slot);
                 host.disk.installed_copies.remove(&slot);
                 host.disk.forgotten_slots.insert(slot);
             }
@@ -151,9 +151,10 @@ fn engine_delay(host: &SimHost, ctx: &mut SimContext, slot: &SlotId) -> u64 {
 /// Makes the staged copy the slot's state; done once, however often it is asked for.
 fn install_staged_state(host: &mut SimHost, ctx: &mut SimContext, operation: OperationId, id: &InstanceId) {
     if let Some(content) = host.disk.staged_copies.remove(&operation) {
-        host.disk.state_folders.insert(id.slot.clone(), content);
+        host.disk.folders.put_aside(&id.slot, ctx.now_us);
+        host.disk.folders.in_place.insert(id.slot.clone(), SimFolder::unmarked(content));
         host.disk.installed_copies.insert(id.slot.clone(), operation);
-        ctx.record_installed_state(host.index, id, operation, content);
+        ctx.record_installed_state(host.index, id, operation, content.last);
     }
 }
 
@@ -206,6 +207,11 @@ pub(in crate::sim) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, sl
         }
         install_staged_state(host, ctx, operation, &InstanceId { slot: slot.clone(), token });
     }
+    let mark = host.disk.folders.in_place.get(slot).map(|folder| folder.mark.generation);
+    if spec.data_generation.is_some_and(|generation| mark != Some(generation)) {
+        ctx.log_event(&host.name, format_args!("does not start {slot}: its folder has another mark"));
+        return mark_start_failed(host, slot, now, "its state folder does not hold its data");
+    }
     let process = SimProcess {
         serial,
         slot: slot.clone(),
@@ -215,7 +221,7 @@ pub(in crate::sim) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, sl
         started_us: ctx.now_us,
         ready_us: ctx.now_us
             + 1_000 * behaviour.min_uptime_ms.max(if spec.health.is_some() { behaviour.ready_ms } else { 0 }),
-        initial_state_size: host.disk.state_folders.get(slot).copied().unwrap_or(0),
+        found_writes: host.disk.folders.writes_in_place(slot),
         ignores_stop: behaviour.ignores_stop,
         spec,
     };
@@ -233,6 +239,10 @@ pub(in crate::sim) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, sl
         let at = ctx.random.draw_between(behaviour.crash_ms / 2, behaviour.crash_ms * 2) * 1_000;
         let end = SimEvent::EndProcess { host: host.index, serial, kind: ExitKind::Failed };
         ctx.schedule_after(at, end);
+    }
+    // A virtual machine always has a disk.
+    if process.spec.state_dir.is_some() || matches!(process.spec.workload, Workload::Machine(_)) {
+        host.disk.folders.begin_writing(&process);
     }
     host.processes.push(process.clone());
     ctx.record_start(host.index, process);
@@ -309,7 +319,7 @@ pub(in crate::sim) fn end_process(host: &mut SimHost, ctx: &mut SimContext, seri
         return;
     }
     let process = host.processes.remove(at);
-    host.disk.save_process_state(&process, ctx.now_us);
+    host.disk.folders.save_writes(&process, ctx.now_us);
     let now = host.clock_at(ctx.now_us);
     // Only a guard that was there knows how it ended.
     let kind = if host.can_guard_act() { kind } else { ExitKind::Lost };

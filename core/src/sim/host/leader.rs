@@ -13,7 +13,7 @@ use crate::ids::{NodeId, Revision};
 use crate::job::WallClocks;
 use crate::lease::{LeaseIssuer, PendingHeartbeat};
 use crate::level::FeatureLevel;
-use crate::observation::{NodeReport, Observed, RaftObserved, ReceivedReport, StateHash};
+use crate::observation::{DeletedData, NodeReport, Observed, RaftObserved, ReceivedReport, StateHash};
 use crate::plan::{
     PendingFenceAttempt, Planner, Scheduler, TtlClock, explain_withheld_fence, plan_key_expiry,
 };
@@ -46,6 +46,10 @@ pub(in crate::sim) struct LeaderMemory {
     sessions: BTreeMap<NodeId, u64>,
     /// The hashes of State on each node; `None` for a node whose release does not report them.
     hashes: BTreeMap<NodeId, Option<Vec<StateHash>>>,
+    /// The feature level that each node can read.
+    levels: BTreeMap<NodeId, FeatureLevel>,
+    /// The state folders of each node that has reported them to this leader.
+    folders: BTreeMap<NodeId, Arc<DeletedData>>,
     lease_issuer: LeaseIssuer,
     /// The entry with the last plan, while it is not decided.
     plan_in_flight: Option<u64>,
@@ -68,6 +72,8 @@ impl LeaderMemory {
             heard,
             sessions: BTreeMap::new(),
             hashes: BTreeMap::new(),
+            levels: BTreeMap::new(),
+            folders: BTreeMap::new(),
             lease_issuer: LeaseIssuer::default(),
             plan_in_flight: None,
             planner: Planner::default(),
@@ -117,11 +123,10 @@ impl SimNode {
         beat: SimHeartbeat,
         now: BootMs,
     ) {
-        let SimHeartbeat { session, report, hashes, wall_clock } = beat;
+        let SimHeartbeat { session, report, level, folders, hashes, wall_clock } = beat;
         if !self.replica.is_leader() {
             return;
         }
-        let level = if hashes.is_some() { FeatureLevel::NEWEST } else { FeatureLevel::FIRST };
         if level < self.state.level && !ctx.is_rule_off(SafetyRule::OlderReleasesStayOut) {
             ctx.count_event(CoverageEvent::OlderNodesRefused);
             return;
@@ -163,6 +168,11 @@ impl SimNode {
         leading.sessions.insert(report.node.clone(), session);
         leading.wall_clocks.record_reading(&report.node, wall_clock, now);
         leading.hashes.insert(report.node.clone(), hashes);
+        leading.levels.insert(report.node.clone(), level);
+        if let Some(folders) = folders.filter(|folders| leading.folders.get(&report.node) != Some(folders)) {
+            leading.folders.insert(report.node.clone(), folders);
+            leading.has_news = true;
+        }
         leading.heard.insert(report.node.clone(), heard);
         let asked = PendingHeartbeat {
             node: report.node.clone(),
@@ -308,7 +318,11 @@ impl SimNode {
             reach: Reachability::default(),
             raft,
             state_hashes: self.state_hashes(&host.name),
-            deleted_data: BTreeMap::new(),
+            deleted_data: self
+                .leader_memory
+                .as_ref()
+                .map(|leading| leading.folders.clone())
+                .unwrap_or_default(),
         }
     }
 
@@ -334,8 +348,8 @@ impl SimNode {
             return Err(Rejection::Unreadable { format: u32::from(level.0) });
         }
         self.state.check_level(level)?;
-        let heard = self.leader_memory.iter().flat_map(|leading| &leading.hashes);
-        match heard.into_iter().find(|(_, hashes)| hashes.is_none() && level > self.state.level) {
+        let heard = self.leader_memory.iter().flat_map(|leading| &leading.levels);
+        match heard.into_iter().find(|(_, known)| **known < level && level > self.state.level) {
             None => Ok(()),
             Some((node, _)) => Err(Rejection::Refused {
                 because: format!("{node} runs an older release"),

@@ -7,7 +7,7 @@ use crate::observation::{ExitKind, InstancePhase, TransferOutcome};
 use crate::sim::CoverageEvent;
 use crate::sim::host::SimHost;
 use crate::sim::host::context::{SimContext, SimEvent, SimMessage};
-use crate::sim::host::disk::state_size;
+use crate::sim::host::folders::Writes;
 use crate::sim::host::guard;
 use crate::sim::host::node::SimNode;
 use crate::state::OperationKind;
@@ -22,8 +22,8 @@ pub(in crate::sim) enum MigrationMessage {
     Sent { serial: u64 },
     /// The machine has arrived and is paused.
     Received { serial: u64 },
-    /// The source has ended the machine, whose state had this size.
-    Released { content: u64 },
+    /// The source has ended the machine, whose disk held these writes.
+    Released { content: Writes },
 }
 
 impl SimNode {
@@ -68,7 +68,8 @@ impl SimNode {
                 }
             }
             MigrationMessage::Received { serial } => {
-                let Some(content) = host.find_process(serial).map(|process| state_size(process, ctx.now_us))
+                let Some(content) =
+                    host.find_process(serial).map(|process| Writes::of_process(process, ctx.now_us))
                 else {
                     return;
                 };

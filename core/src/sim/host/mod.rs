@@ -6,7 +6,9 @@ pub(super) mod agent;
 pub(super) mod bug_effects;
 pub(super) mod cell;
 pub(super) mod context;
+pub(super) mod data;
 pub(super) mod disk;
+pub(super) mod folders;
 pub(super) mod guard;
 pub(super) mod leader;
 pub(super) mod live_migration;
@@ -25,6 +27,7 @@ use crate::ids::{BootId, MachineId, NodeId, OperationId, RaftId, SlotId, Token};
 use crate::observation::{ExitKind, ExitReason, InstancePhase};
 use crate::sim::host::context::{LogHistory, SimContext, SimEvent, SimMessage};
 use crate::sim::host::disk::SimDisk;
+use crate::sim::host::folders::Writes;
 use crate::sim::host::node::SimNode;
 use crate::sim::planted_bugs::SafetyRule;
 use crate::sim::raft_log::SimLog;
@@ -45,7 +48,7 @@ pub(super) struct SimProcess {
     /// True time from which its health check answers.
     pub(super) ready_us: u64,
     /// What its state folder held when it began.
-    pub(super) initial_state_size: u64,
+    pub(super) found_writes: Writes,
     pub(super) ignores_stop: bool,
 }
 
@@ -304,7 +307,7 @@ impl SimHost {
         self.paused = None;
         self.last_armed_at = BootMs(0);
         for process in std::mem::take(&mut self.processes) {
-            self.disk.save_process_state(&process, ctx.now_us);
+            self.disk.folders.save_writes(&process, ctx.now_us);
             ctx.record_end(self.index, process, None);
         }
         if self.keeps_boot {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::command::{Actor, Command, Proposal};
+use crate::data::DataFailure;
 use crate::effect::{Effect, FenceNode, FetchState, MigratedState, PowerAction};
 use crate::ids::{LeaseEpoch, NodeId, RaftId, Revision, SlotId};
 use crate::lease::LeaseHolder;
@@ -22,7 +23,6 @@ use crate::sim::host::bug_effects;
 use crate::sim::host::context::{
     ProposalOrigin, SimContext, SimEvent, SimFenceAttempt, SimHeartbeat, SimMessage,
 };
-use crate::sim::host::disk::state_size;
 use crate::sim::host::guard;
 use crate::sim::host::guard::GuardCall;
 use crate::sim::host::leader::LeaderMemory;
@@ -54,6 +54,7 @@ pub(in crate::sim) struct SimNode {
     /// The guard's last report; nothing is reported before the first.
     pub(in crate::sim) inventory: Option<BTreeMap<SlotId, SlotReport>>,
     pub(in crate::sim) transfers: Vec<TransferReport>,
+    pub(in crate::sim) data_failures: Vec<DataFailure>,
     pub(in crate::sim) fencing: Vec<FenceAttemptReport>,
     pub(in crate::sim) leader_memory: Option<LeaderMemory>,
     pub(in crate::sim) leader_search: SimLeaderSearch,
@@ -105,6 +106,7 @@ impl SimNode {
             lease_holder: holder,
             inventory: None,
             transfers: Vec::new(),
+            data_failures: Vec::new(),
             fencing: Vec::new(),
             leader_memory: None,
             leader_search: SimLeaderSearch::default(),
@@ -312,7 +314,9 @@ impl SimNode {
             SimMessage::Heartbeat(SimHeartbeat {
                 session: self.session,
                 report,
+                level: self.level,
                 hashes,
+                folders: self.report_folders(host),
                 wall_clock: host.wall_clock_at(ctx.now_us),
             }),
         );
@@ -341,14 +345,22 @@ impl SimNode {
         for effect in reconcile(&state, &report, lease.as_ref(), now) {
             self.run_effect(host, ctx, effect, now);
         }
+        self.erase_expired_folders(host, ctx, now);
     }
 
     fn run_effect(&mut self, host: &mut SimHost, ctx: &mut SimContext, effect: Effect, now: BootMs) {
         match effect {
             Effect::Start(start) => ctx.call_guard(host, GuardCall::Start(start)),
             Effect::Stop(stop) => ctx.call_guard(host, GuardCall::Stop(stop)),
-            Effect::RenewLease { .. } | Effect::PrepareData(_) => {}
-            Effect::DeleteFolder { slot } => ctx.call_guard(host, GuardCall::Forget(slot)),
+            Effect::RenewLease { .. } => {}
+            Effect::PrepareData(order) => self.prepare_data(host, ctx, &order),
+            Effect::DeleteFolder { slot } => {
+                // At once: a real guard takes its calls in order, so this never overtakes a later preparation.
+                if host.can_guard_act() {
+                    host.disk.folders.put_aside(&slot, ctx.now_us);
+                }
+                ctx.call_guard(host, GuardCall::Forget(slot));
+            }
             Effect::Fetch(fetch) => self.start_fetch(host, ctx, &fetch, now),
             Effect::CancelTransfer { operation } => self.cancel_transfer(host, operation),
             Effect::DropStaging { operation } => {
@@ -536,30 +548,10 @@ impl SimNode {
                 self.receive_migration_message(host, ctx, sender, operation, talk);
             }
             SimMessage::StateRequest { operation, pass, slot } => {
-                let running = host.processes.iter().find(|process| process.slot == slot);
-                let stored = host.disk.state_folders.get(&slot).copied();
-                // What was staged here and never started from is still the newest state.
-                let staged = host.disk.staged_copies.get(&operation).copied();
-                let own = running.map(|process| state_size(process, ctx.now_us)).or(staged).or(stored);
-                let content = own.unwrap_or(0);
-                ctx.record_fetch(host.index, sender, operation);
-                ctx.send_message(host.index, sender, SimMessage::StateReply { operation, pass, content });
+                self.serve_copy(host, ctx, sender, (operation, pass), &slot);
             }
             SimMessage::StateReply { operation, pass, content } => {
-                let mut transfers = self.transfers.iter_mut();
-                let ours = transfers.find(|t| t.operation == operation && t.pass == pass);
-                let Some(transfer) = ours.filter(|transfer| transfer.outcome.is_none()) else { return };
-                if host.disk.is_full(ctx.now_us) {
-                    ctx.count_event(CoverageEvent::WritesRefused);
-                    transfer.outcome = Some(TransferOutcome::Failed("no space left".to_owned()));
-                    return;
-                }
-                transfer.bytes_done = 100;
-                transfer.outcome = Some(TransferOutcome::Complete { digest: format!("{content:x}") });
-                if !ctx.has_bug(BugKind::KeepOldCopy) || pass == 1 {
-                    host.disk.staged_copies.insert(operation, content);
-                }
-                self.next_heartbeat = BootMs(0);
+                self.receive_copy(host, ctx, (operation, pass), content);
             }
         }
     }

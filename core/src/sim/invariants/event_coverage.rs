@@ -30,6 +30,9 @@ pub(super) fn count_events(ctx: &mut SimContext, events: &[Arc<EventRecord>]) {
                 Evidence::Silence { .. } => CoverageEvent::EndedBySilence,
                 Evidence::Attested { .. } => CoverageEvent::EndedByAttestation,
             },
+            Event::OperationEnded { what, well: true, .. } if what.starts_with("move of the data") => {
+                CoverageEvent::DataMoved
+            }
             Event::OperationEnded { what, well, .. } if what.contains("migrat") || what.contains("move") => {
                 if *well {
                     CoverageEvent::MigrationsDone

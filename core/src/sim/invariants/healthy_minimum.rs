@@ -117,7 +117,8 @@ fn disturbed_instance<'a>(state: &'a State, command: &'a Command) -> Option<(&'a
     match command {
         Command::StopClaim { slot, token, operation: Some(operation), .. } => {
             let kind = state.operations.get(operation).map(|operation| &operation.kind);
-            matches!(kind, Some(OperationKind::Rollout(_))).then_some((slot, *token))
+            matches!(kind, Some(OperationKind::Rollout(_) | OperationKind::Drain(_)))
+                .then_some((slot, *token))
         }
         Command::Advance { operation, step: OperationStep::Switchover, .. } => {
             match &state.operations.get(operation)?.kind {

@@ -71,7 +71,8 @@ impl MigrationChecker {
         }
         let staged = source.disk.staged_copies.get(&operation);
         let staged = staged.filter(|_| !self.installed_copies.contains(&(source.index, operation)));
-        let left = staged.or(source.disk.state_folders.get(&process.slot)).copied().unwrap_or(0);
+        let left =
+            staged.map_or_else(|| source.disk.folders.writes_in_place(&process.slot).last, |it| it.last);
         if content < left {
             return Err(format!(
                 "{} starts on host {host} with state {content}; host {} had come to {left}",
@@ -105,7 +106,7 @@ pub(super) fn check_migration_end(
     Ok(())
 }
 
-/// A successful migration leaves the slot to the target, under the token that it was granted.
+/// A successful migration leaves the slot to the target, under the token that it was granted, or else its data.
 fn check_single_owner(state: &State, moved: &MigrationRecord, well: bool) -> CheckResult {
     let exclusive = state.services.get(&moved.slot.service).is_some_and(|service| service.exclusive);
     let claims = state.slots.get(&moved.slot).map_or(&[][..], |slot| slot.claims.as_slice());
@@ -115,7 +116,11 @@ fn check_single_owner(state: &State, moved: &MigrationRecord, well: bool) -> Che
     if exclusive && claims.len() > 1 && granted_since {
         return Err(format!("{} has {} owners as its move ends", moved.slot, claims.len()));
     }
-    let at_target = claims.iter().any(|claim| Some(&claim.node) == moved.target.as_ref());
+    let at_target = if moved.moves_only_data() {
+        state.find_data_node(&moved.slot) == moved.target.as_ref()
+    } else {
+        claims.iter().any(|claim| Some(&claim.node) == moved.target.as_ref())
+    };
     // An inventory may end the claim of a move that was about to end: the target has had later orders for the slot.
     let is_recovering = state.open_recovery().is_some();
     if well && moved.phase == MigrationPhase::Done && !at_target && !is_recovering {

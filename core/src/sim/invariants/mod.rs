@@ -5,6 +5,7 @@ mod acknowledged;
 mod agreement;
 mod capacity;
 mod critical;
+mod data_history;
 mod deadline;
 mod event_coverage;
 mod evidence;
@@ -14,9 +15,11 @@ mod finished_work;
 mod full_pass;
 mod healthy_minimum;
 mod jobs;
+mod kept_data;
 mod lease;
 mod liveness;
 mod migration;
+mod newest_data;
 mod no_livelock;
 mod one_fence;
 mod one_instance;
@@ -36,6 +39,7 @@ use crate::lease::LeaseAnswer;
 use crate::observation::{ExitKind, NodeReport, Observed};
 use crate::plan_report::Plan;
 use crate::sim::host::context::{LogHistory, SimContext};
+use crate::sim::host::folders::SimFolder;
 use crate::sim::raft_log::SimLogEntry;
 use crate::state::{Answer, State};
 use crate::units::BootMs;
@@ -49,6 +53,10 @@ pub(super) enum TrueEvent {
     StateInstalled { host: usize, slot: SlotId, token: Token, operation: OperationId, content: u64 },
     /// A state folder was read for a migration.
     StateFetched { from: usize, to: usize, operation: OperationId },
+    /// A node erased a folder that it had put aside.
+    FolderErased { host: usize, slot: SlotId, folder: SimFolder },
+    /// An entry became part of the history that goes on, and left this State.
+    Committed { state: Box<State>, entry: SimLogEntry, events: Vec<Arc<EventRecord>> },
     /// A process ended; without a reason, together with its host.
     Ended { host: usize, process: SimProcess, end: Option<ExitKind> },
     /// A node process sent a heartbeat. `armed`: did both guard and twin answer then?
@@ -102,6 +110,7 @@ pub(super) struct InvariantCheckers {
     critical: critical::CriticalChecker,
     finished_work: finished_work::FinishedWorkChecker,
     jobs: jobs::JobChecker,
+    data: data_history::DataHistory,
     full_pass: full_pass::FullPassChecker,
     /// The revisions that the last recovery certainly keeps, and where the recovery itself is.
     last_fork: (Revision, Revision),
@@ -127,6 +136,7 @@ impl InvariantCheckers {
             finished_work: finished_work::FinishedWorkChecker::default(),
             full_pass: full_pass::FullPassChecker::default(),
             jobs: jobs::JobChecker::default(),
+            data: data_history::DataHistory::default(),
             last_fork: (Revision(0), Revision(0)),
             only_invariant: only,
         }
@@ -159,6 +169,10 @@ impl InvariantCheckers {
             TrueEvent::Ended { host, process, end } => {
                 let judged = self.critical.check_end(&hosts[*host], process, *end);
                 self.name_breach("critical_keeps_running_on_a_node_that_is_cut_off", judged)?;
+            }
+            TrueEvent::FolderErased { host, slot, folder } => {
+                let kept = kept_data::check_erasure(&self.data, &hosts[*host], slot, *folder, hosts);
+                self.name_breach("no_newest_data_are_erased", kept)?;
             }
             TrueEvent::Forked { kept, at, .. } => {
                 self.last_fork = (*kept, *at);
@@ -208,6 +222,7 @@ impl InvariantCheckers {
         self.name_breach("the_plan_asks_for_what_is_possible", possible)?;
         self.lease.observe_event(truth, hosts, ctx.now_us);
         self.migration.observe_event(truth);
+        self.data.observe_event(truth, hosts, ctx.now_us);
         self.minimum.observe_event(truth, hosts, ctx.now_us);
         self.fence_attempts.observe_event(truth, ctx.now_us);
         Ok(())
@@ -295,7 +310,9 @@ impl InvariantCheckers {
         let fits = capacity::check_capacity(host, hosts, &self.evidence, &excused);
         self.name_breach("capacity_is_never_exceeded", fits)?;
         let whole = self.migration.check_start(host, process, hosts, ctx.now_us);
-        self.name_breach("a_migration_loses_no_state", whole)
+        self.name_breach("a_migration_loses_no_state", whole)?;
+        let newest = newest_data::check_start(&self.data, host, process, hosts, ctx);
+        self.name_breach("nothing_starts_without_its_newest_data", newest)
     }
 
     /// Checks one host; called at short intervals.

@@ -11,7 +11,7 @@ use crate::plan_report::Plan;
 use crate::sim::CoverageEvent;
 use crate::sim::host::context::SimContext;
 use crate::spec::Resources;
-use crate::state::{Claim, ServiceRecord, State};
+use crate::state::{Claim, DataReadiness, ServiceRecord, State};
 
 pub(super) fn check_preemptions(
     state: &State,
@@ -41,6 +41,13 @@ pub(super) fn check_preemptions(
             known.instance.as_ref().is_some_and(|instance| state.may_run_elsewhere_after(&instance.phase))
         };
         if heard.is_some_and(|known| known.highest_token > *token || is_late(known)) {
+            continue;
+        }
+        // It stops for other data: an operator chose some, or withdrew the choice that it was granted for.
+        let choice = state.data.get(slot).and_then(|data| data.choice.as_ref());
+        if choice.is_some_and(|choice| *token <= choice.token)
+            || state.data_readiness(slot, claim) == DataReadiness::Superseded
+        {
             continue;
         }
         ctx.count_event(CoverageEvent::Preemptions);

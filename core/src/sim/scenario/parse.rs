@@ -1,6 +1,7 @@
 //! Reads a scenario strictly: every error has line, column, field and remedy.
 
 use super::{DEFAULT_LASTS_MS, Expectation, ExpectedFact, Scenario, WorldSource};
+use crate::data::MaxLoss;
 use crate::document::{
     DocumentError, DocumentErrors, ErrorCollector, Field, Fields, parse_documents as parse_tree,
 };
@@ -15,8 +16,18 @@ use crate::view::NodeState;
 
 const SCENARIO_KEYS: [&str; 8] =
     ["about", "seed", "cluster", "services", "drawn", "lasts", "steps", "expect"];
-const CLUSTER: [&str; 9] =
-    ["nodes", "profile", "armed", "silence", "fencing", "witnesses", "older", "containers", "drift_ppm"];
+const CLUSTER: [&str; 10] = [
+    "nodes",
+    "profile",
+    "armed",
+    "silence",
+    "fencing",
+    "max_loss",
+    "witnesses",
+    "older",
+    "containers",
+    "drift_ppm",
+];
 const MAX_STEPS: usize = 200;
 const MAX_HOSTS: u64 = 7;
 /// The longest text of one line.
@@ -36,6 +47,7 @@ const DEVICES: [(&str, Option<FenceDeviceFault>); 5] = [
     ("lies", Some(FenceDeviceFault::Lies)),
     ("times-out", Some(FenceDeviceFault::TimesOut)),
 ];
+const LOSSES: [(&str, MaxLoss); 2] = [("0s", MaxLoss::Nothing), ("all", MaxLoss::All)];
 const STATES: [(&str, NodeState); 4] = [
     ("alive", NodeState::Alive),
     ("suspect", NodeState::Suspect),
@@ -206,6 +218,7 @@ fn parse_shape(fields: &Fields<'_>) -> Option<ClusterShape> {
         armed: flag("armed")?,
         silence_counts: flag("silence")?,
         fencing: fields.get("fencing").map_or(Some(None), |fencing| fencing.parse_choice(&DEVICES))?,
+        max_loss: fields.get("max_loss").map_or(Some(usual.max_loss), |loss| loss.parse_choice(&LOSSES))?,
         witnesses: nodes("witnesses")?,
         older: nodes("older")?,
         containers: nodes("containers")?,
@@ -311,7 +324,7 @@ mod tests {
 
     const WHOLE: &str = "about: all that can be said\nseed: 7\ncluster:\n  nodes: 4\n  profile: fast\n  armed: false\n  \
         silence: false\n  fencing: lies\n  witnesses: [n4]\n  older: [n1, n3]\n  containers: [n2]\n  \
-        drift_ppm: {n2: -9000}\nservices: [db, vital]\n\
+        max_loss: all\n  drift_ppm: {n2: -9000}\nservices: [db, vital]\n\
         lasts: 9s\nsteps:\n  - {at: 1s, do: isolate n1 for 2s}\n  - {at: 1.500001s, ask: drain n2}\nexpect:\n  \
         - {at: 2s, leader: n2, runs: {db/0: n1, vital/0: nowhere}, nodes: {n1: lost}}\n  \
         - {at: 3s, leader: nobody, runs: {db/0: [n1, n2]}, why: {db/0: \"nothing: proves\"}, sees: {n1: NO QUORUM}}\n";

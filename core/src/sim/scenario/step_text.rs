@@ -1,7 +1,7 @@
 //! Faults and requests as text: `isolate n1 for 6s`, `drain n2`. One table reads faults and one match writes them, so
 //! that a random fault can be written down and played again.
 
-use crate::command::Command;
+use crate::command::{Command, DataChange};
 use crate::document::nearest_word;
 use crate::ids::{NodeId, OperationId, ServiceName, SlotId};
 use crate::level::FeatureLevel;
@@ -104,7 +104,7 @@ const FAULT_FORMS: &[FaultForm] = &[
 ];
 
 /// The text forms of requests.
-const REQUEST_FORMS: [&str; 15] = [
+const REQUEST_FORMS: [&str; 18] = [
     "scale SERVICE N",
     "restart SERVICE",
     "stop SERVICE",
@@ -120,6 +120,9 @@ const REQUEST_FORMS: [&str; 15] = [
     "set NAME VALUE",
     "put KEY VALUE",
     "finish-upgrade",
+    "state SLOT --use-copy NODE@GENERATION",
+    "state SLOT --empty",
+    "state SLOT --keep",
 ];
 
 /// What is wrong with a line, and what to write instead.
@@ -355,7 +358,7 @@ pub(in crate::sim) fn describe_fault(fault: &SimFault) -> (String, String) {
         ),
         SimFault::Downgrade { host, ms } => (
             format!("downgrade {} within {}", n(host), t(ms)),
-            format!("{} goes back to release 0.1; its node process starts after {}", n(host), t(ms)),
+            format!("{} goes back to the older release; its node process starts after {}", n(host), t(ms)),
         ),
         SimFault::CrashLeader { ms } => (
             format!("crash-leader for {}", t(ms)),
@@ -426,6 +429,9 @@ pub(super) fn parse_request(text: &str, hosts: usize) -> Result<Command, LineErr
     let service = |word: &str| -> Result<ServiceName, LineError> {
         word.parse().map_err(|error| (format!("{error}"), "name a service of the scenario".to_owned()))
     };
+    let slot = |word: &str| -> Result<SlotId, LineError> {
+        word.parse().map_err(|error| (format!("{error}"), "write a slot such as db/0".to_owned()))
+    };
     Ok(match said[..] {
         ["scale", name, copies] => {
             let replicas =
@@ -438,10 +444,20 @@ pub(super) fn parse_request(text: &str, hosts: usize) -> Result<Command, LineErr
         ["drain", name] => Command::Drain { node: node(name)?, max_in_flight: 2 },
         ["cordon", name] => Command::Cordon { node: node(name)?, on: true },
         ["uncordon", name] => Command::Uncordon { node: node(name)? },
-        ["migrate", slot, "to", to] => {
-            let slot: SlotId =
-                slot.parse().map_err(|error| (format!("{error}"), "write a slot such as db/0".to_owned()))?;
-            Command::Migrate { slot, to: Some(node(to)?), parent: None }
+        ["migrate", name, "to", to] => {
+            Command::Migrate { slot: slot(name)?, to: Some(node(to)?), parent: None }
+        }
+        ["state", name, "--use-copy", copy] => {
+            let wrong =
+                || (format!("{copy} is no copy"), "write a node and a generation, as n1@1.20".to_owned());
+            let (on, generation) = copy.split_once('@').ok_or_else(wrong)?;
+            let generation = generation.parse().map_err(|_| wrong())?;
+            Command::ChangeData(slot(name)?, DataChange::UseCopy { node: node(on)?, generation })
+        }
+        ["state", name, "--empty"] => Command::ChangeData(slot(name)?, DataChange::StartEmpty),
+        ["state", name, "--keep"] => Command::ChangeData(slot(name)?, DataChange::KeepCurrent),
+        ["set", "state.max_loss", value] => {
+            Command::SetMaxLoss(value.parse().map_err(|error| (error, "write 0s or all".to_owned()))?)
         }
         ["fence", name] => Command::Fence { node: node(name)?, reason: REASON.to_owned() },
         ["attest", name] => Command::AttestDead { node: node(name)?, reason: REASON.to_owned() },
@@ -479,6 +495,8 @@ pub(in crate::sim) fn describe_request(command: &Command) -> String {
             format!("deploy {}", names.join(", "))
         }
         Command::RaiseLevel { .. } => "finish-upgrade".to_owned(),
+        Command::SetMaxLoss(max_loss) => format!("set state.max_loss {max_loss}"),
+        Command::ChangeData(slot, change) => change.to_command_line(slot).unwrap_or_default(),
         Command::Scale { service, replicas } => format!("scale {service} {replicas}"),
         Command::Restart { service } => format!("restart {service}"),
         Command::StopService { service } => format!("stop {service}"),
@@ -517,6 +535,7 @@ mod tests {
             "SEGMENT" => "1".to_owned(),
             "MS" => "-3000".to_owned(),
             "SERVICE" => "db".to_owned(),
+            "NODE@GENERATION" => "n1@1.20".to_owned(),
             "SLOT" => "db/0".to_owned(),
             "N" | "OPERATION" => "3".to_owned(),
             other => other.to_lowercase(),

@@ -122,6 +122,9 @@ fn shape_to_yaml(shape: &ClusterShape) -> YamlValue {
         ("silence", bare(shape.silence_counts.to_string())),
         ("fencing", yaml_text(device_word(shape.fencing))),
     ];
+    if shape.max_loss != ClusterShape::default().max_loss {
+        keys.push(("max_loss", yaml_text(shape.max_loss.name())));
+    }
     if !shape.witnesses.is_empty() {
         keys.push(("witnesses", nodes(&shape.witnesses)));
     }

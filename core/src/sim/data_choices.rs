@@ -1,0 +1,121 @@
+//! What operators decide about data: how much may be lost, which copy a slot starts on, and what ends a wait for data
+//! that are gone for good. Drawn from a separate random stream.
+
+use std::sync::Arc;
+
+use super::host::SimHost;
+use super::host::context::SimContext;
+use super::inject_fault::find_leader;
+use super::random::SimRandom;
+use crate::command::{Command, DataChange};
+use crate::data::MaxLoss;
+use crate::ids::{NodeId, SlotId, Token};
+use crate::plan_report::{Plan, Subject, WaitCause};
+use crate::spec::ServiceSpec;
+use crate::state::{SlotData, State};
+
+const STREAM: u64 = 0x6461_7461_5f6c_6f73;
+
+/// The stream, for a world that has such operators.
+pub(super) fn draw_stream(seed: u64) -> Option<SimRandom> {
+    let mut random = SimRandom::new(seed.rotate_left(12) ^ STREAM);
+    random.has_chance(70).then_some(random)
+}
+
+pub(super) fn draw_command(
+    random: &mut SimRandom,
+    services: &[Arc<ServiceSpec>],
+    state: &State,
+    hosts: &[SimHost],
+) -> Option<Command> {
+    let max_loss = [MaxLoss::Nothing, MaxLoss::All][random.draw_index(2)];
+    let (slot, data) = state.data.iter().nth(random.draw_index(state.data.len()))?;
+    let change = |change| Command::ChangeData(slot.clone(), change);
+    let mut displaced =
+        state.data.iter().filter_map(|(slot, data)| Some((slot, &data.displaced.last()?.home)));
+    if let Some((slot, home)) = displaced.next().filter(|_| random.has_chance(20)) {
+        let (node, generation) = (home.node.clone(), home.marked_generation());
+        return Some(Command::ChangeData(slot.clone(), DataChange::UseCopy { node, generation }));
+    }
+    Some(match random.draw_below(30) {
+        // An upgraded cluster may lose all until somebody says otherwise.
+        0..8 if state.max_loss == MaxLoss::All => Command::SetMaxLoss(MaxLoss::Nothing),
+        0 => Command::SetMaxLoss(MaxLoss::All),
+        8 | 9 => {
+            let spec = services.iter().find(|spec| spec.name == slot.service)?;
+            Command::Deploy { spec: Arc::new(ServiceSpec { max_loss: Some(max_loss), ..(**spec).clone() }) }
+        }
+        10 => change(DataChange::StartEmpty),
+        11..14 => {
+            let mut copies = list_copies(slot, data, hosts);
+            let at = random.draw_index(copies.len());
+            let (generation, node) = (at < copies.len()).then(|| copies.swap_remove(at))?;
+            change(DataChange::UseCopy { node, generation })
+        }
+        14 | 15 => change(DataChange::KeepCurrent),
+        16 | 17 => Command::Migrate { slot: slot.clone(), to: None, parent: None },
+        _ => return None,
+    })
+}
+
+/// Every folder of the slot, by the generation and node that an operator would name.
+fn list_copies(slot: &SlotId, data: &SlotData, hosts: &[SimHost]) -> Vec<(Token, NodeId)> {
+    let of_host = |host: &SimHost| {
+        let node = host.name.clone();
+        let folders = host.disk.folders.list_of_slot(slot).into_iter();
+        folders.map(move |(folder, _)| (data.name_generation(&node, folder.mark), node.clone()))
+    };
+    hosts.iter().flat_map(of_host).collect()
+}
+
+/// After the heal: what ends the waits that only an operator can end. Data that still exist are never given up, so that a
+/// cluster that does not find them fails to come to rest.
+pub(super) fn list_last_requests(hosts: &[SimHost], ctx: &SimContext) -> Vec<Command> {
+    let leader = find_leader(hosts, ctx).and_then(|leader| hosts[leader].node.as_deref());
+    let Some((node, memory)) = leader.and_then(|node| Some((node, node.leader_memory.as_ref()?))) else {
+        return Vec::new();
+    };
+    let decide = |(slot, data)| decide_on_slot(&node.state, &memory.plan, hosts, slot, data);
+    node.state.data.iter().filter_map(decide).collect()
+}
+
+fn decide_on_slot(
+    state: &State,
+    plan: &Plan,
+    hosts: &[SimHost],
+    slot: &SlotId,
+    data: &SlotData,
+) -> Option<Command> {
+    let change = |change| Some(Command::ChangeData(slot.clone(), change));
+    let exists = |node: &NodeId, generation: Token| {
+        let mut named = hosts.iter().filter(|host| host.name == *node);
+        named.any(|host| host.disk.folders.find_generation(slot, generation).is_some())
+    };
+    let mut lines = plan.waiting.get(&Subject::Slot(slot.clone())).into_iter().flatten();
+    let wait = lines.find_map(|line| match &line.cause {
+        WaitCause::Data { detail, .. } => Some(detail),
+        _ => None,
+    });
+    let advises = |words: &str| wait.is_some_and(|detail| detail.contains(words));
+    if let Some(choice) = &data.choice {
+        let (node, generation) = choice.copy.as_ref()?;
+        let is_stuck = !exists(node, *generation) || advises("--keep");
+        return change(DataChange::KeepCurrent).filter(|_| is_stuck);
+    }
+    let is_leaving = |node: &NodeId| state.nodes.get(node).is_some_and(|record| record.leaving);
+    let home = data.home.as_ref()?;
+    if !exists(&home.node, home.marked_generation()) && (wait.is_some() || is_leaving(&home.node)) {
+        let is_usable = |node: &NodeId| state.nodes.get(node).is_some_and(|record| !record.leaving);
+        let newest = list_copies(slot, data, hosts).into_iter().filter(|(_, node)| is_usable(node)).max();
+        // Not always the copy: its node may have no room for the slot.
+        let copy = newest.filter(|_| !state.revision.0.is_multiple_of(3));
+        return change(match copy {
+            Some((generation, node)) => DataChange::UseCopy { node, generation },
+            None => DataChange::StartEmpty,
+        });
+    }
+    if advises("quorate migrate") {
+        return Some(Command::Migrate { slot: slot.clone(), to: None, parent: None });
+    }
+    change(DataChange::KeepCurrent).filter(|_| data.displaced.iter().any(|it| is_leaving(&it.home.node)))
+}

@@ -1,0 +1,41 @@
+//! Proves the two invariants about data: each finds its planted bug, in a written world that is whole without the bug and
+//! in drawn worlds.
+
+use std::sync::Arc;
+
+use super::faults::SimFault;
+use super::planted_bugs::BugKind;
+use super::script::{ClusterShape, Script};
+use super::tests::{finds_in, without_disasters};
+use super::{CoverageEvent, PlantedBugs, SimOptions, run};
+use crate::command::{Command, DataChange};
+
+const NEWEST_DATA: &str = "nothing_starts_without_its_newest_data";
+const KEPT_DATA: &str = "no_newest_data_are_erased";
+
+fn options(script: Script, planted_bugs: PlantedBugs) -> SimOptions {
+    SimOptions { script: Some(Arc::new(script)), planted_bugs, faults_ms: 12_000, ..SimOptions::default() }
+}
+
+#[track_caller]
+fn assert_only_the_bug_breaks(script: Script, bug: BugKind, invariant: &str) {
+    let whole = run(1, &options(script.clone(), PlantedBugs::default()));
+    assert_eq!(whole.violations, []);
+    assert!(whole.counts.contains_key(&CoverageEvent::LossesAllowed), "no operator had to decide");
+    finds_in(&options(script, PlantedBugs::with_bug(bug)), 1, &[invariant]);
+    finds_in(&without_disasters(PlantedBugs::with_bug(bug)), 40, &[invariant]);
+}
+
+#[test]
+fn a_node_that_prepares_whatever_it_has_is_found() {
+    let script = Script::new(ClusterShape::default(), &["ledger"])
+        .with_fault(3_000, SimFault::Wipe { host: 1, ms: 500 });
+    assert_only_the_bug_breaks(script, BugKind::PrepareAnyFolder, NEWEST_DATA);
+}
+
+#[test]
+fn a_node_that_erases_what_it_must_keep_is_found() {
+    let start_empty = Command::ChangeData("db/0".parse().unwrap(), DataChange::StartEmpty);
+    let script = Script::new(ClusterShape::default(), &["db"]).with_request(3_000, start_empty);
+    assert_only_the_bug_breaks(script, BugKind::EraseKeptData, KEPT_DATA);
+}

@@ -1,0 +1,194 @@
+//! What a simulated node does with its state folders: it prepares them, reports them, serves and receives copies, and
+//! erases those that have been aside for long enough. `choose_preparation` and State make the decisions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::data::{DataFailure, DataMark, DataReport, DataSource, Preparation, UNMARKED, choose_preparation};
+use crate::effect::{PrepareData, StopInstance};
+use crate::ids::{InstanceId, OperationId, Revision, SlotId, Token};
+use crate::level::FeatureLevel;
+use crate::observation::{DeletedData, TransferOutcome};
+use crate::sim::CoverageEvent;
+use crate::sim::host::SimHost;
+use crate::sim::host::context::{SimContext, SimMessage};
+use crate::sim::host::folders::{SimFolder, Writes};
+use crate::sim::host::guard::{self, GuardCall};
+use crate::sim::host::node::SimNode;
+use crate::sim::invariants::TrueEvent;
+use crate::sim::planted_bugs::BugKind;
+use crate::units::{BootMs, Millis};
+
+/// How long a folder stays aside unless State says that it must. Short, so that every world sees it run out.
+const KEEP_ASIDE_US: u64 = 1_500_000;
+
+impl SimNode {
+    /// What goes to the leader beside a heartbeat. Releases before 0.6 report no folders.
+    pub(in crate::sim) fn report_folders(&self, host: &SimHost) -> Option<Arc<DeletedData>> {
+        if self.level < FeatureLevel::DATA {
+            return None;
+        }
+        let all = &host.disk.folders;
+        let slots: BTreeSet<&SlotId> =
+            all.in_place.keys().chain(all.aside.iter().map(|it| &it.slot)).collect();
+        let folders = slots.into_iter().flat_map(|slot| all.describe_slot(slot)).collect();
+        let report = DataReport { folders, failures: self.data_failures.clone() };
+        Some(Arc::new(DeletedData { state_folders: Some(report), ..DeletedData::default() }))
+    }
+
+    pub(in crate::sim) fn prepare_data(
+        &mut self,
+        host: &mut SimHost,
+        ctx: &mut SimContext,
+        order: &PrepareData,
+    ) {
+        let PrepareData { slot, generation, .. } = order;
+        if host.disk.folders.in_place.get(slot).is_some_and(|folder| folder.mark.generation == *generation) {
+            return;
+        }
+        // The guard has to know of data that come without an instance, or they would outlast their service.
+        if self.state.claims_on_node(&host.name).all(|(claimed, _)| claimed != slot) {
+            let (slot, because) = (slot.clone(), "its data are moved here".to_owned());
+            let stop = StopInstance { slot, token: *generation, signal: 15, grace: Millis(0), because };
+            guard::receive_call(host, ctx, GuardCall::Stop(stop));
+        }
+        let failure = prepare_folder(host, ctx, order).err().map(|why| DataFailure {
+            slot: slot.clone(),
+            generation: *generation,
+            why: why.to_owned(),
+        });
+        if failure.as_ref().is_some_and(|failure| self.data_failures.contains(failure)) {
+            return;
+        }
+        if let Some(DataFailure { why, .. }) = &failure {
+            ctx.count_event(CoverageEvent::PreparationsFailed);
+            ctx.log_event(&host.name, format_args!("cannot prepare the folder of {slot}: {why}"));
+        }
+        self.data_failures.retain(|earlier| earlier.slot != *slot);
+        self.data_failures.extend(failure);
+        self.next_heartbeat = BootMs(0);
+    }
+
+    /// Erases what has been aside for long enough. Only a State that is as new as a live lease can tell what must stay.
+    pub(in crate::sim) fn erase_expired_folders(
+        &self,
+        host: &mut SimHost,
+        ctx: &mut SimContext,
+        now: BootMs,
+    ) {
+        let lease = self.lease_holder.lease();
+        if !lease.is_some_and(|lease| lease.is_live(now) && self.state.revision >= lease.revision) {
+            return;
+        }
+        let is_careless = ctx.has_bug(BugKind::EraseKeptData);
+        let now_us = ctx.now_us;
+        let expired = host.disk.folders.aside.extract_if(.., |aside| {
+            now_us >= aside.since_us + KEEP_ASIDE_US
+                && self.state.covers_slot(&aside.slot)
+                && (is_careless || !self.state.must_keep_data(&host.name, &aside.slot, aside.folder.mark))
+        });
+        for aside in expired {
+            let (slot, folder) = (aside.slot, aside.folder);
+            ctx.count_event(CoverageEvent::FoldersErased);
+            ctx.write_transcript(format_args!("{} erases of {slot} {folder:?}", host.name));
+            ctx.true_events.push(TrueEvent::FolderErased { host: host.index, slot, folder });
+        }
+    }
+
+    /// Answers the request for one pass of a migration.
+    pub(in crate::sim) fn serve_copy(
+        &self,
+        host: &SimHost,
+        ctx: &mut SimContext,
+        asker: usize,
+        (operation, pass): (OperationId, u32),
+        slot: &SlotId,
+    ) {
+        let folders = &host.disk.folders;
+        let stored = match self.state.data_home(slot) {
+            Some(home) if home.node != host.name => None,
+            Some(home) => folders.find_generation(slot, home.marked_generation()).map(|folder| folder.writes),
+            None => {
+                // What was staged here and never started from is still the newest state.
+                let staged = host.disk.staged_copies.get(&operation).copied();
+                Some(staged.unwrap_or_else(|| folders.writes_in_place(slot)))
+            }
+        };
+        let content = stored.map(|stored| {
+            host.find_process(stored.writer).map_or(stored, |writer| Writes::of_process(writer, ctx.now_us))
+        });
+        ctx.record_fetch(host.index, asker, operation);
+        ctx.send_message(host.index, asker, SimMessage::StateReply { operation, pass, content });
+    }
+
+    /// Stages the copy that one pass has brought.
+    pub(in crate::sim) fn receive_copy(
+        &mut self,
+        host: &mut SimHost,
+        ctx: &mut SimContext,
+        (operation, pass): (OperationId, u32),
+        content: Option<Writes>,
+    ) {
+        let ours = self.transfers.iter_mut().find(|one| one.operation == operation && one.pass == pass);
+        let Some(transfer) = ours.filter(|transfer| transfer.outcome.is_none()) else { return };
+        let Some(content) = content else {
+            transfer.outcome = Some(TransferOutcome::Failed("the source does not have the data".to_owned()));
+            return;
+        };
+        if host.disk.is_full(ctx.now_us) {
+            ctx.count_event(CoverageEvent::WritesRefused);
+            transfer.outcome = Some(TransferOutcome::Failed("no space left".to_owned()));
+            return;
+        }
+        transfer.bytes_done = 100;
+        transfer.outcome = Some(TransferOutcome::Complete { digest: format!("{:x}", content.last) });
+        if !ctx.has_bug(BugKind::KeepOldCopy) || pass == 1 {
+            host.disk.staged_copies.insert(operation, content);
+        }
+        self.next_heartbeat = BootMs(0);
+    }
+}
+
+/// Puts the right data in place and marks them, or says why that is not possible.
+fn prepare_folder(host: &mut SimHost, ctx: &mut SimContext, order: &PrepareData) -> Result<(), &'static str> {
+    let PrepareData { slot, generation, source, .. } = order;
+    if host.disk.is_full(ctx.now_us) {
+        ctx.count_event(CoverageEvent::WritesRefused);
+        return Err("no space left");
+    }
+    let folders = &mut host.disk.folders;
+    let source = match *source {
+        DataSource::Generation(wanted) if ctx.has_bug(BugKind::PrepareAnyFolder) => {
+            DataSource::Local { newest: Some(wanted) }
+        }
+        source => source,
+    };
+    let (step, mark) = choose_preparation(&folders.describe_slot(slot), *generation, source)
+        .ok_or("no folder here holds them")?;
+    let writes = match step {
+        Preparation::KeepInPlace => folders.writes_in_place(slot),
+        Preparation::TakeBack(index) => {
+            ctx.count_event(CoverageEvent::FoldersTakenBack);
+            let aside = folders.list_of_slot(slot)[index].1.ok_or("that folder is not aside")?;
+            folders.aside.remove(aside).folder.writes
+        }
+        Preparation::InstallCopy(operation) => {
+            let content = host.disk.staged_copies.remove(&operation).ok_or("the copy is gone")?;
+            let id = InstanceId { slot: slot.clone(), token: *generation };
+            ctx.record_installed_state(host.index, &id, operation, content.last);
+            content
+        }
+        Preparation::CreateEmpty => Writes::default(),
+    };
+    if step != Preparation::KeepInPlace {
+        // Without a mark it could not be told from other unmarked folders.
+        if let Some(folder) = folders.in_place.get_mut(slot).filter(|folder| folder.mark == DataMark::NONE) {
+            let below = Token { revision: Revision(generation.revision.0.saturating_sub(1)), ..*generation };
+            folder.mark = DataMark { generation: below, base: Some(UNMARKED) };
+        }
+        folders.put_aside(slot, ctx.now_us);
+    }
+    folders.in_place.insert(slot.clone(), SimFolder { mark, writes });
+    ctx.write_transcript(format_args!("{} prepares {slot}@{generation} by {step:?}: {writes}", host.name));
+    Ok(())
+}

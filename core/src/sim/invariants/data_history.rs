@@ -1,0 +1,150 @@
+//! Follows which writes of each slot are the newest, and which entries of the log let the slot go on without them. The
+//! two invariants about data judge by it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::TrueEvent;
+use crate::command::{Command, DataChange};
+use crate::data::MaxLoss;
+use crate::event::Event;
+use crate::ids::{SlotId, Token};
+use crate::sim::host::folders::Writes;
+use crate::sim::host::{SimHost, SimProcess};
+use crate::sim::raft_log::SimPayload;
+use crate::state::State;
+
+/// The writes of the instance with the highest token that ever ran.
+pub(super) struct NewestWrites {
+    pub(super) host: usize,
+    pub(super) token: Token,
+    /// Its last write; while it runs, its first.
+    pub(super) writes: Writes,
+}
+
+/// What is known of one slot.
+#[derive(Default)]
+pub(super) struct SlotHistory {
+    pub(super) newest: Option<NewestWrites>,
+    /// Grants from before the cluster recorded data. Nothing is promised of them.
+    pub(super) unrecorded: BTreeSet<Token>,
+    /// From each of these on, the slot may go on without what was written under lower tokens.
+    pub(super) losses_allowed: BTreeSet<Token>,
+    /// From each of these on, what was written under lower tokens may be erased once the slot has gone on without it.
+    pub(super) given_up: BTreeSet<Token>,
+    /// For each generation that was to begin: did `state.max_loss` or an operator let it begin on other data?
+    may_lose: BTreeMap<Token, bool>,
+}
+
+impl SlotHistory {
+    fn give_up(&mut self, at: Token) {
+        self.losses_allowed.insert(at);
+        self.given_up.insert(at);
+    }
+}
+
+#[derive(Default)]
+pub(super) struct DataHistory {
+    pub(super) slots: BTreeMap<SlotId, SlotHistory>,
+    /// The newest State that was committed.
+    pub(super) state: Option<State>,
+}
+
+impl DataHistory {
+    pub(super) fn observe_event(&mut self, truth: &TrueEvent, hosts: &[SimHost], now_us: u64) {
+        match truth {
+            TrueEvent::Spawned { host, process } if process.spec.state_dir.is_some() => {
+                self.observe_start(*host, process);
+            }
+            TrueEvent::Ended { host, process, .. } => {
+                let newest = self.slots.get_mut(&process.slot).and_then(|history| history.newest.as_mut());
+                if let Some(newest) = newest.filter(|newest| newest.writes.writer == process.serial) {
+                    // Without its folder, which was wiped, the end is at most one event ago.
+                    let saved = hosts[*host].disk.folders.writes_in_place(&process.slot);
+                    let is_saved = saved.writer == process.serial;
+                    newest.writes = if is_saved { saved } else { Writes::of_process(process, now_us) };
+                }
+            }
+            TrueEvent::Committed { state, entry, events } => {
+                let now = state.current_token();
+                for record in events {
+                    match &record.event {
+                        Event::Granted { slot, node, token, .. } => {
+                            let is_cell = state.nodes.get(node).is_some_and(|it| it.facts.is_cell());
+                            if is_cell || !state.records_data() {
+                                let history = self.slots.entry(slot.clone()).or_default();
+                                history.unrecorded.insert(*token);
+                                history.give_up(*token);
+                            }
+                        }
+                        Event::ServiceDeleted(name) => {
+                            let slots = self.slots.iter_mut().filter(|(slot, _)| slot.service == *name);
+                            slots.for_each(|(_, history)| history.give_up(now));
+                        }
+                        _ => {}
+                    }
+                }
+                let proposals = if let SimPayload::Proposals(all) = &entry.payload { &all[..] } else { &[] };
+                for proposal in proposals {
+                    if let Command::ChangeData(slot, DataChange::KeepCurrent) = &proposal.command {
+                        self.slots.entry(slot.clone()).or_default().given_up.insert(now);
+                    }
+                }
+                self.observe_generations(state);
+                self.observe_recovery(state, hosts);
+                self.state = Some((**state).clone());
+            }
+            _ => {}
+        }
+    }
+
+    /// A start under an older token is a late one on a host that stood still, and its writes do not count.
+    fn observe_start(&mut self, host: usize, process: &SimProcess) {
+        let history = self.slots.entry(process.slot.clone()).or_default();
+        if history.newest.as_ref().is_none_or(|newest| newest.token <= process.token) {
+            let writes = Writes::of_process(process, process.started_us);
+            history.newest = Some(NewestWrites { host, token: process.token, writes });
+        }
+    }
+
+    /// A loss counts as allowed only if it was when the generation was granted, and that generation did begin.
+    fn observe_generations(&mut self, state: &State) {
+        for (slot, data) in state.data.iter() {
+            let history = self.slots.entry(slot.clone()).or_default();
+            if let Some(pending) = data.pending.as_ref().filter(|it| it.generation == state.current_token()) {
+                let may_lose = data.choice.is_some() || state.max_loss_of(&slot.service) == MaxLoss::All;
+                *history.may_lose.entry(pending.generation).or_default() |= may_lose;
+            }
+            if let Some(home) =
+                data.home.as_ref().filter(|it| history.may_lose.get(&it.generation) == Some(&true))
+            {
+                history.losses_allowed.insert(home.generation);
+            }
+        }
+    }
+
+    /// A recovery is an operator's entry too. It gives up the writes that it has forgotten only if it has forgotten their
+    /// service, or if a generation is granted while their node cannot report them: it is lost, unknown or wiped.
+    fn observe_recovery(&mut self, state: &State, hosts: &[SimHost]) {
+        let now = state.current_token();
+        for (slot, history) in &mut self.slots {
+            let Some(newest) = history.newest.as_ref().filter(|it| it.token.epoch < now.epoch) else {
+                continue;
+            };
+            let host = &hosts[newest.host];
+            let is_forgotten = state.data_home(slot).is_none_or(|home| home.generation < newest.token);
+            let pending = state.data.get(slot).and_then(|data| data.pending.as_ref());
+            let is_out_of_reach = || {
+                let folders = host.disk.folders.list_of_slot(slot);
+                state.nodes.get(&host.name).is_none_or(|record| record.is_lost())
+                    || folders.iter().all(|(folder, _)| folder.writes.writer != newest.writes.writer)
+            };
+            let is_granted = pending.is_some_and(|pending| pending.generation == now);
+            if !state.services.contains_key(&slot.service)
+                || !state.records_data()
+                || (is_forgotten && is_granted && is_out_of_reach())
+            {
+                history.give_up(now);
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Checks that no node erases the last copy of a slot's newest writes, nor data that a slot has left behind, before an
+//! operator has given them up.
+
+use super::CheckResult;
+use super::data_history::DataHistory;
+use crate::ids::SlotId;
+use crate::sim::host::SimHost;
+use crate::sim::host::folders::SimFolder;
+
+pub(super) fn check_erasure(
+    history: &DataHistory,
+    host: &SimHost,
+    slot: &SlotId,
+    erased: SimFolder,
+    hosts: &[SimHost],
+) -> CheckResult {
+    let has_copy = |host: &SimHost| {
+        host.disk.folders.list_of_slot(slot).iter().any(|(folder, _)| folder.writes == erased.writes)
+    };
+    if erased.writes.last == 0 || hosts.iter().any(has_copy) {
+        return Ok(());
+    }
+    let data = history.state.as_ref().and_then(|state| state.data.get(slot));
+    let mut displaced = data.into_iter().flat_map(|data| &data.displaced).map(|displaced| &displaced.home);
+    if displaced
+        .any(|home| home.node == host.name && home.is_marked && erased.mark.generation == home.generation)
+    {
+        return Err(format!(
+            "{} erases {}, which {slot} left behind and nobody gave up",
+            host.name, erased.writes
+        ));
+    }
+    let Some(history) = history.slots.get(slot) else { return Ok(()) };
+    let Some(newest) = history.newest.as_ref().filter(|it| it.writes.writer == erased.writes.writer) else {
+        return Ok(());
+    };
+    let allowed = history.losses_allowed.iter().find(|allowed| **allowed > newest.token);
+    let is_given_up = allowed.is_some_and(|allowed| history.given_up.range(*allowed..).next().is_some());
+    if erased.writes.last < newest.writes.last || is_given_up || history.unrecorded.contains(&newest.token) {
+        return Ok(());
+    }
+    Err(format!("{} erases {}, the last copy of the newest data of {slot}", host.name, erased.writes))
+}

@@ -1,0 +1,38 @@
+//! Checks that no instance starts without the newest writes of its slot, unless `state.max_loss` or an operator's entry
+//! in the log allowed that.
+
+use super::CheckResult;
+use super::data_history::DataHistory;
+use crate::sim::CoverageEvent;
+use crate::sim::host::context::SimContext;
+use crate::sim::host::{SimHost, SimProcess};
+
+pub(super) fn check_start(
+    history: &DataHistory,
+    host: usize,
+    process: &SimProcess,
+    hosts: &[SimHost],
+    ctx: &mut SimContext,
+) -> CheckResult {
+    let SimProcess { slot, token, found_writes, .. } = process;
+    let Some(history) = history.slots.get(slot).filter(|_| process.spec.state_dir.is_some()) else {
+        return Ok(());
+    };
+    // Whether a start under an older token may happen at all is for the checkers of claims to say.
+    let Some(newest) = history.newest.as_ref().filter(|newest| newest.token <= *token) else { return Ok(()) };
+    if history.unrecorded.contains(token) {
+        return Ok(());
+    }
+    if *found_writes == newest.writes {
+        ctx.count_event(CoverageEvent::StartsOnNewestData);
+        return Ok(());
+    }
+    if history.losses_allowed.range(..=*token).next_back().is_some_and(|allowed| *allowed > newest.token) {
+        ctx.count_event(CoverageEvent::LossesAllowed);
+        return Ok(());
+    }
+    Err(format!(
+        "{slot}@{token} starts on {} with {found_writes}; {slot}@{} had made {} on {}",
+        hosts[host].name, newest.token, newest.writes, hosts[newest.host].name
+    ))
+}
