@@ -267,5 +267,6 @@ fn kind(cause: &WaitCause) -> &'static str {
         WaitCause::Operator { .. } => "operator",
         WaitCause::Recovery { .. } => "recovery",
         WaitCause::Other { .. } => "other",
+        WaitCause::Data { .. } => "data",
     }
 }
