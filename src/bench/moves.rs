@@ -151,7 +151,7 @@ pub(super) async fn measure_moves(args: &BenchMoveArgs) -> anyhow::Result<MoveRe
         "exclusive": true,
         "state": {"dir": "data"},
         "health": {"min_uptime": "500ms"},
-        "restart": {"when": "never"},
+        "restart": {"policy": "never"},
         "spec": {"command": ["/bin/sh", "-c", SERVICE, record, args.files.to_string(), bytes.to_string()]},
     });
     wait_for_agreement(&cluster).await?;

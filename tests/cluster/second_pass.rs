@@ -53,6 +53,18 @@ fn await_file(path: &Path) -> fs::Metadata {
     })
 }
 
+/// Returns the number of the operation.
+fn begin_move(cluster: &Cluster, to: usize) -> Value {
+    let arguments = ["migrate", "db", "--to", &cluster.members[to].name];
+    await_some("the move begins", || cluster.json(0, &arguments))["operation"].clone()
+}
+
+fn find_operation(cluster: &Cluster, id: &Value) -> Result<Value, String> {
+    let all = cluster.json(0, &["operations"])?;
+    let found = all["items"].as_array().into_iter().flatten().find(|one| one["id"] == *id);
+    found.cloned().ok_or_else(|| all.to_string())
+}
+
 /// Moves the service, checks what arrived, and returns the bytes of both passes. `between` runs between the passes, with
 /// the places of the source and the target.
 fn move_service(between: impl FnOnce(&mut Cluster, usize, usize)) -> [u64; 2] {
@@ -72,16 +84,30 @@ fn move_service(between: impl FnOnce(&mut Cluster, usize, usize)) -> [u64; 2] {
         let age = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs().saturating_sub(made);
         if age > 2 { Ok(()) } else { Err(format!("{age} s")) }
     });
-    cluster.done(0, &["migrate", "db", "--to", &cluster.members[target].name]);
-    await_file(&dir.join("stopping"));
+    let mut id = begin_move(&cluster, target);
+    await_some("the service is told to stop", || {
+        if dir.join("stopping").exists() {
+            return Ok(());
+        }
+        let operation = find_operation(&cluster, &id)?;
+        if let Some(result) = operation["result"].as_str() {
+            // On a busy machine the target may seem to be gone for a moment, which ends a move before it stops anything.
+            assert!(result.contains("cannot take"), "{result}");
+            id = begin_move(&cluster, target);
+        }
+        Err(operation.to_string())
+    });
     between(&mut cluster, source, target);
+    await_some("the leader hears both nodes", || {
+        let leader = cluster.leader(0)?;
+        let nodes = [cluster.node(leader, source)?, cluster.node(leader, target)?];
+        if nodes.iter().all(|node| node["state"] == "alive") { Ok(()) } else { Err(format!("{nodes:?}")) }
+    });
     fs::write(dir.join("gate"), "").unwrap();
 
     let moved = await_some("the move ends", || {
-        let all = cluster.json(0, &["operations"])?;
-        let mut items = all["items"].as_array().into_iter().flatten();
-        let ended = items.find(|one| one["kind"] == "migration" && one["result"].is_string());
-        ended.cloned().ok_or_else(|| all.to_string())
+        let operation = find_operation(&cluster, &id)?;
+        if operation["result"].is_string() { Ok(operation) } else { Err(operation.to_string()) }
     });
     assert_eq!(moved["result"], "done", "{moved}");
     let came = state_folder(&cluster, target);
