@@ -11,7 +11,7 @@ use crate::rig::{Cluster, QUORATE, needs, program};
 use crate::wait::await_some;
 
 /// What an operator or a script asks, in this order, with the exit code; `FOLDER` is the cluster's own.
-const COMMANDS: [(&str, i32); 42] = [
+const COMMANDS: &[(&str, i32)] = &[
     ("status", 0),
     ("nodes", 0),
     ("deploy -f FOLDER/web.yaml --wait", 0),
@@ -52,16 +52,37 @@ const COMMANDS: [(&str, i32); 42] = [
     ("uncordon n2", 0),
     ("fence n2 --dry-run", 0),
     ("raft status", 0),
+    ("version --cluster", 0),
+    ("versions web", 0),
+    ("drain n2 --dry-run", 0),
+    ("migrate solo --to n3 --dry-run", 0),
+    ("token create ann --role operator", 0),
+    ("token list", 0),
+    ("token revoke ann", 0),
+    ("alerts", 0),
+    ("group set shop instances=5", 0),
+    ("groups", 0),
+    ("config put colour -f FOLDER/wrong.yaml", 0),
+    ("configs", 0),
+    ("publish FOLDER/web.yaml --name files", 0),
+    ("artifacts", 0),
+    ("job run report --wait", 0),
+    ("jobs", 0),
+    ("runs report", 0),
+    ("job pause report", 0),
+    ("sessions", 0),
     ("stop web --wait", 0),
     ("delete web", 0),
+    ("deleted", 0),
 ];
 
 fn services(program: &Path) -> String {
     let service = |name: &str| {
         format!("name: {name}\nspec: {{command: [{}, workload]}}\nstop: {{grace: 2s}}\n", program.display())
     };
-    // It begins on n1, and may leave.
-    format!("{}---\n{}placement: {{affinity: [node == n1]}}\n", service("web"), service("solo"))
+    // It begins on n1, and may leave with its state.
+    let solo = service("solo") + "placement: {affinity: [node == n1]}\nstate: {dir: data}\n";
+    [service("web"), solo, "job: report\nspec: {command: [/bin/true]}\n".to_owned()].join("---\n")
 }
 
 /// What a command printed as JSON, as its shape; an error with its code.
@@ -84,7 +105,7 @@ fn answers(released: &Path, of: &Path) -> Value {
         asked
     };
     let mut answers = Map::new();
-    for (command, code) in COMMANDS {
+    for &(command, code) in COMMANDS {
         let output = ask(command).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{command}: {output:?}");
         let told = told(&output);

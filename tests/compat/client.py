@@ -1,15 +1,21 @@
-"""A program written against release 0.1: client.py HOST:PORT SECRET_FILE TARGET_NODE PROGRAM. Ends with 0 if all went well."""
+"""A program written against release 0.5: client.py HOST:PORT SECRET_FILE TARGET_NODE PROGRAM. Ends with 0 if all went well."""
 
 import json
 import sys
 import time
 
 import grpc
+from assets_pb2 import GetConfigRequest, PutConfigRequest
+from assets_pb2_grpc import ConfigServiceStub
+from jobs_pb2 import JobRequest, ListRunsRequest
+from jobs_pb2_grpc import JobServiceStub
 from quorate_pb2 import (
     DeployServiceRequest, KvEvent, ListRequest, LogsRequest, MigrateServiceRequest, PutRequest, RangeRequest,
     RequestId, WatchRequest, WhyRequest, WriteOptions,
 )
 from quorate_pb2_grpc import KVStub, NodeServiceStub, ServiceServiceStub
+from sessions_pb2 import KeepSessionRequest, OpenSessionRequest
+from sessions_pb2_grpc import SessionServiceStub
 
 address, secret_file, target, program = sys.argv[1:]
 with open(secret_file) as file:
@@ -89,3 +95,17 @@ except grpc.RpcError as refused:
     said = dict(refused.trailing_metadata())
     assert said.get("quorate-code") == "stale_revision", said
 changes.cancel()
+
+configs, jobs, sessions = ConfigServiceStub(channel), JobServiceStub(channel), SessionServiceStub(channel)
+call(configs.PutConfig, PutConfigRequest(config="colour", value=b"red", options=options(4)))
+assert call(configs.GetConfig, GetConfigRequest(config="colour")).value == b"red"
+
+job = {"job": "report", "spec": {"command": ["/bin/true"]}}
+call(services.DeployService, DeployServiceRequest(spec=json.dumps(job), options=options(5)))
+run = call(jobs.RunJob, JobRequest(job="report", options=options(6))).run
+succeeded = ListRunsRequest(job="report", run=run, states=["succeeded"])
+until("the run succeeds", lambda: call(jobs.ListRuns, succeeded).records)
+
+handle = call(sessions.OpenSession, OpenSessionRequest(group="python", identifier="me", ttl_ms=60000, campaign=True))
+until("the session leads", lambda: call(sessions.KeepSession, KeepSessionRequest(session=handle.session)).is_leader)
+call(sessions.CloseSession, handle)

@@ -4,10 +4,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_core::level::FeatureLevel;
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::rig::{Cluster, needs, program};
+use crate::wait::await_some;
+
+/// The level of a cluster that the released program founded.
+pub const RELEASED_LEVEL: FeatureLevel = FeatureLevel(7);
 
 /// The released program, if it was built here.
 pub fn released() -> Option<PathBuf> {
@@ -48,6 +53,12 @@ impl Cluster {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
         serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())
+    }
+
+    /// The feature level that the cluster uses.
+    pub fn level(&self) -> FeatureLevel {
+        let status = await_some("the status is read", || self.json(0, &["status"]));
+        serde_json::from_value(status["cluster"]["level"].clone()).unwrap()
     }
 
     /// Ends a node's process in good order.

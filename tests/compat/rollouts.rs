@@ -1,8 +1,11 @@
-//! A cluster of the released program keeps its way with failed rollouts until somebody changes the setting.
+//! A cluster of the released program keeps its way with failed rollouts until somebody changes the setting. Its level stays
+//! as it is until the upgrade is finished.
 
 use std::path::Path;
 
-use crate::released::released;
+use quorate_core::level::FeatureLevel;
+
+use crate::released::{RELEASED_LEVEL, released};
 use crate::rig::{Cluster, QUORATE};
 use crate::wait::await_some;
 
@@ -15,10 +18,7 @@ fn an_upgraded_cluster_holds_a_failed_rollout_until_it_is_told_to_roll_back() {
     };
     cluster.deploy(0, &file("sleep, '1000'"));
     cluster.running(0, "web", 2);
-    assert!(
-        !cluster.run(0, &["stop", "web", "--dry-run"]).status.success(),
-        "it knows no dry run, and must not do it"
-    );
+    cluster.done(0, &["settings", "set", "update.on_failure=hold"]);
     cluster.stop(0);
     cluster.go_on(0, Path::new(QUORATE));
     let fail_rollout = || {
@@ -32,12 +32,9 @@ fn an_upgraded_cluster_holds_a_failed_rollout_until_it_is_told_to_roll_back() {
     };
     assert!(fail_rollout().starts_with("failed"));
     cluster.done(0, &["rollback", "web", "--wait"]);
-    assert_eq!(
-        cluster.json(0, &["status"]).unwrap()["cluster"]["level"],
-        3,
-        "the way back to the older release is open"
-    );
+    assert_eq!(cluster.level(), RELEASED_LEVEL, "the way back to the older release is open");
     cluster.done(0, &["version", "--finish-upgrade"]);
+    assert_eq!(cluster.level(), FeatureLevel::NEWEST);
     assert!(fail_rollout().starts_with("failed"));
     cluster.done(0, &["rollback", "web", "--wait"]);
     cluster.done(0, &["settings", "set", "update.on_failure=roll_back"]);

@@ -15,8 +15,8 @@ rm -rf "$folder"
 python3 -m venv "$folder" >&2
 "$folder/bin/pip" install --quiet --disable-pip-version-check grpcio-tools >&2
 modules=$("$folder/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
-mkdir "$folder/proto"
-git show "$commit:proto/quorate.proto" >"$folder/proto/quorate.proto"
-"$folder/bin/python" -m grpc_tools.protoc -I "$folder/proto" --python_out "$modules" --grpc_python_out "$modules" quorate.proto
+git archive "$commit" proto | tar x -C "$folder"
+mapfile -t public < <(cd "$folder/proto" && grep -l '^package quorate\.v1;' -- *.proto)
+"$folder/bin/python" -m grpc_tools.protoc -I "$folder/proto" --python_out "$modules" --grpc_python_out "$modules" "${public[@]}"
 touch "$folder/.done"
 echo "$folder/bin/python"

@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# The last release, 0.1.0: all that it stored, said and was told has to be understood by every later one.
-released=ce21bec999e95b80a6f8873028ada088f70371cd
+# The last release, 0.5.0: all that it stored, said and was told has to be understood by every later one.
+released=fadb62b3772976778510ddffcb6ea8b455f80e03
 
 only=
 case "${1:-}" in
@@ -34,8 +34,11 @@ git archive "$commit" | tar x -m -C "$folder/source"
 compiled="${CARGO_TARGET_DIR:-target}/debug"
 if [ -d "$compiled/.fingerprint" ]; then
   cp -a --reflink=auto "$compiled"/{build,.fingerprint} "$folder/source/target/debug/"
-  find "$compiled/deps" -maxdepth 1 -type f -not -name '*quorate*' -print0 |
-    xargs -0 cp -a --reflink=auto -t "$folder/source/target/debug/deps"
+  find "$compiled/deps" -maxdepth 1 -type f \( -name 'lib*' -o -name '*.d' \) -not -name '*quorate*' -print0 |
+    xargs -0 -r cp -a --reflink=auto -t "$folder/source/target/debug/deps"
+  # Cargo knows a workspace's own crates by name and version alone, and would tell the release's from this checkout's only
+  # by the times of their files. Without these records it has to build them, and the code made of proto/, again.
+  rm -rf "$folder/source/target/debug"/{build,.fingerprint}/{quorate,base2histogram}-*
 fi
 # With a test as well, since that makes the dependencies those of the tests here.
 build=(env -u CARGO_TARGET_DIR cargo test --quiet --no-run --locked --workspace --test tidy)
