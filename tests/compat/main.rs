@@ -23,6 +23,8 @@ mod released;
 #[expect(dead_code, reason = "the tests of clusters use the rest")]
 mod rig;
 mod rollouts;
+mod state_folders;
+mod tenants;
 mod upgrade;
 #[path = "../common/wait.rs"]
 mod wait;

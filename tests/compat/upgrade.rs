@@ -1,19 +1,40 @@
 //! A cluster of the released program is taken over in place, node by node: what it stored reads the same, and what it runs
 //! does not notice.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_core::level::FeatureLevel;
 use serde_json::Value;
 
 use crate::compare::differences;
-use crate::released::released;
-use crate::rig::{Cluster, QUORATE, never_twice, record};
+use crate::released::{RELEASED_LEVEL, released};
+use crate::rig::{Cluster, QUORATE, never_twice, record, runs};
+use crate::state_folders::StateFolder;
+use crate::tenants::Tenants;
 use crate::wait::await_some;
 
 /// Moves while the programs change.
 const MOVER: &str = "mover";
+/// The commands whose answers are compared.
+const LISTS: [&str; 14] = [
+    "status",
+    "services",
+    "instances",
+    "operations",
+    "kv list",
+    "settings get",
+    "jobs",
+    "runs",
+    "artifacts",
+    "configs",
+    "config get colour",
+    "token list",
+    "sessions",
+    "deleted",
+];
 /// What depends on the moment, on who leads, and on the words of the program that answers.
-const PASSING: [&str; 12] = [
+const PASSING: [&str; 13] = [
     "age_ms",
     "countdowns",
     "health_detail",
@@ -24,6 +45,7 @@ const PASSING: [&str; 12] = [
     "usage",
     "verdict",
     "why",
+    "erased_at",
     "eta_ms",
     "rate",
 ];
@@ -76,8 +98,7 @@ fn services(released: &Path, records: &Path) -> String {
 
 /// Everything that lasts of what a program says of a cluster, but for what moves.
 fn read(cluster: &Cluster, by: &Path) -> Value {
-    let lists = ["status", "services", "instances", "operations", "kv list", "settings get"];
-    let said = lists.map(|list| {
+    let said = LISTS.map(|list| {
         let arguments: Vec<&str> = list.split(' ').collect();
         let mut said = await_some("the cluster is read", || cluster.json_by(by, 0, &arguments));
         for items in ["items", "services"] {
@@ -92,6 +113,12 @@ fn read(cluster: &Cluster, by: &Path) -> Value {
         (list.to_owned(), said)
     });
     Value::Object(said.into_iter().collect())
+}
+
+/// The process of every instance but the one that moves, by its slot.
+fn list_processes(said: &Value) -> BTreeMap<&str, u64> {
+    let rows = said["instances"]["items"].as_array().unwrap();
+    rows.iter().map(|row| (row["slot"].as_str().unwrap(), row["pid"].as_u64().unwrap())).collect()
 }
 
 #[test]
@@ -119,8 +146,17 @@ fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
         let rows = cluster.instances(0, "db")?;
         if rows.iter().any(|row| row["health"] == "healthy") { Ok(()) } else { Err(format!("{rows:?}")) }
     });
-    let from = cluster.running(0, MOVER, 1)[0]["node"].clone();
-    let to = if from == "n3" { "n1" } else { "n3" };
+    let tenants = Tenants::move_in(&cluster, &released);
+    let database = StateFolder::fill_all(&cluster, "db", 1).remove(0);
+    let mut mover = StateFolder::fill_all(&cluster, MOVER, 1).remove(0);
+    let before = read(&cluster, &released);
+    let count = |list: &str| before[list]["items"].as_array().map_or(0, Vec::len);
+    assert_eq!(["services", "instances", "operations", "kv list"].map(count), [7, 11, 1, 21]);
+    assert_eq!(["jobs", "runs", "artifacts", "configs"].map(count), [2, 2, 1, 2]);
+    assert_eq!(["token list", "sessions", "deleted"].map(count), [2, 1, 1]);
+
+    // The move begins last, so that it is still in progress when the first program has changed.
+    let to = if mover.node == "n3" { "n1" } else { "n3" };
     cluster.done(0, &["migrate", MOVER, "--to", to]);
     let migration = |cluster: &Cluster| {
         let operations = cluster.json(0, &["operations"])?;
@@ -132,9 +168,6 @@ fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
         if migration["phase"] == "switchover" { Ok(()) } else { Err(migration.to_string()) }
     });
 
-    let before = read(&cluster, &released);
-    let count = |list: &str| before[list]["items"].as_array().map_or(0, Vec::len);
-    assert_eq!([count("services"), count("instances"), count("operations"), count("kv list")], [4, 7, 1, 21]);
     for at in 0..3 {
         cluster.stop(at);
         cluster.go_on(at, Path::new(QUORATE));
@@ -153,7 +186,22 @@ fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
     });
     assert_eq!(moved["result"], "done", "{moved}");
     assert_eq!(cluster.running(0, MOVER, 1)[0]["node"], to);
+    mover.node = to.into();
+    let folders: Vec<&StateFolder> = tenants.folders.iter().chain([&database, &mover]).collect();
+    folders.iter().for_each(|folder| folder.assert_intact(&cluster));
     // The same file means the same services.
+    cluster.deploy(0, &text);
+    assert_eq!(cluster.level(), RELEASED_LEVEL, "the way back to the older release is open");
+
+    cluster.done(0, &["version", "--finish-upgrade"]);
+    assert_eq!(cluster.level(), FeatureLevel::NEWEST);
+    folders.iter().for_each(|folder| folder.assert_intact(&cluster));
+    let processes = list_processes(&before);
+    assert_eq!(list_processes(&read(&cluster, Path::new(QUORATE))), processes);
+    assert!(processes.values().all(|pid| runs(*pid)), "one of {processes:?} has ended");
+
+    tenants.use_everything(&cluster);
+    folders.iter().for_each(|folder| folder.assert_intact(&cluster));
     cluster.deploy(0, &text);
     for name in ["db", "web", "solo", "batch"] {
         let service = cluster.json(0, &["services"]).unwrap();
