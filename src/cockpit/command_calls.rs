@@ -10,10 +10,10 @@ use crate::api::proto::node_service_client::NodeServiceClient;
 use crate::api::proto::planned_change::Change;
 use crate::api::proto::service_service_client::ServiceServiceClient;
 use crate::api::proto::{
-    AttestNodeRequest, CancelOperationRequest, CancelRunsRequest, CordonNodeRequest, DeployServiceRequest,
-    DrainNodeRequest, FenceNodeRequest, JobRequest, MigrateServiceRequest, PlanChangesRequest, PlannedChange,
-    ResumeJobRequest, RollBackServiceRequest, ScaleServiceRequest, ServiceRequest, SilenceRequest,
-    SteerRolloutRequest, UncordonNodeRequest, WriteOptions, WriteResponse,
+    AttestNodeRequest, CancelOperationRequest, CancelRunsRequest, ChooseDataRequest, CordonNodeRequest,
+    DeployServiceRequest, DrainNodeRequest, FenceNodeRequest, JobRequest, MigrateServiceRequest,
+    PlanChangesRequest, PlannedChange, ResumeJobRequest, RollBackServiceRequest, ScaleServiceRequest,
+    ServiceRequest, SilenceRequest, SteerRolloutRequest, UncordonNodeRequest, WriteOptions, WriteResponse,
 };
 use crate::cockpit::node_channel::NodeChannel;
 
@@ -78,6 +78,7 @@ pub(super) async fn call_api(
         (_, Some(Change::Stop(request))) => services.stop_service(request).await,
         (_, Some(Change::Delete(request))) => services.delete_service(request).await,
         (_, Some(Change::Migrate(request))) => services.migrate_service(request).await,
+        (_, Some(Change::ChooseData(request))) => services.choose_data(request).await,
         (_, Some(Change::Cancel(request))) => services.cancel_operation(request).await,
         (_, Some(Change::RollBack(request))) => services.roll_back_service(request).await,
         (_, Some(Change::Steer(request))) => services.steer_rollout(request).await,
@@ -108,6 +109,9 @@ fn build_change(command: &Command, options: Option<WriteOptions>) -> Option<Chan
             to: to.iter().map(ToString::to_string).collect(),
             options,
         }),
+        Command::ChangeData(slot, change) => {
+            Change::ChooseData(ChooseDataRequest::for_change(slot.to_string(), change, options)?)
+        }
         Command::Scale { service, replicas } => {
             Change::Scale(ScaleServiceRequest { service: service.to_string(), replicas: *replicas, options })
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_core::command::Command;
 use quorate_core::ids::{NodeId, Revision};
+use quorate_core::plan_report::WITHOUT_NEWEST_DATA;
 use quorate_core::view::{Outlook, OutlookQuery, PastView, Severity};
 use quorate_tui::{
     CockpitRequest, DisplacedSlot, Feed, FenceForecast, ForecastLine, LogRequest, Msg, PlanPreview,
@@ -306,9 +307,12 @@ fn plan_to_preview(plan: PlanResponse) -> PlanPreview {
     };
     let waiting = plan.waiting.iter().chain(&plan.notes).map(|text| (Severity::Warning, text));
     let actions = plan.actions.iter().filter(|text| !is_step_of_move(text) && !text.ends_with(" is done"));
+    let warnings = [" fails: ", " is undone: ", " is put aside", " leaves its data", " gives up the data"];
     let actions = actions.map(|text| {
         (
-            if text.contains(" fails: ") || text.contains(" is undone: ") {
+            if text.contains(WITHOUT_NEWEST_DATA) {
+                Severity::Critical
+            } else if warnings.iter().any(|words| text.contains(words)) {
                 Severity::Warning
             } else {
                 Severity::Ok

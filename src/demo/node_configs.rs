@@ -179,7 +179,7 @@ priority: normal
 replicas: 1
 exclusive: true
 spec: {{command: [{program}, workload, --state-size=300]}}
-state: {{dir: data}}
+state: {{dir: data, max_loss: all}}
 resources: {{cpu: 0.1, memory_mib: 400}}
 stop: {{grace: 3s}}
 "
@@ -191,7 +191,7 @@ priority: critical
 replicas: 1
 exclusive: true
 spec: {{command: [{program}, workload, --http, "127.0.0.1:{db}"{db_wave}]}}
-state: {{dir: data}}
+state: {{dir: data, max_loss: all}}
 resources: {{cpu: 0.2, memory_mib: 64}}
 health: {{http: {{port: {db}, path: /healthz}}}}
 stop: {{grace: 3s}}
@@ -211,7 +211,7 @@ priority: normal
 replicas: 1
 exclusive: true
 spec: {{command: [{program}, workload, --http, "127.0.0.1:{worker}"{worker_wave}]}}
-state: {{dir: data}}
+state: {{dir: data, max_loss: all}}
 resources: {{cpu: 0.1, memory_mib: 32}}
 health: {{http: {{port: {worker}, path: /healthz}}}}
 stop: {{grace: 3s}}

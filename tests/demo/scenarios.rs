@@ -80,6 +80,9 @@ fn the_drill_for_a_lost_majority_ends_with_three_voters_and_all_services() {
     });
     await_status("all are back", &|status| {
         status["standing"]["voters_heard"] == 3
-            && status["services"].as_array().unwrap().iter().all(|it| it["verdict"]["word"] == "healthy")
+            && status["services"].as_array().unwrap().iter().all(|it| {
+                // An instance that has failed over carries the mark of the data that it left.
+                it["verdict"]["word"] == "healthy" || it["verdict"]["word"] == "displaced"
+            })
     });
 }

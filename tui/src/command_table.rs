@@ -108,6 +108,16 @@ const fn rollout_command(
     change_command(cmd, name, keys, SERVICE | INSTANCE | OPERATION, Confirmation::PressY, name, help)
 }
 
+const fn job_command(
+    cmd: UiCommand,
+    name: &'static str,
+    keys: &'static [&'static str],
+    short: &'static str,
+    help: &'static str,
+) -> CommandEntry {
+    change_command(cmd, name, keys, JOB, Confirmation::PressY, short, help)
+}
+
 /// In the order in which help and footer list them.
 pub(crate) const ALL: &[CommandEntry] = &[
     view_command(
@@ -256,41 +266,18 @@ pub(crate) const ALL: &[CommandEntry] = &[
         "logs",
         "follow the output of this service or instance",
     ),
+    job_command(UiCommand::RunJob, "run-job", &["r"], "run", "run this job now"),
+    job_command(UiCommand::PauseJob, "pause-job", &["Z"], "pause", "leave its ticks out"),
+    job_command(UiCommand::ResumeJob, "resume-job", &["C"], "resume", "let its ticks come again"),
+    job_command(UiCommand::CancelRun, "cancel-run", &["x"], "cancel", "stop this run, or all of this job"),
     change_command(
-        UiCommand::RunJob,
-        "run-job",
-        &["r"],
-        JOB,
-        Confirmation::PressY,
-        "run",
-        "run this job now",
-    ),
-    change_command(
-        UiCommand::PauseJob,
-        "pause-job",
-        &["Z"],
-        JOB,
-        Confirmation::PressY,
-        "pause",
-        "leave its ticks out",
-    ),
-    change_command(
-        UiCommand::ResumeJob,
-        "resume-job",
-        &["C"],
-        JOB,
-        Confirmation::PressY,
-        "resume",
-        "let its ticks come again",
-    ),
-    change_command(
-        UiCommand::CancelRun,
-        "cancel-run",
-        &["x"],
-        JOB,
-        Confirmation::PressY,
-        "cancel",
-        "stop this run, or all of this job",
+        UiCommand::ChooseData,
+        "state",
+        &["V"],
+        SERVICE | JOB | INSTANCE,
+        Confirmation::TypeName,
+        "data",
+        "start it on another copy of its data, or keep these",
     ),
     change_command(
         UiCommand::Migrate,

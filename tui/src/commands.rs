@@ -124,6 +124,7 @@ pub(crate) enum UiCommand {
     Start,
     Delete,
     Migrate,
+    ChooseData,
     Drain,
     Cordon,
     Uncordon,
@@ -168,6 +169,7 @@ impl UiCommand {
             | C::Stop
             | C::Start
             | C::Delete
+            | C::ChooseData
             | C::Rollback
             | C::Promote
             | C::Pause

@@ -111,6 +111,9 @@ pub(crate) fn draw_footer(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
     let mut usual: Vec<UiCommand> =
         ALL.iter().filter(|entry| !entry.footer_text.is_empty()).map(|entry| entry.cmd).collect();
     usual.retain(|cmd| !fixed.contains(cmd) && !is_above(cmd));
+    // Data that need no decision are no reason to take the room of another key.
+    let needs_decision = crate::actions::list_data(app, &subject).iter().any(|data| data.is_unsettled());
+    usual.retain(|cmd| *cmd != UiCommand::ChooseData || needs_decision);
     // Everybody tries tab and enter.
     usual.sort_by_key(|cmd| area.width < 140 && matches!(cmd, UiCommand::NextPane | UiCommand::OpenDetail));
     usual.sort_by_key(|cmd| *cmd == UiCommand::PastBack && app.past.is_none());

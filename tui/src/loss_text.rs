@@ -1,7 +1,7 @@
 //! "If this node died now", in words: for a cell, for a sentence about the whole cluster, and in full.
 
 use quorate_core::ids::NodeId;
-use quorate_core::view::{ClusterView, FailoverTrigger, LostInstance, NodeLoss, Outlook};
+use quorate_core::view::{ClusterView, DataFate, FailoverTrigger, LostInstance, NodeLoss, Outlook};
 
 use crate::format;
 use crate::theme::{Glyphs, TextRole};
@@ -20,6 +20,8 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
         (Some(worst), _) if !worst.is_replaced() => {
             let how = if worst.to.is_some() && worst.is_untried {
                 [" gets an untried version", " at risk", ""]
+            } else if worst.data == Some(DataFate::Waits) {
+                [" waits for its data", " waits", ""]
             } else if worst.to.is_some() {
                 [" waits for you", " waits", ""]
             } else {
@@ -35,7 +37,7 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
             let one = describe(exclusive.filter(|_| !first.leaves_data).unwrap_or(first));
             let all = if loss.unlisted > 0 { one.clone() } else { all };
             let (sign, short) =
-                if first.leaves_data { (glyphs.notice, "no data") } else { (glyphs.ok, "all fits") };
+                if first.leaves_data { (glyphs.notice, "data stay") } else { (glyphs.ok, "all fits") };
             (
                 [&all, &one, short].map(|text| format!("{sign} {text}")).into(),
                 if first.leaves_data { TextRole::Notice } else { TextRole::Ok },
@@ -46,6 +48,9 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
 
 /// What becomes of one instance, without its name.
 pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Display) -> (String, TextRole) {
+    if instance.data == Some(DataFate::Waits) {
+        return (format!("waits for its data until {dead} is back"), TextRole::Warning);
+    }
     let Some(to) = &instance.to else {
         let first = if instance.after == FailoverTrigger::Preemption { "gives up its room and " } else { "" };
         return (format!("{first}stays down: {}", instance.obstacle), TextRole::Warning);
@@ -58,7 +63,15 @@ pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Displa
         FailoverTrigger::Operator => format!("only after you fence {dead} or attest that it is dead"),
     };
     let version = if instance.is_untried { ", in a new version that is healthy nowhere" } else { "" };
-    let data = if instance.leaves_data { ", without its data" } else { "" };
+    let data = match instance.data {
+        Some(DataFate::Empty) => ", empty".to_owned(),
+        Some(DataFate::OlderCopy { written_at }) => {
+            let from = written_at.map(|at| format!(" from {} UTC", format::date_time(at)));
+            format!(", with an older copy of its data{}", from.unwrap_or_default())
+        }
+        None if instance.leaves_data => ", without its newest data".to_owned(),
+        Some(DataFate::Waits) | None => String::new(),
+    };
     (
         format!("starts on {to} {when}{data}{version}"),
         if instance.is_replaced() { TextRole::Base } else { TextRole::Warning },

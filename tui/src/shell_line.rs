@@ -22,6 +22,7 @@ pub fn shell_line(command: &Command) -> Option<String> {
         Command::DeleteService { service } => format!("delete {service}"),
         Command::Migrate { slot, to: Some(to), .. } => format!("migrate {slot} --to {to}"),
         Command::Migrate { slot, to: None, .. } => format!("migrate {slot}"),
+        Command::ChangeData(slot, change) => change.to_command_line(slot)?,
         Command::CancelOperation { operation } => format!("cancel {}", operation.0),
         Command::Silence { key, span, .. } if span.0 == 0 => format!("unsilence {key}"),
         Command::Silence { key, span, .. } => format!("silence {key} --for {span}"),

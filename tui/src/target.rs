@@ -238,6 +238,9 @@ impl App {
             | UiCommand::Silence
             | UiCommand::Delete => view.standing.quorum,
             UiCommand::Restart | UiCommand::Migrate => view.standing.quorum && placed(),
+            UiCommand::ChooseData => {
+                view.standing.quorum && !crate::actions::list_data(self, subject).is_empty()
+            }
             UiCommand::Stop => view.standing.quorum && !self.is_stopped(subject),
             UiCommand::Start => view.standing.quorum && self.can_start(subject),
             UiCommand::Drain => view.standing.quorum && any_node(&|node| can_be_drained(view, node)),

@@ -19,7 +19,7 @@ use crate::{actions, navigation, update};
 const MAX_OFFERS: usize = 100;
 const ANY_SUBJECT: u16 = NODE | SERVICE | OPERATION;
 /// What hands from vim, k9s and the command line type.
-const ALIASES: [(UiCommand, &[&str]); 11] = [
+const ALIASES: [(UiCommand, &[&str]); 12] = [
     (UiCommand::Leave, &["q", "q!", "qa", "wq", "x", "quit", "exit"]),
     (UiCommand::Overview, &["overview"]),
     (UiCommand::Nodes, &["no", "node"]),
@@ -27,6 +27,7 @@ const ALIASES: [(UiCommand, &[&str]); 11] = [
     (UiCommand::Operations, &["ops"]),
     (UiCommand::Events, &["ev"]),
     (UiCommand::Migrate, &["move", "mv"]),
+    (UiCommand::ChooseData, &["data"]),
     (UiCommand::ShowLogs, &["logs", "log"]),
     (UiCommand::Uncordon, &["undo", "undrain"]),
     (UiCommand::Rollback, &["undo", "revert"]),
@@ -192,7 +193,10 @@ fn offer_arguments(app: &App, entry: &CommandEntry, verb: &str, arguments: &[&st
 
 fn find_named(app: &App, entry: &CommandEntry, name: &str) -> Option<RowSubject> {
     // The others would hit the whole service.
-    let is_for_one = matches!(entry.cmd, UiCommand::Migrate | UiCommand::ShowLogs | UiCommand::Why);
+    let is_for_one = matches!(
+        entry.cmd,
+        UiCommand::Migrate | UiCommand::ChooseData | UiCommand::ShowLogs | UiCommand::Why
+    );
     let candidates = [
         (SERVICE, name.parse().ok().map(RowSubject::Service)),
         (NODE, name.parse().ok().map(RowSubject::Node)),

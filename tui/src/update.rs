@@ -326,6 +326,7 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         | UiCommand::Start
         | UiCommand::Delete
         | UiCommand::Migrate
+        | UiCommand::ChooseData
         | UiCommand::Drain
         | UiCommand::Cordon
         | UiCommand::Uncordon

@@ -1,6 +1,7 @@
 //! Commands that change the cluster. Each opens a dialog with its evidence and how to undo it; a confirmed dialog
 //! requests exactly the commands it listed. Nothing is sent from here.
 
+mod data;
 mod jobs;
 mod nodes;
 mod services;
@@ -11,6 +12,7 @@ use quorate_core::ids::{NodeId, ServiceName};
 use quorate_core::units::Millis;
 use quorate_core::view::{ClusterView, Countdown, OperationKindView, Severity};
 
+pub(crate) use crate::actions::data::{DataDecision, ask_about_data, list_data};
 pub(crate) use crate::actions::jobs::{find_job_action, name_run_output};
 pub(crate) use crate::actions::nodes::ask_about_node;
 pub(crate) use crate::actions::services::{ask_migrate, ask_scale, build_deploy_dialog, choose_target};
@@ -28,9 +30,6 @@ use crate::rows::RowSubject;
 use crate::shell_line::shell_line;
 use crate::theme::TextRole;
 
-/// After a failover, a move back looks like the way to the data, and is the end of them.
-const REPLACED_DATA_WARNING: &str = "data that an earlier run left on the target are replaced";
-
 /// Starts a command that changes something.
 pub(crate) fn begin_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
     match cmd {
@@ -43,6 +42,7 @@ pub(crate) fn begin_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<Coc
         UiCommand::Deploy => services::open_editor(app, "NEW SERVICE", None),
         UiCommand::Edit => services::edit_service(app),
         UiCommand::Scale => services::prompt_scale(app),
+        UiCommand::ChooseData => data::pick_data(app),
         UiCommand::Migrate => services::pick_migration(app),
         UiCommand::Promote | UiCommand::Pause | UiCommand::Resume | UiCommand::UndoRollout => {
             versions::ask_steering(app, cmd, by);

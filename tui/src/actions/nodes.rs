@@ -5,8 +5,7 @@ use quorate_core::ids::NodeId;
 use quorate_core::view::{ClusterView, InstanceView, NodeState, NodeView, OperationKindView, Severity};
 
 use crate::actions::{
-    REPLACED_DATA_WARNING, ask_confirmation, ask_confirmation_with, command_action, run_confirmed,
-    selected_nodes,
+    ask_confirmation, ask_confirmation_with, command_action, run_confirmed, selected_nodes,
 };
 use crate::app::{App, RequestKind};
 use crate::commands::{Confirmation, UiCommand};
@@ -47,12 +46,6 @@ pub(super) fn ask_drain(app: &mut App, by: Chord) {
         "each stops before it starts elsewhere, and its state goes with it".to_owned(),
         TextRole::Base,
     ));
-    let has_state = |it: &InstanceView| {
-        view.services.get(&it.service).is_some_and(|service| service.spec.state_dir.is_some())
-    };
-    if nodes.iter().flat_map(|node| instances_on(&view, node)).any(has_state) {
-        notes.push((REPLACED_DATA_WARNING.to_owned(), TextRole::Warning));
-    }
     let one = |node: &NodeId| {
         let command = Command::Drain { node: node.clone(), max_in_flight: DRAIN_AT_ONCE };
         command_action(format!("drain node {node}"), command)

@@ -7,9 +7,7 @@ use quorate_core::ids::{NodeId, ServiceName, SlotId};
 use quorate_core::spec::{ExecutorKind, ServiceSpec};
 use quorate_core::view::{InstanceView, Severity, describe_deletion};
 
-use crate::actions::{
-    REPLACED_DATA_WARNING, ask_confirmation, command_action, describe_actions, selected_services,
-};
+use crate::actions::{ask_confirmation, command_action, describe_actions, selected_services};
 use crate::app::App;
 use crate::commands::{self, Confirmation, UiCommand};
 use crate::format;
@@ -168,8 +166,6 @@ pub(crate) fn ask_migrate(app: &mut App, slot: SlotId, from: Option<NodeId>, to:
             None => "it stops here before it starts there".to_owned(),
         };
         notes.push((how, TextRole::Base));
-        notes
-            .extend(s.spec.state_dir.as_ref().map(|_| (REPLACED_DATA_WARNING.to_owned(), TextRole::Warning)));
         notes.push(("if it is not healthy there, it comes back".to_owned(), TextRole::Base));
     }
     let about = vec![slot.to_string(), slot.service.to_string()];

@@ -3,6 +3,7 @@
 //! for this, and the confirmed command is bound to the revision of its answer.
 
 use quorate_core::ids::NodeId;
+use quorate_core::plan_report::WITHOUT_NEWEST_DATA;
 use quorate_core::view::{ClusterView, EvidenceView, FenceTerms, NodeView, fence_terms};
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
@@ -214,6 +215,9 @@ fn impact_lines(question: &FenceQuestion, node: &NodeView) -> Vec<(String, TextR
     let critical = |loss: &&DisplacedSlot| loss.priority == "critical";
     let homeless = |loss: &&DisplacedSlot| loss.new_node.is_none();
     let named = |loss: &DisplacedSlot| match &loss.new_node {
+        Some(to) if loss.because.contains(WITHOUT_NEWEST_DATA) => {
+            format!("{} -> {to}: {}", loss.slot, loss.because)
+        }
         Some(to) => format!("{} -> {to} (fits)", loss.slot),
         None if loss.because.starts_with(NOT_FORESEEN) => format!("{}: {}", loss.slot, loss.because),
         None => format!("{} -> NOWHERE: {}", loss.slot, loss.because),

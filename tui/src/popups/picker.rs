@@ -34,6 +34,7 @@ enum PickedAction {
     AskAboutNode(UiCommand, NodeId),
     Run(UiCommand, RowSubject),
     RollBack(ServiceName, VersionView),
+    AskAboutData(actions::DataDecision),
     Sort(TableId, Option<usize>),
 }
 
@@ -199,6 +200,17 @@ impl Picker {
         Picker { title: format!("ROLL BACK {} to", service.name), choices: choices.collect(), selected: 0 }
     }
 
+    /// Which data an instance is to have.
+    pub fn of_data(decisions: Vec<actions::DataDecision>) -> Picker {
+        let choices = decisions.into_iter().map(|decision| PickerChoice {
+            name: decision.instance.clone(),
+            level: decision.level,
+            text: decision.label.clone(),
+            action: PickedAction::AskAboutData(decision),
+        });
+        Picker { title: "WHICH DATA".to_owned(), choices: choices.collect(), selected: 0 }
+    }
+
     /// Where to move an instance: the nodes with what speaks for and against each.
     pub fn of_targets(slot: SlotId, from: Option<NodeId>, view: &ClusterView) -> Picker {
         let to = |node: Option<NodeId>| PickedAction::Migrate(slot.clone(), from.clone(), node);
@@ -312,6 +324,7 @@ fn run_picked(app: &mut App, next: PickedAction) -> Vec<CockpitRequest> {
         PickedAction::AskAboutNode(cmd, node) => {
             return actions::ask_about_node(app, cmd, &node, Chord::ENTER);
         }
+        PickedAction::AskAboutData(decision) => actions::ask_about_data(app, decision),
         PickedAction::Run(cmd, subject) => return update::run_on_subject(app, cmd, subject),
         PickedAction::Sort(table, column) => {
             app.table_mut(table).sort_by_column(column);

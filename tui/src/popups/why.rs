@@ -30,13 +30,14 @@ pub(crate) fn open_answer(app: &mut App, subject: RowSubject) {
 }
 
 /// What may help where something waits, the harmless first, each with what it costs.
-const REMEDIES: [(UiCommand, &str); 9] = [
+const REMEDIES: [(UiCommand, &str); 10] = [
     (UiCommand::Start, "runs it again as it was"),
     (UiCommand::Uncordon, "lets instances be placed there again"),
     (UiCommand::Rollback, "replaces its instances with an earlier version"),
     (UiCommand::Edit, "change what it runs or needs; you see the plan first"),
     (UiCommand::Scale, "want fewer instances, or more"),
     (UiCommand::Cancel, "stops it, and undoes what can be undone"),
+    (UiCommand::ChooseData, "lists the copies of its data; nothing is erased"),
     (UiCommand::Fence, "powers the whole node off; nothing runs twice"),
     (UiCommand::Attest, "your word: if you are wrong, a service runs twice"),
     (UiCommand::ShowLogs, "see what it printed"),
@@ -45,11 +46,15 @@ const REMEDIES: [(UiCommand, &str); 9] = [
 /// The ways out for a subject, each with what it costs.
 fn available_remedies(app: &App, subject: &RowSubject) -> Vec<(UiCommand, &'static str)> {
     let (context, well) = (app.command_context_of(subject), is_healthy(app, subject));
+    let is_about_data = crate::actions::list_data(app, subject).iter().any(|data| data.is_unsettled());
     let offered = REMEDIES.into_iter().filter(|(cmd, _)| {
         let helps = match cmd {
             UiCommand::Fence | UiCommand::Attest => !well,
-            // Another spec frees nothing that is blocked.
-            UiCommand::Edit | UiCommand::Scale | UiCommand::Rollback => !well && context & BLOCKED == 0,
+            UiCommand::ChooseData => is_about_data,
+            // Another spec frees nothing that is blocked, and brings back no data.
+            UiCommand::Edit | UiCommand::Scale | UiCommand::Rollback => {
+                !well && context & BLOCKED == 0 && !is_about_data
+            }
             UiCommand::ShowLogs => {
                 context & BLOCKED == 0
                     && app

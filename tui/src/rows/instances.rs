@@ -51,7 +51,7 @@ fn is_finished(i: &InstanceView) -> bool {
 pub(crate) fn alert_level(i: &InstanceView) -> Severity {
     match i.state {
         InstanceState::Stopped if is_finished(i) => Severity::Ok,
-        InstanceState::Running if i.health == Health::Unhealthy => Severity::Warning,
+        InstanceState::Running if i.health == Health::Unhealthy || i.displaced => Severity::Warning,
         InstanceState::Running => Severity::Ok,
         InstanceState::Starting | InstanceState::Stopping | InstanceState::Stopped => Severity::Notice,
         InstanceState::Waiting | InstanceState::RunningUnconfirmed | InstanceState::Unknown => {
@@ -114,7 +114,7 @@ fn token_cell(i: &InstanceView, _: &CellContext<'_>) -> Cell {
 fn why_cell(i: &InstanceView, ctx: &CellContext<'_>) -> Cell {
     // Its other columns say that all is well.
     let healthy = i.state == InstanceState::Running && i.health == Health::Healthy;
-    if healthy && i.observed && i.waiting.is_empty() {
+    if healthy && i.observed && i.waiting.is_empty() && !i.displaced {
         return Cell::new("", TextRole::Dim);
     }
     let text = match i.waiting.first() {

@@ -1,6 +1,7 @@
 //! What the operator sees, driven by keys over views made by hand, at three sizes; and that no size and
 //! no screen ever panics.
 
+mod data;
 mod drawn;
 #[path = "../fixtures/mod.rs"]
 mod fixtures;

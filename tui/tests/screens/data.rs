@@ -1,0 +1,94 @@
+//! The mark of displaced data, the wait for data, and the ways out.
+
+use std::sync::Arc;
+
+use quorate_core::spec::MaxLoss;
+use quorate_core::units::WallMs;
+use quorate_core::view::{
+    ClusterView, DataCopyKind, DataCopyView, DataFate, DataView, DisplacedView, OutlookQuery,
+};
+use quorate_tui::Msg;
+
+use crate::fixtures::{self, healthy, node_id, service_name};
+use crate::hands::{assert_shows, submitted_lines};
+use crate::keys::Keys;
+
+/// orders-db has started empty on n2. Its data are on n1, and an older copy is on n3.
+fn displaced() -> ClusterView {
+    let mut view = healthy();
+    let copy = |node, generation: &str, kind, mib: u64, minutes: u64| DataCopyView {
+        node: node_id(node),
+        generation: generation.to_owned(),
+        kind,
+        bytes: Some(mib << 20),
+        written_at: Some(WallMs(view.at.0 - minutes * 60_000)),
+        path: None,
+        missing: false,
+        aside: false,
+        protected: false,
+        reachable: true,
+    };
+    let left = DisplacedView {
+        node: node_id("n1"),
+        generation: "1.90".to_owned(),
+        at: view.at,
+        started_empty: true,
+        chosen_by: None,
+    };
+    let data = DataView {
+        instance: "orders-db/0".to_owned(),
+        service: service_name("orders-db"),
+        node: Some(node_id("n2")),
+        max_loss: MaxLoss::All,
+        waits: false,
+        wait_reason: None,
+        choice: None,
+        displaced: vec![left],
+        copies: vec![
+            copy("n2", "1.110", DataCopyKind::Newest, 1, 0),
+            copy("n1", "1.90", DataCopyKind::LeftBehind, 420, 5),
+            copy("n3", "1.40", DataCopyKind::Older, 400, 130),
+        ],
+    };
+    view.data.insert(data.instance.clone(), Arc::new(data));
+    let key = view.instances.keys().find(|key| key.starts_with("orders-db/0")).unwrap().clone();
+    Arc::make_mut(view.instances.get_mut(&key).unwrap()).displaced = true;
+    view
+}
+
+#[test]
+fn a_displaced_instance_is_marked_and_another_copy_takes_its_typed_name() {
+    let mut cockpit = Keys::over(displaced(), 80, 24);
+    assert_shows(&cockpit, &["![orders-db/0]", "V data"]);
+    insta::assert_snapshot!("data_choices_80x24", cockpit.press("V").screen());
+    insta::assert_snapshot!("data_dialog_80x24", cockpit.press("2").screen());
+    assert!(submitted_lines(cockpit.all(&["ctrl-x", "enter", "y", "ctrl-x", "backspace"])).is_empty());
+    cockpit.all(&["type:orders-db/0", "ctrl-x"]);
+    assert_eq!(submitted_lines(&cockpit), ["quorate state orders-db/0 --use-copy n1@1.90"]);
+}
+
+#[test]
+fn keeping_the_current_data_is_confirmed_by_a_key_and_a_service_without_data_offers_nothing() {
+    let mut cockpit = Keys::over(displaced(), 80, 24);
+    cockpit.all(&[":", "type:state orders-db/0", "enter", "1", "y"]);
+    assert_eq!(submitted_lines(&cockpit), ["quorate state orders-db/0 --keep"]);
+    let mut cockpit = Keys::over(healthy(), 80, 24);
+    assert!(!cockpit.press("V").screen().contains("WHICH DATA"));
+}
+
+#[test]
+fn a_death_is_foretold_with_what_becomes_of_the_data() {
+    let (mut cockpit, mut outlook) =
+        (Keys::over(healthy(), 160, 35), fixtures::outlook(&healthy(), &OutlookQuery::default()));
+    let fates = [
+        (DataFate::Empty, "is fenced, empty"),
+        (DataFate::OlderCopy { written_at: Some(WallMs(0)) }, "an older copy of its data"),
+        (DataFate::Waits, "waits for its data until n2 is back"),
+    ];
+    for (fate, text) in fates {
+        let loss = Arc::make_mut(outlook.losses.get_mut(&node_id("n2")).unwrap());
+        loss.instances.iter_mut().for_each(|instance| instance.data = Some(fate));
+        cockpit.take(Msg::Outlook(Ok(Arc::new(outlook.clone()))));
+        assert_shows(&cockpit, &[text]);
+    }
+}
