@@ -80,12 +80,18 @@ pub(super) async fn run_state_command(
     if args.is_decision() {
         return decide(client, output, args).await;
     }
-    let view = show::fetch_any_view(client, false).await?.view;
-    let rows = select_rows(&view, args.subject.as_deref())?;
+    let seen = show::fetch_any_view(client, false).await?;
+    let view = &seen.view;
+    let rows = select_rows(view, args.subject.as_deref())?;
     match (output, &rows[..]) {
-        (OutputFormat::Json, _) => print_json(&rows),
-        (OutputFormat::Table, [one]) if args.subject.is_some() => print(&instance_text(&view, one)),
-        (OutputFormat::Table, _) => print(&(overview_table(&view, &rows) + &status_lines(&view))),
+        (OutputFormat::Json, _) => print_json(&serde_json::json!({
+            "revision": view.revision,
+            "source": seen.source,
+            "age_ms": seen.age_ms,
+            "items": rows,
+        })),
+        (OutputFormat::Table, [one]) if args.subject.is_some() => print(&instance_text(view, one)),
+        (OutputFormat::Table, _) => print(&(overview_table(view, &rows) + &status_lines(view))),
     }
 }
 

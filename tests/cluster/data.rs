@@ -35,7 +35,7 @@ fn await_visits(cluster: &Cluster, at: usize, wanted: &[&str]) {
 
 fn describe_data(cluster: &Cluster, instance: &str) -> Value {
     let listed = await_some("data are listed", || cluster.json(0, &["state", instance]));
-    listed.get("items").unwrap_or(&listed)[0].clone()
+    listed["items"][0].clone()
 }
 
 #[test]
