@@ -196,6 +196,11 @@ fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
     cluster.done(0, &["version", "--finish-upgrade"]);
     assert_eq!(cluster.level(), FeatureLevel::NEWEST);
     folders.iter().for_each(|folder| folder.assert_intact(&cluster));
+    for folder in &folders {
+        let recorded = await_some("its data are listed", || cluster.json(0, &["state", &folder.slot]));
+        assert_eq!(recorded["items"][0]["node"], folder.node, "{recorded}");
+        assert_eq!(recorded["items"][0]["max_loss"], "all", "an upgraded cluster fails over as before");
+    }
     let processes = list_processes(&before);
     assert_eq!(list_processes(&read(&cluster, Path::new(QUORATE))), processes);
     assert!(processes.values().all(|pid| runs(*pid)), "one of {processes:?} has ended");
