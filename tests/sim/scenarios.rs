@@ -59,6 +59,7 @@ scenarios! {
     critical_attested
     cut_off_but_not_stopped
     drain_during_a_partition
+    drain_moves_idle_data
     engine_hangs_at_kill
     engine_hangs_at_start
     even_split_with_witness
@@ -71,12 +72,15 @@ scenarios! {
     frozen_node
     heal_during_a_grant
     leader_isolated
+    lost_data_are_given_up
     majority_lost
     minority_of_two
     node_fenced
     one_way_cut
     paused_guest
+    reboot_keeps_the_node
     restore
+    rolling_reboot
     rolling_restart
     rolling_upgrade
     segment_lost

@@ -2,7 +2,7 @@
 # start it elsewhere: not even after the switch was turned back, of which a node that is cut off knows nothing.
 about: a node that is cut off stops nothing where that is switched off, and db runs nowhere else until it is heard again
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 24s
 steps:

@@ -1,7 +1,7 @@
 # An engine hangs in every call, so that a polite stop never arrives. The guard kills at the deadline without the engine.
 about: an engine hangs while the lease runs out; the guard kills without it
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 12s
 steps:

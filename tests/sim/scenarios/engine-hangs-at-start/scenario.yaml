@@ -2,7 +2,7 @@
 # long over: it finds its cgroup frozen.
 about: an engine hangs in a start; the start comes late, after the deadline, and is called off
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 14s
 steps:

@@ -1,7 +1,7 @@
 # The same two nodes with a third that only votes, and stays with one of them.
 about: two nodes lose one another; the side of the witness decides
 seed: 154
-cluster: {nodes: 3, witnesses: [n3]}
+cluster: {nodes: 3, witnesses: [n3], max_loss: all}
 services: [db, vital]
 lasts: 12s
 steps:

@@ -2,7 +2,7 @@
 # says for what, until the node is back.
 about: "the fence device is down and silence proves nothing: the service waits for its node"
 seed: 7
-cluster: {nodes: 3, fencing: fails, silence: false}
+cluster: {nodes: 3, fencing: fails, silence: false, max_loss: all}
 services: [db, cache]
 lasts: 14s
 steps:

@@ -1,7 +1,7 @@
 # The cut ends just as the lost node is about to be fenced. A node that answers again before the deed calls it off.
 about: a node answers again while its fencing is on the way
-seed: 7
-cluster: {nodes: 3, fencing: works}
+seed: 32
+cluster: {nodes: 3, fencing: works, max_loss: all}
 services: [db, cache]
 lasts: 12s
 steps:

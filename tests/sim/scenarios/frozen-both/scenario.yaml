@@ -1,7 +1,7 @@
 # Node process and guard stand still at once. The second holder has the same deadlines and keeps them alone.
 about: node process and guard freeze; the second holder keeps the deadlines
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 12s
 steps:

@@ -1,7 +1,7 @@
 # The node process stands still with a service under it. Its guard does not: it stops the service at the deadline.
 about: a node process freezes; its guard stops what it runs, and that starts elsewhere
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 12s
 steps:

@@ -2,7 +2,7 @@
 # it holds compared first; what was granted stays granted.
 about: the cut ends while the grant elsewhere is on its way
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 12s
 steps:

@@ -2,7 +2,7 @@
 # elected, and what it ran starts elsewhere once its guarded deadline has surely passed.
 about: the leader alone is cut off; another is elected, and its exclusive service moves by silence
 seed: 1
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db]
 lasts: 12s
 steps:

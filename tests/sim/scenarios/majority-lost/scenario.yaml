@@ -8,4 +8,4 @@ steps:
   - {at: 3s, do: force-quorum from n1 for 1s}
 expect:
   - {at: 2s, leader: n1, runs: {cache/0: n1, db/0: n2}}
-  - {at: 19s, leader: n1, nodes: {n1: alive, n2: alive, n3: alive}, runs: {db/0: n1, cache/0: n1}}
+  - {at: 19s, leader: n1, nodes: {n1: alive, n2: alive, n3: alive}, runs: {db/0: n2, cache/0: n1}}

@@ -2,7 +2,7 @@
 # the three others go on, and start again what is proven ended.
 about: two of five are cut off; three decide, two stop what is not critical
 seed: 3
-cluster: {nodes: 5}
+cluster: {nodes: 5, max_loss: all}
 services: [db, vital, cache, ledger, web]
 lasts: 12s
 steps:

@@ -1,7 +1,7 @@
 # A node hears the leader, and the leader does not hear it. Whoever is not heard is lost, whatever it hears.
 about: nothing of one node reaches the leader; it hears all and is lost all the same
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 12s
 steps:

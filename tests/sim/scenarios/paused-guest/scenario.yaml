@@ -3,7 +3,7 @@
 # checks tokens, closes this; `evidence.silence: off` refuses to trust silence there.
 about: "a paused guest goes on with a clock that stood still: the one double run that is counted and not prevented"
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 12s
 steps:

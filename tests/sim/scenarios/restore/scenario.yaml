@@ -45,5 +45,5 @@ steps:
   - {at: 6s, do: restore n1 for 1s}
 expect:
   - {at: 2s, leader: n1, runs: {cache/0: n1, db/0: n2}}
-  - {at: 10s, runs: {db/0: nowhere, cache/0: nowhere}, why: {db/0: "what runs"}}
-  - {at: 19s, leader: n1, nodes: {n1: alive, n2: alive, n3: alive}, runs: {db/0: n1, cache/0: n1}}
+  - {at: 10s, runs: {db/0: nowhere, cache/0: nowhere}, why: {db/0: since the recovery}}
+  - {at: 19s, leader: n1, nodes: {n1: alive, n2: alive, n3: alive}, runs: {db/0: n2, cache/0: n1}}

@@ -1,6 +1,6 @@
 # One of two networks fails. Every node is still reached over the other, so no node is lost and nothing moves.
 about: one segment carries nothing; everything goes on over the other
-seed: 4
+seed: 6
 cluster: {nodes: 3}
 services: [db, cache]
 lasts: 12s

@@ -2,7 +2,7 @@
 # is that its guard sees the lease over.
 about: a suspended host wakes past its lease; what it ran is ended before anything else happens there
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 12s
 steps:

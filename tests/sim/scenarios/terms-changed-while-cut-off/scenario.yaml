@@ -2,7 +2,7 @@
 # longer of the two.
 about: leases are made shorter while a node is away; its silence is judged by the terms that it holds
 seed: 4
-cluster: {nodes: 3, profile: default}
+cluster: {nodes: 3, profile: default, max_loss: all}
 services: [db, cache]
 lasts: 24s
 steps:

@@ -2,7 +2,7 @@
 # election, so the wait is longer, never shorter.
 about: leadership changes hands while a node is away; its silence is counted anew
 seed: 7
-cluster: {nodes: 3}
+cluster: {nodes: 3, max_loss: all}
 services: [db, cache]
 lasts: 12s
 steps:

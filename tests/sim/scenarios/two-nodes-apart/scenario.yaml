@@ -2,7 +2,7 @@
 # vote's holder is lost nothing fails over at all; that is what a witness is for.
 about: "two nodes have one vote: its side goes on, and nothing fails over when its holder is lost"
 seed: 1
-cluster: {nodes: 2}
+cluster: {nodes: 2, max_loss: all}
 services: [db, vital]
 lasts: 16s
 steps:
