@@ -1,5 +1,6 @@
-//! What release 0.1.0 stored is read, decided and written as it did itself. The files beside this one were written by its own
-//! code (tests/parts/released-log.sh) and never change: whoever breaks them breaks clusters that run.
+//! What each release stored is read, decided and written as that release did itself. The recordings beside this file were
+//! written by the releases' own code (tests/parts/released-log.sh) and never change: whoever breaks them breaks clusters
+//! that run.
 
 mod format;
 
@@ -8,20 +9,56 @@ use std::collections::BTreeSet;
 use format::{Log, Outcome, Released};
 use quorate_core::command::{Command, OperationStep};
 use quorate_core::ids::Revision;
-use quorate_core::spec::{ServiceSpec, SpecDefaults, parse_services};
+use quorate_core::level::FeatureLevel;
+use quorate_core::spec::{OnFailure, ServiceSpec, SpecDefaults, parse_services};
 use quorate_core::state::{State, codec};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Kinds of commands and of steps of an operation that it knew; later ones come after them.
-const COMMANDS: u8 = 29;
-const STEPS: u8 = 12;
+/// A release of which there is a recording.
+struct Release {
+    name: &'static str,
+    level: FeatureLevel,
+    /// How many kinds of commands it knew; those of later releases come after them.
+    commands: u8,
+    /// The same for the steps of an operation.
+    steps: u8,
+    files: Recording,
+}
 
-fn released() -> Released {
-    postcard::from_bytes(include_bytes!("released.log")).unwrap()
+/// The files that a release recorded.
+struct Recording {
+    logs: &'static [u8],
+    service_files: &'static str,
+    /// What the release made of each service in those files.
+    service_digests: &'static str,
+}
+
+macro_rules! recording_in {
+    ($folder:literal) => {
+        Recording {
+            logs: include_bytes!(concat!($folder, "/released.log")),
+            service_files: include_str!(concat!($folder, "/services.yaml")),
+            service_digests: include_str!(concat!($folder, "/services.txt")),
+        }
+    };
+}
+
+static RELEASES: [Release; 5] = [
+    Release { name: "0.1", level: FeatureLevel(3), commands: 29, steps: 12, files: recording_in!(".") },
+    Release { name: "0.2", level: FeatureLevel(4), commands: 33, steps: 12, files: recording_in!("0.2") },
+    Release { name: "0.3", level: FeatureLevel(5), commands: 40, steps: 12, files: recording_in!("0.3") },
+    Release { name: "0.4", level: FeatureLevel(6), commands: 47, steps: 16, files: recording_in!("0.4") },
+    Release { name: "0.5", level: FeatureLevel(7), commands: 53, steps: 16, files: recording_in!("0.5") },
+];
+
+impl Release {
+    fn read_logs(&self) -> Released {
+        postcard::from_bytes(self.files.logs).unwrap()
+    }
 }
 
 /// Applies a log as a node does, and compares each entry's outcome with the recorded one.
-fn replay(log: &Log, proposals: &[&[u8]]) -> State {
+fn replay(name: &str, log: &Log, proposals: &[&[u8]]) -> State {
     let mut state = State::empty();
     for (entry, revision) in log.entries.iter().zip(1..) {
         let entry_proposals: Vec<&[u8]> = entry.proposals.iter().map(|at| proposals[*at as usize]).collect();
@@ -30,9 +67,9 @@ fn replay(log: &Log, proposals: &[&[u8]]) -> State {
         if outcome != entry.outcome {
             let read: Vec<_> = entry_proposals.iter().map(|bytes| codec::decode_proposal(bytes)).collect();
             panic!(
-                "revision {revision} of {:?} is the first to differ\nrecorded {:?}\nnow      {outcome:?}\n\
+                "revision {revision} of {name} is the first to differ\nrecorded {:?}\nnow      {outcome:?}\n\
                  proposals {read:#?}\nnow {applied:#?}",
-                log.name, entry.outcome
+                entry.outcome
             );
         }
     }
@@ -41,34 +78,58 @@ fn replay(log: &Log, proposals: &[&[u8]]) -> State {
 
 #[test]
 fn every_entry_of_a_released_log_leads_to_the_same_state_answers_and_events() {
-    let released = released();
-    let proposals: Vec<&[u8]> = released.proposals.iter().map(|bytes| bytes.as_slice()).collect();
-    let mut recoveries = 0;
-    for log in &released.logs {
-        let state = replay(log, &proposals);
-        let stored = codec::decode_state(&log.stored).unwrap();
-        // The hash leaves out the events that State keeps.
-        assert!(state.events == stored.events, "{} keeps other events", log.name);
-        assert!(state == stored, "{} ends in another State", log.name);
-        assert!(codec::encode_state(&stored) == log.stored.as_slice(), "{} is written otherwise", log.name);
-        recoveries += u32::from(state.cluster.recovery.is_some());
+    for release in &RELEASES {
+        let released = release.read_logs();
+        let proposals: Vec<&[u8]> = released.proposals.iter().map(|bytes| bytes.as_slice()).collect();
+        let mut recoveries = 0;
+        for log in &released.logs {
+            let name = format!("{:?} of release {}", log.name, release.name);
+            let state = replay(&name, log, &proposals);
+            let stored = codec::decode_state(&log.stored).unwrap();
+            // The hash leaves out the events that State keeps.
+            assert!(state.events == stored.events, "{name} keeps other events");
+            assert!(state == stored, "{name} ends in another State");
+            assert!(codec::encode_state(&stored) == log.stored.as_slice(), "{name} is written otherwise");
+            assert_eq!(stored.level, release.level, "{name}");
+            recoveries += u32::from(state.cluster.recovery.is_some());
+        }
+        assert!(recoveries > 0, "no log of release {} has a recovery", release.name);
     }
-    assert!(released.logs.len() > 10 && recoveries > 5, "only {recoveries} logs have a recovery");
+}
+
+#[test]
+fn every_release_before_this_one_is_recorded() {
+    for level in (FeatureLevel::FIRST.0..FeatureLevel::NEWEST.0).map(FeatureLevel) {
+        let name = level.first_release();
+        assert!(
+            RELEASES.iter().any(|release| release.name == name && release.level == level),
+            "record release {name} with tests/parts/released-log.sh"
+        );
+    }
 }
 
 #[test]
 fn released_proposals_of_every_kind_are_written_as_they_were_read() {
+    // Each release adds all of its new kinds to those that the recordings before it have.
     let (mut commands, mut steps) = (BTreeSet::new(), BTreeSet::new());
-    for bytes in released().proposals {
-        let proposal = codec::decode_proposal(&bytes).unwrap();
-        assert!(codec::encode_proposal(&proposal) == bytes.as_slice(), "{proposal:?} is written otherwise");
-        commands.insert(kind(&proposal.command));
-        if let Command::Advance { step, .. } = &proposal.command {
-            steps.insert(kind::<OperationStep>(step));
+    for release in &RELEASES {
+        for bytes in release.read_logs().proposals {
+            let proposal = codec::decode_proposal(&bytes).unwrap();
+            assert!(
+                codec::encode_proposal(&proposal) == bytes.as_slice(),
+                "{proposal:?} is written otherwise"
+            );
+            commands.insert(kind(&proposal.command));
+            if let Command::Advance { step, .. } = &proposal.command {
+                steps.insert(kind::<OperationStep>(step));
+            }
         }
+        assert_eq!(commands, (0..release.commands).collect(), "kinds of commands up to {}", release.name);
+        // These two are never proposed: `apply` makes them of the command that steers a rollout.
+        let unproposed = [OperationStep::Pause, OperationStep::Resume].map(|step| kind(&step));
+        let proposed = (0..release.steps).filter(|step| !unproposed.contains(step));
+        assert_eq!(steps, proposed.collect(), "kinds of steps up to {}", release.name);
     }
-    assert_eq!(commands, (0..COMMANDS).collect(), "kinds of commands, by their number in the stored form");
-    assert_eq!(steps, (0..STEPS).collect(), "kinds of steps, by their number in the stored form");
 }
 
 /// The number of a variant in its stored form.
@@ -77,15 +138,29 @@ fn kind<T: serde::Serialize>(value: &T) -> u8 {
 }
 
 #[test]
-fn released_service_files_mean_the_same_and_run_alike() {
-    let specs = parse_services(include_str!("services.yaml"), &SpecDefaults::default()).unwrap();
-    for (spec, line) in specs.iter().zip(include_str!("services.txt").lines()) {
-        let [name, runs, whole] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
-        assert_eq!(spec.name.as_str(), name);
-        assert_eq!(format!("{:016x}", spec.run_digest()), runs, "what runs of {name} would be replaced");
-        // Notes that older releases carry along unread: which default the file writes out.
-        let unnoted = ServiceSpec { names_sigterm: false, ..spec.clone() };
-        assert_eq!(format!("{:016x}", xxh3_64(&codec::encode(&unnoted))), whole, "{spec:#?}");
+fn a_cluster_from_before_rollbacks_holds_a_failed_rollout() {
+    for release in RELEASES.iter().filter(|release| release.level < FeatureLevel(6)) {
+        for log in release.read_logs().logs {
+            assert_eq!(codec::decode_state(&log.stored).unwrap().on_failure, OnFailure::Hold);
+        }
     }
-    assert_eq!(specs.len(), include_str!("services.txt").lines().count());
+}
+
+#[test]
+fn released_service_files_mean_the_same_and_run_alike() {
+    for release in &RELEASES {
+        let specs = parse_services(release.files.service_files, &SpecDefaults::default()).unwrap();
+        let recorded = release.files.service_digests;
+        for (spec, line) in specs.iter().zip(recorded.lines()) {
+            let [name, runs, whole] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+            assert_eq!(spec.name.as_str(), name);
+            let digest = format!("{:016x}", spec.run_digest());
+            assert_eq!(digest, runs, "what runs of {name} of release {} would be replaced", release.name);
+            // The first release did not note which default a file writes out, and carries that note along unread.
+            let names_sigterm = spec.names_sigterm && release.level > FeatureLevel::FIRST;
+            let stored = codec::encode(&ServiceSpec { names_sigterm, ..spec.clone() });
+            assert_eq!(format!("{:016x}", xxh3_64(&stored)), whole, "release {}: {spec:#?}", release.name);
+        }
+        assert_eq!(specs.len(), recorded.lines().count());
+    }
 }

@@ -12,6 +12,8 @@ pub fn committed(seed: u64, options: &SimOptions) -> Option<(Vec<Vec<Proposal>>,
     while world.is_running() && world.run_next_event() {}
     let members = world.hosts.iter().filter(|host| recovery::is_current_member(host, &world.ctx));
     let states = members.filter_map(|host| Some((&host.node.as_ref()?.state, &host.disk.log)));
+    // An agent has no log, and only a part of State.
+    let states = states.filter(|(state, log)| log.entries.len() as u64 >= state.revision.0);
     let (state, log) = states.max_by_key(|(state, _)| state.revision)?;
     let applied = log.entries.iter().take(usize::try_from(state.revision.0).ok()?);
     let entries = applied.map(|entry| match &entry.payload {

@@ -4,6 +4,7 @@ use super::super::testkit::{Cluster, admission, asked};
 use super::{NODES, SeededRandom, any_proposal};
 use crate::command::{Command, Proposal};
 use crate::ids::ClusterId;
+use crate::level::FeatureLevel;
 use crate::state::{ClusterSettings, State};
 
 /// A log of so many entries, most of them in no sensible order.
@@ -14,6 +15,7 @@ pub fn drawn(seed: u64, length: usize) -> Vec<Vec<Proposal>> {
     let mut log =
         vec![vec![asked(Command::Bootstrap { cluster: cluster_id, name: String::new(), settings })]];
     log.extend(NODES[..3].iter().map(|name| vec![asked(Command::AdmitNode(admission(name)))]));
+    log.push(vec![asked(Command::RaiseLevel { to: FeatureLevel::NEWEST })]);
     log.iter().for_each(|entry| drop(cluster.entry(entry)));
     while log.len() < length {
         let entry: Vec<Proposal> = (0..dice.number_below(4)).map(|_| any_proposal(&mut dice, &cluster)).collect();

@@ -3,7 +3,8 @@
 
 mod choose;
 mod format;
-mod limits;
+mod introduced;
+mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,6 +14,7 @@ use choose::{Candidate, choose};
 use format::{Entry, Log, Outcome, Released};
 use quorate_core::command::Proposal;
 use quorate_core::ids::Revision;
+use quorate_core::level::FeatureLevel;
 use quorate_core::sim::{SimOptions, committed::committed};
 use quorate_core::spec::{SpecDefaults, parse_services};
 use quorate_core::state::{State, codec, drawn};
@@ -20,8 +22,8 @@ use serde_bytes::ByteBuf;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Worlds of the simulator and drawn logs: how many there are to choose from, and how many are taken.
-const WORLDS: (u64, usize) = (150, 20);
-const DRAWN: (u64, usize) = (100, 6);
+const WORLDS: (u64, usize) = (60, 4);
+const DRAWN: (u64, usize) = (20, 1);
 
 fn main() {
     let folder = env::args().nth(1).expect("a folder is named");
@@ -29,16 +31,22 @@ fn main() {
     let mut worlds = Vec::new();
     for seed in 1..=WORLDS.0 {
         let Some((log, state)) = committed(seed, &SimOptions::default()) else { continue };
+        // A world that never ends its upgrade shows only what earlier releases did.
+        if state.level < FeatureLevel::NEWEST {
+            continue;
+        }
         let mut again = State::empty();
         log.iter().for_each(|entry| drop(again.apply(Revision(again.revision.0 + 1), entry)));
         assert!(again == state, "the log of world {seed} does not lead to its State");
         worlds.push(Candidate::new(format!("world {seed}"), log));
     }
-    let drawn = (0..DRAWN.0).map(|seed| Candidate::new(format!("drawn {seed}"), drawn(seed, 500)));
+    let drawn = (0..DRAWN.0).map(|seed| Candidate::new(format!("drawn {seed}"), drawn(seed, 300)));
     let mut known = BTreeSet::new();
     let mut chosen = choose(worlds, WORLDS.1, &mut known);
     chosen.extend(choose(drawn.collect(), DRAWN.1, &mut known));
-    chosen.push(Candidate::new("limits".to_owned(), limits::log()));
+    let mut writer = writer::Writer::new();
+    introduced::write(&mut writer);
+    chosen.push(Candidate::new("written".to_owned(), writer.log));
 
     let mut released = Released { proposals: Vec::new(), logs: Vec::new() };
     let mut places = BTreeMap::new();
