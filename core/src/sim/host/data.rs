@@ -108,6 +108,12 @@ impl SimNode {
         let stored = match self.state.data_home(slot) {
             Some(home) if home.node != host.name => None,
             Some(home) => folders.find_generation(slot, home.marked_generation()).map(|folder| folder.writes),
+            // A node that was wiped and is catching up knows of no data, which does not mean that there are none.
+            None if !self.state.operations.contains_key(&operation)
+                && !folders.in_place.contains_key(slot) =>
+            {
+                None
+            }
             None => {
                 // What was staged here and never started from is still the newest state.
                 let staged = host.disk.staged_copies.get(&operation).copied();
