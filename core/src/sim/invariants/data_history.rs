@@ -113,6 +113,12 @@ impl DataHistory {
             if let Some(pending) = data.pending.as_ref().filter(|it| it.generation == state.current_token()) {
                 let may_lose = data.choice.is_some() || state.max_loss_of(&slot.service) == MaxLoss::All;
                 *history.may_lose.entry(pending.generation).or_default() |= may_lose;
+                // Choosing data that the slot had left behind settles the matter: what it wrote since is given up.
+                let chosen = data.choice.as_ref().and_then(|choice| choice.copy.clone());
+                let mut left = data.displaced.iter().map(|displaced| &displaced.home);
+                if left.any(|home| chosen == Some((home.node.clone(), home.marked_generation()))) {
+                    history.given_up.insert(pending.generation);
+                }
             }
             if let Some(home) =
                 data.home.as_ref().filter(|it| history.may_lose.get(&it.generation) == Some(&true))
