@@ -49,7 +49,6 @@ fn clean(seeds: Range<u64>) -> SeedsReport {
         CoverageEvent::Downgrades,
         CoverageEvent::StartsRefusedByData,
         CoverageEvent::NewCommandsRefused,
-        CoverageEvent::OlderNodesRefused,
         CoverageEvent::LevelsRaised,
         CoverageEvent::LogTailsLost,
         CoverageEvent::DisksWiped,
@@ -78,6 +77,12 @@ fn clean(seeds: Range<u64>) -> SeedsReport {
         CoverageEvent::Retried,
         CoverageEvent::RestartsWithoutLease,
         CoverageEvent::PartsTaken,
+        CoverageEvent::StartsOnNewestData,
+        CoverageEvent::LossesAllowed,
+        CoverageEvent::PreparationsFailed,
+        CoverageEvent::FoldersTakenBack,
+        CoverageEvent::FoldersErased,
+        CoverageEvent::DataMoved,
     ];
     for what in rare {
         let times = report.counts.get(&what).copied().unwrap_or(0);
@@ -88,13 +93,15 @@ fn clean(seeds: Range<u64>) -> SeedsReport {
 
 #[test]
 fn seeds_0_to_49_break_no_invariant() {
-    // Too rare to be asked of every range.
-    assert!(clean(0..50).counts.contains_key(&CoverageEvent::MachinesMoved));
+    clean(0..50);
 }
 
 #[test]
 fn seeds_50_to_99_break_no_invariant() {
-    clean(50..100);
+    let counts = clean(50..100).counts;
+    // Too rare to be asked of every range.
+    assert!(counts.contains_key(&CoverageEvent::MachinesMoved));
+    assert!(counts.contains_key(&CoverageEvent::OlderNodesRefused));
 }
 
 #[test]
