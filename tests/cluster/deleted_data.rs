@@ -84,17 +84,14 @@ fn data_outlive_a_delete_and_are_found_again_until_somebody_purges_them() {
     cluster.deploy(0, &service("db", with_state));
     assert_eq!(born(&cluster, "db", "data"), before);
 
-    // Where it cannot go on with them it says where they are, and they stay.
+    // Where it may not run on their node, they are copied to it.
     let (at, first) = before;
     let other = &cluster.members[(at + 1) % 3].name;
     told(&cluster, &["delete", "db", "--wait"]);
-    let path = kept(&cluster, "db", 1).remove(0);
+    kept(&cluster, "db", 1);
     cluster
         .deploy(0, &service("db", &format!("{with_state}\nplacement: {{constraints: [node == {other}]}}")));
-    assert_ne!(born(&cluster, "db", "data").1, first);
-    let why = told(&cluster, &["why", "db/0"]);
-    assert!(why.contains(&format!("it had on {}", cluster.members[at].name)), "{why}");
-    assert!(why.contains(path.to_str().unwrap()), "{why}");
+    assert_eq!(born(&cluster, "db", "data"), ((at + 1) % 3, first.clone()));
     let path = await_some("they are not the newest any more", || {
         let path = kept(&cluster, "db", 1).remove(0);
         if path.to_str().unwrap().ends_with("@old") { Ok(path) } else { Err(path.display().to_string()) }

@@ -26,7 +26,8 @@ pub enum DataChange {
         /// The generation whose data the folder holds; `None` if it is empty.
         base: Option<Token>,
     },
-    /// After a recovery, a node has data that were written in the part of the log that is lost.
+    /// A node has data that State does not know: from the part of the log that a recovery has lost, or of a deleted service
+    /// of the same name.
     Discover {
         /// The node.
         node: NodeId,

@@ -1,7 +1,7 @@
 //! Places a slot that has data. It starts where its data are; if that node is alive and cannot take it, the data move
 //! first; if that node is gone, it waits, unless `state.max_loss` or an operator says otherwise.
 
-use crate::command::Command;
+use crate::command::{Command, DataChange};
 use crate::data::MaxLoss;
 use crate::ids::{NodeId, SlotId};
 use crate::plan::context::PlanContext;
@@ -30,7 +30,7 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
     let refusal = match check_fits(ctx, slot, service, node) {
         Ok(()) => {
             let because = match choice {
-                Some(choice) => format!("{} chose the copy of its data on {node}", choice.by),
+                Some(_) => format!("an operator chose the copy of its data on {node}"),
                 None => format!("{node} holds its state"),
             };
             grants::try_grant_slot(ctx, slot, service, node, None, because);
@@ -60,6 +60,31 @@ pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &
         return wait(ctx, slot, explain_unreachable_data(ctx, slot, node));
     }
     move_data_away(ctx, slot, service, node, &refusal)
+}
+
+/// A service that was deleted and deployed again would start away from the data that it left on this node. If it may lose
+/// nothing, those data are recorded as its own, so that they move to it or are waited for.
+pub(super) fn adopt_earlier_data(
+    ctx: &mut PlanContext<'_>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    node: &NodeId,
+) -> bool {
+    if !ctx.state.may_adopt_data(slot) || service.spec.state_dir.is_none() {
+        return false;
+    }
+    // A folder that is still in place on a node that is alive may be empty, and about to be removed.
+    let folders = ctx.data_report(node).into_iter().flat_map(|report| report.folders_of(slot));
+    let kept =
+        folders.filter(|folder| folder.is_aside || ctx.is_lost(node)).map(|folder| folder.mark.generation);
+    let Some(generation) = kept.filter(|generation| !ctx.state.is_purged(slot, *generation)).max() else {
+        return false;
+    };
+    ctx.push_command(Command::ChangeData(
+        slot.clone(),
+        DataChange::Discover { node: node.clone(), generation },
+    ));
+    wait(ctx, slot, WaitCause::Other { detail: format!("it continues with the data that it left on {node}") })
 }
 
 /// The node with the data is alive and refuses the slot, so the data go to a node that takes it.

@@ -169,6 +169,9 @@ fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRec
     match in_place.map_or_else(|| choose_node(ctx, &request), Ok) {
         Ok(PlacementChoice { node, because }) => {
             let left = request.previous_node.filter(|left| **left != node && request.keeps_data());
+            if left.is_some_and(|left| data_placement::adopt_earlier_data(ctx, slot, service, left)) {
+                return;
+            }
             let because = match (left, earlier.and_then(|data| data.folder)) {
                 (None, _) => because,
                 (Some(left), None) => format!("{because}; the data it had on {left} stay there"),

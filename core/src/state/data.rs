@@ -233,6 +233,13 @@ impl State {
             && self.data.get(slot).is_none_or(is_newer)
     }
 
+    /// May data that an earlier service of the same name left be recorded as this slot's?
+    pub fn may_adopt_data(&self, slot: &SlotId) -> bool {
+        self.records_data()
+            && !self.data.contains_key(slot)
+            && self.max_loss_of(&slot.service) == MaxLoss::Nothing
+    }
+
     /// The slots whose newest data are on this node and will be needed at their next start, with or without an instance.
     pub fn list_needed_data<'a>(&'a self, node: &NodeId) -> Vec<&'a SlotId> {
         let is_needed = |slot: &SlotId, data: &SlotData| {
@@ -254,7 +261,8 @@ impl State {
     }
 
     /// Must this node keep a folder that it has put aside, even if its time is over or the disk is full? That holds for
-    /// the newest data, displaced data and a chosen copy, and for every copy while the newest data are out of reach.
+    /// the newest data, displaced data and a chosen copy, and for every copy while the newest data are out of reach or
+    /// a start has yet to find them.
     pub fn must_keep_data(&self, node: &NodeId, slot: &SlotId, mark: DataMark) -> bool {
         let Some(data) = self.data.get(slot) else { return false };
         let holds = |home: &DataHome| home.node == *node && mark.holds(home.marked_generation());
@@ -266,6 +274,7 @@ impl State {
         let is_out_of_reach =
             |home: &DataHome| self.nodes.get(&home.node).is_none_or(|record| record.is_lost());
         is_chosen
+            || data.pending.is_some()
             || data.home.as_ref().is_some_and(|home| holds(home) || is_out_of_reach(home))
             || data.displaced.iter().any(|displaced| holds(&displaced.home))
     }

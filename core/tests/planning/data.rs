@@ -227,3 +227,20 @@ fn finishing_an_upgrade_records_where_data_are_and_changes_nothing_else() {
         ("n2".into(), UNMARKED)
     );
 }
+
+#[test]
+fn a_service_that_is_deployed_again_elsewhere_takes_the_data_along_that_it_left() {
+    let mut world = world_with(DB);
+    let left = generation(&world);
+    world.ask(Command::DeleteService { service: slot("db/0").service });
+    world.settle();
+    let stored = std::sync::Arc::make_mut(world.observed.deleted_data.get_mut(&node("n2")).unwrap());
+    stored.state_folders.as_mut().unwrap().folders[0].is_aside = true;
+    world.deploy(&DB.replace("affinity: [node == n2]", "constraints: [node == n3]"));
+    world.settle();
+    assert_eq!(world.at("db/0"), "n3");
+    let copied = DataChange::Discover { node: node("n2"), generation: left };
+    assert!(
+        world.log.contains(&Command::ChangeData(slot("db/0"), copied)) && data(&world).displaced.is_empty()
+    );
+}

@@ -206,12 +206,11 @@ impl EntryApplier<'_> {
 
     fn discover_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) -> CommandResult {
         self.require_node(node)?;
-        if !self.state.is_unrecorded_generation(slot, generation) {
+        if !self.state.is_unrecorded_generation(slot, generation) && !self.state.may_adopt_data(slot) {
             return Err(refused(format!("generation {generation} of {slot} is not newer"), "look again"));
         }
         self.record_found_data(slot, node, generation);
-        let text =
-            format!("the newest data of {slot} are on {node}; the recovered cluster did not know them");
+        let text = format!("the newest data of {slot} were found on {node}");
         self.emit_data_note(slot, Severity::Notice, text);
         Ok(Reply::Accepted)
     }
