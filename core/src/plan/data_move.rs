@@ -42,6 +42,11 @@ fn explain_obsolete_data_move(ctx: &PlanContext<'_>, migration: &RunningMigratio
         Some("cancelled".to_owned())
     } else if let Some(node) = lost {
         Some(format!("{node} is lost"))
+    } else if let Some(target) =
+        record.target.as_ref().filter(|it| ctx.node_record(it).is_some_and(|it| it.cordoned))
+    {
+        // A drain of that node would not see the data coming.
+        Some(format!("{target} was cordoned"))
     } else if ctx.service_record(&slot.service).is_none_or(|it| it.spec.state_dir.is_none() || it.deleting) {
         Some(format!("{} does not need its data any more", slot.service))
     } else if ctx.state.is_data_in_use(slot) || ctx.state.find_data_node(slot) != Some(&record.source) {

@@ -67,7 +67,12 @@ fn move_slot_data(
             if needs_help(&cause) && !is_leaving {
                 return false;
             }
-            return wait(ctx, format!("the data of {slot} cannot be moved: {cause}"));
+            return wait(
+                ctx,
+                format!(
+                    "the data of {slot} cannot be moved: {cause}. To give them up: quorate state {slot} --empty"
+                ),
+            );
         }
     };
     if progress.in_flight >= drain.max_in_flight.max(1) {

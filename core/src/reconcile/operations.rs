@@ -7,7 +7,7 @@ use crate::lease::Lease;
 use crate::observation::NodeReport;
 use crate::state::{
     FencePhase, MigrationPhase, MigrationRecord, Operation, OperationKind, PASS_BACK, PASS_RUNNING,
-    PASS_STOPPED, State,
+    PASS_STOPPED, SlotRecord, State,
 };
 use crate::units::BootMs;
 
@@ -77,7 +77,9 @@ pub(super) fn transfers_to_cancel(state: &State, own: &NodeReport) -> Vec<Effect
 fn pass_due(state: &State, migration: &MigrationRecord, me: &NodeId) -> Option<(u32, NodeId)> {
     let MigrationRecord { source, target, passes, .. } = migration;
     let target = target.as_ref()?;
-    let slot = state.slots.get(&migration.slot)?;
+    // Data that a recovery has found may belong to a slot that State has never granted.
+    let unknown = SlotRecord::default();
+    let slot = state.slots.get(&migration.slot).unwrap_or(&unknown);
     match migration.phase {
         MigrationPhase::Copying => {
             (me == target && *passes < PASS_RUNNING).then(|| (PASS_RUNNING, source.clone()))
