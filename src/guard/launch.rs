@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, bail};
 use quorate_core::effect::StartInstance;
 use quorate_core::ids::OperationId;
 use quorate_core::plugin::plugin_name;
-use quorate_core::spec::{MaxLoss, Workload};
+use quorate_core::spec::Workload;
 use rustix::fs::{Mode, OFlags, open};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Gid, Uid};
@@ -252,8 +252,6 @@ fn make_instance_folders(
     let own = InstanceFolder::open_or_create(&layout.instance_dir(slot), runs_as.clone())?;
     let Some(dir) = start.spec.state_dir.as_deref() else { return Ok(()) };
     match (start.spec.data_generation, staged) {
-        // A cache may have its folder removed at any time.
-        (Some(_), _) if start.spec.max_loss == Some(MaxLoss::All) => {}
         (Some(generation), _) => check_generation(layout, slot, generation)?,
         (None, Some(operation)) => {
             SlotFolders::open(layout, slot, dir, runs_as)?.replace_with_copy(operation, start.id.token)?;

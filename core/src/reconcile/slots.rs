@@ -11,7 +11,7 @@ use crate::lease::Lease;
 use crate::observation::{
     ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeReport, SlotReport,
 };
-use crate::spec::ServiceSpec;
+use crate::spec::{MaxLoss, ServiceSpec};
 use crate::state::{
     Claim, DataReadiness, InventoryStatus, MigrationPhase, OperationKind, PASS_STOPPED, ServiceRecord, State,
 };
@@ -232,7 +232,8 @@ impl LocalSlot<'_> {
             Some(_) | None => 0,
         };
         let mut spec_to_run = of_attempt.map_or_else(|| spec.clone(), Arc::new);
-        if data_generation.is_some() {
+        // A service that may lose everything may also lose its folder while it runs.
+        if data_generation.is_some() && self.state.max_loss_of(&self.slot.service) == MaxLoss::Nothing {
             Arc::make_mut(&mut spec_to_run).data_generation = data_generation;
         }
         // A confirmed folder has had the copy moved into it already.

@@ -95,6 +95,7 @@ impl PartSource {
             cluster: ClusterRecord { kv_bytes: 0, ..whole.cluster.clone() },
             nodes: whole.nodes.select(whole.log_keepers().map(|(node, _)| node)),
             level: whole.level,
+            max_loss: whole.max_loss,
             purges: whole.purges.clone(),
             tokens: whole.tokens.clone(),
             requires_encryption: whole.requires_encryption,

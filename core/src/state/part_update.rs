@@ -10,6 +10,7 @@ use super::{
     SlotData, SlotRecord, State, TokenRecord,
 };
 use crate::asset::{AssetVersion, ConfigBody, Package};
+use crate::data::MaxLoss;
 use crate::ids::{AssetName, NodeId, OperationId, Revision, ServiceName, SlotId, TokenName};
 use crate::job::{JobRun, RunKey};
 use crate::level::FeatureLevel;
@@ -30,15 +31,17 @@ pub struct PartUpdate {
     open_runs: RowChanges<RunKey, JobRun>,
     configs: RowChanges<(AssetName, u64), AssetVersion<ConfigBody>>,
     artifacts: RowChanges<(AssetName, u64), AssetVersion<Package>>,
-    /// Last, because the updates of release 0.5 end before it, and its agents read no further.
-    #[serde(deserialize_with = "deserialize_trailing_rows")]
+    /// This and what follows come last, because the updates of release 0.5 end before it, and its agents read no further.
+    #[serde(deserialize_with = "deserialize_trailing")]
     data: RowChanges<SlotId, SlotData>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    max_loss: Option<MaxLoss>,
 }
 
-fn deserialize_trailing_rows<'de, D: Deserializer<'de>>(
+fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     from: D,
-) -> Result<RowChanges<SlotId, SlotData>, D::Error> {
-    Ok(Deserialize::deserialize(from).unwrap_or_default())
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(from).unwrap_or_default())
 }
 
 /// All of a part that is no table.
@@ -79,6 +82,7 @@ impl PartUpdate {
             configs: part.configs.changes_since(&sent.configs),
             artifacts: part.artifacts.changes_since(&sent.artifacts),
             data: part.data.changes_since(&sent.data),
+            max_loss: Some(part.max_loss).filter(|max_loss| *max_loss != sent.max_loss),
         }
     }
 
@@ -106,5 +110,6 @@ impl PartUpdate {
         part.configs.apply_changes(self.configs);
         part.artifacts.apply_changes(self.artifacts);
         part.data.apply_changes(self.data);
+        part.max_loss = self.max_loss.unwrap_or(part.max_loss);
     }
 }
