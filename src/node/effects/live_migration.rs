@@ -226,11 +226,16 @@ pub(in crate::node) async fn discard_incoming(
 ) -> Result<(), String> {
     call_off(context, operation);
     let state = context.applied_state();
-    let folder = match state.operations.get(&operation).map(|operation| &operation.kind) {
-        Some(OperationKind::Migration(move_)) => Some(context.local_work.layout.instance_dir(&move_.slot)),
+    let slot = match state.operations.get(&operation).map(|operation| &operation.kind) {
+        Some(OperationKind::Migration(migration)) => Some(&migration.slot),
         _ => None,
     };
-    if let Ok(instances) = local_instances(context) {
+    let folder = slot.map(|slot| context.local_work.layout.instance_dir(slot));
+    // A host need not run libvirt for the copy of a state folder to be removed.
+    let may_be_machine = slot.and_then(|slot| state.services.get(&slot.service)).is_none_or(|service| {
+        service.versions.iter().any(|known| known.spec.workload.executor_kind() == ExecutorKind::Libvirt)
+    });
+    if let Some(instances) = local_instances(context).ok().filter(|_| may_be_machine) {
         for mover in instances.live_migrators() {
             mover.discard_arrival(instances.owner(), operation, folder.clone()).await?;
         }
