@@ -67,12 +67,9 @@ fn write_mark(holder: &OpenFolder, mark: DataMark, dir: &str) -> anyhow::Result<
     write().context("cannot write the generation of the state folder")
 }
 
-/// Is anything at this path? A link on the way is not followed, and counts as something.
-fn has_entry(holder: &OpenFolder, dir: &str) -> bool {
-    let path = Path::new(dir);
-    let parent = holder.open_below(path.parent().unwrap_or(Path::new("")));
-    let entry = parent.and_then(|parent| parent.stat_entry(path.file_name().unwrap_or_default()));
-    !entry.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+/// Is anything at this path? Links on the way are followed, which tells a service nothing but that.
+fn has_entry(holder: &Path, dir: &str) -> bool {
+    !holder.join(dir).symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
 }
 
 /// The state folder in an instance's folder or in one that was put aside. Without a mark it is looked for at `dir`.
@@ -81,7 +78,7 @@ pub fn inspect(holder: &Path, slot: &SlotId, aside: Option<Token>, dir: Option<&
     // The name of an unmarked folder that is aside tells it from the others.
     let unmarked = DataMark { generation: aside.unwrap_or(UNMARKED), base: None };
     let candidates = read_mark(&folder).into_iter().chain(dir.map(|dir| (unmarked, dir.to_owned())));
-    let (mark, dir) = candidates.into_iter().find(|(_, dir)| has_entry(&folder, dir))?;
+    let (mark, dir) = candidates.into_iter().find(|(_, dir)| has_entry(holder, dir))?;
     let path = holder.join(&dir).display().to_string();
     let report = DataFolder {
         slot: slot.clone(),
@@ -170,7 +167,10 @@ impl<'a> SlotFolders<'a> {
             Preparation::InstallCopy(operation) => self.install_copy(operation)?,
             Preparation::TakeBack(index) => self.take_back(&found[index])?,
         }
-        self.own.open_or_create_state(self.dir)?;
+        // Whatever is wrong with a folder that exists is reported by the start.
+        if step == Preparation::CreateEmpty {
+            self.own.open_or_create_state(self.dir)?;
+        }
         Ok(rustix::fs::fsync(self.own.as_folder())?)
     }
 
@@ -184,7 +184,7 @@ impl<'a> SlotFolders<'a> {
     /// one of the two folders lies in the other.
     fn follow_renamed_dir(&self, found: &FoundFolder, mark: DataMark) -> anyhow::Result<()> {
         let (old, new) = (Path::new(&found.dir), Path::new(self.dir));
-        if old.starts_with(new) || new.starts_with(old) || has_entry(self.own.as_folder(), self.dir) {
+        if old.starts_with(new) || new.starts_with(old) || has_entry(&found.holder, self.dir) {
             return Ok(());
         }
         // By way of the folders that are aside, because the mark and the name cannot change in one step.
@@ -220,16 +220,23 @@ impl<'a> SlotFolders<'a> {
         };
         let root = self.layout.deleted_root();
         make_folder(&root, OWNER_ONLY).with_context(|| format!("cannot make {}", root.display()))?;
+        // A purge goes by the token in the name, so a forged mark must not raise it.
         // A name that is taken belongs to other data, for example if somebody has restored this folder from a backup.
-        let mut left = LeftData { slot: self.slot.clone(), token: mark.generation, superseded: true };
+        let mut left =
+            LeftData { slot: self.slot.clone(), token: mark.generation.min(just_before), superseded: true };
         while root.join(left.folder_name()).exists() {
             left.token.revision.0 += 1;
         }
         let holder = root.join(left.folder_name());
         make_folder(&holder, OWNER_ONLY).with_context(|| format!("cannot make {}", holder.display()))?;
         let aside = InstanceFolder::open_or_create(&holder, InstanceOwner::Node)?;
-        write_mark(aside.as_folder(), mark, &found.dir)?;
-        self.own.move_state(&found.dir, &aside, &found.dir)?;
+        let moved = write_mark(aside.as_folder(), mark, &found.dir)
+            .and_then(|()| self.own.move_state(&found.dir, &aside, &found.dir));
+        if moved.is_err() && !has_entry(&holder, &found.dir) {
+            // A preparation is tried again every second, and would leave a folder each time.
+            OpenFolder::open(&root)?.remove_all(left.folder_name())?;
+        }
+        moved?;
         rustix::fs::fsync(OpenFolder::open(&root)?)?;
         Ok(FoundFolder { holder, ..found.clone() })
     }

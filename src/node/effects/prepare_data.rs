@@ -71,8 +71,10 @@ async fn announce_slot(context: &NodeContext, order: &PrepareData) -> Result<(),
 
 fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<()> {
     let layout = &context.local_work.layout;
-    let (_, owner) = state_transfer::state_account(context, &order.slot)?;
-    if matches!(order.source, DataSource::Local { .. })
+    // A missing account is a fault of the service, not of its data. The start will fail for it, which a rollout notices.
+    let owner =
+        state_transfer::state_account(context, &order.slot).map_or(InstanceOwner::Node, |(_, owner)| owner);
+    if matches!(order.source, DataSource::Local { .. } | DataSource::Generation(_))
         && let Some(left) = take_up(layout, &order.slot)?
     {
         tracing::info!(slot = %order.slot, "continues with the data in {}", left.display());

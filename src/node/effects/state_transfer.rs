@@ -121,12 +121,16 @@ fn read_state_folder(
     let (account, runs_as) = state_account(context, &request.slot)?;
     // What was staged here and never started from is the newest: an empty folder must not replace it.
     let staged = open_staging(&context.local_work.layout)?.open_folder(request.operation.to_string());
+    // Once a generation is recorded, its mark decides instead.
+    let is_marked = context.applied_state().data_home(&request.slot).is_some_and(|home| home.is_marked);
     let root = match staged {
-        Ok(staged) => Some(staged),
-        Err(error) if error.kind() == NotFound => {
+        Ok(staged) if !is_marked => Some(staged),
+        Err(error) if error.kind() != NotFound => {
+            return Err(error).context("cannot open what was staged here");
+        }
+        Ok(_) | Err(_) => {
             prepare_data::open_state_to_copy(context, &request.slot, &request.state_dir, runs_as)?
         }
-        Err(error) => return Err(error).context("cannot open what was staged here"),
     };
     let owners = FileOwners::load(&account);
     StateReader { account: &account, owners: &owners, knows_entries: request.knows_entries }.send_folder(
