@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use quorate_core::data::{DataFolder, DataSource, find_generation};
 use quorate_core::effect::{PrepareData, StopInstance};
-use quorate_core::ids::SlotId;
-use quorate_core::state::State;
+use quorate_core::ids::OperationId;
+use quorate_core::state::{OperationKind, State};
 use quorate_core::units::Millis;
 
 use super::{deleted_data, state_transfer};
@@ -17,10 +17,14 @@ use crate::data_folder::{SlotFolders, list_slot_folders};
 use crate::guard::take_up;
 use crate::instance_folder::{InstanceFolder, InstanceOwner};
 use crate::node::context::NodeContext;
+use crate::node::peers::protocol::StateFolderRequest;
 use crate::ports::ExecutorError;
 
 /// `reconcile` asks for a preparation until State has confirmed it. It is carried out again at most this often.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Shorter than the time after which the node that asked for a copy gives up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn prepare_data(
     context: &Arc<NodeContext>,
@@ -86,11 +90,10 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<
 /// that is an error: an empty or an older folder must not arrive elsewhere as the newest.
 pub(super) fn open_state_to_copy(
     context: &NodeContext,
-    slot: &SlotId,
-    dir: &str,
+    StateFolderRequest { operation, slot, state_dir: dir, .. }: &StateFolderRequest,
     owner: InstanceOwner,
 ) -> anyhow::Result<Option<OpenFolder>> {
-    let state = context.applied_state();
+    let state = await_migration(context, *operation)?;
     let Some(home) = state.data_home(slot) else {
         let own = InstanceFolder::open_if_exists(&context.local_work.layout.instance_dir(slot), owner)?;
         return Ok(own.map(|own| own.open_state(dir)).transpose()?.flatten());
@@ -102,4 +105,23 @@ pub(super) fn open_state_to_copy(
     let folder = &found[find_generation(&reports, home.marked_generation()).with_context(gone)?];
     let holder = InstanceFolder::open_if_exists(&folder.holder, owner)?.with_context(gone)?;
     holder.open_state(&folder.dir)?.with_context(gone).map(Some)
+}
+
+/// Blocks until State knows the target of this migration. An older State may not know yet which data are the newest, and a
+/// node that has lost its disk would send an empty folder.
+fn await_migration(context: &NodeContext, operation: OperationId) -> anyhow::Result<Arc<State>> {
+    let mut changes = context.table_changes.clone();
+    let known = async {
+        loop {
+            let state = context.applied_state();
+            let kind = state.operations.get(&operation).map(|operation| &operation.kind);
+            if matches!(kind, Some(OperationKind::Migration(migration)) if migration.target.is_some()) {
+                return Some(state);
+            }
+            changes.changed().await.ok()?;
+        }
+    };
+    let found =
+        context.local_work.runtime.block_on(async { tokio::time::timeout(CATCH_UP_TIMEOUT, known).await });
+    found.ok().flatten().with_context(|| format!("this node does not know operation {operation} yet"))
 }

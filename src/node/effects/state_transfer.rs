@@ -128,9 +128,7 @@ fn read_state_folder(
         Err(error) if error.kind() != NotFound => {
             return Err(error).context("cannot open what was staged here");
         }
-        Ok(_) | Err(_) => {
-            prepare_data::open_state_to_copy(context, &request.slot, &request.state_dir, runs_as)?
-        }
+        Ok(_) | Err(_) => prepare_data::open_state_to_copy(context, request, runs_as)?,
     };
     let owners = FileOwners::load(&account);
     StateReader { account: &account, owners: &owners, knows_entries: request.knows_entries }.send_folder(
