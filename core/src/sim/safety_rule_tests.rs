@@ -2,7 +2,6 @@
 //! Most cases are found in drawn worlds; rare ones are written. Two rules have others behind them, and are tested
 //! together with those.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use crate::command::Command;
@@ -13,7 +12,7 @@ use crate::sim::script::{ClusterShape, Script};
 use crate::sim::tests::without_disasters;
 use crate::sim::world_setup::FenceDeviceFault;
 use crate::sim::{PlantedBugs, SimOptions, Violation, run};
-use crate::spec::{SpecDefaults, parse_service};
+use crate::spec::{MaxLoss, SpecDefaults, parse_service};
 
 const DOUBLE_RUN: &str = "no_exclusive_slot_runs_twice";
 
@@ -40,17 +39,11 @@ pub(super) fn assert_breaks(rules: &[SafetyRule], script: Option<Script>, seeds:
 /// The same, where only a double run counts.
 #[track_caller]
 fn assert_double_run(rules: &[SafetyRule], script: Option<Script>, seeds: u64) {
-    assert_double_run_in(rules, script, 0..seeds);
-}
-
-/// The same in a range where a rare case is known to be.
-#[track_caller]
-fn assert_double_run_in(rules: &[SafetyRule], script: Option<Script>, seeds: Range<u64>) {
     let broken = PlantedBugs::without_rules(rules).judged_only_by(DOUBLE_RUN);
     let options = SimOptions { script: script.map(Arc::new), ..without_disasters(broken) };
     let doubled = |found: &Violation| found.invariant == DOUBLE_RUN;
-    let found = seeds.clone().find_map(|seed| run(seed, &options).violations.into_iter().find(doubled));
-    let Some(found) = found else { panic!("nothing runs twice in worlds {seeds:?} without {rules:?}") };
+    let found = (0..seeds).find_map(|seed| run(seed, &options).violations.into_iter().find(doubled));
+    let Some(found) = found else { panic!("nothing runs twice in {seeds} worlds without {rules:?}") };
     println!("without {rules:?}: seed {}: {}", found.seed, found.detail);
 }
 
@@ -187,10 +180,24 @@ fn a_start_that_passes_the_guard_by_is_found() {
     assert_whole(start_that_comes_late(), 10);
 }
 
-/// It takes a leader that was elected just as another node fell silent, and that had last heard of it long before.
+/// One node has been lost for long. Then the leader is cut off just as the others restart, so the next leader has never
+/// heard it.
+fn new_leader_that_never_heard_the_old_one() -> Script {
+    let shape = ClusterShape { hosts: 5, max_loss: MaxLoss::All, ..ClusterShape::default() };
+    let script = Script::new(shape, &["db", "cache", "ledger", "batch"])
+        .with_fault(2_000, SimFault::Crash { host: 4, ms: 12_000 })
+        .with_fault(8_000, SimFault::IsolateLeader { ms: 5_000 });
+    (1..4).fold(script, |script, host| script.with_fault(8_001, SimFault::Restart { host }))
+}
+
 #[test]
 fn waits_counted_from_the_stored_lost_entry_are_found() {
-    assert_double_run_in(&[SafetyRule::CountFromOwnElection], None, 1_500..1_550);
+    assert_double_run(
+        &[SafetyRule::CountFromOwnElection],
+        Some(new_leader_that_never_heard_the_old_one()),
+        30,
+    );
+    assert_whole(new_leader_that_never_heard_the_old_one(), 3);
 }
 
 fn put_command(at: u64) -> Command {
