@@ -10,6 +10,7 @@ use super::model::{
 };
 use super::rollouts::{describe_rollout, rollout_view};
 use super::{DataView, data_advice, drains, ended_runs};
+use crate::data::MaxLoss;
 use crate::event::Severity;
 use crate::ids::{NodeId, ServiceName, SlotId};
 use crate::spec::Priority;
@@ -327,7 +328,10 @@ fn explain_service(
         for step in &copy.why.next {
             let mut step = step.clone();
             step.what = format!("{}: {}", copy.slot, step.what);
-            next.push(step);
+            // An instance that is not exclusive has two rows while its node is lost.
+            if !next.contains(&step) {
+                next.push(step);
+            }
         }
     }
     if let Some(failed) = ended_runs::failed_rollout(sight, record) {
@@ -362,6 +366,8 @@ fn explain_service(
         describe_isolation(record),
         if record.exclusive {
             "each instance runs at most once: a new one starts only when the old one is proven stopped"
+        } else if record.spec.state_dir.is_some() && sight.state.max_loss_of(name) == MaxLoss::Nothing {
+            "a lost instance needs no proof that it has stopped, but waits for its data"
         } else {
             "a lost instance is replaced at once"
         }
