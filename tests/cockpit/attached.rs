@@ -81,7 +81,15 @@ fn home_foretells_a_death_and_the_log_follows_the_instance_through_it() {
         text.matches("started with the counter").count() == 2
     });
     screen.press("1");
-    for text in [&format!("db/0 runs on {foretold}"), "n1 dead", "n1 was lost, fenced", "quorum is lost"] {
+    for text in ["db/0 started empty, without its data on n1", "n1 dead", "n1 was lost, fenced"] {
+        screen.shows(text);
+    }
+    screen.press("V");
+    screen.shows("keep the current data");
+    screen.press("1");
+    screen.shows("db/0 gives up the data that it left on n1");
+    screen.press("y");
+    for text in [&format!("db/0 runs on {foretold}"), "quorum is lost"] {
         screen.shows(text);
     }
 }

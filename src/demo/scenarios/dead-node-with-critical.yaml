@@ -17,4 +17,4 @@ steps:
   - after: 10s
     say: $dead is started again
     do: [restart $dead]
-    see: $dead comes back with nothing running
+    see: $dead comes back with nothing running; db stays marked until you keep its new data or return to the old (`V`)
