@@ -304,7 +304,7 @@ fn longer_lease_in_what_is_gone(deaf_at: u64) -> Script {
 
 #[test]
 fn a_lease_by_terms_that_a_recovery_has_lost_is_found() {
-    let mut worlds = (3..9).flat_map(|seed| (5_600..5_900).step_by(40).map(move |at| (seed, at)));
+    let mut worlds = (14..30).flat_map(|seed| (5_600..5_900).step_by(40).map(move |at| (seed, at)));
     let is_broken = |rules: &[SafetyRule], (seed, at): (u64, u64)| {
         let script = Some(Arc::new(longer_lease_in_what_is_gone(at)));
         let options =
