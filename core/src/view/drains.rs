@@ -6,7 +6,7 @@ use super::context::ViewContext;
 use super::messages::{format_count, join_with_and};
 use crate::evidence::Evidence;
 use crate::ids::{NodeId, OperationId, SlotId};
-use crate::state::{DrainRecord, MigrationRecord, Operation, OperationKind, OperationResult, State};
+use crate::state::{DrainRecord, MigrationRecord, Operation, OperationKind, OperationResult, State, limits};
 
 /// More instances than this are counted instead of named.
 const MAX_NAMED: usize = 3;
@@ -92,7 +92,8 @@ pub(super) fn count_moved(state: &State, id: OperationId, drain: &DrainRecord) -
     let result = state.operations.get(&id).and_then(|it| it.ended.as_ref()).map(|end| &end.result);
     // Only so many ended operations are remembered, so a long drain has forgotten its first moves.
     let next = OperationId(id.0 + 1);
-    let has_forgotten = next.0 < state.cluster.next_operation && !state.operations.contains_key(&next);
+    let has_forgotten = state.operations.len() >= limits::ENDED_OPERATIONS
+        && state.operations.range(next..).next().is_some_and(|(first, _)| *first != next);
     if has_forgotten && result == Some(&OperationResult::Done) {
         return drain.total;
     }
