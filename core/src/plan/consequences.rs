@@ -23,6 +23,11 @@ pub fn list_changed_slots(now: &State, without: &State, with: &State) -> Vec<Slo
         let digest = state.services.get(&slot.service)?.spec_of(claim.version).run_digest();
         Some((claim.node.clone(), claim.since > now.revision, digest))
     };
+    // An operator's choice of other data copies nothing, and changes what counts as displaced.
+    let is_chosen = |slot: &SlotId| {
+        let [before, after] = [without, with].map(|state| state.data.get(slot).map(|data| &data.displaced));
+        before.zip(after).is_some_and(|(before, after)| before != after)
+    };
     let changes = with.slots.changed_keys(&without.slots).filter_map(|slot| {
         let (from, to) = (find_place(without, slot), find_place(with, slot));
         let is_left_waiting = to.is_none() && with.is_slot_wanted(slot) && !without.is_slot_wanted(slot);
@@ -30,10 +35,8 @@ pub fn list_changed_slots(now: &State, without: &State, with: &State) -> Vec<Slo
             slot: slot.clone(),
             copies_state: from.as_ref().zip(to.as_ref()).is_some_and(|(from, to)| {
                 from.0 != to.0 && with.nodes.get(&from.0).is_none_or(|node| !node.is_lost())
-            }) && with
-                .services
-                .get(&slot.service)
-                .is_some_and(|service| service.spec.state_dir.is_some()),
+            }) && !is_chosen(slot)
+                && with.services.get(&slot.service).is_some_and(|service| service.spec.state_dir.is_some()),
             run_digest: to.as_ref().map(|(.., digest)| *digest),
             from: from.map(|(node, ..)| node),
             to: to.map(|(node, ..)| node),

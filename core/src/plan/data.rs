@@ -39,11 +39,11 @@ fn explain_outdated_claim(state: &State, slot: &SlotId, claim: &Claim) -> Option
     if readiness == DataReadiness::Superseded {
         return Some(format!("the data that it was to use are no longer those of {slot}"));
     }
-    let choice = data.choice.as_ref().filter(|choice| claim.token <= choice.token)?;
+    data.choice.as_ref().filter(|choice| claim.token <= choice.token)?;
     // A job's run ends first, and the choice holds for the next one.
     let is_running_job = state.jobs.contains_key(&slot.service) && readiness != DataReadiness::Pending;
     state.tracked_state_dir(slot, claim.version, &claim.node)?;
-    (!is_running_job).then(|| format!("{} chose other data for it", choice.by))
+    (!is_running_job).then(|| "an operator chose other data for it".to_owned())
 }
 
 /// Stops outdated claims, and confirms the folders of the others.

@@ -327,6 +327,9 @@ fn describe_present_state(
     let node = &claim.node;
     match state {
         InstanceState::Waiting => format!("{slot} waits"),
+        InstanceState::Starting if messages::waits_for_data(&sight.current_slot_waits(slot)) => {
+            format!("{slot} waits for its data on {node}")
+        }
         InstanceState::Starting => {
             let is_cell = sight.state.nodes.get(node).is_some_and(|record| record.facts.is_cell());
             let said =

@@ -8,6 +8,7 @@ use quorate_core::ids::{NodeId, RaftId};
 use quorate_core::observation::{NodeVerdict, Observed, Verdicts};
 use quorate_core::plan::Planner;
 use quorate_core::settings::ClusterSettings;
+use quorate_core::spec::MaxLoss;
 use quorate_core::state::State;
 use quorate_core::units::WallMs;
 use quorate_core::view::{NodeLoss, Outlook};
@@ -29,7 +30,8 @@ pub(in crate::node) struct LossForecasts {
 
 #[derive(PartialEq)]
 struct ForecastSource {
-    tables: [u64; 3],
+    tables: [u64; 4],
+    max_loss: MaxLoss,
     settings: ClusterSettings,
     voters: Vec<RaftId>,
     doubted: Vec<NodeId>,
@@ -51,7 +53,8 @@ impl LossForecasts {
         let began = Instant::now();
         let doubted = verdicts.nodes.iter().filter(|(_, verdict)| **verdict != NodeVerdict::Alive);
         let source = ForecastSource {
-            tables: [state.nodes.hash(), state.services.hash(), state.slots.hash()],
+            tables: [state.nodes.hash(), state.services.hash(), state.slots.hash(), state.data.hash()],
+            max_loss: state.max_loss,
             settings: state.cluster.settings.clone(),
             links: verdicts.links.iter().map(|verdict| verdict.sides.clone()).collect(),
             last_fence_test: observed
