@@ -182,7 +182,7 @@ fn deleted_rows(view: &ClusterView) -> Vec<Value> {
             "node": node,
             "path": kept.path,
             "token": kept.token.to_string(),
-            "erased_at": (!is_protected).then_some(kept.erased_at),
+            "erased_at": kept.erased_at,
             "protected": is_protected,
             "kind": copy.map(|copy| copy.kind),
             "generation": copy.map(|copy| &copy.generation),

@@ -116,7 +116,7 @@ fn data_that_moved_without_an_instance_are_kept_when_their_service_is_deleted() 
     cluster.done(0, &["stop", "db", "--wait"]);
     cluster.done(0, &["migrate", "db/0", "--to", "n3", "--wait"]);
     await_visits(&cluster, 2, &["n2"]);
-    cluster.done(0, &["delete", "db", "--yes", "--wait"]);
+    cluster.done(0, &["delete", "db", "--wait"]);
     await_some("n3 puts them aside", || {
         if state_dir(&cluster, 2, "db").exists() { Err("still in place".to_owned()) } else { Ok(()) }
     });

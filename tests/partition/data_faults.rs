@@ -45,7 +45,7 @@ fn form_cluster() -> Option<Cluster> {
     let mut cluster = Cluster::prepared(3)?;
     // Replaced copies expire during the run, which must never hit data that are needed.
     (0..3).for_each(|at| {
-        cluster.edit_file(at, |file| file.replace("min_uptime: 0s", "min_uptime: 0s, keep_deleted: 5s"))
+        cluster.edit_file(at, |file| file.replace("min_uptime: 0s", "min_uptime: 0s, keep_deleted: 5s"));
     });
     cluster.form();
     Some(cluster)
