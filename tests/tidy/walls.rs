@@ -54,7 +54,9 @@ fn core_imports_only_downwards_and_its_deciders_never_one_another() {
                 continue;
             }
             let (from, to) = (rank(own), rank(&name));
-            if to > from || (from == 3 && to == 3) {
+            // The tests of the view check its words for what the real planner decides.
+            let is_test_of_view = file.path.starts_with("core/src/view/tests/");
+            if to > from || (from == 3 && to == 3 && !is_test_of_view) {
                 breaches.push(format!("{}: {own} imports {name}", file.path));
             }
         }

@@ -57,7 +57,7 @@ use std::sync::Arc;
 pub use crate::event::Severity;
 pub use crate::job::{RunOutcome, describe_next_times};
 pub use crate::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
-pub use crate::plan_report::{DataFate, FailoverTrigger, LostInstance, NodeLoss};
+pub use crate::plan_report::{DataFate, FailoverTrigger, LostInstance, NodeLoss, WITHOUT_NEWEST_DATA};
 pub use crate::reach::LinkFault;
 pub use crate::state::RolloutStage;
 pub use crate::state::TIMELINE_STEP;

@@ -5,7 +5,7 @@ use quorate_core::command::Command;
 use quorate_core::detect::detect;
 use quorate_core::observation::Unavailable;
 use quorate_core::plan::preview_commands;
-use quorate_core::plan_report::{Refusal, Subject, WaitCause};
+use quorate_core::plan_report::{Refusal, WaitCause};
 use quorate_core::spec::ExecutorKind;
 use quorate_core::state::OperationResult;
 
@@ -220,20 +220,19 @@ fn a_slot_that_comes_back_finds_its_port_kept() {
 }
 
 #[test]
-fn a_drain_waits_for_a_node_whose_port_is_free() {
+fn a_drained_replica_is_stopped_until_a_node_has_its_port_free() {
     let mut world = equipped(&["n1", "n2"]);
     publish(&mut world, "web", "'80:80'", "replicas: 2");
     world.settle();
     world.ask(Command::Drain { node: node("n1"), max_in_flight: 1 });
     world.settle();
-    assert_eq!(world.at("web/0"), "n1");
+    assert_eq!((world.at("web/0").as_str(), world.result(1)), ("", Some(&OperationResult::Done)));
     let words: Vec<String> = world.waits("web/0").iter().map(ToString::to_string).collect();
     assert!(words[0].contains("n2 (port 80/tcp is taken there by web/1)"), "{words:?}");
-    assert!(world.plan().waiting.contains_key(&Subject::Operation(quorate_core::ids::OperationId(1))));
     world.admit("n3", |_| {});
     world.executor("n3", ExecutorKind::Docker, None);
     world.settle();
-    assert_eq!((world.at("web/0").as_str(), world.result(1)), ("n3", Some(&OperationResult::Done)));
+    assert_eq!(world.at("web/0"), "n3");
 }
 
 #[test]

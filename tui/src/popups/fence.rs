@@ -3,7 +3,7 @@
 //! for this, and the confirmed command is bound to the revision of its answer.
 
 use quorate_core::ids::NodeId;
-use quorate_core::plan_report::WITHOUT_NEWEST_DATA;
+use quorate_core::view::WITHOUT_NEWEST_DATA;
 use quorate_core::view::{ClusterView, EvidenceView, FenceTerms, NodeView, fence_terms};
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
