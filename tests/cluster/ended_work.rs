@@ -65,9 +65,10 @@ fn work_that_ended_stays_ended_and_a_broken_version_is_told_of_with_its_last_wor
 
     // A version that does not live ends its rollout at the first instance, with how it ended and what it said.
     let three = "replicas: 3\nhealth: {min_uptime: 1s}";
-    cluster.deploy(0, &shell("web", "exec sleep 1000", three));
-    cluster.running(0, "web", 3);
     let file = cluster.dir.path().join("web.yaml");
+    std::fs::write(&file, shell("web", "exec sleep 1000", three)).unwrap();
+    // A rollout spares only instances that are healthy, and these are not in their first second.
+    cluster.done(0, &["deploy", "-f", file.to_str().unwrap(), "--wait"]);
     std::fs::write(&file, shell("web", "echo no such table >&2; exit 3", three)).unwrap();
     let said = cluster.run(0, &["deploy", "-f", file.to_str().unwrap(), "--wait"]);
     let text = String::from_utf8_lossy(&said.stderr).into_owned() + &String::from_utf8_lossy(&said.stdout);
