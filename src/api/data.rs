@@ -11,6 +11,8 @@ use super::services::find_slot;
 const USE_COPY: &str = "use_copy";
 const START_EMPTY: &str = "empty";
 const KEEP_CURRENT: &str = "keep";
+/// The values of a request's `action`.
+pub(super) const ACTIONS: [&str; 3] = [USE_COPY, START_EMPTY, KEEP_CURRENT];
 
 impl ChooseDataRequest {
     /// The request for a decision of an operator; `None` for what only the planner records.

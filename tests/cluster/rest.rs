@@ -43,6 +43,8 @@ const TOUR: &[(&str, u16, &str)] = &[
     ("GET /instances", 200, "web/0@"),
     ("GET /instances/web/0/logs?follow=true&for_ms=1000", 200, "hello"),
     ("POST /services/web/migrate", 202, r#""operation":1"#),
+    ("GET /state", 200, r#""items":[]"#),
+    (r#"POST /instances/web/0/state {"action": "empty"}"#, 409, "has no state folder"),
     ("POST /instances/web/0/migrate", 202, r#""operation":2"#),
     ("GET /operations", 200, "migration"),
     ("GET /operations/1", 200, r#""result":"done""#),

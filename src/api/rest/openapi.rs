@@ -199,6 +199,9 @@ fn request_field_schema(schemas: &mut SchemaGenerator, field: &FieldDescriptor) 
         "reason" => json!({"type": "string", "pattern": "\\S"}),
         "states" => json!({"enum": crate::api::jobs::list_run_states()}),
         "role" => json!({"enum": Role::ALL.map(|(name, _)| name)}),
+        "action" if field.parent_message().name() == "ChooseDataRequest" => {
+            json!({"enum": crate::api::data::ACTIONS})
+        }
         "action" => json!({"enum": RolloutAction::ALL.map(|action| action.name())}),
         _ if field.kind() == Kind::Bytes => json!({"type": "string"}),
         _ => value_schema(schemas, field),
