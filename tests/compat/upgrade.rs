@@ -149,6 +149,11 @@ fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
     let tenants = Tenants::move_in(&cluster, &released);
     let database = StateFolder::fill_all(&cluster, "db", 1).remove(0);
     let mut mover = StateFolder::fill_all(&cluster, MOVER, 1).remove(0);
+    await_some("every instance has run long enough to be healthy", || {
+        let rows = cluster.json(0, &["instances"])?;
+        let is_starting = |row: &Value| row["health"] == "starting" || row["state"] == "starting";
+        if rows["items"].as_array().unwrap().iter().any(is_starting) { Err(rows.to_string()) } else { Ok(()) }
+    });
     let before = read(&cluster, &released);
     let count = |list: &str| before[list]["items"].as_array().map_or(0, Vec::len);
     assert_eq!(["services", "instances", "operations", "kv list"].map(count), [7, 11, 1, 21]);
