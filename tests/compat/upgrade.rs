@@ -34,7 +34,7 @@ const LISTS: [&str; 14] = [
     "deleted",
 ];
 /// What depends on the moment, on who leads, and on the words of the program that answers.
-const PASSING: [&str; 13] = [
+const PASSING: [&str; 14] = [
     "age_ms",
     "countdowns",
     "health_detail",
@@ -43,6 +43,7 @@ const PASSING: [&str; 13] = [
     "standing",
     "ttl_ms",
     "usage",
+    "sentence",
     "verdict",
     "why",
     "erased_at",
