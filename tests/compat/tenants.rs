@@ -127,7 +127,9 @@ impl Tenants {
             let run = cluster.json(0, &["runs", "import"])?["items"][0].take();
             if run["outcome"].is_null() { Err(run.to_string()) } else { Ok(run) }
         });
-        assert!(run["outcome"] == "succeeded" && run["attempts"].as_array().unwrap().len() == 1, "{run}");
+        // The guard was replaced, and only the parent of a process learns its exit code. So the job's `on_lost` decides.
+        let outcomes = Vec::from_iter(run["attempts"].as_array().unwrap().iter().map(|it| &it["outcome"]));
+        assert!(run["outcome"] == "succeeded" && outcomes == ["lost", "succeeded"], "{run}");
 
         cluster.done(0, &["start", "archive"]);
         assert_eq!(cluster.running(0, "archive", 1)[0]["node"], self.folder_of("archive/0").node);
