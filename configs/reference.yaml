@@ -33,6 +33,17 @@ service:
                                  # otherwise by health.min_uptime; at most 10s
   default_priority: normal       # critical | high | normal | low; cluster setting
   keep_deleted: 30d              # data of deleted services stay here so long; 0s: they are erased at once
+operators:                       # what services of non-admins may use here. While no key has a value, they may use
+                                 # everything, as this node's account; once one has, only what is listed
+  executors:                     # default: [process]
+  users:                         # such as [app, "1000"]
+  paths:                         # such as [/srv/apps]
+  volumes:
+  networks:
+  units:
+  plugins:
+limits:
+  specs_mib: 256                 # memory for all services and jobs with their earlier versions
 
 # -- cluster settings ----------------------------------------------------------------------------------
 # The file of the node that bootstraps seeds these. Afterwards quorate settings get|set holds and changes
@@ -52,6 +63,7 @@ raft:
   election_timeout:              # and election_max is heartbeat_timeout plus this
   snapshot_interval: 2m          # a snapshot after so long, if anything was written; this node only
   snapshot_entries: 10000        # or after so many entries; this node only
+  snapshot_mib: 64               # or after so many MiB were written; this node only
 split_brain:
   enable: true                   # cannot be switched off
   role: member                   # member | witness (votes, hosts nothing) | agent (no log, no vote) | primary (weight 2) |
@@ -91,8 +103,8 @@ guard:
 stop:
   max_grace: 2m                  # no service may ask for longer to stop
 kv:
-  quota_mib: 256                 # MiB, all keys and values together
-  max_value_kib: 1024            # KiB, one key with its value
+  quota_mib: 256                 # MiB of memory, all keys and values together
+  max_value_kib: 1024            # KiB, one key with its value; at most 1024
 
 # -- the rest ------------------------------------------------------------------------------------------
 log:
@@ -114,6 +126,8 @@ backup:                          # none are made without a folder or a command
   dir:                           # such as /mnt/backup
   keep: 48                       # in that folder
   command: []                    # takes $QUORATE_BACKUP away
+  artifacts: all                 # all | dir | none
+  keys: true                     # the key of secrets, and that of the CA which tokens name
 notify:
   after: 30s                     # an alert has to last so long, and to be gone for so long
   cut_off_after: 2m              # for a side without quorum, while another may have one

@@ -1,5 +1,5 @@
-//! Who may do what. Every call, by whichever way it comes in, is one kind of act, and [`Act::required_role`] is the only
-//! table of what that takes. A caller shows the cluster's secret, which may do everything, or a token.
+//! Authorization. Every call, through any interface, maps to one [`Act`], and [`Act::required_role`] is the only table
+//! of the roles that acts require. A caller presents either a token or the cluster's secret, which allows everything.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::WallMs;
 
-/// What the holder of a token may do. Each role may do all that the ones before it may.
+/// What the holder of a token may do. Each role includes the roles before it in [`Role::ALL`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -17,12 +17,12 @@ pub enum Role {
     Operator,
     /// Everything.
     Admin,
-    /// Looks as a viewer does, and holds sessions. Known since level 7.
+    /// Has a viewer's rights, and may hold sessions. Requires level 7.
     Program,
 }
 
 impl Role {
-    /// All, by name.
+    /// All roles with their names, from least to most privileged.
     pub const ALL: [(&'static str, Role); 4] = [
         ("viewer", Role::Viewer),
         ("program", Role::Program),
@@ -30,7 +30,7 @@ impl Role {
         ("admin", Role::Admin),
     ];
 
-    /// May it do all that the other may?
+    /// True if this role may do everything that `other` may.
     pub fn includes(self, other: Self) -> bool {
         let rank = |role| Self::ALL.iter().position(|(_, known)| *known == role);
         rank(self) >= rank(other)
@@ -44,39 +44,39 @@ impl fmt::Display for Role {
     }
 }
 
-/// A kind of act.
+/// A kind of action that needs authorization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Act {
-    /// Sees nodes, services without their secrets, instances, operations, events, and what services print.
+    /// Reads nodes, services without their secrets, instances, operations, events and service logs.
     Look,
-    /// Makes, changes, starts, stops and deletes services; sees their files whole.
+    /// Creates, changes, starts, stops and deletes services, and reads their complete files.
     ChangeServices,
     /// Moves instances, drains and cordons nodes, cancels operations, hands leadership over.
     MoveWork,
-    /// Silences alerts, and tries the receivers of notifications.
+    /// Silences alerts, and tests notification receivers.
     ManageAlerts,
     /// Reads and writes the key-value store.
     UseKeyValueStore,
-    /// Powers a node off by its fence devices, or asks them.
+    /// Powers a node off through its fence devices, or queries those devices.
     FenceByDevice,
-    /// Stands in for missing proof: that a node is dead, or that a lost quorum does not come back.
+    /// Attests, in place of missing evidence, that a node is dead or that a lost quorum will not return.
     Attest,
-    /// Admits nodes, and removes them for good.
+    /// Admits nodes, and removes them permanently.
     ChangeMembers,
     /// Changes settings of the whole cluster.
     ChangeSettings,
-    /// Takes away everything that is stored, secrets included.
+    /// Exports all stored data, including secrets.
     CopyState,
-    /// Gives out tokens and takes them back; reads who did what.
+    /// Issues and revokes tokens, and reads the audit log.
     ManageAccess,
-    /// Joins the cluster as a node. Takes a join token, which is good for nothing else.
+    /// Joins the cluster as a node. A join token allows this and nothing else.
     Join,
-    /// Register, campaign, and take runs of jobs.
+    /// Holds a session: registers, campaigns in elections, and takes job runs.
     HoldSession,
 }
 
 impl Act {
-    /// The least role that may do it.
+    /// The least privileged role that may perform this act.
     pub fn required_role(self) -> Role {
         match self {
             Act::Look => Role::Viewer,
@@ -96,14 +96,14 @@ impl Act {
     }
 }
 
-/// How far a change of the secret is.
+/// The progress of a rotation of the cluster's secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SecretPhase {
-    /// Each node begins to take the new one as well.
+    /// Each node starts accepting the new secret in addition to the old one.
     Accepting,
-    /// Each node begins to use the new one, and takes the old one as well.
+    /// Each node starts using the new secret, and still accepts the old one.
     Switching,
-    /// All nodes use the new one. Clients may still have the old one.
+    /// All nodes use the new secret. Clients may still use the old one.
     Switched,
 }
 
@@ -113,14 +113,14 @@ pub type TokenDigest = [u8; 32];
 /// What a token is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenPurpose {
-    /// Calls, with this role.
+    /// API calls, with this role.
     Calls(Role),
-    /// Joining, by so many nodes more; `None` for any number.
+    /// Joining, with the number of remaining uses; `None` for unlimited.
     Joining(Option<u32>),
 }
 
 impl TokenPurpose {
-    /// May its holder do this?
+    /// True if the token's holder may perform this act.
     pub fn allows(self, act: Act) -> bool {
         match self {
             TokenPurpose::Calls(role) => act != Act::Join && role.includes(act.required_role()),
@@ -138,14 +138,14 @@ impl fmt::Display for TokenPurpose {
     }
 }
 
-/// A token that is given out.
+/// A newly issued token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewToken {
     /// Its hash.
     pub digest: TokenDigest,
     /// What its holder may do.
     pub purpose: TokenPurpose,
-    /// When it ends, if it does by itself.
+    /// When the token expires, if ever.
     pub ends_at: Option<WallMs>,
 }
 

@@ -1,5 +1,5 @@
-//! Assets: the configurations and artifacts that services name, in versions that never change. State holds the text of
-//! a configuration, and of an artifact only the digests of its chunks.
+//! Assets: the configurations and artifacts that services refer to, in immutable versions. State holds a
+//! configuration's text, but only the chunk digests of an artifact.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{NameError, NodeId};
 use crate::units::{MemoryMib, WallMs};
 
-/// The most that a configuration holds.
+/// The maximum size of a configuration.
 pub const MAX_CONFIG_BYTES: usize = 64 * 1024;
 /// The size of each chunk of a package but the last.
 pub const CHUNK_BYTES: usize = 1024 * 1024;
-/// The most chunks of a package.
+/// The maximum number of chunks in a package.
 pub const MAX_CHUNKS: usize = 4_096;
-/// Left free for the log, which shares the disk.
+/// Disk space kept free for the Raft log, which shares the disk.
 pub const RESERVED_BYTES: u64 = 128 << 20;
 
 /// A SHA-256.
@@ -49,51 +49,52 @@ impl FromStr for Digest {
 /// One version of an asset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssetVersion<T> {
-    /// What it holds.
+    /// The content of this version.
     pub content: Arc<T>,
-    /// When it was made.
+    /// When the version was created.
     pub at: WallMs,
-    /// Who made it.
+    /// Who created the version.
     pub by: String,
 }
 
-/// What a configuration holds.
+/// The content of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigBody {
-    /// As they were put, or sealed.
+    /// The bytes as uploaded, or encrypted if this is a secret.
     #[serde(with = "serde_bytes")]
     pub bytes: Vec<u8>,
-    /// Of a secret: the chunk that holds the key. So no log or snapshot holds enough to open it.
+    /// For a secret, the chunk that holds its key. The key is stored separately so that no log or snapshot is enough to
+    /// decrypt the secret.
     pub sealed_by: Option<Digest>,
-    /// Why it cannot be read as variables, if so.
+    /// Why the content cannot be parsed as environment variables, if it cannot.
     pub env_error: Option<String>,
 }
 
-/// What an artifact holds: a tar archive, compressed by gzip or not.
+/// The content of an artifact: a tar archive, optionally compressed with gzip.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Package {
-    /// As people name it. In a command, none asks for the next number.
+    /// The version name. In a command, an empty name requests the next number.
     pub version: String,
-    /// Of the whole archive.
+    /// The digest of the whole archive.
     pub digest: Digest,
-    /// Its length.
+    /// The size of the archive.
     pub bytes: u64,
-    /// That of the files in it.
+    /// The total size of the files in the archive.
     pub unpacked_bytes: u64,
-    /// Its pieces, in order.
+    /// The digests of the chunks, in order.
     pub chunks: Vec<Digest>,
-    /// The node that had it first.
+    /// The node that first stored the package.
     pub origin: NodeId,
 }
 
 impl Package {
-    /// What has to be free on a node to unpack it. One with so much has had room to fetch it ahead.
+    /// The free disk space that a node needs to unpack the package. A node with this much also had room to prefetch it.
     pub fn needed_disk(&self) -> MemoryMib {
         MemoryMib(self.unpacked_bytes.saturating_add(RESERVED_BYTES).div_ceil(1 << 20))
     }
 }
 
-/// Is this fit to name a version of an artifact?
+/// Checks that `text` is a valid name for an artifact version.
 pub fn check_version_name(text: &str) -> Result<(), &'static str> {
     let is_plain = text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._+".contains(c));
     match text {

@@ -1,10 +1,17 @@
-//! The data of instances: how a folder on a node is identified, and how a node turns its folders into the one that an
-//! instance starts on.
+//! Instance data: how a state folder on a node is identified, and how a node prepares the folder that an instance
+//! starts on.
 //!
 //! Every grant of a slot with a state folder begins a *generation*, named by the grant's token. The node first puts the
-//! right data in place and marks the folder with that generation. The leader then confirms the mark in the log, and only
-//! after that may the instance start. So State always knows which folder may have been written last, even if a node
-//! dies at any point in between.
+//! right data in place and marks the folder with that generation. The leader then confirms the mark in the log, and
+//! only after that may the instance start. State therefore always knows which folder may have been written last:
+//!
+//! - If the node dies before the confirmation, the instance never started, so the previous generation is still the
+//!   newest. A folder that was already marked is still found, because its mark also names the generation it was based
+//!   on.
+//! - If the node dies after the confirmation, the instance may have written, and State records that folder as the
+//!   newest.
+//! - If the node lacks the generation that it must start from, the preparation fails and the instance does not start.
+//! - If the folder in place holds other data, it is put aside and not overwritten.
 
 use std::fmt;
 
@@ -14,16 +21,19 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{Epoch, OperationId, Revision, SlotId, Token};
 use crate::units::WallMs;
 
-/// The generation of a folder that carries no mark: a release before 0.6 wrote it, or a person put it there.
+/// The generation of an unmarked folder, which was written by a release before 0.6 or put there by hand.
 pub const UNMARKED: Token = Token { epoch: Epoch(0), revision: Revision(0) };
 
 /// How much of its data an instance may lose without an operator's decision.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum MaxLoss {
     /// The instance waits for its newest data.
     #[serde(rename = "0s")]
     Nothing,
     /// If its data are out of reach, the instance starts on whatever another node has, or empty.
+    // The value in a State that has never stored one: an upgraded cluster keeps failing over as it did. A new cluster
+    // changes the setting when it is founded.
+    #[default]
     #[serde(rename = "all")]
     All,
 }
@@ -58,21 +68,21 @@ impl std::str::FromStr for MaxLoss {
     }
 }
 
-/// What a node writes beside a state folder before an instance starts on it.
+/// The mark that a node writes beside a state folder before an instance starts on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataMark {
     /// The generation that the folder was prepared for.
     pub generation: Token,
-    /// The generation whose data it held at that moment; `None` if it was empty.
+    /// The generation whose data the folder held when it was marked; `None` if it was empty.
     pub base: Option<Token>,
 }
 
 impl DataMark {
-    /// Stands for the missing mark of a folder.
+    /// The mark that represents an unmarked folder.
     pub const NONE: Self = Self { generation: UNMARKED, base: None };
 
-    /// Does the folder contain everything that was written in this generation? A folder that was prepared for a grant
-    /// that never started still holds the data of its base.
+    /// True if the folder contains everything that was written in this generation. A folder that was prepared for a
+    /// grant that never started still holds the data of its base.
     pub fn holds(self, generation: Token) -> bool {
         self.generation == generation || self.base == Some(generation)
     }
@@ -81,9 +91,9 @@ impl DataMark {
 /// A state folder on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataFolder {
-    /// Whose data it holds.
+    /// The slot that the data belong to.
     pub slot: SlotId,
-    /// Which data it holds.
+    /// The mark that identifies the data.
     pub mark: DataMark,
     /// True if it was put aside, false if it is where an instance would find it.
     pub is_aside: bool,
@@ -91,7 +101,7 @@ pub struct DataFolder {
     pub path: String,
     /// The size of its files, once they were measured.
     pub bytes: Option<u64>,
-    /// When anything in it was last written, once that was measured.
+    /// The time of the last write to the folder, once it was measured.
     pub written_at: Option<WallMs>,
 }
 
@@ -102,14 +112,14 @@ pub struct DataFailure {
     pub slot: SlotId,
     /// The generation that was to begin.
     pub generation: Token,
-    /// The reason, for people.
+    /// The reason, for display.
     pub why: String,
 }
 
-/// What a node reports of its state folders, whenever that changes.
+/// A node's report of its state folders, sent whenever they change.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DataReport {
-    /// All of them, sorted by slot.
+    /// All state folders, sorted by slot.
     pub folders: Vec<DataFolder>,
     /// The preparations that are failing now.
     pub failures: Vec<DataFailure>,
@@ -150,39 +160,39 @@ pub enum DataSource {
     },
     /// An empty folder, as an operator chose.
     Empty,
-    /// The best that the node has: the newest data, else the folder that is in place, else an empty folder.
+    /// The best data on the node: the newest generation, else the folder in place, else an empty folder.
     Local {
-        /// The newest generation, if it should be on this node.
+        /// The newest generation, if it is expected to be on this node.
         newest: Option<Token>,
     },
 }
 
-/// What a node does with a slot's folders before it marks the one in place. Unless the answer is `KeepInPlace`, the
-/// folder that is in place now is put aside first.
+/// What a node does with a slot's folders before it marks the one in place. Except for `KeepInPlace`, the folder
+/// currently in place is put aside first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Preparation {
     /// The folder in place holds the right data.
     KeepInPlace,
-    /// The folder with this index, which was put aside, comes back.
+    /// The folder with this index, which was put aside, is moved back into place.
     TakeBack(usize),
     /// This migration's copy is moved into place.
     InstallCopy(OperationId),
-    /// An empty folder is made.
+    /// An empty folder is created.
     CreateEmpty,
 }
 
-/// Finds the folder with the data of a generation among the folders that one node has of one slot.
+/// Finds the index of the folder that holds a generation's data, among one node's folders of one slot.
 pub fn find_generation(folders: &[DataFolder], generation: Token) -> Option<usize> {
     let exact = folders.iter().position(|folder| folder.mark.generation == generation);
     let holding = folders.iter().enumerate().filter(|(_, folder)| folder.mark.holds(generation));
     let by_base = holding.max_by_key(|(_, folder)| folder.mark.generation).map(|(index, _)| index);
-    // State may know of no mark although the folder has one: the cluster was restored from an older backup.
+    // After a restore from an older backup, State may expect an unmarked folder although the folder has a mark.
     let in_place = folders.iter().position(|folder| !folder.is_aside && generation == UNMARKED);
     exact.or(by_base).or(in_place)
 }
 
-/// Decides how a node gets from the folders that it has of a slot to the one that `generation` begins with, and which
-/// mark that folder gets. `None` if the node does not have the required data.
+/// Decides how a node prepares the folder for `generation` from the slot's existing folders, and which mark the folder
+/// gets. Returns `None` if the node does not have the required data.
 pub fn choose_preparation(
     folders: &[DataFolder],
     generation: Token,

@@ -1,5 +1,5 @@
-//! What a node is to do, as `reconcile` decides. Each effect carries out a committed decision, carries its token, and
-//! may be repeated. Drivers do nothing else.
+//! The effects that `reconcile` asks a node to execute. Each effect carries out a committed decision, carries its
+//! token, and is safe to repeat. Drivers do nothing except execute effects.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::ids::{InstanceId, NodeId, OperationId, SlotId, Token, Version};
 use crate::spec::ServiceSpec;
 use crate::units::{BootMs, Millis};
 
-/// One thing to be done on this node.
+/// One action to execute on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// Start an instance, or start it again in place after an exit.
@@ -19,34 +19,37 @@ pub enum Effect {
     /// Stop whatever runs in a slot and raise its highest token to `token`, even if nothing runs. Done when the slot
     /// reports that token and no instance.
     Stop(StopInstance),
-    /// Tell the guard how long the lease lasts.
+    /// Notify the guard of the lease's new expiry.
     RenewLease {
-        /// Rises with each renewal; the guard drops older ones.
+        /// Increases with each renewal; the guard ignores older renewals.
         number: u64,
-        /// The lease's end; each instance's deadline is this plus its own grace.
+        /// When the lease expires. Each instance's deadline is this time plus its grace period.
         valid_until: BootMs,
     },
     /// Remove the folder of an instance that will not come back.
     DeleteFolder {
-        /// Whose folder.
+        /// The slot whose folder is removed.
         slot: SlotId,
     },
-    /// Fetch a slot's state folder from another node into this operation's staging folder, or a running virtual
+    /// Fetch a slot's state folder from another node into this operation's staging folder, or fetch a running virtual
     /// machine.
     Fetch(FetchState),
-    /// Cancel the transfer of a machine to this node. It may have left its source already: the transfer report tells.
+    /// Cancel the transfer of a virtual machine to this node. The transfer report shows whether the machine had already
+    /// left its source.
     CancelTransfer {
-        /// The migration that moves it.
+        /// The migration that moves the machine.
         operation: OperationId,
     },
-    /// Remove an operation's staging folder, and a machine that came for it and was never granted here.
+    /// Remove an operation's staging folder, and any virtual machine that arrived for the operation but was never
+    /// granted here.
     DropStaging {
         /// The operation.
         operation: OperationId,
     },
     /// Fence a node by one of its methods.
     Fence(FenceNode),
-    /// Put the right data into a slot's state folder, and mark it with a generation. Done when State has confirmed that.
+    /// Put the right data into a slot's state folder, and mark it with a generation. Done when State has confirmed the
+    /// mark.
     PrepareData(PrepareData),
 }
 
@@ -59,59 +62,59 @@ pub struct PrepareData {
     pub generation: Token,
     /// The state folder, relative to the instance's own folder.
     pub dir: String,
-    /// What it is to hold.
+    /// The data that the folder must hold.
     pub source: DataSource,
 }
 
 /// Starts one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartInstance {
-    /// Which one; its token is the claim's.
+    /// The instance to start; its token is the claim's token.
     pub id: InstanceId,
     /// What to run.
     pub spec: Arc<ServiceSpec>,
-    /// Which deployment of it.
+    /// The version of the service.
     pub version: Version,
-    /// 0 for the first start under this token, then counting restarts in place.
+    /// 0 for the first start under this token; incremented for each restart in place.
     pub restart: u32,
-    /// What the guard does with it when the lease runs out.
+    /// What the guard does with the instance when the lease expires.
     pub isolation: Isolation,
-    /// Where this node is reached by others, for the instance's environment.
+    /// This node's advertised address, for the instance's environment.
     pub host: String,
-    /// The operation whose staging folder is moved into place before the start. If it moved a machine, that machine
-    /// resumes.
-    /// on, where it is one.
+    /// The operation whose staging folder is moved into place before the start. If the operation moved a virtual
+    /// machine, that machine resumes.
     pub state_from: Option<OperationId>,
-    /// Keeps the disk of the slot's last run here, under an earlier token: the machine was to move and was lost.
+    /// True to reuse the disk of the slot's last run here, under an earlier token, because the virtual machine was lost
+    /// during a live migration.
     pub keeps_disk: bool,
 }
 
-/// What the guard does with an instance when the lease runs out, without asking anybody.
+/// What the guard does on its own with an instance when the lease expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Isolation {
     /// Leave it running.
     Keep,
-    /// Kill it at the expiry.
+    /// Kill the instance when the lease expires.
     Kill,
-    /// Ask it to stop at the expiry, kill it this much later.
+    /// Ask the instance to stop when the lease expires, and kill it after the grace period.
     Stop {
-        /// From the expiry to the kill.
+        /// The time from the expiry to the kill.
         grace: Millis,
     },
 }
 
-/// Ends one slot's instance.
+/// Stops one slot's instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopInstance {
     /// The slot.
     pub slot: SlotId,
-    /// The token of the stop; all lower ones are void afterwards.
+    /// The token of the stop. All lower tokens are invalid afterwards.
     pub token: Token,
-    /// The signal that asks it to stop.
+    /// The signal that asks the instance to stop.
     pub signal: i32,
-    /// Killed this long after the signal; 0 kills at once.
+    /// The time from the signal to the kill; 0 kills immediately.
     pub grace: Millis,
-    /// For people: why.
+    /// The reason, for display.
     pub because: String,
 }
 
@@ -120,11 +123,11 @@ pub struct StopInstance {
 pub struct FetchState {
     /// The operation.
     pub operation: OperationId,
-    /// Which pass.
+    /// The number of the copy pass.
     pub pass: u32,
     /// The slot.
     pub slot: SlotId,
-    /// The node that has it now.
+    /// The node to copy from.
     pub from: NodeId,
     /// What is copied.
     pub state: MigratedState,
@@ -133,10 +136,11 @@ pub struct FetchState {
 /// What a migration fetches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigratedState {
-    /// This folder inside the instance's own. The source sends what it staged for this operation if it never started
-    /// from that, else its instance's own folder. So copying back never brings an empty folder.
+    /// This folder, relative to the instance's own. The source sends its staged copy for this operation if it never
+    /// started from that copy, and otherwise the instance's folder. So copying back never yields an empty folder.
     Folder(String),
-    /// The machine that runs there under this token. It arrives paused, and resumes once it is granted here.
+    /// The virtual machine that runs on the source under this token. It arrives paused, and resumes once it is granted
+    /// here.
     Machine(Token, Arc<ServiceSpec>),
 }
 
@@ -145,21 +149,21 @@ pub enum MigratedState {
 pub struct FenceNode {
     /// The operation.
     pub operation: OperationId,
-    /// Which attempt, counted over all levels.
+    /// The number of the attempt, counted across all levels.
     pub attempt: u32,
     /// The node to fence.
     pub target: NodeId,
     /// The method to use.
     pub method: FenceMethod,
-    /// Switch it off, or on again.
+    /// Whether to power the node off or back on.
     pub power: PowerAction,
 }
 
-/// What is done to a node that is fenced.
+/// The power action on a node that is being fenced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PowerAction {
-    /// Off, and read back.
+    /// Power off, and read the power state back.
     Off,
-    /// On again, once it was proven off.
+    /// Power on again, after the node was proven off.
     On,
 }

@@ -1,30 +1,32 @@
-//! Reads `NAME=value` lines, as in a `.env` file. Nothing is expanded, and no error quotes the text: it may be a secret.
+//! Parses `NAME=value` lines, as in a `.env` file. Nothing is expanded. Errors never quote the text, because it may be
+//! a secret.
 
 use std::collections::BTreeMap;
 
 use crate::document::decode_text;
 
-/// The variables of a file. Of two with one name the later counts.
+/// Parses the variables of a file. If a name occurs twice, the later value wins.
 pub fn parse_env_file(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let text = decode_text(bytes)
         .ok()
         .filter(|text| !text.contains('\0'))
         .ok_or("it is no text in UTF-8 or UTF-16")?;
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let (mut rest, mut variables) = (text.trim_start_matches('\u{feff}').trim_start(), BTreeMap::new());
+    let mut rest = text.trim_start_matches('\u{feff}').trim_start();
+    let mut variables = BTreeMap::new();
     while !rest.is_empty() {
         let line = rest.lines().next().unwrap_or_default();
-        let mistake =
+        let line_error =
             |what: &str| format!("line {} {what}", text[..text.len() - rest.len()].matches('\n').count() + 1);
         let after = if line.starts_with('#') {
             &rest[line.len()..]
         } else {
-            let (left, _) = line.split_once('=').ok_or_else(|| mistake("is not NAME=value"))?;
+            let (left, _) = line.split_once('=').ok_or_else(|| line_error("is not NAME=value"))?;
             let name = left.strip_prefix("export ").unwrap_or(left).trim();
             if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
-                return Err(mistake("has no name of a variable before its ="));
+                return Err(line_error("has no name of a variable before its ="));
             }
-            let (value, after) = split_value(&rest[left.len() + 1..]).map_err(mistake)?;
+            let (value, after) = split_value(&rest[left.len() + 1..]).map_err(line_error)?;
             variables.insert(name.to_owned(), value);
             after
         };
@@ -33,7 +35,7 @@ pub fn parse_env_file(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> 
     Ok(variables)
 }
 
-/// The value that a text begins with, and what follows it. One in quotes may span lines.
+/// Splits the text into its leading value and the remainder. A quoted value may span lines.
 fn split_value(text: &str) -> Result<(String, &str), &'static str> {
     let mut chars = text.trim_start_matches([' ', '\t']).chars();
     let Some(quote @ ('"' | '\'')) = chars.next() else {

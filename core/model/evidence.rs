@@ -1,4 +1,4 @@
-//! What proves that an exclusive slot may be granted again: the five kinds of evidence, as State keeps them.
+//! The five kinds of evidence that allow an exclusive slot to be granted again, as stored in State.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,22 +8,23 @@ use crate::units::Millis;
 /// Proof that nothing runs under a claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Evidence {
-    /// Its node raised the slot's token to the stop's and saw the cgroup or process group empty.
+    /// The claim's node raised the slot's token to the stop's token, and saw the cgroup or process group empty.
     StopAcknowledged {
-        /// The stop's token, as the node reported it as its highest.
+        /// The stop's token, which the node reported as the slot's highest.
         stop: Token,
     },
-    /// The node was fenced, with the power state read back as off, and is unheard since.
+    /// The node was fenced, its power state was read back as off, and it has not been heard since.
     Fenced {
-        /// The operation that did it.
+        /// The fence operation.
         operation: OperationId,
     },
-    /// The host is back in a new boot and its executors report nothing of the claim.
+    /// The host has rebooted, and its executors report no instance for the claim.
     Rebooted {
-        /// The boot it is in now.
+        /// The host's new boot id.
         boot: BootId,
     },
-    /// Guard and twin have killed it by now: its deadline has passed, by the stricter terms.
+    /// The instance's deadline has passed, under the stricter of the lease terms, so the guard or its twin has killed
+    /// it.
     Silence {
         /// The node was lost in this lease epoch.
         lease_epoch: LeaseEpoch,
@@ -49,7 +50,7 @@ impl Evidence {
         }
     }
 
-    /// For people.
+    /// Describes the evidence for display.
     pub fn describe(&self) -> String {
         match self {
             Evidence::StopAcknowledged { stop } => format!("its node acknowledged the stop {stop}"),
@@ -65,10 +66,10 @@ impl Evidence {
     }
 }
 
-/// Proof that a node cannot act, valid until it rejoins. It ends claims made before it, none later.
+/// Proof that a node cannot act, valid until the node rejoins. It ends only the claims that were made before it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeProof {
-    /// A fence device read off.
+    /// A fence device reported the node as powered off.
     Fenced {
         /// The fence operation.
         operation: OperationId,
@@ -94,7 +95,7 @@ impl NodeProof {
         }
     }
 
-    /// As evidence for one claim on that node.
+    /// Converts the proof into evidence for one claim on the node.
     pub fn as_evidence(&self) -> Evidence {
         match self {
             NodeProof::Fenced { operation, .. } => Evidence::Fenced { operation: *operation },
@@ -102,7 +103,7 @@ impl NodeProof {
         }
     }
 
-    /// The node it is about, in words.
+    /// Describes the proof for display; `node` is the node that it applies to.
     pub fn describe(&self, node: &NodeId) -> String {
         match self {
             NodeProof::Fenced { operation, .. } => format!("{node} fenced by operation {operation}"),

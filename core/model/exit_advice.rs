@@ -1,11 +1,12 @@
-//! What an operator can do about a run that ended: the known causes, found by the spec, the way it ended and its last
-//! lines, each with its remedy. One sentence or none: a guess that helps nobody is worse than silence.
+//! Advice for an operator about a run that ended. Known causes are recognized from the spec, the exit reason and the
+//! last lines of output, and each comes with a remedy. If no cause matches there is no advice, because an unhelpful
+//! guess is worse than none.
 
 use crate::observation::{ExitKind, InstancePhase, InstanceReport, RunEnd};
 use crate::spec::{ServiceSpec, Workload, notes_on_unread_syntax};
 use crate::units::Millis;
 
-/// A program that ends well sooner than this did not serve.
+/// A program that exits successfully sooner than this is assumed not to have run as a server.
 const MOMENTS: Millis = Millis(30_000);
 
 /// A run that ended, or could not start.
@@ -24,7 +25,7 @@ pub struct AdvisedRun<'a> {
 /// The most likely cause with its remedy.
 pub fn advise_on_end(run: &AdvisedRun<'_>) -> Option<String> {
     let RunEnd::Exited(reason) = run.end else {
-        // Whoever could not start it has said why.
+        // The start error already states the reason.
         return notes_on_unread_syntax(run.spec).next();
     };
     match reason.kind {
@@ -42,7 +43,8 @@ pub fn advise_on_end(run: &AdvisedRun<'_>) -> Option<String> {
     }
 }
 
-/// The same for an instance as its node reports it: for its last end, unless it runs well again.
+/// Like [`advise_on_end`], for the last exit of a reported instance. An exit is ignored once the instance has been
+/// running again for a while.
 pub fn advise_on_report(spec: &ServiceSpec, report: &InstanceReport) -> Option<String> {
     let ended = match &report.phase {
         InstancePhase::Exited(reason) => Some(RunEnd::Exited(reason.clone())),
@@ -71,7 +73,7 @@ fn advise_on_memory(spec: &ServiceSpec) -> String {
     }
 }
 
-/// Servers that go to the background unless they are told otherwise, and how to tell them.
+/// Servers that daemonize by default, with the switch that keeps each in the foreground.
 const FOREGROUND_SWITCHES: [(&str, &str); 22] = [
     ("nginx", "-g 'daemon off;'"),
     ("httpd", "-D FOREGROUND"),
@@ -97,7 +99,7 @@ const FOREGROUND_SWITCHES: [(&str, &str); 22] = [
     ("proftpd", "--nodaemon"),
 ];
 
-/// A known server in a command, also in one that a shell reads.
+/// Finds a known server in the command, including inside a shell command line.
 fn find_foreground_switch(workload: &Workload) -> Option<(&'static str, &'static str)> {
     let Workload::Process(process) = workload else { return None };
     let words = process.command.iter().flat_map(|item| item.split([' ', ';', '&', '|', '\t', '\n']));
@@ -128,7 +130,7 @@ fn advise_on_early_end(workload: &Workload, background: bool) -> Option<String> 
     }
 }
 
-/// What shells say by their exit codes alone.
+/// Advice for the exit codes that have a fixed meaning in shells.
 fn advise_on_code(code: i32) -> Option<String> {
     let text = match code {
         127 => "a command in it was not found: give its full path, or extend PATH in its environment",
@@ -140,7 +142,7 @@ fn advise_on_code(code: i32) -> Option<String> {
 
 fn advise_on_output(spec: &ServiceSpec, output: &[&str]) -> Option<String> {
     output.iter().rev().find_map(|line| advise_on_line(spec, line)).or_else(|| {
-        // Many programs get over a file that is missing: an error after it says more.
+        // Many programs tolerate a missing file, so ignore such lines if another error follows them.
         let last_error = output.iter().rposition(|line| names_error(line)).unwrap_or(0);
         output[last_error..].iter().rev().find_map(|line| advise_on_file(spec, line))
     })
@@ -151,16 +153,16 @@ fn names_error(line: &str) -> bool {
     ["error: ", "error] ", "fatal: ", "panic: ", "exception: "].iter().any(|word| lower.contains(word))
 }
 
-/// The causes that programs name themselves, in the words of common runtimes.
+/// Recognizes the error messages of common runtimes.
 fn advise_on_line(spec: &ServiceSpec, line: &str) -> Option<String> {
     let lower = line.to_lowercase();
-    let says = |words: &[&str]| words.iter().any(|word| lower.contains(word));
-    if says(&["address already in use", "eaddrinuse", "address in use", "already allocated"])
+    let contains_any = |words: &[&str]| words.iter().any(|word| lower.contains(word));
+    if contains_any(&["address already in use", "eaddrinuse", "address in use", "already allocated"])
         || (lower.contains("port") && lower.contains("already in use"))
     {
         return Some(advise_on_port(spec, &lower));
     }
-    if says(&["\\r': command not found", "bad interpreter: no such file or directory"])
+    if contains_any(&["\\r': command not found", "bad interpreter: no such file or directory"])
         || line.contains("\r: ")
         || line.contains("\u{fffd}: ")
         || (lower.contains("env: ") && (line.contains("\\r") || line.contains('\r')))
@@ -173,7 +175,7 @@ fn advise_on_line(spec: &ServiceSpec, line: &str) -> Option<String> {
     if let Some(name) = find_unset_variable(line) {
         return Some(format!("the variable {name} is not set: set it under spec.environment"));
     }
-    if says(&["error while loading shared libraries", "error loading shared library"]) {
+    if contains_any(&["error while loading shared libraries", "error loading shared library"]) {
         let library = line.split(": ").find(|part| part.contains(".so")).unwrap_or("a library");
         return Some(format!(
             "{} is missing on its node: install the package that has it",
@@ -185,12 +187,12 @@ fn advise_on_line(spec: &ServiceSpec, line: &str) -> Option<String> {
             "it was built for a newer system than its node has: take a build for that one".to_owned(),
         );
     }
-    if says(&["exec format error", "cannot execute binary file"]) {
+    if contains_any(&["exec format error", "cannot execute binary file"]) {
         return Some(
             "a program in it was built for another kind of processor: take a build for its node's".to_owned(),
         );
     }
-    if says(&[
+    if contains_any(&[
         "java.lang.outofmemoryerror",
         "heap out of memory",
         "memoryerror",
@@ -213,14 +215,14 @@ fn advise_on_line(spec: &ServiceSpec, line: &str) -> Option<String> {
     None
 }
 
-/// Files that are missing or closed to it.
+/// Recognizes errors about missing files and denied permissions.
 fn advise_on_file(spec: &ServiceSpec, line: &str) -> Option<String> {
     let lower = line.to_lowercase();
-    let says = |words: &[&str]| words.iter().any(|word| lower.contains(word));
-    if says(&["permission denied", "eacces", "operation not permitted"]) {
+    let contains_any = |words: &[&str]| words.iter().any(|word| lower.contains(word));
+    if contains_any(&["permission denied", "eacces", "operation not permitted"]) {
         return Some(advise_on_rights(spec, &lower));
     }
-    if says(&[
+    if contains_any(&[
         "no such file or directory",
         "enoent",
         "unable to access jarfile",
@@ -239,12 +241,14 @@ fn advise_on_file(spec: &ServiceSpec, line: &str) -> Option<String> {
 }
 
 fn advise_on_port(spec: &ServiceSpec, line: &str) -> String {
-    let listens = spec.workload.listen_port().map(u32::from);
-    // The number that stands in the line, unless that is an error's, a time's or an address's.
+    let listen_port = spec.workload.listen_port().map(u32::from);
+    // Look for a port number in the line, skipping small numbers, which are probably error codes, times or parts of an
+    // address.
     let mut numbers =
         line.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse::<u32>().ok());
-    let named = numbers.rfind(|number| (1_000..=65_535).contains(number) || matches!(number, 80 | 443));
-    let port = listens.filter(|port| line.contains(&port.to_string())).or(named).or(listens);
+    let port_in_line =
+        numbers.rfind(|number| (1_000..=65_535).contains(number) || matches!(number, 80 | 443));
+    let port = listen_port.filter(|port| line.contains(&port.to_string())).or(port_in_line).or(listen_port);
     match port {
         Some(port) => format!(
             "port {port} is taken on its node: `ss -ltnp 'sport = :{port}'` there names who has it; end that, or take \
@@ -266,7 +270,7 @@ fn advise_on_rights(spec: &ServiceSpec, line: &str) -> String {
     format!("it runs as {account}, which may not do that: change the rights of what it needs, or spec.user")
 }
 
-/// The variable that a shell or a runtime misses.
+/// The name of the variable that a shell or runtime reports as unset.
 fn find_unset_variable(line: &str) -> Option<String> {
     let before = |words: &str| line.split(words).next().filter(|_| line.contains(words));
     let name = before(": parameter not set")

@@ -1,5 +1,5 @@
-//! The fence methods of a node, as its file names them, and what each needs on the node that carries it out. Secrets
-//! are never here, only the names of the files that hold them.
+//! A node's fence methods, as configured in its file, and the tools that each method needs on the node that executes
+//! it. These types never hold secrets, only the names of the files that contain them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,54 +7,54 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::Millis;
 
-/// The levels of a node, tried one after the other; all methods of a level have to succeed.
+/// A node's fencing levels, tried in order. A level succeeds only if all of its methods succeed.
 pub type FenceLevels = Vec<Vec<FenceMethod>>;
 
-/// One way to fence a node. It is carried out by another node, so everything it names is looked up there.
+/// One way to fence a node. Another node executes the method, so programs and files are looked up on that node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceMethod {
-    /// For people, such as `ipmi`.
+    /// The display name, such as `ipmi`.
     pub name: String,
     /// The device and how it is called.
     pub device: FenceDevice,
-    /// Off, or off and on again once the whole level is proven off.
+    /// Whether the node stays off, or is powered on again once the whole level is proven off.
     pub action: FenceAction,
-    /// For each call; the power state is read back for as long again.
+    /// The timeout of each call. Reading back the power state may take the same time again.
     pub timeout: Millis,
-    /// How often before the next level.
+    /// The number of attempts before the next level is tried.
     pub attempts: u32,
-    /// Wait before each attempt.
+    /// The delay before each attempt.
     pub delay: Millis,
 }
 
-/// What a method leaves behind.
+/// The power state in which a method leaves the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FenceAction {
     /// The node stays off until somebody switches it on.
     Off,
-    /// It is switched on again after it was proven off.
+    /// The node is powered on again after it was proven off.
     Reboot,
 }
 
-/// What can take a node's power, and say whether it has any.
+/// A device that can cut a node's power and report its power state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FenceDevice {
-    /// A ClusterLabs fence agent, told by `key=value` lines on its stdin.
+    /// A ClusterLabs fence agent, which reads `key=value` lines on stdin.
     Agent {
         /// Such as `fence_ipmilan`, or a path.
         agent: String,
-        /// What it is told besides the action.
+        /// The parameters passed in addition to the action.
         parameters: BTreeMap<String, String>,
         /// A file of mode 0600 on each node that may fence; its content is the parameter `password`.
         password_file: Option<String>,
     },
-    /// Any program, called as `COMMAND.. off|on|status` and told the same as JSON on its stdin. `status` says
-    /// `off` or `{"state": "off"}` in its last line and ends with 0 when nothing of the node can run.
+    /// Any program, called as `COMMAND.. off|on|status`, with the same request as JSON on stdin. When nothing on the
+    /// node can run, `status` prints `off` or `{"state": "off"}` as its last line and exits with 0.
     Exec {
         /// Program and first arguments.
         command: Vec<String>,
-        /// What it is told besides.
+        /// The parameters passed in addition to the action.
         parameters: BTreeMap<String, String>,
         /// As for agents.
         password_file: Option<String>,
@@ -65,7 +65,7 @@ pub enum FenceDevice {
         engine: GuestEngine,
         /// The guest's name there.
         guest: String,
-        /// The engine's address, as its own tools take it; `None` for its default.
+        /// The engine's address, in the format of its own tools; `None` for the default.
         connect: Option<String>,
     },
 }
@@ -83,7 +83,7 @@ pub enum GuestEngine {
 }
 
 impl GuestEngine {
-    /// Its program and its key in a node's file.
+    /// The engine's program, which is also its key in a node's file.
     pub fn program_name(self) -> &'static str {
         match self {
             GuestEngine::Docker => "docker",
@@ -94,11 +94,11 @@ impl GuestEngine {
 }
 
 impl FenceMethod {
-    /// What does not answer within this is taken for dead.
+    /// A device that does not answer within this time is considered dead.
     pub const DEFAULT_TIMEOUT: Millis = Millis(3_000);
-    /// The time that most agents ask for: 20 s until the power is off, and some for logging in.
+    /// The time that most agents need: 20 s until the power is off, plus time to log in.
     pub const DEFAULT_AGENT_TIMEOUT: Millis = Self::mark_agent_timeout(Millis(35_000));
-    /// One more than one: a controller may be busy.
+    /// Allows one retry, because a controller may be busy.
     pub const DEFAULT_ATTEMPTS: u32 = 2;
 
     /// A method for this device with all other values at their defaults.
@@ -126,19 +126,20 @@ impl FenceMethod {
         })
     }
 
-    /// A time that an agent asks for, in whole seconds, as it is stored: one millisecond longer, which tells it from one
-    /// that an operator wrote.
+    /// Encodes an agent's own timeout for storage: whole seconds plus one millisecond, which distinguishes it from a
+    /// timeout that an operator configured.
     pub const fn mark_agent_timeout(timeout: Millis) -> Millis {
         Millis(timeout.0 / 1_000 * 1_000 + 1)
     }
 
-    /// Is its time limit the agent's own, not an operator's? Release 0.1 stored its only default for agents too.
+    /// True if the timeout is the agent's own and not an operator's. Release 0.1 stored `DEFAULT_TIMEOUT` for agents
+    /// too, so that value also counts as the agent's.
     pub fn has_agent_timeout(&self) -> bool {
         matches!(self.device, FenceDevice::Agent { .. })
             && (self.timeout.0 % 1_000 == 1 || self.timeout == Self::DEFAULT_TIMEOUT)
     }
 
-    /// Sets the time limit that an operator wrote.
+    /// Sets a timeout that an operator configured, adjusted so that it is not mistaken for an agent's own.
     pub fn set_timeout(&mut self, timeout: Millis) {
         self.timeout = timeout;
         if self.has_agent_timeout() {
@@ -148,13 +149,13 @@ impl FenceMethod {
 
     /// The longest that each call may take.
     pub fn call_timeout(&self) -> Millis {
-        let short = self.has_agent_timeout() && self.timeout == Self::DEFAULT_TIMEOUT;
-        let timeout = if short { Self::DEFAULT_AGENT_TIMEOUT } else { self.timeout };
-        // Without what tells an agent's time from an operator's.
+        let is_legacy_default = self.has_agent_timeout() && self.timeout == Self::DEFAULT_TIMEOUT;
+        let timeout = if is_legacy_default { Self::DEFAULT_AGENT_TIMEOUT } else { self.timeout };
+        // Round off the milliseconds that distinguish an agent's timeout from an operator's.
         Millis(timeout.0 / 10 * 10)
     }
 
-    /// What it does and how long it tries, in words.
+    /// Describes the action, the number of attempts and the timeout, for display.
     pub fn describe(&self) -> String {
         let Self { name, action, attempts, .. } = self;
         let device = self.device.short_name();
@@ -177,7 +178,7 @@ impl FenceMethod {
         Millis(self.max_attempt_time().0.saturating_mul(u64::from(self.attempts)))
     }
 
-    /// What has to be there on the node that carries it out.
+    /// The tools that must be present on the node that executes the method.
     pub fn required_tools(&self) -> Vec<FenceTool> {
         let password = |file: &Option<String>| file.clone().map(FenceTool::PasswordFile);
         match &self.device {
@@ -198,11 +199,11 @@ impl FenceMethod {
     }
 }
 
-/// The parameter that a password file is given as.
+/// The agent parameter that receives the content of the password file.
 pub const PASSWORD_PARAMETER: &str = "password";
 
 impl FenceDevice {
-    /// What is asked, in a word or two.
+    /// A short display name for the device.
     pub fn short_name(&self) -> String {
         match self {
             FenceDevice::Agent { agent, .. } => file_name(agent).to_owned(),
@@ -227,14 +228,14 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Something that a method needs where it is carried out.
+/// Something that a method needs on the node that executes it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FenceTool {
     /// A fence agent that knows these parameters.
     Agent {
         /// The agent.
         agent: String,
-        /// Their names.
+        /// The names of the parameters.
         parameters: BTreeSet<String>,
     },
     /// A program.

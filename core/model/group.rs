@@ -1,4 +1,4 @@
-//! What an admin allows a group of services: how much they may reserve, and when their rollouts may begin.
+//! The rules that an admin sets for a group of services: how much they may reserve, and when their rollouts may begin.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,17 +18,17 @@ const EVERY_DAY: u8 = 0b111_1111;
 /// The quota and the maintenance windows of a group. Programs rely on the field names.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct GroupRules {
-    /// The most processor time that its services may ask for together.
+    /// The most CPU that the group's services may request in total.
     pub cpu: Option<CpuMillis>,
-    /// The same for memory.
+    /// The most memory that the group's services may request in total.
     pub memory: Option<MemoryMib>,
-    /// The same for instances.
+    /// The most instances that the group's services may have in total.
     pub instances: Option<u64>,
-    /// Rollouts begin only in one of these; at any time if there is none.
+    /// Rollouts begin only within one of these windows, or at any time if there are none.
     pub windows: Vec<MaintenanceWindow>,
 }
 
-/// What the services of a group ask for together. Stopped ones count, so that they can always be started.
+/// The total requests of a group's services. Stopped services count too, so that they can always be started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct GroupDemand {
     /// Processor time.
@@ -53,14 +53,12 @@ impl GroupDemand {
 }
 
 impl GroupRules {
-    /// Changes one rule as people type it; `none` lifts it.
+    /// Sets one rule from user input; `none` removes the rule.
     pub fn set_rule(&mut self, name: &str, value: &str) -> Result<(), String> {
         let is_set = !["", "none"].contains(&value.trim().to_lowercase().as_str());
         let scalar = DocumentValue::Scalar { text: value.trim().to_owned(), plain: true };
-        let (node, errors) = (
-            DocumentNode { place: TextPosition { line: 1, column: 1 }, value: scalar },
-            ErrorCollector::default(),
-        );
+        let node = DocumentNode { place: TextPosition { line: 1, column: 1 }, value: scalar };
+        let errors = ErrorCollector::default();
         let field = is_set.then(|| Field::root(&node, &errors));
         match name {
             "cpu" => self.cpu = field.and_then(|field| field.parse_cores(0..=1_000_000_000)),
@@ -88,7 +86,8 @@ impl GroupRules {
             .map_or(Ok(()), |error| Err(format!("{name}: {}; {}", error.message, error.remedy)))
     }
 
-    /// What grows past the quota. A group that is over it may still shrink, or change otherwise.
+    /// Describes the first resource that grows beyond its quota. A group that is already over quota may still shrink,
+    /// or change in other ways.
     pub fn describe_excess(&self, before: GroupDemand, after: GroupDemand) -> Option<String> {
         fn compare<T: PartialOrd + fmt::Display>(
             name: &str,
@@ -104,18 +103,18 @@ impl GroupRules {
             .or_else(|| compare("cpu", self.cpu, before.cpu, after.cpu))
     }
 
-    /// May a rollout begin at this time?
+    /// True if a rollout may begin at this time.
     pub fn is_open_at(&self, at: WallMs) -> bool {
         self.windows.is_empty() || self.windows.iter().any(|window| window.is_open_at(at))
     }
 
-    /// The windows as they are typed.
+    /// Formats the windows in their input syntax.
     pub fn describe_windows(&self) -> String {
         self.windows.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
 }
 
-/// Hours of some days of each week, in UTC: `Mon-Fri 22:00-02:00`. The days are those on which it opens.
+/// A weekly time window in UTC, such as `Mon-Fri 22:00-02:00`. The days are those on which the window opens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MaintenanceWindow {
     /// Monday is the lowest bit.
@@ -126,7 +125,8 @@ pub struct MaintenanceWindow {
 
 impl MaintenanceWindow {
     fn is_open_at(self, at: WallMs) -> bool {
-        let (opens, closes) = (u64::from(self.opens_minute), u64::from(self.closes_minute));
+        let opens = u64::from(self.opens_minute);
+        let closes = u64::from(self.closes_minute);
         let length =
             if closes > opens { closes - opens } else { (closes + DAY_MINUTES).saturating_sub(opens) };
         // 1970 began on a Thursday.
@@ -144,7 +144,8 @@ fn parse_window(text: &str) -> Option<MaintenanceWindow> {
     let mut days = 0;
     for part in names.split(',').map(str::trim).filter(|part| !["", "daily"].contains(part)) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (parse_day(first.trim())?, parse_day(last.trim())?);
+        let first = parse_day(first.trim())?;
+        let last = parse_day(last.trim())?;
         days |= (0..=(last + 7 - first) % 7).fold(0, |days, later| days | (1 << ((first + later) % 7)));
     }
     let parse_minute = |clock: &str| {

@@ -1,72 +1,86 @@
-//! The rules that a guard keeps whatever its node asks: which starts it admits, and by when an instance has to be dead
-//! after the lease was lost. The guard and the simulator call these same functions.
+//! The rules that a guard enforces regardless of what its node requests: which starts it admits, and by when an
+//! instance must be dead after the lease expires. The guard and the simulator call these same functions.
+//!
+//! # Safety
+//!
+//! The node process may freeze, crash or act on an old State, so the guard checks every start itself:
+//!
+//! - A delayed start arrives after a later start or stop. Its token is stale, and it is refused.
+//! - A start is repeated. The guard recognizes its token and restart count, and does nothing.
+//! - The slot's previous run has not exited yet. The start is refused, unless it is a restart that may replace that
+//!   run.
+//! - The lease expires while a start is being prepared. [`check_lease`] runs again right before the program does.
+//! - The node stops renewing its lease. Every instance that needs a lease is killed by its [`kill_deadline`], which
+//!   passes before the leader accepts silence as evidence.
 
 use crate::effect::{Isolation, StartInstance};
 use crate::ids::Token;
 use crate::units::BootMs;
 
-/// Rules that the simulator's tests switch off, to show what each prevents. A guard keeps them all.
+/// Switches that let the simulator's tests disable a rule, to show what the rule prevents. A real guard enables all of
+/// them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuardRules {
-    /// Nothing starts by a token below the highest that the slot has seen, nor by that of a stop.
+    /// Nothing starts with a token below the slot's highest, or with the token of a stop.
     pub current_token: bool,
-    /// Nothing starts without a live lease, except a restart in place of what may run without one.
+    /// Nothing starts without a live lease, except a restart in place of an instance that may run without one.
     pub live_lease: bool,
 }
 
 impl GuardRules {
-    /// Every rule holds.
+    /// All rules enabled.
     pub const ALL: Self = Self { current_token: true, live_lease: true };
 }
 
-/// What a guard knows of a slot.
+/// The guard's record of a slot.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct GuardedSlot {
-    /// The highest token that it accepted.
+    /// The highest token that the guard has accepted.
     pub highest_token: Token,
-    /// Did a stop bring that token?
+    /// True if the highest token came from a stop.
     pub stopped: bool,
-    /// What runs, starts or stops.
+    /// The run that is starting, running or stopping.
     pub run: Option<GuardedRun>,
     /// The last run, unless another start or a stop came after it.
     pub ended: Option<EndedRun>,
 }
 
 impl GuardedSlot {
-    /// Is this a restart of what ran here by the same token?
+    /// True if `start` restarts an instance that already ran here under the same token.
     pub fn has_run_before(&self, start: &StartInstance) -> bool {
         start.restart > 0 && self.ended.is_some_and(|old| old.token == start.id.token && old.ran_here)
     }
 }
 
-/// Something that runs, starts or stops.
+/// A run that is starting, running or stopping.
 #[derive(Debug, Clone, Copy)]
 pub struct GuardedRun {
-    /// The token it was started by.
+    /// The token that the run was started with.
     pub token: Token,
-    /// How often it had been restarted in place.
+    /// The number of restarts in place before this run.
     pub restart: u32,
-    /// May its next restart end it? Not while it starts, nor once it is being stopped for another reason.
+    /// True if the next restart may end this run. False while the run is starting, or is being stopped for another
+    /// reason.
     pub replaceable: bool,
 }
 
-/// A run that is over, or never began.
+/// A run that has ended, or that failed to start.
 #[derive(Debug, Clone, Copy)]
 pub struct EndedRun {
-    /// The token it was started by.
+    /// The token that the run was started with.
     pub token: Token,
-    /// How often it had been restarted in place.
+    /// The number of restarts in place before this run.
     pub restart: u32,
-    /// Did an instance run by this token in this boot?
+    /// True if an instance ran under this token in this boot.
     pub ran_here: bool,
 }
 
 /// What to do with a start that is admitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// Nothing: it runs already, or ended since.
+    /// Do nothing: the instance is already running, or has run and ended.
     AlreadyDone,
-    /// End the unhealthy run first: this start follows it.
+    /// End the unhealthy run first, then start.
     ReplaceRun,
     /// Start it.
     Start,
@@ -75,15 +89,15 @@ pub enum Admission {
 /// Why a start is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartRefusal {
-    /// Its token is void.
+    /// The start's token was superseded by a later start or stop.
     StaleToken,
     /// Another run of the slot is not gone yet.
     StillRunning,
-    /// The lease ran out or was never given.
+    /// The lease has expired, or was never granted.
     NoLease,
 }
 
-/// Judges a start. `lease_end` is that of the lease that the guard holds.
+/// Decides whether to admit a start. `lease_end` is the expiry of the lease that the guard holds.
 pub fn admit_start(
     slot: &GuardedSlot,
     start: &StartInstance,
@@ -92,8 +106,8 @@ pub fn admit_start(
     rules: GuardRules,
 ) -> Result<Admission, StartRefusal> {
     let token = start.id.token;
-    let void = token < slot.highest_token || (token == slot.highest_token && slot.stopped);
-    if void && rules.current_token {
+    let is_stale = token < slot.highest_token || (token == slot.highest_token && slot.stopped);
+    if is_stale && rules.current_token {
         return Err(StartRefusal::StaleToken);
     }
     if let Some(run) = slot.run {
@@ -109,9 +123,9 @@ pub fn admit_start(
     check_lease(start.isolation, slot.has_run_before(start), lease_end, now, rules).map(|()| Admission::Start)
 }
 
-/// The lease's part of [`admit_start`], checked again right before the program runs: the disk or the engine may have
-/// taken longer than the lease lasted. Without a lease only what may run without one starts, and only if it
-/// `ran_before` under the same token.
+/// The lease check of [`admit_start`]. It is repeated right before the program runs, because a slow disk or engine may
+/// have outlasted the lease. Without a lease, an instance starts only if it may run without one and `ran_before` under
+/// the same token.
 pub fn check_lease(
     isolation: Isolation,
     ran_before: bool,
@@ -124,7 +138,7 @@ pub fn check_lease(
     if live || in_place || !rules.live_lease { Ok(()) } else { Err(StartRefusal::NoLease) }
 }
 
-/// When an instance has to be dead if the lease ends at `lease_end`; `None` if it may run on.
+/// The time by which an instance must be dead if the lease expires at `lease_end`; `None` if it may keep running.
 pub fn kill_deadline(lease_end: BootMs, isolation: Isolation) -> Option<BootMs> {
     match isolation {
         Isolation::Keep => None,

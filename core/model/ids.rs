@@ -1,5 +1,5 @@
-//! Names and numbers that identify things. Each is its own type, so that a node can never be passed
-//! where a service is meant; each orders and prints the same way everywhere.
+//! Identifiers. Each has its own type, so that a node's name can never be passed where a service's is expected, and
+//! each sorts and prints the same way everywhere.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use crate::shared_name::SharedName;
 /// Why a text is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Nothing was given.
+    /// The name is empty.
     #[error("{what} is empty; use 1 to 63 characters of a-z, 0-9, '-', '.' and '_'")]
     Empty {
         /// Which kind of name.
@@ -37,7 +37,7 @@ pub enum NameError {
         what: &'static str,
         /// The name as given.
         name: String,
-        /// The first character refused.
+        /// The first invalid character.
         character: char,
     },
     /// A compound id (slot, token, ...) of the wrong form.
@@ -117,7 +117,7 @@ macro_rules! name_type {
 }
 
 name_type!(
-    /// A plugin, as the files of nodes name it.
+    /// A plugin's name, as configured in the nodes' files.
     PluginName,
     "plugin name"
 );
@@ -132,12 +132,12 @@ name_type!(
     "service name"
 );
 name_type!(
-    /// A token's name, chosen by whoever gives it out.
+    /// A token's name, chosen when the token is issued.
     TokenName,
     "token name"
 );
 name_type!(
-    /// The name of services that belong together.
+    /// The name of a group of services.
     GroupName,
     "group name"
 );
@@ -147,7 +147,7 @@ name_type!(
     "name"
 );
 name_type!(
-    /// One of the networks that join the nodes.
+    /// One of the networks that connect the nodes.
     Segment,
     "segment name"
 );
@@ -168,23 +168,23 @@ macro_rules! opaque_type {
 }
 
 opaque_type!(
-    /// One boot of one host, as its kernel names it. A new boot means that nothing of the old one runs.
+    /// The kernel's id for one boot of a host. A new boot id means that no process of the old boot is running.
     BootId
 );
 opaque_type!(
-    /// The host, as /etc/machine-id names it.
+    /// The host's id, from /etc/machine-id.
     MachineId
 );
 opaque_type!(
-    /// The data directory, drawn once when it is made. A wiped disk has a new one.
+    /// The data directory's id, generated when the directory is created. A wiped disk gets a new one.
     DiskId
 );
 opaque_type!(
-    /// The cluster, drawn once at bootstrap.
+    /// The cluster's id, generated at bootstrap.
     ClusterId
 );
 opaque_type!(
-    /// Who sends requests, drawn once per client; scopes its request numbers.
+    /// A client's id, generated once per client. Request numbers are scoped to it.
     ClientId
 );
 
@@ -204,11 +204,11 @@ macro_rules! number_type {
 }
 
 number_type!(
-    /// Applied log index, and so the version of State.
+    /// The index of the last applied log entry, which is also the version of State.
     Revision
 );
 number_type!(
-    /// State's epoch: a restore or a forced quorum raises it.
+    /// The recovery epoch, raised by each restore or forced quorum.
     Epoch
 );
 number_type!(
@@ -216,15 +216,15 @@ number_type!(
     LeaseEpoch
 );
 number_type!(
-    /// The number Raft knows a node's disk by: counted up in State, never reused.
+    /// The Raft member id of a node's disk. It comes from a counter in State and is never reused.
     RaftId
 );
 number_type!(
-    /// Counts deployments of one service: a new spec or a requested restart makes the next one.
+    /// The deployment number of a service, incremented by a new spec or a requested restart.
     Version
 );
 number_type!(
-    /// An operation, numbered from 1 in the order they were begun.
+    /// An operation's number, counted from 1 in the order in which operations began.
     OperationId
 );
 
@@ -238,7 +238,7 @@ impl FromStr for OperationId {
     }
 }
 
-/// One wanted instance of a service, written `SERVICE/ORDINAL`; it stays the same when the instance moves.
+/// One desired instance of a service, written `SERVICE/ORDINAL`. The id stays the same when the instance moves.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 pub struct SlotId {
     /// The service.
@@ -256,20 +256,21 @@ impl fmt::Display for SlotId {
 impl FromStr for SlotId {
     type Err = NameError;
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let wrong = || NameError::Malformed { text: text.to_owned(), form: "a slot such as web/0" };
-        let (service, ordinal) = text.rsplit_once('/').ok_or_else(wrong)?;
-        Ok(Self { service: service.parse()?, ordinal: ordinal.parse().map_err(|_| wrong())? })
+        let malformed = || NameError::Malformed { text: text.to_owned(), form: "a slot such as web/0" };
+        let (service, ordinal) = text.rsplit_once('/').ok_or_else(malformed)?;
+        Ok(Self { service: service.parse()?, ordinal: ordinal.parse().map_err(|_| malformed())? })
     }
 }
 
-/// A fencing token: the right to act on a slot. Compared as a pair; a higher one makes every lower one void.
+/// A fencing token: the right to act on a slot. Tokens compare by epoch, then by revision, and a higher token
+/// invalidates all lower ones.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
 )]
 pub struct Token {
-    /// State's epoch when it was made.
+    /// The recovery epoch in which the token was issued.
     pub epoch: Epoch,
-    /// The revision that decided it.
+    /// The revision that issued the token.
     pub revision: Revision,
 }
 
@@ -282,11 +283,11 @@ impl fmt::Display for Token {
 impl FromStr for Token {
     type Err = NameError;
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let wrong = || NameError::Malformed { text: text.to_owned(), form: "a token such as 1.4711" };
-        let (epoch, revision) = text.split_once('.').ok_or_else(wrong)?;
+        let malformed = || NameError::Malformed { text: text.to_owned(), form: "a token such as 1.4711" };
+        let (epoch, revision) = text.split_once('.').ok_or_else(malformed)?;
         Ok(Self {
-            epoch: Epoch(epoch.parse().map_err(|_| wrong())?),
-            revision: Revision(revision.parse().map_err(|_| wrong())?),
+            epoch: Epoch(epoch.parse().map_err(|_| malformed())?),
+            revision: Revision(revision.parse().map_err(|_| malformed())?),
         })
     }
 }
@@ -303,7 +304,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// What to dial: `host:port`, with brackets around an IPv6 address.
+    /// The address to dial: `host:port`, with brackets around an IPv6 address.
     pub fn address(&self) -> String {
         let Self { host, port, .. } = self;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
@@ -317,7 +318,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// One run of a slot under one grant, written `SLOT@TOKEN`: no two are ever the same.
+/// One instance of a slot under one grant, written `SLOT@TOKEN`. The id is never reused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct InstanceId {
     /// The slot.
@@ -343,15 +344,14 @@ impl FromStr for InstanceId {
     }
 }
 
-/// One write by one client. The answer to it is remembered, so a retry never applies twice.
+/// Identifies one write by one client. State remembers the answer, so a retry is never applied twice.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId {
     /// The client.
     pub client: ClientId,
-    /// The client's number for it, from 1, rising.
+    /// The client's request number, increasing from 1.
     pub sequence: u64,
-    /// The client will not repeat requests up to this number, so their answers are forgotten. 0 keeps all that are
-    /// remembered.
+    /// The client will not retry requests up to this number, so their answers can be discarded. 0 discards none.
     pub settled: u64,
 }
 

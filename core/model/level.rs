@@ -6,24 +6,32 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A level, by the number of the stored format that came with it.
+/// A level. Its number is that of the stored format that came with it, and its name is that of its main feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct FeatureLevel(pub u8);
 
-/// Since which release a level is known, in order.
+/// Each level with the first release that knows it, in order.
 const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 6] = [
     (FeatureLevel::FIRST, (0, 1)),
-    (FeatureLevel(4), (0, 2)),
-    (FeatureLevel(5), (0, 3)),
-    (FeatureLevel(6), (0, 4)),
-    (FeatureLevel(7), (0, 5)),
+    (FeatureLevel::RUN_ENDS, (0, 2)),
+    (FeatureLevel::TOKENS, (0, 3)),
+    (FeatureLevel::ROLLOUTS, (0, 4)),
+    (FeatureLevel::JOBS, (0, 5)),
     (FeatureLevel::DATA, (0, 6)),
 ];
 
 impl FeatureLevel {
-    /// That of release 0.1.
+    /// The level of release 0.1.
     pub const FIRST: Self = Self(3);
-    /// That of release 0.6, from which on State records where the data of each slot are.
+    /// The level of release 0.2: the log records how runs end, nodes encrypt, and a file is deployed in one entry.
+    pub const RUN_ENDS: Self = Self(4);
+    /// The level of release 0.3: tokens with roles, and changes of the cluster's secret.
+    pub const TOKENS: Self = Self(5);
+    /// The level of release 0.4: rollouts in stages, rollbacks, groups, plugins, backups and incidents.
+    pub const ROLLOUTS: Self = Self(6);
+    /// The level of release 0.5: jobs, sessions, assets, agents and cells.
+    pub const JOBS: Self = Self(7);
+    /// The level of release 0.6: State records where the data of each slot are.
     pub const DATA: Self = Self(8);
     /// The highest one that this release knows.
     pub const NEWEST: Self = LEVEL_RELEASES[LEVEL_RELEASES.len() - 1].0;
@@ -40,19 +48,19 @@ impl FeatureLevel {
             .map_or(Self::FIRST, |(level, _)| *level)
     }
 
-    /// Do nodes of this level encrypt what they send to one another?
+    /// True if nodes of this level encrypt their traffic to one another.
     pub fn has_tls(self) -> bool {
         self > Self::FIRST
     }
 
-    /// The first release that knows it, such as `0.2`.
+    /// The first release that knows this level, such as `0.2`.
     pub fn first_release(self) -> String {
         let known = LEVEL_RELEASES.iter().find(|(level, _)| *level >= self);
         known.map_or_else(|| "a later one".to_owned(), |(_, (major, minor))| format!("{major}.{minor}"))
     }
 }
 
-/// The numbers of a version such as `0.2.0-rc1`, to be compared; zeros for a text that is none.
+/// Returns the numbers of a version such as `0.2.0-rc1`, or zeros if the text is not a version.
 pub fn parse_version(release: &str) -> [u32; 3] {
     let mut numbers = release.split(['.', '-', '+']).map_while(|part| part.parse().ok());
     [(); 3].map(|()| numbers.next().unwrap_or(0))
@@ -70,6 +78,16 @@ impl fmt::Display for FeatureLevel {
     }
 }
 
+/// Returns the level of a stored proposal if that level is above the first, so that older releases cannot read it.
+pub fn later_level(proposal: &[u8]) -> Option<FeatureLevel> {
+    let level = FeatureLevel(*proposal.first()?);
+    (level > FeatureLevel::FIRST && level <= FeatureLevel::NEWEST).then_some(level)
+}
+
+/// What to do with a node whose log is of no use any more, such as one that a recovery left behind.
+pub const REJOIN_REMEDY: &str = "let it join again with a new token: run `quorate join --rejoin` on its host, and \
+                                 paste what `quorate join-token` prints on a member";
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -79,7 +97,7 @@ mod tests {
         let level = |release| FeatureLevel::of_release(release).0;
         assert_eq!(["0.1.0", "0.1.9", "", "main"].map(level), [3; 4]);
         assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 8]);
-        assert_eq!(FeatureLevel(4).first_release(), "0.2");
+        assert_eq!(FeatureLevel::RUN_ENDS.first_release(), "0.2");
         assert_eq!(FeatureLevel::of_release(env!("CARGO_PKG_VERSION")), FeatureLevel::NEWEST);
     }
 }

@@ -1,5 +1,5 @@
-//! The text of a name. Names are the keys of nearly every map, so copying and comparing them is much of what a pass
-//! costs: copies share the text, and most comparisons do not have to read it.
+//! The string type behind names. Names are the keys of nearly every map, so copying and comparing them is a large part
+//! of the cost of a pass. Copies share the text, and most comparisons do not need to read it.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,10 +10,10 @@ use serde::{Serialize, Serializer};
 
 const HEAD_BYTES: usize = 8;
 
-/// Orders, prints and is stored like its text.
+/// Sorts, prints and serializes like its text.
 #[derive(Clone)]
 pub struct SharedName {
-    /// The first bytes, filled up with zeros, as a number of the same order.
+    /// The first bytes, padded with zeros, as a number that sorts like the text.
     head: u64,
     text: Arc<str>,
 }

@@ -1,18 +1,18 @@
-//! Walks ordered maps side by side. Looking each key of one up in the other takes ten times as long.
+//! Iterates over sorted maps in parallel. Looking up each key of one map in the other takes ten times as long.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
 
-/// Looks up keys that come in rising order.
+/// Looks up keys that are requested in ascending order.
 pub struct SortedLookup<I: Iterator>(Peekable<I>);
 
 impl<'a, K: Ord + 'a, V, I: Iterator<Item = (&'a K, V)>> SortedLookup<I> {
-    /// Over entries in the order of their keys.
+    /// `entries` must be sorted by key.
     pub fn new(entries: impl IntoIterator<IntoIter = I>) -> Self {
         Self(entries.into_iter().peekable())
     }
 
-    /// The value of a key that is above all that were asked for before.
+    /// Returns the value of `key`, which must be greater than all keys requested before.
     pub fn advance_to(&mut self, key: &K) -> Option<V> {
         loop {
             match self.0.peek()?.0.cmp(key) {
@@ -24,12 +24,13 @@ impl<'a, K: Ord + 'a, V, I: Iterator<Item = (&'a K, V)>> SortedLookup<I> {
     }
 }
 
-/// Every key of either map once, in order, with what each has under it.
+/// A full outer join: each key of either map once, in order, with its value in each map.
 pub fn join_sorted<'a, K: Ord + 'a, A, B>(
     left: impl IntoIterator<Item = (&'a K, A)>,
     right: impl IntoIterator<Item = (&'a K, B)>,
 ) -> impl Iterator<Item = (&'a K, Option<A>, Option<B>)> {
-    let (mut left, mut right) = (left.into_iter().peekable(), right.into_iter().peekable());
+    let mut left = left.into_iter().peekable();
+    let mut right = right.into_iter().peekable();
     std::iter::from_fn(move || {
         let (key, order) = match (left.peek(), right.peek()) {
             (None, None) => return None,

@@ -1,29 +1,29 @@
-//! Makes text from outside (services, engines, fence devices, callers) harmless to show on a terminal. The cockpit and
-//! the command line both use it.
+//! Sanitizes untrusted text (from services, engines, fence devices and callers) for display on a terminal. Used by both
+//! the cockpit and the command line.
 
-/// Does a terminal obey a character, or show by it other text than is there?
+/// True for control characters, and for characters that hide or reorder the displayed text.
 pub fn is_unsafe_in_terminal(c: char) -> bool {
-    let turns_or_hides = matches!(
+    let reorders_or_hides = matches!(
         c,
         '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}'
     );
-    c.is_control() || turns_or_hides
+    c.is_control() || reorders_or_hides
 }
 
-/// A text made harmless on one line, such as in a cell of a table.
+/// Sanitizes text and joins it into one line, such as for a table cell.
 pub fn clean_line(text: &str) -> String {
     clean_lines(text).replace('\n', " ")
 }
 
-/// A text made harmless, with its lines as they are.
+/// Sanitizes text, keeping its line breaks.
 pub fn clean_lines(text: &str) -> String {
-    let harmless = |c: char| match c {
+    let sanitize = |c: char| match c {
         '\n' => '\n',
         '\t' => ' ',
         c if is_unsafe_in_terminal(c) => char::REPLACEMENT_CHARACTER,
         c => c,
     };
-    text.replace("\r\n", "\n").chars().map(harmless).collect()
+    text.replace("\r\n", "\n").chars().map(sanitize).collect()
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Quantities with their units: time in milliseconds, memory in MiB, processors in thousandths.
-//! Does not know what any of them is used for.
+//! Quantities with their units: time in milliseconds, memory in MiB, and CPU in thousandths of a core.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -8,13 +7,18 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub(crate) const DAY: Millis = Millis(86_400_000);
+/// The most processor time that a file may name.
+pub(crate) const MAX_CPU_MILLIS: u32 = 1_024_000;
+/// The most memory that a file may name.
+pub(crate) const MAX_MEMORY_MIB: u64 = 16 * 1024 * 1024;
+
 /// A point on one node's boot-time clock (CLOCK_BOOTTIME), in milliseconds. Never compared across nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct BootMs(pub u64);
 
-/// A point on the wall clock, in milliseconds since 1970 UTC. For people: decides nothing that has
-/// to be right.
+/// A point on the wall clock, in milliseconds since 1970 UTC. No safety decision depends on it.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
 )]
@@ -29,12 +33,12 @@ pub struct WallMs(pub u64);
 pub struct Millis(pub u64);
 
 impl BootMs {
-    /// The time since `earlier`; 0 ms if that is still to come.
+    /// The time since `earlier`; zero if `earlier` is in the future.
     pub fn duration_since(self, earlier: BootMs) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// The time left until `later`; 0 ms if that has passed.
+    /// The time left until `later`; zero if `later` has passed.
     pub fn duration_until(self, later: BootMs) -> Millis {
         later.duration_since(self)
     }
@@ -78,16 +82,16 @@ impl Sub<Millis> for WallMs {
 }
 
 impl WallMs {
-    /// Nothing if that time is later.
+    /// The time since `earlier`; zero if `earlier` is in the future.
     pub fn duration_since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
     }
 }
 
 impl Millis {
-    /// Rounded for sentences: `250 ms`, `15.6 s`, `2 min 5 s`, `3 h 10 min`. Not read back.
+    /// Formats a rounded duration for display: `250 ms`, `15.6 s`, `2 min 5 s`, `3 h 10 min`. Not meant to be parsed.
     pub fn format_rounded(self) -> String {
-        let two = |large: u64, unit: &str, small: u64, part: &str| match small {
+        let two_units = |large: u64, unit: &str, small: u64, part: &str| match small {
             0 => format!("{large} {unit}"),
             _ => format!("{large} {unit} {small} {part}"),
         };
@@ -98,9 +102,9 @@ impl Millis {
                 0 => format!("{seconds} s"),
                 tenth => format!("{seconds}.{tenth} s"),
             },
-            60_000..3_600_000 => two(seconds / 60, "min", seconds % 60, "s"),
-            3_600_000..86_400_000 => two(seconds / 3_600, "h", seconds % 3_600 / 60, "min"),
-            _ => two(seconds / 86_400, "d", seconds % 86_400 / 3_600, "h"),
+            60_000..3_600_000 => two_units(seconds / 60, "min", seconds % 60, "s"),
+            3_600_000..86_400_000 => two_units(seconds / 3_600, "h", seconds % 3_600 / 60, "min"),
+            _ => two_units(seconds / 86_400, "d", seconds % 86_400 / 3_600, "h"),
         }
     }
 }
@@ -132,29 +136,30 @@ pub struct QuantityError {
 impl FromStr for Millis {
     type Err = QuantityError;
 
-    /// Reads `500ms`, `1.5s`, `1m30s`, `2 hours`. A number alone is refused, since its unit is a guess; 0 needs none.
+    /// Parses `500ms`, `1.5s`, `1m30s` or `2 hours`. A number without a unit is rejected as ambiguous, except for 0.
     fn from_str(text: &str) -> Result<Self, QuantityError> {
-        let wrong =
+        let invalid =
             || QuantityError { text: text.to_owned(), form: "a length of time such as 500ms, 10s, 5m or 1h" };
         let mut rest = text.trim();
         if rest == "0" {
             return Ok(Millis(0));
         }
-        let (mut ms, mut has_parts) = (0.0, false);
+        let mut ms = 0.0;
+        let mut has_parts = false;
         while !rest.is_empty() {
             let number_end =
-                rest.find(|c: char| !c.is_ascii_digit() && c != '.' && c != '+').ok_or_else(wrong)?;
-            let (number, behind) = rest.split_at(number_end);
-            let behind = behind.trim_start();
-            let unit_end = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
-            let (unit, more) = behind.split_at(unit_end);
-            let number: f64 = number.parse().map_err(|_| wrong())?;
-            ms += number * duration_unit(unit).ok_or_else(wrong)?;
-            (rest, has_parts) = (more.trim_start(), true);
+                rest.find(|c: char| !c.is_ascii_digit() && c != '.' && c != '+').ok_or_else(invalid)?;
+            let (number, after_number) = rest.split_at(number_end);
+            let after_number = after_number.trim_start();
+            let unit_end = after_number.find(|c: char| !c.is_alphabetic()).unwrap_or(after_number.len());
+            let (unit, after_unit) = after_number.split_at(unit_end);
+            let number: f64 = number.parse().map_err(|_| invalid())?;
+            ms += number * duration_unit(unit).ok_or_else(invalid)?;
+            (rest, has_parts) = (after_unit.trim_start(), true);
         }
-        // A century is more than any timer here means; beyond it a typing error is likelier.
+        // No timer needs more than a century, so a larger value is probably a typo.
         if !has_parts || !(0.0..=3_155_760_000_000.0).contains(&ms) {
-            return Err(wrong());
+            return Err(invalid());
         }
         Ok(Millis(ms.round() as u64))
     }
@@ -162,7 +167,7 @@ impl FromStr for Millis {
 
 /// The milliseconds of a unit of time.
 fn duration_unit(unit: &str) -> Option<f64> {
-    // A capital alone means months to some.
+    // A capital M could mean months.
     if unit == "M" {
         return None;
     }
@@ -204,7 +209,7 @@ impl SizeUnit {
         }
     }
 
-    /// For people.
+    /// The unit's display name.
     pub fn name(self) -> &'static str {
         match self {
             SizeUnit::Byte => "bytes",
@@ -216,7 +221,8 @@ impl SizeUnit {
     }
 }
 
-/// A size as people write it, `512m`, `512 MiB`, `1.5G`, `10MB/s`: its number, and the bytes of its unit if it has one.
+/// Parses a size such as `512m`, `512 MiB`, `1.5G` or `10MB/s`. Returns the number, and the unit in bytes if there is
+/// one.
 pub fn read_size(text: &str) -> Option<(f64, Option<u64>)> {
     let text = text.trim();
     let text = text.strip_suffix("/s").unwrap_or(text);

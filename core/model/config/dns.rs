@@ -4,14 +4,14 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use super::parse::ConfigFile;
 
-/// Where a node answers for the catalogue by DNS.
+/// Where a node serves the catalogue over DNS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DnsConfig {
-    /// Loopback unless the file says otherwise, since DNS asks for no token.
+    /// The listen address. Loopback by default, because DNS queries are not authenticated.
     pub host: IpAddr,
     /// For UDP and TCP.
     pub port: u16,
-    /// In small letters, without dots around them.
+    /// The domains to serve, in lowercase and without leading or trailing dots.
     pub domains: Vec<String>,
 }
 

@@ -1,5 +1,5 @@
-//! Reads the fence methods in a node's file. Other nodes carry them out, so every path has to exist on each of them. A
-//! secret in the file itself is refused, because State keeps and shows these methods.
+//! Parses the fence methods in a node's file. Other nodes execute them, so every path must exist on each of those
+//! nodes. Inline secrets are rejected, because the methods are stored in State and displayed.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ fn parse_method(item: &Field<'_>) -> Option<FenceMethod> {
     let delay = map.get("delay").map(|field| field.parse_duration(Millis(0)..=Millis(600_000)));
     let name = map.get("name").map(|field| parse_method_name(&field));
     let mut method = FenceMethod::for_device(device?);
-    // What is given and wrong has been noted; what is not given stays as it is.
+    // Invalid values have already been reported; absent ones keep their defaults.
     set_if_given(&mut method.action, action)?;
     if let Some(timeout) = timeout {
         method.set_timeout(timeout?);
@@ -171,7 +171,7 @@ fn check_agent_name(text: &str) -> Result<String, String> {
 
 fn parse_parameters(map: &Fields<'_>) -> Option<BTreeMap<String, String>> {
     let Some(field) = map.get("parameters") else { return Some(BTreeMap::new()) };
-    let one = |TextPair { name: key, field: value, text }: TextPair<'_>| {
+    let parse_parameter = |TextPair { name: key, field: value, text }: TextPair<'_>| {
         let lower = key.to_lowercase();
         if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-') {
             return value.report_error(
@@ -182,10 +182,10 @@ fn parse_parameters(map: &Fields<'_>) -> Option<BTreeMap<String, String>> {
         if ["action", "nodename", "target", "method_timeout"].contains(&key) {
             return value.report_error("this parameter is set for each call", "remove it");
         }
-        // A script or a file that holds a secret is none.
-        let points = lower.ends_with("_script") || lower.ends_with("_file");
-        let secret = ["passw", "passphrase", "secret", "token", "hexadecimal_kg", "hexadecimal-kg"];
-        if secret.iter().any(|word| lower.contains(word)) && !points {
+        // A parameter that only names a script or a file is not itself a secret.
+        let is_reference = lower.ends_with("_script") || lower.ends_with("_file");
+        let secret_words = ["passw", "passphrase", "secret", "token", "hexadecimal_kg", "hexadecimal-kg"];
+        if secret_words.iter().any(|word| lower.contains(word)) && !is_reference {
             return value.report_error(
                 "a secret does not belong here: State and every screen would show it",
                 format!("put the {PASSWORD_PARAMETER} into a file of mode 0600 on each node that may fence, and name it: password_file"),
@@ -197,10 +197,10 @@ fn parse_parameters(map: &Fields<'_>) -> Option<BTreeMap<String, String>> {
         }
         Some((key.to_owned(), text))
     };
-    field.parse_text_pairs(64, MAX_TEXT_BYTES)?.into_iter().map(one).collect()
+    field.parse_text_pairs(64, MAX_TEXT_BYTES)?.into_iter().map(parse_parameter).collect()
 }
 
-/// Nothing, or a path that means the same file name on every node.
+/// Parses the optional password file. The path must be absolute, so that it means the same on every node.
 fn parse_password_file(map: &Fields<'_>) -> Option<Option<String>> {
     let Some(field) = map.get("password_file") else { return Some(None) };
     let path = field.parse_text(MAX_TEXT_BYTES)?;

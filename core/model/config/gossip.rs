@@ -7,9 +7,9 @@ use crate::document::Field;
 use crate::units::Millis;
 
 const MAX_HANDLERS: usize = 32;
-/// As gossip counts them: keys, values, and two for each tag.
+/// The size limit of the tags, counted as gossip does: keys, values, and two bytes for each tag.
 const MAX_TAG_BYTES: usize = 512;
-/// What serf has, and what a handler gets that names no events.
+/// The events that serf has. A handler that names no events receives these.
 const USUAL_EVENTS: [&str; 7] =
     ["member-join", "member-leave", "member-failed", "member-update", "member-reap", "user", "query"];
 const FURTHER_EVENTS: [&str; 3] = ["member-suspect", "member-clear", "name-conflict"];
@@ -21,7 +21,7 @@ pub struct GossipConfig {
     pub port: u16,
     /// `local`, `lan` or `wan`.
     pub profile: &'static str,
-    /// What it says of itself.
+    /// The tags that this member advertises.
     pub tags: BTreeMap<String, String>,
     /// Programs that are run for events.
     pub handlers: Vec<HandlerConfig>,
@@ -30,17 +30,17 @@ pub struct GossipConfig {
 /// A program that is run for events of gossip.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandlerConfig {
-    /// For which.
+    /// The events that trigger the handler.
     pub events: HandlerEvents,
-    /// A full path.
+    /// The program's absolute path.
     pub path: String,
-    /// Of one run.
+    /// The timeout of one run.
     pub timeout: Millis,
-    /// In place of the member's account.
+    /// The account to run as, instead of the member's.
     pub user: Option<String>,
 }
 
-/// Kinds of events, each perhaps with a name: `member-join,user:deploy`.
+/// A list of event kinds, each optionally with a name: `member-join,user:deploy`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandlerEvents(Vec<(&'static str, Option<String>)>);
 
@@ -51,7 +51,7 @@ impl Default for HandlerEvents {
 }
 
 impl HandlerEvents {
-    /// Is an event of this kind and name meant?
+    /// True if the list includes an event of this kind and name.
     pub fn is_match(&self, kind: &str, name: &str) -> bool {
         self.0.iter().any(|(wanted, named)| *wanted == kind && named.as_ref().is_none_or(|it| it == name))
     }
@@ -61,7 +61,8 @@ impl std::str::FromStr for HandlerEvents {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (known, mut events) = ([&USUAL_EVENTS[..], &FURTHER_EVENTS].concat(), Vec::new());
+        let known = [&USUAL_EVENTS[..], &FURTHER_EVENTS].concat();
+        let mut events = Vec::new();
         for part in text.split(',').map(str::trim) {
             match (part.split_once(':'), known.iter().find(|kind| **kind == part)) {
                 (None, Some(kind)) => events.push((*kind, None)),

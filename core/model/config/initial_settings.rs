@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use crate::config::parse::ConfigFile;
 use crate::settings::{ClusterSettings, SETTING_NAMES, SettingsError, read_setting};
 use crate::units::Millis;
 
-use crate::config::parse::ConfigFile;
-
 impl ConfigFile<'_> {
-    /// The cluster settings, and the names of those the file gives.
+    /// The cluster settings, and the names of those that the file sets.
     pub(super) fn parse_settings(&self) -> (ClusterSettings, BTreeSet<&'static str>) {
         let mut settings = ClusterSettings::default();
         let mut given = BTreeSet::new();
@@ -49,13 +48,13 @@ impl ConfigFile<'_> {
         }
     }
 
-    /// pulsar's raft keys: shortest election timeout = heartbeat_timeout, longest = both together,
-    /// interval = a tenth of heartbeat_timeout.
+    /// Translates pulsar's Raft keys. `heartbeat_timeout` is the shortest election timeout, the sum of both keys is the
+    /// longest, and the heartbeat interval is a tenth of `heartbeat_timeout`.
     fn apply_pulsar_timing(&self, settings: &mut ClusterSettings, given: &mut BTreeSet<&'static str>) {
         let fields = [self.get("raft.heartbeat_timeout"), self.get("raft.election_timeout")];
         let ([Some(first), _] | [None, Some(first)]) = &fields else { return };
-        let own = ["timing.raft_heartbeat", "timing.election_min", "timing.election_max"];
-        if let Some(other) = own.iter().find(|key| self.get(key).is_some()) {
+        let native_keys = ["timing.raft_heartbeat", "timing.election_min", "timing.election_max"];
+        if let Some(other) = native_keys.iter().find(|key| self.get(key).is_some()) {
             first.report_error::<()>(format!("{other} says the same in another way"), "keep one of the two");
             return;
         }
@@ -63,12 +62,12 @@ impl ConfigFile<'_> {
         let spread = raft.election_max - raft.election_min;
         let lengths =
             fields.map(|field| field.and_then(|field| field.parse_duration(Millis(10)..=Millis(600_000))));
-        let least = lengths[0].unwrap_or(raft.election_min);
+        let shortest = lengths[0].unwrap_or(raft.election_min);
         if lengths[0].is_some() {
-            raft.heartbeat = Millis((least.0 / 10).max(1));
+            raft.heartbeat = Millis((shortest.0 / 10).max(1));
         }
-        raft.election_min = least;
-        raft.election_max = least + lengths[1].unwrap_or(spread);
-        given.extend(own);
+        raft.election_min = shortest;
+        raft.election_max = shortest + lengths[1].unwrap_or(spread);
+        given.extend(native_keys);
     }
 }

@@ -1,5 +1,5 @@
-//! Every key of a node's file: the parser takes these and no others, `quorate explain` prints them, and a test holds
-//! docs/configuration.md and configs/reference.yaml to them.
+//! Every key of a node's file. The parser accepts only these, `quorate explain` prints them, and a test checks
+//! docs/configuration.md and configs/reference.yaml against them.
 
 use crate::document::{KeyDoc, KeyTable};
 
@@ -37,6 +37,14 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("service.min_uptime", "time", "5s", "min_uptime: 2s", "an instance here has to run this long before it counts as healthy, where its service does not say"),
     key("service.keep_deleted", "time", "30d", "keep_deleted: 7d", "for how long this node keeps what deleted services stored; 0s erases it at once"),
     key("service.default_priority", "critical, high, normal or low", "`normal`", "default_priority: normal", "for services that name none; a cluster setting"),
+    key("operators.executors", "list", "`[process]`", "executors: [process, docker]", "the executors that services of non-admins may use; any key of this section makes the node refuse what is not listed"),
+    key("operators.users", "list", "none", "users: [app, \"1000\"]", "the accounts that they may run as; a container's user and group by number"),
+    key("operators.paths", "list", "none", "paths: [/srv/apps]", "the host paths, with all below them, for working directories, mounts and images of machines"),
+    key("operators.volumes", "list", "none", "volumes: [cache]", "the volumes that their containers may mount"),
+    key("operators.networks", "list", "none", "networks: [shop]", "the networks and bridges that they may join, besides the default one"),
+    key("operators.units", "list", "none", "units: [nginx.service]", "the units of this host that they may start"),
+    key("operators.plugins", "list", "none", "plugins: [network]", "the plugins that they may call"),
+    key("limits.specs_mib", "size", "256", "specs_mib: 512", "the memory for all services and jobs with their earlier versions; beyond it this node refuses deploys"),
     key("split_brain.enable", "true", "true", "enable: true", "accepted for files written for pulsar"),
     key("split_brain.role", "member, witness, agent, primary or secondary", "`member`", "role: witness", "witness: votes, runs nothing; agent: runs instances, has no log and no vote; primary is member with weight 2, secondary with weight 1"),
     key("split_brain.weight", "0 to 1,000", "1", "weight: 2", "among voters that reach equally many nodes, the heaviest should lead"),
@@ -68,6 +76,7 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("fencing.methods.delay", "time", "0s", "delay: 5s", "before each call"),
     key("raft.snapshot_interval", "time", "2m", "snapshot_interval: 2m", "Raft's log becomes a snapshot after this long"),
     key("raft.snapshot_entries", "number", "10000", "snapshot_entries: 10000", "or after this many entries"),
+    key("raft.snapshot_mib", "size", "64", "snapshot_mib: 64", "or after this much was written; a quarter of it is kept for nodes that lag"),
     key("raft.heartbeat_timeout", "time", "none", "heartbeat_timeout: 1s", "pulsar's way to write the shortest election timeout"),
     key("raft.election_timeout", "time", "none", "election_timeout: 1s", "pulsar's way to write how far election timeouts spread"),
     key("log.level", "error, warn, info, debug or trace", "`info`", "level: debug", "the least important line that is kept"),
@@ -88,6 +97,8 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("backup.dir", "path", "none", "dir: /mnt/backup", "an existing folder that keeps them, best one of another host"),
     key("backup.keep", "number", "48", "keep: 100", "how many of them stay in that folder"),
     key("backup.command", "list", "none", "command: [/usr/local/bin/ship-backup]", "takes each one away; QUORATE_BACKUP is its path"),
+    key("backup.artifacts", "all, dir or none", "all", "artifacts: none", "dir: only backup.dir gets artifacts, not the file for backup.command"),
+    key("backup.keys", "true or false", "true", "keys: false", "false: a restore brings back neither secrets nor tokens"),
     key("notify.after", "time", "30s", "after: 1m", "for how long an alert has to last before anybody is told, and to be gone before it is over"),
     key("notify.cut_off_after", "time", "2m", "cut_off_after: 5m", "the same for a side without quorum, while another side may have one"),
     key("notify.receivers", "list", "none", "receivers: [{mail: oncall@example.org}]", "where notifications go"),
@@ -117,11 +128,11 @@ pub static NODE_KEYS: KeyTable = KeyTable { keys: &[
     key("timing.election_min", "time", "150ms", "election_min: 150ms", "the shortest election timeout; a cluster setting"),
     key("timing.election_max", "time", "250ms", "election_max: 250ms", "the longest election timeout; a cluster setting"),
     key("stop.max_grace", "time", "2m", "max_grace: 5m", "no service may ask for a longer stop.grace; a cluster setting"),
-    key("kv.quota_mib", "size", "256", "quota_mib: 256", "all keys and values together; a number alone is in MiB; a cluster setting"),
-    key("kv.max_value_kib", "size", "1024", "max_value_kib: 1024", "one key with its value; a number alone is in KiB; a cluster setting"),
+    key("kv.quota_mib", "size", "256", "quota_mib: 256", "the memory for all keys and values together; a number alone is in MiB; a cluster setting"),
+    key("kv.max_value_kib", "size", "1024", "max_value_kib: 1024", "one key with its value, up to 1024; a number alone is in KiB; a cluster setting"),
 ], foreign: FOREIGN, without_counterpart: WITHOUT_COUNTERPART };
 
-/// Words of pulsar, Nomad, Consul, etcd and others for what has another name here.
+/// Keys from pulsar, Nomad, Consul, etcd and others, each with its equivalent here.
 #[rustfmt::skip]
 const FOREIGN: &[(&str, &str)] = &[
     ("id", "node_id"), ("name", "node_id"), ("node", "node_id"), ("node_name", "node_id"), ("hostname", "node_id"),
@@ -140,7 +151,7 @@ const WITHOUT_COUNTERPART: &[(&str, &str, &str)] = &[
     ("tls", "nodes encrypt by themselves, with certificates that they make", "remove it"),
 ];
 
-/// Does a key stand in the mappings of a list, or in another key's value?
+/// True if the key belongs inside another key's value, such as the entries of a list.
 fn is_inside_value(doc: &KeyDoc) -> bool {
     let mut parent = doc.parent();
     while !parent.is_empty() {
@@ -152,12 +163,12 @@ fn is_inside_value(doc: &KeyDoc) -> bool {
     false
 }
 
-/// Every key that holds a value of its own, dotted.
+/// The dotted path of every key that holds its own value.
 pub fn known_keys() -> Vec<String> {
     NODE_KEYS.keys.iter().filter(|doc| !is_inside_value(doc)).map(|doc| doc.path.to_owned()).collect()
 }
 
-/// The sections, which hold keys alone.
+/// The sections, which contain only other keys.
 pub(super) fn sections() -> Vec<&'static str> {
     let mut sections: Vec<&'static str> = Vec::new();
     for doc in NODE_KEYS.keys.iter().filter(|doc| !doc.parent().is_empty() && !is_inside_value(doc)) {
@@ -168,7 +179,7 @@ pub(super) fn sections() -> Vec<&'static str> {
     sections
 }
 
-/// The keys of a section, or of the top.
+/// The keys of a section, or of the top level if `section` is empty.
 pub(super) fn keys_under(section: &str) -> Vec<&'static str> {
     NODE_KEYS.keys.iter().filter(|doc| doc.parent() == section).map(KeyDoc::name).collect()
 }

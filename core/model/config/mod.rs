@@ -1,5 +1,5 @@
-//! A node's own file, checked and complete: who it is, where it listens, what it offers, and the cluster
-//! settings it would seed. Does not read files, resolve names or measure the host.
+//! A node's configuration file, validated and with defaults filled in: the node's identity, listen addresses and
+//! resources, and the initial cluster settings. This module does not read files, resolve names or measure the host.
 
 mod backup;
 mod dns;
@@ -9,6 +9,7 @@ mod initial_settings;
 mod keys;
 mod notes;
 mod notify;
+mod operators;
 mod parent;
 mod parse;
 mod plugins;
@@ -19,14 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use crate::fencing::FenceLevels;
-use crate::ids::{Endpoint, NodeId, Segment};
-use crate::settings::ClusterSettings;
-use crate::spec::{DEFAULT_MIN_UPTIME, Resources, SpecDefaults};
-use crate::units::{CpuMillis, MemoryMib, Millis, QuantityError};
-
-pub use crate::document::{DocumentError as ConfigError, DocumentErrors as ConfigErrors, decode_text};
-pub use backup::BackupConfig;
+pub use backup::{BackupArtifacts, BackupConfig};
 pub use dns::DnsConfig;
 pub use gossip::{GossipConfig, HandlerConfig, HandlerEvents};
 pub use keys::{NODE_KEYS, known_keys};
@@ -35,7 +29,15 @@ pub use parent::ParentConfig;
 pub use parse::parse;
 pub use plugins::PluginConfig;
 
-/// Everything a node is told by its file.
+pub use crate::document::{DocumentError as ConfigError, DocumentErrors as ConfigErrors, decode_text};
+use crate::fencing::FenceLevels;
+use crate::ids::{Endpoint, NodeId, Segment};
+use crate::operator_rules::OperatorRules;
+use crate::settings::ClusterSettings;
+use crate::spec::{DEFAULT_MIN_UPTIME, Resources, SpecDefaults};
+use crate::units::{CpuMillis, MemoryMib, Millis, QuantityError};
+
+/// The contents of a node's configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// `node_id`.
@@ -46,66 +48,71 @@ pub struct Config {
     pub grpc_port: u16,
     /// REST, metrics and health; 0 picks a free port.
     pub http_port: u16,
-    /// Where other nodes reach this one; empty where `bind` is no address to dial, and the node must
-    /// find its own.
+    /// The addresses at which other nodes reach this one. Empty if `bind` cannot be dialled, in which case the node
+    /// must discover its own address.
     pub addresses: Vec<Endpoint>,
-    /// `None` is the state folder of the account that runs the node.
+    /// The data directory; `None` means the state folder of the account that runs the node.
     pub data_dir: Option<String>,
-    /// Begin a cluster, unless the data directory already belongs to one.
+    /// True to create a cluster, unless the data directory already belongs to one.
     pub bootstrap: bool,
     /// How to join a cluster.
     pub join: JoinConfig,
     /// For placement.
     pub labels: BTreeMap<String, String>,
-    /// Votes and hosts nothing.
+    /// True if the node votes but runs no instances.
     pub witness: bool,
-    /// Runs instances without a log or a vote.
+    /// True if the node runs instances but has no log and no vote.
     pub agent: bool,
-    /// Set in a cell.
+    /// The parent cluster, if this cluster is a cell.
     pub parent: Option<ParentConfig>,
-    /// The heaviest healthy voter leads.
+    /// The node's preference as leader: the healthy voter with the highest weight leads.
     pub weight: u32,
-    /// What it offers to placement.
+    /// The resources that the node offers to placement.
     pub resources: ResourceConfig,
-    /// The executor of services that name none.
+    /// The executor for services that specify none.
     pub default_executor: String,
-    /// How long an instance here has to run before it counts as healthy, where its service does not say.
+    /// How long an instance must run on this node before it counts as healthy, unless its service overrides this.
     pub min_uptime: Millis,
-    /// For how long it keeps the data of services that were deleted.
+    /// How long the node retains the data of deleted services.
     pub keep_deleted: Millis,
-    /// How others can fence it, level by level; the methods of a level all have to succeed.
+    /// What the services of non-admins may use on this node; `None` means everything.
+    pub operators: Option<OperatorRules>,
+    /// The memory for all specs, beyond which this node refuses deploys.
+    pub specs_quota: MemoryMib,
+    /// How other nodes can fence this one, level by level. All methods of a level must succeed.
     pub fencing: FenceLevels,
-    /// May others take this node's silence as proof that its instances stopped?
+    /// True if this node's silence may count as evidence that its instances have stopped.
     pub silence_counts: bool,
-    /// Reset the host when a kill takes longer than half its margin?
+    /// True to reset the host when a kill takes longer than half the kill margin.
     pub reset_host: bool,
-    /// The device that resets the host if nobody is left who could end what is past its deadline.
+    /// The watchdog device that resets the host if both the guard and its twin are dead at a deadline.
     pub watchdog: Option<String>,
-    /// What should always answer this node, such as its gateway; tells a cut-off node from dead peers.
+    /// Addresses that should always answer, such as the gateway. They let the node distinguish being cut off from
+    /// having lost its peers.
     pub arbiters: Vec<Arbiter>,
-    /// When Raft's log becomes a snapshot.
+    /// When the Raft log is compacted into a snapshot.
     pub snapshot: SnapshotConfig,
-    /// What is logged, and where to.
+    /// The log level and log file.
     pub log: LogConfig,
-    /// How much of its own view of the cluster it keeps on disk; 0 records nothing.
+    /// The disk space for the history of this node's view of the cluster; 0 disables recording.
     pub history_size: MemoryMib,
-    /// The snapshots that it saves by itself.
+    /// Automatic backups, if enabled.
     pub backup: Option<BackupConfig>,
-    /// Where it answers by DNS, if it does.
+    /// The DNS server, if enabled.
     pub dns: Option<DnsConfig>,
-    /// How it takes part in gossip, if it does.
+    /// Gossip, if enabled.
     pub gossip: Option<GossipConfig>,
-    /// Who is told of incidents.
+    /// Who is notified of incidents.
     pub notify: NotifyConfig,
     /// The collector of traces.
     pub traces: Option<HttpTarget>,
-    /// Empty unless they are switched on.
+    /// Empty unless plugins are enabled.
     pub plugins: Vec<PluginConfig>,
-    /// Seeds the cluster's settings at the bootstrap; afterwards only compared with them.
+    /// The initial cluster settings. They are used at bootstrap, and afterwards only compared with the live settings.
     pub settings: ClusterSettings,
-    /// The names of the cluster settings that the file itself gives.
+    /// The names of the cluster settings that the file sets explicitly.
     pub given_settings: BTreeSet<&'static str>,
-    /// What the file says and this release does not heed, in sentences.
+    /// One sentence for each part of the file that is ignored.
     pub ignored: Vec<String>,
 }
 
@@ -118,28 +125,28 @@ pub struct JoinConfig {
     pub token: Option<HiddenText>,
 }
 
-/// What should always answer a node. It never votes.
+/// An address that should always answer a node. An arbiter never votes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Arbiter {
-    /// For people.
+    /// The display name.
     pub name: String,
-    /// Where a connection is answered, be it by a refusal.
+    /// The TCP address to probe. A refused connection counts as an answer.
     pub tcp: Address,
 }
 
-/// What a node offers to placement.
+/// The resources that a node offers to placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ResourceConfig {
-    /// In place of the measured processors.
+    /// Overrides the measured CPU capacity.
     pub cpu: Option<CpuMillis>,
-    /// In place of the measured memory.
+    /// Overrides the measured memory.
     pub memory: Option<MemoryMib>,
-    /// Kept back for the host itself.
+    /// Reserved for the host itself.
     pub reserved: Resources,
 }
 
 impl ResourceConfig {
-    /// What placement may give away on a host with this much.
+    /// The capacity available to placement on a host with the `measured` resources.
     pub fn schedulable_capacity(&self, measured: Resources) -> Resources {
         let cpu = self.cpu.unwrap_or(measured.cpu).0.saturating_sub(self.reserved.cpu.0);
         let memory = self.memory.unwrap_or(measured.memory).0.saturating_sub(self.reserved.memory.0);
@@ -147,19 +154,21 @@ impl ResourceConfig {
     }
 }
 
-/// When Raft's log becomes a snapshot: whichever comes first.
+/// When the Raft log is compacted into a snapshot: at whichever limit is reached first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotConfig {
     /// After this long, if anything was written.
     pub interval: Millis,
     /// After this many entries.
     pub entries: u64,
+    /// After this much was written.
+    pub size: MemoryMib,
 }
 
-/// What is logged, and where to.
+/// The log level and log file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogConfig {
-    /// The least important line that is kept.
+    /// The least severe level that is logged.
     pub level: LogLevel,
     /// `None` is a file in the data folder.
     pub file: Option<String>,
@@ -168,13 +177,13 @@ pub struct LogConfig {
 /// How much is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
-    /// Only what failed.
+    /// Failures only.
     Error,
-    /// And what is doubtful.
+    /// Also warnings.
     Warn,
-    /// And what changes.
+    /// Also changes of state.
     Info,
-    /// And why.
+    /// Also the reasons for those changes.
     Debug,
     /// Everything.
     Trace,
@@ -197,7 +206,7 @@ impl fmt::Display for LogLevel {
     }
 }
 
-/// A text that is never printed.
+/// A secret string, which `Debug` never prints.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HiddenText(pub String);
 
@@ -212,7 +221,7 @@ impl fmt::Debug for HiddenText {
 pub struct Address {
     /// An address or a resolvable name, without brackets.
     pub host: String,
-    /// 0 picks a free port where one listens.
+    /// The port. In a listen address, 0 picks a free port.
     pub port: u16,
 }
 
@@ -227,22 +236,31 @@ impl fmt::Display for Address {
     }
 }
 
+impl Address {
+    /// Parses `HOST:PORT`, or a host alone, which gets this port.
+    pub fn parse_with_port(text: &str, port: u16) -> Result<Self, QuantityError> {
+        let is_bare_ipv6 = text.matches(':').count() > 1 && !text.starts_with('[');
+        let whole = if is_bare_ipv6 { format!("[{text}]:{port}") } else { format!("{text}:{port}") };
+        text.parse().or_else(|error| whole.parse().ok().filter(|_| !text.is_empty()).ok_or(error))
+    }
+}
+
 impl FromStr for Address {
     type Err = QuantityError;
 
-    /// A port alone (`:7000`) means loopback: nothing is opened to others unasked.
+    /// A port alone (`:7000`) means loopback, so that nothing is exposed to the network by accident.
     fn from_str(text: &str) -> Result<Self, QuantityError> {
-        let wrong = || QuantityError { text: text.to_owned(), form: "an address such as 127.0.0.1:7000" };
-        let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
+        let invalid = || QuantityError { text: text.to_owned(), form: "an address such as 127.0.0.1:7000" };
+        let (host, port) = text.rsplit_once(':').ok_or_else(invalid)?;
         let host = match host.strip_prefix('[').map(|rest| rest.strip_suffix(']')) {
-            Some(inner) => inner.filter(|inner| inner.contains(':')).ok_or_else(wrong)?,
+            Some(inner) => inner.filter(|inner| inner.contains(':')).ok_or_else(invalid)?,
             None if host.is_empty() => "127.0.0.1",
             None => host,
         };
-        let port = port.parse().map_err(|_| wrong())?;
-        check_host(host).map_err(|()| wrong())?;
+        let port = port.parse().map_err(|_| invalid())?;
+        check_host(host).map_err(|()| invalid())?;
         if host.contains(':') && !text.starts_with('[') {
-            return Err(wrong());
+            return Err(invalid());
         }
         Ok(Self { host: host.to_owned(), port })
     }
@@ -257,19 +275,8 @@ fn check_host(host: &str) -> Result<(), ()> {
     }
 }
 
-/// A setting that the node's file and the cluster hold differently; the cluster's holds.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SettingDifference {
-    /// The setting's name.
-    pub name: &'static str,
-    /// In the file.
-    pub file: String,
-    /// In State.
-    pub cluster: String,
-}
-
 impl Config {
-    /// A node of this name with every default.
+    /// The default configuration for a node with this name.
     pub fn new(node: NodeId) -> Self {
         let bind = Address { host: "127.0.0.1".to_owned(), port: 7000 };
         Self {
@@ -290,12 +297,14 @@ impl Config {
             default_executor: "process".to_owned(),
             min_uptime: DEFAULT_MIN_UPTIME,
             keep_deleted: Millis(30 * 86_400_000),
+            operators: None,
+            specs_quota: MemoryMib(256),
             fencing: Vec::new(),
             silence_counts: true,
             reset_host: false,
             watchdog: None,
             arbiters: Vec::new(),
-            snapshot: SnapshotConfig { interval: Millis(120_000), entries: 10_000 },
+            snapshot: SnapshotConfig { interval: Millis(120_000), entries: 10_000, size: MemoryMib(64) },
             log: LogConfig { level: LogLevel::Info, file: None },
             history_size: MemoryMib(256),
             backup: None,
@@ -310,25 +319,13 @@ impl Config {
         }
     }
 
-    /// What holds for a service description that leaves it open.
+    /// The defaults for keys that a service file omits.
     pub fn spec_defaults(&self, current: &ClusterSettings) -> SpecDefaults {
         SpecDefaults {
             priority: current.default_priority,
             executor: self.default_executor.clone(),
             ..SpecDefaults::default()
         }
-    }
-
-    /// What the file gives differently from the settings in force.
-    pub fn differing_settings(&self, current: &ClusterSettings) -> Vec<SettingDifference> {
-        let given = self
-            .given_settings
-            .iter()
-            .filter_map(|name| Some((*name, self.settings.get(name)?, current.get(name)?)));
-        given
-            .filter(|(_, file, cluster)| file != cluster)
-            .map(|(name, file, cluster)| SettingDifference { name, file, cluster })
-            .collect()
     }
 }
 

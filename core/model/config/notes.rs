@@ -1,4 +1,4 @@
-//! What a node's file says that is dangerous, or that nothing will heed: for `quorate check`. Looks at no host.
+//! Warnings for `quorate check` about dangerous or ineffective settings in a node's file. The host is not inspected.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use super::Config;
 const EVERY_ADDRESS: [&str; 2] = ["0.0.0.0", "::"];
 
 impl Config {
-    /// One sentence for each.
+    /// The warnings, one sentence each.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if EVERY_ADDRESS.contains(&self.bind.host.as_str()) {
@@ -24,7 +24,7 @@ impl Config {
                 );
             }
         }
-        // A home folder is filled in when the file is read.
+        // The home folder is expanded when the file is read.
         let is_relative = |dir: &&String| !Path::new(dir).is_absolute() && !dir.starts_with(['~', '$']);
         if let Some(dir) = self.data_dir.as_ref().filter(is_relative) {
             notes.push(format!(

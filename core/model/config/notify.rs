@@ -1,4 +1,4 @@
-//! The sections `notify:` and `traces:` of a node's file. They hold secrets and name programs, so they are no cluster
+//! The `notify:` and `traces:` sections of a node's file. They hold secrets and name programs, so they are not cluster
 //! settings.
 
 use super::parse::ConfigFile;
@@ -10,14 +10,14 @@ use crate::units::Millis;
 
 const RECEIVER_REMEDY: &str = "write {webhook: URL}, {mail: ADDRESS} or {command: [program]}";
 
-/// Who is told of incidents, and when.
+/// Who is notified of incidents, and when.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotifyConfig {
-    /// For how long an alert has to last, and then to be gone.
+    /// How long an alert must last before it is notified, and how long it must be absent before it is resolved.
     pub after: Millis,
-    /// The same for a side without quorum while another may have one.
+    /// Replaces `after` on a side without quorum, while another side may have one.
     pub cut_off_after: Millis,
-    /// With their names.
+    /// The receivers, with their names.
     pub receivers: Vec<(String, NotifyReceiver)>,
 }
 
@@ -30,18 +30,18 @@ impl Default for NotifyConfig {
 /// Where notifications go.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotifyReceiver {
-    /// Gets JSON.
+    /// A webhook, which receives JSON.
     Webhook(HttpTarget),
     /// A program with its arguments, which reads JSON.
     Command(Vec<String>),
-    /// Addresses, and the program that reads the mail.
+    /// Recipient addresses, and the program that sends the mail.
     Mail(String, Vec<String>),
 }
 
-/// Where something is posted.
+/// The target of an HTTP POST.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpTarget {
-    /// That of a webhook is often its secret.
+    /// The URL. It is hidden because a webhook's URL is often a secret.
     pub url: HiddenText,
     /// Sent with each request.
     pub headers: Vec<(String, HiddenText)>,
@@ -49,7 +49,7 @@ pub struct HttpTarget {
 
 impl ConfigFile<'_> {
     pub(super) fn parse_notify(&self, plugins: &[PluginConfig]) -> NotifyConfig {
-        let standard = NotifyConfig::default();
+        let defaults = NotifyConfig::default();
         let time = |key| self.get(key)?.parse_duration(Millis(1_000)..=Millis(86_400_000));
         let mut receivers: Vec<(String, NotifyReceiver)> = Vec::new();
         for item in self.get("notify.receivers").and_then(|field| field.parse_list(16)).unwrap_or_default() {
@@ -59,10 +59,10 @@ impl ConfigFile<'_> {
             }
             receivers.push((name, receiver));
         }
-        let after = time("notify.after").unwrap_or(standard.after);
+        let after = time("notify.after").unwrap_or(defaults.after);
         NotifyConfig {
             after,
-            cut_off_after: time("notify.cut_off_after").unwrap_or(standard.cut_off_after.max(after)),
+            cut_off_after: time("notify.cut_off_after").unwrap_or(defaults.cut_off_after.max(after)),
             receivers,
         }
     }
@@ -81,10 +81,11 @@ fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String,
         let command = field.parse_text_list(64, 4_096)?;
         match command.first().map(|program| plugin_name(program)) {
             None => field.report_error("the command names no program", RECEIVER_REMEDY),
-            Some(Some(name)) if plugins.iter().all(|it| it.name.as_str() != name) => field.report_error(
-                format!("there is no plugin {name:?}"),
-                "list it under plugin.plugins, with enable: true",
-            ),
+            Some(Some(name)) if plugins.iter().all(|plugin| plugin.name.as_str() != name) => field
+                .report_error(
+                    format!("there is no plugin {name:?}"),
+                    "list it under plugin.plugins, with enable: true",
+                ),
             Some(_) => Some(command),
         }
     };

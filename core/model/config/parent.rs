@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::parse::ConfigFile;
 use crate::ids::NodeId;
 
-/// The cluster that this node's cluster joins as a cell, whenever this node leads.
+/// The parent cluster that this cluster joins as a cell. Used while this node is the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParentConfig {
     /// The cell's name as a node of the parent.
     pub name: NodeId,
-    /// Holds the parent's join token.
+    /// The file that holds the parent's join token.
     pub token_file: String,
     /// For the parent's placement.
     pub labels: BTreeMap<String, String>,
@@ -35,7 +35,7 @@ impl ConfigFile<'_> {
         })
     }
 
-    /// Refuses what takes a log or the whole of State.
+    /// Rejects the keys that need a Raft log or the whole State, which an agent lacks.
     pub(super) fn check_agent_keys(&self) {
         if let Some(field) = self.get("bootstrap").filter(|field| field.parse_bool() == Some(true)) {
             field.report_error::<()>("an agent cannot begin a cluster", "let it join one");

@@ -1,26 +1,23 @@
-//! Reads a node's file. Every known key is in one table, `keys`; a key whose feature is absent says so instead of being
-//! ignored.
+//! Parses a node's file. Every known key is listed in one table, in `keys`. A key for an unsupported feature is
+//! reported as an error instead of being ignored.
 
 use std::collections::BTreeMap;
-
-use crate::document::{
-    DocumentErrors, ErrorCollector, Field, Fields, TextPair, parse_documents as parse_tree,
-};
-use crate::ids::{Endpoint, NodeId, Segment};
-use crate::spec::{EXECUTORS, Resources};
-use crate::units::{MemoryMib, Millis, SizeUnit};
 
 use super::keys::{NODE_KEYS, keys_under, sections};
 use super::{
     Address, Arbiter, Config, HiddenText, JoinConfig, LogConfig, LogLevel, ResourceConfig, SnapshotConfig,
     check_host, default_endpoints,
 };
+use crate::document::{
+    DocumentErrors, ErrorCollector, Field, Fields, TextPair, parse_documents as parse_tree,
+};
+use crate::ids::{Endpoint, NodeId, Segment};
+use crate::settings::explain_oversized_values;
+use crate::spec::{EXECUTORS, Resources};
+use crate::units::{DAY, MAX_CPU_MILLIS, MAX_MEMORY_MIB, MemoryMib, Millis, SizeUnit};
 
-const MAX_CPU_MILLIS: u32 = 1_024_000;
-const MAX_MEMORY_MIB: u64 = 16 * 1024 * 1024;
 const MAX_PATH_BYTES: usize = 4_096;
-const DAY: Millis = Millis(86_400_000);
-/// The leader, which does not know this key of other nodes, gives a start this much time in any case.
+/// The leader does not know other nodes' `service.min_uptime`, so it always allows a start this much time.
 const MAX_DEFAULT_UPTIME: Millis = Millis(10_000);
 
 /// Reads the text of a node's file.
@@ -69,7 +66,7 @@ enum ConfiguredRole {
     Agent,
 }
 
-/// The file with its sections opened.
+/// A node's file, with its sections parsed.
 pub(super) struct ConfigFile<'a> {
     pub(super) root: Fields<'a>,
     sections: BTreeMap<&'static str, Fields<'a>>,
@@ -97,22 +94,24 @@ impl<'a> ConfigFile<'a> {
             Some(field) => field.parse_with(256, "write a name such as n1", str::parse::<NodeId>),
             None => self.root.report_missing("node_id", "write node_id: followed by a name such as n1"),
         };
-        // A stand-in where the name was refused, so that the rest of the file is still judged.
-        let standard = Config::new(node.or_else(|| NodeId::new("unnamed").ok())?);
+        // If the name is invalid, use a placeholder so that the rest of the file is still validated.
+        let defaults = Config::new(node.or_else(|| NodeId::new("unnamed").ok())?);
         self.refuse_unsupported();
-        let bind = self.parse_address("bind_addr", standard.bind);
-        let grpc_port = self.parse_port("grpc_port", standard.grpc_port);
-        let http_port = self.parse_port("http_port", standard.http_port);
+        let bind = self.parse_address("bind_addr", defaults.bind);
+        let grpc_port = self.parse_port("grpc_port", defaults.grpc_port);
+        let http_port = self.parse_port("http_port", defaults.http_port);
         self.check_ports(&bind, grpc_port, http_port);
-        let (role, weight) = self.parse_role(standard.weight);
+        let (role, weight) = self.parse_role(defaults.weight);
         if role == ConfiguredRole::Agent {
             self.check_agent_keys();
         }
         let (settings, given) = self.parse_settings();
         let plugins = self.parse_plugins().unwrap_or_default();
-        let unread = self.get("plugin.plugins").filter(|field| plugins.is_empty() && !field.is_empty_list());
+        let ignored_plugins =
+            self.get("plugin.plugins").filter(|field| plugins.is_empty() && !field.is_empty_list());
+        let oversized_values = explain_oversized_values(settings.kv_max_value_bytes / 1024);
         Some(Config {
-            node: standard.node,
+            node: defaults.node,
             addresses: self.parse_endpoints().unwrap_or_else(|| default_endpoints(&bind)),
             bind,
             grpc_port,
@@ -121,7 +120,7 @@ impl<'a> ConfigFile<'a> {
             bootstrap: self
                 .get("bootstrap")
                 .and_then(|field| field.parse_bool())
-                .unwrap_or(standard.bootstrap),
+                .unwrap_or(defaults.bootstrap),
             join: self.parse_join(),
             labels: self.parse_labels("labels"),
             witness: role == ConfiguredRole::Witness,
@@ -132,26 +131,31 @@ impl<'a> ConfigFile<'a> {
             default_executor: self
                 .get("service.executor_type")
                 .and_then(|field| field.parse_choice(&EXECUTORS.map(|name| (name, name))))
-                .map_or(standard.default_executor, str::to_owned),
+                .map_or(defaults.default_executor, str::to_owned),
             min_uptime: self
                 .get("service.min_uptime")
                 .and_then(|field| field.parse_duration(Millis(0)..=MAX_DEFAULT_UPTIME))
-                .unwrap_or(standard.min_uptime),
+                .unwrap_or(defaults.min_uptime),
             keep_deleted: self
                 .get("service.keep_deleted")
                 .and_then(|field| field.parse_duration(Millis(0)..=Millis(DAY.0 * 3_650)))
-                .unwrap_or(standard.keep_deleted),
+                .unwrap_or(defaults.keep_deleted),
+            operators: self.parse_operators(role == ConfiguredRole::Witness),
+            specs_quota: self
+                .get("limits.specs_mib")
+                .and_then(|field| field.parse_size(1..=16_384, SizeUnit::Mib))
+                .map_or(defaults.specs_quota, MemoryMib),
             fencing: self.parse_fence_levels().unwrap_or_default(),
-            silence_counts: self.parse_switch("evidence.silence", standard.silence_counts),
-            reset_host: self.parse_switch("guard.reset", standard.reset_host),
+            silence_counts: self.parse_switch("evidence.silence", defaults.silence_counts),
+            reset_host: self.parse_switch("guard.reset", defaults.reset_host),
             watchdog: self.parse_watchdog(),
             arbiters: self.parse_arbiters(),
-            snapshot: self.parse_snapshot(standard.snapshot),
-            log: self.parse_log(standard.log),
+            snapshot: self.parse_snapshot(defaults.snapshot),
+            log: self.parse_log(defaults.log),
             history_size: self
                 .get("history.max_mib")
                 .and_then(|field| field.parse_size(0..=65_536, SizeUnit::Mib))
-                .map_or(standard.history_size, MemoryMib),
+                .map_or(defaults.history_size, MemoryMib),
             backup: self.parse_backup(),
             dns: self.parse_dns(),
             gossip: self.parse_gossip(),
@@ -160,14 +164,15 @@ impl<'a> ConfigFile<'a> {
             plugins,
             settings,
             given_settings: given,
-            ignored: unread
+            ignored: ignored_plugins
                 .map(|_| "plugin.plugins: ignored without plugin.enable: true".to_owned())
                 .into_iter()
+                .chain(oversized_values)
                 .collect(),
         })
     }
 
-    /// Keys that ask for what this build does not have.
+    /// Rejects keys that request something that this build does not support.
     fn refuse_unsupported(&self) {
         if let Some(field) = self.get("split_brain.enable")
             && field.parse_bool() == Some(false)
@@ -177,13 +182,13 @@ impl<'a> ConfigFile<'a> {
         }
     }
 
-    fn parse_address(&self, key: &str, standard: Address) -> Address {
+    fn parse_address(&self, key: &str, default_address: Address) -> Address {
         let remedy = "write HOST:PORT, such as 127.0.0.1:7000";
-        self.get(key).and_then(|field| field.parse_with(512, remedy, str::parse)).unwrap_or(standard)
+        self.get(key).and_then(|field| field.parse_with(512, remedy, str::parse)).unwrap_or(default_address)
     }
 
-    fn parse_port(&self, key: &str, standard: u16) -> u16 {
-        self.get(key).and_then(|field| field.parse_whole(0..=65_535)).unwrap_or(standard)
+    fn parse_port(&self, key: &str, default_port: u16) -> u16 {
+        self.get(key).and_then(|field| field.parse_whole(0..=65_535)).unwrap_or(default_port)
     }
 
     fn check_ports(&self, bind: &Address, grpc_port: u16, http_port: u16) {
@@ -295,19 +300,19 @@ impl<'a> ConfigFile<'a> {
         pairs.into_iter().filter_map(label).collect()
     }
 
-    /// With its weight; pulsar's primary and secondary are weights.
-    fn parse_role(&self, standard: u32) -> (ConfiguredRole, u32) {
+    /// Parses the role and its weight. pulsar's primary and secondary are members with different weights.
+    fn parse_role(&self, default_weight: u32) -> (ConfiguredRole, u32) {
         let words = [
-            ("member", (ConfiguredRole::Member, standard)),
+            ("member", (ConfiguredRole::Member, default_weight)),
             ("witness", (ConfiguredRole::Witness, 0)),
             ("agent", (ConfiguredRole::Agent, 0)),
             ("primary", (ConfiguredRole::Member, 2)),
             ("secondary", (ConfiguredRole::Member, 1)),
         ];
-        let (role, by_role) = self
+        let (role, role_weight) = self
             .get("split_brain.role")
             .and_then(|field| field.parse_choice(&words))
-            .unwrap_or((ConfiguredRole::Member, standard));
+            .unwrap_or((ConfiguredRole::Member, default_weight));
         let weight =
             self.get("split_brain.weight").and_then(|field| match (role, field.parse_whole(0..=1_000)?) {
                 (ConfiguredRole::Witness, 1..) => {
@@ -318,7 +323,7 @@ impl<'a> ConfigFile<'a> {
                 }
                 (_, weight) => Some(weight),
             });
-        (role, weight.unwrap_or(by_role))
+        (role, weight.unwrap_or(role_weight))
     }
 
     fn parse_resources(&self) -> ResourceConfig {
@@ -339,7 +344,7 @@ impl<'a> ConfigFile<'a> {
         let arbiter = |item: &Field<'_>| {
             let map = item.parse_fields(&["name", "tcp"])?;
             let name = match map.get("name") {
-                // A name is written as one of a segment is.
+                // An arbiter's name has the same syntax as a segment's.
                 Some(field) => field.parse_with(256, "write a name such as gateway", str::parse::<Segment>),
                 None => map.report_missing("name", remedy),
             };
@@ -347,7 +352,8 @@ impl<'a> ConfigFile<'a> {
                 Some(field) => field.parse_with(512, "write HOST:PORT, such as 10.0.0.1:22", str::parse),
                 None => map.report_missing("tcp", remedy),
             };
-            let (name, tcp) = (name?.to_string(), tcp?);
+            let name = name?.to_string();
+            let tcp = tcp?;
             if tcp.port == 0 {
                 item.report_error("the port 0 cannot be dialled", remedy)
             } else {
@@ -368,25 +374,29 @@ impl<'a> ConfigFile<'a> {
         arbiters
     }
 
-    fn parse_switch(&self, key: &str, standard: bool) -> bool {
-        self.get(key).and_then(|field| field.parse_bool()).unwrap_or(standard)
+    fn parse_switch(&self, key: &str, default_value: bool) -> bool {
+        self.get(key).and_then(|field| field.parse_bool()).unwrap_or(default_value)
     }
 
-    fn parse_snapshot(&self, standard: SnapshotConfig) -> SnapshotConfig {
+    fn parse_snapshot(&self, defaults: SnapshotConfig) -> SnapshotConfig {
         let interval =
             self.get("raft.snapshot_interval").and_then(|field| field.parse_duration(Millis(1_000)..=DAY));
         let entries = self.get("raft.snapshot_entries").and_then(|field| field.parse_whole(100..=10_000_000));
         SnapshotConfig {
-            interval: interval.unwrap_or(standard.interval),
-            entries: entries.unwrap_or(standard.entries),
+            interval: interval.unwrap_or(defaults.interval),
+            entries: entries.unwrap_or(defaults.entries),
+            size: self
+                .get("raft.snapshot_mib")
+                .and_then(|field| field.parse_size(1..=4_096, SizeUnit::Mib))
+                .map_or(defaults.size, MemoryMib),
         }
     }
 
-    fn parse_log(&self, standard: LogConfig) -> LogConfig {
+    fn parse_log(&self, defaults: LogConfig) -> LogConfig {
         let level = self.get("log.level").and_then(|field| field.parse_choice(&LogLevel::ALL));
         LogConfig {
-            level: level.unwrap_or(standard.level),
-            file: self.parse_path("log.file").or(standard.file),
+            level: level.unwrap_or(defaults.level),
+            file: self.parse_path("log.file").or(defaults.file),
         }
     }
 }

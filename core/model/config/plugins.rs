@@ -11,29 +11,29 @@ use crate::units::{MemoryMib, Millis, SizeUnit};
 
 const MAX_PLUGINS: usize = 16;
 
-/// A program that answers calls, and what one call may take.
+/// A plugin program, and the limits of each call to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginConfig {
-    /// Files name it `plugin:NAME`.
+    /// The name, which files refer to as `plugin:NAME`.
     pub name: PluginName,
-    /// A full path.
+    /// The program's absolute path.
     pub path: String,
-    /// Is it run by `python3`?
+    /// True if the program is run by `python3`.
     pub is_python: bool,
-    /// Of one call.
+    /// The timeout of one call.
     pub timeout: Millis,
-    /// Of all processes of one call.
+    /// The memory limit for all processes of one call.
     pub memory: MemoryMib,
-    /// From one check of the node to the next.
+    /// The interval between the plugin's checks of the node.
     pub interval: Millis,
-    /// In place of the node's account.
+    /// The account to run as, instead of the node's.
     pub user: Option<String>,
-    /// Passed on with every call.
+    /// Passed to the plugin with every call.
     pub config: BTreeMap<String, String>,
 }
 
 impl ConfigFile<'_> {
-    /// A list that is switched off is not read.
+    /// Parses the plugin list, unless plugins are disabled.
     pub(super) fn parse_plugins(&self) -> Option<Vec<PluginConfig>> {
         self.get("plugin.enable")?.parse_bool().filter(|on| *on)?;
         let mut plugins: Vec<PluginConfig> = Vec::new();

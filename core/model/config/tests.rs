@@ -176,19 +176,6 @@ fn single_timings_change_a_profile_and_unsafe_ones_are_refused_by_name() {
 }
 
 #[test]
-fn what_the_file_gives_differently_is_told_and_nothing_else() {
-    let profile = with("timing: {profile: default}")
-        .differing_settings(&ClusterSettings::from_profile(TimingProfile::Lan));
-    assert!(profile.iter().any(|one| one.name == "heartbeat.timeout" && one.cluster == "1s"), "{profile:?}");
-    let config = with("fencing: {auto: off}\nstop: {max_grace: 2m}");
-    let differing = config.differing_settings(&ClusterSettings::from_profile(TimingProfile::Wan));
-    assert_eq!(
-        differing,
-        [SettingDifference { name: "fencing.auto", file: "off".to_owned(), cluster: "on".to_owned() }]
-    );
-}
-
-#[test]
 fn wrong_keys_and_values_are_refused_where_they_stand() {
     let cases = [
         ("bind_adr: x", "bind_adr", "unknown", "did you mean bind_addr?"),
@@ -334,10 +321,10 @@ fn every_key_that_is_taken_is_explained_and_documented() {
     let sections: BTreeSet<&str> = NODE_KEYS.keys.iter().map(|doc| doc.parent()).collect();
     let explained = |key: &String| NODE_KEYS.find(key).is_some() || sections.contains(key.as_str());
     let unexplained: Vec<&String> = taken.iter().filter(|key| !explained(key)).collect();
-    assert!(unexplained.is_empty(), "add these keys to core/src/config/keys.rs: {unexplained:?}");
+    assert!(unexplained.is_empty(), "add these keys to core/model/config/keys.rs: {unexplained:?}");
     let untaken: Vec<&str> =
         NODE_KEYS.keys.iter().map(|doc| doc.path).filter(|path| !taken.contains(*path)).collect();
-    assert!(untaken.is_empty(), "no parser takes these keys of core/src/config/keys.rs: {untaken:?}");
+    assert!(untaken.is_empty(), "no parser takes these keys of core/model/config/keys.rs: {untaken:?}");
     let docs =
         [include_str!("../../../docs/configuration.md"), include_str!("../../../docs/fencing.md")].concat();
     assert_eq!(
@@ -391,4 +378,18 @@ fn what_is_dangerous_or_ignored_is_noted() {
         assert!(notes.len() == 1 && notes[0].contains(words), "{lines}: {notes:?}");
     }
     assert_eq!(with("bootstrap: true\ndata_dir: /srv/a").notes(), Vec::<String>::new());
+}
+
+#[test]
+fn an_address_to_join_may_leave_out_its_port() {
+    let parse = |text| Address::parse_with_port(text, 7000).ok().map(|address| address.to_string());
+    for (text, address) in [
+        ("10.0.0.1", "10.0.0.1:7000"),
+        ("n1.example:7100", "n1.example:7100"),
+        ("fd00::1", "[fd00::1]:7000"),
+        ("[fd00::1]", "[fd00::1]:7000"),
+    ] {
+        assert_eq!(parse(text).as_deref(), Some(address));
+    }
+    assert_eq!(["", "n1:port", "n1:70000", "a b"].map(parse), [None, None, None, None]);
 }

@@ -1,11 +1,11 @@
-//! Turns the bytes of a file into text that YAML can read, whatever saved them: Notepad, PowerShell, a web page, a chat.
-//! Changes nothing inside of quotes, and keeps every line where it was, so that errors name the right one.
+//! Decodes a file into text that the YAML parser accepts, whether it came from Notepad, PowerShell, a web page or a
+//! chat. Quoted text is never changed, and line numbers are preserved so that errors point to the right line.
 
 use std::borrow::Cow;
 
 use super::{DocumentError, MAX_DOCUMENT_BYTES, clamp_to_u32, too_long_error};
 
-/// The text of a file: UTF-8, or UTF-16 as Windows writes it. Anything else is named with its place.
+/// Decodes UTF-8, or UTF-16 as Windows writes it. Any other encoding is an error with its position.
 pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, DocumentError> {
     if bytes.len() > MAX_DOCUMENT_BYTES {
         return Err(too_long_error(bytes.len()));
@@ -16,7 +16,7 @@ pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, DocumentError> {
         }
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        // Without a mark, every other byte of an ASCII letter is zero.
+        // Without a byte-order mark, UTF-16 is recognized by the zero byte of its first ASCII character.
         [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
         [0, second, ..] if *second != 0 => decode_utf16(bytes, u16::from_be_bytes),
         _ => decode_utf8(bytes).map(Cow::Borrowed),
@@ -24,17 +24,17 @@ pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, DocumentError> {
 }
 
 fn decode_utf8(bytes: &[u8]) -> Result<&str, DocumentError> {
-    std::str::from_utf8(bytes).map_err(|wrong| {
-        let good = String::from_utf8_lossy(&bytes[..wrong.valid_up_to()]);
-        let byte = bytes.get(wrong.valid_up_to()).copied().unwrap_or_default();
-        // Latin letters have the same place in Windows-1252 and in Unicode.
+    std::str::from_utf8(bytes).map_err(|error| {
+        let valid_prefix = String::from_utf8_lossy(&bytes[..error.valid_up_to()]);
+        let byte = bytes.get(error.valid_up_to()).copied().unwrap_or_default();
+        // Latin letters have the same codes in Windows-1252 and in Unicode.
         let letter = match char::from(byte) {
             letter if byte >= 0xa0 && letter.is_alphabetic() => {
                 format!(" (in Windows-1252 it is the letter {letter})")
             }
             _ => String::new(),
         };
-        encoding_error(&good, format!("the byte {byte:02x} is not UTF-8{letter}"))
+        encoding_error(&valid_prefix, format!("the byte {byte:02x} is not UTF-8{letter}"))
     })
 }
 
@@ -53,7 +53,7 @@ fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, 
     Ok(Cow::Owned(text))
 }
 
-/// An error behind the text that could be read.
+/// An error positioned right after the text that could be decoded.
 fn encoding_error(read: &str, message: String) -> DocumentError {
     let last = read.rsplit('\n').next().unwrap_or_default();
     DocumentError {
@@ -65,12 +65,11 @@ fn encoding_error(read: &str, message: String) -> DocumentError {
     }
 }
 
-/// The text without what only surrounds it: a byte-order mark, the fence of a code block, and blanks that look like
-/// spaces but are none for YAML.
+/// Removes a byte-order mark and code fences, and replaces Unicode blanks that YAML does not treat as spaces.
 pub(super) fn clean_text(text: &str) -> Cow<'_, str> {
     let text = text.trim_start_matches('\u{feff}');
     let unfenced = remove_code_fence(text);
-    // Most files are ASCII alone, which is seen at once.
+    // Most files are pure ASCII, which is fast to check.
     if !unfenced.is_ascii() && unfenced.contains(is_odd_blank) {
         Cow::Owned(replace_odd_blanks(&unfenced))
     } else {
@@ -78,7 +77,7 @@ pub(super) fn clean_text(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Text copied from a chat or a README brings the fence of its code block along.
+/// Removes the code fences that come along when text is copied from a chat or a README.
 fn remove_code_fence(text: &str) -> Cow<'_, str> {
     const FENCE: &str = "```";
     if !text.trim_start().starts_with(FENCE) {
@@ -100,8 +99,8 @@ fn has_no_width(c: char) -> bool {
     matches!(c, '\u{200b}' | '\u{2060}' | '\u{feff}')
 }
 
-/// Between words such a blank may be meant, and in quotes it is. It is replaced where only a space makes sense: beside
-/// YAML's own signs, and at both ends of a line.
+/// Replaces Unicode blanks only where nothing but a space makes sense: next to YAML punctuation, and at either end of a
+/// line. Between words or inside quotes, such a blank may be intentional.
 fn replace_odd_blanks(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut quote = None;
@@ -109,13 +108,13 @@ fn replace_odd_blanks(text: &str) -> String {
     for line in text.split_inclusive('\n') {
         let indent = line.chars().take_while(|c| c.is_whitespace() || is_odd_blank(*c)).count();
         let is_blank = indent == line.chars().count();
-        // A text after | or > is taken as it stands.
+        // A block scalar, after | or >, is left unchanged.
         if block_indent.is_some_and(|above| is_blank || indent > above) {
             out.push_str(line);
             continue;
         }
         replace_in_line(line, &mut quote, &mut out);
-        // What follows the sign may be `-`, `+` or a number of columns.
+        // The indicator may be followed by `-`, `+` or an indentation.
         let opening = line.trim_end().trim_end_matches(|c: char| c.is_ascii_digit() || c == '+' || c == '-');
         let opens_block = opening.ends_with(['|', '>']) && quote.is_none();
         block_indent = opens_block.then_some(indent);

@@ -1,42 +1,42 @@
-//! Reads the fields of a tree and collects everything that is wrong instead of stopping at the first.
-//! Knows kinds of values, not what they mean; how single values are written is in `scalars`.
+//! Parses the fields of a document tree, collecting all errors instead of stopping at the first. This module knows the
+//! types of values but not their meaning. The syntax of single values is in `scalars`.
 
 use std::cell::RefCell;
 
 use crate::document::tree::{DocumentNode, DocumentValue, MapEntry, TextPosition};
 use crate::document::{DocumentError, DocumentErrors, KeyTable, YamlValue, command_text, quote_shortened};
 
-/// More errors than this help nobody.
+/// Further errors are dropped, because they would not help.
 const MAX_ERRORS: usize = 50;
 
-/// Top-level keys for whoever wrote the file, as Compose has them: most hold values that aliases repeat.
+/// The prefix of user-defined top-level keys, as in Compose. Such keys mostly hold anchors for aliases.
 const OWN_KEY_PREFIX: &str = "x-";
 
-/// What is wrong so far.
+/// Collects the errors found so far.
 #[derive(Debug, Default)]
 pub struct ErrorCollector {
     errors: RefCell<Vec<DocumentError>>,
-    /// The keys of this kind of file, to say where an unknown one belongs.
+    /// The keys of this kind of file, used to suggest where an unknown key belongs.
     key_table: Option<&'static KeyTable>,
-    /// Every key that was taken where a mapping was read.
+    /// Every key that the parser accepted in the mappings it read.
     #[cfg(test)]
     pub(crate) taken_keys: RefCell<std::collections::BTreeSet<String>>,
 }
 
 impl ErrorCollector {
-    /// For a kind of file whose keys are listed.
+    /// Creates a collector for a kind of file that has a key table.
     pub fn with_key_table(key_table: &'static KeyTable) -> Self {
         Self { key_table: Some(key_table), ..Self::default() }
     }
 
-    /// Notes an error; beyond fifty they are dropped.
+    /// Records an error, unless `MAX_ERRORS` is reached.
     pub fn push(&self, error: DocumentError) {
         if !self.is_full() {
             self.errors.borrow_mut().push(error);
         }
     }
 
-    /// Is nothing wrong so far?
+    /// True if no error was recorded.
     pub fn is_empty(&self) -> bool {
         self.errors.borrow().is_empty()
     }
@@ -45,19 +45,19 @@ impl ErrorCollector {
         self.errors.borrow().len() >= MAX_ERRORS
     }
 
-    /// Everything noted, in the order of the lines.
+    /// All recorded errors, in line order.
     pub fn into_sorted(self) -> Vec<DocumentError> {
-        let mut faults = self.errors.into_inner();
-        faults.sort();
-        faults
+        let mut errors = self.errors.into_inner();
+        errors.sort();
+        errors
     }
 
-    /// The value if nothing was noted, else all that was.
+    /// Returns the value if no error was recorded, and otherwise all errors.
     pub fn into_result<T>(self, value: Option<T>) -> Result<T, DocumentErrors> {
-        let faults = self.into_sorted();
+        let errors = self.into_sorted();
         match value {
-            Some(value) if faults.is_empty() => Ok(value),
-            _ => Err(DocumentErrors(faults)),
+            Some(value) if errors.is_empty() => Ok(value),
+            _ => Err(DocumentErrors(errors)),
         }
     }
 }
@@ -74,9 +74,9 @@ pub struct Field<'a> {
 pub struct TextPair<'a> {
     /// The name.
     pub name: &'a str,
-    /// Where it stands.
+    /// The field that holds the value, for reporting errors.
     pub field: Field<'a>,
-    /// Its text; `None` if that was refused.
+    /// The text; `None` if it was invalid.
     pub text: Option<String>,
 }
 
@@ -97,22 +97,22 @@ impl<'a> Field<'a> {
         &self.path
     }
 
-    /// Where it stands.
+    /// The value's position in the file.
     pub fn position(&self) -> TextPosition {
         self.node.place
     }
 
-    /// Is a key without a value, or null?
+    /// True if the value is null or missing after its key.
     pub fn is_null(&self) -> bool {
         self.node.value == DocumentValue::Null
     }
 
-    /// Is it one text, rather than a list or mapping?
+    /// True if the value is a scalar.
     pub fn is_scalar(&self) -> bool {
         matches!(self.node.value, DocumentValue::Scalar { .. })
     }
 
-    /// The keys of a mapping with their values; none if it is something else.
+    /// The entries of a mapping; empty if the value is not a mapping.
     pub fn entries(&self) -> Vec<(&'a str, Field<'a>)> {
         match &self.node.value {
             DocumentValue::Map(entries) => {
@@ -122,22 +122,22 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// The value as it can be written again.
+    /// Converts the value for writing as YAML.
     pub fn to_yaml_value(&self) -> YamlValue {
         self.node.to_yaml_value()
     }
 
-    /// Is it a list of nothing?
+    /// True if the value is an empty list.
     pub fn is_empty_list(&self) -> bool {
         matches!(&self.node.value, DocumentValue::List(items) if items.is_empty())
     }
 
-    /// Is it a list?
+    /// True if the value is a list.
     pub fn is_list(&self) -> bool {
         matches!(self.node.value, DocumentValue::List(_))
     }
 
-    /// Notes that this value is wrong.
+    /// Records an error at this value, and returns `None`.
     pub fn report_error<T>(&self, message: impl Into<String>, remedy: impl Into<String>) -> Option<T> {
         self.report_error_at(self.node.place, self.path.clone(), message.into(), remedy.into());
         None
@@ -161,7 +161,7 @@ impl<'a> Field<'a> {
         self.report_error(format!("found {found} where {wanted} belongs"), remedy)
     }
 
-    /// Notes that this is no mapping, with an example of the one that belongs here.
+    /// Reports that the value is not a mapping, with an example of the expected one.
     fn report_no_mapping<T>(&self) -> Option<T> {
         let example = self.faults.key_table.and_then(|table| table.find(&place_of(&self.path)));
         let remedy =
@@ -169,7 +169,7 @@ impl<'a> Field<'a> {
         self.report_misplaced("a mapping", remedy)
     }
 
-    /// A text; numbers and truth values are taken as they are written.
+    /// Parses a string. Numbers and booleans are returned as written.
     pub fn parse_text(&self, max_bytes: usize) -> Option<String> {
         let DocumentValue::Scalar { text, .. } = &self.node.value else {
             return self.report_wrong_kind("a text");
@@ -184,12 +184,12 @@ impl<'a> Field<'a> {
         Some(text.clone())
     }
 
-    /// A text; a key without a value is the empty one.
+    /// Parses a string. A key without a value yields the empty string.
     pub fn parse_text_or_empty(&self, max_bytes: usize) -> Option<String> {
         if self.is_null() { Some(String::new()) } else { self.parse_text(max_bytes) }
     }
 
-    /// A text that must be made into something else.
+    /// Parses a string and converts it with `make`. A failed conversion is reported with `remedy`.
     pub fn parse_with<T, E: ToString>(
         &self,
         max_bytes: usize,
@@ -200,7 +200,7 @@ impl<'a> Field<'a> {
             return self.report_misplaced("a text", remedy.to_owned());
         }
         let text = self.parse_text(max_bytes)?;
-        // Blanks at the ends are a slip where the text makes no sense with them.
+        // If the text is invalid as written, retry without leading and trailing blanks.
         let value = make(&text).or_else(|error| make(text.trim()).map_err(|_| error));
         match value {
             Ok(value) => Some(value),
@@ -208,7 +208,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// The values of a list; one value alone is a list of one.
+    /// The items of a list. A single value counts as a list of one.
     pub fn parse_list(&self, max: usize) -> Option<Vec<Field<'a>>> {
         let items = match &self.node.value {
             DocumentValue::List(items) => items,
@@ -223,8 +223,8 @@ impl<'a> Field<'a> {
         Some(items.iter().enumerate().map(field).collect())
     }
 
-    /// A list of texts, bounded in number and in bytes. One word alone is a list of one; one text for several is
-    /// refused, since only a shell would take it apart.
+    /// Parses a list of strings, bounded in length and in bytes. A single word counts as a list of one. A single string
+    /// with several words is rejected, because splitting it would need a shell.
     pub fn parse_text_list(&self, max: usize, max_bytes: usize) -> Option<Vec<String>> {
         if let DocumentValue::Scalar { text, .. } = &self.node.value
             && text.contains(is_read_by_shell)
@@ -242,7 +242,8 @@ impl<'a> Field<'a> {
         Some(texts)
     }
 
-    /// Names with their texts: a mapping, or a list as Compose (`NAME=text`) and Kubernetes (`{name, value}`) have it.
+    /// Parses name-value pairs from a mapping, or from a list in the style of Compose (`NAME=text`) or Kubernetes
+    /// (`{name, value}`).
     pub fn parse_text_pairs(&self, max: usize, max_bytes: usize) -> Option<Vec<TextPair<'a>>> {
         if let DocumentValue::Map(_) = &self.node.value {
             let pairs = self.parse_pairs(max)?.into_iter();
@@ -309,7 +310,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// The pairs of a mapping with free keys.
+    /// The entries of a mapping with arbitrary keys.
     pub fn parse_pairs(&self, max: usize) -> Option<Vec<(&'a str, Field<'a>)>> {
         let DocumentValue::Map(entries) = &self.node.value else { return self.report_no_mapping() };
         if entries.len() > max {
@@ -319,13 +320,14 @@ impl<'a> Field<'a> {
         Some(entries.iter().map(|entry| (entry.key.as_str(), self.child_field(entry))).collect())
     }
 
-    /// A mapping with known keys; each other one is noted, with the one that was probably meant or its right place.
+    /// Parses a mapping with known keys. Each unknown key is reported, with the key that was probably meant or the
+    /// place where it belongs.
     pub fn parse_fields(&self, known: &[&str]) -> Option<Fields<'a>> {
         self.parse_fields_with_hints(known, |_| None)
     }
 
-    /// A mapping with known keys; each other one is noted: with the words and the remedy that `foreign` has for
-    /// it, or else with what the table of keys knows of it.
+    /// Like [`Self::parse_fields`], but an unknown key is reported with the message and remedy from `foreign`, if it
+    /// has them.
     pub fn parse_fields_with_hints(
         &self,
         known: &[&str],
@@ -344,7 +346,7 @@ impl<'a> Field<'a> {
         let is_own = |key: &str| self.path.is_empty() && key.starts_with(OWN_KEY_PREFIX);
         let unknown = |entry: &&MapEntry| !known.contains(&entry.key.as_str()) && !is_own(&entry.key);
         for entry in entries.iter().filter(unknown) {
-            // Looking for what was meant takes longer than reading on.
+            // Searching for suggestions is slow, so stop once no more errors can be recorded.
             if self.faults.is_full() {
                 break;
             }
@@ -357,7 +359,7 @@ impl<'a> Field<'a> {
     }
 
     fn child_field(&self, entry: &'a MapEntry) -> Field<'a> {
-        // A path is shown on terminals, which obey control characters.
+        // The path is printed on terminals, so control characters are replaced.
         let plain = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
         let key: String = entry.key.chars().take(64).map(plain).collect();
         let path = if self.path.is_empty() { key } else { format!("{}.{key}", self.path) };
@@ -366,7 +368,7 @@ impl<'a> Field<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// The value of a key; nothing if the key is absent or null.
+    /// The value of a key; `None` if the key is absent or null.
     pub fn get(&self, key: &str) -> Option<Field<'a>> {
         self.get_or_null(key).filter(|field| !field.is_null())
     }
@@ -381,7 +383,7 @@ impl<'a> Fields<'a> {
         &self.field
     }
 
-    /// Notes that a key is missing, or stands there without a value.
+    /// Reports that a key is missing or has no value.
     pub fn report_missing<T>(&self, key: &str, remedy: &str) -> Option<T> {
         let (place, fault) = match self.entries.iter().find(|entry| entry.key == key) {
             Some(entry) => (entry.place, "has no value"),
@@ -394,7 +396,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A path without the places in lists: `spec.ports` for `spec.ports[2]`.
+/// A path without its list indexes: `spec.ports` for `spec.ports[2]`.
 fn place_of(path: &str) -> String {
     let mut parts = path.split('[');
     let first = parts.next().unwrap_or_default();
@@ -403,12 +405,12 @@ fn place_of(path: &str) -> String {
         .collect()
 }
 
-/// Would a shell do something with it that nothing else does?
+/// True if the character has a special meaning to a shell.
 fn is_read_by_shell(c: char) -> bool {
     c.is_whitespace() || "$&|;<>()`'\"\\*?".contains(c)
 }
 
-/// A text for a shell as the list that means the same.
+/// Suggests the list that is equivalent to a shell command line.
 fn suggest_list(text: &str) -> String {
     if text.len() > 1_000 {
         return "[PROGRAM, ARGUMENT], or for a shell [sh, -c, \"...\"]".to_owned();

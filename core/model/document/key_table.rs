@@ -1,18 +1,18 @@
-//! The keys of a kind of file, with what people need to know of each. `quorate explain` prints them, and an unknown key
-//! is compared with them. Knows no file by itself.
+//! A table that documents the keys of one kind of file. `quorate explain` prints it, and unknown keys are compared with
+//! it to make suggestions. The tables themselves are defined elsewhere.
 
 use crate::document::{nearest_word, quote_shortened};
 
 /// One key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyDoc {
-    /// Its path without the places in lists, such as `spec.ports.host`.
+    /// The key's path without list indexes, such as `spec.ports.host`.
     pub path: &'static str,
-    /// The executors that know it; empty where it has nothing to do with them.
+    /// The executors that support the key; empty if it does not depend on the executor.
     pub executors: &'static [&'static str],
-    /// What is written there, such as `time` or `true or false`.
+    /// The type of the value, such as `time` or `true or false`.
     pub kind: &'static str,
-    /// What holds without it.
+    /// The default value.
     pub default: &'static str,
     /// The key with a value, ready to copy.
     pub example: &'static str,
@@ -20,29 +20,29 @@ pub struct KeyDoc {
     pub meaning: &'static str,
 }
 
-/// The keys of a kind of file, and words of other tools for them.
+/// The keys of one kind of file, and their names in other tools.
 #[derive(Debug)]
 pub struct KeyTable {
-    /// Every key, in the order in which people meet them.
+    /// Every key, in the order of the documentation.
     pub keys: &'static [KeyDoc],
     /// Keys of Compose, Nomad, Kubernetes and others, with the path of the key that means the same here.
     pub foreign: &'static [(&'static str, &'static str)],
-    /// Keys of others that nothing here corresponds to: why, and what to do.
+    /// Keys of other tools that have no equivalent here, each with the reason and a remedy.
     pub without_counterpart: &'static [(&'static str, &'static str, &'static str)],
 }
 
 impl KeyDoc {
-    /// Its last word.
+    /// The last component of the path.
     pub fn name(&self) -> &'static str {
         self.path.rsplit('.').next().unwrap_or(self.path)
     }
 
-    /// The path of the mapping it stands in; empty at the top.
+    /// The path of the enclosing mapping; empty at the top level.
     pub fn parent(&self) -> &'static str {
         self.path.rsplit_once('.').map_or("", |(parent, _)| parent)
     }
 
-    /// The example from the top of the file: `spec: {image: nginx}`.
+    /// The example, nested from the top level of the file: `spec: {image: nginx}`.
     pub fn full_example(&self) -> String {
         let wrap = |inner: String, key: &str| format!("{key}: {{{inner}}}");
         self.parent().rsplit('.').filter(|key| !key.is_empty()).fold(self.example.to_owned(), wrap)
@@ -50,19 +50,19 @@ impl KeyDoc {
 }
 
 impl KeyTable {
-    /// Knows nothing.
+    /// A table without keys.
     pub const EMPTY: KeyTable = KeyTable { keys: &[], foreign: &[], without_counterpart: &[] };
 
-    /// The first key of this path.
+    /// The first key with this path.
     pub fn find(&self, path: &str) -> Option<&'static KeyDoc> {
         self.keys.iter().find(|doc| doc.path == path)
     }
 
-    /// The keys that a page does not have in one line with their default.
+    /// The keys that `page` does not mention on one line together with their default.
     #[cfg(test)]
     pub(crate) fn undocumented_keys(&self, page: &str) -> Vec<&'static str> {
         let is_documented = |doc: &KeyDoc| {
-            // Of keys deep inside the page has a list alone.
+            // The page lists deeply nested keys without their defaults.
             let told = ["", "required", "none"].contains(&doc.default) || doc.path.matches('.').count() > 1;
             page.lines().any(|line| {
                 let mut words = line.split(|c: char| !(c.is_alphanumeric() || c == '_'));
@@ -72,12 +72,15 @@ impl KeyTable {
         self.keys.iter().filter(|doc| !is_documented(doc)).map(|doc| doc.path).collect()
     }
 
-    /// What is wrong with a key that the mapping at `place` does not know, and what was probably meant.
+    /// The message and remedy for an unknown key in the mapping at `place`.
     pub fn explain_unknown_key(&self, place: &str, key: &str, known: &[&str]) -> (String, String) {
         let quoted = quote_shortened(key);
         let message = format!("the key {quoted} is unknown");
         let folded = fold_key(key);
-        if let Some((_, why, remedy)) = self.without_counterpart.iter().find(|(word, ..)| *word == folded) {
+        // A word with a dot applies only in one mapping: `stop.command`, or `.address` at the top of the file.
+        let placed = format!("{place}.{folded}");
+        let mut unmatched = self.without_counterpart.iter();
+        if let Some((_, why, remedy)) = unmatched.find(|(word, ..)| *word == folded || *word == placed) {
             return (format!("{quoted} is not a key here: {why}"), (*remedy).to_owned());
         }
         let meant = |name: &str| (message.clone(), format!("did you mean {name}?"));
@@ -85,11 +88,11 @@ impl KeyTable {
             return meant(name);
         }
         let translations = self.foreign.iter().filter(|(word, _)| *word == folded);
-        // Deep inside, only what stands in the same mapping can be meant.
+        // In a nested mapping, only a key of the same mapping can be meant.
         let fits = |doc: &&KeyDoc| doc.parent() == place || !place.contains('.');
         let mut translated: Vec<&KeyDoc> =
             translations.filter_map(|(_, path)| self.find(path)).filter(fits).collect();
-        // The nearest counterpart first: what stands in the same mapping.
+        // Prefer an equivalent in the same mapping.
         translated.sort_by_key(|doc| doc.parent() != place);
         if let Some(doc) = translated.first() {
             return if doc.parent() == place && known.contains(&doc.name()) {
@@ -117,15 +120,15 @@ impl KeyTable {
     }
 }
 
-/// `workingDir`, `Working-Dir` and `working_dir` are one key to whoever types it.
+/// Converts a key to snake case, so that `workingDir`, `Working-Dir` and `working_dir` compare equal.
 fn fold_key(key: &str) -> String {
     let mut folded = String::new();
-    let mut after_small = false;
+    let mut after_lowercase = false;
     for c in key.trim().chars().take(64) {
-        if c.is_uppercase() && after_small {
+        if c.is_uppercase() && after_lowercase {
             folded.push('_');
         }
-        after_small = c.is_lowercase() || c.is_ascii_digit();
+        after_lowercase = c.is_lowercase() || c.is_ascii_digit();
         folded.extend(if c == '-' { '_' } else { c }.to_lowercase());
     }
     folded

@@ -11,19 +11,19 @@ mod yaml_writer;
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
-
-pub use crate::document::fields::{ErrorCollector, Field, Fields, TextPair};
-pub use crate::document::yaml_writer::{YamlValue, command_text, yaml_text, yaml_text_list};
 pub use encoding::decode_text;
 pub use key_table::{KeyDoc, KeyTable};
 pub use nearest::nearest_word;
+use serde::{Deserialize, Serialize};
 pub use tree::{DocumentNode, DocumentValue, MapEntry, TextPosition, parse_documents};
 
-/// The longest document that is read at all.
+pub use crate::document::fields::{ErrorCollector, Field, Fields, TextPair};
+pub use crate::document::yaml_writer::{YamlValue, command_text, yaml_text, yaml_text_list};
+
+/// The maximum size of a document.
 pub const MAX_DOCUMENT_BYTES: usize = 1024 * 1024;
 
-/// What is wrong at one place of a document. Nothing was changed.
+/// An error at one position in a document.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DocumentError {
     /// From 1.
@@ -51,7 +51,7 @@ impl fmt::Display for DocumentError {
 
 impl std::error::Error for DocumentError {}
 
-/// Everything that is wrong with a document, in the order of its lines; never empty.
+/// All errors in a document, in line order; never empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DocumentErrors(pub Vec<DocumentError>);
 
@@ -82,7 +82,7 @@ fn too_long_error(bytes: usize) -> DocumentError {
     }
 }
 
-/// A text as errors show it: quoted and not long.
+/// Quotes and truncates text for an error message.
 pub(crate) fn quote_shortened(text: &str) -> String {
     if text.chars().count() > 40 {
         let start: String = text.chars().take(40).collect();

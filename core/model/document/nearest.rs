@@ -1,22 +1,24 @@
-//! Finds the word somebody probably meant. Knows nothing of where the words come from.
+//! Finds the known word that the user probably meant.
 
 use std::cmp::Reverse;
 
-/// The closest of `known` to `word`, if it is close enough to be a slip.
+/// The entry of `known` that is closest to `word`, if it is close enough to be a typo.
 pub fn nearest_word<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
-    // Longer words are nobody's slip, and the cost of comparing grows with their length.
+    // A word this long is not a typo, and comparing it would be expensive.
     if word.len() > 64 {
         return None;
     }
     let lower = word.to_lowercase();
-    // Of equally close ones the one that begins alike: people cut words short at their ends.
-    let alike = |other: &str| lower.chars().zip(other.chars()).take_while(|(a, b)| a == b).count();
-    let best =
-        known.iter().map(|other| (edit_distance(&lower, other), Reverse(alike(other)), *other)).min()?;
+    // Break ties by the longest common prefix, because people tend to abbreviate words at the end.
+    let common_prefix = |other: &str| lower.chars().zip(other.chars()).take_while(|(a, b)| a == b).count();
+    let best = known
+        .iter()
+        .map(|other| (edit_distance(&lower, other), Reverse(common_prefix(other)), *other))
+        .min()?;
     (best.0 <= (lower.chars().count() / 3).max(1)).then_some(best.2)
 }
 
-/// Insertions, deletions, replacements and swaps of neighbours that turn one word into the other.
+/// The number of insertions, deletions, replacements and adjacent swaps that turn one word into the other.
 fn edit_distance(a: &str, b: &str) -> usize {
     let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
     let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];

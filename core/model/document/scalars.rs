@@ -1,5 +1,5 @@
-//! Reads single values as people write them: numbers in quotes, `yes`, `1m30s`, `512m`. One way for every field of every
-//! file. Where a value can be read in two ways, the error says so.
+//! Parses scalar values in the forms that people write: quoted numbers, `yes`, `1m30s`, `512m`. The same rules apply to
+//! every field of every file. An ambiguous value is reported as an error.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -21,7 +21,7 @@ const BOOLEAN_WORDS: [(&str, bool); 8] = [
 ];
 
 impl Field<'_> {
-    /// A single value without blanks around it, as numbers and words are read; in quotes or not.
+    /// The trimmed text of a scalar, quoted or not, for parsing numbers and keywords.
     fn trimmed_text(&self) -> Option<String> {
         match &self.node.value {
             DocumentValue::Scalar { text, .. } if text.len() <= 256 => {
@@ -31,7 +31,7 @@ impl Field<'_> {
         }
     }
 
-    /// One of a few words, in any case, with `-` or `_` between.
+    /// Parses one of the given keywords, ignoring case, `-` and `_`.
     pub fn parse_choice<T: Copy>(&self, words: &[(&str, T)]) -> Option<T> {
         let text = self.parse_text(256)?;
         self.choose(&text, words)
@@ -78,20 +78,22 @@ impl Field<'_> {
                 text.strip_suffix('m').map_or((&*text, 1000.0), |thousandths| (thousandths, 1.0));
             let digits = number.bytes().all(|b| b.is_ascii_digit() || b == b'.') && number.len() <= 16;
             let cores = number.parse::<f64>().ok().filter(|_| digits)? * scale;
-            let (low, high) = (f64::from(*range.start()), f64::from(*range.end()));
+            let low = f64::from(*range.start());
+            let high = f64::from(*range.end());
             (low..=high).contains(&cores.round()).then_some(CpuMillis(cores.round() as u32))
         };
         self.trimmed_text().and_then(read).or_else(|| {
-            let (low, high) = (f64::from(*range.start()) / 1000.0, f64::from(*range.end()) / 1000.0);
+            let low = f64::from(*range.start()) / 1000.0;
+            let high = f64::from(*range.end()) / 1000.0;
             self.report_wrong_kind(&format!("a number from {low} to {high}, or thousandths such as 500m,"))
         })
     }
 
-    /// A size such as `512m` or `2 GiB`, in whole units of the field; a number alone is in that unit.
+    /// Parses a size such as `512m` or `2 GiB` into a whole number of `unit`. A bare number is already in that unit.
     pub fn parse_size(&self, range: RangeInclusive<u64>, unit: SizeUnit) -> Option<u64> {
         let given = self.trimmed_text().and_then(|text| read_size(&text));
         let size = given.and_then(|(number, own_unit)| {
-            // Rounded up: nothing gets less than was asked for.
+            // Round up, so that the result is never less than requested.
             let units = own_unit.map_or(number, |bytes| (number * bytes as f64 / unit.bytes() as f64).ceil());
             (units.fract() == 0.0 && units < u64::MAX as f64).then_some(units as u64)
         });
@@ -104,7 +106,7 @@ impl Field<'_> {
             range.start(),
             range.end()
         );
-        // Whoever counts in bytes writes numbers that no host has.
+        // A huge bare number was probably meant as bytes.
         if let (Some((_, None)), Some(number)) = (given, size)
             && number > *range.end()
             && number.is_multiple_of(1 << 20)
@@ -115,7 +117,7 @@ impl Field<'_> {
         self.report_wrong_kind(&wanted)
     }
 
-    /// Was a number written without a unit?
+    /// True if the value is a number without a unit.
     pub fn has_no_unit(&self) -> bool {
         self.trimmed_text().and_then(|text| read_size(&text)).is_some_and(|(_, unit)| unit.is_none())
     }
@@ -144,13 +146,13 @@ impl Field<'_> {
 }
 
 impl TextPair<'_> {
-    /// Its text as one of a few words.
+    /// Parses the text as one of the given keywords.
     pub fn parse_choice<T: Copy>(&self, words: &[(&str, T)]) -> Option<T> {
         self.field.choose(self.text.as_deref()?, words)
     }
 }
 
-/// A letter typed in the full width of East Asian keyboards, in its usual one.
+/// Converts a full-width character, as typed on East Asian keyboards, to ASCII.
 fn narrow_letter(c: char) -> char {
     match c {
         '\u{ff01}'..='\u{ff5e}' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
@@ -158,7 +160,7 @@ fn narrow_letter(c: char) -> char {
     }
 }
 
-/// The meaning of a word: as it is listed, or else in another case or with other signs between its parts.
+/// Looks up a keyword: by exact match first, then ignoring case and separators.
 fn find_word<T: Copy>(text: &str, words: &[(&str, T)]) -> Option<T> {
     let fold = |word: &str| -> String {
         let letters = word.trim().chars().map(narrow_letter).filter(|c| !matches!(c, '-' | '_' | ' '));
@@ -172,7 +174,7 @@ fn find_word<T: Copy>(text: &str, words: &[(&str, T)]) -> Option<T> {
     found.map(|(_, value)| *value)
 }
 
-/// A whole number, also as template engines and spreadsheets write it: `3.0`, `10_000`.
+/// Parses an integer, including the forms that template engines and spreadsheets write: `3.0`, `10_000`.
 fn read_whole(text: &str) -> Option<i128> {
     let text = text.strip_suffix(".0").unwrap_or(text);
     if text.contains('_') {

@@ -1,6 +1,6 @@
-//! Turns YAML or JSON into a tree in which every value knows its line and column. Bounded in depth, in
-//! the number of values and in what aliases expand to; scalars stay texts as they were written. Merge keys (`<<`) are
-//! resolved, and an alias may repeat what an earlier document of the same text has named.
+//! Parses YAML or JSON into a tree in which every value has its line and column. The depth, the number of values and
+//! the expansion of aliases are bounded. Scalars are kept as text. Merge keys (`<<`) are resolved, and an alias may
+//! refer to an anchor in an earlier document of the same text.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ use super::{
     too_long_error,
 };
 
-/// The key whose mappings are merged into the one it stands in.
+/// The key whose mappings are merged into the enclosing mapping.
 const MERGE_KEY: &str = "<<";
-/// Deeper nesting is nobody's intention.
+/// No valid file needs deeper nesting.
 const MAX_DEPTH: usize = 24;
-/// Values in one text, those that aliases repeat counted each time.
+/// The maximum number of values in one text, after expanding aliases.
 const MAX_VALUES: usize = 50_000;
-/// Bytes of all values, those that aliases repeat counted each time.
+/// The maximum total size of all values, after expanding aliases.
 const MAX_EXPANDED_BYTES: usize = 4 * MAX_DOCUMENT_BYTES;
 
-/// Where something stands.
+/// A position in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TextPosition {
     /// From 1.
@@ -30,30 +30,30 @@ pub struct TextPosition {
     pub column: u32,
 }
 
-/// A value and its place.
+/// A value and its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DocumentNode {
     /// Where it begins.
     pub place: TextPosition,
-    /// What it is.
+    /// The value.
     pub value: DocumentValue,
 }
 
-/// What stands at a place.
+/// A value in a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DocumentValue {
     /// Nothing, `~` or `null`: the same as if the key were absent.
     Null,
-    /// Anything written as one text.
+    /// A string, number or boolean, kept as text.
     Scalar {
         /// As written, escapes resolved.
         text: String,
-        /// Without quotes, so that it may be read as a number or a truth value.
+        /// True if unquoted, so that it may be read as a number or a boolean.
         plain: bool,
     },
     /// Values in order.
     List(Vec<DocumentNode>),
-    /// Keys with values, in order; no key twice.
+    /// The entries in order, with unique keys.
     Map(Vec<MapEntry>),
 }
 
@@ -62,14 +62,14 @@ pub enum DocumentValue {
 pub struct MapEntry {
     /// The key.
     pub key: String,
-    /// Where the key stands.
+    /// The key's position.
     pub place: TextPosition,
     /// Its value.
     pub node: DocumentNode,
 }
 
 impl DocumentNode {
-    /// As it can be written again, on one line.
+    /// Converts the node for writing as YAML.
     pub fn to_yaml_value(&self) -> YamlValue {
         match &self.value {
             DocumentValue::Null => YamlValue::Unquoted("null".to_owned()),
@@ -89,7 +89,7 @@ impl DocumentNode {
     }
 }
 
-/// What a subtree weighs against the limits.
+/// The size of a subtree, counted against the limits.
 #[derive(Debug, Clone, Copy, Default)]
 struct SubtreeSize {
     values: usize,
@@ -108,7 +108,7 @@ enum PartialCollection {
     List(Vec<DocumentNode>),
     Map {
         entries: Vec<MapEntry>,
-        /// What merge keys bring, the first to be preferred.
+        /// The entries from merge keys; earlier ones take precedence.
         merged: Vec<MapEntry>,
         seen: BTreeMap<String, u32>,
         key: Option<PendingKey>,
@@ -120,15 +120,15 @@ enum PartialCollection {
 struct PendingKey {
     text: String,
     place: TextPosition,
-    /// Without quotes, so that it may be a merge key.
+    /// True if unquoted, so that it may be a merge key.
     plain: bool,
 }
 
-/// Reads the documents of a text (several are separated by `---`). Faults go to `faults`; what could be
-/// read before a fault in the syntax is returned.
-pub fn parse_documents(text: &str, faults: &ErrorCollector) -> Vec<DocumentNode> {
+/// Parses the documents of a text, separated by `---`. Errors are recorded in `errors`. After a syntax error, the
+/// documents that were complete before it are returned.
+pub fn parse_documents(text: &str, errors: &ErrorCollector) -> Vec<DocumentNode> {
     if text.len() > MAX_DOCUMENT_BYTES {
-        faults.push(too_long_error(text.len()));
+        errors.push(too_long_error(text.len()));
         return Vec::new();
     }
     let mut options = Options::default();
@@ -138,7 +138,7 @@ pub fn parse_documents(text: &str, faults: &ErrorCollector) -> Vec<DocumentNode>
     let text = &*clean;
     let has_aliases = text.contains('*');
     options.emit_anchor_events = has_aliases;
-    let mut builder = TreeBuilder::new(faults, has_aliases);
+    let mut builder = TreeBuilder::new(errors, has_aliases);
     for next in Parser::new_from_str_with_options(text, options) {
         let done = match next {
             Ok((event, span)) => builder.apply_event(event, &span),
@@ -150,7 +150,7 @@ pub fn parse_documents(text: &str, faults: &ErrorCollector) -> Vec<DocumentNode>
             }
         };
         if let Err(error) = done {
-            faults.push(error);
+            errors.push(error);
             break;
         }
     }
@@ -184,7 +184,7 @@ struct TreeBuilder<'f> {
     anchors: BTreeMap<usize, (DocumentNode, SubtreeSize)>,
     /// The newest anchor of each name, in any document so far.
     anchor_names: BTreeMap<String, usize>,
-    /// May a value be repeated? Without an asterisk none is, and no copy has to be kept.
+    /// False if the text has no asterisk. There are then no aliases, so anchored values need not be copied.
     has_aliases: bool,
     total_size: SubtreeSize,
 }
@@ -216,8 +216,8 @@ impl<'f> TreeBuilder<'f> {
                     "" | "~" | "null" | "Null" | "NULL" if plain => DocumentValue::Null,
                     _ => DocumentValue::Scalar { text: text.into_owned(), plain },
                 };
-                let weight = SubtreeSize { values: 1, bytes };
-                self.attach_value(DocumentNode { place, value }, anchor, weight)
+                let size = SubtreeSize { values: 1, bytes };
+                self.attach_value(DocumentNode { place, value }, anchor, size)
             }
             Event::SequenceStart(_, anchor, tag) => {
                 self.begin_collection(place, anchor, tag.as_deref(), PartialCollection::List(Vec::new()))
@@ -238,7 +238,8 @@ impl<'f> TreeBuilder<'f> {
                 self.anchor_names.insert(name.into_owned(), id);
                 Ok(())
             }
-            // YAML's own names end with a document. Whoever repeats one behind `---` can mean only that one.
+            // In YAML, anchors end with their document. An alias after `---` can only mean the earlier anchor, so
+            // resolve it to that.
             Event::UnresolvedAlias(name) => match self.anchor_names.get(&*name).copied() {
                 Some(id) => self.expand_alias(id, place),
                 None => Err(error_at(
@@ -297,40 +298,40 @@ impl<'f> TreeBuilder<'f> {
         let value = match open.kind {
             PartialCollection::List(items) => DocumentValue::List(items),
             PartialCollection::Map { mut entries, merged, mut seen, .. } => {
-                // What the mapping says itself outranks what it merges.
+                // The mapping's own keys override merged ones.
                 let is_new = |entry: &MapEntry| seen.insert(entry.key.clone(), entry.place.line).is_none();
                 entries.extend(merged.into_iter().filter(is_new));
                 DocumentValue::Map(entries)
             }
         };
-        let weight = SubtreeSize {
+        let size = SubtreeSize {
             values: self.total_size.values - open.size_before.values,
             bytes: self.total_size.bytes - open.size_before.bytes,
         };
-        self.attach_value(DocumentNode { place: open.place, value }, open.anchor, weight)
+        self.attach_value(DocumentNode { place: open.place, value }, open.anchor, size)
     }
 
     fn expand_alias(&mut self, id: usize, place: TextPosition) -> Result<(), DocumentError> {
-        let Some((node, weight)) = self.anchors.get(&id).cloned() else {
+        let Some((node, size)) = self.anchors.get(&id).cloned() else {
             return Err(error_at(
                 place,
                 "this alias repeats a value that contains it",
                 "write the value out",
             ));
         };
-        self.add_size(place, weight)?;
-        self.attach_value(DocumentNode { place, ..node }, 0, weight)
+        self.add_size(place, size)?;
+        self.attach_value(DocumentNode { place, ..node }, 0, size)
     }
 
-    /// Puts a complete value where it belongs.
+    /// Adds a complete value to the enclosing collection, or as a new document.
     fn attach_value(
         &mut self,
         node: DocumentNode,
         anchor: usize,
-        weight: SubtreeSize,
+        size: SubtreeSize,
     ) -> Result<(), DocumentError> {
         if anchor != 0 && self.has_aliases {
-            self.anchors.insert(anchor, (node.clone(), weight));
+            self.anchors.insert(anchor, (node.clone(), size));
         }
         match self.open_collections.last_mut().map(|open| &mut open.kind) {
             None => self.documents.push(node),
@@ -391,7 +392,7 @@ fn key_text(node: DocumentNode) -> Result<String, DocumentError> {
     }
 }
 
-/// Is the value marked as text by its tag? Any tag but those of plain YAML is refused.
+/// True if the tag marks the value as a string. Tags outside YAML's core schema are rejected.
 fn has_text_tag(tag: Option<&Tag>, place: TextPosition) -> Result<bool, DocumentError> {
     match tag {
         None => Ok(false),

@@ -1,12 +1,11 @@
-//! Writes values as YAML that reads back the same, and flattens them for comparison. Knows nothing of
-//! what they mean.
+//! Writes values as YAML that parses back to the same values, and flattens them for comparison.
 
 /// A value to be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum YamlValue {
     /// A text.
     Text(String),
-    /// A number or truth value: never quoted.
+    /// A number or boolean, which is never quoted.
     Unquoted(String),
     /// A list on one line.
     List(Vec<YamlValue>),
@@ -24,7 +23,7 @@ pub fn yaml_text_list(values: &[String]) -> YamlValue {
     YamlValue::List(values.iter().map(yaml_text).collect())
 }
 
-/// A command as people write it, ready to copy: `[sh, -c, "..."]`.
+/// Formats a command as a YAML list, ready to copy: `[sh, -c, "..."]`.
 pub fn command_text<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
     let is_option = |word: &str| {
         let name = word.trim_start_matches('-');
@@ -36,7 +35,7 @@ pub fn command_text<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 impl YamlValue {
-    /// As YAML; a map in lines, a list on one.
+    /// Formats as YAML, with maps in block style and lists on one line.
     pub fn to_yaml(&self) -> String {
         let mut out = String::new();
         match self {
@@ -105,7 +104,7 @@ fn write_map(pairs: &[(String, YamlValue)], indent: usize, out: &mut String) {
     }
 }
 
-/// Plain where nothing could misread it, else as a JSON text, which YAML reads too.
+/// Returns the text unquoted if it cannot be misread, and otherwise as a JSON string, which is also valid YAML.
 fn quote_if_needed(text: &str) -> String {
     let plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/' || c == '_')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_./-@+".contains(c));
@@ -121,7 +120,7 @@ fn quote_if_needed(text: &str) -> String {
             '\\' => out.push_str("\\\\"),
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
-            // YAML lets the rest of a line end or a mark of byte order through, but readers differ.
+            // YAML allows the other line separators and a byte-order mark unescaped, but parsers disagree on them.
             c if c.is_control() || ('\u{2028}'..='\u{2029}').contains(&c) || c == '\u{feff}' => {
                 out.push_str(&format!("\\u{:04x}", u32::from(c)));
             }

@@ -1,13 +1,15 @@
-//! The time that schedules go by: what most voters' wall clocks have reached. One wrong clock fires nothing early.
+//! The clock for job schedules: the time that a majority of the voters' wall clocks have reached. A single wrong clock
+//! therefore cannot trigger a job early.
 
 use std::collections::BTreeMap;
 
 use crate::ids::NodeId;
 use crate::units::{BootMs, Millis, WallMs};
 
-/// A reading is not relied on for longer.
+/// How long a clock reading stays valid.
 const READING_LIFETIME: Millis = Millis(30_000);
-/// Readings come late by their way here, so the leader's own clock is the better one while it is this near.
+/// Readings from other nodes are delayed in transit, so the leader prefers its own clock while it is this close to
+/// theirs.
 const OWN_CLOCK_TOLERANCE: Millis = Millis(250);
 
 /// The leader's newest reading of each node's wall clock.
@@ -17,26 +19,26 @@ pub struct WallClocks(BTreeMap<NodeId, (WallMs, BootMs)>);
 /// Bounds of the voters' median clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AgreedTime {
-    /// Most voters have reached this time.
+    /// A majority of the voters have reached this time.
     pub earliest: WallMs,
-    /// Most voters are not past this one.
+    /// A majority of the voters have not passed this time.
     pub latest: WallMs,
 }
 
 impl WallClocks {
-    /// Notes what a node's clock shows.
+    /// Records a reading of a node's wall clock.
     pub fn record_reading(&mut self, node: &NodeId, reading: WallMs, now: BootMs) {
         self.0.insert(node.clone(), (reading, now));
     }
 
-    /// What it shows by now.
+    /// The node's estimated wall time at `now`; `None` without a recent reading.
     pub fn time_of(&self, node: &NodeId, now: BootMs) -> Option<WallMs> {
         let (reading, at) = self.0.get(node)?;
         let age = now.duration_since(*at);
         (age <= READING_LIFETIME).then(|| *reading + age)
     }
 
-    /// `None` until a majority of these voters was heard.
+    /// The time that the voters agree on; `None` until a majority of them have been heard.
     pub fn agreed_time(&self, me: &NodeId, voters: &[&NodeId], now: BootMs) -> Option<AgreedTime> {
         let mut times: Vec<WallMs> = voters.iter().filter_map(|node| self.time_of(node, now)).collect();
         times.sort_unstable();
@@ -45,9 +47,9 @@ impl WallClocks {
             own.filter(|own| own.0.abs_diff(time.0) <= OWN_CLOCK_TOLERANCE.0).unwrap_or(*time)
         };
         let minority = voters.len() / 2;
-        let (earliest, latest) =
-            (prefer_own(times.iter().rev().nth(minority)?), prefer_own(times.get(minority)?));
-        // The others may only seem to be behind, if their readings were held up.
+        let earliest = prefer_own(times.iter().rev().nth(minority)?);
+        let latest = prefer_own(times.get(minority)?);
+        // The other clocks may only appear to be behind because their readings were delayed.
         let latest = own.filter(|own| (latest..=latest + READING_LIFETIME).contains(own)).unwrap_or(latest);
         Some(AgreedTime { earliest, latest })
     }

@@ -1,5 +1,5 @@
-//! Jobs: work that is run at set times, after another job, or by hand. A job is kept as a service whose slots are wanted
-//! only while a run has them, so leases, evidence and the guard hold for it unchanged.
+//! Jobs: work that runs on a schedule, after another job, or on request. A job is stored as a service whose slots are
+//! wanted only while a run uses them, so leases, evidence and the guard apply to it unchanged.
 
 mod clock;
 mod run;
@@ -15,5 +15,5 @@ pub use schedule::{
     DueTimes, Timetable, check_schedule, describe_next_times, format_in_zone, format_utc, parse_time_zone,
 };
 
-/// Runs of one job that may wait for their turn.
+/// The maximum number of queued runs per job.
 pub const MAX_WAITING_RUNS: u32 = 100;

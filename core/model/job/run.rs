@@ -1,4 +1,4 @@
-//! A run of a job as State keeps it: its shards, and their attempts.
+//! A run of a job as stored in State, with its shards and their attempts.
 
 use std::fmt;
 use std::ops::{Range, RangeInclusive};
@@ -12,10 +12,10 @@ use crate::session::SessionId;
 use crate::spec::JobPolicy;
 use crate::units::{Millis, WallMs};
 
-/// A run that takes its host down must not do so to one after another for ever.
+/// Limits the retries of lost attempts, so that a run that crashes its host cannot crash one host after another.
 const MAX_LOST_ATTEMPTS: usize = 3;
 
-/// Names a run.
+/// Identifies a run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RunKey {
     /// Its job.
@@ -25,7 +25,7 @@ pub struct RunKey {
 }
 
 impl RunKey {
-    /// Every run that a job can have.
+    /// The range of keys that covers all runs of a job.
     pub fn range_of(job: &ServiceName) -> RangeInclusive<Self> {
         Self { job: job.clone(), number: 0 }..=Self { job: job.clone(), number: u64::MAX }
     }
@@ -37,34 +37,34 @@ impl fmt::Display for RunKey {
     }
 }
 
-/// What one tick, or one request, has a job do.
+/// One execution of a job, triggered by its schedule, by another job or by an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRun {
-    /// Its tick, or when it was asked for.
+    /// The scheduled time, or the time of the request.
     pub scheduled_at: WallMs,
-    /// Why there is this run.
+    /// What triggered the run.
     pub cause: RunCause,
-    /// The ordinal of its first shard's slot; the others follow.
+    /// The ordinal of the first shard's slot; the other shards use the following ordinals.
     pub first_slot: u32,
-    /// Empty until it is its turn.
+    /// Empty while the run is queued.
     pub shards: Vec<Shard>,
-    /// Once it is set nothing more starts. The run ends with its last attempt.
+    /// Once this is set, no further attempt starts. The run ends when its last attempt does.
     pub result: Option<RunResult>,
 }
 
-/// Why there is a run.
+/// What triggered a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunCause {
-    /// Its time came.
+    /// The job's schedule.
     Schedule,
-    /// This operator asked for it.
+    /// A request by this operator.
     ByHand(String),
-    /// This run succeeded.
+    /// The success of this other run.
     After(RunKey),
 }
 
 impl RunCause {
-    /// Its name for programs.
+    /// The machine-readable name.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Schedule => "schedule",
@@ -74,28 +74,28 @@ impl RunCause {
     }
 }
 
-/// How a run or an attempt ended, the best first.
+/// How a run or an attempt ended, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RunOutcome {
-    /// With code 0.
+    /// Exited with code 0.
     Succeeded,
-    /// Left out, as the job's policies say.
+    /// Skipped because of the job's policy.
     Skipped,
-    /// By an operator, or by the next run.
+    /// Cancelled by an operator, or by the next run.
     Cancelled,
-    /// It could not start in time.
+    /// Could not start in time.
     Missed,
-    /// Its node or worker went away. It may have done all of its work, or none.
+    /// The node or worker was lost. The attempt may have done all, some or none of its work.
     Lost,
-    /// Stopped at its time-out.
+    /// Stopped at its timeout.
     TimedOut,
-    /// With another code, or it could not be started.
+    /// Exited with a nonzero code, or could not be started.
     Failed,
 }
 
 impl RunOutcome {
-    /// Every one.
+    /// All outcomes.
     pub const ALL: [Self; 7] = [
         Self::Succeeded,
         Self::Skipped,
@@ -106,7 +106,7 @@ impl RunOutcome {
         Self::Failed,
     ];
 
-    /// Did work stay undone although nobody wanted that?
+    /// True if work was left undone unintentionally.
     pub fn is_bad(self) -> bool {
         self >= Self::Missed
     }
@@ -124,7 +124,7 @@ impl RunOutcome {
         }
     }
 
-    /// With its reason.
+    /// Combines the outcome with its reason.
     pub fn with_detail(self, detail: impl Into<String>) -> RunResult {
         RunResult { outcome: self, detail: detail.into() }
     }
@@ -133,13 +133,13 @@ impl RunOutcome {
 /// An outcome with its reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunResult {
-    /// Which way it ended.
+    /// How the run or attempt ended.
     pub outcome: RunOutcome,
     /// Empty for a success.
     pub detail: String,
 }
 
-/// As it follows the name of a run.
+/// Formats the result as a phrase that follows the name of a run.
 impl fmt::Display for RunResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.outcome {
@@ -154,25 +154,25 @@ impl fmt::Display for RunResult {
 /// One part of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Shard {
-    /// How far it is.
+    /// The shard's progress.
     pub status: ShardStatus,
-    /// Oldest first; only the last may be under way.
+    /// Oldest first; only the last attempt may be in progress.
     pub attempts: Vec<Attempt>,
 }
 
-/// How far a shard is.
+/// The progress of a shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum ShardStatus {
-    /// It waits for a node or worker.
+    /// Waiting for a node or worker.
     #[default]
     Ready,
-    /// Its last attempt is under way.
+    /// The last attempt is in progress.
     Running,
-    /// That is to stop, and then has this result.
+    /// The last attempt is being stopped, and will end with this result.
     Stopping(RunResult),
-    /// It waits before its next attempt.
+    /// Waiting before the next attempt.
     BackingOff,
-    /// No attempt follows.
+    /// There will be no further attempt.
     Done,
 }
 
@@ -181,25 +181,25 @@ pub enum ShardStatus {
 pub struct Attempt {
     /// Its fencing token.
     pub token: Token,
-    /// Who got it.
+    /// The node or worker that the attempt was assigned to.
     pub runner: Runner,
-    /// When it was given out, until its node tells when it started.
+    /// When the attempt started. Until its node reports that, when it was assigned.
     pub started_at: WallMs,
-    /// `None` while it may run.
+    /// `None` while the attempt may still be running.
     pub end: Option<AttemptEnd>,
 }
 
-/// Who makes an attempt.
+/// The node or worker that executes an attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Runner {
     /// A node, under its guard.
     Node(NodeId),
-    /// A program, with its identifier. Nothing proves that it has stopped.
+    /// A worker program, with its identifier. There is never evidence that a worker has stopped.
     Worker(SessionId, String),
 }
 
 impl Runner {
-    /// `None` for a worker.
+    /// The node; `None` for a worker.
     pub fn as_node(&self) -> Option<&NodeId> {
         if let Self::Node(node) = self { Some(node) } else { None }
     }
@@ -217,18 +217,18 @@ impl fmt::Display for Runner {
 /// How an attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptEnd {
-    /// Which way, and why.
+    /// The outcome and its reason.
     pub result: RunResult,
     /// Its exit code, if it exited.
     pub code: Option<i32>,
-    /// For how long it ran.
+    /// How long the attempt ran.
     pub took: Millis,
-    /// The last lines of a failure, or what a worker reported. All else stays on the node.
+    /// The last lines of output of a failed attempt, or a worker's report. All other output stays on the node.
     pub output: String,
 }
 
 impl JobRun {
-    /// Has it had its turn?
+    /// True if the run has left the queue.
     pub fn has_begun(&self) -> bool {
         !self.shards.is_empty()
     }
@@ -238,12 +238,12 @@ impl JobRun {
         self.first_slot..self.first_slot + self.shards.len() as u32
     }
 
-    /// Of all its shards.
+    /// The attempts of all shards.
     pub fn all_attempts(&self) -> impl Iterator<Item = &Attempt> {
         self.shards.iter().flat_map(|shard| &shard.attempts)
     }
 
-    /// What the newest attempt of a shard is told.
+    /// The environment variables for a shard's newest attempt.
     pub fn attempt_variables(&self, key: &RunKey, shard: usize) -> [(String, String); 7] {
         [
             ("QUORATE_JOB", key.job.to_string()),
@@ -259,7 +259,7 @@ impl JobRun {
 }
 
 impl Shard {
-    /// The one that may still run.
+    /// The attempt that may still be running.
     pub fn open_attempt(&self) -> Option<&Attempt> {
         self.attempts.last().filter(|attempt| attempt.end.is_none())
     }
@@ -272,7 +272,7 @@ impl Shard {
     fn count_lost(&self) -> usize {
         self.attempts
             .iter()
-            .filter_map(|it| it.end.as_ref())
+            .filter_map(|attempt| attempt.end.as_ref())
             .filter(|end| end.result.outcome == RunOutcome::Lost)
             .count()
     }
@@ -281,7 +281,8 @@ impl Shard {
         (self.attempts.len() - self.count_lost()) as u32
     }
 
-    /// What follows the end of its last attempt. One that was lost is no fault of the job, and uses up no retry.
+    /// The shard's status after its last attempt has ended. A lost attempt is not the job's fault, and does not count
+    /// against its retries.
     pub fn status_after_attempt(&self, policy: &JobPolicy) -> ShardStatus {
         match self.last_result().map(|result| result.outcome) {
             Some(RunOutcome::Lost) if policy.retries_lost && self.count_lost() <= MAX_LOST_ATTEMPTS => {
@@ -294,9 +295,10 @@ impl Shard {
         }
     }
 
-    /// The wait before its next attempt: doubled by each failure.
+    /// The delay before the next attempt, which doubles with each failure.
     pub fn retry_delay(&self, policy: &JobPolicy) -> Millis {
-        let (least, most) = policy.backoff;
-        Millis(least.0.saturating_mul(1 << self.count_failures().saturating_sub(1).min(32))).min(most)
+        let (min_delay, max_delay) = policy.backoff;
+        Millis(min_delay.0.saturating_mul(1 << self.count_failures().saturating_sub(1).min(32)))
+            .min(max_delay)
     }
 }

@@ -1,5 +1,5 @@
-//! When a job is due. Two releases may have two databases of time zones, so `apply` never evaluates a schedule: the
-//! leader does, and the log holds instants.
+//! Computes when a job is due. Two releases may ship different time zone databases, so `apply` never evaluates a
+//! schedule. Only the leader does, and the log holds the resulting instants.
 
 use std::iter::successors;
 
@@ -21,7 +21,7 @@ const MAX_INTERVAL: Millis = Millis(366 * 86_400_000);
 #[derive(Debug, Clone)]
 enum Schedule {
     Pattern(Box<Cron>, TimeZone),
-    /// At multiples of it since 1970, so that no edit or leader shifts it.
+    /// At multiples of the interval since 1970, so that neither an edit nor a change of leader shifts the times.
     Every(Millis),
     At(WallMs),
 }
@@ -30,16 +30,16 @@ enum Schedule {
 #[derive(Debug, Clone)]
 pub struct Timetable {
     schedules: Vec<Schedule>,
-    /// This job's fixed share of its `spread`.
+    /// This job's fixed offset within its `spread`.
     delay: Millis,
 }
 
-/// The times of a span that has passed.
+/// The scheduled times within a past interval.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DueTimes {
-    /// The newest ones, in order.
+    /// The most recent times, in order.
     pub newest: Vec<WallMs>,
-    /// The first and last of those before them. They are never counted: there may be millions.
+    /// The first and last of the earlier times. These are never counted, because there may be millions.
     pub older: Option<(WallMs, WallMs)>,
 }
 
@@ -68,14 +68,15 @@ pub fn parse_time_zone(name: &str) -> Result<String, String> {
     Ok(find_zone(name)?.iana_name().unwrap_or("UTC").to_owned())
 }
 
-/// Refuses what is no schedule, and one that never comes.
+/// Rejects a schedule that is invalid or would never trigger.
 pub fn check_schedule(text: &str, zone: &str) -> Result<(), String> {
     let first = Schedule::parse(text, zone)?.next_after(WallMs(0));
     check_steps(text)?;
     first.map(drop).ok_or_else(|| format!("{text:?} never comes: no year has such a day"))
 }
 
-/// Refuses a step that is longer than its field: it would come once in each turn of that, which nobody means.
+/// Rejects a step that is larger than its field's range. Such a step triggers once per cycle of the field, which is
+/// never what the user meant.
 fn check_steps(text: &str) -> Result<(), String> {
     let fields: Vec<&str> = text.split_whitespace().filter(|word| !word.contains("TZ=")).collect();
     let turns =
@@ -93,7 +94,7 @@ fn check_steps(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The library knows days and months by three letters alone.
+/// Abbreviates the names of days and months, because the cron library accepts only three letters.
 fn shorten_names(pattern: &str) -> String {
     const NAMES: &str = "MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY SATURDAY SUNDAY JANUARY FEBRUARY MARCH APRIL JUNE JULY \
                          AUGUST SEPTEMBER OCTOBER NOVEMBER DECEMBER";
@@ -108,13 +109,13 @@ fn to_wall(at: Timestamp) -> Option<WallMs> {
     at.as_millisecond().try_into().ok().map(WallMs)
 }
 
-/// Such as `Sun 2027-03-28 03:00:00 CEST`.
+/// Formats a time in a zone, such as `Sun 2027-03-28 03:00:00 CEST`.
 pub fn format_in_zone(at: WallMs, zone: &str) -> String {
     let local = to_timestamp(at).map(|at| at.to_zoned_datetime(find_zone(zone).unwrap_or(TimeZone::UTC)));
     local.map(|it| it.strftime("%a %Y-%m-%d %H:%M:%S %Z").to_string()).unwrap_or_default()
 }
 
-/// A line for each, in the job's zone and in UTC.
+/// The job's next `count` times, one line each, in the job's time zone and in UTC.
 pub fn describe_next_times(name: &ServiceName, policy: &JobPolicy, now: WallMs, count: usize) -> Vec<String> {
     let describe = |at| match policy.time_zone.as_str() {
         "UTC" => format_in_zone(at, "UTC"),
@@ -123,7 +124,7 @@ pub fn describe_next_times(name: &ServiceName, policy: &JobPolicy, now: WallMs, 
     Timetable::of_job(name, policy).times_after(now).take(count).map(describe).collect()
 }
 
-/// By RFC 3339, with milliseconds only if it has any.
+/// Formats a time as RFC 3339, with milliseconds only if they are nonzero.
 pub fn format_utc(at: WallMs) -> String {
     to_timestamp(at).map(|at| at.to_string()).unwrap_or_default()
 }
@@ -136,7 +137,8 @@ impl Schedule {
         words.drain(..usize::from(own_zone.is_some()));
         let zone = find_zone(own_zone.unwrap_or(zone))?;
         let (first, rest) = words.split_first().ok_or("the schedule is empty")?;
-        let (keyword, rest) = (first.trim_start_matches('@').to_lowercase(), rest.join(" "));
+        let keyword = first.trim_start_matches('@').to_lowercase();
+        let rest = rest.join(" ");
         let pattern = match keyword.as_str() {
             "every" => return Self::parse_interval(&rest),
             "at" => return Self::parse_moment(&rest, zone),
@@ -155,7 +157,7 @@ impl Schedule {
             }
         };
         let minute_and_hour = words.iter().skip(usize::from(words.len() > 5)).take(2);
-        // The library's own rule takes 2-23/12 for an interval, and Vixie's does not.
+        // The library's default rule treats 2-23/12 as an interval, but Vixie cron treats it as a fixed time.
         let is_fixed = words.len() > 1 && minute_and_hour.into_iter().all(|field| !field.starts_with('*'));
         let parser = CronParser::builder()
             .fixed_time_rule(if is_fixed { FixedTimeRule::All } else { FixedTimeRule::NoWildcard })
@@ -213,7 +215,7 @@ impl Schedule {
     }
 }
 
-/// The parser does not say which field it refuses, so each is tried alone.
+/// The parser does not report which field it rejects, so each field is parsed on its own.
 fn find_wrong_field(parser: &CronParser, fields: &[&str]) -> Option<String> {
     let names = ["second", "minute", "hour", "day", "month", "weekday", "year"];
     let at = (0..fields.len()).find(|at| {
@@ -225,7 +227,7 @@ fn find_wrong_field(parser: &CronParser, fields: &[&str]) -> Option<String> {
 }
 
 impl Timetable {
-    /// Its schedules were checked when the job was read.
+    /// Builds a job's timetable. The schedules were validated when the job was parsed.
     pub fn of_job(name: &ServiceName, policy: &JobPolicy) -> Self {
         let schedules =
             policy.schedules.iter().filter_map(|text| Schedule::parse(text, &policy.time_zone).ok());
@@ -233,12 +235,12 @@ impl Timetable {
         Self { schedules: schedules.collect(), delay: Millis(delay) }
     }
 
-    /// The first time after this one.
+    /// The first scheduled time after `at`.
     pub fn next_after(&self, at: WallMs) -> Option<WallMs> {
         Some(self.schedules.iter().filter_map(|it| it.next_after(at - self.delay)).min()? + self.delay)
     }
 
-    /// All times after this one.
+    /// All scheduled times after `at`.
     pub fn times_after(&self, at: WallMs) -> impl Iterator<Item = WallMs> {
         successors(self.next_after(at), |at| self.next_after(*at))
     }
@@ -247,7 +249,7 @@ impl Timetable {
         Some(self.schedules.iter().filter_map(|it| it.last_until(at - self.delay)).max()? + self.delay)
     }
 
-    /// The times after `from`, up to and with `until`; `most` of them one by one.
+    /// The scheduled times after `from`, up to and including `until`. Only the newest `most` are listed individually.
     pub fn times_between(&self, from: WallMs, until: WallMs, most: usize) -> DueTimes {
         let first: Vec<WallMs> =
             self.times_after(from).take_while(|at| *at <= until).take(most + 1).collect();

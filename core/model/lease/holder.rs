@@ -1,5 +1,18 @@
-//! The node's side of its lease: it numbers heartbeats, accepts answers, notices expiry, and knows when only a
-//! committed rejoin helps. Time and State are arguments; it sends and stores nothing itself.
+//! The node's side of its lease: numbers heartbeats, accepts answers, detects expiry, and knows when a committed rejoin
+//! is required. Time and State are passed in; this module sends and stores nothing.
+//!
+//! # Safety
+//!
+//! The leader ends a silent node's claims once the node's lease must have expired, so the node must never believe that
+//! its lease lasts longer than the leader assumes:
+//!
+//! - An answer is delayed. The lease counts from when the heartbeat was sent, so a delay only shortens the time left.
+//! - An answer arrives after the lease expired. The epoch is recorded as expired, and only a committed rejoin with a
+//!   higher epoch brings a lease back.
+//! - The node process restarts. It inherits the stored epoch and the guard's expiry, so a restart cannot revive an
+//!   expired lease.
+//! - The lease terms change. An answer with newer terms replaces the expiry even if that shortens the lease, and
+//!   answers with older terms are then ignored.
 
 use std::collections::VecDeque;
 
@@ -7,20 +20,20 @@ use super::{Lease, LeaseAnswer, LeaseStanding};
 use crate::ids::{BootId, LeaseEpoch};
 use crate::units::{BootMs, Millis};
 
-/// Heartbeats that wait for an answer; older ones are given up.
+/// The most heartbeats that can await an answer; older ones are dropped.
 const MAX_UNANSWERED: usize = 64;
 
-/// A node process's lease, from the start of that process.
+/// The lease state of one node process.
 #[derive(Debug, Clone)]
 pub struct LeaseHolder {
     boot: BootId,
     lease: Option<Lease>,
-    /// The last lease held with this data directory, and its end as the guard knows it. It may end before the first
-    /// answer.
+    /// The epoch of the last lease held with this data directory, and its expiry according to the guard. That lease may
+    /// expire before the first answer arrives.
     inherited: Option<(LeaseEpoch, BootMs)>,
-    /// No lease that the guard may hold ends later, whichever data directory it was given to.
+    /// An upper bound on the expiry of any lease that the guard may hold, including one for another data directory.
     latest_end: BootMs,
-    /// The newest epoch whose lease ran out here: only a higher one counts.
+    /// The newest epoch whose lease expired on this node. Only answers for a higher epoch are accepted.
     expired_epoch: Option<LeaseEpoch>,
     /// Number and send time of heartbeats without an answer.
     unanswered: VecDeque<(u64, BootMs)>,
@@ -29,34 +42,34 @@ pub struct LeaseHolder {
     renewal_count: u64,
 }
 
-/// What a heartbeat tells the leader about the lease.
+/// The lease fields of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseHeartbeat {
-    /// Counted from the start of the process.
+    /// The heartbeat's number, counted from the start of the process.
     pub heartbeat: u64,
-    /// The newest one answered.
+    /// The number of the newest answered heartbeat.
     pub last_answered: u64,
-    /// The epoch it believes to be in.
+    /// The node's lease epoch, according to its own State.
     pub lease_epoch: LeaseEpoch,
-    /// It asks to be let back in.
+    /// True if the node requests a rejoin.
     pub wants_rejoin: bool,
 }
 
-/// A renewed lease, for the guard; newer terms may make it end sooner.
+/// A lease renewal to pass to the guard. Newer terms may move the expiry earlier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseRenewal {
-    /// Rises with each renewal of this process.
+    /// Increases with each renewal in this process.
     pub number: u64,
-    /// When it ends now.
+    /// The new expiry.
     pub valid_until: BootMs,
-    /// Its epoch, to be stored before the first start under it: a restarted process asks for it.
+    /// The lease epoch. It must be stored before the first start under it, because a restarted process needs it.
     pub epoch: LeaseEpoch,
 }
 
 impl LeaseHolder {
-    /// For a node process that starts in this boot. `stored` is the epoch of the last lease held with this data
-    /// directory, `guarded` the end of the lease that the guard still knows. Until then the node continues in its
-    /// epoch; afterwards only a rejoin brings a lease back.
+    /// Creates the holder for a node process that is starting. `stored` is the epoch of the last lease held with this
+    /// data directory, and `guarded` is that lease's expiry according to the guard. Until that expiry the node
+    /// continues in its epoch; afterwards it needs a rejoin.
     pub fn new(boot: BootId, stored: Option<LeaseEpoch>, guarded: Option<BootMs>, now: BootMs) -> Self {
         let inherited = stored.map(|epoch| (epoch, guarded.unwrap_or_default()));
         let mut holder = Self {
@@ -74,17 +87,17 @@ impl LeaseHolder {
         holder
     }
 
-    /// The lease as it stands; check [`Lease::is_live`] before any start.
+    /// The current lease, which may have expired. Check [`Lease::is_live`] before any start.
     pub fn lease(&self) -> Option<&Lease> {
         self.lease.as_ref()
     }
 
-    /// For how long the guard may still let instances run by any lease that it was given.
+    /// The longest time left on any lease that the guard may hold.
     pub fn longest_time_left(&self, now: BootMs) -> Millis {
         now.duration_until(self.latest_end)
     }
 
-    /// Notes an expiry. To be called before anything else is decided at `now`.
+    /// Records that the lease has expired, if it has. Must be called before any other decision at `now`.
     pub fn note_expiry(&mut self, now: BootMs) {
         if let Some((epoch, _)) = self.inherited.take_if(|(_, end)| now >= *end) {
             self.expired_epoch = self.expired_epoch.max(Some(epoch));
@@ -95,7 +108,7 @@ impl LeaseHolder {
         }
     }
 
-    /// Does only a committed rejoin help? `own` is this node as its State has it.
+    /// True if the node can only get a lease through a committed rejoin. `own` is this node's record in its own State.
     pub fn needs_rejoin(&self, own: Option<LeaseStanding<'_>>) -> bool {
         let Some(own) = own else { return false };
         !own.alive
@@ -103,7 +116,7 @@ impl LeaseHolder {
             || self.expired_epoch.is_some_and(|expired| own.lease_epoch <= expired)
     }
 
-    /// The next heartbeat, sent now.
+    /// Builds the next heartbeat, and records `now` as its send time.
     pub fn next_heartbeat(&mut self, own: Option<LeaseStanding<'_>>, now: BootMs) -> LeaseHeartbeat {
         self.note_expiry(now);
         let heartbeat = self.heartbeat_number;
@@ -121,8 +134,8 @@ impl LeaseHolder {
         }
     }
 
-    /// Accepts an answer to a heartbeat of this process. A renewal goes to the guard before anything starts under it.
-    /// An answer that is late, repeated, or from an earlier epoch has no effect.
+    /// Accepts an answer to a heartbeat of this process. The caller must pass the renewal to the guard before starting
+    /// anything under it. An answer that is late, repeated or from an earlier epoch renews nothing.
     pub fn accept_answer(
         &mut self,
         answer: &LeaseAnswer,
@@ -130,25 +143,25 @@ impl LeaseHolder {
         now: BootMs,
     ) -> Option<LeaseRenewal> {
         self.note_expiry(now);
-        let at = self.unanswered.iter().position(|(heartbeat, _)| *heartbeat == answer.heartbeat)?;
-        let (heartbeat, sent) = self.unanswered[at];
-        self.unanswered.drain(..=at);
+        let index = self.unanswered.iter().position(|(heartbeat, _)| *heartbeat == answer.heartbeat)?;
+        let (heartbeat, sent_at) = self.unanswered[index];
+        self.unanswered.drain(..=index);
         self.last_answered = self.last_answered.max(heartbeat);
-        let valid_until = sent + answer.terms.lease;
-        let current = own.is_some_and(|own| own.lease_epoch == answer.lease_epoch);
-        if !current || self.needs_rejoin(own) || valid_until <= now {
+        let valid_until = sent_at + answer.terms.lease;
+        let is_current_epoch = own.is_some_and(|own| own.lease_epoch == answer.lease_epoch);
+        if !is_current_epoch || self.needs_rejoin(own) || valid_until <= now {
             return None;
         }
-        let before = self.lease.filter(|lease| lease.epoch == answer.lease_epoch);
-        if before.is_some_and(|lease| lease.terms.number > answer.terms.number) {
+        let previous = self.lease.filter(|lease| lease.epoch == answer.lease_epoch);
+        if previous.is_some_and(|lease| lease.terms.number > answer.terms.number) {
             return None;
         }
         // Newer timings may end the lease sooner. A node that reports the newer terms must not use the older ones.
-        let same_terms = before.filter(|lease| lease.terms.number == answer.terms.number);
+        let same_terms = previous.filter(|lease| lease.terms.number == answer.terms.number);
         let lease = Lease {
             epoch: answer.lease_epoch,
             valid_until: same_terms.map_or(valid_until, |lease| lease.valid_until.max(valid_until)),
-            revision: before.map_or(answer.revision, |lease| lease.revision.max(answer.revision)),
+            revision: previous.map_or(answer.revision, |lease| lease.revision.max(answer.revision)),
             terms: answer.terms,
             expired: false,
         };

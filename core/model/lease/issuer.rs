@@ -1,61 +1,73 @@
-//! The leader's side of leases: which heartbeats may be answered. A heartbeat is answered only after a quorum round
-//! that began after it arrived.
+//! The leader's side of leases: decides which heartbeats may be answered.
+//!
+//! # Safety
+//!
+//! A lease must never outlast the wait after which a leader treats the node's silence as evidence:
+//!
+//! - This leader was deposed without noticing. A heartbeat is answered only after a quorum round that began after it
+//!   arrived. Every answered heartbeat was therefore sent before the next leader's election, which is when that leader
+//!   starts to count silence.
+//! - A heartbeat arrives while `MarkLost` is being committed. The node's epoch is closed before the proposal, so the
+//!   heartbeat is not answered.
+//! - The node was lost, has rebooted, or let its lease expire. It is not answered until its rejoin is committed.
+//! - The node's guard is no longer armed. The node is not answered until State records that, so that no leader relies
+//!   on deadlines that nothing enforces.
 
 use std::collections::BTreeMap;
 
 use crate::ids::{BootId, LeaseEpoch, NodeId, Revision};
 use crate::lease::{LeaseAnswer, LeaseStanding, LeaseTerms};
 
-/// A heartbeat that was received and not answered.
+/// A heartbeat that was received and not yet answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingHeartbeat {
     /// The node that sent it.
     pub node: NodeId,
-    /// Its boot.
+    /// The sender's boot id.
     pub boot: BootId,
-    /// The lease epoch it believes to be in.
+    /// The sender's lease epoch, according to its own State.
     pub lease_epoch: LeaseEpoch,
-    /// It asks for a rejoin, and gets no lease before that.
+    /// True if the sender requests a rejoin. It gets no lease until then.
     pub wants_rejoin: bool,
-    /// Do guard and twin both have the deadlines?
+    /// True if both the guard and its twin hold the deadlines.
     pub armed: bool,
-    /// Its number.
+    /// The heartbeat's number.
     pub heartbeat: u64,
 }
 
-/// The heartbeats that the leader may not answer yet. Made anew with each leadership.
+/// The heartbeats that the leader may not answer yet. Created again for each term.
 #[derive(Debug, Clone, Default)]
 pub struct LeaseIssuer {
-    /// The newest unanswered heartbeat of each node, with the round that has to be over.
+    /// The newest unanswered heartbeat of each node, with the quorum round that must complete first.
     pending: BTreeMap<NodeId, (u64, PendingHeartbeat)>,
-    /// Nodes that were proposed as lost in this epoch, not decided yet.
+    /// Nodes for which `MarkLost` was proposed, with the lease epoch that is being closed.
     closing_epochs: BTreeMap<NodeId, LeaseEpoch>,
 }
 
 impl LeaseIssuer {
-    /// Adds a heartbeat; `round` is the first quorum round that begins after now. Only a node's newest one is kept,
-    /// since its answer gives the longest lease.
-    pub fn add_heartbeat(&mut self, asked: PendingHeartbeat, round: u64) {
-        self.pending.insert(asked.node.clone(), (round, asked));
+    /// Adds a heartbeat; `round` is the first quorum round that will begin after now. Only a node's newest heartbeat is
+    /// kept, because its answer yields the longest lease.
+    pub fn add_heartbeat(&mut self, heartbeat: PendingHeartbeat, round: u64) {
+        self.pending.insert(heartbeat.node.clone(), (round, heartbeat));
     }
 
-    /// To be called before `MarkLost` is proposed: from now on the node gets no answer in that epoch.
+    /// Stops answering the node in this epoch. Must be called before `MarkLost` is proposed.
     pub fn close_epoch(&mut self, node: &NodeId, lease_epoch: LeaseEpoch) {
         self.closing_epochs.insert(node.clone(), lease_epoch);
     }
 
-    /// To be called when the proposal was refused and so can never take effect.
+    /// Resumes answering the node. Call this only if the proposal was refused, and so can never take effect.
     pub fn reopen_epoch(&mut self, node: &NodeId) {
         self.closing_epochs.remove(node);
     }
 
-    /// Is anybody waiting for a round?
+    /// True if any heartbeat is waiting for a quorum round.
     pub fn has_pending(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// Quorum round number `over` is over, at the leader's applied `revision`: the nodes to answer, and the answers.
-    /// Heartbeats that may not be answered are dropped; the next one asks again.
+    /// Returns the answers that may be sent now that quorum round `over` has completed, at the leader's applied
+    /// `revision`. Heartbeats that may not be answered are dropped; the node's next heartbeat is checked again.
     pub fn take_answers<'a>(
         &mut self,
         over: u64,
@@ -64,31 +76,34 @@ impl LeaseIssuer {
         standing: impl Fn(&NodeId) -> Option<LeaseStanding<'a>>,
     ) -> Vec<(NodeId, LeaseAnswer)> {
         let mut ready = Vec::new();
-        self.pending.retain(|_, (round, asked)| {
+        self.pending.retain(|_, (round, pending)| {
             let over = *round <= over;
             if over {
-                ready.push(asked.clone());
+                ready.push(pending.clone());
             }
             !over
         });
-        ready.retain(|asked| standing(&asked.node).is_some_and(|standing| self.may_answer(asked, standing)));
-        let answer = |asked: PendingHeartbeat| {
-            let PendingHeartbeat { node, lease_epoch, heartbeat, .. } = asked;
+        ready.retain(|pending| {
+            standing(&pending.node).is_some_and(|standing| self.may_answer(pending, standing))
+        });
+        let answer = |pending: PendingHeartbeat| {
+            let PendingHeartbeat { node, lease_epoch, heartbeat, .. } = pending;
             (node, LeaseAnswer { heartbeat, lease_epoch, revision, terms })
         };
         ready.into_iter().map(answer).collect()
     }
 
-    fn may_answer(&self, asked: &PendingHeartbeat, standing: LeaseStanding<'_>) -> bool {
-        let closing =
-            self.closing_epochs.get(&asked.node).is_some_and(|epoch| *epoch >= standing.lease_epoch);
+    fn may_answer(&self, heartbeat: &PendingHeartbeat, standing: LeaseStanding<'_>) -> bool {
+        let is_closing =
+            self.closing_epochs.get(&heartbeat.node).is_some_and(|epoch| *epoch >= standing.lease_epoch);
         standing.alive
-            && standing.boot == &asked.boot
-            && standing.lease_epoch == asked.lease_epoch
-            && !asked.wants_rejoin
-            && !closing
-            // A node that is no longer armed gets no answer until State says so: evidence from silence relies on it.
-            && (asked.armed || !standing.armed)
+            && standing.boot == &heartbeat.boot
+            && standing.lease_epoch == heartbeat.lease_epoch
+            && !heartbeat.wants_rejoin
+            && !is_closing
+            // A node that is no longer armed gets no answer until State records that, because evidence from silence
+            // relies on the recorded flag.
+            && (heartbeat.armed || !standing.armed)
     }
 }
 

@@ -4,18 +4,17 @@
 mod holder;
 mod issuer;
 
+pub use holder::{LeaseHeartbeat, LeaseHolder, LeaseRenewal};
 use serde::{Deserialize, Serialize};
 
-pub use crate::lease::issuer::{LeaseIssuer, PendingHeartbeat};
-pub use holder::{LeaseHeartbeat, LeaseHolder, LeaseRenewal};
-
 use crate::ids::{BootId, LeaseEpoch, Revision};
+pub use crate::lease::issuer::{LeaseIssuer, PendingHeartbeat};
 use crate::units::{BootMs, Millis};
 
-/// The cluster-wide times on which leases and evidence from silence both rest.
+/// The cluster-wide timings that both leases and evidence from silence depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTerms {
-    /// Counts changes of the terms.
+    /// Incremented with each change of the terms.
     pub number: u64,
     /// Time from one heartbeat to the next.
     pub heartbeat: Millis,
@@ -23,14 +22,14 @@ pub struct LeaseTerms {
     pub lease: Millis,
     /// How long a kill may take.
     pub kill_margin: Millis,
-    /// rho: how far a clock's rate may be from true, in thousandths of a percent (1,000 is 1 %).
+    /// rho: the maximum error of a clock's rate, in thousandths of a percent (1,000 is 1 %).
     pub clock_drift_pcm: u32,
 }
 
-/// What a node holds of its lease.
+/// A lease, as held by its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The epoch it was given in.
+    /// The lease epoch in which the lease was granted.
     pub epoch: LeaseEpoch,
     /// When the newest answered heartbeat was sent, plus L.
     pub valid_until: BootMs,
@@ -38,16 +37,16 @@ pub struct Lease {
     pub revision: Revision,
     /// The terms in force.
     pub terms: LeaseTerms,
-    /// Set once the node noticed an expiry: only a committed rejoin with a higher epoch clears it.
+    /// Set once the node has noticed the expiry. Only a committed rejoin with a higher epoch clears it.
     pub expired: bool,
 }
 
-/// The leader's answer to one heartbeat: the lease lasts until that was sent, plus L.
+/// The leader's answer to one heartbeat. The lease lasts for L from the time that heartbeat was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseAnswer {
-    /// Which heartbeat.
+    /// The number of the answered heartbeat.
     pub heartbeat: u64,
-    /// In which lease epoch.
+    /// The lease epoch that the answer is valid in.
     pub lease_epoch: LeaseEpoch,
     /// Nothing starts before this revision is applied.
     pub revision: Revision,
@@ -55,46 +54,50 @@ pub struct LeaseAnswer {
     pub terms: LeaseTerms,
 }
 
-/// What State says about a node's lease.
+/// The fields of a node's record in State that its lease depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseStanding<'a> {
-    /// Is the node not committed lost?
+    /// True unless State records the node as lost.
     pub alive: bool,
-    /// The boot in which it was admitted or let back in.
+    /// The boot in which the node was admitted or last rejoined.
     pub boot: &'a BootId,
     /// Raised by each rejoin.
     pub lease_epoch: LeaseEpoch,
-    /// Have its guard and twin both confirmed the deadlines?
+    /// True if both the guard and its twin have confirmed the deadlines.
     pub armed: bool,
 }
 
 impl Lease {
-    /// May this node start what it was granted?
+    /// True if the lease has not expired, so that the node may start granted instances.
     pub fn is_live(&self, now: BootMs) -> bool {
         !self.expired && now < self.valid_until
     }
 
-    /// The time left; nothing once it has expired.
+    /// The time left; zero once the lease has expired.
     pub fn time_left(&self, now: BootMs) -> Millis {
         if self.expired { Millis(0) } else { now.duration_until(self.valid_until) }
     }
 }
 
 impl LeaseTerms {
-    /// The silence from which a node is suspect: two missed heartbeats, and half of one for the way.
+    /// The silence after which a node is suspect: two missed heartbeats, plus half an interval for transit.
     pub fn suspect_after(&self) -> Millis {
         Millis(self.heartbeat.0 * 2 + self.heartbeat.0 / 2)
     }
 
-    /// From when a leader listens anew whose process goes on `now` after such a pause. `None` for a pause too short to
-    /// make others seem lost. Not at once: the heartbeats that waited for it meanwhile tell of the past.
+    /// The time from which a leader counts silence again, if its process resumes at `now` after being paused for
+    /// `pause`. Returns `None` if the pause was too short to make other nodes appear lost. The time lies slightly
+    /// ahead, because the heartbeats that queued up during the pause are stale.
     pub fn listening_start_after(&self, pause: Millis, now: BootMs) -> Option<BootMs> {
         (pause.0 >= self.lease.0 / 4 * 3).then(|| now + Millis(self.heartbeat.0 / 2))
     }
 
-    /// How long after the last heartbeat's receipt silence proves, by guarded deadlines, that an
-    /// instance with this grace is dead: (L + g + kill margin) x (1 + rho) / (1 - rho) + timer slack,
-    /// rounded up.
+    /// How long after receiving a node's last heartbeat the leader must wait before silence proves that an instance
+    /// with this grace period is dead: (L + g + kill margin) x (1 + rho) / (1 - rho) + timer slack, rounded up.
+    ///
+    /// The node's lease counts from when the heartbeat was sent, which is no later than its receipt. The guard kills
+    /// the instance at most L + g after that, and the kill takes at most the kill margin. The drift factor covers the
+    /// worst case of a slow clock on the node and a fast clock on the leader.
     pub fn silence_wait(&self, grace: Millis) -> Millis {
         const TIMER_SLACK_MS: u64 = 50;
         const FULL_RATE_PCM: u128 = 100_000;

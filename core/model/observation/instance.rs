@@ -1,4 +1,4 @@
-//! What a node reports of one instance: how far it is, how its runs ended, and what its health check says.
+//! A node's report of one instance: its phase, how its runs ended, and its health.
 
 use std::fmt;
 
@@ -10,8 +10,8 @@ use crate::ids::InstanceId;
 use crate::spec::{RestartPolicy, RestartWhen};
 use crate::units::{Millis, WallMs};
 
-/// The beginning of what a node says of the state folder of an instance. It stands among what is `unenforced`: release
-/// 0.1 has no other place for it.
+/// The prefix of a note about an instance's state folder. The note is listed under `unenforced`, because release 0.1
+/// has no other field for it.
 pub const STATE_FOLDER_NOTE: &str = "its state folder ";
 
 /// One instance, running or just ended.
@@ -19,81 +19,81 @@ pub const STATE_FOLDER_NOTE: &str = "its state folder ";
 pub struct InstanceReport {
     /// Its slot and token.
     pub id: InstanceId,
-    /// What runs, as [`crate::spec::ServiceSpec::run_digest`]; 0 where nothing does.
+    /// The [`crate::spec::ServiceSpec::run_digest`] of the running spec; 0 if nothing runs.
     pub spec: u64,
-    /// How far it is.
+    /// The instance's phase.
     pub phase: InstancePhase,
     /// Its main process, if one is known.
     pub pid: Option<u32>,
-    /// When it was last started, for people.
+    /// When the instance was last started, for display.
     pub started_at: WallMs,
     /// How long it has been running or, if it ended, how long ago it ended.
     pub phase_age: Millis,
-    /// How long the run before the last exit lasted; the restart back-off starts anew after a long one.
+    /// The length of the run before the last exit. A long run resets the restart backoff.
     pub last_run_length: Millis,
     /// Restarts in place under this token.
     pub restarts: u32,
-    /// What its health check says.
+    /// The result of the health check.
     pub health: Health,
-    /// What the last probe said, for people; of a run that ended, and of the one after it until it is probed, the last
-    /// output instead: see [`InstanceReport::last_output`].
+    /// The last probe's message, for display. After a run has ended, and until the next run is probed, this holds the
+    /// last output instead: see [`InstanceReport::last_output`].
     pub health_detail: String,
-    /// Its own use of the host.
+    /// The instance's resource usage.
     pub usage: InstanceUsage,
-    /// How the previous run of it ended.
+    /// How the previous run ended.
     pub last_exit: Option<ExitReason>,
-    /// What the spec asks for and this host does not enforce, such as a limit, for people.
+    /// Settings in the spec that this host does not enforce, such as a limit, for display.
     pub unenforced: Vec<String>,
-    /// Can the guard and its twin each kill it at its deadline, without asking anyone?
+    /// True if the guard and its twin can each kill the instance at its deadline on their own.
     pub armed: bool,
 }
 
-/// Begins [`InstanceReport::health_detail`] where that holds what a run that ended wrote last, a line each.
+/// The prefix that marks [`InstanceReport::health_detail`] as holding the last output lines of an ended run.
 const LAST_OUTPUT: &str = "last output:\n";
 
 impl InstanceReport {
-    /// Puts what the last run wrote in place of what a probe said: of a run that ended no probe has anything to say.
+    /// Replaces the probe's message with the last output of the ended run, which is no longer probed.
     pub fn set_last_output(&mut self, lines: &str) {
         if !lines.is_empty() {
             self.health_detail = format!("{LAST_OUTPUT}{lines}");
         }
     }
 
-    /// The last lines of the run that ended last, if the node tells of them.
+    /// The last output lines of the most recently ended run, if the node reported them.
     pub fn last_output(&self) -> impl Iterator<Item = &str> {
         self.health_detail.strip_prefix(LAST_OUTPUT).unwrap_or_default().lines()
     }
 
-    /// What its health check said last.
+    /// The last message of the health check.
     pub fn last_probe(&self) -> &str {
         if self.health_detail.starts_with(LAST_OUTPUT) { "" } else { &self.health_detail }
     }
 }
 
-/// How far an instance is.
+/// The lifecycle phase of an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InstancePhase {
     /// Being started.
     Starting,
     /// Its process runs.
     Running,
-    /// Told to stop, not yet gone.
+    /// Asked to stop, but not yet exited.
     Stopping,
-    /// It ended by itself; restarted or not by its policy.
+    /// The instance has exited. Its restart policy decides whether it restarts.
     Exited(ExitReason),
     /// It could not be started; nothing runs.
     StartFailed(String),
-    /// Its executor does not answer for it.
+    /// The executor does not report the instance's status.
     Unknown(String),
 }
 
 impl InstanceReport {
-    /// Does it run, and pass its health check if it has one?
+    /// True if the instance is running, and passes its health check if it has one.
     pub fn is_healthy(&self) -> bool {
         self.phase == InstancePhase::Running && self.health.is_good()
     }
 
-    /// Is it known that it ran by its token? While all of its starts failed, it did not.
+    /// True if the instance is known to have run under its token. False as long as every start has failed.
     pub fn has_run(&self) -> bool {
         match self.phase {
             InstancePhase::Running | InstancePhase::Stopping | InstancePhase::Exited(_) => true,
@@ -105,7 +105,7 @@ impl InstanceReport {
 }
 
 impl InstancePhase {
-    /// May a process of it exist?
+    /// True if a process of the instance may exist.
     pub fn may_run(&self) -> bool {
         match self {
             InstancePhase::Starting
@@ -120,42 +120,43 @@ impl InstancePhase {
 /// How an instance ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitReason {
-    /// Which kind of end.
+    /// The kind of exit.
     pub kind: ExitKind,
     /// Its exit code, if it exited.
     pub code: Option<i32>,
-    /// The signal that killed it, if one did. Beside code 0: what of it went on in the background, and was killed.
+    /// The signal that killed the instance, if any. Together with code 0, it means that background processes outlived
+    /// the main process and were killed.
     pub signal: Option<i32>,
 }
 
-/// Kinds of end, told apart.
+/// The ways in which an instance can end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ExitKind {
     /// Exit code 0.
     Completed,
-    /// Another exit code.
+    /// A nonzero exit code.
     Failed,
-    /// A signal nobody here sent.
+    /// Killed by a signal that Quorate did not send.
     Signaled,
-    /// Asked to stop, and it did within its grace.
+    /// Asked to stop, and exited within its grace period.
     Stopped,
-    /// Killed after its grace.
+    /// Killed after its grace period.
     Killed,
-    /// Killed by the kernel over its memory limit.
+    /// Killed by the kernel for exceeding its memory limit.
     OutOfMemory,
-    /// Killed by the guard: the lease ran out.
+    /// Killed by the guard because the lease expired.
     LeaseExpired,
     /// Killed because its health check failed.
     Unhealthy,
-    /// It was gone when the guard came back; how is unknown.
+    /// Already gone when the guard came back, for an unknown reason.
     Lost,
-    /// Its machine left this host while it ran, and stands still at another until it is granted there.
+    /// The virtual machine was live-migrated away, and stays paused on the target until it is granted there.
     Moved,
 }
 
 impl ExitReason {
-    /// Did its own host end it on purpose? Then it did not crash.
+    /// True if the host ended the instance on purpose, which is not a crash.
     pub fn was_ended_by_host(&self) -> bool {
         match self.kind {
             ExitKind::Stopped | ExitKind::Killed | ExitKind::LeaseExpired | ExitKind::Moved => true,
@@ -168,8 +169,8 @@ impl ExitReason {
         }
     }
 
-    /// Does the policy have the instance started again in place after this end?
-    /// An end that its own host brought about says nothing about the workload, so it always does.
+    /// True if the restart policy restarts the instance in place after this exit. Always true if the host ended the
+    /// instance, because that says nothing about the workload.
     pub fn should_restart(&self, when: RestartWhen) -> bool {
         let failed = match self.kind {
             ExitKind::Stopped | ExitKind::Killed | ExitKind::LeaseExpired | ExitKind::Moved => return true,
@@ -187,7 +188,7 @@ impl ExitReason {
         }
     }
 
-    /// The wait before a start in place that follows this end.
+    /// The delay before a restart in place after this exit.
     pub fn restart_backoff(&self, policy: &RestartPolicy, restarts: u32, ran: Millis) -> Millis {
         match self.kind {
             ExitKind::Stopped | ExitKind::Killed | ExitKind::LeaseExpired | ExitKind::Moved => Millis(0),
@@ -221,7 +222,7 @@ impl fmt::Display for ExitReason {
     }
 }
 
-/// How a run ended that nobody asked to end.
+/// How a run ended without being asked to stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunEnd {
     /// Its process ended.
@@ -231,12 +232,12 @@ pub enum RunEnd {
 }
 
 impl RunEnd {
-    /// Did it end as work should?
+    /// True if the run exited with code 0.
     pub fn is_success(&self) -> bool {
         matches!(self, RunEnd::Exited(reason) if reason.kind == ExitKind::Completed)
     }
 
-    /// Does the policy have the instance started again in place after this end?
+    /// True if the restart policy restarts the instance in place after this end.
     pub fn should_restart(&self, when: RestartWhen) -> bool {
         match self {
             RunEnd::Exited(reason) => reason.should_restart(when),
@@ -267,23 +268,23 @@ impl fmt::Display for RunEnd {
     }
 }
 
-/// What a health check says.
+/// The result of a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    /// No check is configured: running is all that is known.
+    /// No check is configured, so the instance is only known to be running.
     #[default]
     Unchecked,
     /// Not enough probes yet.
     Starting,
-    /// It answers.
+    /// The instance passes its probes.
     Healthy,
     /// It failed its probes.
     Unhealthy,
 }
 
 impl Health {
-    /// Good enough to count on?
+    /// True if the instance is healthy or has no health check.
     pub fn is_good(self) -> bool {
         matches!(self, Health::Healthy | Health::Unchecked)
     }

@@ -1,5 +1,5 @@
-//! What drivers observed: plain facts with their age, never decisions. A node's own facts travel to the leader with its
-//! heartbeats and never through the log.
+//! Observations from drivers: plain facts with their age, never decisions. A node's observations reach the leader in
+//! its heartbeats, never through the log.
 
 mod instance;
 mod slot_reports;
@@ -8,38 +8,38 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+pub use instance::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, RunEnd, STATE_FOLDER_NOTE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use slot_reports::{SlotReport, SlotReports};
 
 use crate::data::DataReport;
+use crate::disk::DiskTrouble;
 use crate::fencing::FenceTool;
 use crate::ids::{BootId, LeaseEpoch, NodeId, OperationId, RaftId, Revision, SlotId, Token};
 use crate::reach::{LinkVerdict, PartitionSide, Reachability};
 use crate::spec::ExecutorKind;
 use crate::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
 
-pub use instance::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, RunEnd, STATE_FOLDER_NOTE};
-pub use slot_reports::{SlotReport, SlotReports};
-
 /// Everything a node reports with a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     /// The node that sends it.
     pub node: NodeId,
-    /// In which boot of its host.
+    /// The boot id of the node's host.
     pub boot: BootId,
-    /// The lease epoch it believes to be in.
+    /// The node's lease epoch, according to its own State.
     pub lease_epoch: LeaseEpoch,
-    /// Its lease expired or was lost: it asks to be let back in by a committed rejoin.
+    /// True if the node's lease expired or it was declared lost, so that it requests a committed rejoin.
     pub wants_rejoin: bool,
-    /// Which of its heartbeats this is, counted from the start of its process.
+    /// The heartbeat's number, counted from the start of the node process.
     pub heartbeat: u64,
-    /// The newest of its heartbeats that was answered. A node that answers do not reach is lost too, however well it is
-    /// heard.
+    /// The number of the newest answered heartbeat. A node that receives no answers is declared lost too, even if its
+    /// heartbeats arrive.
     pub last_answered: u64,
     /// The revision it has applied.
     pub revision: Revision,
-    /// The node process.
+    /// The process id of the node.
     pub pid: u32,
     /// Its guard.
     pub guard: GuardReport,
@@ -49,48 +49,48 @@ pub struct NodeReport {
     pub executors: Vec<ExecutorFact>,
     /// Every slot the guard knows of, by slot.
     pub slots: SlotReports,
-    /// State copies under way or finished here.
+    /// State transfers that are in progress or finished on this node.
     pub transfers: Vec<TransferReport>,
-    /// Its part in fencing others.
+    /// This node's part in fencing other nodes.
     pub fencing: FencingReport,
 }
 
 /// The guard as its node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GuardReport {
-    /// Its process; 0 while there is none.
+    /// The guard's process id; 0 while there is no guard.
     pub pid: u32,
-    /// The guard's twin; 0 while there is none.
+    /// The process id of the guard's twin; 0 while there is no twin.
     pub twin_pid: u32,
-    /// Has the guard answered its node since the last heartbeat? Also false while it holds a lease by terms that a recovery
-    /// has lost.
+    /// True if the guard has answered its node since the last heartbeat. False while the guard holds a lease under
+    /// terms that were lost in a recovery.
     pub answering: bool,
-    /// Have guard and twin both confirmed that they can kill every instance here?
+    /// True if both the guard and its twin have confirmed that they can kill every instance here.
     pub armed: bool,
-    /// Why they have not, if so.
+    /// Why the guard is not armed, if it is not.
     pub unarmed: Option<Unavailable>,
 }
 
 /// The load of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeUsage {
-    /// All its cores.
+    /// The CPU capacity of all cores.
     pub cpu_total: CpuMillis,
-    /// In use.
+    /// CPU in use.
     pub cpu_used: CpuMillis,
     /// Memory of the host.
     pub memory_total: MemoryMib,
-    /// In use.
+    /// Memory in use.
     pub memory_used: MemoryMib,
-    /// Of the file system that holds the data directory.
+    /// The size of the file system that holds the data directory.
     pub disk_total: MemoryMib,
-    /// In use.
+    /// Space in use on that file system.
     pub disk_used: MemoryMib,
     /// One-minute load, times 100.
     pub load_centi: u32,
-    /// Received bytes a second, all interfaces but loopback.
+    /// Bytes received per second, on all interfaces except loopback.
     pub network_in_bps: u64,
-    /// Sent bytes a second.
+    /// Bytes sent per second, on the same interfaces.
     pub network_out_bps: u64,
 }
 
@@ -107,13 +107,13 @@ pub struct InstanceUsage {
     pub io_read_bps: u64,
     /// Bytes written to disks per second.
     pub io_write_bps: u64,
-    /// Bytes received per second, where it has a network of its own.
+    /// Bytes received per second, if the instance has its own network.
     pub network_in_bps: u64,
     /// Bytes sent per second, likewise.
     pub network_out_bps: u64,
 }
 
-/// The capability to migrate instances while they run; what follows tells one host from another.
+/// The prefix of the capability for live migration. The text after the prefix identifies the host.
 pub const LIVE_MIGRATION_PREFIX: &str = "live_migration:";
 
 /// What an executor can do on a node.
@@ -125,15 +125,16 @@ pub struct ExecutorFact {
     pub version: String,
     /// Declared abilities, such as `limits:cgroup2`, `adopt`.
     pub capabilities: Vec<String>,
-    /// Why it cannot be used now, and what to do about it.
+    /// Why the executor cannot be used now, and what to do about it.
     pub unavailable: Option<Unavailable>,
 }
 
 impl ExecutorFact {
-    /// Can an instance move to that other engine while it runs? Both must support it, and they must be on two hosts.
+    /// True if an instance can be live-migrated to the `other` engine. Both engines must support it, and they must be
+    /// on different hosts.
     pub fn can_migrate_live_to(&self, other: &Self) -> bool {
         let host = |fact: &Self| {
-            fact.capabilities.iter().find(|one| one.starts_with(LIVE_MIGRATION_PREFIX)).cloned()
+            fact.capabilities.iter().find(|capability| capability.starts_with(LIVE_MIGRATION_PREFIX)).cloned()
         };
         let usable = self.unavailable.is_none() && other.unavailable.is_none();
         usable && host(self).zip(host(other)).is_some_and(|(from, to)| from != to)
@@ -154,38 +155,38 @@ pub struct Unavailable {
 pub struct TransferReport {
     /// The migration it belongs to.
     pub operation: OperationId,
-    /// Which pass; a repeated pass copies what changed since.
+    /// The number of the pass. A later pass copies the changes since the previous one.
     pub pass: u32,
     /// Bytes so far.
     pub bytes_done: u64,
-    /// Bytes in all.
+    /// Total bytes.
     pub bytes_total: u64,
-    /// How it ended, when it did.
+    /// The outcome, once the transfer has ended.
     pub outcome: Option<TransferOutcome>,
-    /// How long a machine was paused in all, once it runs here.
+    /// The total time that a virtual machine was paused, once it runs here.
     pub paused: Option<Millis>,
 }
 
 /// How a transfer ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransferOutcome {
-    /// All there, the digest agreed on both ends.
+    /// Everything arrived, and the digests of both ends match.
     Complete {
-        /// Over names and contents, hexadecimal; nothing for a machine, which is checked by who sends it.
+        /// The hexadecimal digest of names and contents. Empty for a virtual machine, which its sender verifies.
         digest: String,
     },
-    /// Not all there; the reason.
+    /// The transfer is incomplete, for this reason.
     Failed(String),
 }
 
 /// A node's part in fencing others.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct FencingReport {
-    /// Attempts under way or finished here.
+    /// Attempts that are in progress or finished on this node.
     pub attempts: Vec<FenceAttemptReport>,
-    /// What fence methods of other nodes need and this node lacks, bounded.
+    /// The tools that other nodes' fence methods need and this node lacks. The list is bounded.
     pub missing: Vec<MissingTool>,
-    /// The last test of each method that was tried from here, bounded.
+    /// The last test of each method that was tested from this node. The list is bounded.
     pub tests: Vec<FenceTest>,
 }
 
@@ -198,20 +199,20 @@ pub struct MissingTool {
     pub unavailable: Unavailable,
 }
 
-/// What a device said when it was asked for the power state alone.
+/// The result of querying a fence device for the power state only.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceTest {
-    /// The node whose device it is.
+    /// The node that the device fences.
     pub target: NodeId,
     /// Which level, from 0.
     pub level: u32,
-    /// Which method of it, from 0.
+    /// The method's index within the level, from 0.
     pub method: u32,
-    /// When, for people.
+    /// When the test ran, for display.
     pub at: WallMs,
     /// How long it took.
     pub took: Millis,
-    /// `on` or `off`, or why it cannot be relied on.
+    /// `on` or `off`, or why the device's answer is unreliable.
     pub power: Result<String, String>,
 }
 
@@ -220,70 +221,72 @@ pub struct FenceTest {
 pub struct FenceAttemptReport {
     /// The operation.
     pub operation: OperationId,
-    /// Which attempt, counted over all levels.
+    /// The number of the attempt, counted across all levels.
     pub attempt: u32,
-    /// What was seen; `None` while it runs.
+    /// The outcome; `None` while the attempt is in progress.
     pub outcome: Option<FenceOutcome>,
 }
 
-/// What a fencing attempt ended in.
+/// The outcome of a fencing attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FenceOutcome {
-    /// The device was switched, and the power state was read back as off.
+    /// The node was powered off, and the power state was read back as off.
     ProvenOff {
-        /// What the method said, bounded.
+        /// The method's output, truncated.
         output: String,
     },
-    /// It is not proven off; why.
+    /// The node is not proven to be off.
     Failed {
-        /// What the method said, bounded.
+        /// The method's output, truncated.
         output: String,
     },
     /// A node that was proven off was switched on again.
     SwitchedOn {
-        /// What the method said, bounded.
+        /// The method's output, truncated.
         output: String,
     },
     /// Not attempted: the quorum round right before it failed, or the target answered again.
     Withheld {
-        /// Which of the two.
+        /// Which of the two reasons applies.
         why: String,
     },
 }
 
-/// What one node knows at one moment: its own report, and those it received. The leader hears nearly all nodes; the
-/// others know what it passes on and what they see themselves.
+/// One node's knowledge at one moment: its own report, and the reports it received. The leader hears nearly all nodes
+/// directly; the other nodes know what the leader forwards and what they observe themselves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observed {
-    /// Who observes.
+    /// The observing node.
     pub me: NodeId,
-    /// The observer's clock, at the moment of this value.
+    /// The observer's clock when this value was built.
     pub now: BootMs,
     /// The newest report of every node heard.
     pub nodes: OrdMap<NodeId, ReceivedReport>,
-    /// When the observer first saw each node in State in its current lease epoch: a node just admitted or
-    /// let back in was not silent before.
+    /// When the observer first saw each node in State with its current lease epoch. Silence from before a node was
+    /// admitted or rejoined does not count.
     pub known_since: OrdMap<NodeId, BootMs>,
-    /// Who reaches whom, as far as known here.
+    /// The reachability matrix, as far as this node knows it.
     pub reach: Reachability,
     /// Raft as this node sees it.
     pub raft: RaftObserved,
     /// As leader: the hash of State at a few recent revisions, by node, this one included. Nodes of release 0.1 do not
     /// report it.
     pub state_hashes: BTreeMap<NodeId, Vec<StateHash>>,
-    /// What each node keeps of deleted services. Nodes of release 0.1 keep nothing.
+    /// The data of deleted services that each node retains. Nodes of release 0.1 retain none.
     pub deleted_data: BTreeMap<NodeId, Arc<DeletedData>>,
+    /// The nodes that have a problem with their disk, this one included. Releases before 0.6 report none.
+    pub disks: BTreeMap<NodeId, DiskTrouble>,
 }
 
-/// What a node has on its disk: the data that it has put aside and keeps for a time, and its state folders.
+/// The data on a node's disk: the folders of deleted services that it retains for a time, and its state folders.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeletedData {
-    /// For how long; 0 erases them at once.
+    /// How long deleted data are retained; 0 erases them immediately.
     pub keep_for: Millis,
-    /// What it keeps, by slot, the newest of each first.
+    /// The retained folders, by slot, newest first within each slot.
     pub folders: Vec<KeptFolder>,
-    /// The state folders of all services, once the node has looked. Release 0.5 does not know them, so they travel beside
-    /// the other fields, in a message of their own kind.
+    /// The state folders of all services, once the node has scanned them. Release 0.5 does not know this field, so it
+    /// is sent in a separate message.
     #[serde(skip)]
     pub state_folders: Option<DataReport>,
 }
@@ -293,11 +296,11 @@ pub struct DeletedData {
 pub struct KeptFolder {
     /// The slot.
     pub slot: SlotId,
-    /// The highest token that the slot had there: of several nodes, the one with the highest has the newest data.
+    /// The slot's highest token on that node. Among several nodes, the one with the highest token has the newest data.
     pub token: Token,
-    /// Where it lies on that node.
+    /// The folder's path on that node.
     pub path: String,
-    /// When it is erased, for people.
+    /// When the folder will be erased, for display.
     pub erased_at: WallMs,
 }
 
@@ -306,36 +309,36 @@ pub struct KeptFolder {
 pub struct StateHash {
     /// The revision it belongs to.
     pub revision: Revision,
-    /// [`State::hash`](crate::state::State::hash) there.
+    /// The value of `State::hash` at that revision.
     pub hash: u64,
 }
 
-/// What `detect` makes of the observations.
+/// The conclusions that `detect` draws from the observations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Verdicts {
     /// Every admitted node.
     pub nodes: BTreeMap<NodeId, NodeVerdict>,
-    /// What is wrong with the links, the worst first.
+    /// Link faults, worst first.
     pub links: Vec<LinkVerdict>,
-    /// Who is with whom, the larger side first; one side where nothing is split.
+    /// The sides of a partition, the one with the most voters first. A single side if there is no partition.
     pub sides: Vec<PartitionSide>,
     /// Nodes whose State differs from that of the others, and the revision that shows it.
     pub diverged: BTreeMap<NodeId, Revision>,
 }
 
-/// What `detect` makes of one node.
+/// The verdict of `detect` on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeVerdict {
-    /// Heard, and answers reach it.
+    /// The node is heard, and answers reach it.
     Alive,
-    /// In doubt.
+    /// The node has missed heartbeats or answers, but is not yet lost.
     Suspect {
         /// The reason.
         because: Vec<String>,
-        /// It is to be committed lost after this.
+        /// The time left until the node will be declared lost.
         lost_in: Millis,
     },
-    /// To be committed lost, or lost already.
+    /// The node is to be declared lost, or already is.
     Lost {
         /// The reason.
         because: Vec<String>,
@@ -358,20 +361,20 @@ pub struct ReceivedReport {
 /// Raft as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RaftObserved {
-    /// Does this node lead, as far as it knows?
+    /// True if this node believes that it is the leader.
     pub leading: bool,
-    /// Since when it leads, on its own clock, or since it listens anew after a pause, which may be a moment
-    /// ahead: every wait for silence counts from here at the earliest.
+    /// When this node became leader, on its own clock, or when it resumed listening after a pause, which may be
+    /// slightly in the future. No wait for silence counts from earlier than this.
     pub leading_since: Option<BootMs>,
-    /// The node it believes to lead.
+    /// The node that this node believes to be the leader.
     pub leader: Option<NodeId>,
-    /// Since when it believes so. Only forecasts use this: followers decide nothing.
+    /// Since when this node has followed that leader. Only forecasts use this, because followers decide nothing.
     pub followed_since: Option<BootMs>,
     /// Raft's term.
     pub term: u64,
     /// The last applied revision.
     pub applied: Revision,
-    /// How long ago a quorum last acknowledged the leader: this node, or the one it follows, as that one reported.
+    /// How long ago a quorum last acknowledged the leader. On a follower, this is the value that the leader reported.
     pub quorum_ack_age: Option<Millis>,
     /// The voters.
     pub voters: Vec<RaftId>,

@@ -1,5 +1,5 @@
-//! What a node reports of its slots, and what counts as a change in a report: counters, ages and loads differ with every
-//! heartbeat, and do not.
+//! A node's report of its slots, and the definition of a change in a report. Counters, ages and resource usage differ
+//! in every heartbeat, so they do not count as changes.
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::{Deref, DerefMut};
@@ -13,19 +13,19 @@ use crate::ids::{SlotId, Token};
 /// One slot as the guard of a node knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotReport {
-    /// The highest token ever accepted for it, kept on disk before it is acknowledged.
+    /// The highest token ever accepted for the slot. The guard writes it to disk before acknowledging it.
     pub highest_token: Token,
     /// Its instance, unless it was seen to be gone with its cgroup or process group empty.
     pub instance: Option<InstanceReport>,
 }
 
-/// The slots of one report: a map that copies share until one of them changes.
+/// The slots of one report, in a copy-on-write map.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SlotReports(Arc<BTreeMap<SlotId, SlotReport>>);
 
 impl SlotReports {
-    /// Is one an unchanged copy of the other? Looks at no slot.
+    /// True if both share the same map, so that one is an unchanged copy of the other. Compares no slots.
     pub fn is_shared_with(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -67,7 +67,7 @@ impl<'a> IntoIterator for &'a SlotReports {
 }
 
 impl SlotReport {
-    /// Does it say the same, apart from ages, loads and the words of a health check that passes?
+    /// True if the reports are equal apart from ages, resource usage and the message of a passing health check.
     pub fn is_same_status(&self, other: &Self) -> bool {
         self.highest_token == other.highest_token
             && match (&self.instance, &other.instance) {
@@ -78,7 +78,7 @@ impl SlotReport {
 }
 
 fn status_of(instance: &InstanceReport) -> impl PartialEq + '_ {
-    // Every field is named, so that a new one has to be put on one side.
+    // Every field is listed, so that a new field must be explicitly compared or ignored.
     let InstanceReport {
         id,
         spec,
@@ -113,7 +113,7 @@ fn status_of(instance: &InstanceReport) -> impl PartialEq + '_ {
 }
 
 impl NodeReport {
-    /// Does it say the same, apart from counters, ages and loads?
+    /// True if the reports are equal apart from counters, ages and resource usage.
     pub fn is_same_status(&self, other: &Self) -> bool {
         let NodeReport {
             node,
@@ -134,7 +134,7 @@ impl NodeReport {
         (node, boot, lease_epoch, wants_rejoin) == (&other.node, &other.boot, &other.lease_epoch, &other.wants_rejoin)
             && (pid, guard, executors) == (&other.pid, &other.guard, &other.executors)
             && (transfers, fencing) == (&other.transfers, &other.fencing)
-            // A rejoin waits for the report of a revision.
+            // A rejoin waits until the node reports a certain revision, so the revision matters then.
             && (!wants_rejoin || *revision == other.revision)
             && slots.len() == other.slots.len()
             && slots.iter().zip(&other.slots).all(|(one, other)| one.0 == other.0 && one.1.is_same_status(other.1))

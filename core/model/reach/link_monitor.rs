@@ -1,4 +1,4 @@
-//! Turns the probes over one link into facts: does it work, since when, how well. Time is an argument.
+//! Summarizes the probes on one link: whether the link works, since when, and how well. Time is passed in.
 
 use std::collections::VecDeque;
 
@@ -6,18 +6,18 @@ use crate::ids::{NodeId, Segment};
 use crate::reach::{ArbiterReport, LinkFault, LinkReport};
 use crate::units::{BootMs, Millis};
 
-/// So many lost probes in a row make a link down: one alone may be chance.
+/// The number of consecutive lost probes after which a link is down. A single loss may be chance.
 pub const MISSES_UNTIL_DOWN: u32 = 2;
-/// Probes that loss is counted over.
+/// The number of recent probes over which loss is measured.
 const LOSS_WINDOW: u32 = 100;
-/// Changes that are remembered, and for how long.
+/// How many state changes are remembered, and for how long.
 const MAX_CHANGES: usize = 8;
 const CHANGES_KEPT_FOR: Millis = Millis(60_000);
 
 /// One monitored link.
 #[derive(Debug, Clone)]
 pub struct LinkMonitor {
-    /// One bit a probe, the newest lowest; set where it was lost.
+    /// One bit per probe, with the newest in the lowest bit. A set bit means that the probe was lost.
     lost_bits: u128,
     probes: u32,
     misses: u32,
@@ -47,53 +47,53 @@ impl LinkMonitor {
         }
     }
 
-    /// Were there enough probes to tell whether it works?
+    /// True if there were enough probes to decide whether the link works.
     pub fn has_verdict(&self) -> bool {
         self.ok || self.misses >= MISSES_UNTIL_DOWN
     }
 
-    /// Do probes come back?
+    /// True if probes are being answered.
     pub fn is_up(&self) -> bool {
         self.ok
     }
 
-    /// The usual round trip, in microseconds.
+    /// The smoothed round-trip time, in microseconds.
     pub fn rtt_us(&self) -> Option<u32> {
         self.rtt_us
     }
 
-    /// A probe was answered. True if the link had been down.
+    /// Records an answered probe. Returns true if the link was down before.
     pub fn record_answer(&mut self, now: BootMs, rtt_us: u32) -> bool {
         self.count_probe(false);
         (self.misses, self.fault) = (0, None);
         // Smoothed, so that one late answer does not make the link look slow.
-        self.rtt_us = Some(self.rtt_us.map_or(rtt_us, |usual| usual - usual / 8 + rtt_us / 8));
-        let first = self.last_good.replace(now).is_none();
+        self.rtt_us = Some(self.rtt_us.map_or(rtt_us, |smoothed| smoothed - smoothed / 8 + rtt_us / 8));
+        let is_first_answer = self.last_good.replace(now).is_none();
         self.record_contact(now);
-        let mended = !self.ok;
-        if mended {
+        let came_up = !self.ok;
+        if came_up {
             self.change_state(now, true);
         }
-        if first {
-            // The first answer of all is no change.
+        if is_first_answer {
+            // The very first answer does not count as a state change.
             self.changes.clear();
         }
-        mended
+        came_up
     }
 
-    /// A probe was not answered. True if that takes the link down.
+    /// Records an unanswered probe. Returns true if this takes the link down.
     pub fn record_miss(&mut self, now: BootMs, fault: LinkFault) -> bool {
         self.count_probe(true);
         self.misses = self.misses.saturating_add(1);
         self.fault = Some(fault);
-        let broke = self.ok && self.misses >= MISSES_UNTIL_DOWN;
-        if broke {
+        let went_down = self.ok && self.misses >= MISSES_UNTIL_DOWN;
+        if went_down {
             self.change_state(now, false);
         }
-        broke
+        went_down
     }
 
-    /// Anything else arrived from the other end.
+    /// Records that any message arrived from the other end.
     pub fn record_contact(&mut self, now: BootMs) {
         self.heard = Some(self.heard.map_or(now, |heard| heard.max(now)));
     }
@@ -115,7 +115,7 @@ impl LinkMonitor {
         u8::try_from(percent).unwrap_or(100)
     }
 
-    /// The cell of the matrix, as of now.
+    /// The link's entry in the reachability matrix, as of `now`.
     pub fn link_report(&self, to: &NodeId, segment: &Segment, now: BootMs) -> LinkReport {
         let ago = |at: BootMs| now.duration_since(at);
         let changes = self.changes.iter().map(|at| ago(*at)).filter(|age| *age < CHANGES_KEPT_FOR);
@@ -134,7 +134,7 @@ impl LinkMonitor {
         }
     }
 
-    /// The same of an arbiter.
+    /// Like [`Self::link_report`], for an arbiter.
     pub fn arbiter_report(&self, name: &str, now: BootMs) -> ArbiterReport {
         ArbiterReport {
             name: name.to_owned(),
@@ -148,7 +148,7 @@ impl LinkMonitor {
     }
 }
 
-/// Two significant digits: more would be noise that has to be sent about.
+/// Rounds to two significant digits; more would only be noise to send to other nodes.
 fn round_rtt(us: u32) -> u32 {
     let scale = 10_u32.pow(us.checked_ilog10().unwrap_or(0).saturating_sub(1));
     us / scale * scale

@@ -1,5 +1,5 @@
-//! Who reaches whom, as plain facts: the monitor of one link, one node's row of the reachability matrix, and the rows
-//! that a node knows. Judges nobody, and does not know how a probe is made.
+//! Reachability between nodes, as plain facts: the monitor of one link, one node's row of the reachability matrix, and
+//! the rows that a node knows. This module makes no judgements, and does not send probes.
 
 mod link_monitor;
 mod rows;
@@ -9,54 +9,53 @@ use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+pub use rows::{ReachRows, SentRows};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::ids::{BootId, NodeId, Segment};
-use crate::units::{BootMs, Millis};
-
-pub use crate::reach::link_monitor::{LinkMonitor, MISSES_UNTIL_DOWN};
-pub use rows::{ReachRows, SentRows};
 pub use verdict::{LinkVerdict, LinkVerdictKind, PartitionSide};
 
-/// One cell of the reachability matrix, as the reporting node sees it. Ages count from when its row was made.
+use crate::ids::{BootId, NodeId, Segment};
+pub use crate::reach::link_monitor::{LinkMonitor, MISSES_UNTIL_DOWN};
+use crate::units::{BootMs, Millis};
+
+/// One cell of the reachability matrix, as seen by the reporting node. Ages are relative to the creation of the row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkReport {
     /// The other end.
     pub to: NodeId,
     /// The segment the probe used.
     pub segment: Segment,
-    /// Do probes come back? Two in a row that do not make it false.
+    /// True if probes are answered. Two consecutive lost probes make it false.
     pub ok: bool,
-    /// Why the last probe did not come back, if it did not.
+    /// Why the last probe was lost, if the link is down.
     pub fault: Option<LinkFault>,
-    /// The last round trip, in microseconds.
+    /// The smoothed round-trip time, in microseconds.
     pub rtt_us: Option<u32>,
-    /// Probes lost of the last hundred.
+    /// The percentage of the last hundred probes that were lost.
     pub loss_percent: u8,
     /// Probes lost in a row.
     pub misses: u32,
-    /// How long ago a probe last came back.
+    /// How long ago a probe was last answered.
     pub last_good: Option<Millis>,
-    /// How long ago anything of that node came in over that segment, a probe of its own included.
+    /// How long ago any message from that node arrived over this segment, including its own probes.
     pub heard: Option<Millis>,
-    /// For how long it has been as it is.
+    /// How long the link has been in its current state.
     pub state_age: Millis,
-    /// How long ago it changed, newest first, a few.
+    /// The ages of the last few state changes, newest first.
     pub changes: Vec<Millis>,
 }
 
-/// Why a probe did not come back.
+/// Why a probe was not answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LinkFault {
-    /// Nothing came back.
+    /// There was no response.
     Silent,
     /// The host refused the connection: no node listens there.
     Refused,
     /// There is no route to the host.
     NoRoute,
-    /// Somebody else answered, or the secret is wrong.
+    /// A different peer answered, or the secret is wrong.
     Denied,
 }
 
@@ -71,49 +70,49 @@ impl fmt::Display for LinkFault {
     }
 }
 
-/// Something that is no node but should always answer, such as a gateway: it tells a node that is cut off
-/// from one whose peers are gone. It never votes.
+/// The status of an arbiter: an address that is not a node but should always answer, such as a gateway. It lets a node
+/// distinguish being cut off from having lost its peers. An arbiter never votes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArbiterReport {
     /// Its name.
     pub name: String,
-    /// Does it answer?
+    /// True if the arbiter answers.
     pub ok: bool,
-    /// The last round trip, in microseconds.
+    /// The smoothed round-trip time, in microseconds.
     pub rtt_us: Option<u32>,
-    /// Probes lost of the last hundred.
+    /// The percentage of the last hundred probes that were lost.
     pub loss_percent: u8,
     /// Probes lost in a row.
     pub misses: u32,
     /// How long ago it last answered.
     pub last_good: Option<Millis>,
-    /// For how long it has been as it is.
+    /// How long the link to the arbiter has been in its current state.
     pub state_age: Millis,
 }
 
-/// One node's row of the reachability matrix, with where it stands in Raft.
+/// One node's row of the reachability matrix, with that node's Raft status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReachRow {
-    /// The node that made it.
+    /// The node that created the row.
     pub from: NodeId,
-    /// In which boot of its host.
+    /// The boot id of that node's host.
     pub boot: BootId,
-    /// When it was made, on its node's clock: of two in one boot the later one holds.
+    /// When the row was created, on its node's clock. Within one boot, the later row wins.
     pub made_at: BootMs,
-    /// To every other node, on every segment.
+    /// The links to every other node, on every segment.
     pub links: Vec<LinkReport>,
-    /// To every arbiter.
+    /// The links to every arbiter.
     pub arbiters: Vec<ArbiterReport>,
-    /// The node it believes to lead.
+    /// The leader, according to that node.
     pub leader: Option<NodeId>,
-    /// Raft's term there.
+    /// That node's Raft term.
     pub term: u64,
-    /// What is left of its lease.
+    /// The time left on that node's lease.
     pub lease_left: Millis,
 }
 
 impl ReachRow {
-    /// Is everything working, and has been for a while?
+    /// True if every link works and none has changed state recently.
     pub fn is_calm(&self) -> bool {
         self.links.iter().all(|link| link.ok && link.changes.is_empty())
     }
@@ -122,19 +121,29 @@ impl ReachRow {
 /// A row with its age.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownRow {
-    /// When it was made, at the latest, on the observer's clock.
+    /// The latest time at which the row can have been created, on the observer's clock.
     pub at: BootMs,
-    /// Is there nothing in it to judge?
+    /// The cached result of [`ReachRow::is_calm`].
     pub calm: bool,
-    /// What it says.
+    /// The row.
     pub row: Arc<ReachRow>,
 }
 
-/// What one node knows of who reaches whom.
+/// One node's copy of the reachability matrix.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reachability {
     /// The newest row of every node, its own included.
     pub rows: OrdMap<NodeId, KnownRow>,
-    /// By how much the observer's own timers were late recently: it gives others that much more time.
+    /// How late the observer's own timers have recently fired. Its timeouts for other nodes are extended by this much.
     pub timer_delay: Millis,
+}
+
+/// True if traffic to this host name or address may leave the local host.
+pub fn is_beyond_loopback(host: &str) -> bool {
+    let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    match inner.parse::<core::net::IpAddr>() {
+        Ok(address) => !address.to_canonical().is_loopback(),
+        // Any other name may resolve to any address.
+        Err(_) => !inner.eq_ignore_ascii_case("localhost"),
+    }
 }

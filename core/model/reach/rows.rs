@@ -1,5 +1,5 @@
-//! The newest row of every node, whoever sent it: the node itself, the leader or a neighbour. Rows are compared by
-//! their node's own clock, so that a row that is passed around does not make a dead node look alive.
+//! Stores the newest row of every node, whether it came from that node, the leader or a neighbour. Rows are compared by
+//! their own node's clock, so that a forwarded row cannot make a dead node appear alive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,24 +23,25 @@ pub struct ReachRows {
 pub struct SentRows(u64);
 
 impl ReachRows {
-    /// Accepts a row if it is newer than the known one. `direct` means that its own node sent it. `patience` is how
-    /// long a known row stands against one of another boot that somebody passed on.
+    /// Stores a row if it is newer than the known one, and returns whether it was. `direct` means that the row came
+    /// from its own node. A forwarded row from another boot replaces the known row only once that is older than
+    /// `max_age`.
     pub fn accept_row(
         &mut self,
         row: ReachRow,
         age: Millis,
         direct: bool,
         now: BootMs,
-        patience: Millis,
+        max_age: Millis,
     ) -> bool {
         let at = BootMs(now.0.saturating_sub(age.0));
         if let Some(known) = self.known.get(&row.from) {
-            let newer = if known.row.boot == row.boot {
+            let is_newer = if known.row.boot == row.boot {
                 row.made_at > known.row.made_at
             } else {
-                direct || now.duration_since(known.at) > patience && at > known.at
+                direct || now.duration_since(known.at) > max_age && at > known.at
             };
-            if !newer {
+            if !is_newer {
                 return false;
             }
         }
@@ -51,20 +52,20 @@ impl ReachRows {
         true
     }
 
-    /// Rows that a neighbour has not been sent, with their ages. Its own row is left out.
-    pub fn take_unsent(&self, told: &mut SentRows, to: &NodeId, now: BootMs) -> Vec<(Arc<ReachRow>, Millis)> {
-        let since = std::mem::replace(told, SentRows(self.last_number)).0;
-        let fresh = |node: &NodeId| self.row_numbers.get(node).is_some_and(|number| *number > since);
-        let rows = self.known.iter().filter(|(node, _)| *node != to && fresh(node));
+    /// The rows not yet sent to a neighbour, with their ages, except for the neighbour's own row. Marks them as sent.
+    pub fn take_unsent(&self, sent: &mut SentRows, to: &NodeId, now: BootMs) -> Vec<(Arc<ReachRow>, Millis)> {
+        let since = std::mem::replace(sent, SentRows(self.last_number)).0;
+        let is_unsent = |node: &NodeId| self.row_numbers.get(node).is_some_and(|number| *number > since);
+        let rows = self.known.iter().filter(|(node, _)| *node != to && is_unsent(node));
         rows.map(|(_, known)| (known.row.clone(), now.duration_since(known.at))).collect()
     }
 
-    /// How many nodes it knows a row of.
+    /// The number of known rows.
     pub fn len(&self) -> usize {
         self.known.len()
     }
 
-    /// Does it know none?
+    /// True if no row is known.
     pub fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
@@ -74,7 +75,7 @@ impl ReachRows {
         self.known.get(node).map(|known| known.row.clone())
     }
 
-    /// Only the rows of these nodes are kept.
+    /// Keeps only the rows of the nodes for which `keep` is true.
     pub fn retain(&mut self, keep: impl Fn(&NodeId) -> bool) {
         let gone: Vec<NodeId> = self.known.keys().filter(|node| !keep(node)).cloned().collect();
         for node in gone {
@@ -83,7 +84,7 @@ impl ReachRows {
         }
     }
 
-    /// The rows as `detect` and `plan` take them.
+    /// The rows in the form that `detect` and `plan` use.
     pub fn to_reachability(&self, stall: Millis) -> Reachability {
         Reachability { rows: self.known.clone(), timer_delay: stall }
     }

@@ -1,5 +1,5 @@
-//! What `detect` concludes from the matrix: the kinds of trouble with their names, and the sides of a split. For
-//! screens and scripts; nothing is decided by them.
+//! The conclusions that `detect` draws from the matrix: the kinds of network fault, and the sides of a partition. They
+//! are for display and scripts; no decision depends on them.
 
 use std::fmt;
 
@@ -8,32 +8,32 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{NodeId, Segment};
 use crate::units::Millis;
 
-/// Kinds of trouble, the worst first.
+/// Kinds of network fault, worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LinkVerdictKind {
-    /// The observer reaches nobody: it suspects itself first.
+    /// The observer reaches no other node, so it suspects itself first.
     SelfIsolated,
-    /// Two sides, and nothing passes between them.
+    /// There are two sides, with no traffic between them.
     CleanPartition,
-    /// Some reach one another only by way of others.
+    /// Some nodes reach each other only through other nodes.
     PartialPartition,
-    /// Nobody reaches the node, or it is committed lost.
+    /// No node reaches this node, or it was declared lost.
     NodeDown,
-    /// `detect` doubts it.
+    /// `detect` suspects the node.
     NodeSuspect,
-    /// One segment does not connect all its nodes; others do.
+    /// One segment does not connect all its nodes, but other segments do.
     SegmentDown,
-    /// One of two hears the other, who does not hear it.
+    /// One node hears the other, but not the reverse.
     OneWayLink,
-    /// Nothing passes between two nodes on one segment that connects both to others.
+    /// Two nodes cannot reach each other on a segment that connects both to other nodes.
     LinkDown,
-    /// The link breaks and recovers again and again.
+    /// The link repeatedly fails and recovers.
     Flapping,
 }
 
 impl LinkVerdictKind {
-    /// All of them, the worst first.
+    /// All kinds, worst first.
     pub const ALL: [LinkVerdictKind; 9] = [
         LinkVerdictKind::SelfIsolated,
         LinkVerdictKind::CleanPartition,
@@ -68,34 +68,34 @@ impl fmt::Display for LinkVerdictKind {
     }
 }
 
-/// One judgement, with what it rests on.
+/// One verdict, with its evidence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkVerdict {
-    /// Which kind.
+    /// The kind of fault.
     pub kind: LinkVerdictKind,
-    /// Which network, if it is about one.
+    /// The affected segment, if the fault is limited to one.
     pub segment: Option<Segment>,
-    /// Who is on which side of it.
+    /// The nodes on each side of the fault.
     pub sides: Vec<Vec<NodeId>>,
-    /// What it rests on, in sentences.
+    /// The evidence, as sentences.
     pub evidence: Vec<String>,
-    /// The nodes whose own probes show it.
+    /// The nodes whose own probes show the fault.
     pub accusers: Vec<NodeId>,
-    /// For how long.
+    /// How long the fault has lasted.
     pub lasted: Millis,
 }
 
 /// A part of the cluster whose nodes reach one another, as one observer sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionSide {
-    /// Who is there.
+    /// The nodes on this side.
     pub nodes: Vec<NodeId>,
-    /// How many of them vote.
+    /// How many of these nodes are voters.
     pub voters: u32,
-    /// Are these a majority of all voters?
+    /// True if this side has a majority of all voters.
     pub majority: bool,
-    /// Is the observer there?
+    /// True if the observer is on this side.
     pub mine: bool,
-    /// Does anyone whom the observer reaches see it, or is it only inferred that these are together?
+    /// True if the observer has a recent row from this side; false if the grouping is only inferred.
     pub observed: bool,
 }

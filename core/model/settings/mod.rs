@@ -1,18 +1,17 @@
-//! Cluster-wide settings: the bootstrapping node's file gives the first values, afterwards only commands change them.
-//! Refuses timings under which a lease could outlast the wait for silence.
+//! Cluster-wide settings. The initial values come from the bootstrapping node's file; afterwards only commands change
+//! them. Timings that would make leases unsafe or unusable are rejected.
 
 mod named;
 
 use std::fmt;
 
+pub(crate) use named::read_setting;
+pub use named::{SETTING_NAMES, explain_oversized_values, normalize_setting};
 use serde::{Deserialize, Serialize};
 
 use crate::lease::LeaseTerms;
 use crate::spec::Priority;
 use crate::units::Millis;
-
-pub(crate) use named::read_setting;
-pub use named::{SETTING_NAMES, normalize_setting};
 
 /// The settings in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,30 +20,30 @@ pub struct ClusterSettings {
     pub terms: LeaseTerms,
     /// Raft's own timing.
     pub raft: RaftTiming,
-    /// May silence alone, with armed guards, let an exclusive instance start elsewhere?
+    /// True if silence, with armed guards, is enough evidence to start an exclusive instance elsewhere.
     pub autonomous_shutdown: bool,
-    /// Fence a lost node that holds exclusive claims without being asked?
+    /// True to automatically fence a lost node that holds exclusive claims.
     pub fencing_auto: bool,
-    /// Wait this long after `lost` before fencing by itself.
+    /// The delay between declaring a node lost and fencing it automatically.
     pub fencing_delay: Millis,
-    /// No service may ask for a longer grace.
+    /// The longest grace period that a service may request.
     pub max_grace: Millis,
-    /// For specs without a priority.
+    /// The priority of services that specify none.
     pub default_priority: Priority,
-    /// All keys and values together, in bytes.
+    /// The maximum total size of all keys and values, in bytes.
     pub kv_quota_bytes: u64,
-    /// A key and its value may not be larger, in bytes.
+    /// The maximum size of one key with its value, in bytes.
     pub kv_max_value_bytes: u64,
 }
 
 /// Raft's timing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftTiming {
-    /// From one heartbeat to the next.
+    /// The interval between Raft heartbeats.
     pub heartbeat: Millis,
     /// The shortest election timeout.
     pub election_min: Millis,
-    /// The longest.
+    /// The longest election timeout.
     pub election_max: Millis,
 }
 
@@ -54,7 +53,7 @@ pub struct RaftTiming {
 pub enum TimingProfile {
     /// For one data centre.
     Default,
-    /// For one switch; the demo too.
+    /// For nodes on one switch. Also used by the demo.
     Lan,
     /// For fencing within a second.
     Fast,
@@ -79,7 +78,7 @@ pub enum SettingsError {
     Unknown {
         /// As given.
         name: String,
-        /// The nearest known.
+        /// The most similar known name.
         nearest: String,
     },
     /// The value does not fit the setting.
@@ -89,7 +88,7 @@ pub enum SettingsError {
         name: String,
         /// As given.
         value: String,
-        /// What would fit.
+        /// A description of the valid values.
         expected: String,
     },
     /// Together the timings would be unsafe or useless.
@@ -98,7 +97,7 @@ pub enum SettingsError {
 }
 
 impl TimingProfile {
-    /// Its numbers.
+    /// The profile's lease terms and Raft timing.
     pub fn timings(self) -> (LeaseTerms, RaftTiming) {
         let (raft_heartbeat, min, max, heartbeat, lease) = match self {
             TimingProfile::Default => (50, 150, 250, 1_000, 5_000),
@@ -156,44 +155,44 @@ impl ClusterSettings {
         }
     }
 
-    /// Refuses timings that break the inequalities the lease rests on, and says which.
+    /// Rejects timings that violate the inequalities that leases depend on. The error names the violated one.
     pub fn validate(&self) -> Result<(), SettingsError> {
         let LeaseTerms { heartbeat, lease, kill_margin, clock_drift_pcm, .. } = self.terms;
         let RaftTiming { heartbeat: raft, election_min, election_max } = self.raft;
-        let broken = |text: String| Err(SettingsError::Inequality(text));
+        let reject = |text: String| Err(SettingsError::Inequality(text));
         if heartbeat.0 == 0 || raft.0 == 0 {
-            return broken("heartbeat.interval and raft.heartbeat must be above 0".to_owned());
+            return reject("heartbeat.interval and raft.heartbeat must be above 0".to_owned());
         }
         if lease.0 < heartbeat.0 * 3 {
-            return broken(format!(
+            return reject(format!(
                 "heartbeat.timeout {lease} is under three times heartbeat.interval {heartbeat}: one lost \
                  heartbeat would cost the lease; use {} or more",
                 Millis(heartbeat.0 * 3)
             ));
         }
         if election_min.0 < raft.0 * 2 {
-            return broken(format!(
+            return reject(format!(
                 "raft election timeout {election_min} is under twice the raft heartbeat {raft}: one late \
                  heartbeat would start an election"
             ));
         }
         if election_max <= election_min {
-            return broken(format!(
+            return reject(format!(
                 "raft election timeout must span a range, but its longest {election_max} is not above its \
                  shortest {election_min}"
             ));
         }
         if lease.0 < election_max.0 * 2 {
-            return broken(format!(
+            return reject(format!(
                 "heartbeat.timeout {lease} is under twice the longest election timeout {election_max}: every \
                  election would cost all leases"
             ));
         }
         if kill_margin.0 < 50 {
-            return broken(format!("kill margin {kill_margin} is under 50ms: no host kills that reliably"));
+            return reject(format!("kill margin {kill_margin} is under 50ms: no host kills that reliably"));
         }
         if clock_drift_pcm > 10_000 {
-            return broken("clock_drift above 10 % would stretch every wait beyond use".to_owned());
+            return reject("clock_drift above 10 % would stretch every wait beyond use".to_owned());
         }
         Ok(())
     }

@@ -1,16 +1,15 @@
-//! Settings by the names that files, `settings get` and `settings set` share, as texts. Does not know who
-//! may change them.
+//! Reads and writes settings as text, under the names shared by files, `settings get` and `settings set`. This module
+//! does not check who may change them.
 //!
-//! `set` is part of `apply`: it reads texts as release 0.1 did, or nodes would differ. What people write in other ways is
-//! brought into that form first, by [`normalize_setting`].
+//! `set` runs inside `apply`, so it must parse values exactly as release 0.1 did, or nodes would diverge.
+//! [`normalize_setting`] converts other spellings into that form beforehand.
 
+use super::{ClusterSettings, SettingChange, SettingsError, TimingProfile};
 use crate::document::{DocumentNode, DocumentValue, ErrorCollector, Field, TextPosition, nearest_word};
 use crate::spec::{PRIORITY_NAMES, Priority};
 use crate::units::{Millis, SizeUnit};
 
-use super::{ClusterSettings, SettingChange, SettingsError, TimingProfile};
-
-/// Every setting that can be read, in order. `timing.profile` can be set too and stands for the timings.
+/// Every readable setting, in order. `timing.profile` can also be set, as a shorthand for all the timings.
 pub const SETTING_NAMES: [&str; 14] = [
     "heartbeat.interval",
     "heartbeat.timeout",
@@ -30,7 +29,19 @@ pub const SETTING_NAMES: [&str; 14] = [
 
 const MAX_DURATION: Millis = Millis(86_400_000);
 const MAX_KV_MIB: u64 = 16 * 1024;
+/// What `apply` and a node's file accept, as in every release.
 const MAX_VALUE_KIB: u64 = 8 * 1024;
+/// What fits into a log entry.
+const MAX_USABLE_VALUE_KIB: u64 = 1024;
+
+/// Explains why this value of `kv.max_value_kib` has no effect, if it is larger than a write can be.
+pub fn explain_oversized_values(kib: u64) -> Option<String> {
+    (kib > MAX_USABLE_VALUE_KIB).then(|| {
+        format!(
+            "kv.max_value_kib: {kib} has no effect, because a write holds at most {MAX_USABLE_VALUE_KIB} KiB"
+        )
+    })
+}
 
 impl TimingProfile {
     /// All, by name.
@@ -70,7 +81,8 @@ impl ClusterSettings {
         })
     }
 
-    /// These settings with all the changes, checked as a whole. New terms get the next number.
+    /// Returns these settings with all the changes applied, validated as a whole. Changed lease terms get the next
+    /// number.
     pub fn with_changes(&self, changes: &[SettingChange]) -> Result<ClusterSettings, SettingsError> {
         let mut new = self.clone();
         for change in changes {
@@ -83,7 +95,7 @@ impl ClusterSettings {
         Ok(new)
     }
 
-    /// Changes one setting without checking the whole.
+    /// Changes one setting, without validating the settings as a whole.
     pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), SettingsError> {
         match name {
             "timing.profile" => {
@@ -124,7 +136,7 @@ fn format_percent(pcm: u32) -> String {
 fn unknown_setting_error(name: &str) -> SettingsError {
     let known: Vec<&str> = SETTING_NAMES.into_iter().chain(["timing.profile"]).collect();
     let near = nearest_word(name, &known).or_else(|| {
-        // Somebody who remembers only the last part means the setting that ends so.
+        // If only the last component matches, suggest the setting that ends with it.
         known.iter().find(|known| known.rsplit('.').next() == name.rsplit('.').next()).copied()
     });
     SettingsError::Unknown { name: shorten_text(name), nearest: near.unwrap_or(SETTING_NAMES[0]).to_owned() }
@@ -138,7 +150,7 @@ fn shorten_text(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// The value of a setting in the one form that `set` reads, as far as it makes sense; errors are noted at the field.
+/// Parses a setting's value into the canonical form that `set` accepts. Errors are reported on the field.
 pub(crate) fn read_setting(name: &str, field: &Field<'_>) -> Option<String> {
     let size = |most, unit| field.parse_size(1..=most, unit).map(|size| size.to_string());
     match name {
@@ -163,7 +175,7 @@ pub(crate) fn read_setting(name: &str, field: &Field<'_>) -> Option<String> {
     }
 }
 
-/// A value as people type it in the form that `set` reads; one that makes no sense stays as it is, and is refused there.
+/// Converts user input into the form that `set` accepts. An invalid value is returned unchanged, for `set` to reject.
 pub fn normalize_setting(name: &str, value: &str) -> String {
     let node = DocumentNode {
         place: TextPosition { line: 1, column: 1 },
@@ -173,7 +185,7 @@ pub fn normalize_setting(name: &str, value: &str) -> String {
     read_setting(name, &Field::root(&node, &errors)).unwrap_or_else(|| value.to_owned())
 }
 
-/// A number and its unit.
+/// Parses a number and a unit, exactly as release 0.1 did.
 fn parse_released_duration(text: &str) -> Option<Millis> {
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
     let scale = match unit {

@@ -12,31 +12,32 @@ use crate::ids::AssetName;
 const MAX_CONFIGS: usize = 32;
 const SIGHUP: i32 = 1;
 
-/// What a node puts in place before an instance starts. A deploy fills in the versions that the file leaves open.
+/// The files that a node puts in place before an instance starts. A deploy fills in the versions that the service file
+/// omits.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceAssets {
-    /// Its name and version; no version stands for the newest.
+    /// The artifact's name and version. An empty version means the newest.
     pub artifact: Option<(AssetName, String)>,
     /// In the file's order.
     pub configs: Vec<ConfigUse>,
-    /// Are host and port also told as Sgrid's programs expect them?
+    /// True to also pass host and port in the variables that Sgrid programs expect.
     pub sgrid_variables: bool,
-    /// Set by a node that could not put them in place. Its guard records that as a failed start.
+    /// Set by a node that could not put the assets in place. Its guard records this as a failed start.
     pub failure: Option<String>,
 }
 
-/// How a service takes a configuration.
+/// How a service uses a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigUse {
-    /// Which one.
+    /// The configuration's name.
     pub name: AssetName,
-    /// 0 stands for the newest.
+    /// The version; 0 means the newest.
     pub version: u64,
-    /// The file to write; without one it is read as variables.
+    /// The file to write. If `None`, the configuration is passed as environment variables.
     pub path: Option<String>,
-    /// What a new version does.
+    /// What happens when a new version is stored.
     pub on_change: OnChange,
 }
 
@@ -45,14 +46,14 @@ pub struct ConfigUse {
 pub enum OnChange {
     /// Its instances are replaced, as by any deploy.
     Rollout,
-    /// The file is written anew under the running instances, which get this signal, if any.
+    /// The file is rewritten while the instances keep running, and they receive this signal, if any.
     Rewrite(Option<i32>),
-    /// It keeps its version until it is deployed again.
+    /// The service keeps its version until it is deployed again.
     Nothing,
 }
 
 impl OnChange {
-    /// As a file has it.
+    /// The name used in service files.
     pub fn name(self) -> &'static str {
         match self {
             Self::Rollout => "rollout",
@@ -64,12 +65,12 @@ impl OnChange {
 }
 
 impl ServiceAssets {
-    /// Is there nothing to put in place?
+    /// True if there is nothing to put in place.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Without what may change under a running instance.
+    /// The assets without the parts that may change while an instance runs.
     pub(super) fn fixed_part(&self) -> Self {
         let mut fixed = self.clone();
         for config in &mut fixed.configs {

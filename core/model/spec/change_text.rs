@@ -1,4 +1,4 @@
-//! What changes in a service, in a few words.
+//! Formats a change to a service in a few words.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! What only the cluster can say of a service file: which labels its nodes have, and how much memory. With it, a condition
-//! on a label that nobody has is refused, instead of holding everywhere.
+//! Checks a service file against facts that only the cluster knows: its nodes' labels and memory. This rejects a
+//! constraint on a label that no node has, which could otherwise silently match every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::document::{Field, Fields, nearest_word, quote_shortened};
 use crate::ids::ServiceName;
 use crate::units::{MemoryMib, SizeUnit};
 
-/// Other tools' words for the name of a node.
+/// The attributes by which other tools refer to a node's name.
 const NAMES_OF_NODE: [&str; 7] = [
     "node.hostname",
     "node.name",
@@ -18,22 +18,22 @@ const NAMES_OF_NODE: [&str; 7] = [
     "kubernetes.io/hostname",
     "node.unique.name",
 ];
-/// What Swarm and others put before a label.
+/// The prefixes that Swarm and other tools put before a label.
 const LABEL_PREFIXES: [&str; 4] = ["node.labels.", "engine.labels.", "labels.", "meta."];
 
 /// Keys whose numbers are in MiB.
 const MEMORY_KEYS: [&str; 4] = ["memory_limit", "memory_high", "vm_memory", "memory_mib"];
 
-/// What the cluster has.
+/// The facts about a cluster that service files are checked against.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClusterFacts {
     /// The names of its nodes.
     pub nodes: BTreeSet<String>,
     /// The labels of its nodes, with their values.
     pub labels: BTreeMap<String, BTreeSet<String>>,
-    /// The most that one node offers.
+    /// The memory of the largest node.
     pub largest_memory: MemoryMib,
-    /// Services that ask for what they have already: they are taken again.
+    /// Services that request only what they already have. They are exempt from these checks.
     pub settled: BTreeSet<ServiceName>,
 }
 
@@ -47,7 +47,7 @@ impl ClusterFacts {
         if attribute == "node" { &self.nodes } else { self.labels.get(attribute).unwrap_or(&NONE) }
     }
 
-    /// Refuses a condition on what no node has.
+    /// Rejects a constraint on an attribute that no node has.
     pub(super) fn check_constraint(
         &self,
         item: &Field<'_>,
@@ -85,7 +85,7 @@ impl ClusterFacts {
         item.report_error(format!("no node has the label {}", quote_shortened(attribute)), remedy)
     }
 
-    /// Refuses numbers without a unit that no node has: whoever wrote them counts in another one.
+    /// Rejects a unitless memory size that exceeds every node's memory: the user probably meant another unit.
     pub(super) fn check_memory(&self, map: &Fields<'_>, service: &ServiceName) {
         if self.largest_memory == MemoryMib(0) || self.settled.contains(service) {
             return;
@@ -112,7 +112,7 @@ impl ClusterFacts {
         }
     }
 
-    /// What is legal and surely not meant: a condition on a value that no node has.
+    /// Warnings about constraints on a value that no node has, which are valid but probably a mistake.
     pub fn notes_on(&self, spec: &ServiceSpec) -> Vec<String> {
         let unknown = |constraint: &&Constraint| {
             self.has_attribute(&constraint.attribute)

@@ -2,9 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::document::{Field, Fields, TextPair, quote_shortened};
-use crate::units::MemoryMib;
-
 use super::image::{self, check_image_name};
 use super::mounts::parse_mounts;
 use super::ports::parse_ports;
@@ -12,9 +9,11 @@ use super::process::{
     LIMIT_KEYS, parse_command, parse_environment, parse_limits, parse_optional, parse_spec_fields,
 };
 use super::{ContainerEngine, ContainerWorkload, PullPolicy, ResourceLimits};
+use crate::document::{Field, Fields, TextPair, quote_shortened};
 use crate::spec::field_values::{
     ABSOLUTE_REMEDY, MAX_PATH_BYTES, VariableNames, is_account_name, is_engine_name, normalize_absolute_path,
 };
+use crate::units::MemoryMib;
 
 const KEYS: [&str; 11] = [
     "image",
@@ -32,11 +31,11 @@ const KEYS: [&str; 11] = [
 const MAX_LABELS: usize = 256;
 const MAX_LABEL_KEY_BYTES: usize = 256;
 const MAX_LABEL_BYTES: usize = 4_096;
-/// The largest number of an account or group that engines take.
+/// The largest uid or gid that engines accept.
 const MAX_ACCOUNT: u32 = i32::MAX as u32;
-/// Docker refuses to make a container with less.
+/// Docker refuses to create a container with less memory.
 const MIN_DOCKER_MEMORY: MemoryMib = MemoryMib(6);
-/// Labels by which Quorate knows what is its own.
+/// The prefix of the labels by which Quorate recognizes its own containers.
 const OWN_LABEL_PREFIX: &str = "quorate.";
 
 pub(super) fn parse_container(map: &Fields<'_>, engine: ContainerEngine) -> Option<ContainerWorkload> {
@@ -93,7 +92,7 @@ pub(super) fn parse_container(map: &Fields<'_>, engine: ContainerEngine) -> Opti
     })
 }
 
-/// What takes the place of the image's own command or entry point.
+/// Parses an override of the image's command or entry point.
 fn parse_image_override(field: &Field<'_>) -> Option<Vec<String>> {
     if field.is_empty_list() {
         return field
@@ -102,7 +101,7 @@ fn parse_image_override(field: &Field<'_>) -> Option<Vec<String>> {
     parse_command(field)
 }
 
-/// `NAME` or `NUMBER`, with `:GROUP` behind it or not.
+/// Accepts `NAME` or `NUMBER`, optionally followed by `:GROUP`.
 fn check_user(text: &str) -> Result<String, String> {
     let good = |part: &str| {
         let number = part.bytes().all(|b| b.is_ascii_digit());
@@ -164,7 +163,7 @@ fn parse_labels(field: &Field<'_>) -> Option<BTreeMap<String, String>> {
     labels
 }
 
-/// Refuses a limit under which the engine cannot start anything.
+/// Rejects a memory limit that is too low for the engine to start a container.
 fn check_memory_limit(
     map: &Fields<'_>,
     engine: ContainerEngine,

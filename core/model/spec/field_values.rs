@@ -3,9 +3,13 @@
 use std::ops::RangeInclusive;
 
 use crate::document::quote_shortened;
+use crate::spec::{Constraint, Priority};
 use crate::units::Millis;
 
-use crate::spec::{Constraint, Priority};
+/// The maximum number of instances of one service.
+pub const MAX_REPLICAS: u32 = 10_000;
+pub(super) const MAX_ARGUMENTS: usize = 256;
+pub(super) const MAX_COMMAND_BYTES: usize = 64 * 1024;
 
 /// The priorities by name.
 pub(crate) const PRIORITY_NAMES: [(&str, Priority); 4] = [
@@ -15,7 +19,7 @@ pub(crate) const PRIORITY_NAMES: [(&str, Priority); 4] = [
     ("low", Priority::Low),
 ];
 
-/// Linux's numbers, the same on every processor that Quorate is built for.
+/// Linux signal numbers, which are the same on every architecture that Quorate is built for.
 const SIGNAL_NUMBERS: [(&str, i32); 16] = [
     ("HUP", 1),
     ("INT", 2),
@@ -35,7 +39,7 @@ const SIGNAL_NUMBERS: [(&str, i32); 16] = [
     ("PWR", 30),
 ];
 
-/// The first of the signals that have no name of their own, as programs see it.
+/// `SIGRTMIN`, as programs see it.
 const FIRST_REALTIME_SIGNAL: i32 = 34;
 
 /// A signal by name, with or without SIG, or by number; `SIGRTMIN+3` is 37.
@@ -50,7 +54,7 @@ pub fn parse_signal(text: &str) -> Result<i32, String> {
     number.ok_or_else(|| format!("{text:?} is not a signal"))
 }
 
-/// A signal as it is written: by name where it has one.
+/// Formats a signal by name, or by number if it has no name.
 pub fn signal_name(number: i32) -> String {
     SIGNAL_NUMBERS
         .iter()
@@ -58,26 +62,28 @@ pub fn signal_name(number: i32) -> String {
         .map_or_else(|| number.to_string(), |(name, _)| format!("SIG{name}"))
 }
 
-/// `ATTRIBUTE == VALUE` or `ATTRIBUTE != VALUE`. Quotes around either are no part of it.
+/// Parses `ATTRIBUTE == VALUE` or `ATTRIBUTE != VALUE`. Quotes around either side are removed.
 pub(super) fn parse_constraint(text: &str) -> Result<Constraint, String> {
-    let wrong = || format!("{text:?} is not a condition");
+    let invalid = || format!("{text:?} is not a condition");
     let (attribute, equal, value) = match (text.split_once("=="), text.split_once("!=")) {
         (Some((attribute, value)), None) => (attribute, true, value),
         (None, Some((attribute, value))) => (attribute, false, value),
         (None, None) => {
-            text.split_once('=').map(|(attribute, value)| (attribute, true, value)).ok_or_else(wrong)?
+            text.split_once('=').map(|(attribute, value)| (attribute, true, value)).ok_or_else(invalid)?
         }
-        (Some(_), Some(_)) => return Err(wrong()),
+        (Some(_), Some(_)) => return Err(invalid()),
     };
-    let (attribute, value) = (trim_quotes(attribute), trim_quotes(value));
-    let named = |c: char| c.is_ascii_alphanumeric() || "-._/".contains(c);
-    if attribute.is_empty() || value.is_empty() || !attribute.chars().all(named) || value.contains('=') {
-        return Err(wrong());
+    let attribute = trim_quotes(attribute);
+    let value = trim_quotes(value);
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-._/".contains(c);
+    if attribute.is_empty() || value.is_empty() || !attribute.chars().all(is_name_char) || value.contains('=')
+    {
+        return Err(invalid());
     }
     Ok(Constraint { attribute: attribute.to_owned(), equal, value: value.to_owned() })
 }
 
-/// A name near to this one that is taken everywhere: `groesse` for `größe`, `my-web` for `My Web!`. Empty if none is.
+/// Suggests a valid name similar to this one: `groesse` for `größe`, `my-web` for `my web!`. Empty if there is none.
 pub(super) fn spell_plainly(name: &str) -> String {
     let mut plain = String::new();
     for c in name.trim().chars().take(63) {
@@ -111,22 +117,22 @@ pub(super) fn spell_plainly(name: &str) -> String {
     plain.chars().take(63).collect()
 }
 
-/// A text without blanks and pairs of quotes around it.
+/// Removes surrounding blanks and pairs of quotes.
 fn trim_quotes(text: &str) -> &str {
     let text = text.trim();
     let inner = ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote));
     inner.map_or(text, trim_quotes)
 }
 
-/// `1s..60s`, the first not longer than the second.
+/// Parses a range such as `1s..60s`. The first duration must not exceed the second.
 pub(super) fn parse_duration_range(
     text: &str,
     range: RangeInclusive<Millis>,
 ) -> Result<(Millis, Millis), String> {
-    let wrong = || format!("{text:?} is not a span of time");
-    let (low, high) = text.split_once("..").ok_or_else(wrong)?;
-    let low: Millis = low.trim().parse().map_err(|_| wrong())?;
-    let high: Millis = high.trim().parse().map_err(|_| wrong())?;
+    let invalid = || format!("{text:?} is not a span of time");
+    let (low, high) = text.split_once("..").ok_or_else(invalid)?;
+    let low: Millis = low.trim().parse().map_err(|_| invalid())?;
+    let high: Millis = high.trim().parse().map_err(|_| invalid())?;
     if low > high {
         return Err(format!("{low} is longer than {high}"));
     }
@@ -140,11 +146,23 @@ pub(super) fn parse_duration_range(
 /// Which names a variable may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VariableNames {
-    /// Whatever a process can be given: programs read such as `discovery.type`.
+    /// Any name that a process can receive. Some programs read names such as `discovery.type`.
     Any,
-    /// What systemd takes.
+    /// Only the names that systemd accepts.
     Identifiers,
 }
+
+/// The variables that tell the SDKs and the command line which cluster to call. A node never sets them for an instance.
+const CLIENT_VARIABLES: [&str; 8] = [
+    "QUORATE_HTTP",
+    "QUORATE_API_TOKEN",
+    "QUORATE_CA_FILE",
+    "QUORATE_GROUP",
+    "QUORATE_ENDPOINT",
+    "QUORATE_SECRET_FILE",
+    "QUORATE_CONTEXT",
+    "QUORATE_DATA_DIR",
+];
 
 /// Refuses a name that a variable may not have here.
 pub(super) fn check_variable_name(name: &str, allowed: VariableNames) -> Result<(), String> {
@@ -162,24 +180,27 @@ pub(super) fn check_variable_name(name: &str, allowed: VariableNames) -> Result<
             quote_shortened(name)
         ));
     }
-    if name.starts_with("QUORATE_") {
-        return Err(format!("{name:.64} is set by the node itself"));
+    if name.starts_with("QUORATE_") && !CLIENT_VARIABLES.contains(&name) {
+        return Err(format!(
+            "{name:.64} is a reserved name: the prefix QUORATE_ is kept for variables that the node itself sets"
+        ));
     }
     Ok(())
 }
 
-/// A path that stays inside of the folder it starts from, without `.` and empty parts.
+/// Normalizes a relative path by removing `.` and empty components. Returns `None` if the path is absolute, is empty or
+/// contains `..`.
 pub(super) fn normalize_relative_path(path: &str) -> Option<String> {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
     (!path.starts_with('/') && !parts.is_empty() && !parts.contains(&"..")).then(|| parts.join("/"))
 }
 
-/// Bytes of a path.
+/// The maximum length of a path.
 pub(super) const MAX_PATH_BYTES: usize = 4_096;
-/// What to write where [`normalize_absolute_path`] refuses.
+/// The remedy to show when [`normalize_absolute_path`] fails.
 pub(super) const ABSOLUTE_REMEDY: &str = "write an absolute path without .., such as /srv/data";
 
-/// An absolute path in the one way it is written here: no empty parts, no `.`; one with `..` is refused.
+/// Normalizes an absolute path by removing `.` and empty components. A path with `..` is rejected.
 pub(super) fn normalize_absolute_path(path: &str) -> Result<String, String> {
     if path.starts_with(['~', '$']) {
         return Err(format!(
@@ -200,14 +221,14 @@ pub(super) fn normalize_absolute_path(path: &str) -> Result<String, String> {
     Ok(format!("/{}", parts.join("/")))
 }
 
-/// A name that engines take for volumes and networks.
+/// True if engines accept this name for a volume or network.
 pub(super) fn is_engine_name(name: &str) -> bool {
     name.len() <= 255
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
 }
 
-/// A name or number that an account may have.
+/// True if this is a valid account name or number.
 pub(super) fn is_account_name(name: &str) -> bool {
     let good = |c: char| c.is_ascii_alphanumeric() || "_-.$".contains(c);
     !name.is_empty() && !name.starts_with('-') && name.chars().all(good)

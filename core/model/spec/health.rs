@@ -1,15 +1,13 @@
-//! Reads how to tell that an instance works.
+//! Parses the `health:` section of a service file.
 
 use core::cell::Cell;
 use core::net::Ipv6Addr;
 use std::collections::BTreeMap;
 
-use crate::document::{Field, Fields, quote_shortened};
-use crate::units::Millis;
-
-use super::parse::DAY;
 use super::process::{parse_command, parse_optional};
 use super::{ExecutorKind, HealthCheck, HealthProbe, HttpOptions};
+use crate::document::{Field, Fields, quote_shortened};
+use crate::units::{DAY, Millis};
 
 const KEYS: [&str; 11] = [
     "http",
@@ -25,14 +23,14 @@ const KEYS: [&str; 11] = [
     "min_uptime",
 ];
 const PROBES: [&str; 4] = ["http", "tcp", "exec", "grpc"];
-/// Probes as others call them.
+/// The names that other tools use for probes.
 const FOREIGN_PROBES: [&str; 8] =
     ["httpGet", "http_get", "tcpSocket", "tcp_socket", "test", "command", "script", "cmd"];
 const HTTP_KEYS: [&str; 7] =
     ["port", "path", "scheme", "headers", "tls_skip_verify", "follow_redirects", "expected_status"];
 const MAX_HEADERS: usize = 32;
 
-/// What a file says under `health`.
+/// The parsed `health:` section.
 #[derive(Default)]
 pub(super) struct HealthSection {
     pub(super) check: Option<HealthCheck>,
@@ -56,7 +54,7 @@ pub(super) fn parse_health(field: &Field<'_>, executor: Option<ExecutorKind>) ->
         return Some(HealthSection { check: None, min_uptime: min_uptime? });
     }
     let is_misnamed = has_foreign_probe.get() && PROBES.iter().all(|probe| map.get(probe).is_none());
-    // Its right name was told; that nothing is asked would only confuse.
+    // The error for the misnamed probe already suggests the right name; also reporting a missing probe would confuse.
     let probe = if is_misnamed { None } else { parse_probe(&map, executor) };
     let host = parse_optional(map.get("host"), |field| parse_host(&field));
     let interval = length("interval", Millis(50));
@@ -78,7 +76,7 @@ pub(super) fn parse_health(field: &Field<'_>, executor: Option<ExecutorKind>) ->
     Some(HealthSection { check: Some(check), min_uptime: min_uptime? })
 }
 
-/// What other orchestrators call these keys, and keys that stand one step off.
+/// Hints for keys from other orchestrators, and for keys at the wrong nesting level.
 fn explain_foreign_key(key: &str) -> Option<(String, String)> {
     let remedy = match key {
         "httpGet" | "http_get" => "write http: {port: 8080, path: /healthz}",
@@ -149,7 +147,8 @@ fn parse_probe(map: &Fields<'_>, executor: Option<ExecutorKind>) -> Option<(Heal
         "http" => {
             let map = field.parse_fields_with_hints(&HTTP_KEYS, explain_foreign_http_key)?;
             let path = map.get("path").map_or(Some("/".to_owned()), |field| parse_http_path(&field));
-            let (port, options) = (port(&map), parse_http_options(&map));
+            let port = port(&map);
+            let options = parse_http_options(&map);
             return Some((HealthProbe::Http { port: port?, path: path? }, options?));
         }
         "tcp" => HealthProbe::Tcp { port: port(&field.parse_fields(&["port"])?)? },
@@ -191,14 +190,16 @@ fn parse_http_options(map: &Fields<'_>) -> Option<HttpOptions> {
     let headers = map.get("headers").map_or(Some(BTreeMap::new()), |field| {
         field.parse_pairs(MAX_HEADERS)?.into_iter().map(|(name, value)| parse_header(name, &value)).collect()
     });
-    let (skip_verify, follow_redirects) = (switch("tls_skip_verify"), switch("follow_redirects"));
+    let skip_verify = switch("tls_skip_verify");
+    let follow_redirects = switch("follow_redirects");
     let expected_status = map.get("expected_status").map_or(Some(Vec::new()), |field| {
         if !field.is_list() {
             return Some(vec![parse_status(&field)?]);
         }
         field.parse_list(64)?.iter().map(parse_status).collect()
     });
-    let (tls, tls_skip_verify) = (scheme?, skip_verify?);
+    let tls = scheme?;
+    let tls_skip_verify = skip_verify?;
     if tls_skip_verify && !tls {
         let field = map.get("tls_skip_verify")?;
         return field.report_error("there is no certificate without https", "write scheme: https beside it");
@@ -273,9 +274,9 @@ mod tests {
     #[test]
     fn a_least_time_alive_needs_no_probe() {
         let spec = one(&with("{min_uptime: 2s}"));
-        assert_eq!((spec.health, spec.min_uptime), (None, Some(Millis(2_000))));
+        assert_eq!((spec.health, spec.extras.min_uptime), (None, Some(Millis(2_000))));
         let spec = one(&with("{min_uptime: 0s, tcp: {port: 1}}"));
-        assert_eq!((spec.health.is_some(), spec.min_uptime), (true, Some(Millis(0))));
+        assert_eq!((spec.health.is_some(), spec.extras.min_uptime), (true, Some(Millis(0))));
         assert!(error(&with("{min_uptime: 2s, interval: 1s}")).message.contains("asks nothing"));
     }
 
@@ -300,7 +301,7 @@ mod tests {
             one(&with("{http: {port: 1, expected_status: 200}}")).health.unwrap().http.expected_status,
             [(200, 200)]
         );
-        assert_eq!(spec.required_level(), FeatureLevel(4));
+        assert_eq!(spec.required_level(), FeatureLevel::RUN_ENDS);
         assert_eq!(one(&spec.to_yaml()), spec, "{}", spec.to_yaml());
     }
 

@@ -1,4 +1,4 @@
-//! What a service says about its health: the check, if it has one, and how long a start may take.
+//! A service's health settings: its check, if it has one, and how long a start may take.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 use super::ServiceSpec;
 use crate::units::Millis;
 
-/// What release 0.1 stored where a file left the start period out.
+/// The value that release 0.1 stored if a file omitted the start period.
 pub(super) const STORED_START_PERIOD: Millis = Millis(2_000);
 /// How long an instance may take to become healthy for the first time, unless its file says otherwise.
 const DEFAULT_START_PERIOD: Millis = Millis(60_000);
 /// How long an instance has to run before it counts as healthy, unless its file or its node says otherwise.
 pub const DEFAULT_MIN_UPTIME: Millis = Millis(5_000);
 
-/// How to tell that an instance works. Only the fields of release 0.1 are stored in this form: `stored` keeps the others.
+/// A health check. Only the fields of release 0.1 are serialized here; `stored` serializes the others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthCheck {
-    /// What is asked.
+    /// The probe to run.
     pub probe: HealthProbe,
     /// Time from one probe to the next.
     pub interval: Millis,
@@ -27,13 +27,14 @@ pub struct HealthCheck {
     pub failures: u32,
     /// This many successes in a row make it healthy.
     pub successes: u32,
-    /// Until an instance was healthy once, failures in this time after its start do not count. `None` is the default.
+    /// Failures within this time after the start are ignored until the instance first becomes healthy. `None` means the
+    /// default.
     #[serde(with = "stored_start_period")]
     pub start_period: Option<Millis>,
-    /// The address or name to ask; by default where the instance listens.
+    /// The address or name to probe; by default the address that the instance listens on.
     #[serde(skip)]
     pub host: Option<String>,
-    /// How an HTTP probe asks and what it accepts.
+    /// The options of an HTTP probe.
     #[serde(skip)]
     pub http: HttpOptions,
 }
@@ -44,65 +45,65 @@ impl HealthCheck {
         self.start_period.unwrap_or(DEFAULT_START_PERIOD)
     }
 
-    /// The longest time from its start until an instance was healthy once, or is known to be unhealthy.
+    /// The longest time from an instance's start until it is either healthy or known to be unhealthy.
     pub fn max_start_time(&self) -> Millis {
         let round = self.interval + self.timeout;
         self.start_period() + Millis(round.0.saturating_mul(u64::from(self.failures)))
     }
 }
 
-/// What a health check asks.
+/// The kinds of health probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HealthProbe {
     /// A GET answered with 2xx or 3xx.
     Http {
-        /// Of the instance's host.
+        /// The port on the instance's host.
         port: u16,
         /// Starting with a slash.
         path: String,
     },
-    /// A connection that is taken.
+    /// A TCP connection that is accepted.
     Tcp {
-        /// Of the instance's host.
+        /// The port on the instance's host.
         port: u16,
     },
-    /// A program that ends with 0, run in the instance's folder with its environment.
+    /// A program that exits with 0, run in the instance's folder with its environment.
     Exec {
         /// Program and arguments.
         command: Vec<String>,
     },
     /// The standard gRPC health service says SERVING.
     Grpc {
-        /// Of the instance's host.
+        /// The port on the instance's host.
         port: u16,
-        /// The service asked for; empty means the whole server.
+        /// The service to check; empty means the whole server.
         service: String,
     },
 }
 
-/// How an HTTP probe asks, beyond port and path.
+/// The options of an HTTP probe, besides port and path.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HttpOptions {
-    /// Ask by https?
+    /// True to use HTTPS.
     #[serde(skip_serializing_if = "is_default")]
     pub tls: bool,
-    /// Take any certificate?
+    /// True to accept any certificate.
     #[serde(skip_serializing_if = "is_default")]
     pub tls_skip_verify: bool,
     /// Sent with the request.
     #[serde(skip_serializing_if = "is_default")]
     pub headers: BTreeMap<String, String>,
-    /// Judge the page that a redirect leads to?
+    /// True to follow redirects and check the final response.
     #[serde(skip_serializing_if = "is_default")]
     pub follow_redirects: bool,
-    /// The accepted statuses, as ranges with both ends; none means 2xx and 3xx.
+    /// The accepted statuses, as inclusive ranges. Empty means 2xx and 3xx.
     #[serde(skip_serializing_if = "is_default")]
     pub expected_status: Vec<(u16, u16)>,
 }
 
 impl HttpOptions {
-    /// Is a page with this status a healthy one?
+    /// True if a response with this status counts as healthy.
     pub fn accepts_status(&self, status: u16) -> bool {
         if self.expected_status.is_empty() {
             return (200..400).contains(&status);
@@ -119,11 +120,12 @@ impl ServiceSpec {
     /// The longest time from its start until an instance is known to be healthy or to have failed.
     pub fn max_start_time(&self) -> Millis {
         let checked = self.health.as_ref().map_or(Millis(0), HealthCheck::max_start_time);
-        checked.max(self.min_uptime.unwrap_or(DEFAULT_MIN_UPTIME))
+        checked.max(self.extras.min_uptime.unwrap_or(DEFAULT_MIN_UPTIME))
     }
 }
 
-/// The default is stored as release 0.1 did; `stored` notes where a file names that very time.
+/// Serializes the default start period as release 0.1 did. If a file specifies exactly that value, `stored` records the
+/// difference.
 mod stored_start_period {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -1,28 +1,29 @@
-//! Checks names of container images: `[REGISTRY/]NAME[:TAG][@DIGEST]`. Asks no engine and no registry.
+//! Checks the syntax of container image references: `[REGISTRY/]NAME[:TAG][@DIGEST]`. No engine or registry is
+//! contacted.
 
 use crate::document::quote_shortened;
 
-/// Bytes of a reference.
+/// The maximum length of a reference.
 pub(super) const MAX_BYTES: usize = 512;
-/// What to write instead.
+/// The remedy to show for an invalid reference.
 pub(super) const REMEDY: &str =
     "write [REGISTRY/]NAME[:TAG][@sha256:DIGEST], such as nginx:1.27 or registry.example:5000/shop/web:3";
 
 /// The digests that engines know, with the number of their digits.
 const DIGESTS: [(&str, usize); 3] = [("sha256", 64), ("sha384", 96), ("sha512", 128)];
 
-/// A reference as it was written, if it is one.
+/// Returns the reference unchanged if it is valid.
 pub(super) fn check_image_name(text: &str) -> Result<String, String> {
-    let wrong = |why: &str| Err(format!("{} is not an image: {why}", quote_shortened(text)));
+    let reject = |why: &str| Err(format!("{} is not an image: {why}", quote_shortened(text)));
     if text.is_empty() {
         return Err("the image has no name".to_owned());
     }
     if text.chars().any(|c| c.is_whitespace() || c.is_control()) {
-        return wrong("a blank or control character is in it");
+        return reject("a blank or control character is in it");
     }
     let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
     if digest.is_some_and(|digest| !is_digest(digest)) {
-        return wrong("what follows @ is no digest");
+        return reject("what follows @ is no digest");
     }
     // A colon before the last slash is a registry's port.
     let (repository, tag) = match name.rsplit_once(':') {
@@ -30,20 +31,20 @@ pub(super) fn check_image_name(text: &str) -> Result<String, String> {
         _ => (name, None),
     };
     if tag.is_some_and(|tag| !is_tag(tag)) {
-        return wrong("its tag is not one to 128 letters, digits, _, . and -");
+        return reject("its tag is not one to 128 letters, digits, _, . and -");
     }
     let (registry, path) = match repository.split_once('/') {
         Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (Some(first), path),
         _ => (None, repository),
     };
     if registry.is_some_and(|registry| !is_registry(registry)) {
-        return wrong("its registry is no host with a port");
+        return reject("its registry is no host with a port");
     }
     if path.chars().any(char::is_uppercase) {
-        return wrong("a repository has no upper-case letters");
+        return reject("a repository has no upper-case letters");
     }
     if !path.split('/').all(is_path_component) {
-        return wrong("its repository is not made of lower-case letters and digits, with ., _ or - between");
+        return reject("its repository is not made of lower-case letters and digits, with ., _ or - between");
     }
     Ok(text.to_owned())
 }

@@ -1,14 +1,14 @@
-//! The keys that make a job of a service file: when it runs, and what follows when it is late, fails or overlaps.
+//! The keys that turn a service file into a job: when the job runs, and what happens if a run is late, fails or
+//! overlaps another.
 
 use serde::{Deserialize, Serialize};
 
 use super::field_values::parse_duration_range;
-use super::parse::DAY;
 use super::{RestartWhen, ServiceSpec};
 use crate::document::{Field, Fields};
 use crate::ids::ServiceName;
 use crate::job::{MAX_WAITING_RUNS, check_schedule, parse_time_zone};
-use crate::units::Millis;
+use crate::units::{DAY, Millis};
 
 const MAX_SCHEDULES: usize = 16;
 const MAX_SHARDS: u32 = 256;
@@ -34,7 +34,7 @@ pub(super) const JOB_KEYS: [&str; 14] = [
     "workers",
     "history",
 ];
-/// The keys that only a service has, and what a job does without them.
+/// The keys that only a service has, each with the alternative for a job.
 pub(super) const SERVICE_ONLY_KEYS: [(&str, &str); 7] = [
     ("name", "job: is its name"),
     ("replicas", "write shards: for a run in parts"),
@@ -48,37 +48,37 @@ pub(super) const SERVICE_ONLY_KEYS: [(&str, &str); 7] = [
 /// When and how a job runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobPolicy {
-    /// As they were written.
+    /// The schedules, as written.
     pub schedules: Vec<String>,
-    /// That of its schedules.
+    /// The time zone of the schedules.
     pub time_zone: String,
-    /// Each time is later by a fixed share of this.
+    /// Every scheduled time is delayed by a fixed, per-job fraction of this.
     pub spread: Millis,
-    /// It runs whenever this job has succeeded.
+    /// The job also runs whenever this other job succeeds.
     pub after: Option<ServiceName>,
-    /// How many runs may be under way at once.
+    /// How many runs may be in progress at once.
     pub max_running: u32,
-    /// Does a new run stop the one before it?
+    /// True if a new run stops the previous one.
     pub replaces: bool,
-    /// How many times are made up for that could not run when they came: the newest.
+    /// How many missed times are caught up; the most recent ones are chosen.
     pub catch_up: u32,
-    /// A tick that has not started by then is missed.
+    /// A run that has not started this long after its scheduled time is missed.
     pub start_within: Option<Millis>,
-    /// For each attempt.
+    /// The timeout of each attempt.
     pub timeout: Option<Millis>,
     /// Further attempts after a failure.
     pub retries: u32,
-    /// The shortest and the longest wait before one.
+    /// The shortest and the longest delay before a retry.
     pub backoff: (Millis, Millis),
-    /// Is an attempt made again whose node or worker went away?
+    /// True to retry an attempt whose node or worker was lost.
     pub retries_lost: bool,
-    /// Parts of each run.
+    /// The number of shards in each run.
     pub shards: u32,
-    /// The group of programs that take its runs in place of nodes.
+    /// The group of worker programs that execute the runs instead of nodes.
     pub workers: Option<ServiceName>,
-    /// How many runs are remembered that succeeded.
+    /// How many successful runs are retained.
     pub good_history: u32,
-    /// How many that did not.
+    /// How many unsuccessful runs are retained.
     pub bad_history: u32,
 }
 
@@ -106,12 +106,12 @@ impl Default for JobPolicy {
 }
 
 impl JobPolicy {
-    /// Is it due at the same times?
+    /// True if both policies yield the same scheduled times.
     pub fn has_same_times(&self, other: &Self) -> bool {
         (&self.schedules, &self.time_zone, self.spread) == (&other.schedules, &other.time_zone, other.spread)
     }
 
-    /// What makes it run, in a few words.
+    /// Describes the job's triggers in a few words.
     pub fn describe_triggers(&self) -> String {
         let zone = if self.time_zone == "UTC" { String::new() } else { format!(" {}", self.time_zone) };
         let times = (!self.schedules.is_empty()).then(|| self.schedules.join("; ") + &zone);
@@ -122,21 +122,19 @@ impl JobPolicy {
 }
 
 impl ServiceSpec {
-    /// The same work as a job: it has an exclusive slot for each shard of each run that may be under way.
+    /// Converts the service into a job, with one exclusive slot for each shard of each concurrent run.
     #[must_use]
     pub fn into_job(mut self, policy: JobPolicy) -> Self {
         self.restart.when = RestartWhen::Never;
-        Self {
-            replicas: policy.max_running * policy.shards,
-            exclusive: Some(true),
-            min_uptime: Some(Millis(0)),
-            job: Some(policy.into()),
-            ..self
-        }
+        self.replicas = policy.max_running * policy.shards;
+        self.exclusive = Some(true);
+        self.extras.min_uptime = Some(Millis(0));
+        self.extras.job = Some(policy.into());
+        self
     }
 }
 
-/// Reads the keys of a job, if it is one, and refuses those of the other kind.
+/// Parses the job keys and rejects service-only keys. Returns `None` if the file does not describe a job.
 pub(super) fn parse_job(map: &Fields<'_>) -> Option<JobPolicy> {
     map.get_or_null("job")?;
     for (key, remedy) in SERVICE_ONLY_KEYS {
@@ -144,13 +142,13 @@ pub(super) fn parse_job(map: &Fields<'_>) -> Option<JobPolicy> {
             field.report_error::<()>(format!("a job has no {key}"), format!("remove it: {remedy}"));
         }
     }
-    let standard = JobPolicy::default();
-    let time = |key, least| map.get(key)?.parse_duration(Millis(least)..=YEAR);
+    let defaults = JobPolicy::default();
+    let time = |key, min_ms| map.get(key)?.parse_duration(Millis(min_ms)..=YEAR);
     let name = |key| map.get(key)?.parse_with(256, "write one name", str::parse);
     let zone = map
         .get("time_zone")
         .and_then(|it| it.parse_with(64, "write a name such as Europe/Berlin", parse_time_zone));
-    let time_zone = zone.unwrap_or(standard.time_zone);
+    let time_zone = zone.unwrap_or(defaults.time_zone);
     let overlap = map
         .get("overlap")
         .and_then(|it| parse_counted(&it, &[("forbid", 1), ("replace", 0)], ("allow", MAX_OVERLAP)));
@@ -168,23 +166,23 @@ pub(super) fn parse_job(map: &Fields<'_>) -> Option<JobPolicy> {
     Some(JobPolicy {
         schedules: map.get("schedule").and_then(|it| parse_schedules(&it, &time_zone)).unwrap_or_default(),
         time_zone,
-        spread: time("spread", 0).unwrap_or(standard.spread),
+        spread: time("spread", 0).unwrap_or(defaults.spread),
         after: name("after"),
         max_running: overlap.unwrap_or(1).max(1),
         replaces: overlap == Some(0),
-        catch_up: missed.unwrap_or(standard.catch_up),
+        catch_up: missed.unwrap_or(defaults.catch_up),
         start_within: time("start_within", 1_000),
         timeout: time("timeout", 100),
-        retries: retries.and_then(|it| it.parse_whole(0..=MAX_RETRIES)).unwrap_or(standard.retries),
-        backoff: backoff.and_then(parse_backoff).unwrap_or(standard.backoff),
+        retries: retries.and_then(|it| it.parse_whole(0..=MAX_RETRIES)).unwrap_or(defaults.retries),
+        backoff: backoff.and_then(parse_backoff).unwrap_or(defaults.backoff),
         retries_lost: map
             .get("on_lost")
             .and_then(|it| it.parse_choice(&[("retry", true), ("fail", false)]))
-            .unwrap_or(standard.retries_lost),
-        shards: map.get("shards").and_then(|it| it.parse_whole(1..=MAX_SHARDS)).unwrap_or(standard.shards),
+            .unwrap_or(defaults.retries_lost),
+        shards: map.get("shards").and_then(|it| it.parse_whole(1..=MAX_SHARDS)).unwrap_or(defaults.shards),
         workers: name("workers"),
-        good_history: good.and_then(|it| it.parse_whole(1..=MAX_HISTORY)).unwrap_or(standard.good_history),
-        bad_history: bad.and_then(|it| it.parse_whole(1..=MAX_HISTORY)).unwrap_or(standard.bad_history),
+        good_history: good.and_then(|it| it.parse_whole(1..=MAX_HISTORY)).unwrap_or(defaults.good_history),
+        bad_history: bad.and_then(|it| it.parse_whole(1..=MAX_HISTORY)).unwrap_or(defaults.bad_history),
     })
 }
 
@@ -196,7 +194,7 @@ fn parse_schedules(field: &Field<'_>, zone: &str) -> Option<Vec<String>> {
     field.parse_list(MAX_SCHEDULES)?.iter().map(|item| item.parse_with(512, remedy, parse)).collect()
 }
 
-/// A mapping of two keys, or the value of the first alone.
+/// Parses a mapping with two keys, or a scalar as shorthand for the first key.
 fn split_short_form<'a>(field: Option<Field<'a>>, keys: [&str; 2]) -> [Option<Field<'a>>; 2] {
     if field.as_ref().is_some_and(Field::is_scalar) {
         return [field, None];
@@ -205,7 +203,8 @@ fn split_short_form<'a>(field: Option<Field<'a>>, keys: [&str; 2]) -> [Option<Fi
     keys.map(|key| map.as_ref()?.get(key))
 }
 
-/// A word that stands for a number, or the one word that takes a number: `{allow: 3}`, `allow 3`, or `allow` for the most.
+/// Parses either a keyword that stands for a number, or the `counted` keyword with a number: `{allow: 3}`, `allow 3`,
+/// or just `allow` for the maximum.
 fn parse_counted(field: &Field<'_>, words: &[(&str, u32)], (counted, most): (&str, u32)) -> Option<u32> {
     if !field.is_scalar() {
         return field

@@ -1,5 +1,5 @@
-//! Every key of a service file, for `quorate explain`, for what is said of unknown keys, and for docs/services.md, which
-//! a test holds to it.
+//! Every key of a service file. Used by `quorate explain` and in errors about unknown keys; a test checks
+//! docs/services.md against it.
 
 use crate::document::{KeyDoc, KeyTable};
 
@@ -20,7 +20,7 @@ const fn key(
     KeyDoc { path, executors: &[], kind, default, example, meaning }
 }
 
-/// A key under `spec`, which not every executor knows.
+/// A key under `spec` that only these executors support.
 const fn of(executors: &'static [&'static str], doc: KeyDoc) -> KeyDoc {
     KeyDoc { executors, ..doc }
 }
@@ -151,7 +151,7 @@ pub static SERVICE_KEYS: KeyTable = KeyTable { keys: &[
     key("history", "number or {good, bad}", "`10`", "history: {good: 3, bad: 20}", "how many runs of a job are remembered"),
 ], foreign: FOREIGN, without_counterpart: WITHOUT_COUNTERPART };
 
-/// Words of Compose, Nomad, Kubernetes and systemd for what has another name here.
+/// Keys from Compose, Nomad, Kubernetes and systemd, each with its equivalent here.
 #[rustfmt::skip]
 const FOREIGN: &[(&str, &str)] = &[
     ("update_config", "update"), ("strategy", "update"), ("max_parallel", "update.parallel"), ("parallelism", "update.parallel"),
@@ -189,7 +189,9 @@ const WITHOUT_COUNTERPART: &[(&str, &str, &str)] = &[
     ("job", "this is a job of Nomad", "write name: web, executor: docker and spec: {image: nginx:1.27}"),
     ("depends_on", "services start independently of one another", "remove it, and let the program wait for what it needs"),
     ("build", "images are run here, not built", "build and push the image, and name it: spec: {image: NAME}"),
-    ("env_file", "a file of variables would have to be on every node", "write the variables under environment"),
+    ("env_file", "a file of variables would have to be on every node", "store it with `quorate config put NAME -f FILE --secret`, and write configs: [{name: NAME, as: env}]"),
+    ("stop.command", "an instance is stopped by a signal, and there is no stop hook", "let the program clean up when it gets stop.signal, within stop.grace"),
+    (".address", "the cluster does not move addresses between hosts", "let callers find the service by DNS or the catalogue; the address of a published port belongs under spec.ports"),
     ("expose", "containers of one network reach one another's ports without it", "remove it, or publish the port: ports: [\"8080:80\"]"),
     ("deploy", "its keys have places of their own", "write replicas, placement and resources at the top of the file"),
 ];

@@ -1,15 +1,14 @@
-//! Reads what a virtual machine needs: its disk image, its size, how it is connected and shown, and a kernel.
-
-use crate::document::{Field, Fields, quote_shortened};
+//! Parses a virtual machine's spec: its disk image, size, network, graphics and kernel.
 
 use super::process::{LIMIT_KEYS, parse_memory, parse_optional};
 use super::{MachineBoot, MachineGraphics, MachineNetwork, MachineWorkload};
+use crate::document::{Field, Fields, quote_shortened};
 use crate::spec::field_values::{ABSOLUTE_REMEDY, MAX_PATH_BYTES, is_engine_name, normalize_absolute_path};
 
 const KEYS: [&str; 6] = ["vm_image", "vm_memory", "vm_cpus", "vm_network", "vm_graphics", "boot"];
 const MIN_MEMORY_MIB: u64 = 16;
 const MAX_CPUS: u32 = 512;
-/// What Linux takes.
+/// The longest command line that Linux accepts.
 const MAX_ARGUMENTS_BYTES: usize = 2_048;
 /// The longest name that an interface of a host may have.
 const MAX_BRIDGE_BYTES: usize = 15;
@@ -49,7 +48,7 @@ pub(super) fn parse_machine(map: &Fields<'_>) -> Option<MachineWorkload> {
     })
 }
 
-/// Keys of other executors that somebody may look for here: why they are not there, and what is.
+/// Explains why a key of another executor does not apply to a virtual machine, and what to use instead.
 fn explain_foreign_key(key: &str) -> Option<(String, String)> {
     let (why, remedy) = match key {
         "command" => {
@@ -75,13 +74,13 @@ fn parse_absolute_path(field: &Field<'_>) -> Option<String> {
 }
 
 fn parse_network(text: &str) -> Result<MachineNetwork, String> {
-    let wrong = || Err(format!("{} is not a network", quote_shortened(text)));
+    let invalid = || Err(format!("{} is not a network", quote_shortened(text)));
     let (kind, name) = match text.split_once(':') {
         Some(pair) => pair,
         None if text == "none" => return Ok(MachineNetwork::None),
         None if text == "user" => return Ok(MachineNetwork::User),
-        // Somebody who writes only the kind has forgotten the name.
-        None if text == "network" || text == "bridge" => return wrong(),
+        // The kind alone means that the name was forgotten.
+        None if text == "network" || text == "bridge" => return invalid(),
         None => ("network", text),
     };
     match kind {
@@ -89,7 +88,7 @@ fn parse_network(text: &str) -> Result<MachineNetwork, String> {
         "bridge" if is_engine_name(name) && name.len() <= MAX_BRIDGE_BYTES => {
             Ok(MachineNetwork::Bridge(name.to_owned()))
         }
-        _ => wrong(),
+        _ => invalid(),
     }
 }
 

@@ -1,14 +1,14 @@
-//! Recognises a service whose keys stand at the wrong place, or that ask for another executor, and says in one error what
-//! to write. Without this, each of its keys would be called unknown.
+//! Recognizes a service whose keys are at the wrong level or belong to another executor, and reports a single error
+//! that shows the fix. Otherwise each of those keys would be reported as unknown.
 
 use super::ExecutorKind;
 use super::job::JOB_KEYS;
 use super::keys::SERVICE_KEYS;
 use crate::document::{DocumentError, Field, Fields, YamlValue};
 
-/// Keys by which files of Compose, Kubernetes and Nomad are known.
+/// Top-level keys that identify files of Compose, Kubernetes and Nomad.
 const FOREIGN_FILES: [&str; 4] = ["services", "apiVersion", "job", "Job"];
-/// How files that are no YAML begin, what they are, and how the same is written here.
+/// Non-YAML formats: how a file begins, the format's name, and how to write the equivalent here.
 const FOREIGN_SYNTAXES: [(&str, &str, &str); 7] = [
     ("[Unit]", "a unit of systemd", UNIT_REMEDY),
     ("[Service]", "a unit of systemd", UNIT_REMEDY),
@@ -20,24 +20,44 @@ const FOREIGN_SYNTAXES: [(&str, &str, &str); 7] = [
 ];
 const UNIT_REMEDY: &str = "write name: web and spec: {command: [program, argument]}; to run the unit as it is, \
                            executor: systemd and spec: {unit: web.service}";
-/// Files begin with no longer comment.
+const CRONTAB_REMEDY: &str = "write a job for each line: job: backup, schedule: \"30 2 * * *\" and \
+                              spec: {command: [program, argument]}";
+/// The most leading comment lines that are skipped.
 const MAX_COMMENT_LINES: usize = 200;
-/// The longest remedy that still helps.
+/// A longer suggested `spec` is abbreviated.
 const MAX_SHOWN_BYTES: usize = 400;
 
-/// Says what a text is that another tool reads, by its first line that is no comment.
+/// Recognizes a file in another tool's format by its first line that is not a comment.
 pub(super) fn find_foreign_syntax(text: &str) -> Option<DocumentError> {
     let is_comment = |line: &str| line.is_empty() || line.starts_with([';', '#']);
     let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
-    let (line, first) = lines.take(MAX_COMMENT_LINES).find(|(_, line)| !is_comment(line))?;
-    let (_, what, remedy) = FOREIGN_SYNTAXES.iter().find(|(start, ..)| first.starts_with(start))?;
+    let (line, first) =
+        lines.take(MAX_COMMENT_LINES).find(|(_, line)| !is_comment(line) && !is_assignment(line))?;
+    let known = FOREIGN_SYNTAXES.iter().find(|(start, ..)| first.starts_with(start));
+    let known = known.map(|(_, what, remedy)| (*what, *remedy));
+    let (what, remedy) = known.or_else(|| is_cron_line(first).then_some(("a crontab", CRONTAB_REMEDY)))?;
     Some(DocumentError {
         line,
         column: 1,
         field: String::new(),
         message: format!("this is {what}, not a service file"),
-        remedy: (*remedy).to_owned(),
+        remedy: remedy.to_owned(),
     })
+}
+
+/// True for a line such as `MAILTO=root`, with which a crontab may begin.
+fn is_assignment(line: &str) -> bool {
+    line.split_once('=').is_some_and(|(name, _)| name.chars().all(|c| c.is_ascii_uppercase() || c == '_'))
+}
+
+/// True if the line begins with a minute and an hour of cron, or with a word such as `@daily`.
+fn is_cron_line(line: &str) -> bool {
+    let is_field = |word: &str| {
+        word.starts_with(|c: char| c.is_ascii_digit() || c == '*')
+            && word.chars().all(|c| c.is_ascii_digit() || "*/,-".contains(c))
+    };
+    let words: Vec<&str> = line.split_whitespace().take(6).collect();
+    line.starts_with('@') || (words.len() == 6 && words[..2].iter().all(|word| is_field(word)))
 }
 
 fn is_known_to(executor: &str, key: &str) -> bool {
@@ -45,16 +65,17 @@ fn is_known_to(executor: &str, key: &str) -> bool {
     rows.any(|doc| doc.executors.contains(&executor))
 }
 
-/// The executors that know all these keys.
+/// The executors that support all these keys.
 fn executors_for(keys: &[&str]) -> Vec<&'static str> {
     let names = ExecutorKind::ALL.map(ExecutorKind::name).into_iter();
     names.filter(|name| keys.iter().all(|key| is_known_to(name, key))).collect()
 }
 
-/// Refuses a service without `spec` whose top holds what belongs there.
+/// Rejects a service that has no `spec` but has keys of `spec` at its top level. Also rejects files of other tools, and
+/// job keys in a service.
 pub(super) fn check_spec_is_there(root: &Field<'_>, default_executor: &str) -> Option<()> {
     let entries = root.entries();
-    // Files of other tools have nothing else in common with a service.
+    // A file of another tool has nothing else in common with a service, so one error is enough.
     if let Some((key, field)) = entries.iter().find(|(key, field)| {
         FOREIGN_FILES.contains(key) && !(key.eq_ignore_ascii_case("job") && field.is_scalar())
     }) {
@@ -94,9 +115,9 @@ pub(super) fn check_spec_is_there(root: &Field<'_>, default_executor: &str) -> O
     )
 }
 
-/// Refuses a `spec` that only another executor can read.
+/// Rejects a `spec` whose keys fit only another executor.
 pub(super) fn check_executor_fits(map: &Fields<'_>, executor: ExecutorKind) -> Option<()> {
-    // A virtual machine has better words for the keys of others.
+    // The parser for virtual machines has better messages for other executors' keys.
     let Some(spec) = map.get("spec").filter(|_| executor != ExecutorKind::Libvirt) else { return Some(()) };
     let entries = spec.entries();
     let Some((key, field)) = entries.iter().find(|(key, _)| !is_known_to(executor.name(), key)) else {

@@ -1,11 +1,12 @@
-//! What an operator asks for: a service, checked and complete, with every default filled in. `parse` reads it from YAML
-//! or JSON.
+//! A service as the operator specified it: validated, and with every default filled in. `parse` reads it from YAML or
+//! JSON.
 
 mod assets;
 mod canonical;
 mod change_text;
 mod cluster_facts;
 mod container;
+mod extras;
 mod field_values;
 mod health;
 mod health_check;
@@ -34,29 +35,18 @@ mod written_tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-pub use crate::data::MaxLoss;
-use crate::ids::{GroupName, ServiceName, Token};
-use crate::level::FeatureLevel;
-use crate::spec::health_check::STORED_START_PERIOD;
-use crate::units::{CpuMillis, MemoryMib, Millis};
-
-pub use crate::document::{DocumentError as SpecError, DocumentErrors as SpecErrors, KeyDoc, decode_text};
-pub use crate::spec::canonical::{FieldChange, diff_services};
-pub(crate) use crate::spec::field_values::PRIORITY_NAMES;
-pub use crate::spec::field_values::{parse_signal, signal_name};
 pub use assets::{ConfigUse, OnChange, ServiceAssets};
 pub use cluster_facts::ClusterFacts;
+pub use extras::SpecExtras;
 pub(crate) use health::parse_header;
 pub use health_check::{DEFAULT_MIN_UPTIME, HealthCheck, HealthProbe, HttpOptions};
 pub use job::JobPolicy;
 pub use keys::SERVICE_KEYS;
 pub use notes::{notes_on, notes_on_names, notes_on_unread_syntax};
-pub use parse::{EXECUTORS, MAX_REPLICAS, SpecDefaults, parse_service, parse_services};
+pub use parse::{EXECUTORS, SpecDefaults, parse_service, parse_services};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 pub use update::{OnFailure, UpdatePolicy};
 pub use workload::{
     ContainerEngine, ContainerWorkload, ExecutorKind, MachineBoot, MachineGraphics, MachineNetwork,
@@ -64,18 +54,28 @@ pub use workload::{
     UnitWorkload, Workload,
 };
 
-/// What an isolated node does with an instance, and which instances make room for others. Ordered from the least to the
-/// most important.
+pub use crate::data::MaxLoss;
+pub use crate::document::{DocumentError as SpecError, DocumentErrors as SpecErrors, KeyDoc, decode_text};
+use crate::ids::ServiceName;
+use crate::level::FeatureLevel;
+pub use crate::spec::canonical::{FieldChange, diff_services};
+pub(crate) use crate::spec::field_values::PRIORITY_NAMES;
+pub use crate::spec::field_values::{MAX_REPLICAS, parse_signal, signal_name};
+use crate::spec::health_check::STORED_START_PERIOD;
+use crate::units::{CpuMillis, MemoryMib, Millis};
+
+/// A service's priority decides what an isolated node does with its instances, and which instances are preempted.
+/// Ordered from least to most important.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Priority {
-    /// Killed at once when the lease expires.
+    /// Killed immediately when the lease expires.
     Low,
-    /// Stopped with its grace when the lease expires.
+    /// Stopped with its grace period when the lease expires.
     Normal,
-    /// Stopped with its grace when the lease expires, after the normal ones.
+    /// Stopped with its grace period when the lease expires, after the normal instances.
     High,
-    /// Keeps running without a lease; it starts elsewhere only after other evidence than silence.
+    /// Keeps running without a lease, so silence is never enough evidence to start it elsewhere.
     Critical,
 }
 
@@ -90,21 +90,21 @@ impl fmt::Display for Priority {
     }
 }
 
-/// A service as wanted. Its stored form is in `stored`, where new fields have to be added too.
+/// The desired state of a service. A new key belongs in [`SpecExtras`], because the stored form cannot get new fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceSpec {
     /// Its name.
     pub name: ServiceName,
-    /// What a cut-off node does with it.
+    /// Decides what an isolated node does with the service's instances.
     pub priority: Priority,
     /// How many instances; 0 keeps the service with nothing running.
     pub replicas: u32,
-    /// May each slot have at most one running instance? `None` leaves it to the first deploy:
-    /// true for one replica, false for more.
+    /// True if each slot may have at most one running instance. With `None`, the first deploy decides: true for one
+    /// replica, false for more.
     pub exclusive: Option<bool>,
-    /// Free labels.
+    /// User-defined labels.
     pub labels: BTreeMap<String, String>,
-    /// What runs it, and what is run.
+    /// The executor, and what it runs.
     pub workload: Workload,
     /// The folder that a migration copies, relative to the instance's own folder.
     pub state_dir: Option<String>,
@@ -112,39 +112,19 @@ pub struct ServiceSpec {
     pub resources: Resources,
     /// Where it may run.
     pub placement: Placement,
-    /// How to tell that it works; without one, running is healthy.
+    /// The health check. Without one, a running instance is healthy.
     pub health: Option<HealthCheck>,
-    /// How to end it.
+    /// How to stop an instance.
     pub stop: StopPolicy,
-    /// What follows an exit.
+    /// Whether and when an instance restarts after an exit.
     pub restart: RestartPolicy,
-    /// Keep running on a node without a lease? Only for services that are not exclusive.
+    /// True to keep running on a node without a lease. Only for services that are not exclusive.
     pub keep_on_isolation: bool,
-    /// What the operator on call should read or do first.
-    pub runbook: Option<String>,
-    /// How long an instance has to run before it counts as healthy; `None` leaves it to the node.
-    pub min_uptime: Option<Millis>,
-    /// Does the file of a container name SIGTERM itself? Release 0.1 stored the default alike.
-    pub names_sigterm: bool,
-    /// Without one, instances are replaced one by one as soon as the last is healthy.
-    pub update: Option<UpdatePolicy>,
-    /// The services that it belongs with.
-    pub group: Option<GroupName>,
-    /// Set if it is a job.
-    pub job: Option<Arc<JobPolicy>>,
-    /// Set where a node has filled in what only it knows: the digest of the spec in State.
-    pub source_digest: Option<u64>,
-    /// Its artifact and configurations.
-    pub assets: ServiceAssets,
-    /// From an instance's withdrawal to its stop signal; `None` leaves it to [`Self::linger_time`].
-    pub linger: Option<Millis>,
-    /// What an instance may lose of its state folder; `None` leaves it to the cluster's setting.
-    pub max_loss: Option<MaxLoss>,
-    /// Set only in a start: the generation that the state folder has to carry, or the guard refuses the start.
-    pub data_generation: Option<Token>,
+    /// The keys that were added after release 0.1.
+    pub extras: SpecExtras,
 }
 
-/// Asks a process to end, unless something else is said.
+/// The default stop signal.
 const SIGTERM: i32 = 15;
 
 impl ServiceSpec {
@@ -155,16 +135,8 @@ impl ServiceSpec {
             replicas: 0,
             placement: Placement::default(),
             exclusive: None,
-            runbook: None,
-            min_uptime: None,
-            update: None,
-            group: None,
-            linger: None,
-            max_loss: None,
-            data_generation: None,
-            assets: self.assets.fixed_part(),
-            // Written out or not, a default runs the same: a file of release 0.1 deployed again replaces nothing.
-            names_sigterm: false,
+            extras: self.extras.instance_part(),
+            // A default runs the same whether it is written out or not.
             health: self.health.clone().map(|check| HealthCheck {
                 start_period: check.start_period.filter(|period| *period != STORED_START_PERIOD),
                 ..check
@@ -173,29 +145,25 @@ impl ServiceSpec {
         }
     }
 
-    /// The level that a cluster needs for the keys it uses.
+    /// The feature level that the cluster needs for the keys that this spec uses.
     pub fn required_level(&self) -> FeatureLevel {
-        let asks_anew = |check: &HealthCheck| check.host.is_some() || check.http != HttpOptions::default();
-        if self.max_loss.is_some() {
-            FeatureLevel::DATA
-        } else if self.job.is_some() || self.linger.is_some() || !self.assets.is_empty() {
-            FeatureLevel(7)
-        } else if self.update.is_some() || self.group.is_some() || self.required_plugins().next().is_some() {
-            FeatureLevel(6)
-        } else if self.runbook.is_some()
-            || self.min_uptime.is_some()
-            || self.health.as_ref().is_some_and(asks_anew)
-        {
-            FeatureLevel(4)
-        } else {
-            FeatureLevel::FIRST
-        }
+        let has_check_keys = self
+            .health
+            .as_ref()
+            .is_some_and(|check| check.host.is_some() || check.http != HttpOptions::default());
+        let uses = [
+            (has_check_keys, FeatureLevel::RUN_ENDS),
+            (self.required_plugins().next().is_some(), FeatureLevel::ROLLOUTS),
+        ];
+        let levels = uses.into_iter().chain(self.extras.levels()).filter(|(is_used, _)| *is_used);
+        levels.map(|(_, level)| level).max().unwrap_or(FeatureLevel::FIRST)
     }
 
-    /// How long an instance serves on once it has left the catalogue. By default only where callers have another to turn to.
+    /// How long an instance keeps serving after it has left the catalogue. The default is zero unless callers have
+    /// another instance to switch to.
     pub fn linger_time(&self) -> Millis {
         let has_others = self.replicas > 1 && self.find_offered_port().is_some();
-        self.linger.unwrap_or(Millis(if has_others { 1_000 } else { 0 }))
+        self.extras.linger.unwrap_or(Millis(if has_others { 1_000 } else { 0 }))
     }
 
     /// The port of the host that callers are sent to.
@@ -214,20 +182,24 @@ impl ServiceSpec {
         self.workload.host_ports().first().map(|port| port.host).or(probed)
     }
 
-    /// May the image of a container say by which signal it is asked to stop?
+    /// True if the container's image may choose the stop signal.
     pub fn takes_stop_signal_of_image(&self) -> bool {
-        matches!(self.workload, Workload::Container(_)) && self.stop.signal == SIGTERM && !self.names_sigterm
+        matches!(self.workload, Workload::Container(_))
+            && self.stop.signal == SIGTERM
+            && !self.extras.names_sigterm
     }
 
-    /// Would an instance run the same with either spec?
+    /// True if an instance would run the same with either spec.
     pub fn has_same_instance_spec(&self, other: &Self) -> bool {
         self.instance_spec() == other.instance_spec()
     }
 
-    /// What a node starts, with these variables added. It is still known by the digest of this spec.
+    /// The spec that a node starts, with these variables added. The result keeps the digest of this spec.
     #[must_use]
     pub fn with_variables(&self, variables: impl IntoIterator<Item = (String, String)>) -> Self {
-        let mut spec = Self { source_digest: Some(self.run_digest()), job: None, ..self.clone() };
+        let mut spec = self.clone();
+        spec.extras.source_digest = Some(self.run_digest());
+        spec.extras.job = None;
         if let Some(environment) = spec.workload.environment_mut() {
             environment.extend(variables);
         }
@@ -236,7 +208,7 @@ impl ServiceSpec {
 
     /// Equal for specs that run the same. Nodes report this digest in place of the spec.
     pub fn run_digest(&self) -> u64 {
-        if let Some(digest) = self.source_digest {
+        if let Some(digest) = self.extras.source_digest {
             return digest;
         }
         // Encoding plain data into memory cannot fail; 0 would match nothing else.
@@ -254,7 +226,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Both together.
+    /// The sum of both.
     #[must_use]
     pub fn saturating_add(self, other: Self) -> Self {
         Self {
@@ -263,7 +235,7 @@ impl Resources {
         }
     }
 
-    /// What is left without the other, or nothing.
+    /// The difference, with each resource limited to zero.
     #[must_use]
     pub fn saturating_sub(self, other: Self) -> Self {
         Self {
@@ -278,9 +250,9 @@ impl Resources {
 pub struct Placement {
     /// All must hold on a node.
     pub constraints: Vec<Constraint>,
-    /// Each that holds makes a node better by its weight.
+    /// Each matching preference adds its weight to a node's score.
     pub affinity: Vec<Affinity>,
-    /// How its instances relate to one another.
+    /// How the instances are spread over nodes.
     pub spread: Spread,
 }
 
@@ -288,7 +260,7 @@ pub struct Placement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Spread {
-    /// Rather not two on one node.
+    /// Avoid two instances on one node, if possible.
     #[default]
     Prefer,
     /// Never two on one node.
@@ -301,7 +273,7 @@ pub enum Spread {
 pub struct Constraint {
     /// `node` or a node label.
     pub attribute: String,
-    /// Must it be equal, or must it differ?
+    /// True for `==`, false for `!=`.
     pub equal: bool,
     /// The value compared with.
     pub value: String,
@@ -313,7 +285,7 @@ impl fmt::Display for Constraint {
     }
 }
 
-/// A preference with a weight; a negative weight is an aversion.
+/// A weighted preference. Nodes that match a negative weight are avoided.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Affinity {
     /// What is preferred.
@@ -322,12 +294,12 @@ pub struct Affinity {
     pub weight: i32,
 }
 
-/// How to end an instance.
+/// How to stop an instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopPolicy {
-    /// The signal that asks, by number.
+    /// The number of the stop signal.
     pub signal: i32,
-    /// Killed when it still runs this long after the signal.
+    /// The instance is killed if it still runs this long after the signal.
     pub grace: Millis,
 }
 
@@ -343,20 +315,20 @@ pub enum RestartWhen {
     Never,
 }
 
-/// What follows an exit.
+/// Whether and when an instance restarts after an exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartPolicy {
-    /// Which exits.
+    /// Which exits cause a restart.
     pub when: RestartWhen,
-    /// Wait before the first restart; doubled by each further one.
+    /// The delay before the first restart. It doubles with each further restart.
     pub backoff_min: Millis,
-    /// The longest wait. An instance that ran this long starts again from `backoff_min`.
+    /// The longest delay. After a run of at least this length, the delay is `backoff_min` again.
     pub backoff_max: Millis,
 }
 
 impl RestartPolicy {
-    /// The wait before a start that follows `restarts` earlier ones, the last run having lasted `ran`:
-    /// doubled each time, from `backoff_min` again after a run of at least `backoff_max`.
+    /// The delay before the next restart, after `restarts` earlier ones and a last run of length `ran`. It doubles each
+    /// time, and is `backoff_min` again after a run of at least `backoff_max`.
     pub fn restart_delay(&self, restarts: u32, ran: Millis) -> Millis {
         let doublings = if ran >= self.backoff_max { 0 } else { restarts.min(32) };
         Millis(self.backoff_min.0.saturating_mul(1 << doublings).min(self.backoff_max.0))
@@ -364,12 +336,12 @@ impl RestartPolicy {
 }
 
 impl ServiceSpec {
-    /// Does an instance go on where its node has no lease?
+    /// True if an instance keeps running when its node has no lease.
     pub fn may_run_without_lease(&self) -> bool {
         self.priority == Priority::Critical || self.keep_on_isolation
     }
 
-    /// The time its stop may take after the lease expired: none for low, which is killed at once.
+    /// The grace period after the lease has expired. Zero for low priority, which is killed immediately.
     pub fn isolation_grace(&self) -> Millis {
         if self.priority == Priority::Low { Millis(0) } else { self.stop.grace }
     }

@@ -1,19 +1,18 @@
-//! What of a host, or of an engine's volumes, a container sees inside: how it is written and read.
-
-use crate::document::{Field, YamlValue, quote_shortened, yaml_text};
+//! Parses and formats a container's mounts of host paths and engine volumes.
 
 use super::Mount;
+use crate::document::{Field, YamlValue, quote_shortened, yaml_text};
 use crate::spec::field_values::{MAX_PATH_BYTES, is_engine_name, normalize_absolute_path};
 
-/// Mounts of one container.
+/// The maximum number of mounts per container.
 const MAX_MOUNTS: usize = 128;
-/// Where Quorate puts what is its own inside of a container.
+/// The folder inside a container that is reserved for Quorate.
 const OWN_FOLDER: &str = "/quorate";
 const REMEDY: &str = "write SOURCE:TARGET[:ro or :rw], such as /srv/data:/data:ro, or \
                       {source: /srv/data, target: /data, read_only: true}";
 
 impl Mount {
-    /// As a description has it: in one text, unless a colon in a path would be misread.
+    /// Formats the mount as a single string, or as a mapping if a path contains a colon.
     pub(super) fn to_yaml_value(&self) -> YamlValue {
         if self.source.contains(':') || self.target.contains(':') {
             let pairs = [
@@ -27,7 +26,7 @@ impl Mount {
     }
 }
 
-/// The mounts of one container, each at a place of its own.
+/// Parses a container's mounts. Each must have a different target.
 pub(super) fn parse_mounts(field: &Field<'_>) -> Option<Vec<Mount>> {
     let items = field.parse_list(MAX_MOUNTS)?;
     let mut mounts: Vec<Option<Mount>> = items.iter().map(parse_mount).collect();
@@ -63,14 +62,14 @@ fn parse_mount(item: &Field<'_>) -> Option<Mount> {
 }
 
 fn parse_mount_text(text: &str) -> Result<Mount, String> {
-    let wrong = |why: &str| Err(format!("{} is not a mount: {why}", quote_shortened(text)));
+    let reject = |why: &str| Err(format!("{} is not a mount: {why}", quote_shortened(text)));
     let parts: Vec<&str> = text.split(':').collect();
     let (from, to, read_only) = match parts.as_slice() {
         [from, to] | [from, to, "rw"] => (from, to, false),
         [from, to, "ro"] => (from, to, true),
-        [_] => return wrong("it names no place inside"),
-        [_, _, mode] => return wrong(&format!("{} is neither ro nor rw", quote_shortened(mode))),
-        _ => return wrong("it has too many colons; a path with one is written as a mapping"),
+        [_] => return reject("it names no place inside"),
+        [_, _, mode] => return reject(&format!("{} is neither ro nor rw", quote_shortened(mode))),
+        _ => return reject("it has too many colons; a path with one is written as a mapping"),
     };
     Ok(Mount { source: check_source(from)?, target: check_target(to)?, read_only })
 }

@@ -1,4 +1,5 @@
-//! What is legal in a service file but surely not meant, in sentences for `plan`, `deploy` and `check`. Refuses nothing.
+//! Warnings for `plan`, `deploy` and `check` about parts of a service file that are valid but almost certainly a
+//! mistake. Nothing is rejected here.
 
 use std::collections::BTreeMap;
 
@@ -6,34 +7,34 @@ use super::{HealthProbe, ServiceSpec, UnitSource, UnitWorkload, Workload};
 use crate::document::command_text;
 use crate::ids::ServiceName;
 
-/// What a shell does between two programs.
+/// Shell operators.
 const SHELL_OPERATORS: [&str; 11] = ["&&", "||", "|", ";", "&", ">", ">>", "<", "2>", "2>&1", "&>"];
 /// Programs whose own language has words that begin with a dollar sign.
 const INTERPRETERS: [&str; 10] =
     ["awk", "gawk", "mawk", "perl", "php", "ruby", "envsubst", "jq", "sed", "confd"];
-/// Options behind which a program in some language follows.
+/// Options whose argument is a script.
 const SCRIPT_OPTIONS: [&str; 5] = ["-c", "-e", "-r", "--eval", "--command"];
 const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "zsh", "ksh", "busybox"];
-/// Variables that people expect to be filled in.
+/// Variables that users expect to be expanded.
 const FILLED_IN_ELSEWHERE: [&str; 8] =
     ["PATH", "HOME", "USER", "PORT", "HOST", "PWD", "HOSTNAME", "LD_LIBRARY_PATH"];
 
-/// What of a service is surely not meant.
+/// The warnings about one service.
 pub fn notes_on(spec: &ServiceSpec) -> Vec<String> {
     let mut notes: Vec<String> = notes_on_unread_syntax(spec).collect();
     if let Some(folder) = spec.workload.working_dir().filter(|folder| folder.starts_with(['~', '$'])) {
         notes.push(format!("spec.working_dir: {folder} is taken as written; write the whole path"));
     }
-    let file = spec.assets.configs.iter().find_map(|config| config.path.as_ref());
+    let file = spec.extras.assets.configs.iter().find_map(|config| config.path.as_ref());
     if let Some(path) =
-        file.filter(|_| spec.workload.working_dir().is_some() && spec.assets.artifact.is_none())
+        file.filter(|_| spec.workload.working_dir().is_some() && spec.extras.assets.artifact.is_none())
     {
         notes.push(format!("configs: {path} is written to $QUORATE_INSTANCE_DIR, not to spec.working_dir"));
     }
     notes.into_iter().map(|note| format!("{}: {note}", spec.name)).collect()
 }
 
-/// What is written for a shell, or to be filled in by one, though none reads it.
+/// Warnings about shell syntax and variables in places that no shell interprets.
 pub fn notes_on_unread_syntax(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     let commands = commands_of(spec).into_iter().filter_map(|(path, command)| note_on_command(path, command));
     let environment = spec
@@ -44,7 +45,7 @@ pub fn notes_on_unread_syntax(spec: &ServiceSpec) -> impl Iterator<Item = String
     commands.chain(environment)
 }
 
-/// Services whose names differ from that of another one by capitals alone: they are two services.
+/// Warnings about service names that differ only in case, and therefore name two services.
 pub fn notes_on_names<'a>(
     specs: &[&'a ServiceSpec],
     others: impl Iterator<Item = &'a ServiceName>,
@@ -72,7 +73,7 @@ fn commands_of(spec: &ServiceSpec) -> Vec<(&'static str, &[String])> {
             commands.push(("spec.command", command));
         }
         Workload::Container(container) => {
-            // After a shell as entry point, the command is read by it.
+            // If the entry point is a shell, that shell interprets the command.
             if !container.entrypoint.first().is_some_and(|program| is_shell(program)) {
                 commands.push(("spec.command", &container.command));
             }
@@ -123,10 +124,11 @@ fn note_on_command(path: &str, command: &[String]) -> Option<String> {
     ))
 }
 
-/// `sh -c` runs the one text behind it; what follows are that text's own arguments.
+/// `sh -c` runs only the next argument as a script; any further arguments become the script's own.
 fn note_on_shell(path: &str, command: &[String]) -> Option<String> {
     let at = command.iter().position(|word| word == "-c")? + 1;
-    let (script, rest) = (command.get(at)?, command.get(at + 1..)?);
+    let script = command.get(at)?;
+    let rest = command.get(at + 1..)?;
     if let Some(name) = find_doubled_variable(script) {
         return Some(format!(
             "{path}: ${name} is written with two dollar signs, as Compose wants it; the shell reads $$ as its own number, \
@@ -156,7 +158,7 @@ fn note_on_variable(name: &str, value: &str, environment: &BTreeMap<String, Stri
     expected.then(|| format!("spec.environment.{name}: ${inner} is not filled in here; write the whole text"))
 }
 
-/// The first variable of a shell in a text, such as `PORT` in `--port=$PORT`.
+/// The first shell variable in the text, such as `PORT` in `--port=$PORT`.
 fn find_variable(text: &str) -> Option<&str> {
     text.match_indices('$').find_map(|(at, _)| {
         let rest = &text[at + 1..];
@@ -169,7 +171,7 @@ fn find_variable(text: &str) -> Option<&str> {
     })
 }
 
-/// A variable behind the two dollar signs by which Compose leaves it to the shell.
+/// Finds a variable written with `$$`, which is how Compose escapes it for the shell.
 fn find_doubled_variable(text: &str) -> Option<&str> {
     text.match_indices("$$").find_map(|(at, _)| {
         let name = find_variable(&text[at + 1..])?;
@@ -177,7 +179,7 @@ fn find_doubled_variable(text: &str) -> Option<&str> {
     })
 }
 
-/// A word as it stands in a line for a shell; what the shell is to read stays open to it.
+/// Quotes a word for a shell command line, leaving operators and variables for the shell to interpret.
 fn quote_for_shell(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,~$&|;<>{}".contains(c);
     if !word.is_empty() && word.chars().all(plain) {

@@ -3,13 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::document::{
-    DocumentErrors, DocumentNode, DocumentValue, ErrorCollector, Field, Fields, TextPair,
-    parse_documents as parse_tree,
-};
-use crate::ids::{GroupName, ServiceName};
-use crate::units::Millis;
-
 use super::cluster_facts::ClusterFacts;
 use super::container::parse_container;
 use super::health::{HealthSection, parse_health};
@@ -22,24 +15,25 @@ use super::unit::parse_unit;
 use super::update::parse_update;
 use super::{
     Affinity, ContainerEngine, ExecutorKind, Placement, Priority, Resources, RestartPolicy, RestartWhen,
-    SIGTERM, ServiceSpec, Spread, StopPolicy, UnitSource, UnitWorkload, Workload,
+    SIGTERM, ServiceSpec, SpecExtras, Spread, StopPolicy, UnitSource, UnitWorkload, Workload,
 };
+use crate::document::{
+    DocumentErrors, DocumentNode, DocumentValue, ErrorCollector, Field, Fields, TextPair,
+    parse_documents as parse_tree,
+};
+use crate::ids::{GroupName, ServiceName};
 use crate::spec::field_values::{
-    PRIORITY_NAMES, normalize_relative_path, parse_constraint, parse_duration_range, parse_signal,
-    spell_plainly,
+    MAX_REPLICAS, PRIORITY_NAMES, normalize_relative_path, parse_constraint, parse_duration_range,
+    parse_signal, spell_plainly,
 };
+use crate::units::{DAY, MAX_CPU_MILLIS, Millis};
 
-/// Instances of one service.
-pub const MAX_REPLICAS: u32 = 10_000;
-/// Services in one file.
+/// The maximum number of services in one file.
 const MAX_SERVICES: usize = 1_000;
 const MAX_LABELS: usize = 64;
 const MAX_LABEL_BYTES: usize = 256;
 const MAX_CONDITIONS: usize = 64;
 const MAX_RUNBOOK_BYTES: usize = 1_000;
-pub(super) const MAX_CPU_MILLIS: u32 = 1_024_000;
-pub(super) const MAX_MEMORY_MIB: u64 = 16 * 1024 * 1024;
-pub(super) const DAY: Millis = Millis(86_400_000);
 
 /// Every executor by name.
 pub const EXECUTORS: [&str; 5] = ["process", "docker", "podman", "systemd", "libvirt"];
@@ -67,16 +61,16 @@ const SERVICE_KEYS: [&str; 20] = [
     "sgrid_variables",
 ];
 
-/// What holds where the text says nothing.
+/// The defaults for keys that a service file omits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpecDefaults {
     /// The cluster's `service.default_priority`.
     pub priority: Priority,
     /// The node's `service.executor_type`, by name.
     pub executor: String,
-    /// How many instances each known service has; others have one.
+    /// The current replica count of each existing service. New services default to one.
     pub replicas: BTreeMap<ServiceName, u32>,
-    /// What only the cluster knows, where it is asked.
+    /// The cluster's facts, if the file is checked against a cluster.
     pub cluster: Option<ClusterFacts>,
 }
 
@@ -91,20 +85,21 @@ impl Default for SpecDefaults {
     }
 }
 
-/// Reads every service of a text; several are separated by `---`, or stand in a list.
+/// Parses every service in a text. Multiple services are separated by `---`, or given as a list.
 pub fn parse_services(text: &str, defaults: &SpecDefaults) -> Result<Vec<ServiceSpec>, DocumentErrors> {
     if let Some(error) = find_foreign_syntax(text) {
         return Err(error.into());
     }
-    let faults = ErrorCollector::with_key_table(&KEY_TABLE);
-    let documents = parse_tree(text, &faults);
-    let described = |document: &&DocumentNode| !is_without_service(&Field::root(document, &faults));
+    let errors = ErrorCollector::with_key_table(&KEY_TABLE);
+    let documents = parse_tree(text, &errors);
+    let has_service = |document: &&DocumentNode| !is_without_service(&Field::root(document, &errors));
     let mut services: Vec<ServiceSpec> = Vec::new();
     let mut seen = BTreeMap::new();
-    let (mut count, mut group) = (0, None);
-    for document in documents.iter().flat_map(listed_documents).filter(described) {
-        let root = Field::root(document, &faults);
-        // A group by itself heads the services that follow.
+    let mut count = 0;
+    let mut group = None;
+    for document in documents.iter().flat_map(listed_documents).filter(has_service) {
+        let root = Field::root(document, &errors);
+        // A document with only `group` sets the group of the services that follow.
         if let [("group", name)] = &root.entries()[..] {
             group = parse_group(name);
             continue;
@@ -117,9 +112,9 @@ pub fn parse_services(text: &str, defaults: &SpecDefaults) -> Result<Vec<Service
             );
             break;
         }
-        let Some(service) = parse_service_document(document, defaults, &faults) else {
-            // Whatever refused it has reported an error; a service must never be left out silently.
-            if faults.is_empty() {
+        let Some(mut service) = parse_service_document(document, defaults, &errors) else {
+            // The parser should already have reported an error. Make sure, so that a service is never dropped silently.
+            if errors.is_empty() {
                 root.report_error::<()>("the service could not be read", "compare it with the reference");
             }
             continue;
@@ -128,17 +123,18 @@ pub fn parse_services(text: &str, defaults: &SpecDefaults) -> Result<Vec<Service
             let message = format!("the service {} is already described on line {line}", service.name);
             root.report_error::<()>(message, "keep one of the two, or rename one");
         }
-        services.push(ServiceSpec { group: service.group.or_else(|| group.clone()), ..service });
+        service.extras.group = service.extras.group.or_else(|| group.clone());
+        services.push(service);
     }
-    if count == 0 && faults.is_empty() {
+    if count == 0 && errors.is_empty() {
         let empty = DocumentNode {
             place: crate::document::TextPosition { line: 1, column: 1 },
             value: DocumentValue::Null,
         };
-        Field::root(&empty, &faults)
+        Field::root(&empty, &errors)
             .report_error::<()>("no service is described here", "give at least name and spec");
     }
-    faults.into_result(Some(services))
+    errors.into_result(Some(services))
 }
 
 /// Reads a text that describes exactly one service.
@@ -159,7 +155,7 @@ pub fn parse_service(text: &str, defaults: &SpecDefaults) -> Result<ServiceSpec,
     }
 }
 
-/// The documents of a list, or the one that is no list.
+/// The items of a document that is a list, or else the document itself.
 fn listed_documents(document: &DocumentNode) -> Vec<&DocumentNode> {
     match &document.value {
         DocumentValue::List(items) => items.iter().collect(),
@@ -167,7 +163,7 @@ fn listed_documents(document: &DocumentNode) -> Vec<&DocumentNode> {
     }
 }
 
-/// Nothing, or only values for aliases to repeat.
+/// True if the document is empty, or has only `x-` keys that define anchors.
 fn is_without_service(document: &Field<'_>) -> bool {
     let entries = document.entries();
     document.is_null() || (!entries.is_empty() && entries.iter().all(|(key, _)| key.starts_with("x-")))
@@ -176,9 +172,9 @@ fn is_without_service(document: &Field<'_>) -> bool {
 pub(super) fn parse_service_document(
     document: &DocumentNode,
     defaults: &SpecDefaults,
-    faults: &ErrorCollector,
+    errors: &ErrorCollector,
 ) -> Option<ServiceSpec> {
-    let root = Field::root(document, faults);
+    let root = Field::root(document, errors);
     check_spec_is_there(&root, &defaults.executor)?;
     let is_job = root.entries().iter().any(|(key, _)| *key == "job");
     let map = root.parse_fields(&[&SERVICE_KEYS[..], if is_job { &JOB_KEYS } else { &[] }].concat())?;
@@ -189,8 +185,9 @@ pub(super) fn parse_service_document(
     };
     let (labels, label_priority) = parse_labels(&map);
     let priority = parse_priority(&map, label_priority, defaults);
-    let known = name.as_ref().and_then(|name| defaults.replicas.get(name)).copied().unwrap_or(1);
-    let replicas = map.get("replicas").map_or(Some(known), |field| field.parse_whole(0..=MAX_REPLICAS));
+    let current_replicas = name.as_ref().and_then(|name| defaults.replicas.get(name)).copied().unwrap_or(1);
+    let replicas =
+        map.get("replicas").map_or(Some(current_replicas), |field| field.parse_whole(0..=MAX_REPLICAS));
     let exclusive = map.get("exclusive").and_then(|field| field.parse_bool());
     let executor = parse_executor(&map, defaults);
     let workload = executor.and_then(|kind| parse_workload(&map, kind));
@@ -213,34 +210,35 @@ pub(super) fn parse_service_document(
     let group = map.get("group").and_then(|field| parse_group(&field));
     let (HealthSection { check, min_uptime }, stop, workload) = (health?, stop?, workload?);
     let (stop, names_signal, linger) = stop;
-    let spec = ServiceSpec {
-        job: None,
-        source_digest: None,
+    let extras = SpecExtras {
         assets: super::assets::parse_assets(&map, &workload)?,
         linger,
         max_loss: max_loss.flatten(),
-        data_generation: None,
-        name: name?,
-        priority: priority?,
-        replicas: replicas?,
-        exclusive,
-        labels: labels?,
         names_sigterm: names_signal && stop.signal == SIGTERM && matches!(workload, Workload::Container(_)),
-        workload,
-        state_dir,
-        resources: resources?,
-        placement: placement?,
-        health: check,
         min_uptime,
-        stop,
-        restart: restart?,
-        keep_on_isolation: keep?,
         update,
         group,
         runbook: match runbook {
             Some(text) => Some(text?).filter(|text| !text.trim().is_empty()),
             None => None,
         },
+        ..SpecExtras::default()
+    };
+    let spec = ServiceSpec {
+        name: name?,
+        priority: priority?,
+        replicas: replicas?,
+        exclusive,
+        labels: labels?,
+        workload,
+        state_dir,
+        resources: resources?,
+        placement: placement?,
+        health: check,
+        stop,
+        restart: restart?,
+        keep_on_isolation: keep?,
+        extras,
     };
     Some(match job {
         Some(policy) => spec.into_job(policy),
@@ -252,7 +250,7 @@ fn parse_group(field: &Field<'_>) -> Option<GroupName> {
     field.parse_with(256, "write a name such as shop", str::parse)
 }
 
-/// A name, with one to take in place of a refused one: `groesse` for `größe`.
+/// Parses a name. The error for an invalid name suggests a valid one: `groesse` for `größe`.
 fn parse_name(field: &Field<'_>) -> Option<ServiceName> {
     let given = if field.is_scalar() { field.parse_text(256)? } else { String::new() };
     let plain = spell_plainly(&given);
@@ -261,11 +259,12 @@ fn parse_name(field: &Field<'_>) -> Option<ServiceName> {
     field.parse_with(256, &remedy, str::parse::<ServiceName>)
 }
 
-/// The labels without the one that stands for the priority, and that one.
+/// Parses the labels, and returns the priority label separately from the others.
 fn parse_labels<'a>(map: &Fields<'a>) -> (Option<BTreeMap<String, String>>, Option<TextPair<'a>>) {
     let Some(field) = map.get("labels") else { return (Some(BTreeMap::new()), None) };
     let Some(pairs) = field.parse_text_pairs(MAX_LABELS, MAX_LABEL_BYTES) else { return (None, None) };
-    let (mut labels, mut priority) = (Some(BTreeMap::new()), None);
+    let mut labels = Some(BTreeMap::new());
+    let mut priority = None;
     for pair in pairs {
         let TextPair { name: key, field: value, text } = &pair;
         if *key == "quorate/priority" || *key == "pulsar/priority" {
@@ -298,7 +297,8 @@ fn parse_priority(
         (Some(given), None) => given,
         (None, Some((labelled, _))) => labelled,
         (Some(given), Some((labelled, field))) => {
-            let (given, labelled) = (given?, labelled?);
+            let given = given?;
+            let labelled = labelled?;
             if given == labelled {
                 return Some(given);
             }
@@ -314,8 +314,8 @@ fn parse_executor(map: &Fields<'_>, defaults: &SpecDefaults) -> Option<ExecutorK
     if let Some(field) = map.get("executor") {
         return field.parse_choice(&ExecutorKind::ALL.map(|kind| (kind.name(), kind)));
     }
-    let standard = ExecutorKind::ALL.into_iter().find(|kind| kind.name() == defaults.executor);
-    standard.or_else(|| {
+    let default_kind = ExecutorKind::ALL.into_iter().find(|kind| kind.name() == defaults.executor);
+    default_kind.or_else(|| {
         let message = format!("the executor {:?}, the one by default, is unknown", defaults.executor);
         map.as_field().report_error(message, "name one, such as executor: process")
     })
@@ -333,7 +333,7 @@ fn parse_workload(map: &Fields<'_>, executor: ExecutorKind) -> Option<Workload> 
 }
 
 fn parse_state(field: &Field<'_>, workload: Option<&Workload>) -> Option<(String, Option<super::MaxLoss>)> {
-    // A folder alone can mean only this.
+    // A scalar is shorthand for `dir`.
     if field.is_scalar() {
         return Some((parse_state_dir(field, workload)?, None));
     }
@@ -423,18 +423,18 @@ fn parse_affinity(item: &Field<'_>, remedy: &str) -> Option<Affinity> {
     Some(Affinity { constraint: constraint?, weight: weight? })
 }
 
-/// How to end it, and whether the signal is named or left to the default.
+/// Parses `stop:`. Returns the policy, whether the signal was given explicitly, and the linger time.
 fn parse_stop_policy(
     map: &Fields<'_>,
     executor: Option<ExecutorKind>,
 ) -> Option<(StopPolicy, bool, Option<Millis>)> {
-    let standard = StopPolicy { signal: SIGTERM, grace: Millis(10_000) };
-    let Some(field) = map.get("stop") else { return Some((standard, false, None)) };
+    let defaults = StopPolicy { signal: SIGTERM, grace: Millis(10_000) };
+    let Some(field) = map.get("stop") else { return Some((defaults, false, None)) };
     let map = field.parse_fields(&["signal", "grace", "linger"])?;
     let remedy = "write a name such as SIGTERM or a number from 1 to 64";
-    let signal = map.get("signal").map_or(Some(standard.signal), |field| {
+    let signal = map.get("signal").map_or(Some(defaults.signal), |field| {
         let signal = field.parse_with(32, remedy, parse_signal)?;
-        if signal != standard.signal && executor.is_some_and(|kind| !kind.can_run_programs()) {
+        if signal != defaults.signal && executor.is_some_and(|kind| !kind.can_run_programs()) {
             return field.report_error(
                 "a virtual machine takes no signals: it is asked to shut down by ACPI",
                 "remove signal, or write SIGTERM",
@@ -442,30 +442,30 @@ fn parse_stop_policy(
         }
         Some(signal)
     });
-    let grace = map.get("grace").map_or(Some(standard.grace), |field| field.parse_duration(Millis(0)..=DAY));
+    let grace = map.get("grace").map_or(Some(defaults.grace), |field| field.parse_duration(Millis(0)..=DAY));
     let linger = map.get("linger").and_then(|field| field.parse_duration(Millis(0)..=Millis(300_000)));
     Some((StopPolicy { signal: signal?, grace: grace? }, map.get("signal").is_some(), linger))
 }
 
 fn parse_restart_policy(map: &Fields<'_>) -> Option<RestartPolicy> {
-    let standard =
+    let defaults =
         RestartPolicy { when: RestartWhen::Always, backoff_min: Millis(1_000), backoff_max: Millis(60_000) };
-    let Some(field) = map.get("restart") else { return Some(standard) };
+    let Some(field) = map.get("restart") else { return Some(defaults) };
     let words = [
         ("always", RestartWhen::Always),
         ("on_failure", RestartWhen::OnFailure),
         ("never", RestartWhen::Never),
     ];
-    // As Compose has it: the policy alone.
+    // Accept the policy alone, as in Compose.
     if field.is_scalar() {
         let others = [("unless_stopped", RestartWhen::Always), ("no", RestartWhen::Never)];
         let when = field.parse_choice(&[&words[..], &others].concat())?;
-        return Some(RestartPolicy { when, ..standard });
+        return Some(RestartPolicy { when, ..defaults });
     }
     let map = field.parse_fields(&["policy", "backoff"])?;
-    let when = map.get("policy").map_or(Some(standard.when), |field| field.parse_choice(&words));
+    let when = map.get("policy").map_or(Some(defaults.when), |field| field.parse_choice(&words));
     let remedy = "write the shortest and the longest wait, such as 1s..60s, from 10ms to 1d";
-    let backoff = map.get("backoff").map_or(Some((standard.backoff_min, standard.backoff_max)), |field| {
+    let backoff = map.get("backoff").map_or(Some((defaults.backoff_min, defaults.backoff_max)), |field| {
         field.parse_with(64, remedy, |text| parse_duration_range(text, Millis(10)..=DAY))
     });
     let (backoff_min, backoff_max) = backoff?;

@@ -1,22 +1,21 @@
-//! Ports of a host that a container publishes: how they are written, how they are read, and when two of
-//! them cannot be on one host. Does not know which node holds which.
+//! Parses and formats the host ports that a container publishes, and decides whether two of them conflict. This module
+//! does not know which ports are in use on which node.
 
 use core::net::IpAddr;
 use std::fmt;
 
+use super::{PortMapping, Transport};
 use crate::document::{Field, quote_shortened};
 
-use super::{PortMapping, Transport};
-
-/// Ports of one container.
+/// The maximum number of ports per container.
 const MAX_PORTS: usize = 256;
 const REMEDY: &str = "write [ADDRESS:]HOST:CONTAINER[/tcp or /udp], such as 8080:80, 127.0.0.1:8080:80 or \
                       \"[::1]:53:53/udp\", or {host: 8080, container: 80}";
 const TRANSPORT_NAMES: [(&str, Transport); 2] = [("tcp", Transport::Tcp), ("udp", Transport::Udp)];
 
 impl PortMapping {
-    /// Can only one of the two be published on a host? So it is with the same port and transport, where the
-    /// address is the same or one of them takes every address.
+    /// True if both cannot be published on one host: port and transport are equal, and either the addresses are equal
+    /// or one mapping uses all addresses.
     pub fn does_overlap(&self, other: &Self) -> bool {
         self.host == other.host
             && self.transport == other.transport
@@ -25,17 +24,17 @@ impl PortMapping {
                 || other.specific_address().is_none())
     }
 
-    /// The one address it is published at; nothing if it takes them all.
+    /// The address that the port is published on; `None` if it uses all addresses.
     fn specific_address(&self) -> Option<&str> {
         self.address.as_deref().filter(|address| !matches!(*address, "0.0.0.0" | "::"))
     }
 
-    /// What it takes of its host, for people: `8080/tcp`, or `127.0.0.1:8080/tcp`.
+    /// The host side of the mapping, for display: `8080/tcp`, or `127.0.0.1:8080/tcp`.
     pub fn describe_host_port(&self) -> String {
         format!("{}{}/{}", self.address_prefix(), self.host, self.transport)
     }
 
-    /// The address as it stands before a port.
+    /// The address, formatted to precede a port.
     fn address_prefix(&self) -> String {
         match &self.address {
             None => String::new(),
@@ -45,14 +44,14 @@ impl PortMapping {
     }
 }
 
-/// As a description has it.
+/// Formats the mapping as in a service file.
 impl fmt::Display for PortMapping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&format!("{}{}:{}/{}", self.address_prefix(), self.host, self.container, self.transport))
     }
 }
 
-/// The ports of one container, no two of them in one another's way.
+/// Parses a container's ports, and rejects those that conflict with each other.
 pub(super) fn parse_ports(field: &Field<'_>) -> Option<Vec<PortMapping>> {
     let items = field.parse_list(MAX_PORTS)?;
     let mut ports: Vec<Option<PortMapping>> = items.iter().map(parse_port).collect();
@@ -90,18 +89,18 @@ fn parse_port(item: &Field<'_>) -> Option<PortMapping> {
 }
 
 fn parse_port_text(text: &str) -> Result<PortMapping, String> {
-    let wrong = |why: &str| format!("{} is not a port: {why}", quote_shortened(text));
+    let invalid = |why: &str| format!("{} is not a port: {why}", quote_shortened(text));
     let (rest, transport) = match text.rsplit_once('/') {
         None => (text, Transport::default()),
         Some((rest, name)) => {
             let known = TRANSPORT_NAMES.iter().find(|(word, _)| *word == name);
-            (rest, known.ok_or_else(|| wrong("after / stands tcp or udp"))?.1)
+            (rest, known.ok_or_else(|| invalid("after / stands tcp or udp"))?.1)
         }
     };
     let (at, numbers) = match rest.strip_prefix('[') {
         Some(rest) => {
             let closed =
-                rest.split_once("]:").ok_or_else(|| wrong("the bracket is not closed before a port"))?;
+                rest.split_once("]:").ok_or_else(|| invalid("the bracket is not closed before a port"))?;
             (Some(closed.0), closed.1)
         }
         None => match rest.rmatch_indices(':').nth(1) {
@@ -110,20 +109,21 @@ fn parse_port_text(text: &str) -> Result<PortMapping, String> {
         },
     };
     if !rest.starts_with('[') && at.is_some_and(|at| at.contains(':')) {
-        return Err(wrong("an IPv6 address stands in brackets"));
+        return Err(invalid("an IPv6 address stands in brackets"));
     }
     let (host, container) =
-        numbers.split_once(':').ok_or_else(|| wrong("it names one port where two belong"))?;
+        numbers.split_once(':').ok_or_else(|| invalid("it names one port where two belong"))?;
     let number = |text: &str| {
         let digits = text.bytes().all(|b| b.is_ascii_digit());
         let port = text.parse::<u16>().ok().filter(|port| digits && *port > 0);
-        port.ok_or_else(|| wrong(&format!("{} is no number from 1 to 65535", quote_shortened(text))))
+        port.ok_or_else(|| invalid(&format!("{} is no number from 1 to 65535", quote_shortened(text))))
     };
-    let (host, container) = (number(host)?, number(container)?);
+    let host = number(host)?;
+    let container = number(container)?;
     Ok(PortMapping { address: at.map(parse_address).transpose()?, host, container, transport })
 }
 
-/// An address in the one way it is written here, so that equal ones are equal texts.
+/// Parses an address into its canonical form, so that equal addresses compare equal as text.
 fn parse_address(text: &str) -> Result<String, String> {
     match text.parse::<IpAddr>() {
         Ok(address) => Ok(address.to_canonical().to_string()),

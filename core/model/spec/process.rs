@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::document::{Field, Fields, TextPair};
-use crate::units::{MemoryMib, SizeUnit};
-
-use super::parse::{MAX_CPU_MILLIS, MAX_MEMORY_MIB};
 use super::runtime::{RUNTIME_KEYS, build_command};
 use super::{ProcessWorkload, ResourceLimits};
-use crate::spec::field_values::{MAX_PATH_BYTES, VariableNames, check_variable_name, is_account_name};
+use crate::document::{Field, Fields, TextPair};
+use crate::spec::field_values::{
+    MAX_ARGUMENTS, MAX_COMMAND_BYTES, MAX_PATH_BYTES, VariableNames, check_variable_name, is_account_name,
+};
+use crate::units::{MAX_CPU_MILLIS, MAX_MEMORY_MIB, MemoryMib, SizeUnit};
 
-pub(super) const MAX_ARGUMENTS: usize = 256;
-pub(super) const MAX_COMMAND_BYTES: usize = 64 * 1024;
 /// Bytes per second.
 const MAX_IO_BYTES: u64 = 1 << 50;
 
@@ -48,7 +46,7 @@ pub(super) fn parse_process(map: &Fields<'_>) -> Option<ProcessWorkload> {
     })
 }
 
-/// Keys of a preset mean nothing without it.
+/// Rejects the keys of a runtime preset when `runtime` is not set.
 fn refuse_runtime_keys(map: &Fields<'_>) -> Option<()> {
     let given = RUNTIME_KEYS.iter().find_map(|key| map.get(key));
     let fail = |field: Field<'_>| {
@@ -57,12 +55,12 @@ fn refuse_runtime_keys(map: &Fields<'_>) -> Option<()> {
     given.map_or(Some(()), fail)
 }
 
-/// The port that an instance listens at, kept for it on its host and told in its environment.
+/// Parses the port that an instance listens on, which is reserved on its host and passed in its environment.
 pub(super) fn parse_listen_port(map: &Fields<'_>) -> Option<Option<u16>> {
     parse_optional(map.get("port"), |field| field.parse_whole(1..=65_535))
 }
 
-/// The mapping `spec` with the keys that its executor knows.
+/// Parses the `spec` mapping, accepting the given keys.
 pub(super) fn parse_spec_fields<'a>(map: &Fields<'a>, keys: &[&str], remedy: &str) -> Option<Fields<'a>> {
     match map.get("spec") {
         Some(field) => field.parse_fields(keys),
@@ -88,14 +86,16 @@ pub(super) fn parse_memory(field: &Field<'_>, least: u64) -> Option<MemoryMib> {
 pub(super) const LIMIT_KEYS: [&str; 6] =
     ["cpu_limit", "memory_limit", "memory_high", "pids_limit", "io_read_limit", "io_write_limit"];
 
-/// What an instance may use, by the keys that all executors with limits share.
+/// Parses the resource limits, whose keys are the same for all executors that support them.
 pub(super) fn parse_limits(map: &Fields<'_>) -> Option<ResourceLimits> {
     let memory = |key| parse_optional(map.get(key), |field| parse_memory(&field, 1));
     let rate = |key| parse_optional(map.get(key), |field| field.parse_size(1..=MAX_IO_BYTES, SizeUnit::Byte));
     let cpu = parse_optional(map.get("cpu_limit"), |field| field.parse_cores(1..=MAX_CPU_MILLIS));
-    let (limit, high) = (memory("memory_limit"), memory("memory_high"));
+    let limit = memory("memory_limit");
+    let high = memory("memory_high");
     let pids = parse_optional(map.get("pids_limit"), |field| field.parse_whole(1..=4_194_304));
-    let (read, write) = (rate("io_read_limit"), rate("io_write_limit"));
+    let read = rate("io_read_limit");
+    let write = rate("io_write_limit");
     let limits = ResourceLimits {
         cpu: cpu?,
         memory: limit?,
@@ -117,7 +117,7 @@ pub(super) fn parse_limits(map: &Fields<'_>) -> Option<ResourceLimits> {
     Some(limits)
 }
 
-/// Absent is fine; present must be good.
+/// Parses an optional field. Returns `Some(None)` if it is absent, and `None` if it is invalid.
 pub(super) fn parse_optional<'a, T>(
     field: Option<Field<'a>>,
     read: impl FnOnce(Field<'a>) -> Option<T>,
@@ -144,18 +144,19 @@ pub(super) fn parse_environment(
 ) -> Option<BTreeMap<String, String>> {
     let Some(field) = map.get("environment") else { return Some(BTreeMap::new()) };
     let mut environment = BTreeMap::new();
-    let (mut bytes, mut good) = (0, true);
+    let mut bytes = 0;
+    let mut is_valid = true;
     for TextPair { name, field, text } in field.parse_text_pairs(1_024, MAX_COMMAND_BYTES)? {
         if let Err(message) = check_variable_name(name, allowed) {
             field.report_error::<()>(message, "rename it");
-            good = false;
+            is_valid = false;
         }
         match text {
             Some(text) => {
                 bytes += name.len() + text.len();
                 environment.insert(name.to_owned(), text);
             }
-            None => good = false,
+            None => is_valid = false,
         }
     }
     if bytes > MAX_COMMAND_BYTES {
@@ -164,5 +165,5 @@ pub(super) fn parse_environment(
             "shorten it",
         );
     }
-    good.then_some(environment)
+    is_valid.then_some(environment)
 }

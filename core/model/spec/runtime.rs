@@ -1,15 +1,14 @@
-//! Presets for programs that something else runs: Java archives, Node scripts, plain binaries. Each becomes a
-//! command, with the memory limit passed on to a runtime that would not see it by itself.
-
-use crate::document::{Field, Fields};
+//! Runtime presets for Java archives, Node scripts and plain binaries. Each expands to a command, which passes the
+//! memory limit to a runtime that would not detect it by itself.
 
 use super::ResourceLimits;
-use super::process::{MAX_ARGUMENTS, MAX_COMMAND_BYTES};
+use crate::document::{Field, Fields};
+use crate::spec::field_values::{MAX_ARGUMENTS, MAX_COMMAND_BYTES};
 
-/// The keys that stand in place of `command`.
+/// The keys that replace `command`.
 pub(super) const RUNTIME_KEYS: [&str; 4] = ["runtime", "program", "options", "arguments"];
 
-/// How much of the memory limit a runtime may use for its heap, in percent: the rest is its own.
+/// The percentage of the memory limit that a runtime may use for its heap. The rest is for its own overhead.
 const HEAP_PERCENT: u64 = 75;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,8 +47,12 @@ pub(super) fn build_command(
     let list = |key| {
         map.get(key).map_or(Some(Vec::new()), |field| field.parse_text_list(MAX_ARGUMENTS, MAX_COMMAND_BYTES))
     };
-    let (options, arguments) = (list("options"), list("arguments"));
-    let (kind, program, options, arguments) = (kind?, program?, options?, arguments?);
+    let options = list("options");
+    let arguments = list("arguments");
+    let kind = kind?;
+    let program = program?;
+    let options = options?;
+    let arguments = arguments?;
     if kind == ProgramRuntime::Binary && !options.is_empty() {
         let remedy = "write them under arguments";
         return map.get("options")?.report_error("a binary is run by nothing that takes options", remedy);
@@ -83,8 +86,8 @@ pub(super) fn build_command(
     Some(command)
 }
 
-fn has_option(options: &[String], openings: &[&str]) -> bool {
-    options.iter().any(|option| openings.iter().any(|opening| option.starts_with(opening)))
+fn has_option(options: &[String], prefixes: &[&str]) -> bool {
+    options.iter().any(|option| prefixes.iter().any(|prefix| option.starts_with(prefix)))
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
-//! What in a service may be a secret, and is not shown to everybody who may look.
+//! Hides the parts of a service that may be secret from callers who may only view it.
 
 use std::collections::BTreeMap;
 
 use super::ServiceSpec;
 
-/// Stands for what is hidden.
+/// The placeholder for a hidden value.
 const HIDDEN: &str = "(hidden)";
 
 impl ServiceSpec {
-    /// The same with every value of an environment and every header of a health check hidden.
+    /// A copy with the values of all environment variables and health check headers hidden.
     #[must_use]
     pub fn without_secrets(&self) -> Self {
         let mut shown = self.clone();

@@ -1,27 +1,22 @@
-//! How a service is stored and sent: the fields of release 0.1, in their order, for ever. postcard writes no field
-//! names, so no field may be added there; run digests, guards and logs of earlier releases depend on these bytes.
+//! How a service is stored and sent. postcard writes no field names, so the stored form has the fields of release 0.1,
+//! in their order, for ever. Run digests, guards and the logs of earlier releases depend on these bytes.
 //!
-//! What later releases add is kept as one more label, by a key that no user can write. A service that uses none of it
-//! is stored byte for byte as release 0.1 stored it.
+//! The keys of later releases ([`SpecExtras`]) are stored as JSON in one more label. A service that uses none of them is
+//! stored byte for byte as release 0.1 stored it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde::de::Error as _;
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::health_check::{HttpOptions, STORED_START_PERIOD, is_default};
 use super::{
-    HealthCheck, JobPolicy, Placement, Priority, Resources, RestartPolicy, ServiceAssets, ServiceSpec,
-    StopPolicy, UpdatePolicy, Workload,
+    HealthCheck, Placement, Priority, Resources, RestartPolicy, ServiceSpec, SpecExtras, StopPolicy, Workload,
 };
-use crate::data::MaxLoss;
-use crate::ids::{GroupName, ServiceName, Token};
-use crate::units::Millis;
+use crate::ids::ServiceName;
 
-/// Labels that people write hold no blank.
+/// The key of a user's label cannot contain a space.
 const LATER_KEYS_LABEL: &str = "later keys";
 
 /// The fields of release 0.1.
@@ -42,82 +37,12 @@ struct StoredSpec<'a> {
     keep_on_isolation: bool,
 }
 
-/// Fields of later releases. A key that this release does not know is an error: a service that is only half understood
-/// must not run.
-#[derive(Serialize, Deserialize, Default, PartialEq)]
-#[serde(default, deny_unknown_fields)]
-struct LaterKeys<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    runbook: Option<Cow<'a, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    min_uptime: Option<Millis>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    health_host: Option<Cow<'a, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    health_http: Option<Cow<'a, HttpOptions>>,
-    /// The file names the start period that release 0.1 stored for every file without one. Such notes need no level:
-    /// older releases carry them along unread, and do as they always did.
-    #[serde(skip_serializing_if = "is_default")]
-    names_start_period: bool,
-    /// The same for the signal that asks a container to stop.
-    #[serde(skip_serializing_if = "is_default")]
-    names_sigterm: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    update: Option<UpdatePolicy>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    group: Option<GroupName>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    job: Option<Arc<JobPolicy>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    source_digest: Option<u64>,
-    #[serde(skip_serializing_if = "is_default")]
-    assets: Cow<'a, ServiceAssets>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    linger: Option<Millis>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max_loss: Option<MaxLoss>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    data_generation: Option<Token>,
-}
-
-impl<'a> LaterKeys<'a> {
-    fn of_spec(spec: &'a ServiceSpec) -> Self {
-        let check = spec.health.as_ref();
-        Self {
-            runbook: spec.runbook.as_deref().map(Cow::Borrowed),
-            min_uptime: spec.min_uptime,
-            health_host: check.and_then(|check| check.host.as_deref()).map(Cow::Borrowed),
-            health_http: check.map(|check| &check.http).filter(|http| !is_default(*http)).map(Cow::Borrowed),
-            names_start_period: check.is_some_and(|check| check.start_period == Some(STORED_START_PERIOD)),
-            names_sigterm: spec.names_sigterm,
-            update: spec.update,
-            group: spec.group.clone(),
-            job: spec.job.clone(),
-            source_digest: spec.source_digest,
-            assets: Cow::Borrowed(&spec.assets),
-            linger: spec.linger,
-            max_loss: spec.max_loss,
-            data_generation: spec.data_generation,
-        }
-    }
-
-    /// A check as it was stored, with what was noted beside it.
-    fn complete_check(&self, stored: HealthCheck) -> HealthCheck {
-        HealthCheck {
-            start_period: stored.start_period.or(self.names_start_period.then_some(STORED_START_PERIOD)),
-            host: self.health_host.clone().map(Cow::into_owned),
-            http: self.health_http.clone().map(Cow::into_owned).unwrap_or_default(),
-            ..stored
-        }
-    }
-}
-
 impl Serialize for ServiceSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let later = LaterKeys::of_spec(self);
+        let extras = self.extras.with_check(self.health.as_ref());
         let mut labels = Cow::Borrowed(&self.labels);
-        if later != LaterKeys::default() {
-            let text = serde_json::to_string(&later).map_err(S::Error::custom)?;
+        if extras != SpecExtras::default() {
+            let text = serde_json::to_string(&extras).map_err(S::Error::custom)?;
             labels.to_mut().insert(LATER_KEYS_LABEL.to_owned(), text);
         }
         let stored = StoredSpec {
@@ -143,11 +68,8 @@ impl<'de> Deserialize<'de> for ServiceSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let stored = StoredSpec::deserialize(deserializer)?;
         let mut labels = stored.labels.into_owned();
-        let later = labels.remove(LATER_KEYS_LABEL);
-        let later: LaterKeys<'_> = match &later {
-            Some(text) => serde_json::from_str(text).map_err(D::Error::custom)?,
-            None => LaterKeys::default(),
-        };
+        let extras = labels.remove(LATER_KEYS_LABEL).map(|text| serde_json::from_str(&text));
+        let mut extras: SpecExtras = extras.transpose().map_err(D::Error::custom)?.unwrap_or_default();
         Ok(Self {
             name: stored.name.into_owned(),
             priority: stored.priority,
@@ -158,21 +80,11 @@ impl<'de> Deserialize<'de> for ServiceSpec {
             state_dir: stored.state_dir.into_owned(),
             resources: stored.resources,
             placement: stored.placement.into_owned(),
-            health: stored.health.into_owned().map(|check| later.complete_check(check)),
+            health: stored.health.into_owned().map(|check| extras.move_into_check(check)),
             stop: stored.stop,
             restart: stored.restart,
             keep_on_isolation: stored.keep_on_isolation,
-            min_uptime: later.min_uptime,
-            names_sigterm: later.names_sigterm,
-            update: later.update,
-            group: later.group,
-            job: later.job,
-            source_digest: later.source_digest,
-            assets: later.assets.into_owned(),
-            linger: later.linger,
-            max_loss: later.max_loss,
-            data_generation: later.data_generation,
-            runbook: later.runbook.map(Cow::into_owned),
+            extras,
         })
     }
 }
@@ -182,6 +94,7 @@ mod tests {
     use super::super::tests::one;
     use super::*;
     use crate::level::FeatureLevel;
+    use crate::units::Millis;
 
     #[test]
     fn a_later_key_changes_neither_the_stored_form_of_others_nor_what_runs() {
@@ -257,13 +170,14 @@ mod tests {
             "{http: {port: 1}, host: a}",
         ] {
             let with = one(&format!("name: web\nspec: {{command: [web]}}\nhealth: {health}"));
-            assert_eq!(with.required_level(), FeatureLevel(4));
+            assert_eq!(with.required_level(), FeatureLevel::RUN_ENDS);
             assert!(!plain.has_same_instance_spec(&with) && plain.run_digest() != with.run_digest());
             assert_eq!([&plain, &with].map(stored_labels), [0, 1]);
         }
-        let patient = ServiceSpec { min_uptime: Some(Millis(0)), ..plain.clone() };
+        let mut patient = plain.clone();
+        patient.extras.min_uptime = Some(Millis(0));
         assert!(plain.has_same_instance_spec(&patient) && plain.run_digest() == patient.run_digest());
-        assert_eq!((patient.required_level(), stored_labels(&patient)), (FeatureLevel(4), 1));
+        assert_eq!((patient.required_level(), stored_labels(&patient)), (FeatureLevel::RUN_ENDS, 1));
     }
 
     #[test]

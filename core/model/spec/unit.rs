@@ -1,17 +1,16 @@
-//! Reads what a unit of systemd needs: the name of one that is there, or the command of one to be made.
-
-use crate::document::{Field, Fields, quote_shortened};
+//! Parses a systemd workload: the name of an existing unit, or the command of a transient one.
 
 use super::process::{
     LIMIT_KEYS, parse_account, parse_command, parse_environment, parse_limits, parse_listen_port,
     parse_optional, parse_spec_fields,
 };
 use super::{ResourceLimits, UnitSource, UnitWorkload};
+use crate::document::{Field, Fields, quote_shortened};
 use crate::spec::field_values::{ABSOLUTE_REMEDY, MAX_PATH_BYTES, VariableNames, normalize_absolute_path};
 
 const MAX_NAME_BYTES: usize = 255;
 const SERVICE_SUFFIX: &str = ".service";
-/// What only a unit that is made here can be told.
+/// The keys that only a transient unit accepts.
 const TRANSIENT_KEYS: [&str; 5] = ["command", "environment", "working_dir", "user", "port"];
 
 pub(super) fn parse_unit(map: &Fields<'_>) -> Option<UnitWorkload> {
@@ -31,15 +30,15 @@ fn parse_existing_unit(map: &Fields<'_>, field: &Field<'_>) -> Option<UnitWorklo
         check_unit_name,
     );
     let others = TRANSIENT_KEYS.iter().chain(&LIMIT_KEYS).filter_map(|key| Some((key, map.get(key)?)));
-    let mut alone = true;
+    let mut has_no_other_keys = true;
     for (key, other) in others {
         other.report_error::<()>(
             "a unit that the host has already keeps its own settings",
             format!("remove {key} and set it in the unit itself, or remove unit to have one made"),
         );
-        alone = false;
+        has_no_other_keys = false;
     }
-    let source = UnitSource::Existing(name.filter(|_| alone)?);
+    let source = UnitSource::Existing(name.filter(|_| has_no_other_keys)?);
     Some(UnitWorkload { source, limits: ResourceLimits::default() })
 }
 

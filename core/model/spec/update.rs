@@ -1,26 +1,26 @@
-//! The `update:` section of a service file: how a new version replaces the one that runs.
+//! The `update:` section of a service file: how a new version replaces the running one.
 
 use serde::{Deserialize, Serialize};
 
 use super::ServiceSpec;
-use super::parse::{DAY, MAX_REPLICAS};
+use super::field_values::MAX_REPLICAS;
 use crate::document::Field;
-use crate::units::Millis;
+use crate::units::{DAY, Millis};
 
 /// How a new version is rolled out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdatePolicy {
     /// Instances that are replaced at a time.
     pub parallel: u32,
-    /// Instances that try it before all others.
+    /// The number of instances that get the new version first.
     pub canary: u32,
     /// For how long a new instance has to stay healthy.
     pub healthy_for: Millis,
-    /// How long it may take to become healthy.
+    /// How long a new instance may take to become healthy.
     pub deadline: Millis,
     /// `None` leaves it to the cluster's setting.
     pub on_failure: Option<OnFailure>,
-    /// Does an operator have to promote the canaries?
+    /// True if an operator must promote the canaries.
     pub needs_approval: bool,
 }
 
@@ -37,14 +37,14 @@ impl Default for UpdatePolicy {
     }
 }
 
-/// What follows when a new version does not live.
+/// What happens when a new version fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnFailure {
     /// Everything stays as it is until an operator acts.
     #[default]
     Hold,
-    /// The last good version comes back.
+    /// The last good version is restored.
     RollBack,
 }
 
@@ -61,7 +61,7 @@ impl OnFailure {
 impl std::str::FromStr for OnFailure {
     type Err = String;
 
-    /// Compose's words are understood too.
+    /// Also accepts the terms that Compose uses.
     fn from_str(text: &str) -> Result<Self, String> {
         match text.to_lowercase().replace(['_', '-', ' '], "").as_str() {
             "hold" | "pause" => Ok(Self::Hold),
@@ -72,14 +72,14 @@ impl std::str::FromStr for OnFailure {
 }
 
 impl ServiceSpec {
-    /// What going back to an earlier spec deploys. The number of instances, exclusivity and group are no part of a
-    /// version, and stay.
+    /// The spec that a rollback to `earlier` deploys. Exclusivity, the group and a service's replica count are not part
+    /// of a version, so they keep their current values.
     #[must_use]
     pub fn rolled_back_to(&self, earlier: &Self) -> Self {
         Self {
-            replicas: if self.job.is_some() { earlier.replicas } else { self.replicas },
+            replicas: if self.extras.job.is_some() { earlier.replicas } else { self.replicas },
             exclusive: self.exclusive,
-            group: self.group.clone(),
+            extras: super::SpecExtras { group: self.extras.group.clone(), ..earlier.extras.clone() },
             ..earlier.clone()
         }
     }
@@ -88,15 +88,15 @@ impl ServiceSpec {
 pub(super) fn parse_update(field: &Field<'_>) -> Option<UpdatePolicy> {
     let map =
         field.parse_fields(&["parallel", "canary", "healthy_for", "deadline", "on_failure", "approve"])?;
-    let standard = UpdatePolicy::default();
+    let defaults = UpdatePolicy::default();
     let count = |key, least: u32| map.get(key)?.parse_whole(least..=MAX_REPLICAS);
     let time = |key, least| map.get(key)?.parse_duration(Millis(least)..=DAY);
     let approvals = [("auto", false), ("by_hand", true), ("manual", true)];
     let policy = UpdatePolicy {
-        parallel: count("parallel", 1).unwrap_or(standard.parallel),
-        canary: count("canary", 0).unwrap_or(standard.canary),
-        healthy_for: time("healthy_for", 0).unwrap_or(standard.healthy_for),
-        deadline: time("deadline", 1_000).unwrap_or(standard.deadline),
+        parallel: count("parallel", 1).unwrap_or(defaults.parallel),
+        canary: count("canary", 0).unwrap_or(defaults.canary),
+        healthy_for: time("healthy_for", 0).unwrap_or(defaults.healthy_for),
+        deadline: time("deadline", 1_000).unwrap_or(defaults.deadline),
         on_failure: map
             .get("on_failure")
             .and_then(|field| field.parse_with(32, "write roll_back or hold", str::parse)),

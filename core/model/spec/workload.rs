@@ -1,4 +1,5 @@
-//! What is run, by kind of executor, as the description's `spec` says it. Does not know how any engine does it.
+//! The workload of a service: the `spec` section of its file, for each kind of executor. This module does not know how
+//! the engines run it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +23,7 @@ pub enum Workload {
     Machine(MachineWorkload),
 }
 
-/// The name of an executor as the spec has it.
+/// The kind of executor, as named in a service file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ExecutorKind {
@@ -39,7 +40,7 @@ pub enum ExecutorKind {
 }
 
 impl ExecutorKind {
-    /// Every kind, in the order they are shown in.
+    /// Every kind, in display order.
     pub const ALL: [ExecutorKind; 5] = [
         ExecutorKind::Process,
         ExecutorKind::Docker,
@@ -48,7 +49,7 @@ impl ExecutorKind {
         ExecutorKind::Libvirt,
     ];
 
-    /// As the description has it.
+    /// The name used in service files.
     pub fn name(self) -> &'static str {
         match self {
             ExecutorKind::Process => "process",
@@ -59,7 +60,7 @@ impl ExecutorKind {
         }
     }
 
-    /// Can it run a program inside of an instance, and send it a signal?
+    /// True if the executor can run a program inside an instance, and send the instance a signal.
     pub fn can_run_programs(self) -> bool {
         match self {
             ExecutorKind::Process | ExecutorKind::Docker | ExecutorKind::Podman | ExecutorKind::Systemd => {
@@ -81,11 +82,11 @@ impl fmt::Display for ExecutorKind {
 pub struct ResourceLimits {
     /// Processor time.
     pub cpu: Option<CpuMillis>,
-    /// Memory, swap included: beyond it the kernel kills.
+    /// Memory, including swap. The kernel kills an instance that exceeds it.
     pub memory: Option<MemoryMib>,
-    /// Memory beyond which the kernel takes back and slows down, but does not kill.
+    /// The memory above which the kernel reclaims and throttles, but does not kill.
     pub memory_high: Option<MemoryMib>,
-    /// Tasks.
+    /// The number of processes and threads.
     pub pids: Option<u32>,
     /// Bytes read from disks, per second.
     pub io_read: Option<u64>,
@@ -94,7 +95,7 @@ pub struct ResourceLimits {
 }
 
 impl ResourceLimits {
-    /// The limits that are set, by the name of their key in the description.
+    /// The service file keys of the limits that are set.
     pub fn limit_keys(&self) -> impl Iterator<Item = &'static str> {
         [
             ("cpu_limit", self.cpu.is_some()),
@@ -120,9 +121,9 @@ pub struct ProcessWorkload {
     pub working_dir: Option<String>,
     /// The account it runs as; the node's own by default.
     pub user: Option<String>,
-    /// The port it listens at.
+    /// The port that the process listens on.
     pub port: Option<u16>,
-    /// What it may use.
+    /// The resource limits.
     pub limits: ResourceLimits,
 }
 
@@ -131,23 +132,23 @@ pub struct ProcessWorkload {
 pub enum ContainerEngine {
     /// Docker.
     Docker,
-    /// Podman, by the interface that it shares with Docker.
+    /// Podman, through its Docker-compatible API.
     Podman,
 }
 
 /// When an image is fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum PullPolicy {
-    /// If the engine has none of that name.
+    /// Only if the engine does not have the image.
     #[default]
     Missing,
     /// Before every start.
     Always,
-    /// Not at all: one that is missing refuses the start.
+    /// Never. If the image is missing, the start fails.
     Never,
 }
 
-/// What carries a port.
+/// The transport protocol of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum Transport {
     /// TCP.
@@ -169,24 +170,24 @@ impl fmt::Display for Transport {
 /// A port of a container, published on its host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PortMapping {
-    /// The address of the host it is published at; all of them if none is named.
+    /// The host address to publish on; `None` for all addresses.
     pub address: Option<String>,
     /// The port of the host.
     pub host: u16,
     /// The port inside of the container.
     pub container: u16,
-    /// What carries it.
+    /// The transport protocol.
     pub transport: Transport,
 }
 
-/// A folder or file of the host, or a volume of the engine, seen inside of a container.
+/// A host path or engine volume that is mounted inside a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
     /// An absolute path of the host, or the name of a volume.
     pub source: String,
-    /// An absolute path inside.
+    /// An absolute path inside the container.
     pub target: String,
-    /// May nothing be written?
+    /// True if the mount is read-only.
     pub read_only: bool,
 }
 
@@ -199,41 +200,41 @@ pub struct ContainerWorkload {
     pub image: String,
     /// When the image is fetched.
     pub pull: PullPolicy,
-    /// Takes the place of the image's own command; empty leaves that one.
+    /// Overrides the image's command, unless empty.
     pub command: Vec<String>,
-    /// Takes the place of the image's own entry point; empty leaves that one.
+    /// Overrides the image's entry point, unless empty.
     pub entrypoint: Vec<String>,
-    /// Added to what the image and Quorate set.
+    /// Added to the variables that the image and Quorate set.
     pub environment: BTreeMap<String, String>,
-    /// Where it runs inside; the image's own by default.
+    /// The working directory inside the container; the image's by default.
     pub working_dir: Option<String>,
-    /// Who it runs as inside; the image's own by default.
+    /// The user inside the container; the image's by default.
     pub user: Option<String>,
     /// Ports published on the host.
     pub ports: Vec<PortMapping>,
-    /// What of the host is seen inside.
+    /// The mounted host paths and volumes.
     pub mounts: Vec<Mount>,
-    /// The engine's network it is in; the engine's own default otherwise.
+    /// The engine network to attach to; `None` for the engine's default.
     pub network: Option<String>,
     /// Labels for the engine.
     pub labels: BTreeMap<String, String>,
-    /// What it may use.
+    /// The resource limits.
     pub limits: ResourceLimits,
 }
 
 /// A unit of the host's service manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnitWorkload {
-    /// What the unit is.
+    /// Where the unit comes from.
     pub source: UnitSource,
-    /// What it may use. An existing unit keeps its own limits: there these are empty.
+    /// The resource limits. Empty for an existing unit, which keeps its own.
     pub limits: ResourceLimits,
 }
 
 /// Where a unit comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnitSource {
-    /// Made for each run, and gone with it.
+    /// Created for each run, and removed with it.
     Transient {
         /// Program and arguments; the program by its full path.
         command: Vec<String>,
@@ -243,17 +244,17 @@ pub enum UnitSource {
         working_dir: Option<String>,
         /// The account it runs as; root by default.
         user: Option<String>,
-        /// The port it listens at.
+        /// The port that the program listens on.
         port: Option<u16>,
     },
-    /// One that the host has already, by its name.
+    /// The name of a unit that already exists on the host.
     Existing(String),
 }
 
 /// A virtual machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineWorkload {
-    /// The disk image, by an absolute path of the host; changes go to an overlay of the instance's own.
+    /// The absolute host path of the disk image. Writes go to a per-instance overlay.
     pub image: String,
     /// Memory.
     pub memory: MemoryMib,
@@ -276,7 +277,7 @@ pub enum MachineNetwork {
     Network(String),
     /// To a bridge of the host.
     Bridge(String),
-    /// Through the emulator's own address translation.
+    /// Through the emulator's user-mode NAT.
     User,
 }
 
@@ -296,9 +297,9 @@ pub enum MachineGraphics {
 pub struct MachineBoot {
     /// The kernel, by an absolute path of the host.
     pub kernel: String,
-    /// The initial file system, likewise.
+    /// The initial file system, by an absolute path of the host.
     pub initrd: Option<String>,
-    /// What the kernel is told.
+    /// The kernel command line.
     pub arguments: String,
 }
 
@@ -316,7 +317,8 @@ impl Workload {
         }
     }
 
-    /// What one instance may use. A machine's size is no limit: the emulator needs more than its guest.
+    /// The resource limits of one instance. A virtual machine's size is not a limit, because the emulator needs more
+    /// than its guest.
     pub fn limits(&self) -> ResourceLimits {
         match self {
             Workload::Process(one) => one.limits,
@@ -326,7 +328,7 @@ impl Workload {
         }
     }
 
-    /// What one instance takes of its node, where its description does not say.
+    /// The resources that one instance reserves if the service file does not specify them.
     pub fn default_resources(&self) -> Resources {
         match self {
             Workload::Machine(one) => {
@@ -339,7 +341,7 @@ impl Workload {
         }
     }
 
-    /// The variables its description lists.
+    /// The environment variables; `None` if this kind of workload takes none.
     pub fn environment(&self) -> Option<&BTreeMap<String, String>> {
         match self {
             Workload::Process(one) => Some(&one.environment),
@@ -362,7 +364,7 @@ impl Workload {
         }
     }
 
-    /// The account of the host it runs as, if its description names one.
+    /// The host account that the workload runs as, if the service file names one.
     pub fn host_user(&self) -> Option<&str> {
         match self {
             Workload::Process(one) => one.user.as_deref(),
@@ -373,7 +375,7 @@ impl Workload {
         }
     }
 
-    /// The folder of the host it runs in, if its description names one.
+    /// The working directory on the host, if the service file names one.
     pub fn working_dir(&self) -> Option<&str> {
         match self {
             Workload::Process(one) => one.working_dir.as_deref(),
@@ -384,7 +386,7 @@ impl Workload {
         }
     }
 
-    /// Ports of the host that one instance takes for itself.
+    /// The host ports that one instance occupies.
     pub fn host_ports(&self) -> Vec<PortMapping> {
         if let Workload::Container(one) = self {
             return one.ports.clone();
@@ -394,7 +396,7 @@ impl Workload {
         self.listen_port().map(own).into_iter().collect()
     }
 
-    /// The port it is told to listen at.
+    /// The port that the workload is expected to listen on.
     pub fn listen_port(&self) -> Option<u16> {
         match self {
             Workload::Process(one) => one.port,
@@ -404,7 +406,7 @@ impl Workload {
         }
     }
 
-    /// A unit of the host that it runs: of each there is one on a host.
+    /// The existing systemd unit that the workload runs. Only one instance per host can use it.
     pub fn host_unit(&self) -> Option<&str> {
         match self {
             Workload::Unit(UnitWorkload { source: UnitSource::Existing(name), .. }) => Some(name),
@@ -412,12 +414,12 @@ impl Workload {
         }
     }
 
-    /// Does it take something of its host that no other instance there can have?
+    /// True if the workload occupies a host port or unit that no other instance on the host can share.
     pub fn needs_exclusive_resource(&self) -> bool {
         !self.host_ports().is_empty() || self.host_unit().is_some()
     }
 
-    /// What an instance of this one would take of a host although an instance of the other has it, in words.
+    /// Describes a port or unit that both workloads would occupy on the same host.
     pub fn describe_collision(&self, other: &Workload) -> Option<String> {
         let theirs = other.host_ports();
         let taken = |port: &PortMapping| theirs.iter().any(|one| one.does_overlap(port));
@@ -430,7 +432,8 @@ impl Workload {
         port.or_else(|| unit.map(|unit| format!("unit {unit}")))
     }
 
-    /// What it cannot run without and does not have, with the remedy. A description that was read has it all.
+    /// A required value that the workload lacks, with the remedy. A workload that was parsed from a file never lacks
+    /// one.
     pub fn missing_requirement(&self) -> Option<(&'static str, &'static str)> {
         match self {
             Workload::Process(one) if one.command.is_empty() => {

@@ -64,6 +64,10 @@ fn a_refusal_says_what_to_write() {
             "name: a\nimage: nginx:latest\nports: ['8080:80']",
             "image, ports belong under spec; write executor: docker and spec: {image: \"nginx:latest\", ports: [\"8080:80\"]}",
         ),
+        ("name: a\nspec: {command: [x]}\nstop: {command: [y]}", "there is no stop hook"),
+        ("name: a\nspec: {command: [x]}\naddress: 10.0.0.5/24", "does not move addresses"),
+        ("name: a\nspec: {command: [x]}\nenv_file: .env", "configs: [{name: NAME, as: env}]"),
+        ("MAILTO=root\n*/5 2 * * * /bin/backup", "this is a crontab"),
         ("name: a\nexecutor: podman\nimage: nginx", "image belongs under spec; write spec: {image: nginx}"),
         ("name: a\nspec: {image: nginx, ports: ['8080:80']}", "add executor: docker"),
         ("name: a\nspec: {unit: nginx.service}", "add executor: systemd"),
@@ -188,9 +192,9 @@ fn every_key_that_is_taken_is_explained_and_documented() {
     let taken = taken_keys();
     let explained: BTreeSet<String> = SERVICE_KEYS.keys.iter().map(|doc| doc.path.to_owned()).collect();
     let missing: Vec<&String> = taken.difference(&explained).collect();
-    assert!(missing.is_empty(), "add these keys to core/src/spec/keys.rs: {missing:?}");
+    assert!(missing.is_empty(), "add these keys to core/model/spec/keys.rs: {missing:?}");
     let gone: Vec<&String> = explained.difference(&taken).collect();
-    assert!(gone.is_empty(), "no parser takes these keys of core/src/spec/keys.rs: {gone:?}");
+    assert!(gone.is_empty(), "no parser takes these keys of core/model/spec/keys.rs: {gone:?}");
     let page = concat!(
         include_str!("../../../docs/services.md"),
         include_str!("../../../docs/jobs.md"),
@@ -250,7 +254,7 @@ fn whatever_is_accepted_prints_as_a_file_that_means_the_same() {
     for _ in 0..600 {
         let mut spec = one(&format!("{RUN}health: {{exec: {{command: [a]}}}}"));
         spec.labels = random.pairs();
-        spec.runbook = Some(random.text()).filter(|text| !text.trim().is_empty());
+        spec.extras.runbook = Some(random.text()).filter(|text| !text.trim().is_empty());
         spec.replicas = random.number(10_001) as u32;
         spec.stop = StopPolicy {
             signal: 1 + random.number(64) as i32,

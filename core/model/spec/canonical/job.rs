@@ -6,7 +6,7 @@ use crate::ids::ServiceName;
 use crate::spec::JobPolicy;
 use crate::spec::job::SERVICE_ONLY_KEYS;
 
-/// Puts them in place of those that only a service has.
+/// Builds a job's YAML from the service's, replacing the keys that only a service has.
 pub(super) fn job_yaml(name: &ServiceName, policy: &JobPolicy, service: YamlMapBuilder) -> YamlMapBuilder {
     let overlap = match policy.max_running {
         1 => yaml_text(if policy.replaces { "replace" } else { "forbid" }),

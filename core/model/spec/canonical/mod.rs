@@ -1,61 +1,62 @@
-//! A service as canonical text, which reads back as the same service, and the differences between two.
+//! Writes a service as canonical text, which parses back to the same service, and compares two services.
 
 mod job;
 mod workload;
 
-use crate::document::{YamlValue, yaml_text, yaml_text_list};
-use crate::units::{CpuMillis, Millis};
-
 use self::workload::workload_yaml;
+use crate::document::{YamlValue, yaml_text, yaml_text_list};
 use crate::spec::field_values::signal_name;
 use crate::spec::{
     Affinity, ConfigUse, Constraint, HealthCheck, HealthProbe, HttpOptions, OnChange, Placement,
     RestartPolicy, RestartWhen, ServiceSpec, Spread, UpdatePolicy,
 };
+use crate::units::{CpuMillis, Millis};
 
 /// One field that differs between two services.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldChange {
     /// Such as `spec.memory_limit`.
     pub path: String,
-    /// As it was; `None` if it was not there.
+    /// The old value; `None` if the field is added.
     pub old: Option<String>,
-    /// As it is to be; `None` if it goes.
+    /// The new value; `None` if the field is removed.
     pub new: Option<String>,
 }
 
-/// What changes from one to the other, in the order of the canonical text; what goes comes last.
+/// The changed fields, in the order of the canonical text, with removed fields last.
 pub fn diff_services(old: &ServiceSpec, new: &ServiceSpec) -> Vec<FieldChange> {
-    let (old, new) = (old.list_leaves(), new.list_leaves());
+    let old = old.list_leaves();
+    let new = new.list_leaves();
     let find = |leaves: &[(String, String)], path: &str| {
         leaves.iter().find(|(other, _)| other == path).map(|(_, value)| value.clone())
     };
     let changed = new.iter().filter_map(|(path, value)| {
-        let was = find(&old, path);
-        (was.as_ref() != Some(value)).then(|| FieldChange {
+        let old_value = find(&old, path);
+        (old_value.as_ref() != Some(value)).then(|| FieldChange {
             path: path.clone(),
-            old: was,
+            old: old_value,
             new: Some(value.clone()),
         })
     });
-    let gone = old.iter().filter(|(path, _)| find(&new, path).is_none());
-    let gone =
-        gone.map(|(path, value)| FieldChange { path: path.clone(), old: Some(value.clone()), new: None });
-    changed.chain(gone).collect()
+    let removed = old.iter().filter(|(path, _)| find(&new, path).is_none());
+    let removed =
+        removed.map(|(path, value)| FieldChange { path: path.clone(), old: Some(value.clone()), new: None });
+    changed.chain(removed).collect()
 }
 
 impl ServiceSpec {
-    /// The canonical text: every field that means something, defaults written out.
+    /// The canonical text: every meaningful field, with defaults written out.
     pub fn to_yaml(&self) -> String {
         self.to_yaml_value().to_yaml()
     }
 
-    /// Every value by its path. Configurations go by their names, so that a new version reads as one changed number.
+    /// Every value with its path. Configurations are keyed by name, so that a new version shows as one changed number.
     fn list_leaves(&self) -> Vec<(String, String)> {
         let mut leaves = self.to_yaml_value().leaf_values();
         leaves.retain(|(path, _)| !path.starts_with("configs"));
-        for (at, config) in self.assets.configs.iter().enumerate() {
-            let earlier = self.assets.configs[..at].iter().filter(|other| other.name == config.name).count();
+        for (at, config) in self.extras.assets.configs.iter().enumerate() {
+            let earlier =
+                self.extras.assets.configs[..at].iter().filter(|other| other.name == config.name).count();
             let name = if earlier == 0 {
                 config.name.to_string()
             } else {
@@ -70,7 +71,7 @@ impl ServiceSpec {
     fn to_yaml_value(&self) -> YamlValue {
         let mut out = YamlMapBuilder::default();
         out.insert("name", yaml_text(&self.name));
-        out.insert_if_some("group", self.group.as_ref().map(yaml_text));
+        out.insert_if_some("group", self.extras.group.as_ref().map(yaml_text));
         out.insert("executor", yaml_text(self.workload.executor_kind()));
         out.insert("priority", yaml_text(self.priority));
         out.insert("replicas", yaml_unquoted(self.replicas));
@@ -79,7 +80,7 @@ impl ServiceSpec {
             "labels",
             YamlValue::Map(self.labels.iter().map(|(k, v)| (k.clone(), yaml_text(v))).collect()),
         );
-        let assets = &self.assets;
+        let assets = &self.extras.assets;
         out.insert_if_some(
             "artifact",
             assets
@@ -97,7 +98,7 @@ impl ServiceSpec {
         if let Some(dir) = &self.state_dir {
             let mut state = YamlMapBuilder::default();
             state.insert("dir", yaml_text(dir));
-            state.insert_if_some("max_loss", self.max_loss.map(|loss| yaml_text(loss.name())));
+            state.insert_if_some("max_loss", self.extras.max_loss.map(|loss| yaml_text(loss.name())));
             out.insert("state", state.into_value());
         }
         let resources =
@@ -110,13 +111,13 @@ impl ServiceSpec {
             stop.insert("signal", yaml_text(signal_name(self.stop.signal)));
         }
         stop.insert("grace", yaml_duration(self.stop.grace));
-        stop.insert_if_some("linger", self.linger.map(yaml_duration));
+        stop.insert_if_some("linger", self.extras.linger.map(yaml_duration));
         out.insert("stop", stop.into_value());
         out.insert("restart", restart_yaml(self.restart));
-        out.insert_if_some("update", self.update.map(update_yaml));
+        out.insert_if_some("update", self.extras.update.map(update_yaml));
         out.insert("on_isolation", yaml_text(if self.keep_on_isolation { "keep" } else { "by_priority" }));
-        out.insert_if_some("runbook", self.runbook.as_ref().map(yaml_text));
-        if let Some(policy) = &self.job {
+        out.insert_if_some("runbook", self.extras.runbook.as_ref().map(yaml_text));
+        if let Some(policy) = &self.extras.job {
             out = job::job_yaml(&self.name, policy, out);
         }
         out.into_value()
@@ -134,7 +135,7 @@ impl ServiceSpec {
             out.insert("successes", yaml_unquoted(check.successes));
             out.insert_if_some("start_period", check.start_period.map(yaml_duration));
         }
-        out.insert_if_some("min_uptime", self.min_uptime.map(yaml_duration));
+        out.insert_if_some("min_uptime", self.extras.min_uptime.map(yaml_duration));
         (!out.0.is_empty()).then(|| out.into_value())
     }
 }
@@ -208,7 +209,7 @@ fn probe_yaml(check: &HealthCheck) -> (&'static str, YamlValue) {
     }
 }
 
-/// Only what is asked otherwise than by default.
+/// Inserts only the options that differ from their defaults.
 fn insert_http_options(out: &mut YamlMapBuilder, options: &HttpOptions) {
     let switches = [
         ("scheme", options.tls.then(|| yaml_text("https"))),

@@ -1,9 +1,8 @@
-//! What is run as canonical text, by kind of executor.
+//! A workload as canonical text, for each kind of executor.
 
 use std::collections::BTreeMap;
 
 use crate::document::{YamlValue, yaml_text, yaml_text_list};
-
 use crate::spec::canonical::{YamlMapBuilder, yaml_cores, yaml_unquoted};
 use crate::spec::{
     ContainerWorkload, MachineBoot, MachineGraphics, MachineNetwork, MachineWorkload, Mount, ProcessWorkload,
@@ -30,12 +29,12 @@ fn insert_limits(out: &mut YamlMapBuilder, limits: ResourceLimits) {
     out.insert_if_some("io_write_limit", limits.io_write.map(yaml_unquoted));
 }
 
-/// Free keys with their texts.
+/// A mapping of arbitrary keys to strings.
 fn yaml_text_map(pairs: &BTreeMap<String, String>) -> YamlValue {
     YamlValue::Map(pairs.iter().map(|(key, value)| (key.clone(), yaml_text(value))).collect())
 }
 
-/// A list that means nothing when it is empty.
+/// A list, or `None` if it is empty and can be omitted.
 fn yaml_list_if_any(values: &[String]) -> Option<YamlValue> {
     (!values.is_empty()).then(|| yaml_text_list(values))
 }

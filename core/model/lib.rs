@@ -1,0 +1,38 @@
+//! The types that all of Quorate shares, and the parsers of the files that people write. Like all crates in `core/`, it
+//! has no IO, no clock and no randomness.
+//!
+//! A good reading order: [`ids`] and [`units`] define the basic types, [`document`] parses files, [`spec`] describes a
+//! service, [`access`] says who may change it, and [`lease`] is a node's right to run it. [`level`] defines the
+//! features that nodes of different releases share, and [`data`] identifies an instance's stored data. Drivers report
+//! [`observation`] and [`reach`], and they execute [`effect`].
+
+pub mod access;
+pub mod asset;
+pub mod backup;
+pub mod config;
+pub mod data;
+pub mod disk;
+pub mod document;
+pub mod effect;
+pub mod env_file;
+pub mod evidence;
+pub mod exit_advice;
+pub mod fencing;
+pub mod group;
+pub mod guard;
+pub mod ids;
+pub mod job;
+pub mod lease;
+pub mod level;
+pub mod observation;
+pub mod operator_rules;
+pub mod plugin;
+pub mod reach;
+pub mod session;
+pub mod settings;
+mod shared_name;
+pub mod sorted;
+pub mod spec;
+pub mod text;
+pub mod units;
+pub mod watchdog;

@@ -1,0 +1,134 @@
+//! The keys of a service that were added after release 0.1, with the level that each needs and whether changing it
+//! replaces instances.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::health_check::{HealthCheck, HttpOptions, STORED_START_PERIOD, is_default};
+use super::{JobPolicy, ServiceAssets, UpdatePolicy};
+use crate::data::MaxLoss;
+use crate::ids::{GroupName, Token};
+use crate::level::FeatureLevel;
+use crate::units::Millis;
+
+/// The later keys of a service. They are stored as JSON, and run digests depend on that text: add new fields at the end,
+/// and leave a field out of the JSON while it has its default.
+///
+/// An unknown key is an error, because a service that is only half understood must not run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SpecExtras {
+    /// What the operator on call should read or do first.
+    #[serde(skip_serializing_if = "is_default")]
+    pub runbook: Option<String>,
+    /// How long an instance has to run before it counts as healthy. `None` means the node's default.
+    #[serde(skip_serializing_if = "is_default")]
+    pub min_uptime: Option<Millis>,
+    // The next three are set only in the stored form. In memory they are part of the health check.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) health_host: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) health_http: HttpOptions,
+    /// True if the file names the start period that release 0.1 stored for every file without one. This needs no level:
+    /// older releases keep the label without reading it, and behave as they always did.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) names_start_period: bool,
+    /// True if the file of a container names SIGTERM, which release 0.1 stored in the same way as the default.
+    #[serde(skip_serializing_if = "is_default")]
+    pub names_sigterm: bool,
+    /// How instances are replaced. Without a policy, each is replaced as soon as the previous one is healthy.
+    #[serde(skip_serializing_if = "is_default")]
+    pub update: Option<UpdatePolicy>,
+    /// The group that the service belongs to.
+    #[serde(skip_serializing_if = "is_default")]
+    pub group: Option<GroupName>,
+    /// Set if the service is a job.
+    #[serde(skip_serializing_if = "is_default")]
+    pub job: Option<Arc<JobPolicy>>,
+    /// The digest of the spec in State. Set only in a copy to which a node has added values of its own.
+    #[serde(skip_serializing_if = "is_default")]
+    pub source_digest: Option<u64>,
+    /// The service's artifact and configurations.
+    #[serde(skip_serializing_if = "is_default")]
+    pub assets: ServiceAssets,
+    /// The time from an instance's removal from the catalogue to its stop signal. See `ServiceSpec::linger_time`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub linger: Option<Millis>,
+    /// How much of its state folder an instance may lose. `None` means the cluster's setting.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_loss: Option<MaxLoss>,
+    /// Set only in a start: the generation that the state folder has to carry, or the guard refuses the start.
+    #[serde(skip_serializing_if = "is_default")]
+    pub data_generation: Option<Token>,
+    /// True if a non-admin deployed this spec, so that each node holds it to its rules for operators. No service file
+    /// can set this.
+    #[serde(skip_serializing_if = "is_default")]
+    pub restricted: bool,
+}
+
+impl SpecExtras {
+    /// For each key: whether it is used, and the level that the cluster then needs.
+    pub(super) fn levels(&self) -> [(bool, FeatureLevel); 9] {
+        // Without `..`, so that a new key does not compile until it is considered here.
+        let Self {
+            runbook,
+            min_uptime,
+            update,
+            group,
+            job,
+            assets,
+            linger,
+            max_loss,
+            restricted,
+            health_host: _,
+            health_http: _,
+            names_start_period: _,
+            names_sigterm: _,
+            source_digest: _,
+            data_generation: _,
+        } = self;
+        [
+            (runbook.is_some(), FeatureLevel::RUN_ENDS),
+            (min_uptime.is_some(), FeatureLevel::RUN_ENDS),
+            (update.is_some(), FeatureLevel::ROLLOUTS),
+            (group.is_some(), FeatureLevel::ROLLOUTS),
+            (job.is_some(), FeatureLevel::JOBS),
+            (!assets.is_empty(), FeatureLevel::JOBS),
+            (linger.is_some(), FeatureLevel::JOBS),
+            (max_loss.is_some(), FeatureLevel::DATA),
+            (*restricted, FeatureLevel::DATA),
+        ]
+    }
+
+    /// Only the keys that affect a running instance. Changing any other key replaces no instance.
+    pub(super) fn instance_part(&self) -> Self {
+        Self {
+            job: self.job.clone(),
+            source_digest: self.source_digest,
+            assets: self.assets.fixed_part(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the stored form, which includes the later keys of the health check.
+    pub(super) fn with_check(&self, check: Option<&HealthCheck>) -> Self {
+        Self {
+            health_host: check.and_then(|check| check.host.clone()),
+            health_http: check.map(|check| check.http.clone()).unwrap_or_default(),
+            names_start_period: check.is_some_and(|check| check.start_period == Some(STORED_START_PERIOD)),
+            ..self.clone()
+        }
+    }
+
+    /// Reverses [`Self::with_check`].
+    pub(super) fn move_into_check(&mut self, stored: HealthCheck) -> HealthCheck {
+        let names_start_period = std::mem::take(&mut self.names_start_period);
+        HealthCheck {
+            start_period: stored.start_period.or(names_start_period.then_some(STORED_START_PERIOD)),
+            host: self.health_host.take(),
+            http: std::mem::take(&mut self.health_http),
+            ..stored
+        }
+    }
+}
