@@ -1,10 +1,11 @@
-//! Where instances take calls.
+//! The network addresses of instances.
+
+use quorate_model::ids::NodeId;
+use quorate_model::spec::ServiceSpec;
 
 use super::State;
-use crate::ids::NodeId;
-use crate::spec::ServiceSpec;
 
-/// `HOST:PORT`, as a URL has it.
+/// Formats `HOST:PORT` as in a URL. Port 0 is omitted.
 pub fn format_address(host: &str, port: u16) -> String {
     match port {
         0 => host.to_owned(),
@@ -13,7 +14,7 @@ pub fn format_address(host: &str, port: u16) -> String {
     }
 }
 
-/// Where an instance on this node takes calls.
+/// The host and port at which an instance on this node accepts connections.
 pub fn find_address(state: &State, spec: &ServiceSpec, node: &NodeId) -> (String, u16) {
     let published = spec
         .workload

@@ -1,20 +1,20 @@
-//! Finds versions of configurations and artifacts, who uses them, and which nodes are to hold a package.
+//! Looks up versions of configurations and artifacts, the services that use them, and the nodes that hold a package.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_model::asset::{AssetVersion, Package};
+use quorate_model::ids::{AssetName, NodeId, ServiceName};
+use quorate_model::spec::ServiceAssets;
 use serde::Serialize;
 
 use super::{NodeRecord, RecordTable, Rejection, State, slot_range};
-use crate::asset::{AssetVersion, Package};
-use crate::ids::{AssetName, NodeId, ServiceName};
-use crate::spec::ServiceAssets;
 
-/// So many nodes keep a version that nothing runs.
+/// The number of nodes that keep a version that is not in use.
 const KEEPERS: usize = 3;
 
 impl<T: Clone + Serialize> RecordTable<(AssetName, u64), AssetVersion<T>> {
-    /// Newest first, with their numbers.
+    /// The versions of an asset with their numbers, newest first.
     pub fn versions_of<'a>(
         &'a self,
         name: &AssetName,
@@ -31,7 +31,7 @@ impl<T: Clone + Serialize> RecordTable<(AssetName, u64), AssetVersion<T>> {
 }
 
 impl State {
-    /// The package of this version; none stands for the newest.
+    /// The package of this version; an empty version means the newest.
     pub fn find_package(&self, name: &AssetName, version: &str) -> Option<&Arc<Package>> {
         self.artifacts
             .versions_of(name)
@@ -39,7 +39,7 @@ impl State {
             .find(|package| version.is_empty() || package.version == version)
     }
 
-    /// The assets with every version filled in, or what is wrong with them.
+    /// Resolves every asset to an exact version, or explains why that is not possible.
     pub fn pin_assets(
         &self,
         service: &ServiceName,
@@ -65,7 +65,8 @@ impl State {
             version.clone_from(&package.version);
         }
         for config in &mut pinned.configs {
-            let (name, wanted) = (&config.name, config.version);
+            let name = &config.name;
+            let wanted = config.version;
             let (number, found) = self.configs.find_version(name, wanted).ok_or_else(|| {
                 match self.configs.find_version(name, 0) {
                     Some(_) => refuse(
@@ -89,33 +90,33 @@ impl State {
         Ok(pinned)
     }
 
-    /// What services want now, and what their instances still run.
+    /// The assets of each service's current version, and of the older versions that still have claims.
     pub fn assets_in_use(&self) -> impl Iterator<Item = (&ServiceName, &ServiceAssets)> {
         let users = self
             .services
             .iter()
-            .filter(|(_, service)| service.versions.iter().any(|known| !known.spec.assets.is_empty()));
+            .filter(|(_, service)| service.versions.iter().any(|known| !known.spec.extras.assets.is_empty()));
         users.flat_map(|(name, service)| {
             let claims = self.slots.range(slot_range(name)).flat_map(|(_, slot)| &slot.claims);
             let versions: BTreeSet<_> = claims.map(|claim| claim.version).chain([service.version]).collect();
-            versions.into_iter().map(move |version| (name, &service.spec_of(version).assets))
+            versions.into_iter().map(move |version| (name, &service.spec_of(version).extras.assets))
         })
     }
 
-    /// The nodes that others copy from: those with a log. Witnesses only where there are agents, which keep no more than they
-    /// run, since there all voters may be witnesses.
+    /// The nodes that others copy assets from: those with a log. Witnesses count only in a cluster with agents, where
+    /// all voters may be witnesses and agents keep only the assets that they run.
     pub fn list_asset_holders(&self) -> impl Iterator<Item = (&NodeId, &NodeRecord)> {
         let has_agents = self.nodes.values().any(|record| !record.keeps_log());
         self.log_keepers().filter(move |(_, record)| has_agents || !record.witness)
     }
 
-    /// Does this node fetch the artifacts and keys that its State names?
+    /// True if this node fetches the artifacts and keys that its State refers to.
     pub fn holds_assets(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(|record| !record.witness)
             || self.list_asset_holders().any(|(holder, _)| holder == node)
     }
 
-    /// The nodes that hold a package whatever runs. A node that comes or goes changes at most one of them.
+    /// The nodes that keep a package even when it is unused. Adding or removing a node changes at most one of them.
     pub fn choose_keepers(&self, package: &Package) -> Vec<&NodeId> {
         let usable = self.list_asset_holders().filter(|(_, node)| !node.leaving && !node.is_lost());
         let mut nodes: Vec<&NodeId> = usable.map(|(id, _)| id).collect();
@@ -124,8 +125,8 @@ impl State {
         nodes
     }
 
-    /// Every package, and whether this node is to hold it. All hold what runs and what is newest, so that neither a
-    /// failover nor a rollout waits for a copy.
+    /// Every package, and whether this node must hold it. All holders keep the packages in use and the newest ones, so
+    /// that neither a failover nor a rollout waits for a copy.
     pub fn assign_packages(&self, node: &NodeId) -> Vec<(Arc<Package>, bool)> {
         let used: BTreeSet<_> =
             self.assets_in_use().filter_map(|(_, assets)| assets.artifact.as_ref()).collect();

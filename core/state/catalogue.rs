@@ -1,33 +1,36 @@
-//! Who offers a service, as this node can tell from State and the reports. Nothing of it is stored, so no entry outlives
-//! what it names, and a node without quorum still answers.
+//! Service discovery: the endpoints of each service, computed from State and this node's reports. Nothing is stored, so
+//! an entry cannot outlive its instance, and a node without quorum can still answer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::observation::{Health, InstancePhase, Observed};
+use quorate_model::session::SessionRecord;
+use quorate_model::units::Millis;
 use serde::Serialize;
 
-use crate::ids::{NodeId, ServiceName, SlotId};
-use crate::observation::{Health, InstancePhase, Observed};
-use crate::session::SessionRecord;
-use crate::state::{Claim, ServiceRecord, State, codec, find_address, slot_range};
-use crate::units::Millis;
+use crate::{Claim, ServiceRecord, State, codec, find_address, slot_range};
 
-/// The tag of whoever leads the group that has the service's name.
+/// The tag of the endpoint that leads the session group named after the service.
 const LEADER_TAG: &str = "leader";
+/// Begins the reason for leaving out an instance whose engine does not answer.
+const NOT_KNOWN: &str = "it is not known to run";
 
-/// Who offers one service.
+/// The endpoints of one service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Listing {
-    /// Equal for equal listings, on every node.
+    /// A hash of the endpoints and `is_stale`, equal on every node for equal listings.
     pub index: u64,
-    /// This node is out of touch with a quorum, and tells what it knew last.
+    /// True if this node answers from its last known state: it has lost contact with the quorum, or cannot tell whether
+    /// an instance runs. A stale listing without endpoints means "not known", and never "there is none".
     pub is_stale: bool,
-    /// Where calls may go.
+    /// The endpoints that may receive traffic.
     pub endpoints: Vec<ServiceEndpoint>,
-    /// Who is left out, and why.
+    /// The omitted endpoints, each with the reason.
     pub absent: Vec<(String, String)>,
 }
 
-/// One place that takes calls.
+/// One address of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ServiceEndpoint {
     /// A slot, or the identifier of a program.
@@ -38,13 +41,14 @@ pub struct ServiceEndpoint {
     pub host: String,
     /// 0 if none is known.
     pub port: u16,
-    /// To choose by.
+    /// Tags by which clients can filter.
     pub tags: Vec<String>,
-    /// What a program said of itself.
+    /// The metadata that a program registered with.
     pub metadata: String,
 }
 
-/// The heaviest endpoint for a key is the nearest. When one goes, only its own keys move. The SDKs count alike.
+/// The weight of an endpoint for a key in rendezvous hashing: the key goes to the heaviest endpoint. Removing an
+/// endpoint moves only its own keys. The SDKs use the same formula.
 pub fn weigh_endpoint(key: &str, id: &str) -> u64 {
     let mut sum = 0xcbf2_9ce4_8422_2325_u64;
     for byte in [key, "\0", id].concat().bytes() {
@@ -53,7 +57,7 @@ pub fn weigh_endpoint(key: &str, id: &str) -> u64 {
     (sum ^ (sum >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// The names of all that may be listed; one may come more than once.
+/// The names of all services that may have a listing. May contain duplicates.
 pub fn list_names(state: &State) -> impl Iterator<Item = &ServiceName> {
     let deployed = state.services.iter().filter(|(_, service)| !service.is_job()).map(|(name, _)| name);
     deployed.chain(
@@ -66,60 +70,99 @@ pub struct Catalogue<'a> {
     state: &'a State,
     observed: &'a Observed,
     is_stale: bool,
-    suspects: BTreeSet<&'a NodeId>,
+    suspects: Suspects<'a>,
 }
 
+/// The suspect nodes, each with whether a quorum was still at work after the node had fallen silent.
+type Suspects<'a> = BTreeMap<&'a NodeId, bool>;
+
 impl<'a> Catalogue<'a> {
-    /// Judges the nodes, once for all services.
+    /// Determines the suspect nodes once for all services.
     pub fn new(state: &'a State, observed: &'a Observed) -> Self {
-        let (raft, patience) =
-            (&observed.raft, state.cluster.settings.terms.suspect_after() + observed.reach.timer_delay);
-        let is_acknowledged = raft
-            .quorum_ack_age
-            .is_some_and(|age| age <= patience + Millis(state.cluster.settings.raft.election_max.0 * 3));
+        let raft = &observed.raft;
+        let terms = &state.cluster.settings.terms;
+        let max_silence = terms.suspect_after() + observed.reach.timer_delay;
+        let is_only_voter = raft.leading && raft.voters.len() == 1;
+        let ack_age = if is_only_voter { Some(Millis(0)) } else { raft.quorum_ack_age };
+        let is_acknowledged = ack_age
+            .is_some_and(|age| age <= max_silence + Millis(state.cluster.settings.raft.election_max.0 * 3));
         let links = observed.reach.rows.get(&observed.me).into_iter().flat_map(|known| &known.row.links);
         let reached: BTreeSet<&NodeId> =
             links.filter(|link| link.ok && link.misses == 0).map(|link| &link.to).collect();
-        // All fall silent when the leader dies. So silence counts only while this node was heard, or if probes fail too.
+        // All nodes appear silent when the leader dies. So a node's silence counts only while this node's own
+        // heartbeats got through, or if probes to the node fail too.
         let own_heartbeat = observed.nodes.get(&observed.me).map(|own| own.received_at).unwrap_or_default();
         let leader_since = raft.leading_since.or(raft.followed_since).unwrap_or(observed.now);
-        let suspects = observed.nodes.iter().filter(|(node, heard)| {
+        let suspects = observed.nodes.iter().filter_map(|(node, received)| {
             let silence = match reached.contains(node) {
                 true => own_heartbeat
-                    .duration_since(heard.received_at.min(heard.answer_advanced_at).max(leader_since)),
-                false => observed.now.duration_since(heard.received_at),
+                    .duration_since(received.received_at.min(received.answer_advanced_at).max(leader_since)),
+                false => observed.now.duration_since(received.received_at),
             };
-            **node != observed.me && silence >= patience
+            // When the quorum is lost, news of all nodes stops at once. So the silence says something about the node
+            // only if the node had already missed a heartbeat when a quorum last acknowledged the leader.
+            let is_confirmed = ack_age.is_some_and(|age| {
+                observed.now.duration_since(received.received_at.min(received.answer_advanced_at)) - age
+                    >= terms.suspect_after() - terms.heartbeat
+            });
+            (*node != observed.me && silence >= max_silence).then_some((node, is_confirmed))
         });
-        Self {
-            state,
-            observed,
-            is_stale: !(is_acknowledged || raft.leading && raft.voters.len() == 1),
-            suspects: suspects.map(|(node, _)| node).collect(),
-        }
+        Self { state, observed, is_stale: !is_acknowledged, suspects: suspects.collect() }
     }
 
-    /// The name of a deployed service lists its instances alone: no program can draw its calls by registering.
+    /// Lists a service. A deployed service lists only its instances, so no program can divert its traffic by
+    /// registering.
     pub fn list_service(&self, name: &ServiceName) -> Listing {
         let mut listing = match self.state.services.get(name).filter(|service| !service.is_job()) {
             Some(service) => {
                 let listing = self.list_instances(service, &self.suspects);
-                // A node that is cut off suspects everybody. Its callers may get further than it does.
-                if self.is_stale && listing.endpoints.is_empty() {
-                    self.list_instances(service, &BTreeSet::new())
+                // An isolated node suspects all others, but its callers may still be able to reach them.
+                if listing.endpoints.is_empty()
+                    && (self.is_stale || listing.is_stale || self.is_behind_on(name))
+                {
+                    Listing { is_stale: true, ..self.list_instances(service, &Suspects::new()) }
                 } else {
                     listing
                 }
             }
             None => self.list_registered(name),
         };
-        listing.is_stale = self.is_stale;
+        listing.is_stale |= self.is_stale;
         listing.index = xxhash_rust::xxh3::xxh3_64(&codec::encode(&(listing.is_stale, &listing.endpoints)));
         listing
     }
 
-    fn list_instances(&self, service: &ServiceRecord, suspects: &BTreeSet<&NodeId>) -> Listing {
-        let (name, mut listing) = (&service.spec.name, Listing::default());
+    /// True if a node runs an instance of the service under a grant that this node has not applied yet.
+    fn is_behind_on(&self, name: &ServiceName) -> bool {
+        let applied = self.state.current_token();
+        self.observed.nodes.values().any(|received| {
+            let mut instances =
+                received.report.slots.range(slot_range(name)).filter_map(|(_, it)| it.instance.as_ref());
+            instances.any(|instance| instance.id.token > applied && instance.is_healthy())
+        })
+    }
+
+    /// True if the claim's instance may be serving, and this node has no current report to tell whether it is.
+    fn is_in_doubt(&self, claim: &Claim, suspects: &Suspects<'_>) -> bool {
+        let record = self.state.nodes.get(&claim.node);
+        if claim.stop.is_some() || record.is_none_or(|it| it.is_lost() || it.facts.is_cell()) {
+            return false;
+        }
+        if let Some(is_confirmed) = suspects.get(&claim.node) {
+            return !is_confirmed;
+        }
+        // A new leader starts with old reports, and a node whose guard does not answer repeats what it last knew.
+        self.observed.nodes.get(&claim.node).is_none_or(|received| {
+            let age = self.observed.now.duration_since(received.received_at);
+            !received.report.guard.answering
+                || (claim.node != self.observed.me && age > self.state.cluster.settings.terms.lease)
+        })
+    }
+
+    fn list_instances(&self, service: &ServiceRecord, suspects: &Suspects<'_>) -> Listing {
+        let name = &service.spec.name;
+        let mut listing = Listing::default();
+        let mut has_unknown = false;
         let leader = self
             .state
             .sessions_of(name)
@@ -131,8 +174,12 @@ impl<'a> Catalogue<'a> {
                 listing.absent.push((slot.to_string(), why.to_owned()));
             }
             for claim in &record.claims {
-                let (id, node, spec) = (slot.to_string(), &claim.node, service.spec_of(claim.version));
+                let id = slot.to_string();
+                let node = &claim.node;
+                let spec = service.spec_of(claim.version);
+                listing.is_stale |= self.is_in_doubt(claim, suspects);
                 if let Some(why) = self.explain_absence(slot, claim, suspects) {
+                    has_unknown |= why.starts_with(NOT_KNOWN);
                     listing.absent.push((id, format!("on {node}: {why}")));
                     continue;
                 }
@@ -154,15 +201,16 @@ impl<'a> Catalogue<'a> {
                 });
             }
         }
+        listing.is_stale |= has_unknown && listing.endpoints.is_empty();
         listing
     }
 
-    fn explain_absence(&self, slot: &SlotId, claim: &Claim, suspects: &BTreeSet<&NodeId>) -> Option<String> {
+    fn explain_absence(&self, slot: &SlotId, claim: &Claim, suspects: &Suspects<'_>) -> Option<String> {
         let report = self
             .observed
             .nodes
             .get(&claim.node)
-            .map(|heard| &heard.report)
+            .map(|received| &received.report)
             .filter(|report| report.boot == claim.boot);
         let instance = report
             .and_then(|report| report.slots.get(slot)?.instance.as_ref())
@@ -172,10 +220,13 @@ impl<'a> Catalogue<'a> {
                 "the node is lost".to_owned()
             }
             _ if self.state.nodes.get(&claim.node).is_some_and(|node| node.facts.is_cell()) => {
-                format!("the cell lists it, as {}", crate::state::delegated_name(slot))
+                format!("the cell lists it, as {}", crate::delegated_name(slot))
             }
-            _ if suspects.contains(&claim.node) => "the node is suspect".to_owned(),
+            _ if suspects.contains_key(&claim.node) => "the node is suspect".to_owned(),
             (Some(stop), _) => format!("it is told to stop: {}", stop.because),
+            _ if !self.observed.nodes.contains_key(&claim.node) => {
+                format!("{} has no report from that node yet", self.observed.me)
+            }
             (_, Some((InstancePhase::Running, Health::Healthy | Health::Unchecked))) => return None,
             (_, Some((InstancePhase::Running, Health::Unhealthy))) => "it fails its health check".to_owned(),
             (_, None | Some((InstancePhase::Starting | InstancePhase::Running, _))) => {
@@ -184,14 +235,14 @@ impl<'a> Catalogue<'a> {
             (_, Some((InstancePhase::Stopping, _))) => "it is stopping".to_owned(),
             (_, Some((InstancePhase::Exited(end), _))) => end.to_string(),
             (_, Some((InstancePhase::StartFailed(why), _))) => format!("it could not start: {why}"),
-            (_, Some((InstancePhase::Unknown(why), _))) => format!("it is not known to run: {why}"),
+            (_, Some((InstancePhase::Unknown(why), _))) => format!("{NOT_KNOWN}: {why}"),
         })
     }
 
     fn list_registered(&self, name: &ServiceName) -> Listing {
         let mut sessions: Vec<&SessionRecord> =
             self.state.sessions_of(name).map(|(_, session)| session).collect();
-        // A program that was started again has two sessions until the first runs out.
+        // A restarted program has two sessions until the first one expires.
         sessions.sort_by_key(|it| (&it.spec.identifier, &it.spec.host, it.spec.port, u64::MAX - it.position));
         sessions.dedup_by_key(|it| (it.spec.identifier.clone(), it.spec.host.clone(), it.spec.port));
         let mut listing = Listing::default();

@@ -1,22 +1,21 @@
-//! Finds what changed since the last look at State and the reports, and keeps the few slots and nodes that are not
-//! steady. `plan` and `view` work through those, and leave all others alone.
+//! Finds what changed in State and the reports since the last call, and tracks the few slots and nodes that are not
+//! steady. `plan` and `view` process only those.
 //!
-//! A node is steady while it is alive and heard, holds its lease, and its guard answers. A slot is steady while its one
-//! instance is healthy on a steady node, or while nothing of it is wanted and nothing is there. Time alone changes
-//! nothing about a steady slot.
+//! A node is steady while it is alive, reports, holds its lease, and its guard answers. A slot is steady while its only
+//! instance is healthy on a steady node, or while it is unwanted and has no claim or instance. The passage of time
+//! alone changes nothing about a steady slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{NodeId, ServiceName, SlotId};
-use crate::job::{JobRun, RunKey};
-use crate::observation::{NodeVerdict, Observed, ReceivedReport, SlotReport, SlotReports, Verdicts};
-use crate::sorted::{SortedLookup, join_sorted};
-use crate::state::{
-    NodeRecord, RecordTable, ServiceRecord, SlotData, SlotRecord, SlotRuns, State, slot_range,
-};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::job::{JobRun, RunKey};
+use quorate_model::observation::{NodeVerdict, Observed, ReceivedReport, SlotReport, SlotReports, Verdicts};
+use quorate_model::sorted::{SortedLookup, join_sorted};
 
-/// What was seen at the last look. It compares and is never told of a change, so none can be forgotten: any State may
-/// follow any other.
+use crate::{NodeRecord, RecordTable, ServiceRecord, SlotData, SlotRecord, SlotRuns, State, slot_range};
+
+/// A snapshot from the last call. Changes are found by comparison instead of notification, so none can be missed, and
+/// any State may follow any other.
 #[derive(Debug, Clone, Default)]
 pub struct ChangeTracker {
     nodes: RecordTable<NodeId, NodeRecord>,
@@ -26,13 +25,13 @@ pub struct ChangeTracker {
     data: RecordTable<SlotId, SlotData>,
     open_runs: RecordTable<RunKey, JobRun>,
     reports: BTreeMap<NodeId, SlotReports>,
-    /// The nodes whose report names a slot, in order.
+    /// The nodes whose report mentions each slot, sorted by id.
     reporters: BTreeMap<SlotId, Vec<NodeId>>,
     unsteady_nodes: BTreeSet<NodeId>,
     unsteady_slots: BTreeSet<SlotId>,
 }
 
-/// What differs from the last look.
+/// The differences from the last call.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Slots whose record, service, run, report or node changed.
@@ -41,21 +40,22 @@ pub struct Changes {
     pub services: BTreeSet<ServiceName>,
     /// Nodes whose record changed, or that became steady or ceased to be.
     pub nodes: BTreeSet<NodeId>,
-    /// Nodes with a claim that came, went or changed, or whose service did.
+    /// Nodes with a claim that was added, removed or changed, or whose service changed.
     pub claiming_nodes: BTreeSet<NodeId>,
 }
 
-/// What matters to the one who asks for changes.
+/// Defines which changes matter to a user of the tracker.
 pub trait SlotInterest {
-    /// Are two reports of a slot alike to it? Never where they differ in status.
+    /// True if the caller treats two reports of a slot as equal. Must be false if their status differs.
     fn is_same_report(one: &SlotReport, other: &SlotReport) -> bool;
 
-    /// Must the caller look at this slot in every pass, even if it is steady? Asked only when the slot changes.
+    /// True if the caller must process this slot in every pass, even if it is steady. Called only when the slot
+    /// changes.
     fn needs_attention(state: &State, observed: &Observed, slot: &SlotId) -> bool;
 }
 
 impl ChangeTracker {
-    /// Takes a new look.
+    /// Compares with the last call, updates the sets of unsteady slots and nodes, and returns the changes.
     pub fn find_changes<I: SlotInterest>(
         &mut self,
         state: &State,
@@ -87,7 +87,7 @@ impl ChangeTracker {
         &self.unsteady_nodes
     }
 
-    /// The nodes whose report names a slot, in order.
+    /// The nodes whose report mentions the slot, sorted by id.
     pub fn reporters_of(&self, slot: &SlotId) -> &[NodeId] {
         self.reporters.get(slot).map_or(&[], Vec::as_slice)
     }
@@ -113,8 +113,8 @@ impl ChangeTracker {
         self.runs = state.runs.clone();
     }
 
-    /// A job's slot is wanted by a run. Its own record may look the same with and without one, where a recovery gave a
-    /// revision again.
+    /// A run decides whether a job's slot is wanted. Comparing slot records is not enough: after a recovery reuses a
+    /// revision, a record may look the same with and without the run.
     fn compare_open_runs(&mut self, state: &State, changes: &mut Changes) {
         let before = std::mem::replace(&mut self.open_runs, state.open_runs.clone());
         for key in state.open_runs.changed_keys(&before) {
@@ -135,32 +135,33 @@ impl ChangeTracker {
         verdicts: &Verdicts,
         changes: &mut Changes,
     ) {
-        let (mut reports, mut verdicts) =
-            (SortedLookup::new(&observed.nodes), SortedLookup::new(&verdicts.nodes));
-        let is_node_steady = |record: &NodeRecord, heard: &ReceivedReport| {
+        let mut reports = SortedLookup::new(&observed.nodes);
+        let mut verdicts = SortedLookup::new(&verdicts.nodes);
+        let is_node_steady = |record: &NodeRecord, received: &ReceivedReport| {
             !record.is_lost()
-                && observed.now.duration_since(heard.received_at) <= state.cluster.settings.terms.lease
-                && heard.report.boot == record.boot
-                && !heard.report.wants_rejoin
-                && heard.report.guard.answering
+                && observed.now.duration_since(received.received_at) <= state.cluster.settings.terms.lease
+                && received.report.boot == record.boot
+                && !received.report.wants_rejoin
+                && received.report.guard.answering
         };
         let unsteady = state.nodes.iter().filter(|(node, record)| {
             !matches!(verdicts.advance_to(node), Some(NodeVerdict::Alive))
-                || !reports.advance_to(node).is_some_and(|heard| is_node_steady(record, heard))
+                || !reports.advance_to(node).is_some_and(|received| is_node_steady(record, received))
         });
         let unsteady: BTreeSet<NodeId> = unsteady.map(|(node, _)| node.clone()).collect();
-        let turned = unsteady.symmetric_difference(&self.unsteady_nodes);
-        changes.nodes = state.nodes.changed_keys(&self.nodes).chain(turned).cloned().collect();
+        let steadiness_changed = unsteady.symmetric_difference(&self.unsteady_nodes);
+        changes.nodes = state.nodes.changed_keys(&self.nodes).chain(steadiness_changed).cloned().collect();
         changes.slots.extend(changes.nodes.iter().flat_map(|node| state.slots.claimed_by(node)).cloned());
         (self.nodes, self.unsteady_nodes) = (state.nodes.clone(), unsteady);
     }
 
     fn compare_reports<I: SlotInterest>(&mut self, observed: &Observed, changes: &mut Changes) {
-        let changed_reports = join_sorted(&self.reports, &observed.nodes).filter_map(|(node, old, heard)| {
-            let new = heard.map(|heard| &heard.report.slots);
-            (!old.zip(new).is_some_and(|(old, new)| old.is_shared_with(new)))
-                .then(|| (node.clone(), new.cloned()))
-        });
+        let changed_reports =
+            join_sorted(&self.reports, &observed.nodes).filter_map(|(node, old, received)| {
+                let new = received.map(|received| &received.report.slots);
+                (!old.zip(new).is_some_and(|(old, new)| old.is_shared_with(new)))
+                    .then(|| (node.clone(), new.cloned()))
+            });
         let changed_reports: Vec<_> = changed_reports.collect();
         for (node, new) in changed_reports {
             let old = match &new {

@@ -1,13 +1,13 @@
 //! Where the data of each slot are, and the rules that follow from that: which data a grant begins with, when an
-//! instance may start, and which folders must not be erased. [`crate::data`] explains generations.
+//! instance may start, and which folders must not be erased. [`quorate_model::data`] explains generations.
 
+use quorate_model::data::{DataMark, DataSource, MaxLoss, UNMARKED};
+use quorate_model::ids::{DiskId, NodeId, OperationId, Revision, ServiceName, SlotId, Token, Version};
+use quorate_model::level::FeatureLevel;
+use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
 use super::{Claim, MigrationPhase, MigrationRecord, OperationKind, PASS_BACK, PASS_STOPPED, State};
-use crate::data::{DataMark, DataSource, MaxLoss, UNMARKED};
-use crate::ids::{DiskId, NodeId, OperationId, Revision, ServiceName, SlotId, Token, Version};
-use crate::level::FeatureLevel;
-use crate::units::WallMs;
 
 /// What the cluster knows about the data of one slot.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -82,8 +82,13 @@ pub struct DisplacedData {
     pub at: WallMs,
     /// True if the slot continued with an empty folder, false if with an older copy.
     pub started_empty: bool,
-    /// The operator who chose that; `None` if `state.max_loss` allowed it.
+    /// The operator who chose that, or [`Self::BY_RECOVERY`]; `None` if `state.max_loss` allowed it.
     pub chosen_by: Option<String>,
+}
+
+impl DisplacedData {
+    /// Stands for the operator if a recovery has lost the entries that would tell whether the data were left, and why.
+    pub const BY_RECOVERY: &'static str = "a recovery";
 }
 
 /// What its data mean for the start of a claim's instance.
@@ -130,7 +135,7 @@ impl State {
 
     /// What an instance of this service may lose: by its own file, or else by the cluster's setting.
     pub fn max_loss_of(&self, service: &ServiceName) -> MaxLoss {
-        self.services.get(service).and_then(|record| record.spec.max_loss).unwrap_or(self.max_loss)
+        self.services.get(service).and_then(|record| record.spec.extras.max_loss).unwrap_or(self.max_loss)
     }
 
     /// The recorded place of the slot's newest data.
@@ -262,9 +267,16 @@ impl State {
 
     /// Must this node keep a folder that it has put aside, even if its time is over or the disk is full? That holds for
     /// the newest data, displaced data and a chosen copy, and for every copy while the newest data are out of reach or
-    /// a start has yet to find them.
+    /// a start has yet to find them. After a recovery it also holds for what may turn out to be one of these.
     pub fn must_keep_data(&self, node: &NodeId, slot: &SlotId, mark: DataMark) -> bool {
-        let Some(data) = self.data.get(slot) else { return false };
+        let is_unrecorded = self.is_unrecorded_generation(slot, mark.generation);
+        let Some(data) = self.data.get(slot) else { return is_unrecorded && self.open_recovery().is_some() };
+        // In the part of the log that is lost, displaced data may have got later generations before they were left.
+        let may_continue = |home: &DataHome| {
+            home.node == *node
+                && home.generation < mark.generation
+                && mark.generation.epoch < self.cluster.epoch
+        };
         let holds = |home: &DataHome| home.node == *node && mark.holds(home.marked_generation());
         let is_chosen = data
             .choice
@@ -274,8 +286,9 @@ impl State {
         let is_out_of_reach =
             |home: &DataHome| self.nodes.get(&home.node).is_none_or(|record| record.is_lost());
         is_chosen
+            || is_unrecorded
             || data.pending.is_some()
             || data.home.as_ref().is_some_and(|home| holds(home) || is_out_of_reach(home))
-            || data.displaced.iter().any(|displaced| holds(&displaced.home))
+            || data.displaced.iter().any(|displaced| holds(&displaced.home) || may_continue(&displaced.home))
     }
 }

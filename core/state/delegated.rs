@@ -1,20 +1,20 @@
-//! What a cell keeps of the slots that its parent placed there. It runs each as a service of its own with one instance,
-//! and is to the parent what a guard is to a node: it keeps the highest token of each slot, and refuses lower ones.
+//! A cell's records of the slots that its parent placed there. The cell runs each slot as a service with one instance.
+//! The cell is to its parent what a guard is to a node: it keeps each slot's highest token, and refuses lower ones.
 
+use quorate_model::ids::{ClusterId, ServiceName, SlotId, Token};
+use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
 use super::{Claim, State, slot_range};
-use crate::ids::{ClusterId, ServiceName, SlotId, Token};
-use crate::units::{Millis, WallMs};
 
 /// One slot of the parent. Tokens are the parent's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DelegatedSlot {
-    /// Whose slot it is.
+    /// The parent cluster.
     pub parent: ClusterId,
-    /// Of any start or stop.
+    /// The highest token of any start or stop.
     pub highest_token: Token,
-    /// The service that runs it here, once there is one.
+    /// The cell's service that runs the slot, once there is one.
     pub service: Option<ServiceName>,
     /// The last start, if there was one.
     pub run: Option<DelegatedRun>,
@@ -23,19 +23,20 @@ pub struct DelegatedSlot {
 /// One start that the parent asked for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DelegatedRun {
-    /// That of the parent's claim.
+    /// The token of the parent's claim.
     pub token: Token,
-    /// 0 for the first start under it.
+    /// The restart count under this token; 0 for the first start.
     pub restart: u32,
-    /// By which the parent knows the spec.
+    /// The digest by which the parent recognises the spec.
     pub spec_digest: u64,
-    /// By the clock of the cell's leader.
+    /// When the run started, by the clock of the cell's leader.
     pub started_at: WallMs,
-    /// When it got its `end`, or else began. The wait before another start counts from here.
+    /// When the run ended or, until then, began. The restart back-off counts from here.
     pub changed_at: WallMs,
-    /// The time its stop may take once the parent's lease is over; `None` if it runs on without one.
+    /// How long the stop may take after the parent's lease expires; `None` if the instance keeps running without a
+    /// lease.
     pub grace: Option<Millis>,
-    /// Why it is not wanted any more.
+    /// Why the run is no longer wanted, once it is not.
     pub end: Option<DelegatedEnd>,
 }
 
@@ -46,7 +47,7 @@ pub enum DelegatedEnd {
     Stopped,
     /// The cell could not be sure of its lease.
     LeaseLost,
-    /// It never began, for this reason.
+    /// The run never started, for this reason.
     Refused(String),
 }
 
@@ -56,7 +57,7 @@ pub fn delegated_name(slot: &SlotId) -> String {
 }
 
 impl State {
-    /// The parent's slot that this service runs, if it is no service of the cell's own.
+    /// The parent's slot that this service runs; `None` for the cell's own services.
     pub fn find_delegation(&self, service: &ServiceName) -> Option<(SlotId, &DelegatedSlot)> {
         if self.delegated.is_empty() {
             return None;
@@ -67,13 +68,13 @@ impl State {
         Some((slot, record))
     }
 
-    /// Would the cell place it, and start it again after a crash?
+    /// True if the cell would place the instance, and restart it after a crash.
     pub fn is_delegation_wanted(&self, record: &DelegatedSlot) -> bool {
         let service = record.service.as_ref().and_then(|name| self.services.get(name));
         service.is_some_and(|service| service.wanted_count() > 0)
     }
 
-    /// The cell's own claims under which it may run.
+    /// The cell's own claims under which the delegated instance may run.
     pub fn claims_of_delegation<'a>(
         &'a self,
         record: &'a DelegatedSlot,
@@ -82,7 +83,7 @@ impl State {
         slots.flat_map(|(slot, record)| record.claims.iter().map(move |claim| (slot, claim)))
     }
 
-    /// May a process of it exist in the cell, now or without another word of the parent?
+    /// True if the instance may be running in the cell, or could start without another order from the parent.
     pub fn may_delegation_run(&self, record: &DelegatedSlot) -> bool {
         self.is_delegation_wanted(record) || self.claims_of_delegation(record).next().is_some()
     }

@@ -1,15 +1,16 @@
-//! What happened, for people and to wake those who reconcile. Only `apply` makes events. Nothing is decided from them,
-//! so a lost or repeated one does no harm.
+//! Events describe what happened, for operators and to wake up reconciliation. Only `apply` emits events. State, not
+//! events, drives decisions, so a lost or repeated event does no harm.
 
+use quorate_model::access::{SecretPhase, TokenPurpose};
+use quorate_model::evidence::Evidence;
+use quorate_model::ids::{
+    Epoch, NodeId, OperationId, Revision, ServiceName, SlotId, Token, TokenName, Version,
+};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::RunEnd;
+use quorate_model::units::WallMs;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::access::{SecretPhase, TokenPurpose};
-use crate::evidence::Evidence;
-use crate::ids::{Epoch, NodeId, OperationId, Revision, ServiceName, SlotId, Token, TokenName, Version};
-use crate::level::FeatureLevel;
-use crate::observation::RunEnd;
-use crate::units::WallMs;
 
 /// How bad it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
@@ -41,7 +42,7 @@ pub struct EventRecord {
 /// Everything that can happen to State. Key-value changes are not kept here: they have their own watch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
-    /// The cluster was made.
+    /// The cluster was created.
     Bootstrapped,
     /// The cluster continued from incomplete data, in a higher epoch.
     Recovered {
@@ -49,23 +50,23 @@ pub enum Event {
         what: String,
         /// The epoch that begins.
         epoch: Epoch,
-        /// The last revision that is surely there.
+        /// The last revision that is certainly preserved.
         last: Revision,
         /// The reason.
         reason: String,
     },
-    /// A node reported tokens of a history that is gone, so the epoch was raised above them.
+    /// A node reported tokens from a lost part of the log, so the epoch was raised above them.
     EpochRaised {
         /// The node.
         node: NodeId,
         /// The epoch now.
         epoch: Epoch,
     },
-    /// The claims of a node were made again after a recovery.
+    /// A node's claims were rebuilt after a recovery.
     InventoryTaken {
         /// The node.
         node: NodeId,
-        /// Instances that run on under a claim.
+        /// Instances that keep running under a claim.
         adopted: u32,
         /// Claims that were told to stop or ended, because nothing is to run under them.
         dropped: u32,
@@ -76,9 +77,9 @@ pub enum Event {
     RanTwice {
         /// The slot.
         slot: SlotId,
-        /// The node with the newest grant: its instance runs on.
+        /// The node with the newest grant, whose instance keeps running.
         keeps: (NodeId, Token),
-        /// The others: they are told to stop.
+        /// The other nodes, whose instances are ordered to stop.
         stops: Vec<(NodeId, Token)>,
     },
     /// Settings changed; `name = value` each.
@@ -89,14 +90,14 @@ pub enum Event {
     NodeReplaced(NodeId),
     /// A node changed what it reports about itself.
     NodeUpdated(NodeId),
-    /// A node was committed lost.
+    /// A node was declared lost.
     NodeLost {
         /// The node.
         node: NodeId,
         /// The reason.
         because: Vec<String>,
     },
-    /// A node was let back in.
+    /// A node rejoined.
     NodeRejoined {
         /// The node.
         node: NodeId,
@@ -107,7 +108,7 @@ pub enum Event {
     NodeCordoned {
         /// The node.
         node: NodeId,
-        /// Is it cordoned now?
+        /// True if the node is now cordoned.
         on: bool,
     },
     /// An operator attested that a node is dead.
@@ -119,7 +120,7 @@ pub enum Event {
     },
     /// A node is leaving.
     NodeLeaving(NodeId),
-    /// A node was forgotten.
+    /// A node was removed.
     NodeRemoved(NodeId),
     /// A service was deployed or changed.
     ServiceDeployed {
@@ -134,7 +135,7 @@ pub enum Event {
     ServiceStopped(ServiceName),
     /// A service is being deleted.
     ServiceDeleting(ServiceName),
-    /// A service was forgotten.
+    /// The deletion of a service is complete.
     ServiceDeleted(ServiceName),
     /// A slot was granted.
     Granted {
@@ -147,7 +148,7 @@ pub enum Event {
         /// Why this node was chosen.
         because: String,
     },
-    /// A claim was told to stop.
+    /// A claim was ordered to stop.
     StopOrdered {
         /// The slot.
         slot: SlotId,
@@ -164,7 +165,7 @@ pub enum Event {
         node: NodeId,
         /// The token of the claim.
         token: Token,
-        /// What proved it.
+        /// The evidence that ended the claim.
         evidence: Evidence,
     },
     /// An operation began.
@@ -174,7 +175,7 @@ pub enum Event {
         /// What it does, as a sentence.
         what: String,
     },
-    /// An operation moved on.
+    /// An operation advanced by one step.
     OperationAdvanced {
         /// The operation.
         operation: OperationId,
@@ -187,10 +188,10 @@ pub enum Event {
         operation: OperationId,
         /// What it does, as a sentence.
         what: String,
-        /// Did it do what was asked for?
+        /// True if the operation succeeded.
         well: bool,
     },
-    /// State broke an invariant; this node stops acting on it.
+    /// An invariant of State was violated.
     Alarm(String),
     /// The cluster began to use the features of a later release.
     LevelRaised(FeatureLevel),
@@ -200,34 +201,34 @@ pub enum Event {
         slot: SlotId,
         /// The node it was on.
         node: NodeId,
-        /// How.
+        /// How the run ended.
         end: RunEnd,
         /// Runs that ended like this one, this one included; most of them have no event of their own.
         times: u32,
         /// When the first of them ended.
         since: WallMs,
     },
-    /// The data of a deleted service are erased before their time.
+    /// The data of a deleted service were ordered erased before their retention time expired.
     DataPurged(ServiceName),
-    /// A token was given out.
+    /// A token was created.
     TokenCreated {
         /// Its name.
         name: TokenName,
         /// What its holder may do.
         purpose: TokenPurpose,
     },
-    /// A token was taken back.
+    /// A token was revoked.
     TokenRevoked(TokenName),
     /// The cluster's secret is being changed, and this phase began.
     SecretChanges(SecretPhase),
-    /// The secret before the last change is not taken any more.
+    /// The previous secret is no longer accepted.
     OldSecretEnded,
     /// A silence began or was ended.
     Silenced {
         /// Its key.
         key: String,
-        /// 0 for its end.
-        span: crate::units::Millis,
+        /// The duration; 0 if the silence was ended.
+        span: quorate_model::units::Millis,
     },
     /// Something happened to a job, an election, a configuration or an artifact. Known since level 7.
     Noted {
@@ -241,7 +242,7 @@ pub enum Event {
 }
 
 impl EventRecord {
-    /// What it concerns, such as `node n2`, `web/0`, `operation 7`.
+    /// The subject of the event, such as `node n2`, `web/0` or `operation 7`.
     pub fn subject(&self) -> String {
         match &self.event {
             Event::Bootstrapped
@@ -283,7 +284,7 @@ impl EventRecord {
         }
     }
 
-    /// How bad it is.
+    /// The severity of the event.
     pub fn severity(&self) -> Severity {
         match &self.event {
             Event::Alarm(_) | Event::NodeLost { .. } | Event::Recovered { .. } | Event::RanTwice { .. } => {
@@ -452,7 +453,7 @@ impl EventRecord {
     }
 }
 
-/// `, 12 times since 04:10Z`; nothing for the first.
+/// Formats a repeat count, such as `, 12 times since 04:10Z`. Empty for the first occurrence.
 fn describe_times(times: u32, since: WallMs) -> String {
     let minutes = since.0 / 60_000 % (24 * 60);
     match times {
@@ -461,7 +462,7 @@ fn describe_times(times: u32, since: WallMs) -> String {
     }
 }
 
-/// Why a node was chosen, for people. State keeps the longer sentence with the numbers behind it.
+/// Shortens a placement reason for operators. State keeps the full sentence with the scores.
 pub fn describe_placement(because: &str) -> String {
     match because.split_once(" is the best of ") {
         Some((node, numbers)) => {
@@ -474,8 +475,9 @@ pub fn describe_placement(because: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::units::Millis;
+
     use super::*;
-    use crate::units::Millis;
 
     fn record(event: Event) -> EventRecord {
         EventRecord { revision: Revision(7), at: WallMs(0), by: None, event }
@@ -484,7 +486,8 @@ mod tests {
     #[test]
     fn events_read_as_sentences_and_name_their_evidence() {
         let (node, slot): (NodeId, SlotId) = ("n2".parse().unwrap(), "db/0".parse().unwrap());
-        let evidence = Evidence::Silence { lease_epoch: crate::ids::LeaseEpoch(3), waited: Millis(15_600) };
+        let evidence =
+            Evidence::Silence { lease_epoch: quorate_model::ids::LeaseEpoch(3), waited: Millis(15_600) };
         let token = "1.6".parse().unwrap();
         let ended = record(Event::ClaimEnded { slot: slot.clone(), node: node.clone(), token, evidence });
         assert_eq!(

@@ -1,9 +1,9 @@
 //! Explains which losses of nodes the cluster can survive.
 
-use crate::state::State;
+use crate::State;
 
 impl State {
-    /// Why no node may be lost without losing the cluster, if that is so.
+    /// Explains why the cluster cannot survive the loss of a node. `None` if it has at least three members with a log.
     pub fn fault_tolerance(&self) -> Option<String> {
         let staying: Vec<_> = self.log_keepers().filter(|(_, record)| !record.leaving).take(3).collect();
         match staying.as_slice() {

@@ -1,51 +1,51 @@
-//! What the cluster remembers so that people are told of trouble once: the newest incident, and what is silenced.
+//! The replicated state that keeps notifications from being repeated: the newest incident, and the silences.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_model::ids::NodeId;
+use quorate_model::units::{Millis, WallMs};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::event::Severity;
-use crate::ids::NodeId;
-use crate::units::{Millis, WallMs};
 
-/// What the keys of alerts begin with. Names follow, as in `service/web` and `plugin/n1/network`.
+/// The prefixes of alert keys. Names follow, as in `service/web` and `plugin/n1/network`.
 pub const ALERT_KINDS: [&str; 8] =
     ["quorum", "links", "recovery", "state", "node", "service", "backup", "plugin"];
 /// The key of a silence for everything.
 pub const ALL_ALERTS: &str = "all";
-/// A forgotten silence ends by itself.
+/// The maximum length of a silence, so that a forgotten one expires.
 pub const MAX_SILENCE: Millis = Millis(30 * 86_400_000);
 
-/// One spell of trouble, from the first alert that lasts until none is left.
+/// One incident, from the first persistent alert until no alert is left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Incident {
     /// The same in all its notifications, and on both sides of a split.
     pub number: u64,
-    /// Counts the changes of this record over all incidents: of two nodes that make the same one, only one succeeds.
+    /// Counts changes to this record across all incidents. If two nodes propose the same step, only one succeeds.
     pub step: u64,
     /// When its first alert began.
     pub began_at: WallMs,
     /// The summary of its first notification.
     pub cause: String,
-    /// The alerts that people know of and that are not over, by key.
+    /// The active alerts that operators have been notified of, by key.
     pub told: BTreeMap<String, Severity>,
-    /// The alerts that made it worse. Their end is news too, or one chronic alert would hide it.
+    /// The alerts that made the incident worse. Their resolution is notified too, or one chronic alert would hide it.
     pub added: BTreeSet<String>,
     /// Its newest notification.
     pub notification: Notification,
-    /// How far that has come.
+    /// The delivery status of that notification.
     pub delivery: Delivery,
 }
 
-/// One message to people.
+/// One message to operators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Notification {
     /// What it reports.
     pub status: IncidentStatus,
-    /// From 1 within its incident.
+    /// The number of the notification within its incident, from 1.
     pub sequence: u32,
-    /// The worst of its incident so far.
+    /// The highest severity of the incident so far.
     pub level: Severity,
     /// When it was written.
     pub at: WallMs,
@@ -71,37 +71,37 @@ pub enum IncidentStatus {
     Test,
 }
 
-/// How far a notification has come.
+/// The delivery status of a notification.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Delivery {
-    /// The node that sends it next; none once all have it, or it was given up.
+    /// The node that sends next; `None` once all receivers have the notification, or delivery was given up.
     pub sender: Option<NodeId>,
-    /// The receivers that have it.
+    /// The receivers that have received the notification.
     pub reached: BTreeSet<String>,
-    /// Attempts that left a receiver without it.
+    /// The number of attempts that failed for at least one receiver.
     pub failures: u32,
-    /// The receivers that lack it after an attempt, with the reason.
+    /// The receivers that could not be reached, each with the error.
     pub errors: BTreeMap<String, String>,
 }
 
-/// Keeps alerts from waking anybody.
+/// Suppresses the notifications of matching alerts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Silence {
     /// When it ends.
     pub until: WallMs,
     /// Who asked for it.
     pub by: String,
-    /// May be empty.
+    /// The reason, which may be empty.
     pub reason: String,
 }
 
 impl Incident {
-    /// Why people have not been told, as long as that matters.
+    /// The delivery errors, while the incident is open or delivery is still being retried.
     pub fn list_failures(&self) -> impl Iterator<Item = &String> {
         self.delivery.errors.values().filter(|_| self.is_open() || self.delivery.sender.is_some())
     }
 
-    /// Is it still going on?
+    /// True until the incident is resolved.
     pub fn is_open(&self) -> bool {
         self.notification.status != IncidentStatus::Resolved
     }

@@ -1,53 +1,54 @@
-//! What must be true of every State. Checked after each entry for the slots it touched, and completely in the simulator
-//! and on request. Repairs nothing.
+//! The invariants of State. After each entry they are checked for the slots that got a token, and in full in the
+//! simulator and on request. Violations are reported, never repaired.
 
 use std::collections::BTreeSet;
 
+use quorate_model::ids::SlotId;
+
 use super::{Claim, OperationKind, State};
-use crate::ids::SlotId;
 
 impl State {
-    /// Everything that must never be so, in words; empty when all is well.
+    /// Describes every violated invariant; empty if all hold.
     pub fn check_invariants(&self) -> Vec<String> {
-        let mut wrong: Vec<String> = self.slots.keys().flat_map(|slot| self.check_slot(slot)).collect();
+        let mut violations: Vec<String> = self.slots.keys().flat_map(|slot| self.check_slot(slot)).collect();
         if !self.slots.is_consistent() {
-            wrong.push("the slots by node differ from the claims".to_owned());
+            violations.push("the slots by node differ from the claims".to_owned());
         }
-        wrong.extend(self.check_nodes());
-        wrong.extend(self.check_operations());
+        violations.extend(self.check_nodes());
+        violations.extend(self.check_operations());
         let unknown = self.runs.keys().filter(|slot| !self.services.contains_key(&slot.service));
-        wrong.extend(unknown.map(|slot| format!("runs are remembered of {slot}, which has no service")));
+        violations.extend(unknown.map(|slot| format!("runs are remembered of {slot}, which has no service")));
         let bytes: u64 = self.kv.iter().map(|(key, record)| (key.len() + record.value.len()) as u64).sum();
         if bytes != self.cluster.kv_bytes {
-            wrong.push(format!("keys and values take {bytes} bytes, counted {}", self.cluster.kv_bytes));
+            violations.push(format!("keys and values take {bytes} bytes, counted {}", self.cluster.kv_bytes));
         }
-        wrong
+        violations
     }
 
-    /// What must never be so of one slot.
+    /// Describes the invariants that one slot violates.
     pub fn check_slot(&self, id: &SlotId) -> Vec<String> {
         let Some(slot) = self.slots.get(id) else { return Vec::new() };
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         let service = self.services.get(&id.service);
         if service.is_none() {
-            wrong.push(format!("slot {id} has no service"));
+            violations.push(format!("slot {id} has no service"));
         }
         for claim in &slot.claims {
             if claim.token > self.current_token() {
-                wrong.push(format!("claim {id}@{} is of a later revision", claim.token));
+                violations.push(format!("claim {id}@{} is of a later revision", claim.token));
             }
             if claim.stop.as_ref().is_some_and(|stop| stop.token <= claim.token) {
-                wrong.push(format!("the stop of {id}@{} is not above it", claim.token));
+                violations.push(format!("the stop of {id}@{} is not above it", claim.token));
             }
             if !self.nodes.contains_key(&claim.node) {
-                wrong.push(format!("claim {id}@{} is of unknown node {}", claim.token, claim.node));
+                violations.push(format!("claim {id}@{} is of unknown node {}", claim.token, claim.node));
             }
         }
         if !slot.claims.is_sorted_by(|one, two| one.token < two.token) {
-            wrong.push(format!("claims of {id} are not in the order of their tokens"));
+            violations.push(format!("claims of {id} are not in the order of their tokens"));
         }
-        // Claims made before the service became exclusive may still be several, and so may those that were
-        // found after a recovery.
+        // An exclusive slot may still have several claims if they predate the service becoming exclusive, or were found
+        // after a recovery.
         let epoch = self.cluster.recovery.as_ref().map_or(self.cluster.epoch, |recovery| recovery.epoch);
         let since = service.filter(|service| service.exclusive).map(|service| service.exclusive_since);
         let doubled = since.is_some_and(|since| {
@@ -59,31 +60,37 @@ impl State {
         if doubled {
             let claims: Vec<String> =
                 slot.claims.iter().map(|claim| format!("{} on {}", claim.token, claim.node)).collect();
-            wrong.push(format!("exclusive slot {id} has {} claims: {}", claims.len(), claims.join(", ")));
+            violations.push(format!(
+                "exclusive slot {id} has {} claims: {}",
+                claims.len(),
+                claims.join(", ")
+            ));
         }
-        wrong
+        violations
     }
 
     fn check_nodes(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        let (mut numbers, mut disks) = (BTreeSet::new(), BTreeSet::new());
+        let mut violations = Vec::new();
+        let mut numbers = BTreeSet::new();
+        let mut disks = BTreeSet::new();
         for (id, node) in self.nodes.iter() {
             if !numbers.insert(node.raft_id) {
-                wrong.push(format!("node {id} shares the number {} with another", node.raft_id));
+                violations.push(format!("node {id} shares the number {} with another", node.raft_id));
             }
             if !disks.insert(&node.disk) {
-                wrong.push(format!("node {id} shares its disk with another"));
+                violations.push(format!("node {id} shares its disk with another"));
             }
             if node.raft_id.0 >= self.cluster.next_raft_id {
-                wrong.push(format!("node {id} has the number {} that is still to come", node.raft_id));
+                violations.push(format!("node {id} has the number {} that is still to come", node.raft_id));
             }
         }
-        wrong
+        violations
     }
 
     fn check_operations(&self) -> Vec<String> {
-        let mut wrong = Vec::new();
-        let (mut slots, mut fenced) = (BTreeSet::new(), BTreeSet::new());
+        let mut violations = Vec::new();
+        let mut slots = BTreeSet::new();
+        let mut fenced = BTreeSet::new();
         for (id, operation) in self.operations.iter().filter(|(_, operation)| operation.ended.is_none()) {
             let first = match &operation.kind {
                 OperationKind::Migration(migration) => slots.insert(&migration.slot),
@@ -91,12 +98,12 @@ impl State {
                 OperationKind::Drain(_) | OperationKind::Rollout(_) => true,
             };
             if !first {
-                wrong.push(format!(
+                violations.push(format!(
                     "operation {id} ({}) runs beside another of the same",
                     operation.kind.describe()
                 ));
             }
         }
-        wrong
+        violations
     }
 }

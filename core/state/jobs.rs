@@ -1,64 +1,66 @@
-//! What State keeps of jobs beside their specs, and what is often asked of it.
+//! The records that State keeps of jobs besides their specs, and common queries on them.
 
+use quorate_model::ids::{GroupName, Revision, ServiceName, SlotId, Token};
+use quorate_model::job::{JobRun, RunKey, RunOutcome, RunResult, Runner, ShardStatus};
+use quorate_model::session::{SessionId, SessionRecord};
+use quorate_model::spec::JobPolicy;
+use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
 use super::{ServiceRecord, State};
 use crate::command::{Actor, AttemptId, Command, Proposal};
-use crate::ids::{GroupName, Revision, ServiceName, SlotId, Token};
-use crate::job::{JobRun, RunKey, RunOutcome, RunResult, Runner, ShardStatus};
-use crate::session::{SessionId, SessionRecord};
-use crate::spec::JobPolicy;
-use crate::units::{Millis, WallMs};
 
-/// One cell of a job's time line.
+/// The length of one step in a job's timeline.
 pub const TIMELINE_STEP: Millis = Millis(15 * 60_000);
 
-/// How far a job's schedule has come, and how its runs went.
+/// The progress of a job's schedule, and the results of its runs.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct JobRecord {
-    /// Who has paused it.
+    /// Who paused the job, if it is paused.
     pub paused_by: Option<String>,
-    /// When its times were last changed, paused or resumed.
+    /// The revision at which the schedule was last changed, paused or resumed.
     pub schedule_revision: Revision,
-    /// Every time up to this one is dealt with. `None` after a change: the leader then begins at its present.
+    /// All scheduled times up to this one are handled. `None` after a change, until the leader restarts from its
+    /// current time.
     pub through: Option<WallMs>,
-    /// The latest time that was fired. No schedule begins before it, whatever clocks say.
+    /// The latest time that was fired. A restarted schedule never begins before it, whatever the clocks say.
     pub last_tick: WallMs,
     /// The first time after `through`.
     pub next: Option<WallMs>,
     /// The number of its newest run.
     pub last_run: u64,
-    /// Of all its runs.
+    /// The number of runs that succeeded.
     pub succeeded: u64,
-    /// Those with a bad outcome.
+    /// The number of runs with a bad outcome.
     pub failed: u64,
-    /// The newest of those, by its number, unless one has succeeded since.
+    /// The number and result of the newest bad run, unless a run has succeeded since.
     pub last_failure: Option<(u64, RunResult)>,
-    /// The worst outcome in each [`TIMELINE_STEP`] since 1970 in which a run was due; the newest ones.
+    /// The worst outcome in each recent [`TIMELINE_STEP`] in which a run was due, keyed by steps since 1970.
     pub timeline: std::collections::BTreeMap<u64, RunOutcome>,
-    /// The first time that gave way to a later one since a run last came to its own end. It keeps the job's place in line.
+    /// The scheduled time of the first run that a later one displaced, until a run is served. This keeps the job's
+    /// place in the queue.
     pub unserved_since: Option<WallMs>,
 }
 
 impl ServiceRecord {
-    /// Are its slots wanted by runs, and not all the time?
+    /// True if the service is a job, whose slots are wanted only while a run needs them.
     pub fn is_job(&self) -> bool {
-        self.spec.job.is_some()
+        self.spec.extras.job.is_some()
     }
 }
 
 impl State {
-    /// `None` if no job has that name.
+    /// The job's policy; `None` if no job has that name.
     pub fn job_policy(&self, job: &ServiceName) -> Option<&JobPolicy> {
-        self.services.get(job)?.spec.job.as_deref()
+        self.services.get(job)?.spec.extras.job.as_deref()
     }
 
-    /// Those that wait or are under way, oldest first.
+    /// The job's waiting and active runs, oldest first.
     pub fn open_runs_of(&self, job: &ServiceName) -> impl DoubleEndedIterator<Item = (&RunKey, &JobRun)> {
         self.open_runs.range(RunKey::range_of(job))
     }
 
-    /// The run that has a slot, and which of its shards that is for.
+    /// The run that occupies a slot, with the index of the slot's shard.
     pub fn run_in_slot(&self, slot: &SlotId) -> Option<(&RunKey, &JobRun, usize)> {
         let (key, run) =
             self.open_runs_of(&slot.service).find(|(_, run)| run.slot_ordinals().contains(&slot.ordinal))?;
@@ -72,7 +74,7 @@ impl State {
         Some((AttemptId { run: key.clone(), shard, token }, &run.shards[shard].status))
     }
 
-    /// Does a run need a node to work in this slot?
+    /// True if a run needs a node to execute an attempt in this slot.
     pub(super) fn is_wanted_by_run(&self, slot: &SlotId, policy: &JobPolicy) -> bool {
         self.run_in_slot(slot).map(|(_, run, shard)| &run.shards[shard]).is_some_and(|shard| {
             match shard.status {
@@ -85,7 +87,7 @@ impl State {
         })
     }
 
-    /// The first of the slots that one more run would get, if `overlap` allows one.
+    /// The first of the slots that another run would get, if `overlap` allows another run.
     pub fn find_free_slots(&self, job: &ServiceName) -> Option<u32> {
         let policy = self.job_policy(job)?;
         let taken: Vec<_> = self
@@ -104,18 +106,18 @@ impl State {
 
     /// A job's group and its `max_running`, if that is set.
     pub fn run_limit_of(&self, job: &ServiceName) -> Option<(&GroupName, u32)> {
-        let group = self.services.get(job)?.spec.group.as_ref()?;
+        let group = self.services.get(job)?.spec.extras.group.as_ref()?;
         Some((group, *self.run_limits.get(group)?))
     }
 
-    /// The runs that count against a group's limit.
+    /// The number of runs that count against a group's limit.
     pub fn count_begun_runs(&self, group: &GroupName) -> u32 {
         let begun = self.open_runs.iter().filter(|(_, run)| run.has_begun());
         begun.filter(|(key, _)| self.run_limit_of(&key.job).is_some_and(|(own, _)| own == group)).count()
             as u32
     }
 
-    /// The attempts that workers are making.
+    /// The attempts in progress on workers.
     pub fn worker_attempts(&self) -> impl Iterator<Item = (&SessionId, AttemptId, &JobRun)> {
         self.open_runs.iter().flat_map(|(key, run)| {
             run.shards.iter().enumerate().filter_map(move |(shard, part)| {
@@ -131,8 +133,8 @@ impl State {
         self.sessions.range(SessionId::range_of(group))
     }
 
-    /// Applies commands to a copy that the leader plans on, so that what follows from them shares their log entry. They
-    /// must make no token: their revision is not known yet.
+    /// Applies commands to the leader's planning copy of State, so that the resulting grants can share their log entry.
+    /// The commands must not create tokens, because their revision is not known yet.
     pub fn assume_applied(&mut self, commands: &[Command], at: WallMs) {
         let propose = |command: &Command| Proposal {
             request_id: None,

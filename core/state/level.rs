@@ -1,18 +1,19 @@
 //! Which releases may be members, and what may enter the log, while nodes of several releases form one cluster.
 
+use quorate_model::ids::NodeId;
+use quorate_model::level::FeatureLevel;
+
 use super::{Rejection, State};
-use crate::ids::NodeId;
-use crate::level::FeatureLevel;
 
 impl State {
-    /// Nodes whose release does not know a level, with that release.
+    /// The nodes whose release does not support a level, each with its release.
     pub fn nodes_below(&self, level: FeatureLevel) -> impl Iterator<Item = (&NodeId, &str)> {
         let releases = self.nodes.iter().map(|(id, node)| (id, node.facts.release.as_str()));
         releases.filter(move |(_, release)| FeatureLevel::of_release(release) < level)
     }
 
-    /// May something that came with this level enter the log? Asked before it does, and again when it is applied:
-    /// an older node would skip the entry, and its State would part from that of the others.
+    /// Checks that a command of this level may enter the log. Called before proposing and again when applying, because
+    /// an older node would skip the entry and its State would diverge.
     pub fn check_level(&self, level: FeatureLevel) -> Result<(), Rejection> {
         if level <= self.level {
             return Ok(());
@@ -32,7 +33,8 @@ impl State {
         })
     }
 
-    /// May a node of this release be a member? Once the cluster uses a level, no older release can follow its log.
+    /// Checks that a node of this release may be a member. Once the cluster uses a level, older releases cannot follow
+    /// its log.
     pub(super) fn check_release(&self, node: &NodeId, release: &str) -> Result<(), Rejection> {
         if FeatureLevel::of_release(release) >= self.level {
             return Ok(());

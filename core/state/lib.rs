@@ -1,7 +1,13 @@
 //! What the cluster agrees on. [`State`] is changed by [`State::apply`] alone, on every node alike, in log
 //! order; everything else reads it. Knows no clock, no node of its own and nothing observed.
 
+pub mod catalogue;
+pub mod changes;
 pub mod codec;
+pub mod command;
+pub mod event;
+pub mod incident;
+pub mod plan_report;
 
 mod addresses;
 mod apply;
@@ -9,21 +15,25 @@ mod assets;
 mod audit;
 mod data;
 mod delegated;
-mod encryption;
 mod fault_tolerance;
+mod former_services;
 mod invariants;
 mod jobs;
 mod level;
 mod lifted_deadlines;
 mod messages;
+mod node_extras;
 mod node_kinds;
+mod operator_access;
 mod part;
 mod part_update;
 mod purges;
+mod quotas;
 mod records;
 mod rollouts;
 mod runs;
 mod secret_change;
+mod sections;
 mod service_files;
 mod slot_table;
 mod table;
@@ -31,23 +41,34 @@ mod tokens;
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-pub use crate::access::SecretPhase;
-pub use crate::command::RecoveryCause;
-pub use crate::evidence::{Evidence, NodeProof};
-pub use crate::settings::{ClusterSettings, RaftTiming, SettingChange, SettingsError, TimingProfile};
-pub use crate::state::messages::{REJOIN_REMEDY, describe_left_behind};
 pub use addresses::{find_address, format_address};
 pub use apply::{AppliedEntry, KvChange, limits};
 pub use audit::AuditRecord;
 pub use data::{DataChoice, DataHome, DataReadiness, DisplacedData, PendingData, SlotData};
 pub use delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot, delegated_name};
+pub use former_services::{FormerService, ReportedData};
 pub use jobs::{JobRecord, TIMELINE_STEP};
-pub use node_kinds::CellPromise;
+pub use node_extras::CellPromise;
+pub use operator_access::OperatorDenial;
 pub use part::{PartScope, PartSource};
 pub use part_update::PartUpdate;
 pub use purges::PurgeRecord;
+pub use quorate_model::access::SecretPhase;
+use quorate_model::asset::{AssetVersion, ConfigBody, Package};
+use quorate_model::backup::BackupStatus;
+pub use quorate_model::evidence::{Evidence, NodeProof};
+use quorate_model::group::GroupRules;
+use quorate_model::ids::{
+    AssetName, ClientId, ClusterId, Epoch, GroupName, NodeId, OperationId, RaftId, Revision, ServiceName,
+    SlotId, Token, TokenName,
+};
+use quorate_model::job::{JobRun, RunKey};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_model::session::{SessionId, SessionRecord};
+pub use quorate_model::settings::{ClusterSettings, RaftTiming, SettingChange, SettingsError, TimingProfile};
+use quorate_model::spec::{MaxLoss, OnFailure};
+pub use quotas::SpecMeter;
 pub use records::{
     Claim, ClientRecord, DrainRecord, EndedClaim, FencePhase, FenceRecord, InventoryStatus, KvRecord,
     MigrationPhase, MigrationRecord, NodeRecord, NodeStanding, Operation, OperationEnd, OperationKind,
@@ -57,27 +78,20 @@ pub use records::{
 pub use rollouts::{RolloutProgress, RolloutStage};
 pub use runs::SlotRuns;
 pub use secret_change::SecretChange;
+use serde::{Deserialize, Serialize};
 pub use slot_table::{SlotTable, slot_range};
 pub use table::RecordTable;
 pub use tokens::TokenRecord;
 
-use crate::asset::{AssetVersion, ConfigBody, Package};
-use crate::backup::BackupStatus;
+pub use crate::command::RecoveryCause;
 use crate::event::EventRecord;
-use crate::group::GroupRules;
-use crate::ids::{
-    AssetName, ClientId, ClusterId, Epoch, GroupName, NodeId, OperationId, RaftId, Revision, ServiceName,
-    SlotId, Token, TokenName,
-};
 use crate::incident::{Incident, Silence};
-use crate::job::{JobRun, RunKey};
-use crate::level::FeatureLevel;
-use crate::observation::{ExitKind, InstancePhase};
-use crate::session::{SessionId, SessionRecord};
-use crate::spec::{MaxLoss, OnFailure};
+pub use crate::messages::{LEFT_BEHIND_PREFIX, describe_left_behind};
 
-/// The replicated state. Cheap to clone: every table is persistent.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+/// The replicated state. It is cheap to clone, because every table is persistent.
+///
+/// serde writes only the fields of release 0.1. The skipped fields are stored as sections: see `sections.rs`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct State {
     /// The applied log index.
     pub revision: Revision,
@@ -97,58 +111,58 @@ pub struct State {
     pub clients: RecordTable<ClientId, ClientRecord>,
     /// Recent events, oldest first, bounded.
     pub events: imbl::Vector<Arc<EventRecord>>,
-    /// What every node can read by now. Stored, like everything after release 0.1, in a section of its own.
+    /// The level that every node can read.
     #[serde(skip)]
     pub level: FeatureLevel,
-    /// The run that ended last in each slot, in a section of its own too.
+    /// The run that ended last in each slot.
     #[serde(skip)]
     pub runs: RecordTable<SlotId, SlotRuns>,
-    /// What is to be erased of deleted services, by their names.
+    /// Orders to erase the data of deleted services, by service.
     #[serde(skip)]
     pub purges: RecordTable<ServiceName, PurgeRecord>,
-    /// By which callers and new nodes are known.
+    /// The tokens of callers and of joining nodes.
     #[serde(skip)]
     pub tokens: RecordTable<TokenName, TokenRecord>,
-    /// The change of the cluster's secret that is under way.
+    /// The change of the cluster's secret that is in progress.
     #[serde(skip)]
     pub secret_change: Option<SecretChange>,
-    /// Are callers without TLS turned away?
+    /// True if callers without TLS are refused.
     #[serde(skip)]
     pub requires_encryption: bool,
     /// How far the newest version of each service has come.
     #[serde(skip)]
     pub rollouts: RecordTable<ServiceName, RolloutProgress>,
-    /// What follows a failed rollout where the service does not say.
+    /// The default for what happens after a failed rollout.
     #[serde(skip)]
     pub on_failure: OnFailure,
     /// The groups that have a quota or windows.
     #[serde(skip)]
     pub groups: RecordTable<GroupName, GroupRules>,
-    /// By the node that makes them.
+    /// The status of backups, by the node that makes them.
     #[serde(skip)]
     pub backups: RecordTable<NodeId, BackupStatus>,
-    /// The newest one that people were notified of.
+    /// The newest incident that people were notified of.
     #[serde(skip)]
     pub incident: Option<Arc<Incident>>,
-    /// By their keys. One that has ended stays until the next is made.
+    /// Silences by alert key. An expired silence stays until the next one is created.
     #[serde(skip)]
     pub silences: RecordTable<String, Silence>,
     /// The services that are jobs.
     #[serde(skip)]
     pub jobs: RecordTable<ServiceName, JobRecord>,
-    /// Their runs that wait or are under way.
+    /// The runs of jobs that are queued or running.
     #[serde(skip)]
     pub open_runs: RecordTable<RunKey, JobRun>,
-    /// Their newest runs that have ended.
+    /// The newest finished runs of jobs.
     #[serde(skip)]
     pub past_runs: RecordTable<RunKey, JobRun>,
     /// The jobs that run after each job.
     #[serde(skip)]
     pub followers: RecordTable<ServiceName, Vec<ServiceName>>,
-    /// How many runs of a group's jobs may be under way at once.
+    /// How many runs of a group's jobs may be running at once.
     #[serde(skip)]
     pub run_limits: RecordTable<GroupName, u32>,
-    /// Of programs that register, campaign or work.
+    /// The sessions of programs that register, campaign or work.
     #[serde(skip)]
     pub sessions: RecordTable<SessionId, SessionRecord>,
     /// Configurations, by name and version.
@@ -163,17 +177,15 @@ pub struct State {
     /// Where the data of each slot with a state folder are.
     #[serde(skip)]
     pub data: RecordTable<SlotId, SlotData>,
-    /// What an instance may lose of its data where the service does not say.
-    #[serde(skip, default = "max_loss_after_upgrade")]
+    /// The default for how much data an instance may lose.
+    #[serde(skip)]
     pub max_loss: MaxLoss,
+    /// The services that were deleted while a node had rules for operators.
+    #[serde(skip)]
+    pub former_services: RecordTable<ServiceName, FormerService>,
     /// Set where this is only an agent's part, which is never stored.
     #[serde(skip)]
     pub scope: Option<Arc<PartScope>>,
-}
-
-/// An upgraded cluster keeps failing over as it did. A new one changes the setting when it is founded.
-fn max_loss_after_upgrade() -> MaxLoss {
-    MaxLoss::All
 }
 
 /// Cluster-wide values.
@@ -208,7 +220,7 @@ pub struct Answer {
     pub result: Result<Reply, Rejection>,
 }
 
-/// What an accepted command gives back.
+/// The result of an accepted command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// Nothing more.
@@ -223,7 +235,7 @@ pub enum Reply {
     Token(Token),
     /// How many keys were removed.
     Removed(u64),
-    /// What each part gives back, in their order. Known since level 4.
+    /// The result of each part, in order. Known since level 4.
     Each(Vec<Reply>),
     /// The number of a new run or version. Known since level 7.
     Numbered(u64),
@@ -284,43 +296,9 @@ pub enum Rejection {
 }
 
 impl State {
-    /// Before the bootstrap: nothing.
+    /// The State before the bootstrap.
     pub fn empty() -> Self {
-        Self {
-            revision: Revision(0),
-            cluster: ClusterRecord::default(),
-            nodes: RecordTable::new(),
-            services: RecordTable::new(),
-            slots: SlotTable::default(),
-            operations: RecordTable::new(),
-            kv: RecordTable::new(),
-            clients: RecordTable::new(),
-            events: imbl::Vector::new(),
-            level: FeatureLevel::FIRST,
-            runs: RecordTable::new(),
-            purges: RecordTable::new(),
-            tokens: RecordTable::new(),
-            secret_change: None,
-            requires_encryption: false,
-            rollouts: RecordTable::new(),
-            on_failure: OnFailure::Hold,
-            groups: RecordTable::new(),
-            backups: RecordTable::new(),
-            incident: None,
-            silences: RecordTable::new(),
-            jobs: RecordTable::new(),
-            open_runs: RecordTable::new(),
-            past_runs: RecordTable::new(),
-            followers: RecordTable::new(),
-            run_limits: RecordTable::new(),
-            sessions: RecordTable::new(),
-            configs: RecordTable::new(),
-            artifacts: RecordTable::new(),
-            delegated: RecordTable::new(),
-            data: RecordTable::new(),
-            max_loss: max_loss_after_upgrade(),
-            scope: None,
-        }
+        Self::default()
     }
 
     /// The token a grant or stop order made by the current entry gets.
@@ -333,8 +311,8 @@ impl State {
         self.cluster.recovery.as_ref().filter(|recovery| recovery.open)
     }
 
-    /// Was an instance in this phase ended for want of a lease, while what other nodes run is not known since a recovery?
-    /// In what is gone one of them may have been granted its slot, so an exclusive one waits for a new grant.
+    /// True if the instance was stopped because its lease expired, and a recovery is still open. The lost part of the log
+    /// may have granted its slot to another node, so an exclusive instance has to wait for a new grant.
     pub fn may_run_elsewhere_after(&self, phase: &InstancePhase) -> bool {
         let is_late = matches!(phase, InstancePhase::Exited(end) if end.kind == ExitKind::LeaseExpired);
         is_late && self.open_recovery().is_some()
@@ -346,13 +324,13 @@ impl State {
         self.cluster.recovery.as_ref().map_or(Epoch(1), |recovery| recovery.epoch)
     }
 
-    /// Did a recovery continue without this node's data? Until it has joined again as a new node, on a new disk, it
-    /// gets no log, has no vote and is not let back in.
+    /// True if a recovery continued without this node's data. The node gets no log and no vote until it has joined
+    /// again as a new node.
     pub fn is_left_behind(&self, record: &NodeRecord) -> bool {
         record.recovery_epoch < self.recovery_epoch()
     }
 
-    /// Nodes of which nobody knows what they run, since a recovery.
+    /// The nodes that have not reported their instances since a recovery.
     pub fn unsettled_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeRecord)> {
         self.nodes.iter().filter(|(_, record)| self.open_recovery().is_some() && !record.is_settled())
     }
@@ -401,34 +379,5 @@ impl State {
         .iter()
         .enumerate()
         .fold(self.sections_hash(), |sum, (at, hash)| sum ^ hash.rotate_left(at as u32 * 7))
-    }
-
-    /// 0 as long as nothing is in use that release 0.1 did not know: it has to come to the same hash.
-    fn sections_hash(&self) -> u64 {
-        let level = if self.level == FeatureLevel::FIRST { 0 } else { table::hash_of(&self.level) };
-        // That of an empty table is 0.
-        level
-            ^ self.runs.hash().rotate_left(1)
-            ^ self.purges.hash().rotate_left(2)
-            ^ self.tokens.hash().rotate_left(3)
-            ^ self.secret_change.as_ref().map_or(0, table::hash_of).rotate_left(4)
-            ^ u64::from(self.requires_encryption).rotate_left(5)
-            ^ self.rollouts.hash().rotate_left(6)
-            ^ u64::from(self.on_failure == OnFailure::RollBack).rotate_left(7)
-            ^ self.groups.hash().rotate_left(8)
-            ^ self.backups.hash().rotate_left(9)
-            ^ self.incident.as_ref().map_or(0, |it| it.step).rotate_left(10)
-            ^ self.silences.hash().rotate_left(11)
-            ^ self.jobs.hash().rotate_left(12)
-            ^ self.open_runs.hash().rotate_left(13)
-            ^ self.past_runs.hash().rotate_left(14)
-            ^ self.followers.hash().rotate_left(15)
-            ^ self.run_limits.hash().rotate_left(16)
-            ^ self.sessions.hash().rotate_left(17)
-            ^ self.configs.hash().rotate_left(18)
-            ^ self.artifacts.hash().rotate_left(19)
-            ^ self.delegated.hash().rotate_left(20)
-            ^ self.data.hash().rotate_left(21)
-            ^ u64::from(self.max_loss == MaxLoss::Nothing).rotate_left(22)
     }
 }

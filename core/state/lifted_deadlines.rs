@@ -1,17 +1,22 @@
-//! `split_brain.autonomous_shutdown: off`: nodes that are cut off stop nothing by themselves. Their guards hold no
-//! deadlines then, so that silence proves nothing of them. A guard lets go of its deadlines only after State says so,
-//! and counts as armed only after it holds them again.
+//! Implements `split_brain.autonomous_shutdown: off`, under which isolated nodes keep their instances running. Guards
+//! then hold no deadlines, so silence is no evidence.
+//!
+//! The leader must never rely on a deadline that a guard has dropped. So a guard drops its deadlines only after State
+//! records its node as not armed, and the node counts as armed only after the guard holds them again. The recorded
+//! reason names the revision of the settings, so that a record from an earlier time when the setting was off cannot
+//! lift the deadlines.
+
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::observation::{GuardReport, Unavailable};
+use quorate_model::units::Millis;
 
 use super::{InventoryStatus, NodeRecord, State};
-use crate::ids::{NodeId, Revision};
-use crate::observation::{GuardReport, Unavailable};
-use crate::units::Millis;
 
-/// Begins what a node says of its guard while the switch is off.
+/// The prefix of the reason that a node gives for not being armed while the setting is off.
 const SWITCHED_OFF: &str = "split_brain.autonomous_shutdown is off";
 
 impl State {
-    /// What this node says of its guard in State: whether it is armed, and why it is not.
+    /// The facts that this node should report about its guard: whether it is armed and, if not, why.
     pub fn armed_fact(&self, guard: &GuardReport) -> (bool, Option<Unavailable>) {
         match self.why_deadlines_are_lifted() {
             Some(why) => (false, Some(why)),
@@ -19,21 +24,21 @@ impl State {
         }
     }
 
-    /// Does this node's guard hold a longer lease than a recovered State allows for? The terms that it was given by may be
-    /// among what is gone. Until it is short enough the node reports its guard as not answering, so that its inventory is
-    /// not taken and its silence proves nothing.
+    /// True if this node's guard holds a longer lease than the recovered State allows, under terms from the lost part
+    /// of the log. Until the remaining lease is short enough, the node reports its guard as not answering. That delays
+    /// its inventory, so that its silence does not count as evidence.
     pub fn is_lease_of_lost_terms(&self, node: &NodeId, time_left: Millis) -> bool {
         time_left > self.cluster.settings.terms.lease
             && self.nodes.get(node).is_some_and(|record| record.inventory == InventoryStatus::Unheard)
     }
 
-    /// May this node's guard let everything run on when its lease ends? `answered` is the revision that its newest lease
-    /// names: an older State may not know that others rely on the deadlines again.
+    /// True if this node's guard may keep all instances running after its lease expires. `answered` is the revision in
+    /// the newest lease renewal: an older State may not show that the leader relies on the deadlines again.
     pub fn may_lift_deadlines(&self, node: &NodeId, answered: Revision) -> bool {
         self.revision >= answered && self.are_deadlines_lifted(node)
     }
 
-    /// Do instances on this node run on when it is cut off, whatever their priority?
+    /// True if all instances on this node keep running when it is isolated, whatever their priority.
     pub fn are_deadlines_lifted(&self, node: &NodeId) -> bool {
         let (Some(why), Some(record)) = (self.why_deadlines_are_lifted(), self.nodes.get(node)) else {
             return false;
@@ -41,14 +46,14 @@ impl State {
         !record.facts.armed && record.facts.unarmed.as_ref() == Some(&why)
     }
 
-    /// Is the switch on again, while this node has not said yet that its guard holds deadlines?
+    /// True if the setting is on again, but this node has not yet reported that its guard holds deadlines.
     pub fn may_not_know_its_deadlines(&self, record: &NodeRecord) -> bool {
         let lifted = record.facts.unarmed.as_ref().is_some_and(|it| it.why.starts_with(SWITCHED_OFF));
         self.cluster.settings.autonomous_shutdown && !record.facts.armed && lifted
     }
 
-    /// Why no guard is armed while the switch is off. It names the last change of the settings: what a node said before
-    /// that change does not count.
+    /// The reason why no guard is armed while the setting is off. It includes the revision of the last settings change,
+    /// so that a reason recorded before that change does not match.
     fn why_deadlines_are_lifted(&self) -> Option<Unavailable> {
         let cluster = &self.cluster;
         (!cluster.settings.autonomous_shutdown).then(|| Unavailable {

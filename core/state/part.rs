@@ -1,27 +1,27 @@
-//! The part of State that an agent gets in place of the log: a State of one revision, without the rows that are none of
-//! its business. `reconcile` decides on it as it would on the whole.
+//! The part of State that an agent receives instead of the log: a State at one revision, with only the rows that
+//! concern the agent. `reconcile` makes the same decisions on the part as on the whole State.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_model::ids::{NodeId, OperationId, SlotId};
+use quorate_model::observation::NodeReport;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterRecord, OperationKind, SecretChange, State};
-use crate::ids::{NodeId, OperationId, SlotId};
-use crate::observation::NodeReport;
 
-/// What an agent has on its host, and so has to know about even without a claim. Of anything else, a part that lacks it
-/// says nothing.
+/// The slots and operations that an agent has folders for, and so must know about even without a claim. Outside this
+/// scope, a row that is missing from a part does not mean that it was deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PartScope {
-    /// Those with a folder there.
+    /// The slots with a folder on the agent.
     pub slots: BTreeSet<SlotId>,
-    /// Those with a staging folder there.
+    /// The operations with a staging folder on the agent.
     pub operations: BTreeSet<OperationId>,
 }
 
 impl PartScope {
-    /// All that a report names.
+    /// The scope of all slots and transfers in a report.
     pub fn of_report(report: &NodeReport) -> Self {
         Self {
             slots: report.slots.keys().cloned().collect(),
@@ -31,19 +31,19 @@ impl PartScope {
 }
 
 impl State {
-    /// Is it known here what became of this slot? Always, but in a part.
+    /// True if this State is authoritative for the slot. Always true for a whole State.
     pub fn covers_slot(&self, slot: &SlotId) -> bool {
         self.scope.as_ref().is_none_or(|scope| scope.slots.contains(slot) || self.slots.contains_key(slot))
     }
 
-    /// The same for an operation.
+    /// True if this State is authoritative for the operation.
     pub fn covers_operation(&self, id: OperationId) -> bool {
         self.scope
             .as_ref()
             .is_none_or(|scope| scope.operations.contains(&id) || self.operations.contains_key(&id))
     }
 
-    /// May this part take the place of another? A leader that was deposed may still send older ones.
+    /// True if this part may replace `other`. A deposed leader may still send older parts.
     pub fn is_as_new_as(&self, other: &Self) -> bool {
         (self.recovery_epoch(), self.revision) >= (other.recovery_epoch(), other.revision)
     }
@@ -77,21 +77,21 @@ fn list_migrating_nodes(kind: &OperationKind) -> impl Iterator<Item = &NodeId> {
     migration.into_iter().flat_map(|migration| [Some(&migration.source), migration.target.as_ref()]).flatten()
 }
 
-/// One State, ready to be cut into many parts. Each then costs what it holds, however large the cluster is.
+/// A State, indexed for cutting into many parts. Each part then costs only its own size, however large the cluster is.
 #[derive(Debug)]
 pub struct PartSource {
     whole: Arc<State>,
-    /// What every part has.
+    /// The rows that every part contains.
     common: State,
     migrations: BTreeMap<NodeId, Vec<OperationId>>,
 }
 
 impl PartSource {
-    /// Looks once at every node and operation.
+    /// Indexes the State, in one scan of its nodes and operations.
     pub fn new(whole: Arc<State>) -> Self {
         let common = State {
             revision: whole.revision,
-            // Or each write of a key would be news.
+            // Zeroed, or every key write would change every part.
             cluster: ClusterRecord { kv_bytes: 0, ..whole.cluster.clone() },
             nodes: whole.nodes.select(whole.log_keepers().map(|(node, _)| node)),
             level: whole.level,
@@ -160,7 +160,8 @@ impl PartSource {
         if whole.configs.is_empty() && whole.artifacts.is_empty() {
             return;
         }
-        let (mut configs, mut artifacts) = (Vec::new(), Vec::new());
+        let mut configs = Vec::new();
+        let mut artifacts = Vec::new();
         for (_, assets) in part.assets_in_use() {
             configs.extend(assets.configs.iter().map(|config| (config.name.clone(), config.version)));
             if let Some((name, version)) = &assets.artifact {

@@ -1,7 +1,12 @@
-//! How a part travels to its agent: as the rows that differ from the part that was sent before on the same stream.
+//! A part is sent to its agent as the rows that differ from the previous part on the same stream.
 
 use std::sync::Arc;
 
+use quorate_model::asset::{AssetVersion, ConfigBody, Package};
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{AssetName, NodeId, OperationId, Revision, ServiceName, SlotId, TokenName};
+use quorate_model::job::{JobRun, RunKey};
+use quorate_model::level::FeatureLevel;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::table::RowChanges;
@@ -9,13 +14,8 @@ use super::{
     ClusterRecord, JobRecord, NodeRecord, Operation, PartScope, PurgeRecord, SecretChange, ServiceRecord,
     SlotData, SlotRecord, State, TokenRecord,
 };
-use crate::asset::{AssetVersion, ConfigBody, Package};
-use crate::data::MaxLoss;
-use crate::ids::{AssetName, NodeId, OperationId, Revision, ServiceName, SlotId, TokenName};
-use crate::job::{JobRun, RunKey};
-use crate::level::FeatureLevel;
 
-/// Makes one part of another. The first of a stream begins with [`State::empty`].
+/// The difference between two parts. The first update of a stream is relative to [`State::empty`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartUpdate {
     revision: Revision,
@@ -31,7 +31,8 @@ pub struct PartUpdate {
     open_runs: RowChanges<RunKey, JobRun>,
     configs: RowChanges<(AssetName, u64), AssetVersion<ConfigBody>>,
     artifacts: RowChanges<(AssetName, u64), AssetVersion<Package>>,
-    /// This and what follows come last, because the updates of release 0.5 end before it, and its agents read no further.
+    /// This field and those after it must stay last: updates from release 0.5 end before it, and agents of that release
+    /// read no further.
     #[serde(deserialize_with = "deserialize_trailing")]
     data: RowChanges<SlotId, SlotData>,
     #[serde(deserialize_with = "deserialize_trailing")]
@@ -44,7 +45,7 @@ fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default
     Ok(T::deserialize(from).unwrap_or_default())
 }
 
-/// All of a part that is no table.
+/// The fields of a part that are not tables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct PartHead {
     cluster: ClusterRecord,
@@ -65,7 +66,7 @@ impl PartHead {
 }
 
 impl PartUpdate {
-    /// What makes `part` of `sent`.
+    /// The update that turns `sent` into `part`.
     pub fn between(sent: &State, part: &State) -> Self {
         Self {
             revision: part.revision,
@@ -86,7 +87,7 @@ impl PartUpdate {
         }
     }
 
-    /// Changes the part that the earlier updates of the stream made.
+    /// Applies the update to the part that the stream's earlier updates built.
     pub fn apply_to(self, part: &mut State) {
         part.revision = self.revision;
         if let Some(PartHead { cluster, level, secret_change, requires_encryption }) = self.head {

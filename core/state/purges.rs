@@ -1,29 +1,29 @@
-//! Which data of deleted services go before their time, and which of them a slot may still take up. Nodes keep the rest
-//! for as long as their file says.
+//! Decides which data of deleted services are erased early, and which data a slot may still reuse. Nodes keep all other
+//! data for the retention time in their configuration.
 
+use quorate_model::ids::{NodeId, Revision, SlotId, Token};
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::ids::{NodeId, Revision, SlotId, Token};
 
-/// The order to erase all that a deleted service left.
+/// An order to erase all data that a deleted service left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgeRecord {
-    /// When in the log it was given.
+    /// The revision of the order.
     pub ordered: Revision,
-    /// The last token of what goes. `None` until another service gets the name: everything under it goes.
+    /// The highest token whose data are erased. `None` (no limit) until the name is reused or the cluster is recovered.
     pub until: Option<Token>,
 }
 
 impl State {
-    /// Is what a slot left under this token to be erased at once?
+    /// True if the data that a slot left under this token must be erased at once.
     pub fn is_purged(&self, slot: &SlotId, token: Token) -> bool {
         let Some(purge) = self.purges.get(&slot.service) else { return false };
-        // A token above this State is of a later service, of which this replica has yet to hear.
+        // A token newer than this State belongs to a later service that this replica has not seen yet.
         token <= purge.until.unwrap_or_else(|| self.current_token())
     }
 
-    /// Has the slot run elsewhere since it left data under this token on that node? Then they are not the newest.
+    /// True if the slot has had a newer claim on another node, so that the data under this token are not the newest.
     pub fn is_superseded(&self, node: &NodeId, slot: &SlotId, token: Token) -> bool {
         let Some(record) = self.slots.get(slot) else { return false };
         let claims = record.claims.iter().map(|claim| (&claim.node, claim.token));

@@ -2,37 +2,37 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use crate::command::{NodeFacts, OperationStep, RecoveryCause};
-use crate::evidence::{Evidence, NodeProof};
-use crate::ids::{
+use quorate_model::evidence::{Evidence, NodeProof};
+use quorate_model::ids::{
     BootId, DiskId, Epoch, LeaseEpoch, MachineId, NodeId, OperationId, RaftId, Revision, ServiceName, SlotId,
     Token, Version,
 };
-use crate::lease::LeaseTerms;
-use crate::spec::ServiceSpec;
-use crate::units::{Millis, WallMs};
+use quorate_model::lease::LeaseTerms;
+use quorate_model::spec::ServiceSpec;
+use quorate_model::units::{Millis, WallMs};
+use serde::{Deserialize, Serialize};
+
+use crate::command::{NodeFacts, OperationStep, RecoveryCause};
 
 /// A node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
-    /// Its number in Raft.
+    /// The node's id in Raft.
     pub raft_id: RaftId,
     /// Its host.
     pub machine: MachineId,
     /// Its data directory.
     pub disk: DiskId,
-    /// The epoch of the recovery that this node's data have been through, or were begun after. Data from an earlier one
-    /// may hold promises that the cluster does not know, or lack some that it made.
+    /// The last recovery epoch that this node's data took part in, or were created in. Data from an earlier epoch may
+    /// hold promises that the cluster does not know, or lack some that the node made.
     pub recovery_epoch: Epoch,
-    /// The boot it was admitted or let back in.
+    /// The boot in which the node was admitted or last rejoined.
     pub boot: BootId,
     /// Raised by each rejoin.
     pub lease_epoch: LeaseEpoch,
-    /// Is it alive or committed lost?
+    /// Whether the node is alive or declared lost.
     pub standing: NodeStanding,
-    /// Are its claims known to be all that it may run?
+    /// Whether the node's claims are known to cover everything that it may run.
     pub inventory: InventoryStatus,
     /// Nothing new is placed there.
     pub cordoned: bool,
@@ -40,11 +40,11 @@ pub struct NodeRecord {
     pub leaving: bool,
     /// Votes, hosts nothing.
     pub witness: bool,
-    /// The heaviest healthy voter leads.
+    /// Leadership preference: the healthy voter with the highest weight leads.
     pub weight: u32,
     /// What it reports about itself.
     pub facts: NodeFacts,
-    /// The longest terms it may still hold a lease by: evidence from silence waits by these.
+    /// The longest terms under which the node may still hold a lease. Evidence from silence uses these.
     pub held: LeaseTerms,
     /// When it was admitted, for people.
     pub admitted_at: WallMs,
@@ -52,55 +52,55 @@ pub struct NodeRecord {
     pub changed: Revision,
 }
 
-/// What the cluster has committed about a node's life.
+/// The committed liveness of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeStanding {
-    /// It may hold a lease.
+    /// The node may hold a lease.
     Alive,
-    /// A committed verdict: not answered until it rejoins.
+    /// The node was declared lost. Its lease is not renewed until it rejoins.
     Lost {
         /// The revision of the verdict.
         revision: Revision,
-        /// For people.
+        /// When the node was declared lost, for display only.
         at: WallMs,
         /// The detector's reasons.
         because: Vec<String>,
-        /// What proves that it cannot act, if something does.
+        /// The proof that the node is off or dead, if there is one.
         proof: Option<NodeProof>,
     },
 }
 
-/// Does the cluster know what runs on a node? A recovery forgets it for all of them.
+/// Whether the cluster knows what runs on a node. A recovery resets this for all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InventoryStatus {
-    /// Its claims are all there is, or something proves that it runs nothing.
+    /// The node's claims are complete, or the node is proven to run nothing.
     Settled,
-    /// Since a recovery it has not told what runs there: it may be more, or less, than its claims.
+    /// The node has not reported since a recovery, and may run more or fewer instances than it has claims.
     Unheard,
-    /// Its claims were made again from its report; it stops everything else before it is let back in.
+    /// The node's claims were rebuilt from its report. The node stops all other instances before it rejoins.
     Taken,
 }
 
 impl NodeRecord {
-    /// Is it lost?
+    /// True if the node was declared lost.
     pub fn is_lost(&self) -> bool {
         matches!(self.standing, NodeStanding::Lost { .. })
     }
 
-    /// The revision on which a change of its facts is decided. Silence counts for a node that says that it is armed, so
-    /// that word must not be one from before its last change.
+    /// The revision that an update to these facts must be conditional on. Silence counts as evidence for an armed node,
+    /// so a delayed update must not arm the node after its record has changed.
     pub fn expected_for(&self, facts: &NodeFacts) -> Option<Revision> {
         (facts.armed && !self.facts.armed).then_some(self.changed)
     }
 
-    /// Do its claims tell what may run there?
+    /// True if the node's claims cover everything that may run there.
     pub fn is_settled(&self) -> bool {
         self.inventory == InventoryStatus::Settled
     }
 
-    /// What its lease depends on.
-    pub fn lease_standing(&self) -> crate::lease::LeaseStanding<'_> {
-        crate::lease::LeaseStanding {
+    /// The fields that decide whether the node's lease may be renewed.
+    pub fn lease_standing(&self) -> quorate_model::lease::LeaseStanding<'_> {
+        quorate_model::lease::LeaseStanding {
             alive: !self.is_lost() && self.is_settled(),
             boot: &self.boot,
             lease_epoch: self.lease_epoch,
@@ -108,7 +108,7 @@ impl NodeRecord {
         }
     }
 
-    /// What proves that it cannot act.
+    /// The proof that the node is off or dead, if there is one.
     pub fn proof(&self) -> Option<&NodeProof> {
         match &self.standing {
             NodeStanding::Alive => None,
@@ -124,7 +124,7 @@ pub struct RecoveryRecord {
     pub cause: RecoveryCause,
     /// The epoch that began with it.
     pub epoch: Epoch,
-    /// The last revision that is surely there; whatever came after it may be gone, or be another.
+    /// The last revision that is certainly preserved. Later revisions may be lost or different.
     pub kept: Revision,
     /// The revision that began it.
     pub begun: Revision,
@@ -134,7 +134,7 @@ pub struct RecoveryRecord {
     pub by: String,
     /// The reason.
     pub reason: String,
-    /// Has not every node been heard, or been proven to run nothing? Nothing exclusive is granted meanwhile.
+    /// True until every node has reported or is proven to run nothing. No exclusive slot is granted meanwhile.
     pub open: bool,
 }
 
@@ -152,13 +152,13 @@ pub struct ServiceRecord {
     pub spec: Arc<ServiceSpec>,
     /// Raised by each deploy that changes what runs and by each restart; claims of older ones are replaced.
     pub version: Version,
-    /// Settled at the first deploy.
+    /// True if each slot may have only one instance. The default is fixed at the first deploy.
     pub exclusive: bool,
-    /// The revision since which it is exclusive; 0 while it is not. Claims made before may be several.
+    /// The revision at which the service became exclusive; 0 if it is not. A slot may have several claims from before.
     pub exclusive_since: Revision,
-    /// Kept with nothing running.
+    /// True if the service is stopped: its definition is kept, and no instance is wanted.
     pub stopped: bool,
-    /// Forgotten once its claims ended.
+    /// True if the service is removed once its claims have ended.
     pub deleting: bool,
     /// Recent deployments, newest first, bounded; the running versions' specs are always kept.
     pub versions: Vec<VersionRecord>,
@@ -187,26 +187,26 @@ impl ServiceRecord {
         if self.stopped || self.deleting || self.is_job() { 0 } else { self.spec.replicas }
     }
 
-    /// The spec of one of its versions; that of the newest if it was forgotten.
+    /// The spec of a version, or the newest spec if that version is no longer stored.
     pub fn spec_of(&self, version: Version) -> &Arc<ServiceSpec> {
         self.versions.iter().find(|v| v.version == version).map_or(&self.spec, |v| &v.spec)
     }
 
-    /// How long an instance of this version serves on once it is withdrawn.
+    /// How long an instance of this version keeps serving after it is withdrawn from the catalogue.
     pub fn linger_time(&self, version: Version) -> Millis {
-        // Scaled down to one, it had others a moment ago.
+        // Include the previous deployment: a service that was scaled down to one had several instances a moment ago.
         let recent = self.versions.iter().filter(|known| known.version == version).take(2);
         let by_default =
             recent.map(|known| known.spec.linger_time()).max().filter(|_| self.wanted_count() > 0);
-        self.spec.linger.or(by_default).unwrap_or_default()
+        self.spec.extras.linger.or(by_default).unwrap_or_default()
     }
 }
 
 /// A slot: one wanted instance and everything that may run for it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SlotRecord {
-    /// Claims not yet ended, oldest first. At most one if the service is exclusive, but for one that
-    /// became exclusive while it had more.
+    /// The claims that have not ended, oldest first. An exclusive slot has at most one, unless the service became
+    /// exclusive while it had more, or a recovery found several.
     pub claims: Vec<Claim>,
     /// The claim that ended last, with what proved it.
     pub last_ended: Option<EndedClaim>,
@@ -217,34 +217,33 @@ pub struct SlotRecord {
 /// A node's right to run one slot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Made by its grant.
+    /// The fencing token of the grant.
     pub token: Token,
     /// The node that has it.
     pub node: NodeId,
-    /// That node's disk.
+    /// The node's Raft id, which identifies its disk.
     pub raft_id: RaftId,
     /// That node's host.
     pub machine: MachineId,
-    /// In which of its boots.
+    /// The node's boot.
     pub boot: BootId,
-    /// In which of its lease epochs it was granted or adopted.
+    /// The node's lease epoch when the claim was granted or adopted.
     pub lease_epoch: LeaseEpoch,
     /// The version of the service.
     pub version: Version,
     /// When, for people.
     pub granted_at: WallMs,
-    /// Why there.
+    /// Why this node was chosen.
     pub because: String,
-    /// The operation that made it, if one did: its state comes from that one's staging folder.
+    /// The operation that made the grant, if any. The instance's state comes from that operation's staging folder.
     pub operation: Option<OperationId>,
-    /// The revision that made it: its grant's or, after a recovery, that of the inventory it was found in.
+    /// The revision of the grant or, after a recovery, of the inventory that found the instance.
     pub since: Revision,
     /// The order to stop, if it was given.
     pub stop: Option<StopOrder>,
-    /// For evidence by the stricter terms: the longest grace and the least strict isolation by which the node may still
-    /// act.
+    /// The longest stop grace that the node may still apply. Evidence from silence waits for it.
     pub grace: Millis,
-    /// Is it critical by any terms by which the node may still act?
+    /// True if the instance may keep running without a lease, so that silence is no evidence against this claim.
     pub critical: bool,
 }
 
@@ -264,11 +263,11 @@ pub struct EndedClaim {
     pub token: Token,
     /// The node that had it.
     pub node: NodeId,
-    /// With which disk: another one under the same name holds nothing of it.
+    /// The node's Raft id. A new disk under the same name has none of the claim's data.
     pub raft_id: RaftId,
-    /// What proved its end.
+    /// The evidence that ended the claim.
     pub evidence: Evidence,
-    /// When in the log.
+    /// The revision at which the claim ended.
     pub revision: Revision,
 }
 
@@ -285,7 +284,7 @@ pub struct Operation {
     pub reason: String,
     /// When, for people.
     pub begun_at: WallMs,
-    /// Asked to stop and undo?
+    /// True if the operation was asked to stop and undo its work.
     pub cancelling: bool,
     /// How it ended, when it did.
     pub ended: Option<OperationEnd>,
@@ -309,18 +308,18 @@ pub struct OperationNote {
 pub struct OperationEnd {
     /// When, for people.
     pub at: WallMs,
-    /// Which way.
+    /// The result.
     pub result: OperationResult,
 }
 
-/// Which way an operation ended.
+/// The result of an operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationResult {
-    /// As asked.
+    /// Completed successfully.
     Done,
     /// Undone, with the reason.
     RolledBack(String),
-    /// Not done, nothing left half-way.
+    /// Failed, with nothing left half done.
     Failed(String),
     /// Cancelled by an operator.
     Cancelled,
@@ -346,11 +345,11 @@ pub enum OperationKind {
 pub struct DrainRecord {
     /// The node.
     pub node: NodeId,
-    /// Moves at a time.
+    /// The maximum number of concurrent migrations.
     pub max_in_flight: u32,
-    /// Claims it had at the beginning, and slots without a claim whose data it had.
+    /// The number of claims at the start, plus the slots that had only data on the node.
     pub total: u32,
-    /// Was it cordoned already? Then undo leaves it so.
+    /// True if the node was already cordoned. Cancelling the drain then leaves the cordon in place.
     pub was_cordoned: bool,
 }
 
@@ -366,15 +365,15 @@ pub const PASS_BACK: u32 = 3;
 pub struct MigrationRecord {
     /// The slot.
     pub slot: SlotId,
-    /// From where.
+    /// The source node.
     pub source: NodeId,
     /// The claim it moves; the zero token if it moves only data.
     pub source_token: Token,
     /// The target that the operator named, if any.
     pub wanted_target: Option<NodeId>,
-    /// To where, once chosen.
+    /// The target node, once chosen.
     pub target: Option<NodeId>,
-    /// The machine itself is copied while it runs: one of this version.
+    /// For a live migration, the version of the machine that is copied.
     pub live: Option<Version>,
     /// The drain it belongs to.
     pub parent: Option<OperationId>,
@@ -384,14 +383,14 @@ pub struct MigrationRecord {
     pub passes: u32,
     /// Bytes of all complete passes.
     pub bytes: u64,
-    /// The claim at the target, once granted; after a roll-back, that at the source.
+    /// The token granted to the target or, after a rollback, to the source.
     pub granted: Option<Token>,
     /// Why it is rolled back, once it is.
     pub rollback: Option<String>,
 }
 
 impl MigrationRecord {
-    /// Has a machine that moves while it runs left its source? From then on it can only go on at the target.
+    /// True if a live-migrated machine has left its source. From then on it can continue only on the target.
     pub fn has_left_source(&self) -> bool {
         self.live.is_some() && self.passes >= PASS_RUNNING
     }
@@ -411,12 +410,12 @@ impl MigrationRecord {
         }
     }
 
-    /// Who copies state to itself now, and in which pass.
+    /// The node that is receiving a copy of the state now, and the number of the pass.
     pub fn active_copy(&self) -> Option<(&NodeId, u32)> {
         match self.phase {
             MigrationPhase::Copying => self.target.as_ref().map(|target| (target, PASS_RUNNING)),
-            MigrationPhase::Switchover | MigrationPhase::RollingBack => self.next_holder().map(|heir| {
-                (heir, if self.phase == MigrationPhase::Switchover { PASS_STOPPED } else { PASS_BACK })
+            MigrationPhase::Switchover | MigrationPhase::RollingBack => self.next_holder().map(|holder| {
+                (holder, if self.phase == MigrationPhase::Switchover { PASS_STOPPED } else { PASS_BACK })
             }),
             MigrationPhase::Planned
             | MigrationPhase::Preparing
@@ -470,7 +469,7 @@ impl MigrationPhase {
 pub struct RolloutRecord {
     /// The service.
     pub service: ServiceName,
-    /// To which version.
+    /// The version to roll out.
     pub version: Version,
     /// Claims to replace at the beginning.
     pub total: u32,
@@ -481,7 +480,7 @@ pub struct RolloutRecord {
 pub struct FenceRecord {
     /// The node to fence.
     pub node: NodeId,
-    /// Judged in this lease epoch: a rejoin ends it.
+    /// The node's lease epoch when the fencing began. A rejoin ends the fencing.
     pub lease_epoch: LeaseEpoch,
     /// An operator forced it: it continues even if the target is heard.
     pub forced: bool,
@@ -489,12 +488,12 @@ pub struct FenceRecord {
     pub phase: FencePhase,
     /// The node that makes the current attempt.
     pub by_node: Option<NodeId>,
-    /// Counted over all levels; 0 before the first.
+    /// The number of the current attempt, counted over all levels; 0 before the first.
     pub attempt: u32,
     /// The current level.
     pub level: u32,
-    /// The current method of the level or, between attempts, the next one. Counted again after the proof, for methods
-    /// that switch the node on.
+    /// The current method of the level or, between attempts, the next one. Restarts at 0 after the proof, for the
+    /// methods that power the node on.
     pub method: u32,
     /// The newest output of a method.
     pub output: String,
@@ -541,23 +540,23 @@ pub struct KvRecord {
     pub modified: Revision,
     /// Changes since it was made, from 1.
     pub version: u64,
-    /// Gone this long after `modified` unless put again.
+    /// The key expires this long after `modified`, unless it is put again.
     pub ttl: Option<Millis>,
 }
 
-/// What a client was last answered, so that its retries are answered alike.
+/// A client's most recent answers, so that a retry gets the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClientRecord {
-    /// Bounded to the newest.
+    /// The newest answers, up to a limit.
     pub answers: RememberedAnswers,
-    /// Up to here it said that it will not ask again; what comes of that later is not done.
+    /// The client has promised not to retry requests up to this number. Any that still arrive are refused.
     pub settled: u64,
-    /// The revision of its newest request; the clients longest silent are forgotten first.
+    /// The revision of the client's newest request. The least recently active clients are dropped first.
     pub last: Revision,
 }
 
-/// Remembered answers by request number, in order. Most clients have one or none: a list is the smallest thing that
-/// holds it, and there is one for each of thousands of clients.
+/// Remembered answers, sorted by request number. A `Vec` uses the least memory: there are thousands of clients, and
+/// most have at most one answer.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RememberedAnswers(Vec<(u64, super::Answer)>);
@@ -567,7 +566,7 @@ impl RememberedAnswers {
         self.0.binary_search_by_key(&sequence, |(known, _)| *known)
     }
 
-    /// What a request was answered.
+    /// The answer to a request.
     pub fn get(&self, sequence: u64) -> Option<&super::Answer> {
         self.find_position(sequence).ok().map(|at| &self.0[at].1)
     }
@@ -577,7 +576,7 @@ impl RememberedAnswers {
         self.0.iter().map(|(sequence, _)| *sequence)
     }
 
-    /// Adds an answer; forgets those up to `settled`, and of more than `most` the oldest.
+    /// Adds an answer. Drops the answers up to `settled`, and the oldest ones beyond `most`.
     pub(super) fn remember(&mut self, sequence: u64, answer: super::Answer, settled: u64, most: usize) {
         self.0.retain(|(known, _)| *known > settled);
         match self.find_position(sequence) {

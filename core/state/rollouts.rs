@@ -4,34 +4,34 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_model::group::GroupRules;
+use quorate_model::ids::{OperationId, Revision, ServiceName, SlotId, Version};
+use quorate_model::spec::ServiceSpec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{OperationKind, Rejection, ServiceRecord, State, slot_range};
 use crate::command::{RunVerdict, WatchedInstance};
-use crate::group::GroupRules;
-use crate::ids::{OperationId, Revision, ServiceName, SlotId, Version};
-use crate::spec::ServiceSpec;
 
-/// The cause of a version that brought an earlier one back.
+/// The cause recorded for a version that restores an earlier one.
 pub(super) const ROLLBACK_CAUSE: &str = "rollback";
 
-/// Of the rollout to a service's newest version. It outlasts the operation.
+/// The progress of the rollout to a service's newest version. It is kept after the operation ends.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RolloutProgress {
-    /// What it waits for or does.
+    /// The current stage.
     pub stage: RolloutStage,
-    /// No further instance is replaced meanwhile.
+    /// True if the rollout is paused, and replaces no further instances.
     pub is_paused: bool,
-    /// The last good version, to which it can go back.
+    /// The last good version, which a rollback returns to.
     pub previous: Option<Version>,
     /// The ordinals that were stopped to try the new version, or had finished in the old one.
     pub canaries: BTreeSet<u32>,
-    /// New instances since they were found healthy, by ordinal.
+    /// The new instances that were found healthy, by ordinal.
     pub watched: BTreeMap<u32, WatchedInstance>,
-    /// The first of its group's rollouts that one file began.
+    /// The first of the rollouts that the same file began in this group.
     pub first_of_group: Option<OperationId>,
-    /// If this is itself the way back: since when, and why.
+    /// If this rollout is itself a rollback: its revision and reason.
     pub rollback: Option<(Revision, String)>,
 }
 
@@ -76,10 +76,10 @@ impl State {
 
     /// The rules of a service's group, if it has any.
     pub fn group_rules(&self, spec: &ServiceSpec) -> Option<&GroupRules> {
-        self.groups.get(spec.group.as_ref()?)
+        self.groups.get(spec.extras.group.as_ref()?)
     }
 
-    /// The version that a slot keeps over moves and failovers, as long as the newest one is not promoted.
+    /// The version that a slot keeps through migrations and failovers until the newest version is promoted.
     pub fn kept_version(&self, slot: &SlotId) -> Option<Version> {
         let progress = self.rollouts.get(&slot.service)?;
         progress.previous.filter(|_| {
@@ -89,16 +89,17 @@ impl State {
         })
     }
 
-    /// Has its work ended, in whichever version? That is not done again to bridge the time until a promotion.
+    /// True if the slot's work has finished in any version. Finished work is not rerun in the old version while a
+    /// promotion is pending.
     pub(super) fn has_finished_once(&self, slot: &SlotId) -> bool {
         self.runs.get(slot).is_some_and(|run| run.verdict == RunVerdict::Finished)
     }
 
-    /// The service as a new instance of this slot would have it.
+    /// The service record with the version and spec that a new instance of this slot would run.
     pub fn service_to_start(&self, slot: &SlotId) -> Option<Cow<'_, ServiceRecord>> {
         let service = self.services.get(&slot.service)?;
         let Some(version) = self.kept_version(slot) else { return Some(Cow::Borrowed(service)) };
-        // With two priorities, a service could take the room of one that takes it back.
+        // Keep the current priority. With two priorities, two services could preempt each other in turn.
         let spec = ServiceSpec {
             priority: service.spec.priority,
             ..service.spec.rolled_back_to(service.spec_of(version))
@@ -106,7 +107,8 @@ impl State {
         Some(Cow::Owned(ServiceRecord { version, spec: Arc::new(spec), ..service.clone() }))
     }
 
-    /// The version that an unfinished rollout replaces. Of one from before level 6, the oldest that still runs.
+    /// The version that an unfinished rollout replaces. For a rollout from before level 6, the oldest version with a
+    /// claim.
     pub(super) fn last_good_version(&self, name: &ServiceName) -> Option<Version> {
         match self.rollouts.get(name) {
             Some(progress) => progress.previous.filter(|_| progress.stage != RolloutStage::Done),
@@ -119,8 +121,9 @@ impl State {
         }
     }
 
-    /// What a rollback deploys. Without a version: the last good one while a rollout is unfinished, else the newest one
-    /// that differs. After a rollback that would be the bad one, so then a version has to be named.
+    /// The spec that a rollback deploys. Without `to`, this is the last good version during an unfinished rollout, and
+    /// otherwise the newest version that differs. After a rollback that would be the bad version, so `to` is then
+    /// required.
     pub fn spec_for_rollback(
         &self,
         name: &ServiceName,

@@ -1,21 +1,21 @@
-//! What the cluster remembers of the runs that ended in a slot: whether its work is done, how often it failed, and on
-//! which nodes. Without it work that ended would run again wherever its slot is placed next.
+//! Records of the runs that ended in each slot: whether the work is done, how often it failed, and on which nodes.
+//! Without these records, finished work would run again wherever its slot is placed next.
 
+use quorate_model::ids::{NodeId, SlotId, Token, Version};
+use quorate_model::observation::RunEnd;
+use quorate_model::units::{Millis, WallMs};
 use serde::{Deserialize, Serialize};
 
 use super::State;
 use crate::command::RunVerdict;
-use crate::ids::{NodeId, SlotId, Token, Version};
-use crate::observation::RunEnd;
-use crate::units::{Millis, WallMs};
 
-/// For so long a node that a slot failed on again and again is chosen last.
+/// How long a node is chosen last for a slot that failed there repeatedly.
 const AVOIDED_FOR: Millis = Millis(30 * 60_000);
 
-/// The run that ended last in a slot, with what led there. A run that the cluster itself interrupted is none.
+/// The last run that ended in a slot, with the failure history. Runs that the cluster stopped cleanly are not recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotRuns {
-    /// The version of the service that it was of.
+    /// The version of the service that ran.
     pub version: Version,
     /// The node it was on.
     pub node: NodeId,
@@ -29,26 +29,26 @@ pub struct SlotRuns {
     pub at: WallMs,
     /// The last lines that it wrote.
     pub output: Vec<String>,
-    /// What follows.
+    /// What happens to the slot next.
     pub verdict: RunVerdict,
     /// Failures in a row on that node, this one included.
     pub failures: u32,
-    /// Runs that ended like this one, close after one another.
+    /// The number of recent runs that ended the same way.
     pub alike: u32,
     /// When the first of them ended, for people.
     pub alike_since: WallMs,
-    /// Nodes on which this version failed again and again, and when each was given up.
+    /// The nodes on which this version failed repeatedly, and when the slot left each.
     pub failing_nodes: Vec<(NodeId, WallMs)>,
 }
 
 impl SlotRuns {
-    /// Did its work end, and as it should?
+    /// True if the slot's work finished successfully.
     pub fn is_finished_well(&self) -> bool {
         self.verdict == RunVerdict::Finished && self.end.is_success()
     }
 
-    /// Was this node given up so recently that others come first? `now` is the time of the newest event: a slot is placed
-    /// only after one.
+    /// True if the slot left this node so recently that other nodes are preferred. `now` is the time of the newest
+    /// event, which is recent enough because an event precedes every placement.
     pub fn is_avoided(&self, node: &NodeId, now: WallMs) -> bool {
         let recent = |at: &WallMs| now.0.abs_diff(at.0) < AVOIDED_FOR.0;
         self.failing_nodes.iter().any(|(failing, at)| failing == node && recent(at))
@@ -62,9 +62,9 @@ impl State {
         self.runs.get(slot).filter(|run| run.verdict == RunVerdict::Finished && run.version == version)
     }
 
-    /// Is an instance of this slot to run?
+    /// True if the slot should have a running instance.
     pub fn is_slot_wanted(&self, slot: &SlotId) -> bool {
-        self.services.get(&slot.service).is_some_and(|service| match &service.spec.job {
+        self.services.get(&slot.service).is_some_and(|service| match &service.spec.extras.job {
             Some(policy) => self.is_wanted_by_run(slot, policy),
             None => slot.ordinal < service.wanted_count() && self.finished_run(slot).is_none(),
         })

@@ -1,26 +1,27 @@
-//! A change of the cluster's secret while it runs. Every node first takes the new one as well, then uses it; the old one
-//! is taken until an operator ends it. No step begins before every node has taken the one before.
+//! Rotates the cluster's secret while the cluster runs. Every node first accepts the new secret as well, and then uses
+//! it. The old secret is accepted until an operator ends it. No phase begins before every node has completed the
+//! previous one.
 
 use std::collections::BTreeSet;
 
+use quorate_model::access::SecretPhase;
+use quorate_model::ids::{NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::access::SecretPhase;
-use crate::ids::{NodeId, Revision};
 
-/// The change that is under way.
+/// The secret change in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretChange {
     /// The revision that began it.
     pub begun: Revision,
     /// The SHA-256 of the new secret.
     pub digest: [u8; 32],
-    /// The new secret, for those who know the old one.
+    /// The new secret, encrypted with the old one.
     pub sealed: Vec<u8>,
     /// How far it is.
     pub phase: SecretPhase,
-    /// The nodes that have done what this phase asks of them.
+    /// The nodes that have completed this phase.
     pub ready: BTreeSet<NodeId>,
 }
 
@@ -29,7 +30,7 @@ impl State {
     pub fn nodes_without_new_secret(&self) -> impl Iterator<Item = &NodeId> {
         let change = self.secret_change.as_ref().filter(|change| change.phase < SecretPhase::Switched);
         let ready = change.map(|change| &change.ready);
-        // A cell has its parent's secret from its own files.
+        // A cell reads its parent's secret from its own files.
         let nodes = self.nodes.iter().filter(|(_, record)| !record.facts.is_cell()).map(|(node, _)| node);
         nodes.filter(move |node| ready.is_some_and(|ready| !ready.contains(*node)))
     }

@@ -1,19 +1,21 @@
-//! Reads service files with what the cluster knows: a condition on a label that no node has is refused here, before
-//! anything is placed by it.
+//! Validates service files against the cluster. For example, a constraint on a label that no node has is refused here,
+//! before the service is deployed.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
 
-use crate::ids::ServiceName;
-use crate::job::{Timetable, format_in_zone};
-use crate::spec::{
+use quorate_model::ids::ServiceName;
+use quorate_model::job::{Timetable, format_in_zone};
+use quorate_model::spec::{
     ClusterFacts, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, parse_services,
 };
-use crate::state::State;
-use crate::units::WallMs;
+use quorate_model::units::WallMs;
+
+use crate::State;
 
 impl State {
-    /// The services of a file, judged by what the nodes have. What a service asked for before, it may ask for again.
+    /// Parses a service file and checks it against the nodes. Services whose constraints and memory are unchanged skip
+    /// that check.
     pub fn parse_service_file(
         &self,
         text: &str,
@@ -34,7 +36,7 @@ impl State {
         parse_services(text, &SpecDefaults { cluster, ..defaults.clone() })
     }
 
-    /// What in these services is legal and surely not meant.
+    /// Warnings about settings that are valid but almost certainly unintended.
     pub fn notes_on_services<S: Borrow<ServiceSpec>>(&self, specs: &[S]) -> Vec<String> {
         let specs: Vec<&ServiceSpec> = specs.iter().map(Borrow::borrow).collect();
         let facts = self.cluster_facts();
@@ -43,9 +45,9 @@ impl State {
         own.chain(notes_on_names(&specs, others)).collect()
     }
 
-    /// Refuses a job that would never run. What a job asked for before, it may ask for again.
+    /// Refuses a job that would never run. Triggers that are unchanged from the deployed job are not checked.
     pub fn check_job_triggers(&self, specs: &[ServiceSpec], now: WallMs) -> Result<(), String> {
-        for (name, policy) in specs.iter().filter_map(|spec| Some((&spec.name, spec.job.as_ref()?))) {
+        for (name, policy) in specs.iter().filter_map(|spec| Some((&spec.name, spec.extras.job.as_ref()?))) {
             let old = self.job_policy(name);
             let has_new_times =
                 !policy.schedules.is_empty() && old.is_none_or(|old| !old.has_same_times(policy));
@@ -58,7 +60,7 @@ impl State {
             }
             let is_job = |job: &ServiceName| {
                 self.jobs.contains_key(job)
-                    || specs.iter().any(|spec| spec.name == *job && spec.job.is_some())
+                    || specs.iter().any(|spec| spec.name == *job && spec.extras.job.is_some())
             };
             if let Some(first) = policy
                 .after

@@ -1,15 +1,15 @@
-//! The table of slots, with what is often asked of it: the slots of a node, and those with several claims. Both follow
-//! each change and are never stored.
+//! The table of slots, with two indexes: the slots of each node, and the slots with several claims. The indexes are
+//! updated with every change, and never stored.
 
 use std::ops::{Deref, RangeInclusive};
 
 use imbl::{OrdMap, OrdSet};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{RecordTable, SlotRecord};
-use crate::ids::{NodeId, ServiceName, SlotId};
 
-/// Reads like any [`RecordTable`].
+/// The slot records and their indexes. Dereferences to a [`RecordTable`] for reading.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct SlotTable {
     records: RecordTable<SlotId, SlotRecord>,
@@ -78,7 +78,7 @@ impl SlotTable {
         }
     }
 
-    /// Do the lookups say what the records do?
+    /// True if the indexes match the records.
     pub(super) fn is_consistent(&self) -> bool {
         *self == Self::from(self.records.clone())
     }

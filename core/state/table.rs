@@ -1,5 +1,5 @@
-//! A persistent ordered map that keeps a running hash of its records, so that a copy costs nothing and the
-//! hash of State costs what changed.
+//! A persistent ordered map that keeps a running hash of its records. Copying a table is cheap, and updating the hash
+//! of State costs time only for the records that changed.
 
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// An ordered map with the sum of its records' hashes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RecordTable<K: Ord + Clone, V: Clone> {
-    /// Keys are shared too: every change copies a piece of the map, which must not cost an allocation for each.
+    /// Keys are shared too: every change copies a node of the map, which must not allocate for each key in that node.
     map: OrdMap<Arc<K>, Arc<HashedRecord<V>>>,
     hash_sum: u64,
 }
@@ -31,10 +31,10 @@ impl<V: PartialEq> PartialEq for HashedRecord<V> {
     }
 }
 
-/// Records that came or changed, and keys that went.
+/// Added or changed records, and removed keys (with `None`).
 pub(super) type RowChanges<K, V> = Vec<(K, Option<V>)>;
 
-/// Most records take no more bytes.
+/// The size of the stack buffer for hashing, which fits most records.
 const USUAL_RECORD_BYTES: usize = 512;
 
 /// The hash of one value by its encoding.
@@ -57,7 +57,7 @@ impl<K: Ord + Clone + Serialize, V: Clone + Serialize> RecordTable<K, V> {
         self.map.get(key).map(|row| &row.value)
     }
 
-    /// Is there a record?
+    /// True if the key has a record.
     pub fn contains_key(&self, key: &K) -> bool {
         self.map.contains_key(key)
     }
@@ -106,7 +106,7 @@ impl<K: Ord + Clone + Serialize, V: Clone + Serialize> RecordTable<K, V> {
         self.map.iter().map(|(key, _)| &**key)
     }
 
-    /// The keys whose record came, went or changed since an earlier copy, in order. What both share is skipped.
+    /// The keys that were added, removed or changed since an earlier copy, in order. Shared subtrees are skipped.
     pub fn changed_keys<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a K>
     where
         V: PartialEq,
@@ -118,7 +118,7 @@ impl<K: Ord + Clone + Serialize, V: Clone + Serialize> RecordTable<K, V> {
         })
     }
 
-    /// What makes this table of an earlier one.
+    /// The changes that turn `earlier` into this table.
     pub(super) fn changes_since(&self, earlier: &Self) -> RowChanges<K, V>
     where
         V: PartialEq,
@@ -135,7 +135,7 @@ impl<K: Ord + Clone + Serialize, V: Clone + Serialize> RecordTable<K, V> {
         }
     }
 
-    /// The records of these keys alone, shared with this table.
+    /// A table with only these keys, which shares its records with this one.
     pub(super) fn select<'a>(&self, keys: impl IntoIterator<Item = &'a K>) -> Self
     where
         K: 'a,
@@ -161,7 +161,7 @@ impl<K: Ord + Clone + Serialize, V: Clone + Serialize> RecordTable<K, V> {
         self.map.len()
     }
 
-    /// Is there none?
+    /// True if the table has no records.
     pub fn is_empty(&self) -> bool {
         self.map.is_empty()
     }

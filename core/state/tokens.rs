@@ -1,16 +1,17 @@
-//! Tokens by which people, programs and new nodes are known. State keeps their hashes: who reads it cannot call by them.
+//! Tokens that authenticate operators, programs and joining nodes. State stores only their hashes, so reading State
+//! does not reveal a usable token.
 
+use quorate_model::access::{TokenDigest, TokenPurpose};
+use quorate_model::ids::{DiskId, TokenName};
+use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::access::{TokenDigest, TokenPurpose};
-use crate::ids::{DiskId, TokenName};
-use crate::units::WallMs;
 
-/// A token as it was given out.
+/// An issued token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
-    /// Tells it from all others.
+    /// The token's hash.
     pub digest: TokenDigest,
     /// What its holder may do.
     pub purpose: TokenPurpose,
@@ -18,21 +19,21 @@ pub struct TokenRecord {
     pub created_at: WallMs,
     /// Who made it.
     pub created_by: String,
-    /// When it ends; `None` for one that has to be revoked.
+    /// When the token expires; `None` if it is valid until revoked.
     pub ends_at: Option<WallMs>,
-    /// The disks of nodes that joined by it. Each may ask again: its answer may have been lost.
+    /// The disks of the nodes that joined with this token. Each may join again, in case the reply was lost.
     pub joined: Vec<DiskId>,
 }
 
 impl TokenRecord {
-    /// Is its time over?
+    /// True if the token has expired.
     pub fn has_ended(&self, now: WallMs) -> bool {
         self.ends_at.is_some_and(|end| end <= now)
     }
 }
 
 impl State {
-    /// The token with this hash, whether its time is over or not.
+    /// The token with this hash, even if it has expired.
     pub fn find_token(&self, digest: &TokenDigest) -> Option<(&TokenName, &TokenRecord)> {
         self.tokens.iter().find(|(_, token)| token.digest == *digest)
     }

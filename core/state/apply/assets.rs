@@ -1,23 +1,25 @@
-//! Versions of configurations and artifacts. A new configuration is a deploy of each service that follows it.
+//! Applies changes to configurations and artifacts. A new configuration version deploys each service that follows it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_model::asset::{AssetVersion, ConfigBody, Package};
+use quorate_model::ids::{AssetName, Version};
+use quorate_model::spec::{ConfigUse, OnChange, ServiceAssets, ServiceSpec};
+
 use super::services::limit_exceeded;
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
-use crate::asset::{AssetVersion, ConfigBody, Package};
 use crate::command::AssetChange;
 use crate::event::Severity;
-use crate::ids::{AssetName, Version};
-use crate::spec::{ConfigUse, OnChange, ServiceAssets, ServiceSpec};
-use crate::state::{Rejection, Reply, ServiceRecord, slot_range};
+use crate::{Rejection, Reply, ServiceRecord, slot_range};
 
-/// What a version is counted for, beside its content.
+/// The overhead that each version counts against the limit, in addition to its content.
 const VERSION_BYTES: usize = 1_024;
 
 impl EntryApplier<'_> {
     pub(super) fn change_asset(&mut self, name: &AssetName, change: &AssetChange) -> CommandResult {
-        let (before, events) = (self.state.clone(), self.events.len());
+        let before = self.state.clone();
+        let events = self.events.len();
         let result = match change {
             AssetChange::PutConfig { body, replaces, is_held } => {
                 self.put_config(name, body, *replaces, *is_held)
@@ -34,7 +36,7 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn check_assets(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
-        if self.state.pin_assets(&spec.name, &spec.assets)? != spec.assets {
+        if self.state.pin_assets(&spec.name, &spec.extras.assets)? != spec.extras.assets {
             return Err(refused(
                 format!("{} leaves the version of an artifact or a configuration open", spec.name),
                 "name it",
@@ -43,7 +45,7 @@ impl EntryApplier<'_> {
         Ok(())
     }
 
-    /// Answers with the number of the version, then with what each service did.
+    /// Replies with the version number, followed by the reply for each service that was deployed.
     fn put_config(
         &mut self,
         name: &AssetName,
@@ -72,20 +74,22 @@ impl EntryApplier<'_> {
             config.name == *name && config.on_change != OnChange::Nothing && config.version != number
         };
         let followers = self.state.services.values().filter(|service| {
-            !is_held && !service.deleting && service.spec.assets.configs.iter().any(is_behind)
+            !is_held && !service.deleting && service.spec.extras.assets.configs.iter().any(is_behind)
         });
-        let (mut specs, mut replies) = (Vec::new(), vec![Reply::Numbered(number)]);
+        let mut specs = Vec::new();
+        let mut replies = vec![Reply::Numbered(number)];
         for mut old in followers.cloned().collect::<Vec<_>>() {
             self.rewrite_older_versions(&mut old, name, number);
             let mut spec = ServiceSpec::clone(&old.spec);
-            spec.assets
+            spec.extras
+                .assets
                 .configs
                 .iter_mut()
                 .filter(|config| is_behind(config))
                 .for_each(|config| config.version = number);
             self.check_assets(&spec)?;
-            let (version, spec) =
-                (Version(old.version.0 + u64::from(!old.spec.has_same_instance_spec(&spec))), Arc::new(spec));
+            let version = Version(old.version.0 + u64::from(!old.spec.has_same_instance_spec(&spec)));
+            let spec = Arc::new(spec);
             specs.push(spec.clone());
             replies.push(self.store_deployment(ServiceRecord { spec, version, ..old }, "config")?);
         }
@@ -113,21 +117,22 @@ impl EntryApplier<'_> {
         Ok(Reply::Each(replies))
     }
 
-    /// During a rollout the old instances get a rewritten file too, and the way back does not take it from them.
+    /// Updates the older versions in use too, so that during a rollout old instances also get the rewritten file, and a
+    /// rollback does not revert it.
     fn rewrite_older_versions(&self, service: &mut ServiceRecord, name: &AssetName, number: u64) {
         let claims =
             self.state.slots.range(slot_range(&service.spec.name)).flat_map(|(_, slot)| &slot.claims);
-        let way_back = self
+        let rollback_version = self
             .state
             .running_rollout(&service.spec.name)
             .and_then(|_| self.state.last_good_version(&service.spec.name));
-        let mut live: BTreeSet<Version> = claims.map(|claim| claim.version).chain(way_back).collect();
+        let mut live: BTreeSet<Version> = claims.map(|claim| claim.version).chain(rollback_version).collect();
         for known in service
             .versions
             .iter_mut()
             .filter(|known| known.version != service.version && live.remove(&known.version))
         {
-            let configs = Arc::make_mut(&mut known.spec).assets.configs.iter_mut();
+            let configs = Arc::make_mut(&mut known.spec).extras.assets.configs.iter_mut();
             configs
                 .filter(|it| it.name == *name && matches!(it.on_change, OnChange::Rewrite(_)))
                 .for_each(|it| it.version = number);
@@ -202,8 +207,8 @@ impl EntryApplier<'_> {
         self.finish_deletion(name)
     }
 
-    /// Refuses it if a service misses something now. Past deployments that do are forgotten: the same name and version
-    /// may come back with other content, which a rollback must not take for what once ran.
+    /// Refuses the deletion if a service still needs the asset. Forgets past deployments that used the asset: the same
+    /// name and version may later have other content, which a rollback must not mistake for the original.
     fn finish_deletion(&mut self, name: &AssetName) -> CommandResult {
         let state = self.state.clone();
         if let Some((service, _)) =
@@ -215,7 +220,7 @@ impl EntryApplier<'_> {
             ));
         }
         for (service, record) in state.services.iter() {
-            let is_whole = |spec: &ServiceSpec| state.pin_assets(service, &spec.assets).is_ok();
+            let is_whole = |spec: &ServiceSpec| state.pin_assets(service, &spec.extras.assets).is_ok();
             if state.running_rollout(service).is_some()
                 && state.last_good_version(service).is_some_and(|good| !is_whole(record.spec_of(good)))
             {
@@ -234,7 +239,11 @@ impl EntryApplier<'_> {
     }
 
     fn remembered_assets(&self) -> impl Iterator<Item = &ServiceAssets> {
-        self.state.services.values().flat_map(|service| &service.versions).map(|version| &version.spec.assets)
+        self.state
+            .services
+            .values()
+            .flat_map(|service| &service.versions)
+            .map(|version| &version.spec.extras.assets)
     }
 }
 

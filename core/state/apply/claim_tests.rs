@@ -1,13 +1,14 @@
 //! Each condition on which a claim is granted or ended, taken away alone.
 
+use quorate_model::ids::{BootId, LeaseEpoch, MachineId, OperationId, Revision, Version};
+use quorate_model::level::FeatureLevel;
+use quorate_model::units::Millis;
+
 use super::testkit::{Cluster, node, service, slot};
 use crate::command::{Command, OperationStep};
-use crate::ids::{BootId, LeaseEpoch, MachineId, OperationId, Revision, Version};
-use crate::level::FeatureLevel;
-use crate::state::{
+use crate::{
     Claim, Evidence, InventoryStatus, MigrationPhase, NodeProof, NodeRecord, NodeStanding, OperationKind,
 };
-use crate::units::Millis;
 
 impl Cluster {
     /// n1 and n2, with the exclusive db/0 granted to n1.
@@ -49,7 +50,7 @@ fn only_a_migration_grants_an_older_version_and_a_rollout_follows_it() {
     for (version, rollouts) in [(Version(1), 1), (Version(2), 0)] {
         let (mut c, id) = between_nodes();
         c.deploy("db", "stop: {grace: 1s}");
-        c.state.level = FeatureLevel(5);
+        c.state.level = FeatureLevel::TOKENS;
         assert_eq!(c.running(), [id]);
         let grant = c.grant_of("db/0", "n2", Some(id));
         assert!(c.refused(in_version(grant.clone(), Version(9))).contains("is wanted in version"));

@@ -1,13 +1,21 @@
-//! Claims: granted with a new token, told to stop, and ended by evidence alone. This is where an exclusive slot is kept
-//! from having two.
+//! Grants, stops and ends claims. These rules keep an exclusive slot from running twice, even if the planner is wrong
+//! or its proposal is stale.
+//!
+//! - Any claim may have a running instance, so an exclusive slot is granted only while it has no claim at all. A stop
+//!   order does not remove a claim; only evidence does, and `check_evidence` checks that against committed State.
+//! - A grant may be committed after its node was lost or has rebooted. So a grant names the boot and lease epoch that
+//!   the planner saw, and is refused if either has changed.
+//! - All commands of one log entry share a token, so a slot gets at most one grant or stop per entry.
+//! - After a recovery, State may lack claims. No exclusive slot is granted until every node is settled.
+
+use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
+use quorate_model::job::Runner;
+use quorate_model::spec::Priority;
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::command::Command;
 use crate::event::Event;
-use crate::ids::{NodeId, OperationId, SlotId, Token};
-use crate::job::Runner;
-use crate::spec::Priority;
-use crate::state::{
+use crate::{
     Claim, EndedClaim, Evidence, MigrationPhase, NodeProof, NodeRecord, Rejection, Reply, ServiceRecord,
     SlotRecord, StopOrder,
 };
@@ -19,13 +27,13 @@ impl EntryApplier<'_> {
         };
         let service = self.require_service(&slot.service)?;
         let returning = self.check_migration_grant(slot, node, *operation)?;
-        let forbid = |because: String, remedy: &str| Err(refused(because, remedy));
+        let refuse = |because: String, remedy: &str| Err(refused(because, remedy));
         let is_for_run = service.is_job() && self.state.is_slot_wanted(slot);
         if slot.ordinal >= service.wanted_count() && !is_for_run && !returning {
-            return forbid(format!("{slot} is not wanted"), "look again");
+            return refuse(format!("{slot} is not wanted"), "look again");
         }
         if let Some(run) = self.state.finished_run(slot) {
-            return forbid(
+            return refuse(
                 format!("{slot} has finished on {}: it {}", run.node, run.end),
                 "restart the service",
             );
@@ -33,23 +41,23 @@ impl EntryApplier<'_> {
         let known = service.versions.iter().any(|known| known.version == *version);
         let is_outdated = *version != service.version && self.state.kept_version(slot) != Some(*version);
         if !known || (is_outdated && operation.is_none()) {
-            return forbid(
+            return refuse(
                 format!("{slot} is wanted in version {}, not {version}", service.version),
                 "look again",
             );
         }
         let record = self.require_node(node)?;
         if record.is_lost() || record.lease_epoch != *lease_epoch || &record.boot != boot {
-            return forbid(
+            return refuse(
                 format!("{node} is not alive in lease epoch {lease_epoch} of that boot"),
                 "look again",
             );
         }
         if record.witness {
-            return forbid(format!("{node} is a witness and hosts nothing"), "choose another node");
+            return refuse(format!("{node} is a witness and hosts nothing"), "choose another node");
         }
         if record.cordoned && !returning {
-            return forbid(format!("{node} is cordoned"), "choose another node, or uncordon it");
+            return refuse(format!("{node} is cordoned"), "choose another node, or uncordon it");
         }
         self.check_slot_is_free(slot, node, service)?;
         if service.exclusive {
@@ -83,14 +91,15 @@ impl EntryApplier<'_> {
         if is_outdated {
             self.begin_missed_rollout(&slot.service);
         } else if self.state.has_finished_once(slot) && self.is_unpromoted(&slot.service) {
-            // The next end of a run takes the place of the one that finished.
+            // The next recorded end will overwrite the finished run, so remember this slot as a canary.
             self.state.rollouts.update(&slot.service, |progress| progress.canaries.insert(slot.ordinal));
         }
         Ok(reply)
     }
 
     fn put_claim(&mut self, slot: &SlotId, claim: Claim) -> Reply {
-        let (token, operation) = (claim.token, claim.operation);
+        let token = claim.token;
+        let operation = claim.operation;
         let event = Event::Granted {
             slot: slot.clone(),
             node: claim.node.clone(),
@@ -109,7 +118,8 @@ impl EntryApplier<'_> {
         Reply::Token(token)
     }
 
-    /// One claim at most where it is exclusive; elsewhere old ones may linger on lost nodes or stopping.
+    /// An exclusive slot may have at most one claim. Other slots may keep old claims that are stopping or on lost
+    /// nodes.
     fn check_slot_is_free(
         &self,
         slot: &SlotId,
@@ -139,8 +149,8 @@ impl EntryApplier<'_> {
         Ok(())
     }
 
-    /// Does this grant return a slot to its migration's source, or give it to the node that has its machine already?
-    /// Refuses a grant that a migration forbids.
+    /// Refuses a grant that conflicts with the slot's migration. Returns true if the grant returns the slot to the
+    /// source, or gives it to the target that already holds the live-migrated machine.
     fn check_migration_grant(
         &self,
         slot: &SlotId,
@@ -155,20 +165,20 @@ impl EntryApplier<'_> {
                 }
             };
         };
-        let wrong = |because: String| Err(refused(because, "look again"));
+        let refuse = |because: String| Err(refused(because, "look again"));
         let past_stop = matches!(
             migration.phase,
             MigrationPhase::Switchover | MigrationPhase::Verifying | MigrationPhase::RollingBack
         );
         if operation.is_none() {
             let because = format!("operation {active} moves {slot} and grants it itself");
-            return if past_stop { wrong(because) } else { Ok(false) };
+            return if past_stop { refuse(because) } else { Ok(false) };
         }
         if operation != Some(active) {
-            return wrong(format!("operation {active} moves {slot}, no other"));
+            return refuse(format!("operation {active} moves {slot}, no other"));
         }
         if migration.next_holder() != Some(node) || migration.moves_only_data() {
-            return wrong(format!(
+            return refuse(format!(
                 "operation {active} is {} and grants {node} nothing",
                 migration.phase.name()
             ));
@@ -176,11 +186,12 @@ impl EntryApplier<'_> {
         if migration.phase == MigrationPhase::RollingBack {
             return Ok(true);
         }
-        // Without a first pass there was no state at its stop, whatever the spec says by now. A machine comes in one.
+        // Exactly one pass means that the final copy is missing. No pass means that there was no state at the stop,
+        // whatever the spec says now. A live migration needs only one pass.
         let complete = migration.live.is_some() || migration.passes != 1;
-        let source_lives = self.state.nodes.get(&migration.source).is_some_and(|source| !source.is_lost());
-        if !complete && source_lives {
-            return wrong(format!("the state of {slot} is not copied since its stop"));
+        let is_source_alive = self.state.nodes.get(&migration.source).is_some_and(|source| !source.is_lost());
+        if !complete && is_source_alive {
+            return refuse(format!("the state of {slot} is not copied since its stop"));
         }
         Ok(migration.has_left_source())
     }
@@ -196,7 +207,7 @@ impl EntryApplier<'_> {
         Ok(Reply::Token(self.order_stop(slot, token, because)))
     }
 
-    /// Tells a claim to stop, under this entry's token.
+    /// Orders a claim to stop, under this entry's token.
     pub(super) fn order_stop(&mut self, slot: &SlotId, token: Token, because: &str) -> Token {
         let stop = StopOrder {
             token: self.state.current_token(),
@@ -243,18 +254,19 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// Checks evidence of each of the five kinds against what is committed.
+    /// Checks evidence against committed State. A proof counts only if it is newer than the claim, and silence only
+    /// while the node is still lost in the lease epoch in which the leader measured the silence.
     fn check_evidence(&self, slot: &SlotId, claim: &Claim, evidence: &Evidence) -> Result<(), Rejection> {
         let node = &claim.node;
         let record = self.require_node(node)?;
-        let no = |because: String| Err(refused(because, "the claim stays until evidence ends it"));
+        let refuse = |because: String| Err(refused(because, "the claim stays until evidence ends it"));
         match evidence {
             Evidence::StopAcknowledged { stop } => match &claim.stop {
                 Some(order) if *stop >= order.token => Ok(()),
                 Some(order) => {
-                    no(format!("{node} acknowledged {stop}, but the stop of {slot} is {}", order.token))
+                    refuse(format!("{node} acknowledged {stop}, but the stop of {slot} is {}", order.token))
                 }
-                None => no(format!("{slot}@{} was not told to stop", claim.token)),
+                None => refuse(format!("{slot}@{} was not told to stop", claim.token)),
             },
             Evidence::Fenced { operation } => match record.proof() {
                 Some(NodeProof::Fenced { operation: proven, revision })
@@ -262,7 +274,7 @@ impl EntryApplier<'_> {
                 {
                     Ok(())
                 }
-                _ => no(format!("{node} is not proven off by operation {operation}")),
+                _ => refuse(format!("{node} is not proven off by operation {operation}")),
             },
             Evidence::Attested { revision } => match record.proof() {
                 Some(NodeProof::Attested { revision: proven, .. })
@@ -270,36 +282,43 @@ impl EntryApplier<'_> {
                 {
                     Ok(())
                 }
-                _ => no(format!("nobody attested at revision {revision} that {node} is dead")),
+                _ => refuse(format!("nobody attested at revision {revision} that {node} is dead")),
             },
             Evidence::Rebooted { boot } => {
                 let same_host = claim.machine == record.machine;
                 if same_host && &record.boot == boot && *boot != claim.boot {
                     Ok(())
                 } else {
-                    no(format!("the host of {slot}@{} is not known to be back in boot {boot}", claim.token))
+                    refuse(format!(
+                        "the host of {slot}@{} is not known to be back in boot {boot}",
+                        claim.token
+                    ))
                 }
             }
             Evidence::Silence { lease_epoch, waited } => {
                 if !record.is_lost() || record.lease_epoch != *lease_epoch || claim.lease_epoch > *lease_epoch
                 {
-                    return no(format!("{node} is not lost in lease epoch {lease_epoch}"));
+                    return refuse(format!("{node} is not lost in lease epoch {lease_epoch}"));
                 }
                 if !record.is_settled() {
-                    return no(format!("{node} was not heard since a recovery: its silence proves nothing"));
+                    return refuse(format!(
+                        "{node} was not heard since a recovery: its silence proves nothing"
+                    ));
                 }
                 if !self.state.cluster.settings.autonomous_shutdown {
-                    return no("split_brain.autonomous_shutdown is off: silence proves nothing".to_owned());
+                    return refuse(
+                        "split_brain.autonomous_shutdown is off: silence proves nothing".to_owned(),
+                    );
                 }
                 if !record.facts.armed || !record.facts.silence_counts {
-                    return no(format!("{node} is not armed: its silence proves nothing"));
+                    return refuse(format!("{node} is not armed: its silence proves nothing"));
                 }
                 if claim.critical {
-                    return no(format!("{slot} is critical and keeps running without a lease"));
+                    return refuse(format!("{slot} is critical and keeps running without a lease"));
                 }
-                let needed = record.silence_wait(record.held, claim);
+                let needed = record.least_silence_wait(record.held, claim);
                 if *waited < needed {
-                    return no(format!(
+                    return refuse(format!(
                         "{node} was silent for {} of the {} needed",
                         waited.format_rounded(),
                         needed.format_rounded()
@@ -324,7 +343,7 @@ impl EntryApplier<'_> {
         });
     }
 
-    /// Does the instance under this claim (or the service, if the claim is gone) keep state?
+    /// True if the claim's version has a state folder. Uses the current spec if the claim has ended.
     pub(super) fn has_state(&self, slot: &SlotId, token: Token) -> bool {
         let Some(service) = self.state.services.get(&slot.service) else { return false };
         let spec = match self.require_claim(slot, token) {

@@ -1,11 +1,12 @@
 //! Remembered answers: a repeated request gets the same answer and is never applied twice.
 
-use crate::ids::{ClientId, RequestId, Revision};
-use crate::state::apply::{EntryApplier, limits, refused};
-use crate::state::{Answer, ClientRecord};
+use quorate_model::ids::{ClientId, RequestId, Revision};
+
+use crate::apply::{EntryApplier, limits, refused};
+use crate::{Answer, ClientRecord};
 
 impl EntryApplier<'_> {
-    /// The answer this request got before, or a refusal if it is too old to tell.
+    /// The earlier answer to this request, or a refusal if the request is too old to tell. `None` for a new request.
     pub(super) fn remembered_answer(&self, request: &RequestId) -> Option<Answer> {
         let revision = self.state.revision;
         let refuse =
@@ -27,7 +28,7 @@ impl EntryApplier<'_> {
         None
     }
 
-    /// Remembers an answer; of too many the oldest is forgotten.
+    /// Remembers an answer. Beyond the limit, the client's oldest answer is dropped.
     pub(super) fn remember_answer(&mut self, request: &RequestId, answer: &Answer) {
         let last = self.state.revision;
         if !self.state.clients.contains_key(&request.client) {
@@ -41,7 +42,7 @@ impl EntryApplier<'_> {
         });
     }
 
-    /// Forgets the clients longest silent, a sixteenth of all at a time, so that the search for them is rare.
+    /// At the limit, drops the least recently active sixteenth of the clients, so that the scan is rarely needed.
     fn forget_silent_clients(&mut self) {
         if self.state.clients.len() < limits::CLIENTS {
             return;
@@ -58,8 +59,8 @@ impl EntryApplier<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::apply::testkit::{Cluster, asked, request};
     use crate::command::Command;
-    use crate::state::apply::testkit::{Cluster, asked, request};
 
     #[test]
     fn a_retry_is_answered_alike_and_applies_once() {

@@ -1,13 +1,14 @@
-//! The cluster's own commands: its making, its settings and its backups.
+//! Applies cluster-wide commands: bootstrap, settings and backups.
+
+use quorate_model::backup::BackupStatus;
+use quorate_model::ids::{ClusterId, Epoch, NodeId};
+use quorate_model::lease::LeaseTerms;
+use quorate_model::spec::OnFailure;
 
 use super::{CommandResult, EntryApplier, limits, operator_name, refused, truncate_text};
-use crate::backup::BackupStatus;
 use crate::command::Proposal;
 use crate::event::Event;
-use crate::ids::{ClusterId, Epoch, NodeId};
-use crate::lease::LeaseTerms;
-use crate::spec::OnFailure;
-use crate::state::{ClusterRecord, ClusterSettings, Rejection, Reply, SettingChange};
+use crate::{ClusterRecord, ClusterSettings, Rejection, Reply, SettingChange};
 
 impl EntryApplier<'_> {
     pub(super) fn bootstrap_cluster(
@@ -45,7 +46,8 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// The first command of a new level takes the cluster there, if every node can read it.
+    /// The first command that needs a higher feature level raises the cluster's level, if every node supports that
+    /// level.
     pub(super) fn raise_level(&mut self, proposal: &Proposal) -> Result<(), Rejection> {
         let level = proposal.command.required_level();
         if level > self.state.level {
@@ -83,7 +85,7 @@ impl EntryApplier<'_> {
             return Ok(Reply::Unchanged);
         }
         self.state.cluster.settings_changed = self.state.revision;
-        // What a cluster is founded with is no change.
+        // The initial value at bootstrap is not reported as a change.
         if !self.state.nodes.is_empty() {
             self.emit_event(Event::SettingsChanged(vec![format!("update.on_failure = {}", choice.name())]));
         }
@@ -100,7 +102,7 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// Until a node says that it holds the new terms, it may act by either: evidence takes the longer.
+    /// Until a node confirms the new terms, it may act on the old or the new ones, so evidence must use the longer.
     fn extend_held_terms(&mut self, new: LeaseTerms) {
         let nodes: Vec<_> = self.state.nodes.keys().cloned().collect();
         for node in nodes {
@@ -109,7 +111,7 @@ impl EntryApplier<'_> {
     }
 }
 
-/// Terms under which no lease given by either of two ends later.
+/// Terms whose lease ends no earlier than a lease under either input.
 fn longest_terms(one: LeaseTerms, two: LeaseTerms) -> LeaseTerms {
     LeaseTerms {
         number: one.number.max(two.number),

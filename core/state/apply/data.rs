@@ -1,12 +1,13 @@
 //! Keeps the record of each slot's data: a grant begins a generation, a confirmation makes it the newest, and only
 //! `state.max_loss` or an operator lets a slot continue without its newest data.
 
+use quorate_model::data::{DataSource, MaxLoss};
+use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Version};
+
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
 use crate::command::DataChange;
-use crate::data::{DataSource, MaxLoss};
 use crate::event::{Event, Severity};
-use crate::ids::{NodeId, OperationId, ServiceName, SlotId, Token, Version};
-use crate::state::{
+use crate::{
     DataChoice, DataHome, DisplacedData, OperationKind, OperationResult, PendingData, Rejection, Reply,
     SlotData, slot_range,
 };
@@ -86,6 +87,7 @@ impl EntryApplier<'_> {
             DataChange::KeepCurrent => self.keep_current_data(slot),
             DataChange::Confirm { generation, base } => self.confirm_data(slot, *generation, *base),
             DataChange::Discover { node, generation } => self.discover_data(slot, node, *generation),
+            DataChange::Displace { node, generation } => self.displace_data(slot, node, *generation),
         }
     }
 
@@ -187,14 +189,11 @@ impl EntryApplier<'_> {
                 let what = if base.is_none() { "an empty folder" } else { "an older copy of its data" };
                 let text =
                     format!("{slot} starts on {node} with {what}; its newest data were on {}", left.node);
-                let (started_empty, chosen_by) = (base.is_none(), pending.chosen_by.clone());
-                data.displaced.push(DisplacedData { home: left, at: self.at, started_empty, chosen_by });
+                let started_empty = base.is_none();
+                let chosen_by = pending.chosen_by.clone();
+                add_displaced(&mut data, DisplacedData { home: left, at: self.at, started_empty, chosen_by });
                 (Severity::Warning, text)
             });
-        }
-        // The first entry has the data from before any loss, so a later one makes room.
-        if data.displaced.len() > limits::DISPLACED_DATA {
-            data.displaced.remove(1);
         }
         self.state.data.insert(slot.clone(), data);
         if let Some((level, text)) = note {
@@ -212,6 +211,23 @@ impl EntryApplier<'_> {
         self.record_found_data(slot, node, generation);
         let text = format!("the newest data of {slot} were found on {node}");
         self.emit_data_note(slot, Severity::Notice, text);
+        Ok(Reply::Accepted)
+    }
+
+    fn displace_data(&mut self, slot: &SlotId, node: &NodeId, generation: Token) -> CommandResult {
+        self.require_node(node)?;
+        let is_named = |home: &DataHome| home.node == *node && home.generation == generation;
+        let mut displaced = self.state.data.get(slot).into_iter().flat_map(|data| &data.displaced);
+        if displaced.any(|it| is_named(&it.home)) {
+            return Ok(Reply::Unchanged);
+        }
+        let recorded = self.state.data_home(slot).filter(|home| is_named(home)).cloned();
+        let home = recorded.unwrap_or_else(|| self.build_home(node, generation));
+        let chosen_by = Some(DisplacedData::BY_RECOVERY.to_owned());
+        let left = DisplacedData { home, at: self.at, started_empty: false, chosen_by };
+        self.update_data(slot, |data| add_displaced(data, left));
+        let text = format!("{slot} may have continued without its data on {node}, so they are kept");
+        self.emit_data_note(slot, Severity::Warning, text);
         Ok(Reply::Accepted)
     }
 
@@ -264,5 +280,13 @@ impl EntryApplier<'_> {
 
     fn emit_data_note(&mut self, slot: &SlotId, level: Severity, text: String) {
         self.emit_event(Event::Noted { subject: slot.to_string(), level, text });
+    }
+}
+
+fn add_displaced(data: &mut SlotData, displaced: DisplacedData) {
+    data.displaced.push(displaced);
+    // The first entry has the data from before any loss, so a later one makes room.
+    if data.displaced.len() > limits::DISPLACED_DATA {
+        data.displaced.remove(1);
     }
 }

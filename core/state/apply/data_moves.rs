@@ -2,11 +2,12 @@
 //! no longer fits where its data are. Nothing writes meanwhile, so one pass of copying is enough. The slot gets no grant
 //! from the choice of the target until the move has ended.
 
+use quorate_model::data::DataSource;
+use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
+
 use super::{CommandResult, EntryApplier, refused};
 use crate::command::OperationStep;
-use crate::data::DataSource;
-use crate::ids::{NodeId, OperationId, SlotId, Token};
-use crate::state::{
+use crate::{
     MigrationPhase, MigrationRecord, OperationKind, OperationResult, PASS_RUNNING, PASS_STOPPED, PendingData,
     Reply,
 };

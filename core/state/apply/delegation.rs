@@ -1,14 +1,15 @@
-//! Starts and stops what a cell runs for its parent.
+//! Starts and stops the instances that a cell runs for its parent cluster.
 
 use std::sync::Arc;
+
+use quorate_model::ids::{ServiceName, SlotId, Token};
+use quorate_model::spec::{Placement, ServiceSpec};
 
 use super::services::slots_of;
 use super::{CommandResult, EntryApplier, not_found, refused};
 use crate::command::{Command, DelegationAction, DelegationStep};
 use crate::event::Severity;
-use crate::ids::{ServiceName, SlotId, Token};
-use crate::spec::{Placement, ServiceSpec};
-use crate::state::{
+use crate::{
     DelegatedEnd, DelegatedRun, DelegatedSlot, OperationKind, OperationResult, Rejection, Reply,
     delegated_name,
 };
@@ -26,7 +27,7 @@ impl EntryApplier<'_> {
                     "delete it first",
                 ));
             }
-            // The tokens of another parent say nothing of this one's.
+            // Tokens from different parents are not comparable, so start from zero.
             other => DelegatedSlot {
                 parent: parent.clone(),
                 highest_token: Token::default(),
@@ -83,8 +84,8 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// Each start is a first deployment, so that no rollout, and no rollback, starts anything by itself. The slot's record
-    /// stays, and with it where its state folder is.
+    /// Deploys each start as a new service, so that no rollout or rollback starts an instance without the parent's
+    /// order. The slot's record is kept, and with it the location of the state folder.
     fn deploy_delegated(
         &mut self,
         slot: &SlotId,
@@ -103,16 +104,15 @@ impl EntryApplier<'_> {
         }
         let variables =
             [("QUORATE_PARENT_SLOT", slot.to_string()), ("QUORATE_PARENT_TOKEN", token.to_string())];
+        let mut local = spec.with_variables(variables.map(|(name, value)| (name.to_owned(), value)));
+        let extras = &mut local.extras;
+        (extras.update, extras.group, extras.linger, extras.source_digest) = Default::default();
         let spec = Arc::new(ServiceSpec {
             name: name.clone(),
             replicas: 1,
             exclusive: Some(!spec.keep_on_isolation),
             placement: Placement::default(),
-            update: None,
-            group: None,
-            linger: None,
-            source_digest: None,
-            ..spec.with_variables(variables.map(|(name, value)| (name.to_owned(), value)))
+            ..local
         });
         self.check_spec(&spec, !spec.keep_on_isolation)?;
         self.forget_runs(slots_of(self.state, &name));
@@ -123,7 +123,7 @@ impl EntryApplier<'_> {
     }
 
     fn end_delegated(&mut self, record: &mut DelegatedSlot, end: DelegatedEnd) {
-        let is_hurried = end == DelegatedEnd::LeaseLost;
+        let is_lease_lost = end == DelegatedEnd::LeaseLost;
         let why = match &end {
             DelegatedEnd::Stopped => Some("its parent cluster says so"),
             DelegatedEnd::Refused(_) => Some("no host takes it, so the parent cluster gets it back"),
@@ -135,8 +135,8 @@ impl EntryApplier<'_> {
         let Some(name) = record.service.clone().filter(|name| self.state.services.contains_key(name)) else {
             return;
         };
-        if is_hurried {
-            // As on a node without a lease: what has the priority `low` is killed at once.
+        if is_lease_lost {
+            // As on a node without a lease, an instance of priority `low` is killed at once.
             self.state.services.update(&name, |service| {
                 let spec = Arc::make_mut(&mut service.spec);
                 spec.stop.grace = spec.isolation_grace();
@@ -156,7 +156,8 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// The lost part of the log may hold stops that the parent relies on, and other specs. It starts them again.
+    /// Stops all delegated instances after a recovery, because the lost part of the log may hold newer specs, or stops
+    /// that the parent relies on. The parent starts the instances again.
     pub(super) fn recover_delegations(&mut self) {
         for (slot, record) in self.state.delegated.clone().iter() {
             let mut record = record.clone();
@@ -166,7 +167,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// The cell's operators may stop, move and delete what it runs for its parent. Only the parent says what runs.
+    /// The cell's operators may stop, move and delete a delegated service, but only the parent may change or start it.
     pub(super) fn check_not_delegated(&self, command: &Command) -> Result<(), Rejection> {
         if self.state.delegated.is_empty() {
             return Ok(());
@@ -179,7 +180,7 @@ impl EntryApplier<'_> {
             | Command::RollBack { service, .. } => {
                 vec![service]
             }
-            // A migration may give an instance back to its source after the service was stopped.
+            // A migration's rollback could otherwise restart an instance on its source after the service was stopped.
             Command::Grant { slot, .. } | Command::Migrate { slot, .. }
                 if !self.state.is_slot_wanted(slot) =>
             {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use quorate_model::group::{GroupDemand, GroupRules};
+use quorate_model::ids::GroupName;
+
 use super::{CommandResult, EntryApplier, limits, refused};
 use crate::event::Event;
-use crate::group::{GroupDemand, GroupRules};
-use crate::ids::GroupName;
-use crate::state::{Reply, State};
+use crate::{Reply, State};
 
 impl EntryApplier<'_> {
     pub(super) fn set_group_rules(&mut self, group: &GroupName, rules: &GroupRules) -> CommandResult {
@@ -53,13 +54,14 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// Makes a change, unless it takes a group past its quota. It is judged as a whole: one service of a file may give up
-    /// what another takes.
+    /// Applies a change, and reverts it if a group would exceed its quota. The change is judged as a whole, so one
+    /// service of a file may free what another takes.
     pub(super) fn within_quotas(&mut self, change: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {
         if self.state.groups.is_empty() {
             return change(self);
         }
-        let (before, events) = (self.state.clone(), self.events.len());
+        let before = self.state.clone();
+        let events = self.events.len();
         let reply = change(self)?;
         let Some(because) = find_excess(&before, self.state) else { return Ok(reply) };
         *self.state = before;
@@ -71,12 +73,12 @@ impl EntryApplier<'_> {
 fn find_excess(before: &State, after: &State) -> Option<String> {
     let changed = after.services.changed_keys(&before.services);
     let groups: BTreeSet<&GroupName> =
-        changed.filter_map(|name| after.services.get(name)?.spec.group.as_ref()).collect();
+        changed.filter_map(|name| after.services.get(name)?.spec.extras.group.as_ref()).collect();
     groups.into_iter().find_map(|group| {
         let sum_up = |state: &State| {
             let specs =
                 state.services.values().filter(|service| !service.deleting).map(|service| &*service.spec);
-            GroupDemand::of_services(specs.filter(|spec| spec.group.as_ref() == Some(group)))
+            GroupDemand::of_services(specs.filter(|spec| spec.extras.group.as_ref() == Some(group)))
         };
         let excess = after.groups.get(group)?.describe_excess(sum_up(before), sum_up(after))?;
         Some(format!("group {group} would exceed its quota of {excess}"))

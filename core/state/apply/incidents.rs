@@ -1,10 +1,12 @@
 //! The record of the newest incident, and silences.
 
+use quorate_model::level::FeatureLevel;
+use quorate_model::units::{Millis, WallMs};
+
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::event::Event;
 use crate::incident::{ALERT_KINDS, ALL_ALERTS, Incident, MAX_SILENCE, Silence};
-use crate::state::{Rejection, Reply};
-use crate::units::{Millis, WallMs};
+use crate::{Rejection, Reply};
 
 impl EntryApplier<'_> {
     pub(super) fn record_incident(&mut self, incident: &Incident) -> CommandResult {
@@ -26,32 +28,33 @@ impl EntryApplier<'_> {
         if span == Millis(0) && !self.state.silences.contains_key(&key) {
             return Err(not_found("silence", key));
         }
-        let (now, by) = (self.at, self.requester_name());
+        let now = self.at;
+        let by = self.requester_name();
         let silences = &mut self.state.silences;
-        let over: Vec<String> = silences
+        let obsolete: Vec<String> = silences
             .iter()
             .filter(|(other, it)| it.until <= now || **other == key)
             .map(|(other, _)| other.clone())
             .collect();
-        if silences.len() - over.len() >= limits::SILENCES {
+        if silences.len() - obsolete.len() >= limits::SILENCES {
             return Err(refused(
                 format!("there are {} silences already", limits::SILENCES),
                 "silence a whole kind, such as service",
             ));
         }
-        for other in &over {
+        for other in &obsolete {
             silences.remove(other);
         }
         if span > Millis(0) {
-            let (until, reason) =
-                (WallMs(now.0.saturating_add(span.0)), truncate_text(reason.trim(), limits::TEXT_BYTES));
+            let until = WallMs(now.0.saturating_add(span.0));
+            let reason = truncate_text(reason.trim(), limits::TEXT_BYTES);
             silences.insert(key.clone(), Silence { until, by, reason });
         }
         self.emit_event(Event::Silenced { key, span });
         Ok(Reply::Accepted)
     }
 
-    /// A name alone stands for its node or service. A mistyped key is refused: it would silence nothing.
+    /// Expands a bare name to the key of its node, service or job. Refuses an unknown key, which would silence nothing.
     fn complete_alert_key(&self, key: &str) -> Result<String, Rejection> {
         let state = &*self.state;
         let find_node = |name: &str| state.nodes.get(&name.parse().ok()?);
@@ -75,6 +78,7 @@ impl EntryApplier<'_> {
             },
             ["service", name] => is_service(name),
             ["node" | "backup" | "plugin", name] => find_node(name).is_some(),
+            ["node", name, "disk"] if state.level >= FeatureLevel::DATA => find_node(name).is_some(),
             ["plugin", name, plugin] => {
                 find_node(name).is_some_and(|node| node.facts.plugin_status(plugin).is_some())
             }

@@ -1,10 +1,11 @@
 //! What an inventory makes of each instance and claim: adopted, told to stop, ended or left alone.
 
+use quorate_model::ids::{BootId, Epoch, Revision, Token};
+
 use super::recovery_tests::forced;
 use super::testkit::{Cluster, asked, node, slot, spec};
 use crate::command::{Command, FoundSlot};
 use crate::event::Event;
-use crate::ids::{BootId, Epoch, Revision, Token};
 
 fn token(revision: u64) -> Token {
     Token { epoch: Epoch(1), revision: Revision(revision) }

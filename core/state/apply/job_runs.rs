@@ -1,15 +1,17 @@
-//! The life of a job's run: its turn, its attempts, its end. An attempt on a node ends only by that node's report of
-//! its exit, or with its claim. So a run never makes room for the next while anything of it may still run.
+//! The lifecycle of a job run: its start, its attempts and its end. An attempt on a node ends only when that node
+//! reports its exit, or when its claim ends. So a run never frees its place for the next run while any of its attempts
+//! may still be running.
+
+use quorate_model::ids::SlotId;
+use quorate_model::job::{
+    Attempt, AttemptEnd, JobRun, RunCause, RunKey, RunOutcome, RunResult, Runner, Shard, ShardStatus,
+};
+use quorate_model::units::WallMs;
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::command::{AttemptId, RunStep};
 use crate::event::Severity;
-use crate::ids::SlotId;
-use crate::job::{
-    Attempt, AttemptEnd, JobRun, RunCause, RunKey, RunOutcome, RunResult, Runner, Shard, ShardStatus,
-};
-use crate::state::{Claim, Evidence, Rejection, Reply, TIMELINE_STEP};
-use crate::units::WallMs;
+use crate::{Claim, Evidence, Rejection, Reply, TIMELINE_STEP};
 
 fn require_that(holds: bool, key: &RunKey) -> Result<(), Rejection> {
     holds.then_some(()).ok_or_else(|| refused(format!("{key} is not ready for this step"), "look again"))
@@ -49,7 +51,7 @@ impl EntryApplier<'_> {
         self.state.open_runs.get(key).ok_or_else(|| refused(format!("{key} is over"), "look again"))
     }
 
-    /// The shard whose newest attempt this is.
+    /// Returns the attempt's shard, provided that this is the shard's newest attempt.
     fn require_shard(&self, id: &AttemptId) -> Result<&Shard, Rejection> {
         let shard = self.require_run(&id.run)?.shards.get(id.shard);
         shard
@@ -120,7 +122,7 @@ impl EntryApplier<'_> {
         Ok(())
     }
 
-    /// A claim has ended before its node told how the attempt did.
+    /// Marks an attempt as lost if its claim ended before its node reported a result.
     pub(super) fn end_attempt_of_claim(&mut self, slot: &SlotId, claim: &Claim, evidence: &Evidence) {
         let Some((id, _)) = self.state.attempt_of_claim(slot, claim.token) else { return };
         let because = claim.stop.as_ref().map_or_else(
@@ -146,14 +148,15 @@ impl EntryApplier<'_> {
     }
 
     fn end_attempt(&mut self, id: &AttemptId, started_at: Option<WallMs>, mut end: AttemptEnd) {
-        let Some(policy) = self.state.services.get(&id.run.job).and_then(|it| it.spec.job.clone()) else {
+        let Some(policy) = self.state.services.get(&id.run.job).and_then(|it| it.spec.extras.job.clone())
+        else {
             return;
         };
         end.result.detail = truncate_text(&end.result.detail, limits::TEXT_BYTES);
         end.output = truncate_text(&end.output, limits::TEXT_BYTES);
         self.change_run(&id.run, Some(id.shard), |run| {
             let shard = &mut run.shards[id.shard];
-            // Work that was done before the stop came is done, and must not be tried again.
+            // An attempt that succeeded before the stop arrived keeps its result, so that it is not retried.
             if let ShardStatus::Stopping(result) = &shard.status
                 && end.result.outcome != RunOutcome::Succeeded
             {
@@ -167,7 +170,7 @@ impl EntryApplier<'_> {
         });
     }
 
-    /// Starts nothing more of a run, and stops what is under way.
+    /// Starts no further attempts of a run, and stops those in progress.
     pub(super) fn stop_run(&mut self, key: &RunKey, result: RunResult) {
         self.state.open_runs.update(key, |run| {
             for shard in run.shards.iter_mut().filter(|shard| shard.status == ShardStatus::Running) {
@@ -177,7 +180,7 @@ impl EntryApplier<'_> {
         self.close_run(key, result);
     }
 
-    /// Starts nothing more of a run.
+    /// Starts no further attempts of a run.
     pub(super) fn close_run(&mut self, key: &RunKey, result: RunResult) {
         self.change_run(key, None, |run| {
             run.result.get_or_insert(result);
@@ -187,7 +190,8 @@ impl EntryApplier<'_> {
         });
     }
 
-    /// Marks the slot of that shard as changed, or those of all: whether they are wanted depends on the run.
+    /// Changes a run, and marks the shard's slot (or all slots) as changed, because the run decides whether they are
+    /// wanted. Finishes the run once all shards are done.
     fn change_run(&mut self, key: &RunKey, shard: Option<usize>, change: impl FnOnce(&mut JobRun)) {
         self.state.open_runs.update(key, change);
         let Some(run) = self.state.open_runs.get(key) else { return };
@@ -202,7 +206,8 @@ impl EntryApplier<'_> {
     }
 
     fn finish_run(&mut self, key: &RunKey, run: JobRun) {
-        let (result, scheduled_at) = (sum_up_run(&run), run.scheduled_at);
+        let result = sum_up_run(&run);
+        let scheduled_at = run.scheduled_at;
         self.state.past_runs.insert(key.clone(), JobRun { result: Some(result.clone()), ..run });
         self.trim_history(key);
         self.count_result(key, scheduled_at, &result);
@@ -220,7 +225,7 @@ impl EntryApplier<'_> {
     fn count_result(&mut self, key: &RunKey, scheduled_at: WallMs, result: &RunResult) {
         let is_served = !matches!(result.outcome, RunOutcome::Skipped | RunOutcome::Cancelled)
             || self.state.open_runs_of(&key.job).next().is_none();
-        let has_turned = self.state.jobs.update(&key.job, |job| {
+        let has_health_changed = self.state.jobs.update(&key.job, |job| {
             job.unserved_since.take_if(|_| is_served);
             let worst = job.timeline.entry(scheduled_at.0 / TIMELINE_STEP.0).or_insert(result.outcome);
             *worst = result.outcome.max(*worst);
@@ -237,21 +242,23 @@ impl EntryApplier<'_> {
                 false
             }
         });
-        // Only a turn is an event: a job that runs every second must not push all others out.
-        if has_turned == Some(true) {
+        // Emit an event only when the job starts failing or recovers, so that a frequent job cannot flood the events.
+        if has_health_changed == Some(true) {
             let level = if result.outcome.is_bad() { Severity::Warning } else { Severity::Ok };
             self.emit_note("job", &key.job, level, format!("{key} {result}"));
         }
     }
 
-    /// Keeps the newest runs that succeeded, that went wrong, and that were left out: none pushes out another kind.
+    /// Keeps the newest successful, failed and skipped runs, each kind within its own limit.
     fn trim_history(&mut self, just_ended: &RunKey) {
         let job = &just_ended.job;
         let Some(policy) = self.state.job_policy(job) else { return };
         let most = [policy.good_history, policy.bad_history, policy.bad_history];
         let share =
             limits::PAST_ATTEMPTS / self.state.jobs.len().max(limits::MIN_HISTORY_SHARES) / most.len();
-        let (mut runs, mut attempts, mut surplus) = ([0; 3], [0; 3], Vec::new());
+        let mut runs = [0; 3];
+        let mut attempts = [0; 3];
+        let mut surplus = Vec::new();
         for (key, run) in self.state.past_runs.range(RunKey::range_of(job)).rev() {
             let outcome = run.result.as_ref().map_or(RunOutcome::Succeeded, |result| result.outcome);
             let kind = usize::from(outcome != RunOutcome::Succeeded) + usize::from(outcome.is_bad());
@@ -267,7 +274,7 @@ impl EntryApplier<'_> {
     }
 }
 
-/// A run whose shards have all succeeded has succeeded, whatever was to stop it.
+/// The result of a run. If all shards succeeded, so did the run, even if it was ordered to stop.
 fn sum_up_run(run: &JobRun) -> RunResult {
     let results = run.shards.iter().enumerate().filter_map(|(at, shard)| Some((at, shard.last_result()?)));
     let is_whole = results.clone().count() == run.shards.len();

@@ -1,13 +1,14 @@
-//! Jobs: their schedules, what operators do with them, and the runs that come of both.
+//! Applies job commands: schedule ticks, operator actions, and the runs that both create.
+
+use quorate_model::ids::ServiceName;
+use quorate_model::job::{JobRun, MAX_WAITING_RUNS, RunCause, RunKey, RunOutcome, RunResult, format_utc};
+use quorate_model::spec::{JobPolicy, ServiceSpec};
+use quorate_model::units::WallMs;
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
 use crate::command::{JobAction, Tick};
 use crate::event::Severity;
-use crate::ids::ServiceName;
-use crate::job::{JobRun, MAX_WAITING_RUNS, RunCause, RunKey, RunOutcome, RunResult, format_utc};
-use crate::spec::{JobPolicy, ServiceSpec};
-use crate::state::{JobRecord, Rejection, Reply};
-use crate::units::WallMs;
+use crate::{JobRecord, Rejection, Reply};
 
 impl EntryApplier<'_> {
     fn require_job(&self, name: &ServiceName) -> Result<&JobRecord, Rejection> {
@@ -15,7 +16,7 @@ impl EntryApplier<'_> {
         self.require_live_service(name).map(|_| record)
     }
 
-    /// For what only a service can do.
+    /// Refuses a command that applies only to services if `name` is a job.
     pub(super) fn refuse_job(&self, name: &ServiceName, instead: &str) -> Result<(), Rejection> {
         if self.state.jobs.contains_key(name) {
             Err(refused(format!("{name} is a job"), instead))
@@ -26,14 +27,16 @@ impl EntryApplier<'_> {
 
     pub(super) fn check_job(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
         let name = &spec.name;
-        if let Some(old) = self.state.services.get(name).filter(|old| old.is_job() != spec.job.is_some()) {
+        if let Some(old) =
+            self.state.services.get(name).filter(|old| old.is_job() != spec.extras.job.is_some())
+        {
             let kind = if old.is_job() { "job" } else { "service" };
             return Err(refused(
                 format!("{name} is a {kind} already"),
                 "take another name, or delete that first",
             ));
         }
-        let first = spec.job.as_ref().and_then(|policy| policy.after.as_ref());
+        let first = spec.extras.job.as_ref().and_then(|policy| policy.after.as_ref());
         let mut chain =
             std::iter::successors(first, |job| self.state.job_policy(job)?.after.as_ref()).take(limits::JOBS);
         if chain.any(|job| job == name) {
@@ -45,7 +48,8 @@ impl EntryApplier<'_> {
         Ok(())
     }
 
-    /// Follows a deploy. An edit that leaves the times alone loses no tick; any other fires nothing for the past.
+    /// Updates a job after a deploy. If the times are unchanged, no tick is lost. Otherwise the schedule restarts, and
+    /// does not fire for the past.
     pub(super) fn update_job(&mut self, name: &ServiceName, old: Option<&JobPolicy>, new: &JobPolicy) {
         if old.is_none() {
             self.state.jobs.insert(name.clone(), JobRecord::default());
@@ -67,7 +71,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Drops the ticks that have not started, and has the leader begin anew at its present.
+    /// Skips the scheduled runs that have not started, and makes the leader restart the schedule from its current time.
     fn restart_schedule(&mut self, name: &ServiceName, because: &str) {
         let revision = self.state.revision;
         self.state.jobs.update(name, |job| {
@@ -78,17 +82,17 @@ impl EntryApplier<'_> {
         self.stop_runs(name, is_waiting, &RunOutcome::Skipped.with_detail(because));
     }
 
-    /// Gives how many there were.
+    /// Stops the matching open runs, and returns their number.
     pub(super) fn stop_runs(
         &mut self,
         job: &ServiceName,
-        is_meant: impl Fn(&RunKey, &JobRun) -> bool,
+        is_selected: impl Fn(&RunKey, &JobRun) -> bool,
         result: &RunResult,
     ) -> usize {
         let keys: Vec<RunKey> = self
             .state
             .open_runs_of(job)
-            .filter(|(key, run)| is_meant(key, run))
+            .filter(|(key, run)| is_selected(key, run))
             .map(|(key, _)| key.clone())
             .collect();
         keys.iter().for_each(|key| self.stop_run(key, result.clone()));
@@ -96,7 +100,8 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn steer_job(&mut self, name: &ServiceName, action: JobAction) -> CommandResult {
-        let (is_paused, by) = (self.require_job(name)?.paused_by.is_some(), self.requester_name());
+        let is_paused = self.require_job(name)?.paused_by.is_some();
+        let by = self.requester_name();
         match action {
             JobAction::Run if self.list_waiting_runs(name).len() >= MAX_WAITING_RUNS as usize => {
                 Err(refused(
@@ -138,7 +143,8 @@ impl EntryApplier<'_> {
     }
 
     pub(super) fn take_tick(&mut self, tick: &Tick) -> CommandResult {
-        let (name, job) = (&tick.job, self.require_job(&tick.job)?);
+        let name = &tick.job;
+        let job = self.require_job(&tick.job)?;
         let is_current = job.paused_by.is_none()
             && (job.schedule_revision, job.through) == (tick.schedule_revision, tick.from);
         let from = tick.from.unwrap_or(tick.through);
@@ -191,17 +197,17 @@ impl EntryApplier<'_> {
         self.state.open_runs_of(name).filter(|(_, run)| run.all_attempts().next().is_none()).collect()
     }
 
-    fn give_way(&mut self, name: &ServiceName, is_meant: impl Fn(&RunKey) -> bool, result: &RunResult) {
+    fn give_way(&mut self, name: &ServiceName, is_selected: impl Fn(&RunKey) -> bool, result: &RunResult) {
         let Some(first) =
-            self.state.open_runs_of(name).find(|(key, _)| is_meant(key)).map(|(_, run)| run.scheduled_at)
+            self.state.open_runs_of(name).find(|(key, _)| is_selected(key)).map(|(_, run)| run.scheduled_at)
         else {
             return;
         };
         self.state.jobs.update(name, |job| job.unserved_since = job.unserved_since.or(Some(first)));
-        self.stop_runs(name, |key, _| is_meant(key), result);
+        self.stop_runs(name, |key, _| is_selected(key), result);
     }
 
-    /// Adds a run, and makes room for it by `overlap` and `missed`. Gives its number.
+    /// Adds a run, makes room for it according to `overlap` and `missed`, and returns its number.
     pub(super) fn queue_run(&mut self, name: &ServiceName, at: WallMs, cause: RunCause) -> u64 {
         let number = self.add_run(name, at, cause).number;
         let Some(policy) = self.state.job_policy(name) else { return number };
@@ -228,8 +234,8 @@ impl EntryApplier<'_> {
         number
     }
 
-    /// In the part of the log that is gone, any tick may have been fired and any attempt made. So only what is known to
-    /// run goes on.
+    /// The lost part of the log may have fired any tick and started any attempt. So open runs start no further
+    /// attempts, and schedules restart from the present.
     pub(super) fn recover_jobs(&mut self) {
         for key in self.state.open_runs.keys().cloned().collect::<Vec<_>>() {
             self.close_run(

@@ -1,9 +1,11 @@
 //! The key-value store: puts, deletes and expiries, within its quota.
 
+use quorate_model::ids::Revision;
+use quorate_model::level::FeatureLevel;
+use quorate_model::units::Millis;
+
 use super::{CommandResult, EntryApplier, KvChange, format_key, limits, not_found, refused};
-use crate::ids::Revision;
-use crate::state::{KvRecord, Rejection, Reply};
-use crate::units::Millis;
+use crate::{KvRecord, Rejection, Reply};
 
 impl EntryApplier<'_> {
     pub(super) fn kv_put(
@@ -23,7 +25,8 @@ impl EntryApplier<'_> {
         self.state.kv.insert(key.to_vec(), record);
         let bytes = &mut self.state.cluster.kv_bytes;
         *bytes = bytes.saturating_sub(old_bytes) + kv_size(key, value);
-        let (key, value) = (key.to_vec(), Some(value.to_vec()));
+        let key = key.to_vec();
+        let value = Some(value.to_vec());
         self.kv_changes.push(KvChange { revision, key, value, expired: false });
         Ok(Reply::Accepted)
     }
@@ -89,7 +92,9 @@ impl EntryApplier<'_> {
             let remedy = "store less a key, or raise kv.max_value_kib";
             return limit("bytes of a key with its value", settings.kv_max_value_bytes, remedy);
         }
-        if self.state.cluster.kv_bytes.saturating_sub(old) + new > settings.kv_quota_bytes {
+        // A store that is beyond a lowered quota must be able to shrink.
+        let is_exempt = new <= old && self.state.level >= FeatureLevel::DATA;
+        if !is_exempt && self.state.cluster.kv_bytes.saturating_sub(old) + new > settings.kv_quota_bytes {
             let remedy = "delete keys, or raise kv.quota_mib";
             return limit("bytes of all keys and values", settings.kv_quota_bytes, remedy);
         }
@@ -116,5 +121,28 @@ fn check_expected_revision(
             changed: record.modified,
             expected,
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testkit::Cluster;
+    use super::*;
+    use crate::command::Command;
+
+    #[test]
+    fn a_store_beyond_its_quota_takes_a_smaller_value() {
+        let put = |bytes: usize| Command::KvPut {
+            key: b"a".to_vec(),
+            value: vec![0; bytes],
+            ttl: None,
+            if_revision: None,
+        };
+        let mut cluster = Cluster::of(&["n1"]);
+        cluster.ok(Command::RaiseLevel { to: FeatureLevel::DATA });
+        cluster.ok(put(1_000));
+        cluster.state.cluster.settings.kv_quota_bytes = 100;
+        cluster.ok(put(900));
+        assert!(cluster.refused(put(901)).contains("kv.quota_mib"));
     }
 }

@@ -1,11 +1,12 @@
 //! What a new release brings: when a cluster takes it, and whom it shuts out then.
 
+use quorate_model::ids::MachineId;
+use quorate_model::level::FeatureLevel;
+
 use super::limits;
 use super::testkit::{Cluster, admission, asked, facts, node, request, service, slot, spec};
 use crate::command::{Command, NodeAdmission, NodeFacts, OperationStep, Proposal};
-use crate::ids::MachineId;
-use crate::level::FeatureLevel;
-use crate::state::{Rejection, Reply};
+use crate::{Rejection, Reply};
 
 /// A node says that it runs another release from now on.
 fn runs(c: &mut Cluster, name: &str, release: &str) -> Result<Reply, Rejection> {
@@ -34,7 +35,7 @@ fn what_a_new_release_brings_waits_for_the_last_node_and_then_shuts_out_older_on
     runs(&mut c, "n2", "0.1.0").unwrap();
     runs(&mut c, "n2", "0.2.0").unwrap();
     c.ok(with_runbook());
-    assert_eq!(c.state.level, FeatureLevel(4));
+    assert_eq!(c.state.level, FeatureLevel::RUN_ENDS);
     let refused = runs(&mut c, "n2", "0.1.0").unwrap_err().to_string();
     assert!(refused.contains("n2 runs 0.1.0") && refused.contains("start n2 with release 0.2"), "{refused}");
 }

@@ -1,5 +1,5 @@
-//! How far everything in State may grow. Beyond, a command is refused and says so; what is only history
-//! loses its oldest part instead.
+//! Size limits for everything in State. A command that would exceed a limit is refused with an explanation. Histories
+//! drop their oldest entries instead.
 
 /// Services.
 pub const SERVICES: usize = 10_000;
@@ -9,23 +9,25 @@ pub const REPLICAS: u32 = 10_000;
 pub const SLOTS: usize = 100_000;
 /// Nodes.
 pub const NODES: usize = 2_000;
-/// Deployments remembered of one service; those still running are kept beyond it.
+/// Past deployments kept per service. Versions that still run are kept beyond this limit.
 pub const VERSIONS: usize = 10;
-/// Operations under way.
+/// Operations in progress.
 pub const OPERATIONS: usize = 2_000;
 /// Operations remembered after their end.
 pub const ENDED_OPERATIONS: usize = 200;
 /// Lines of one operation's history.
 pub const OPERATION_NOTES: usize = 100;
-/// Moves of one drain at a time.
+/// Concurrent migrations of one drain.
 pub const DRAIN_IN_FLIGHT: u32 = 100;
 /// Events remembered.
 pub const EVENTS: usize = 2_000;
 /// Orders to erase the data of deleted services.
 pub const PURGES: usize = 1_000;
-/// Tokens by which callers and new nodes are known.
+/// Deleted services whose owner is remembered.
+pub const FORMER_SERVICES: usize = 10_000;
+/// Access and join tokens.
 pub const TOKENS: usize = 256;
-/// Nodes remembered that joined by one token.
+/// Joined nodes remembered per token.
 pub const TOKEN_JOINS: usize = 100;
 /// Clients whose answers are remembered.
 pub const CLIENTS: usize = 4_096;
@@ -37,15 +39,15 @@ pub const NAME_BYTES: usize = 128;
 pub const TEXT_BYTES: usize = 1_000;
 /// Reasons of one verdict.
 pub const REASONS: usize = 16;
-/// Nodes remembered on which one slot failed again and again.
+/// Nodes remembered per slot on which the slot failed repeatedly.
 pub const FAILING_NODES: usize = 8;
-/// Lines remembered of the output of a run that ended.
+/// Output lines kept from a run that ended.
 pub const OUTPUT_LINES: usize = 5;
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 4_096;
 /// Bytes of one service's spec in its stored form.
 pub const SPEC_BYTES: usize = 256 * 1024;
-/// Bytes of what one node reports about itself in its stored form.
+/// Bytes of one node's facts in their stored form.
 pub const FACTS_BYTES: usize = 64 * 1024;
 /// Fencing methods of one node.
 pub const FENCE_METHODS: usize = 16;
@@ -57,9 +59,9 @@ pub const SILENCES: usize = 256;
 pub const JOBS: usize = 20_000;
 /// Attempts remembered of all jobs; each job has an equal share.
 pub const PAST_ATTEMPTS: usize = 300_000;
-/// Fewer jobs than this get no larger share.
+/// The history is split into at least this many shares, even with fewer jobs.
 pub const MIN_HISTORY_SHARES: usize = 50;
-/// Cells remembered of a job's time line.
+/// Steps kept in a job's timeline.
 pub const TIMELINE_STEPS: usize = 48;
 /// Sessions.
 pub const SESSIONS: usize = 10_000;
@@ -67,7 +69,7 @@ pub const SESSIONS: usize = 10_000;
 pub const GROUP_SESSIONS: usize = 1_000;
 /// Versions of a configuration or an artifact that are kept, beside those that a remembered deployment names.
 pub const ASSET_VERSIONS: usize = 10;
-/// What all configurations may take of State, and all lists of chunks.
+/// Bytes of all configurations together, and separately of all artifacts' chunk lists.
 pub const ASSET_BYTES: usize = 32 * 1024 * 1024;
-/// Generations that one slot has continued without, and that no operator has settled.
+/// Displaced generations per slot that no operator has resolved yet.
 pub const DISPLACED_DATA: usize = 8;

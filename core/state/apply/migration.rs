@@ -1,8 +1,9 @@
-//! Migrations: how they begin and what is recorded. Their steps are in `operation_steps`.
+//! Starts migrations. Their later steps are in `operation_steps`.
+
+use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
 
 use super::{CommandResult, EntryApplier, not_found, refused};
-use crate::ids::{NodeId, OperationId, SlotId, Token};
-use crate::state::{Claim, MigrationPhase, MigrationRecord, OperationKind, Rejection, Reply};
+use crate::{Claim, MigrationPhase, MigrationRecord, OperationKind, Rejection, Reply};
 
 impl EntryApplier<'_> {
     pub(super) fn migrate_slot(
@@ -27,10 +28,10 @@ impl EntryApplier<'_> {
         }
         self.check_not_moving(slot)?;
         let record = self.state.slots.get(slot).ok_or_else(|| not_found("slot", slot))?;
-        let standing = || record.claims.iter().rev().filter(|claim| claim.stop.is_none());
+        let active_claims = || record.claims.iter().rev().filter(|claim| claim.stop.is_none());
         let alive = |claim: &&Claim| self.state.nodes.get(&claim.node).is_some_and(|node| !node.is_lost());
-        // A claim left on a lost node is nothing that can be moved while another instance runs.
-        let Some(claim) = standing().find(alive).or_else(|| standing().next()) else {
+        // Prefer a claim on a live node, because a claim on a lost node cannot be moved.
+        let Some(claim) = active_claims().find(alive).or_else(|| active_claims().next()) else {
             return Err(refused(format!("{slot} runs nowhere"), "it starts as soon as a node fits"));
         };
         if self.require_node(&claim.node)?.is_lost() {
@@ -56,7 +57,7 @@ impl EntryApplier<'_> {
         Ok(())
     }
 
-    /// A move that names a drain as its parent has to leave the node of that drain.
+    /// Checks that the parent operation, if any, is an active drain of the migration's source.
     pub(super) fn check_parent_drain(
         &self,
         parent: Option<OperationId>,
@@ -101,26 +102,26 @@ impl EntryApplier<'_> {
         self.begin_operation(OperationKind::Migration(migration), String::new()).map(Reply::Began)
     }
 
-    /// Could this node take the slot from that one, as far as is committed?
+    /// Checks against committed State that `to` could take the slot from `source`.
     pub(super) fn check_target(&self, slot: &SlotId, source: &NodeId, to: &NodeId) -> Result<(), Rejection> {
         let target = self.require_node(to)?;
-        let no = |because: String| Err(refused(because, "choose another node"));
+        let refuse = |because: String| Err(refused(because, "choose another node"));
         if to == source {
-            return no(format!("{slot} runs on {to} already"));
+            return refuse(format!("{slot} runs on {to} already"));
         }
         if target.witness {
-            return no(format!("{to} is a witness and hosts nothing"));
+            return refuse(format!("{to} is a witness and hosts nothing"));
         }
         if target.is_lost() {
-            return no(format!("{to} is lost"));
+            return refuse(format!("{to} is lost"));
         }
         if target.cordoned {
-            return no(format!("{to} is cordoned"));
+            return refuse(format!("{to} is cordoned"));
         }
         Ok(())
     }
 
-    /// The migration that moves a slot now.
+    /// The slot's running migration.
     pub(super) fn migration_of(&self, slot: &SlotId) -> Option<(OperationId, &MigrationRecord)> {
         self.state.operations.iter().find_map(|(id, operation)| match &operation.kind {
             OperationKind::Migration(migration) if operation.ended.is_none() && &migration.slot == slot => {

@@ -1,5 +1,6 @@
-//! The only way State changes: one log entry of proposals, applied in order, with the same result on every node. Every
-//! command gets an answer, and a refused one changes nothing. There is no clock here and nothing observed.
+//! The only way that State changes. The proposals of one log entry are applied in order, with the same result on every
+//! node. Every command gets an answer, and a refused command changes nothing. This code reads no clock and no
+//! observations.
 
 mod assets;
 #[cfg(test)]
@@ -27,6 +28,8 @@ mod nodes;
 mod operation_steps;
 mod operations;
 #[cfg(test)]
+mod operator_tests;
+#[cfg(test)]
 mod purge_tests;
 #[cfg(test)]
 mod random_tests;
@@ -52,24 +55,24 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use quorate_model::ids::{Revision, SlotId};
+use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
 use super::{Answer, AuditRecord, Evidence, Rejection, Reply, State, codec};
 use crate::command::{Actor, Command, Proposal};
 use crate::event::{Event, EventRecord, Severity};
-use crate::ids::{Revision, SlotId};
-use crate::units::WallMs;
 
-/// What one entry did.
+/// The results of applying one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AppliedEntry {
-    /// One for each proposal, in their order.
+    /// One answer per proposal, in order.
     pub answers: Vec<Answer>,
-    /// What happened, in order.
+    /// The events that the entry emitted, in order.
     pub events: Vec<Arc<EventRecord>>,
     /// Which keys changed, in order.
     pub kv_changes: Vec<KvChange>,
-    /// What operators asked for, in order.
+    /// The audit records of operators' commands, in order.
     pub audit: Vec<AuditRecord>,
 }
 
@@ -80,9 +83,9 @@ pub struct KvChange {
     pub revision: Revision,
     /// Which key.
     pub key: Vec<u8>,
-    /// Its new value; `None` when it is gone.
+    /// The new value; `None` if the key was removed.
     pub value: Option<Vec<u8>>,
-    /// Gone because its time ran out.
+    /// True if the key was removed because its TTL expired.
     pub expired: bool,
 }
 
@@ -99,7 +102,7 @@ struct EntryApplier<'a> {
     events: Vec<Arc<EventRecord>>,
     kv_changes: Vec<KvChange>,
     audit: Vec<AuditRecord>,
-    /// Slots that have used this entry's token: there is one decision for each slot and entry.
+    /// Slots that have used this entry's token. A slot gets at most one grant or stop per entry.
     decided_slots: BTreeSet<SlotId>,
 }
 
@@ -116,9 +119,9 @@ impl State {
         revision: Revision,
         proposals: &[impl AsRef<[u8]>],
     ) -> (Vec<Vec<u8>>, AppliedEntry) {
-        let read: Vec<_> = proposals.iter().map(|bytes| codec::decode_proposal(bytes.as_ref())).collect();
+        let decoded: Vec<_> = proposals.iter().map(|bytes| codec::decode_proposal(bytes.as_ref())).collect();
         let applied =
-            self.apply_proposals(revision, read.iter().map(|one| one.as_ref().map_err(Clone::clone)));
+            self.apply_proposals(revision, decoded.iter().map(|one| one.as_ref().map_err(Clone::clone)));
         (applied.answers.iter().map(codec::encode_answer).collect(), applied)
     }
 
@@ -150,7 +153,8 @@ impl State {
         };
         let answers = proposals
             .map(|proposal| {
-                // What some node cannot read changes nothing on any, not even the answers that are remembered.
+                // A proposal that some node cannot decode must change nothing on any node, not even the remembered
+                // answers.
                 match proposal.and_then(|proposal| entry.raise_level(proposal).map(|()| proposal)) {
                     Ok(proposal) => entry.answer_proposal(proposal),
                     Err(unreadable) => Answer { revision, result: Err(unreadable) },
@@ -164,7 +168,7 @@ impl State {
 }
 
 impl EntryApplier<'_> {
-    /// The answer to one proposal: remembered, or worked out and remembered.
+    /// Returns the remembered answer to a repeated request. Otherwise runs the command and remembers its answer.
     fn answer_proposal(&mut self, proposal: &Proposal) -> Answer {
         self.at = proposal.proposed_at;
         self.operator = operator_name(&proposal.actor);
@@ -224,7 +228,7 @@ impl EntryApplier<'_> {
             Command::KvPut { key, value, ttl, if_revision } => self.kv_put(key, value, *ttl, *if_revision),
             Command::KvDelete { key, range_end } => self.kv_delete(key, range_end.as_deref()),
             Command::KvExpire { keys } => self.kv_expire(keys),
-            // Raised before it was looked at, as by every command of a new level.
+            // `raise_level` has already raised the level, as it does for every command of a new level.
             Command::RaiseLevel { .. } => Ok(Reply::Accepted),
             Command::RecordRunEnd { .. } => self.record_run_end(command),
             Command::DeployServices { specs } => self.within_quotas(|entry| entry.deploy_services(specs)),
@@ -256,7 +260,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Refuses a proposal if its subject changed after the proposer looked.
+    /// Refuses a proposal if its subject changed after the revision that the proposer read.
     fn check_not_stale(&self, proposal: &Proposal) -> Result<(), Rejection> {
         let Some(expected) = proposal.expected_revision else { return Ok(()) };
         match self.command_subject(&proposal.command) {
@@ -265,7 +269,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// What a command is about, and when that last changed.
+    /// The record that a command concerns, and the revision of that record's last change.
     fn command_subject(&self, command: &Command) -> Option<(String, Revision)> {
         let state = &*self.state;
         let node = |id| state.nodes.get(id).map(|record| (format!("node {id}"), record.changed));
@@ -338,7 +342,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Records what happened.
+    /// Emits an event, and adds it to State's event history unless it is routine for a job.
     fn emit_event(&mut self, event: Event) {
         let record = Arc::new(EventRecord {
             revision: self.state.revision,
@@ -359,7 +363,8 @@ impl EntryApplier<'_> {
         self.emit_event(Event::Noted { subject: format!("{kind} {name}"), level, text });
     }
 
-    /// Runs have a history of their own. Three events for each would soon be all that is remembered.
+    /// True for the routine events of a job's run. Runs have their own history, and three events per run would soon
+    /// displace all other events.
     fn is_routine_of_job(&self, event: &Event) -> bool {
         match event {
             Event::Granted { slot, .. }
@@ -371,7 +376,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Who asks, for records that people read.
+    /// The name of the requester, for records that operators read.
     fn requester_name(&self) -> String {
         self.operator.clone().unwrap_or_else(|| "quorate".to_owned())
     }
@@ -386,7 +391,7 @@ impl EntryApplier<'_> {
     }
 }
 
-/// The person or program that asks, if one does.
+/// The name of the operator behind a proposal; `None` for the planner and for nodes.
 fn operator_name(actor: &Actor) -> Option<String> {
     match actor {
         Actor::Planner | Actor::Node(_) => None,
@@ -400,7 +405,7 @@ fn format_operator(name: &str, from: &str) -> String {
     if from.is_empty() { name } else { format!("{name} ({from})") }
 }
 
-/// A rule that forbids it, and what to do.
+/// A refusal with its reason and remedy.
 fn refused(because: impl Into<String>, remedy: impl Into<String>) -> Rejection {
     Rejection::Refused { because: because.into(), remedy: remedy.into() }
 }
@@ -419,7 +424,7 @@ fn truncate_reasons(texts: &[String]) -> Vec<String> {
     texts.iter().take(limits::REASONS).map(|text| truncate_text(text, limits::TEXT_BYTES)).collect()
 }
 
-/// A key for people: its text, or its bytes where it has none.
+/// Formats a key for display: as quoted text if it is UTF-8, otherwise in hex.
 fn format_key(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) => format!("{text:?}"),

@@ -1,12 +1,13 @@
 //! The conditions and limits on which a node is admitted, changed, let back in and removed.
 
+use quorate_model::ids::{BootId, DiskId, Epoch, LeaseEpoch, MachineId, RaftId, Revision};
+use quorate_model::level::FeatureLevel;
+use quorate_model::units::Millis;
+
 use super::limits;
 use super::testkit::{Cluster, admission, facts, node, slot};
 use crate::command::{Command, NodeAdmission, NodeFacts, OperationStep};
-use crate::ids::{BootId, DiskId, Epoch, LeaseEpoch, MachineId, RaftId, Revision};
-use crate::level::FeatureLevel;
-use crate::state::{CellPromise, Claim, Reply, codec};
-use crate::units::Millis;
+use crate::{CellPromise, Claim, Reply, codec};
 
 #[test]
 fn a_node_has_to_name_its_disk_its_machine_and_its_boot() {

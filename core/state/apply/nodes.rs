@@ -1,11 +1,17 @@
-//! Nodes: admission, loss and return, cordons, leaving. What ends their claims is in `claims`.
+//! Applies node commands: admission, loss, rejoin, cordons and leaving. Claims are ended in `claims`.
+//!
+//! Claims and evidence refer to a node by name, so a name must not pass to another host while the old host may still
+//! run instances. A known name with a new disk is admitted only after the old node is lost, and on another machine only
+//! after all of its claims have ended. A node with claims cannot be removed. A rejoin starts a new lease epoch, which
+//! invalidates every loss, grant, fencing or silence that was proposed in the old one.
+
+use quorate_model::ids::{BootId, LeaseEpoch, MachineId, NodeId, RaftId, SlotId, Token};
+use quorate_model::level::FeatureLevel;
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_reasons, truncate_text};
 use crate::command::{NodeAdmission, NodeFacts};
 use crate::event::Event;
-use crate::ids::{BootId, LeaseEpoch, MachineId, NodeId, RaftId, SlotId, Token};
-use crate::level::FeatureLevel;
-use crate::state::{
+use crate::{
     InventoryStatus, NodeProof, NodeRecord, NodeStanding, OperationKind, Rejection, Reply, State, codec,
 };
 
@@ -14,7 +20,7 @@ impl EntryApplier<'_> {
         self.state.nodes.get(id).ok_or_else(|| not_found("node", id))
     }
 
-    /// Changes a node's record and notes when.
+    /// Changes a node's record and stamps it with the current revision.
     pub(super) fn change_node(&mut self, id: &NodeId, change: impl FnOnce(&mut NodeRecord)) {
         let revision = self.state.revision;
         self.state.nodes.update(id, |record| {
@@ -90,7 +96,8 @@ impl EntryApplier<'_> {
         if is_moved {
             self.change_host(id, &admission.machine);
         }
-        let (witness, weight) = (admission.witness, admission.weight);
+        let witness = admission.witness;
+        let weight = admission.weight;
         if record.witness != witness || record.weight != weight {
             self.change_node(id, |record| (record.witness, record.weight) = (witness, weight));
         }
@@ -98,7 +105,8 @@ impl EntryApplier<'_> {
         Ok(Reply::Admitted(record.raft_id))
     }
 
-    /// What ran on the old host is over with it, and is judged by the new one.
+    /// Moves a node and its claims to another machine. The old host's instances are gone, so evidence from the new host
+    /// may end those claims.
     fn change_host(&mut self, id: &NodeId, machine: &MachineId) {
         self.change_node(id, |record| record.machine = machine.clone());
         let slots: Vec<SlotId> = self.state.claims_on_node(id).map(|(slot, _)| slot.clone()).collect();
@@ -110,8 +118,8 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// A known name with a new disk is a new voter. Only once the old one is lost: while that is alive it
-    /// may be a second node of the same name.
+    /// Admits a known name with a new disk as a new Raft member. The old node must be lost: while it is alive, the
+    /// newcomer may be a second node with the same name.
     fn replace_disk(&mut self, admission: &NodeAdmission, record: &NodeRecord) -> CommandResult {
         let id = &admission.facts.node;
         if !record.is_lost() {
@@ -120,7 +128,7 @@ impl EntryApplier<'_> {
                 format!("give this node another name, or stop the other {id} and wait until it is lost"),
             ));
         }
-        // Once its name lives elsewhere, nothing could be proven of the old host any more.
+        // Once the name belongs to another machine, no evidence about the old host could be obtained.
         let unproven = self.state.claims_on_node(id).next().filter(|_| record.machine != admission.machine);
         if let Some((slot, claim)) = unproven {
             return Err(refused(
@@ -136,7 +144,7 @@ impl EntryApplier<'_> {
         }
         let raft_id = self.take_raft_id();
         let mut new = self.new_node_record(admission, raft_id, LeaseEpoch(record.lease_epoch.0 + 1));
-        // One that was leaving has gone, and is admitted again: its cordon was that of its leaving.
+        // A node that was leaving was cordoned only for that reason, so it is admitted again without the cordon.
         new.cordoned = record.cordoned && !record.leaving;
         if record.boot == admission.boot {
             new.held = record.held;
@@ -170,7 +178,7 @@ impl EntryApplier<'_> {
             boot: admission.boot.clone(),
             lease_epoch,
             standing: NodeStanding::Alive,
-            // Whoever comes while a recovery is open may run what nobody knows of.
+            // A node that joins during a recovery may run instances that State does not know.
             inventory: if self.state.open_recovery().is_some() {
                 InventoryStatus::Unheard
             } else {
@@ -194,7 +202,7 @@ impl EntryApplier<'_> {
         self.check_not_left_behind(&facts.node, record)?;
         check_same_kind(record, facts)?;
         let terms = self.state.cluster.settings.terms;
-        // Only a node that says it holds the newest terms is judged by them.
+        // The newest terms apply to a node only after it has confirmed that it holds them.
         let caught_up = facts.terms_number == terms.number && record.held != terms;
         if &record.facts == facts && !caught_up {
             return Ok(Reply::Unchanged);
@@ -253,11 +261,12 @@ impl EntryApplier<'_> {
                 format!("cancel operation {operation}, or wait for its end"),
             ));
         }
-        let (raft_id, epoch) = (record.raft_id, LeaseEpoch(epoch.0 + 1));
+        let raft_id = record.raft_id;
+        let epoch = LeaseEpoch(epoch.0 + 1);
         let terms = self.state.cluster.settings.terms;
         self.change_node(id, |record| {
             record.standing = NodeStanding::Alive;
-            // With the boot the old lease is over. In the same one its guard may hold it still, by older terms.
+            // A reboot ends the old lease. In the same boot, the guard may still hold a lease under older terms.
             if record.boot != *boot {
                 record.held = terms;
             }
@@ -271,7 +280,7 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// Everything that runs there must run under a claim that still stands.
+    /// Checks that every instance on the node has a claim for this node, disk and boot.
     fn check_held_claims(
         &self,
         id: &NodeId,
@@ -281,13 +290,13 @@ impl EntryApplier<'_> {
     ) -> Result<(), Rejection> {
         for (slot, token) in holds {
             let claims = self.state.slots.get(slot).map_or(&[][..], |record| &record.claims);
-            let stands = claims.iter().any(|claim| {
+            let is_claimed = claims.iter().any(|claim| {
                 claim.token == *token
                     && &claim.node == id
                     && claim.raft_id == record.raft_id
                     && &claim.boot == boot
             });
-            if !stands {
+            if !is_claimed {
                 return Err(refused(
                     format!("{id} still runs {slot}@{token}, which is not its own any more"),
                     format!("{id} stops it first"),
@@ -297,7 +306,7 @@ impl EntryApplier<'_> {
         Ok(())
     }
 
-    /// Claims of the same boot go on in the new lease epoch; those of an older boot wait for evidence.
+    /// Moves the claims of the current boot into the new lease epoch. Claims of an older boot wait for evidence.
     fn carry_claims_over(&mut self, id: &NodeId, raft_id: RaftId, boot: &BootId, epoch: LeaseEpoch) {
         let slots: Vec<SlotId> = self.state.claims_on_node(id).map(|(slot, _)| slot.clone()).collect();
         let revision = self.state.revision;
@@ -366,8 +375,8 @@ impl EntryApplier<'_> {
 
     pub(super) fn set_proof(&mut self, id: &NodeId, proof: NodeProof) {
         self.change_node(id, |record| {
-            if let NodeStanding::Lost { proof: standing, .. } = &mut record.standing {
-                *standing = Some(proof);
+            if let NodeStanding::Lost { proof: stored_proof, .. } = &mut record.standing {
+                *stored_proof = Some(proof);
             }
         });
         self.settle_node(id);
@@ -410,13 +419,14 @@ impl EntryApplier<'_> {
                 "drain it, fence it or attest that it is dead",
             ));
         }
-        let busy = |kind: &OperationKind| match kind {
+        let involves_node = |kind: &OperationKind| match kind {
             OperationKind::Migration(migration) => {
                 migration.source == *id || migration.target.as_ref() == Some(id)
             }
             OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => false,
         };
-        let moving = self.state.operations.iter().find(|(_, op)| op.ended.is_none() && busy(&op.kind));
+        let moving =
+            self.state.operations.iter().find(|(_, op)| op.ended.is_none() && involves_node(&op.kind));
         if let Some((operation, _)) = moving {
             return Err(refused(
                 format!("operation {operation} moves an instance of {id}"),
@@ -434,14 +444,14 @@ impl EntryApplier<'_> {
 }
 
 impl State {
-    /// May a node's data go on under another host? Only where no other node has been promised anything by the old one:
-    /// its operator has said that nothing runs there.
+    /// True if a node's data directory may be used on another host. This is allowed only in a single-node cluster,
+    /// where no other node relies on the old host's promises. The operator vouches that nothing runs there.
     pub fn may_node_change_host(&self) -> bool {
-        self.nodes.len() == 1 && self.level >= FeatureLevel(5)
+        self.nodes.len() == 1 && self.level >= FeatureLevel::TOKENS
     }
 }
 
-/// A log cannot be given up or gained in place, and a promise of a cell does not follow a later one.
+/// Refuses a change between full member, agent and cell, and a cell's promise that is older than the recorded one.
 fn check_same_kind(record: &NodeRecord, facts: &NodeFacts) -> Result<(), Rejection> {
     let id = &facts.node;
     if (record.facts.is_agent(), record.facts.is_cell()) != (facts.is_agent(), facts.is_cell()) {

@@ -1,10 +1,12 @@
-//! The steps of operations: each is taken once, at the step the planner saw, and only where it fits.
+//! Applies the steps of operations. A step is accepted only if the operation's step counter is the one that the planner
+//! saw, and the step is valid in the current phase. So a change of leader cannot repeat a step.
 
+use quorate_model::ids::OperationId;
+
+use crate::apply::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::OperationStep;
 use crate::event::Event;
-use crate::ids::OperationId;
-use crate::state::apply::{CommandResult, EntryApplier, limits, refused, truncate_text};
-use crate::state::{
+use crate::{
     FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationKind, OperationNote,
     OperationResult, Rejection, Reply,
 };
@@ -38,9 +40,8 @@ impl EntryApplier<'_> {
                 self.finish_operation(id, step, OperationResult::Done)
             }
             (OperationKind::Rollout(rollout), OperationStep::Finish) => {
-                let older = crate::state::apply::services::slots_of(self.state, &rollout.service)
-                    .into_iter()
-                    .find(|slot| {
+                let older =
+                    crate::apply::services::slots_of(self.state, &rollout.service).into_iter().find(|slot| {
                         let claims = self.state.slots.get(slot).map_or(&[][..], |record| &record.claims);
                         claims.iter().any(|claim| claim.version < rollout.version)
                     });
@@ -139,7 +140,8 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Passes count up; one that replaces what ran may only begin after that has ended.
+    /// Copy passes must come in order. The final copy and the copy back are accepted only after the claim whose data
+    /// they copy has ended, because its instance could otherwise write after the copy.
     fn check_copy_pass(
         &self,
         id: OperationId,
@@ -171,7 +173,8 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// The source is told to stop: from here on the slot changes hands, or comes back by a new grant.
+    /// Orders the source to stop. From here on, the slot runs again only under a new grant, to the target or the
+    /// source.
     fn begin_switchover(
         &mut self,
         id: OperationId,
@@ -183,7 +186,7 @@ impl EntryApplier<'_> {
         let Some(target) = &migration.target else {
             return Err(refused(format!("operation {id} has no target yet"), "look again"));
         };
-        // A machine that stands there already is not turned away by what was said since.
+        // A live-migrated machine that is already on the target continues there, even if the target was cordoned since.
         if !migration.has_left_source() {
             self.check_target(slot, &migration.source, target)?;
         }
@@ -199,7 +202,7 @@ impl EntryApplier<'_> {
         self.apply_migration_step(id, step, |migration| migration.phase = MigrationPhase::Switchover)
     }
 
-    /// Tells whatever was granted to the target to stop; the source gets a new grant once that has ended.
+    /// Orders the target's claim, if any, to stop. The source gets a new grant once that claim has ended.
     fn begin_rollback(
         &mut self,
         id: OperationId,
@@ -224,7 +227,7 @@ impl EntryApplier<'_> {
         })
     }
 
-    /// Has a migration that rolls back granted the slot to its source again?
+    /// True if the rollback has granted the slot to the source again.
     fn is_back_at_source(&self, migration: &MigrationRecord) -> bool {
         migration
             .granted
@@ -268,14 +271,14 @@ impl EntryApplier<'_> {
                     .fencing
                     .get(fence.level as usize)
                     .map_or(0, Vec::len);
-                // All methods of a level have to succeed: a node with two supplies is off when both are.
-                let more = fence.method as usize + 1 < methods;
+                // All methods of a level must succeed: a node with two power supplies is off only when both are.
+                let has_more_methods = fence.method as usize + 1 < methods;
                 self.apply_fence_step(id, step, |fence| {
                     fence.by_node = None;
                     fence.output = truncate_text(output, limits::TEXT_BYTES);
-                    fence.method += u32::from(more);
+                    fence.method += u32::from(has_more_methods);
                 })?;
-                if !more {
+                if !has_more_methods {
                     self.commit_fence_proof(id, fence);
                 }
                 Ok(Reply::Accepted)
@@ -330,7 +333,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Only a node that is lost in the epoch it was judged in is ever fenced.
+    /// A node may be fenced only while it is lost in the lease epoch for which the fencing began.
     fn check_fence_target(&self, fence: &FenceRecord) -> Result<(), Rejection> {
         let record = self.require_node(&fence.node)?;
         if record.is_lost() && record.lease_epoch == fence.lease_epoch {
@@ -346,7 +349,7 @@ impl EntryApplier<'_> {
         &self,
         id: OperationId,
         fence: &FenceRecord,
-        by: &crate::ids::NodeId,
+        by: &quorate_model::ids::NodeId,
         (attempt, level, method): (u32, u32, u32),
     ) -> Result<(), Rejection> {
         self.check_fence_target(fence)?;
@@ -411,7 +414,7 @@ impl EntryApplier<'_> {
         Reply::Accepted
     }
 
-    /// Writes the step into the history and raises the counter.
+    /// Appends the step to the operation's history and increments its step counter.
     fn add_to_history(&mut self, id: OperationId, step: &OperationStep) -> Option<String> {
         let note = OperationNote { at: self.at, step: truncate_step(step) };
         self.change_operation(id, |operation| {
@@ -462,7 +465,7 @@ fn truncate_step(step: &OperationStep) -> OperationStep {
 }
 
 impl OperationStep {
-    /// What happens in it, for people.
+    /// Describes the step for operators.
     pub fn describe(&self) -> String {
         match self {
             OperationStep::Prepare { target, live: false } => format!("{target} is chosen"),

@@ -1,10 +1,11 @@
-//! Operations: how they begin, end and are cancelled. Their steps are in `operation_steps`.
+//! Begins, ends and cancels operations. Their steps are in `operation_steps`.
+
+use quorate_model::fencing::FenceAction;
+use quorate_model::ids::{NodeId, OperationId, SlotId};
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused, truncate_text};
 use crate::event::Event;
-use crate::fencing::FenceAction;
-use crate::ids::{NodeId, OperationId, SlotId};
-use crate::state::{
+use crate::{
     DrainRecord, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, NodeProof, Operation,
     OperationEnd, OperationKind, OperationResult, Rejection, Reply,
 };
@@ -43,7 +44,7 @@ impl EntryApplier<'_> {
         Ok(id)
     }
 
-    /// Ends an operation. The end of a cancelled drain's last move ends the drain too.
+    /// Ends an operation. When the last migration of a cancelled drain ends, the drain ends too.
     pub(super) fn end_operation(&mut self, id: OperationId, result: OperationResult) {
         let at = self.at;
         let well = matches!(result, OperationResult::Done);
@@ -75,7 +76,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Of operations that ended, only the newest are remembered.
+    /// Drops the oldest ended operations beyond the limit.
     fn forget_old_operations(&mut self) {
         let ended: Vec<OperationId> = self
             .state
@@ -90,7 +91,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Operations under way of which this holds.
+    /// The running operations that match `wanted`.
     pub(super) fn running_operations(&self, wanted: impl Fn(&OperationKind) -> bool) -> Vec<OperationId> {
         let operations = self.state.operations.iter();
         operations
@@ -99,7 +100,7 @@ impl EntryApplier<'_> {
             .collect()
     }
 
-    /// A drain's moves under way.
+    /// The running migrations of a drain.
     fn running_drain_migrations(&self, drain: OperationId) -> Vec<OperationId> {
         self.running_operations(|kind| kind.parent_drain() == Some(drain))
     }
@@ -116,7 +117,7 @@ impl EntryApplier<'_> {
         })
     }
 
-    /// An operation that is still under way.
+    /// Returns the operation, or a refusal if it has ended.
     pub(super) fn require_running_operation(&self, id: OperationId) -> Result<&Operation, Rejection> {
         let operation = self.state.operations.get(&id).ok_or_else(|| not_found("operation", id))?;
         match &operation.ended {
@@ -181,23 +182,24 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// Moves before their switchover are undone; the others run to their end.
+    /// Cancels a drain and those of its migrations that have made no grant yet. The other migrations run to completion.
     pub(super) fn cancel_drain(&mut self, id: OperationId) {
         self.change_operation(id, |operation| operation.cancelling = true);
         for child in self.running_drain_migrations(id) {
-            let flipped = self.state.operations.get(&child).is_some_and(|operation| match &operation.kind {
-                OperationKind::Migration(migration) => migration.granted.is_some(),
-                OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => false,
-            });
-            if !flipped {
+            let has_granted =
+                self.state.operations.get(&child).is_some_and(|operation| match &operation.kind {
+                    OperationKind::Migration(migration) => migration.granted.is_some(),
+                    OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => false,
+                });
+            if !has_granted {
                 self.cancel_migration(child);
             }
         }
         self.end_cancelled_drain(id);
     }
 
-    /// A migration whose source was not told to stop simply ends; a later one is rolled back step by step. A machine
-    /// that moves while it runs may have left already: its target reports that.
+    /// Before the switchover, a migration ends at once; afterwards it rolls back step by step. A live migration never
+    /// ends at once, because only the target can report whether the machine has already left the source.
     fn cancel_migration(&mut self, id: OperationId) {
         let Some(operation) = self.state.operations.get(&id) else { return };
         let OperationKind::Migration(migration) = &operation.kind else { return };
@@ -232,12 +234,11 @@ impl EntryApplier<'_> {
             let because = proof.describe(node);
             return Err(refused(format!("{node} cannot act already: {because}"), "nothing is left to do"));
         }
-        // Only an operator may fence a node that is not lost: the planner's reason is gone with its loss.
+        // Only an operator may fence a node that is not lost. The planner's reason ended when the node rejoined.
         if !record.is_lost() && self.operator.is_none() {
             return Err(refused(format!("{node} is not lost any more"), "look again"));
         }
-        let alive =
-            |(other, record): (&NodeId, &crate::state::NodeRecord)| other != node && !record.is_lost();
+        let alive = |(other, record): (&NodeId, &crate::NodeRecord)| other != node && !record.is_lost();
         if !record.is_lost() && !self.state.log_keepers().any(alive) {
             return Err(refused(format!("{node} is the last node alive"), "let another node join first"));
         }
@@ -266,7 +267,7 @@ impl EntryApplier<'_> {
         self.running_operations(of_node).first().copied()
     }
 
-    /// A node that answers again needs no fencing any more.
+    /// Ends the fencing operations against a node, for example because the node is back.
     pub(super) fn release_fences(&mut self, node: &NodeId, why: &str) {
         let of_node = |kind: &OperationKind| match kind {
             OperationKind::Fence(fence) => &fence.node == node,
@@ -274,7 +275,7 @@ impl EntryApplier<'_> {
         };
         let proven = |operation: &Operation| matches!(&operation.kind, OperationKind::Fence(fence) if fence.phase == FencePhase::Proven);
         for id in self.running_operations(of_node) {
-            // Its return is what the rest of a proven one was for.
+            // A proven fencing only had to power the node on again, so it counts as done.
             if self.state.operations.get(&id).is_some_and(proven) {
                 self.end_operation(id, OperationResult::Done);
             } else {
@@ -292,7 +293,7 @@ impl EntryApplier<'_> {
         });
     }
 
-    /// Commits that a fenced node is off. What its level switches on again is left to do.
+    /// Records the proof that a fenced node is off. The operation continues only if the level has to power the node on.
     pub(super) fn commit_fence_proof(&mut self, id: OperationId, fence: &FenceRecord) {
         let proof = NodeProof::Fenced { operation: id, revision: self.state.revision };
         self.set_proof(&fence.node, proof);
@@ -310,7 +311,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// A removed node is drained for good.
+    /// Completes the drain of a node that is being removed.
     pub(super) fn finish_drain_of_removed(&mut self, node: &NodeId) {
         if let Some(drain) = self.running_drain(node) {
             self.end_operation(drain, OperationResult::Done);
@@ -346,7 +347,7 @@ impl EntryApplier<'_> {
                 self.undo_rollout(&rollout.service, "cancelled")
             }
             OperationKind::Rollout(rollout) => self.roll_back_service(&rollout.service, rollout.version),
-            // Off it is: only the switching on is left away.
+            // The node is already off, so cancelling only skips powering it on again.
             OperationKind::Fence(fence) if fence.phase == FencePhase::Proven => {
                 self.end_operation(id, OperationResult::Done);
                 Ok(Reply::Accepted)
@@ -356,7 +357,7 @@ impl EntryApplier<'_> {
                 self.end_operation(id, OperationResult::Cancelled);
                 Ok(Reply::Accepted)
             }
-            // The attempt under way cannot be called back; its outcome ends the operation.
+            // An attempt in progress cannot be recalled, so its outcome ends the operation.
             OperationKind::Fence(_) => {
                 self.change_operation(id, |operation| operation.cancelling = true);
                 Ok(Reply::Accepted)
@@ -364,11 +365,11 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Deploys what the rollout was to replace; instances not replaced yet stay untouched.
+    /// Deploys the version that the rollout was replacing. Instances that were not replaced yet stay untouched.
     fn roll_back_service(
         &mut self,
-        service: &crate::ids::ServiceName,
-        version: crate::ids::Version,
+        service: &quorate_model::ids::ServiceName,
+        version: quorate_model::ids::Version,
     ) -> CommandResult {
         let record = self.require_service(service)?;
         let Some(older) = record.versions.iter().find(|known| known.version < version).cloned() else {
@@ -388,7 +389,7 @@ impl EntryApplier<'_> {
 }
 
 impl OperationKind {
-    /// The drain it belongs to.
+    /// The drain that this migration belongs to, if any.
     pub fn parent_drain(&self) -> Option<OperationId> {
         match self {
             OperationKind::Migration(migration) => migration.parent,
@@ -396,7 +397,7 @@ impl OperationKind {
         }
     }
 
-    /// What it does, for people.
+    /// Describes the operation for operators.
     pub fn describe(&self) -> String {
         match self {
             OperationKind::Drain(drain) => format!("drain of {}", drain.node),
@@ -417,7 +418,7 @@ impl OperationKind {
 }
 
 impl OperationResult {
-    /// How it ended, for people and JSON.
+    /// Describes the result, for operators and in JSON.
     pub fn describe(&self) -> String {
         match self {
             OperationResult::Done => "done".to_owned(),

@@ -1,12 +1,13 @@
 //! What an order to erase the data of a service means, now and for those who hear of it late.
 
+use quorate_model::ids::{Epoch, Revision, Token};
+use quorate_model::level::FeatureLevel;
+
 use super::recovery_tests::forced;
 use super::testkit::{Cluster, service, slot};
+use crate::codec::{decode_state, encode_state};
 use crate::command::Command;
-use crate::ids::{Epoch, Revision, Token};
-use crate::level::FeatureLevel;
-use crate::state::codec::{decode_state, encode_state};
-use crate::state::{Reply, limits};
+use crate::{Reply, limits};
 
 fn purge(name: &str) -> Command {
     Command::PurgeService { service: service(name) }
@@ -30,7 +31,7 @@ fn a_purge_takes_all_that_is_there_and_nothing_that_comes_later() {
     assert!(!c.state.is_purged(&slot("db/0"), first));
     c.deploy("db", "");
     let second = deleted(&mut c, purge("db"));
-    assert_eq!(c.state.level, FeatureLevel(4));
+    assert_eq!(c.state.level, FeatureLevel::RUN_ENDS);
     assert!(c.state.is_purged(&slot("db/0"), first) && c.state.is_purged(&slot("db/0"), second));
     assert!(!c.state.is_purged(&slot("web/0"), first));
     // Whoever stops something of it only now, does so under a newer token.

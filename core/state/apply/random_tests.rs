@@ -1,14 +1,15 @@
 //! Any commands in any order: apply answers all of them, keeps what must hold, and comes to the same State
 //! from the same log, from its stored form, and from a snapshot on the way.
 
+use quorate_model::ids::{BootId, Epoch, LeaseEpoch, NodeId, OperationId, Revision, SlotId, Token};
+use quorate_model::units::Millis;
+
+use crate::apply::testkit::{Cluster, admission, asked, facts, node, planned, request, service, spec};
 use crate::command::{Command, FoundSlot, OperationStep, Proposal, Recovery};
-use crate::ids::{BootId, Epoch, LeaseEpoch, NodeId, OperationId, Revision, SlotId, Token};
-use crate::state::apply::testkit::{Cluster, admission, asked, facts, node, planned, request, service, spec};
-use crate::state::{
+use crate::{
     ClusterSettings, Evidence, MigrationPhase, NodeProof, OperationKind, RecoveryCause, SettingChange, State,
     codec,
 };
-use crate::units::Millis;
 
 /// splitmix64: each number depends on the seed alone.
 struct SeededRandom(u64);
@@ -418,10 +419,10 @@ fn damaged_proposals_never_panic_and_are_answered_alike_everywhere() {
 fn a_second_bootstrap_is_refused_and_the_same_one_changes_nothing() {
     let mut cluster = Cluster::of(&["n1"]);
     let bootstrap = |id: &str| Command::Bootstrap {
-        cluster: crate::ids::ClusterId(id.to_owned()),
+        cluster: quorate_model::ids::ClusterId(id.to_owned()),
         name: String::new(),
         settings: ClusterSettings::default(),
     };
     assert!(cluster.refused(bootstrap("other")).contains("cluster c already"));
-    assert_eq!(cluster.ok(bootstrap("c")), crate::state::Reply::Unchanged);
+    assert_eq!(cluster.ok(bootstrap("c")), crate::Reply::Unchanged);
 }

@@ -1,23 +1,36 @@
-//! Continues from incomplete data: a higher epoch, every node to be heard again, and claims made again from what the
-//! nodes report. Until every node is accounted for nothing exclusive is granted.
+//! Applies a recovery, in which the cluster continues from an incomplete log. The lost part of the log may have held
+//! any grant, stop or proof, so:
+//!
+//! - State's claims may be wrong. Every node is marked lost, and its claims are rebuilt from its inventory. No
+//!   exclusive slot is granted until every node has reported, or was fenced or attested dead.
+//! - A node that was proven off may have returned since, so all proofs are discarded.
+//! - Guards and storage may have seen higher tokens than State has, so the epoch is raised above every reported token.
+//! - A claim without an instance may have ended, and its slot may run elsewhere. Such a claim is never started again.
+//! - If two nodes report the same exclusive slot, only the instance with the newest token continues.
 
 use std::collections::BTreeSet;
+
+use quorate_model::ids::{BootId, Epoch, NodeId, Revision, ServiceName, SlotId, Token, Version};
+use quorate_model::level::{FeatureLevel, REJOIN_REMEDY};
+use quorate_model::spec::Priority;
 
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::{Command, FoundSlot, Recovery};
 use crate::event::Event;
-use crate::ids::{BootId, Epoch, NodeId, Revision, ServiceName, SlotId, Token, Version};
-use crate::spec::Priority;
-use crate::state::{
-    Claim, EndedClaim, Evidence, InventoryStatus, NodeRecord, NodeStanding, OperationKind, REJOIN_REMEDY,
-    RecoveryCause, RecoveryRecord, Rejection, Reply, SlotRecord, describe_left_behind,
+use crate::{
+    Claim, EndedClaim, Evidence, InventoryStatus, NodeRecord, NodeStanding, OperationKind, RecoveryCause,
+    RecoveryRecord, Rejection, Reply, SlotRecord, describe_left_behind,
 };
 
-/// More than can be in the lost part of a log.
+/// More operations than the lost part of a log can contain.
 const OPERATIONS_PER_EPOCH: u64 = 1_000_000;
 
+/// [`REJOIN_REMEDY`] as releases before 0.6 store it in a remembered answer.
+const OLD_REJOIN_REMEDY: &str = "stop it, remove `identity` and `raft` from its data_dir (`guard` and `instances` \
+                                 stay: what runs is adopted), and let it join again with a new token";
+
 impl EntryApplier<'_> {
-    /// Every node is lost, with nothing proven of it: what happened to it since may be among what is gone.
+    /// Begins a recovery. Every node is marked lost without proof, because the lost log may hold later changes to it.
     pub(super) fn recover_cluster(&mut self, recovery: &Recovery) -> CommandResult {
         let reason = truncate_text(recovery.reason.trim(), limits::TEXT_BYTES);
         if reason.is_empty() {
@@ -38,11 +51,13 @@ impl EntryApplier<'_> {
             reason: reason.clone(),
             open: true,
         };
-        let (what, last) = (record.describe_cause(), record.kept);
-        // Services that came after it may be among what is gone, and their data are on the nodes.
-        let known = Token { epoch: self.state.cluster.epoch, revision: last };
+        let what = record.describe_cause();
+        let last = record.kept;
+        // Limit purges to the known log. The lost part may have created services of the same name, whose data must
+        // stay.
+        let last_known_token = Token { epoch: self.state.cluster.epoch, revision: last };
         for name in self.state.purges.keys().cloned().collect::<Vec<_>>() {
-            self.close_purge(&name, known);
+            self.close_purge(&name, last_known_token);
         }
         let because = vec![format!("the cluster was {what}: it has to be heard again")];
         let cluster = &mut self.state.cluster;
@@ -53,17 +68,18 @@ impl EntryApplier<'_> {
         cluster.recovery = Some(record);
         if let Some(id) = &recovery.new_cluster_id {
             cluster.id = id.clone();
-            // It has a new secret, and whoever may call the old cluster was given no access to this one.
+            // A restored cluster has a new secret, and tokens of the old cluster must not give access to it.
             self.state.tokens = Default::default();
             self.state.secret_change = None;
         }
-        let (revision, at) = (self.state.revision, self.at);
+        let revision = self.state.revision;
+        let at = self.at;
         for id in self.state.nodes.keys().cloned().collect::<Vec<_>>() {
-            // What it was asked for in may be long past, and it may be one of those who go on.
+            // The reason for a fencing may be long past, and its target may be one of the survivors.
             self.release_fences(&id, "the cluster was recovered: fence it anew if it still has to be");
-            let goes_on = survivors.contains(&id);
+            let is_survivor = survivors.contains(&id);
             self.change_node(&id, |node| {
-                if goes_on {
+                if is_survivor {
                     node.recovery_epoch = epoch;
                 }
                 node.inventory = InventoryStatus::Unheard;
@@ -71,6 +87,7 @@ impl EntryApplier<'_> {
             });
         }
         self.emit_event(Event::Recovered { what, epoch, last, reason });
+        self.keep_leaving_survivors(&survivors);
         self.recover_data();
         self.recover_jobs();
         self.recover_delegations();
@@ -81,7 +98,23 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Those whose data the cluster goes on with.
+    /// Calls off the leave of the survivors if all of them were leaving. Otherwise they would stay cordoned for good,
+    /// with no node left to take their instances.
+    fn keep_leaving_survivors(&mut self, survivors: &BTreeSet<NodeId>) {
+        let is_leaving = |id: &NodeId| self.state.nodes.get(id).is_some_and(|record| record.leaving);
+        if self.state.level < FeatureLevel::DATA || !survivors.iter().all(is_leaving) {
+            return;
+        }
+        for id in survivors {
+            self.change_node(id, |record| record.leaving = false);
+            if let Some(drain) = self.running_drain(id) {
+                self.cancel_drain(drain);
+            }
+            self.set_cordon(id, false);
+        }
+    }
+
+    /// Returns the survivors of a forced quorum, whose data the cluster continues with.
     fn check_survivors(&self, cause: &RecoveryCause) -> Result<BTreeSet<NodeId>, Rejection> {
         let RecoveryCause::ForcedQuorum { survivors } = cause else { return Ok(BTreeSet::new()) };
         if survivors.is_empty() {
@@ -99,13 +132,14 @@ impl EntryApplier<'_> {
         if self.state.is_left_behind(record) {
             return Err(refused(
                 describe_left_behind(id, record.recovery_epoch, self.state.recovery_epoch()),
-                REJOIN_REMEDY,
+                if self.state.level >= FeatureLevel::DATA { REJOIN_REMEDY } else { OLD_REJOIN_REMEDY },
             ));
         }
         Ok(())
     }
 
-    /// Nothing of it is to run: what the old disk's node may still run could not be proven any more.
+    /// Refuses a founder that takes the name of a node on another host. No evidence could be obtained afterwards about
+    /// the instances on that host.
     fn check_founder(&self, founder: &crate::command::NodeAdmission) -> Result<(), Rejection> {
         let id = &founder.facts.node;
         match self.state.nodes.get(id) {
@@ -128,7 +162,7 @@ impl EntryApplier<'_> {
         ))
     }
 
-    /// It is known what runs on this node. The last one ends the recovery.
+    /// Marks a node's inventory as known. Settling the last node ends the recovery.
     pub(super) fn settle_node(&mut self, id: &NodeId) {
         if self.state.nodes.get(id).is_some_and(|record| !record.is_settled()) {
             self.change_node(id, |record| record.inventory = InventoryStatus::Settled);
@@ -173,9 +207,10 @@ impl EntryApplier<'_> {
         let before = self.claimed_slots(node);
         let dropped = self.drop_idle_claims(node, boot, found);
         let adopted = found.iter().filter(|found| self.adopt_instance(node, boot, found)).count();
-        let (adopted, dropped) = (adopted as u32, dropped as u32);
+        let adopted = adopted as u32;
+        let dropped = dropped as u32;
         self.emit_event(Event::InventoryTaken { node: node.clone(), adopted, dropped });
-        // What ended just now may have been the last that a deleted service waited for.
+        // A deleted service may have been waiting for the claims that just ended.
         let services: BTreeSet<ServiceName> = before.iter().map(|slot| slot.service.clone()).collect();
         services.iter().for_each(|service| self.forget_deleted_service(service));
         self.decided_slots.extend(before);
@@ -186,8 +221,8 @@ impl EntryApplier<'_> {
         self.state.claims_on_node(node).map(|(slot, _)| slot.clone()).collect()
     }
 
-    /// Guards and storage keep the highest token they saw: every new one must be above those of a history that
-    /// is gone, such as after a second restore of the same snapshot.
+    /// Guards and storage refuse tokens below the highest that they have seen. So new tokens must exceed those of any
+    /// lost history, for example after a second restore of the same snapshot.
     fn raise_epoch_above(&mut self, node: &NodeId, highest: Token) {
         if highest >= self.state.current_token() {
             let epoch = Epoch(highest.epoch.0 + 1);
@@ -196,12 +231,13 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Gives an instance that runs a claim again. True if it may run on.
+    /// Creates a claim for an instance that was found running. Returns true if the instance may keep running.
     fn adopt_instance(&mut self, node: &NodeId, boot: &BootId, found: &FoundSlot) -> bool {
         let Some((token, digest)) = found.running else { return false };
-        // What no service asks for any more the node stops before it is let back in.
+        // An instance of an unknown service gets no claim, so the node stops it before rejoining.
         let Some(service) = self.state.services.get(&found.slot.service) else { return false };
-        let (exclusive, newest) = (service.exclusive, service.version);
+        let exclusive = service.exclusive;
+        let newest = service.version;
         let known = service.versions.iter().find(|known| known.spec.run_digest() == digest);
         let version = known.map_or(newest, |known| known.version);
         let known = known.is_some();
@@ -225,14 +261,14 @@ impl EntryApplier<'_> {
             since: self.state.revision,
             stop: None,
             grace: spec.isolation_grace(),
-            // If nobody knows the spec of an instance, the worst is assumed.
+            // If the instance's spec is unknown, assume that it keeps running without a lease.
             critical: !known || spec.priority == Priority::Critical || spec.keep_on_isolation,
         };
-        let stands = self.put_found_claim(&found.slot, claim);
+        let is_active = self.put_found_claim(&found.slot, claim);
         if known {
             self.adopt_data(&found.slot, version, node, token);
         }
-        if !wanted && stands {
+        if !wanted && is_active {
             let because = if known {
                 "it is not wanted, or was told to stop already"
             } else {
@@ -249,14 +285,16 @@ impl EntryApplier<'_> {
         wanted && self.require_claim(&found.slot, token).is_ok_and(|claim| claim.stop.is_none())
     }
 
-    /// Puts a claim in the order of its token; the same one again only changes hands to the node's new disk.
-    /// Older ones of the same node and boot are over: its guard runs one instance of a slot at a time. Was it
-    /// not told to stop yet?
+    /// Inserts a claim in token order. An existing claim with the same token is transferred to the node's current disk
+    /// and boot. Older claims of the same node and boot are ended, because a guard runs one instance of a slot at a
+    /// time. Returns true if the claim has no stop order.
     fn put_found_claim(&mut self, slot: &SlotId, claim: Claim) -> bool {
         if !self.state.slots.contains_key(slot) {
             self.state.slots.insert(slot.clone(), SlotRecord::default());
         }
-        let (token, node, boot) = (claim.token, claim.node.clone(), claim.boot.clone());
+        let token = claim.token;
+        let node = claim.node.clone();
+        let boot = claim.boot.clone();
         let older: Vec<Token> = self
             .state
             .slots
@@ -269,10 +307,10 @@ impl EntryApplier<'_> {
         for older in older {
             self.end_superseded_claim(slot, older, token);
         }
-        let mut stands = true;
+        let mut is_active = true;
         self.change_slot(slot, |record| match record.claims.iter_mut().find(|other| other.token == token) {
             Some(known) => {
-                stands = known.stop.is_none();
+                is_active = known.stop.is_none();
                 (known.node, known.raft_id, known.machine) = (claim.node, claim.raft_id, claim.machine);
                 (known.boot, known.lease_epoch) = (claim.boot, claim.lease_epoch);
             }
@@ -282,21 +320,21 @@ impl EntryApplier<'_> {
             }
         });
         self.decided_slots.insert(slot.clone());
-        stands
+        is_active
     }
 
-    /// Of several nodes that run the same exclusive slot, the one with the newest grant continues, because storage that
-    /// checks tokens accepts no other's writes. The others are told to stop, and an event reports it.
+    /// If several nodes run the same exclusive slot, the newest grant continues, because storage that checks tokens
+    /// accepts only its writes. The other instances are ordered to stop, and an event reports the double run.
     fn stop_older_duplicates(&mut self, slot: &SlotId) {
-        let told = |claim: &&Claim| {
-            let heard = |node: &NodeId| {
+        let is_reported = |claim: &&Claim| {
+            let has_inventory = |node: &NodeId| {
                 self.state.nodes.get(node).is_some_and(|record| record.inventory != InventoryStatus::Unheard)
             };
-            claim.stop.is_none() && heard(&claim.node)
+            claim.stop.is_none() && has_inventory(&claim.node)
         };
         let claims = self.state.slots.get(slot).into_iter().flat_map(|record| &record.claims);
         let mut running: Vec<(NodeId, Token)> =
-            claims.filter(told).map(|claim| (claim.node.clone(), claim.token)).collect();
+            claims.filter(is_reported).map(|claim| (claim.node.clone(), claim.token)).collect();
         running.sort_by_key(|(_, token)| *token);
         let Some(keeps) = running.pop().filter(|_| !running.is_empty()) else { return };
         for (_, token) in &running {
@@ -306,32 +344,33 @@ impl EntryApplier<'_> {
         self.emit_event(Event::RanTwice { slot: slot.clone(), keeps, stops: running });
     }
 
-    /// Instances of an older version that run on are replaced as any rollout would.
+    /// Begins a rollout to replace adopted instances of an older version, unless one is running.
     fn replace_older_versions(&mut self, name: &ServiceName, newest: Version) {
-        let under_way = self.running_operations(|kind| {
+        let running = self.running_operations(|kind| {
             matches!(kind, OperationKind::Rollout(rollout) if rollout.service == *name && rollout.version == newest)
         });
-        if under_way.is_empty() {
-            // Too many operations at once: the older instances stay, and the next deploy replaces them.
+        if running.is_empty() {
+            // At the limit of operations, the older instances stay until the next deploy replaces them.
             drop(self.begin_rollout(name, newest));
         }
     }
 
-    /// Claims of a node under which nothing runs there: they may have ended in what is gone, and the slot may
-    /// run elsewhere by now. So none of them is started again: it ends, and the slot is granted again.
+    /// Ends or stops the node's claims that have no running instance. Such a claim may have ended in the lost log, and
+    /// its slot may run elsewhere by now. So the claim is never restarted; the slot gets a new grant instead.
     fn drop_idle_claims(&mut self, node: &NodeId, boot: &BootId, found: &[FoundSlot]) -> usize {
-        let told = |slot: &SlotId| found.iter().find(|found| found.slot == *slot);
-        let runs = |slot: &SlotId| told(slot).and_then(|found| found.running).map(|(token, _)| token);
-        // Those of an earlier boot end by the new boot, as always.
+        let find_report = |slot: &SlotId| found.iter().find(|found| found.slot == *slot);
+        let running_token =
+            |slot: &SlotId| find_report(slot).and_then(|found| found.running).map(|(token, _)| token);
+        // Claims of an earlier boot end by the usual reboot evidence.
         let idle: Vec<(SlotId, Token, bool)> = self
             .state
             .claims_on_node(node)
-            .filter(|(slot, claim)| claim.boot == *boot && runs(slot) != Some(claim.token))
+            .filter(|(slot, claim)| claim.boot == *boot && running_token(slot) != Some(claim.token))
             .map(|(slot, claim)| (slot.clone(), claim.token, claim.stop.is_some()))
             .collect();
         for (slot, token, stopping) in &idle {
-            let highest = told(slot).map_or_else(Token::default, |found| found.highest_token);
-            if highest > *token && runs(slot).is_none_or(|running| running > *token) {
+            let highest = find_report(slot).map_or_else(Token::default, |found| found.highest_token);
+            if highest > *token && running_token(slot).is_none_or(|running| running > *token) {
                 self.end_superseded_claim(slot, *token, highest);
             } else if !stopping {
                 self.order_stop(slot, *token, "nothing of it ran when the cluster was recovered");
@@ -340,7 +379,8 @@ impl EntryApplier<'_> {
         idle.len()
     }
 
-    /// Its own node has accepted a higher token for the slot since: nothing can run under this one again.
+    /// Ends a claim whose node has since accepted a higher token for the slot, so that nothing can start under the
+    /// claim.
     fn end_superseded_claim(&mut self, slot: &SlotId, token: Token, by: Token) {
         let revision = self.state.revision;
         let evidence = Evidence::StopAcknowledged { stop: by };

@@ -1,11 +1,12 @@
 //! What a recovery does to State, told as transcripts: who is waited for, what becomes a claim again.
 
+use quorate_model::ids::{BootId, ClusterId, DiskId, Epoch, MachineId, Revision, Token};
+use quorate_model::units::WallMs;
+
 use super::testkit::{Cluster, admission, facts, node, service, slot, spec};
 use crate::command::{Command, FoundSlot, NodeAdmission, Recovery};
 use crate::event::Event;
-use crate::ids::{BootId, ClusterId, DiskId, Epoch, MachineId, Revision, Token};
-use crate::state::{Evidence, InventoryStatus, RecoveryCause, Reply, State};
-use crate::units::WallMs;
+use crate::{Evidence, InventoryStatus, RecoveryCause, Reply, State};
 
 pub(super) fn forced(survivors: &[&str]) -> Command {
     Command::Recover(Recovery {
@@ -387,4 +388,16 @@ fn a_node_that_was_leaving_and_joins_anew_is_not_cordoned_for_good() {
         assert_eq!((record.cordoned, record.leaving), (cordoned, false), "{name}");
     }
     assert_eq!(c.running(), [], "nor drained any more");
+}
+
+#[test]
+fn the_only_survivor_stays_although_it_was_leaving() {
+    let mut c = Cluster::of(&["n1", "n2"]);
+    c.ok(Command::RaiseLevel { to: quorate_model::level::FeatureLevel::DATA });
+    c.ok(Command::Leave { node: node("n2") });
+    c.ok(Command::Drain { node: node("n2"), max_in_flight: 1 });
+    c.ok(forced(&["n2"]));
+    let record = c.state.nodes.get(&node("n2")).unwrap();
+    assert_eq!((record.cordoned, record.leaving), (false, false));
+    assert_eq!(c.running(), [], "its drain is cancelled");
 }

@@ -1,30 +1,31 @@
-//! The stages of rollouts, what operators do with them, and the way back. Before level 6 none of it is recorded.
+//! Applies rollout stages, operators' actions on rollouts, and rollbacks. Stages are recorded from feature level 6.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_model::ids::{OperationId, ServiceName, SlotId, Token, Version};
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::ServiceSpec;
+
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::{OperationStep, RolloutAction};
-use crate::ids::{OperationId, ServiceName, SlotId, Token, Version};
-use crate::level::FeatureLevel;
-use crate::spec::ServiceSpec;
-use crate::state::rollouts::ROLLBACK_CAUSE;
-use crate::state::{
+use crate::rollouts::ROLLBACK_CAUSE;
+use crate::{
     OperationKind, OperationResult, Reply, RolloutProgress, RolloutStage, ServiceRecord, slot_range,
 };
 
 impl EntryApplier<'_> {
     pub(super) fn has_rollout_stages(&self) -> bool {
-        self.state.level >= FeatureLevel(6)
+        self.state.level >= FeatureLevel::ROLLOUTS
     }
 
-    /// Notes a new version, before it takes the place of the one in State.
+    /// Resets the rollout progress for a new version. Must be called before the new record is stored.
     pub(super) fn reset_progress(&mut self, new: &ServiceRecord, cause: &str) {
         let name = &new.spec.name;
         let Some(old) = self.state.services.get(name).filter(|_| self.has_rollout_stages()) else { return };
         let previous = self.state.last_good_version(name).unwrap_or(old.version);
         let is_running = self.state.slots.range(slot_range(name)).any(|(_, slot)| !slot.claims.is_empty());
-        // A restart, or the last good version again, has nothing to prove and nothing to go back to.
+        // A restart, or a return to the last good version, needs no canaries and has no version to roll back to.
         let is_new = cause != ROLLBACK_CAUSE && !old.spec_of(previous).has_same_instance_spec(&new.spec);
         let stage = match self.state.group_rules(&new.spec) {
             _ if !is_new || !is_running => RolloutStage::Replacing,
@@ -37,7 +38,7 @@ impl EntryApplier<'_> {
         self.state.rollouts.insert(name.clone(), progress);
     }
 
-    /// Does the newest version still wait to be let onto all instances?
+    /// True if the newest version is not yet allowed on all instances.
     pub(super) fn is_unpromoted(&self, name: &ServiceName) -> bool {
         self.state
             .rollouts
@@ -45,7 +46,7 @@ impl EntryApplier<'_> {
             .is_some_and(|progress| progress.stage < RolloutStage::Replacing || progress.is_paused)
     }
 
-    /// Where a file mends a service before it in the group, a rollout that has not begun queues up behind the new one.
+    /// Queues a rollout that has not begun behind the new rollout of an earlier service in its group, such as a fix.
     pub(super) fn queue_again(&mut self, name: &ServiceName) -> Option<Reply> {
         self.state.rollouts.get(name).filter(|progress| progress.stage < RolloutStage::Canary)?;
         self.state.rollouts.update(name, |progress| progress.first_of_group = None);
@@ -53,11 +54,11 @@ impl EntryApplier<'_> {
         self.begin_rollout(name, self.state.services.get(name)?.version).ok()
     }
 
-    /// The rollouts that one file begins in a group go one after the other, and go back together.
+    /// Queues the rollouts that one file begins in a group. They run one after another, and roll back together.
     pub(super) fn queue_by_group(&mut self, specs: &[Arc<ServiceSpec>], replies: &[Reply]) {
         let mut firsts = BTreeMap::new();
         for (spec, reply) in specs.iter().zip(replies) {
-            let (Some(group), Reply::Began(id)) = (&spec.group, reply) else { continue };
+            let (Some(group), Reply::Began(id)) = (&spec.extras.group, reply) else { continue };
             let first = *firsts.entry(group).or_insert(*id);
             self.state.rollouts.update(&spec.name, |progress| {
                 progress.first_of_group = Some(first);
@@ -68,7 +69,7 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// The other services of its group that were deployed with it, and not since.
+    /// The other services of the group that were deployed together with this one, and have not been deployed since.
     fn list_companions(&self, name: &ServiceName) -> Vec<ServiceName> {
         let Some(first) = self.state.rollouts.get(name).and_then(|progress| progress.first_of_group) else {
             return Vec::new();
@@ -81,7 +82,8 @@ impl EntryApplier<'_> {
         same.map(|(other, _)| other.clone()).collect()
     }
 
-    /// What waited for a rollout does not begin by itself if that one never finishes.
+    /// If this service's rollout is unfinished, pauses the rollouts that wait behind it, so they do not start by
+    /// themselves.
     fn pause_rest_of_group(&mut self, name: &ServiceName) {
         if self.state.rollouts.get(name).is_some_and(|progress| progress.stage != RolloutStage::Done) {
             for other in self.list_companions(name) {
@@ -102,7 +104,7 @@ impl EntryApplier<'_> {
         self.pause_rest_of_group(name);
     }
 
-    /// A stop that a rollout planned is void if an operator paused or undid it meanwhile.
+    /// Stops a claim. A stop planned by a rollout is refused if the rollout was paused or ended in the meantime.
     pub(super) fn stop_for_operation(
         &mut self,
         slot: &SlotId,
@@ -192,7 +194,7 @@ impl EntryApplier<'_> {
         Ok(self.record_step(id, step))
     }
 
-    /// Goes back to the last good version, and takes along what was deployed with it.
+    /// Rolls back to the last good version, together with the services that were deployed with this one.
     pub(super) fn undo_rollout(&mut self, name: &ServiceName, because: &str) -> CommandResult {
         let companions = self.list_companions(name);
         let previous = self.state.rollouts.get(name).map(|progress| progress.previous);
@@ -208,7 +210,7 @@ impl EntryApplier<'_> {
             if let Some(to) =
                 self.state.rollouts.get(&other).and_then(|progress| progress.previous).filter(|_| is_running)
             {
-                // One that cannot go back, such as one that is being deleted, does not hold the others.
+                // A service that cannot roll back, such as one that is being deleted, does not block the others.
                 drop(self.restore_version(
                     &other,
                     Some(to),
@@ -224,7 +226,8 @@ impl EntryApplier<'_> {
     }
 
     fn restore_version(&mut self, name: &ServiceName, to: Option<Version>, because: &str) -> CommandResult {
-        let (old, spec) = (self.require_live_service(name)?, self.state.spec_for_rollback(name, to)?);
+        let old = self.require_live_service(name)?;
+        let spec = self.state.spec_for_rollback(name, to)?;
         self.check_spec(&spec, old.exclusive)?;
         if old.spec.has_same_instance_spec(&spec) {
             return self.redeploy_service(&spec, old.exclusive, old, ROLLBACK_CAUSE);
@@ -239,7 +242,7 @@ impl EntryApplier<'_> {
 }
 
 fn first_working_stage(spec: &ServiceSpec) -> RolloutStage {
-    if spec.update.is_some_and(|policy| policy.canary > 0) {
+    if spec.extras.update.is_some_and(|policy| policy.canary > 0) {
         RolloutStage::Canary
     } else {
         RolloutStage::Replacing

@@ -1,15 +1,16 @@
-//! Ends of runs: what finished is not run again, and people see what fails.
+//! Records how runs ended, so that finished work does not run again and operators can see failures.
+
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::observation::RunEnd;
+use quorate_model::units::{Millis, WallMs};
 
 use super::{CommandResult, EntryApplier, limits, refused, truncate_text};
 use crate::command::{Command, RunVerdict};
 use crate::event::Event;
-use crate::ids::{NodeId, SlotId};
-use crate::observation::RunEnd;
-use crate::state::runs::SlotRuns;
-use crate::state::{Reply, ServiceRecord};
-use crate::units::{Millis, WallMs};
+use crate::runs::SlotRuns;
+use crate::{Reply, ServiceRecord};
 
-/// Runs that end further apart are told of one by one.
+/// Identical ends are counted together if they are less than this far apart.
 const ALIKE_WITHIN: Millis = Millis(10 * 60_000);
 
 impl EntryApplier<'_> {
@@ -18,10 +19,11 @@ impl EntryApplier<'_> {
             return Err(refused("this is no end of a run", "report this as a defect"));
         };
         let claim = self.require_claim(slot, *token)?;
-        let (node, version) = (claim.node.clone(), claim.version);
+        let node = claim.node.clone();
+        let version = claim.version;
         let old = self.state.runs.get(slot).filter(|old| old.version == version).cloned();
-        let known = |old: &SlotRuns| (old.token, old.run) == (*token, *run) && old.verdict == *verdict;
-        if old.as_ref().is_some_and(known) {
+        let is_duplicate = |old: &SlotRuns| (old.token, old.run) == (*token, *run) && old.verdict == *verdict;
+        if old.as_ref().is_some_and(is_duplicate) {
             return Ok(Reply::Unchanged);
         }
         let end = truncate_end(end);
@@ -48,27 +50,27 @@ impl EntryApplier<'_> {
             failing_nodes,
         };
         self.state.runs.insert(slot.clone(), record);
-        let told = old.is_some_and(|old| (old.token, old.run) == (*token, *run));
-        if !told {
+        let was_recorded = old.is_some_and(|old| (old.token, old.run) == (*token, *run));
+        if !was_recorded {
             let since = alike_since;
             self.emit_event(Event::RunEnded { slot: slot.clone(), node, end, times: alike, since });
         }
         Ok(Reply::Accepted)
     }
 
-    /// Forgets the runs of slots that are gone, so that what gets their name begins anew.
+    /// Forgets the runs of removed slots, so that a new slot of the same name starts without a history.
     pub(super) fn forget_runs(&mut self, slots: impl IntoIterator<Item = SlotId>) {
         for slot in slots {
             self.state.runs.remove(&slot);
         }
     }
 
-    /// What finished is finished in the new version too, if that runs the same.
+    /// Carries a finished run over to the new version if both versions run the same instance spec.
     pub(super) fn keep_finished_run(
         &mut self,
         slot: &SlotId,
         service: &ServiceRecord,
-        is_unchanged: impl Fn(crate::ids::Version) -> bool,
+        is_unchanged: impl Fn(quorate_model::ids::Version) -> bool,
     ) {
         let finished = self.state.runs.get(slot).is_some_and(|run| {
             run.verdict == RunVerdict::Finished && run.version != service.version && is_unchanged(run.version)

@@ -1,9 +1,10 @@
-//! Takes a change of the cluster's secret from one step to the next, and turns away who does not encrypt.
+//! Advances a change of the cluster's secret through its phases, and sets whether callers must use TLS.
+
+use quorate_model::ids::{NodeId, Revision};
 
 use super::{CommandResult, EntryApplier, refused};
 use crate::event::Event;
-use crate::ids::{NodeId, Revision};
-use crate::state::{Reply, SecretChange, SecretPhase};
+use crate::{Reply, SecretChange, SecretPhase};
 
 impl EntryApplier<'_> {
     pub(super) fn begin_secret_change(&mut self, digest: [u8; 32], sealed: &[u8]) -> CommandResult {
@@ -47,7 +48,7 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// To be called also when a node is gone that was waited for.
+    /// Starts the next phase once all nodes have confirmed the current one. Must also be called when a node is removed.
     pub(super) fn advance_secret_change(&mut self) {
         if self.state.nodes_without_new_secret().next().is_some() {
             return;
@@ -63,7 +64,7 @@ impl EntryApplier<'_> {
         self.emit_event(Event::SecretChanges(next));
     }
 
-    /// Turns callers away that do not encrypt, once nobody calls so any more.
+    /// Sets whether callers without TLS are rejected. Cannot be turned on while any node reports such callers.
     pub(super) fn require_encryption(&mut self, on: bool) -> CommandResult {
         if self.state.requires_encryption == on {
             return Ok(Reply::Unchanged);

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use quorate_model::spec::{SpecDefaults, parse_service};
+use quorate_model::units::MemoryMib;
+
 use super::testkit::Cluster;
 use crate::command::Command;
-use crate::spec::{SpecDefaults, parse_service};
-use crate::units::MemoryMib;
 
 fn with(spec: &str, rest: &str) -> String {
     format!("name: web\nspec: {{command: [web], {spec}}}\n{rest}\n")

@@ -1,14 +1,15 @@
-//! Services: what is wanted, in versions. Which of their slots run where is decided by grants.
+//! Applies changes to services: their desired state and its versions. Grants decide where their slots run.
 
 use std::sync::Arc;
 
+use quorate_model::ids::{Revision, ServiceName, SlotId, Token, Version};
+use quorate_model::job::RunOutcome;
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::ServiceSpec;
+
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
 use crate::event::Event;
-use crate::ids::{Revision, ServiceName, SlotId, Token, Version};
-use crate::job::RunOutcome;
-use crate::level::FeatureLevel;
-use crate::spec::ServiceSpec;
-use crate::state::{
+use crate::{
     Operation, OperationKind, OperationResult, PurgeRecord, Rejection, Reply, RolloutRecord, ServiceRecord,
     SlotRecord, State, VersionRecord, codec,
 };
@@ -18,7 +19,7 @@ impl EntryApplier<'_> {
         self.state.services.get(name).ok_or_else(|| not_found("service", name))
     }
 
-    /// A service that commands may still change.
+    /// Returns a copy of the service's record, or a refusal if the service is being deleted.
     pub(super) fn require_live_service(&self, name: &ServiceName) -> Result<ServiceRecord, Rejection> {
         let record = self.require_service(name)?;
         if record.deleting {
@@ -43,16 +44,19 @@ impl EntryApplier<'_> {
 
     /// Deploys all of them or, if one is refused, none.
     pub(super) fn deploy_services(&mut self, specs: &[Arc<ServiceSpec>]) -> CommandResult {
-        let (before, events) = (self.state.clone(), self.events.len());
-        let (mut replies, mut rolling_groups) = (Vec::with_capacity(specs.len()), Vec::new());
+        let before = self.state.clone();
+        let events = self.events.len();
+        let mut replies = Vec::with_capacity(specs.len());
+        let mut rolling_groups = Vec::new();
         for spec in specs {
             match self.deploy_service(spec) {
                 Ok(reply @ Reply::Began(_)) => {
-                    rolling_groups.extend(&spec.group);
+                    rolling_groups.extend(&spec.extras.group);
                     replies.push(reply);
                 }
                 Ok(reply) => {
-                    let is_behind = spec.group.as_ref().is_some_and(|group| rolling_groups.contains(&group));
+                    let is_behind =
+                        spec.extras.group.as_ref().is_some_and(|group| rolling_groups.contains(&group));
                     replies.push(is_behind.then(|| self.queue_again(&spec.name)).flatten().unwrap_or(reply));
                 }
                 Err(rejection) => {
@@ -67,10 +71,11 @@ impl EntryApplier<'_> {
     }
 
     fn deploy_new_service(&mut self, spec: &Arc<ServiceSpec>, exclusive: bool) -> CommandResult {
-        if spec.job.is_some() && self.state.jobs.len() >= limits::JOBS {
+        if spec.extras.job.is_some() && self.state.jobs.len() >= limits::JOBS {
             return Err(limit_exceeded("jobs", limits::JOBS as u64, "delete jobs that are not needed"));
         }
-        if spec.job.is_none() && self.state.services.len() - self.state.jobs.len() >= limits::SERVICES {
+        if spec.extras.job.is_none() && self.state.services.len() - self.state.jobs.len() >= limits::SERVICES
+        {
             return Err(limit_exceeded(
                 "services",
                 limits::SERVICES as u64,
@@ -88,7 +93,7 @@ impl EntryApplier<'_> {
             changed: self.state.revision,
         };
         self.state.services.insert(spec.name.clone(), record);
-        if let Some(policy) = &spec.job {
+        if let Some(policy) = &spec.extras.job {
             self.update_job(&spec.name, None, policy);
         }
         self.close_purge(&spec.name, self.state.current_token());
@@ -151,15 +156,16 @@ impl EntryApplier<'_> {
         self.store_deployment(record, "restart")
     }
 
-    /// Puts a changed record in place: notes the deployment, shapes the slots, and begins a rollout if
-    /// older instances are to be replaced.
+    /// Stores a changed service record: adds the deployment to its history, adjusts the slots, and begins a rollout if
+    /// older instances must be replaced.
     pub(super) fn store_deployment(&mut self, mut record: ServiceRecord, cause: &str) -> CommandResult {
-        let (name, version) = (record.spec.name.clone(), record.version);
+        let name = record.spec.name.clone();
+        let version = record.version;
         let old = self.state.services.get(&name);
-        let old_policy = old.and_then(|old| old.spec.job.clone());
+        let old_policy = old.and_then(|old| old.spec.extras.job.clone());
         // A job has no rollout: its next attempt takes the new version.
         let raised = old.is_some_and(|old| old.version != version && !old.is_job());
-        let starts_again = old.is_some_and(|old| old.stopped) && self.state.level >= FeatureLevel(5);
+        let starts_again = old.is_some_and(|old| old.stopped) && self.state.level >= FeatureLevel::TOKENS;
         if raised {
             self.reset_progress(&record, cause);
         }
@@ -167,13 +173,13 @@ impl EntryApplier<'_> {
         record.changed = self.state.revision;
         trim_versions(self.state, &name, &mut record);
         self.state.services.insert(name.clone(), record.clone());
-        if let Some(policy) = &record.spec.job {
+        if let Some(policy) = &record.spec.extras.job {
             self.update_job(&name, old_policy.as_deref(), policy);
         }
         self.adjust_slots(&name);
         self.emit_deployed(&name, version, cause);
         if !raised && starts_again {
-            // Its rollout ended with its stop, which some instances of the older version may never have heard of.
+            // Stopping the service ended its rollout, but some old instances may never have received the stop.
             return self.begin_rollout(&name, version);
         }
         if !raised {
@@ -185,8 +191,8 @@ impl EntryApplier<'_> {
         self.begin_rollout(&name, version)
     }
 
-    /// An instance whose own version runs the same as the new one is of the new one: going back to an earlier
-    /// spec replaces only what had changed.
+    /// Relabels instances whose spec equals the new version's as that version, so that returning to an earlier spec
+    /// replaces only the instances that changed.
     fn keep_unchanged_instances(&mut self, name: &ServiceName, service: &ServiceRecord) {
         let revision = self.state.revision;
         let is_unchanged = |old: Version| {
@@ -221,16 +227,16 @@ impl EntryApplier<'_> {
         self.begin_operation(OperationKind::Rollout(rollout), String::new()).map(Reply::Began)
     }
 
-    /// A migration may grant an older version after the service was deployed anew while nothing of it ran: nothing began to
-    /// replace that then.
+    /// Begins a rollout for an outdated claim that a migration has granted. If the service was deployed while it had no
+    /// claims, that deploy began no rollout.
     pub(super) fn begin_missed_rollout(&mut self, name: &ServiceName) {
         let Some(version) = self.state.services.get(name).map(|service| service.version) else { return };
         let is_its_rollout = |operation: &Operation| match &operation.kind {
             OperationKind::Rollout(rollout) => rollout.service == *name && rollout.version == version,
             OperationKind::Migration(_) | OperationKind::Drain(_) | OperationKind::Fence(_) => false,
         };
-        if self.state.level >= FeatureLevel(5) && !self.state.operations.values().any(is_its_rollout) {
-            // At the limit of operations it stays as it is until the next deployment.
+        if self.state.level >= FeatureLevel::TOKENS && !self.state.operations.values().any(is_its_rollout) {
+            // At the limit of operations, the old instance stays until the next deployment.
             let _ = self.begin_rollout(name, version);
         }
     }
@@ -269,12 +275,12 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// What the service leaves is erased; so is what one of that name left before.
+    /// Deletes the service and orders its data erased, including data left by earlier services of the same name.
     pub(super) fn purge_service(&mut self, name: &ServiceName) -> CommandResult {
         let purge = PurgeRecord { ordered: self.state.revision, until: None };
         self.state.purges.insert(name.clone(), purge);
         if self.state.purges.len() > limits::PURGES {
-            // What a node that was away since then still keeps goes when its time is over.
+            // A node that misses the dropped order erases its data when their retention time expires.
             let oldest = self.state.purges.iter().min_by_key(|(_, purge)| purge.ordered);
             if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
                 self.state.purges.remove(&oldest);
@@ -284,7 +290,8 @@ impl EntryApplier<'_> {
         if self.state.services.contains_key(name) { self.delete_service(name) } else { Ok(Reply::Accepted) }
     }
 
-    /// From here on the name may stand for other data: what was ordered to be erased is what there was until now.
+    /// Limits a purge to tokens up to `until`, so that it does not erase the data of a later service with the same
+    /// name.
     pub(super) fn close_purge(&mut self, name: &ServiceName, until: Token) {
         self.state.purges.update(name, |purge| purge.until = Some(purge.until.unwrap_or(until)));
     }
@@ -321,12 +328,13 @@ impl EntryApplier<'_> {
         self.forget_runs(slots);
         self.forget_job(name);
         self.forget_data(name);
+        self.state.record_former_service(name, self.at);
         self.state.services.remove(name);
         self.state.rollouts.remove(name);
         self.emit_event(Event::ServiceDeleted(name.clone()));
     }
 
-    /// Makes the slots that are wanted, and forgets those that are not and never held anything.
+    /// Creates the wanted slots, and removes unwanted slots that never had a claim.
     fn adjust_slots(&mut self, name: &ServiceName) {
         let Some(service) = self.state.services.get(name) else { return };
         let replicas = service.spec.replicas;
@@ -422,10 +430,10 @@ fn trim_versions(state: &State, name: &ServiceName, record: &mut ServiceRecord) 
     let claims = slots.iter().filter_map(|slot| state.slots.get(slot)).flat_map(|slot| &slot.claims);
     let mut used: std::collections::BTreeSet<Version> = claims.map(|claim| claim.version).collect();
     used.extend(state.rollouts.get(name).and_then(|progress| progress.previous));
-    let mut kept = 0;
+    let mut count = 0;
     record.versions.retain(|version| {
-        kept += 1;
-        used.remove(&version.version) || kept <= limits::VERSIONS
+        count += 1;
+        used.remove(&version.version) || count <= limits::VERSIONS
     });
 }
 
@@ -435,14 +443,16 @@ pub(super) fn limit_exceeded(what: &str, limit: u64, remedy: &str) -> Rejection 
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use quorate_model::level::FeatureLevel;
+    use quorate_model::spec::{ServiceSpec, SpecDefaults, UnitSource, UnitWorkload, Workload, parse_service};
+    use quorate_model::units::MemoryMib;
+
     use super::super::testkit::{Cluster, service};
     use crate::command::Command;
     use crate::event::Event;
-    use crate::level::FeatureLevel;
-    use crate::spec::{ServiceSpec, SpecDefaults, UnitSource, UnitWorkload, Workload, parse_service};
-    use crate::state::{OperationKind, Reply};
-    use crate::units::MemoryMib;
-    use std::sync::Arc;
+    use crate::{OperationKind, Reply};
 
     fn spec(executor: &str, spec: &str) -> ServiceSpec {
         let text = format!("name: web\nexecutor: {executor}\nspec: {{{spec}}}\n");
@@ -466,7 +476,7 @@ mod tests {
                 port: None,
             }
         };
-        let machine = |change: fn(&mut crate::spec::MachineWorkload)| {
+        let machine = |change: fn(&mut quorate_model::spec::MachineWorkload)| {
             let Workload::Machine(mut vm) = spec("libvirt", "vm_image: /a, vm_memory: 16").workload else {
                 panic!("no machine")
             };
@@ -512,7 +522,7 @@ mod tests {
         let file = |more: &str| Command::DeployServices {
             specs: vec![named("api", ""), named("web", "priority: high"), named("worker", more)],
         };
-        c.ok(Command::RaiseLevel { to: FeatureLevel(4) });
+        c.ok(Command::RaiseLevel { to: FeatureLevel::RUN_ENDS });
         let before = c.state.clone();
         let refusal = c.refused(file("stop: {grace: 1h}"));
         assert!(refusal.contains("worker"), "{refusal}");

@@ -1,11 +1,13 @@
-//! Sessions, and the leadership of their groups. It passes on only when the leader's session ends.
+//! Applies changes to sessions, and elects the leaders of their groups. Leadership passes on only when the leader's
+//! session ends.
+
+use quorate_model::ids::ServiceName;
+use quorate_model::session::{SessionId, SessionRecord, SessionSpec};
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
+use crate::Reply;
 use crate::command::SessionChange;
 use crate::event::Severity;
-use crate::ids::ServiceName;
-use crate::session::{SessionId, SessionRecord, SessionSpec};
-use crate::state::Reply;
 
 impl EntryApplier<'_> {
     pub(super) fn change_session(&mut self, change: &SessionChange) -> CommandResult {
@@ -57,7 +59,8 @@ impl EntryApplier<'_> {
 
     fn end_session(&mut self, id: &SessionId, has_expired: bool) -> Reply {
         let Some(session) = self.state.sessions.remove(id) else { return Reply::Unchanged };
-        let (who, group) = (&session.spec.identifier, &id.group);
+        let who = &session.spec.identifier;
+        let group = &id.group;
         let how = if !has_expired {
             "has left"
         } else if session.is_evicted {
@@ -76,34 +79,38 @@ impl EntryApplier<'_> {
             self.forget_deleted_service(&attempt.run.job);
         }
         let next = self.elect_leader(group).map(|next| format!("; {next} leads now")).unwrap_or_default();
-        // Locks are given back by the thousand, which is no event.
+        // A normal close emits no event, because locks are released thousands of times.
         if has_expired {
             self.emit_note("sessions", group, Severity::Notice, format!("{who} of {group} {how}{next}"));
         }
         Reply::Accepted
     }
 
-    /// Gives the identifier of a new leader. An evicted session holds up those behind it: in a part of the log that a
-    /// recovery lost, it may have been made leader.
+    /// Elects a leader if the group has none, and returns the new leader's identifier. An evicted session blocks those
+    /// behind it until it ends, because a lost part of the log may have made it the leader.
     fn elect_leader(&mut self, group: &ServiceName) -> Option<String> {
-        let candidates = self.state.sessions_of(group).filter(|(_, it)| it.spec.campaigns);
+        let candidates = self.state.sessions_of(group).filter(|(_, candidate)| candidate.spec.campaigns);
         let (id, _) = candidates
-            .min_by_key(|(_, it)| it.position)
-            .filter(|(_, it)| it.leader_token.is_none() && !it.is_evicted)?;
-        let (id, token) = (id.clone(), self.state.current_token());
+            .min_by_key(|(_, candidate)| candidate.position)
+            .filter(|(_, candidate)| candidate.leader_token.is_none() && !candidate.is_evicted)?;
+        let id = id.clone();
+        let token = self.state.current_token();
         self.state.sessions.update(&id, |session| {
             session.leader_token = Some(token);
             session.spec.identifier.clone()
         })
     }
 
-    /// Gives how many there were.
-    pub(super) fn evict_sessions(&mut self, is_meant: impl Fn(&SessionId, &SessionRecord) -> bool) -> usize {
+    /// Evicts the matching sessions, and returns their number.
+    pub(super) fn evict_sessions(
+        &mut self,
+        is_selected: impl Fn(&SessionId, &SessionRecord) -> bool,
+    ) -> usize {
         let ids: Vec<SessionId> = self
             .state
             .sessions
             .iter()
-            .filter(|(id, it)| is_meant(id, it))
+            .filter(|(id, session)| is_selected(id, session))
             .map(|(id, _)| id.clone())
             .collect();
         for id in &ids {

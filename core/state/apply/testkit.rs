@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
-use super::AppliedEntry;
-use crate::command::{Actor, Command, NodeAdmission, NodeFacts, OperationStep, Proposal};
-use crate::event::Event;
-use crate::fencing::FenceMethod;
-use crate::ids::{
+use quorate_model::fencing::FenceMethod;
+use quorate_model::ids::{
     BootId, ClientId, ClusterId, DiskId, LeaseEpoch, MachineId, NodeId, OperationId, RequestId, Revision,
     ServiceName, SlotId, Token,
 };
-use crate::spec::{Resources, ServiceSpec, SpecDefaults, parse_service};
-use crate::state::{
-    Answer, Claim, ClusterSettings, Evidence, Operation, OperationKind, Rejection, Reply, State,
-};
-use crate::units::WallMs;
+use quorate_model::spec::{Resources, ServiceSpec, SpecDefaults, parse_service};
+use quorate_model::units::WallMs;
+
+use super::AppliedEntry;
+use crate::command::{Actor, Command, NodeAdmission, NodeFacts, OperationStep, Proposal};
+use crate::event::Event;
+use crate::{Answer, Claim, ClusterSettings, Evidence, Operation, OperationKind, Rejection, Reply, State};
 
 pub(super) fn node(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
@@ -229,7 +228,7 @@ impl Cluster {
         all.filter(|(_, operation)| operation.ended.is_none()).map(|(id, _)| *id).collect()
     }
 
-    pub(super) fn migration(&self, id: OperationId) -> crate::state::MigrationRecord {
+    pub(super) fn migration(&self, id: OperationId) -> crate::MigrationRecord {
         match &self.operation(id).kind {
             OperationKind::Migration(migration) => migration.clone(),
             other => panic!("no migration but {other:?}"),

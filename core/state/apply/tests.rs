@@ -1,14 +1,15 @@
 //! The rules of apply, one sentence each.
 
+use quorate_model::ids::{BootId, DiskId, LeaseEpoch, OperationId, RaftId, Revision, Version};
+use quorate_model::units::Millis;
+
 use super::testkit::{Cluster, admission, asked, facts, node, planned, service, slot, spec};
 use crate::command::{Command, NodeAdmission, NodeFacts, OperationStep};
 use crate::event::Event;
-use crate::ids::{BootId, DiskId, LeaseEpoch, OperationId, RaftId, Revision, Version};
-use crate::state::{
+use crate::{
     Evidence, FencePhase, MigrationPhase, OperationKind, OperationResult, Rejection, Reply, SettingChange,
     State, codec,
 };
-use crate::units::Millis;
 
 #[test]
 fn an_exclusive_slot_is_never_granted_twice() {
@@ -351,7 +352,7 @@ fn a_grace_above_the_limit_is_refused() {
 }
 
 /// Takes a migration of a service with state to the moment its source is told to stop.
-fn switched_over(c: &mut Cluster) -> (OperationId, crate::ids::Token) {
+fn switched_over(c: &mut Cluster) -> (OperationId, quorate_model::ids::Token) {
     c.deploy("db", "state: {dir: data}");
     let source = c.grant("db/0", "n1");
     let id = c.began(Command::Migrate { slot: slot("db/0"), to: Some(node("n2")), parent: None });

@@ -1,12 +1,13 @@
 //! Tokens are given out once, serve as long as they were made to, and end when they are revoked. The secret changes while
 //! it is in use.
 
+use quorate_model::access::{NewToken, Role, TokenPurpose};
+use quorate_model::level::FeatureLevel;
+use quorate_model::units::WallMs;
+
 use super::testkit::{Cluster, admission, facts};
-use crate::access::{NewToken, Role, TokenPurpose};
 use crate::command::Command;
-use crate::level::FeatureLevel;
-use crate::state::{Reply, SecretPhase, codec};
-use crate::units::WallMs;
+use crate::{Reply, SecretPhase, codec};
 
 fn create(name: &str, digest: u8, purpose: TokenPurpose, ends_at: Option<u64>) -> Command {
     let token = NewToken { digest: [digest; 32], purpose, ends_at: ends_at.map(WallMs) };
@@ -22,7 +23,7 @@ fn a_name_stands_for_one_token_until_it_is_revoked() {
     let mut c = Cluster::of(&["n1"]);
     let viewer = TokenPurpose::Calls(Role::Viewer);
     c.ok(create("ci", 1, viewer, None));
-    assert_eq!(c.state.level, FeatureLevel(5));
+    assert_eq!(c.state.level, FeatureLevel::TOKENS);
     assert_eq!(c.ok(create("ci", 1, viewer, None)), Reply::Unchanged, "the answer was lost");
     assert!(c.refused(create("ci", 2, viewer, None)).contains("there is a token ci"));
     assert_eq!(codec::decode_state(&codec::encode_state(&c.state)).unwrap(), c.state);

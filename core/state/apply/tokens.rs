@@ -1,13 +1,14 @@
-//! Tokens: given out, taken back, and used up by nodes that join.
+//! Creates and revokes access tokens, and admits nodes that present a join token.
+
+use quorate_model::access::{NewToken, TokenDigest, TokenPurpose};
+use quorate_model::ids::TokenName;
 
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
-use crate::access::{NewToken, TokenDigest, TokenPurpose};
 use crate::command::NodeAdmission;
 use crate::event::Event;
-use crate::ids::TokenName;
-use crate::state::{Rejection, Reply, TokenRecord};
+use crate::{Rejection, Reply, TokenRecord};
 
-/// How long a token stays in the list after its end.
+/// How long an expired token stays in the list.
 const KEPT_AFTER_END_MS: u64 = 7 * 24 * 3_600_000;
 
 impl EntryApplier<'_> {
@@ -59,7 +60,8 @@ impl EntryApplier<'_> {
         Ok(Reply::Accepted)
     }
 
-    /// Admits a node that showed a join token. Who asks has looked at the clock: here there is none.
+    /// Admits a node that presented a join token. The proposer has checked the token's expiry, since `apply` has no
+    /// clock.
     pub(super) fn admit_by_token(
         &mut self,
         digest: &TokenDigest,
@@ -84,7 +86,7 @@ impl EntryApplier<'_> {
             self.state.tokens.update(&name, |token| {
                 token.purpose = TokenPurpose::Joining(left.map(|left| left - 1));
                 token.joined.push(admission.disk.clone());
-                // One for any number of nodes remembers the newest.
+                // A token for unlimited joins remembers only the most recent nodes.
                 if token.joined.len() > limits::TOKEN_JOINS {
                     token.joined.remove(0);
                 }

@@ -2,33 +2,32 @@
 
 use std::sync::Arc;
 
+use quorate_model::asset::{ConfigBody, Package};
+use quorate_model::ids::AssetName;
 use serde::{Deserialize, Serialize};
 
-use crate::asset::{ConfigBody, Package};
-use crate::ids::AssetName;
-
-/// What is done with the asset of one name.
+/// A change to a configuration or an artifact.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AssetChange {
-    /// A new version, taken at once by all services that follow it, or by none.
+    /// Adds a configuration version. Either all services that follow it are deployed, or none.
     PutConfig {
-        /// What it holds.
+        /// The content.
         body: Arc<ConfigBody>,
-        /// Refused unless this is the newest version; 0 if there is to be none.
+        /// Refused unless this is the newest version; 0 requires that no version exists.
         replaces: Option<u64>,
-        /// No service takes it before its next deploy.
+        /// If true, services take the version only at their next deploy.
         is_held: bool,
     },
-    /// Forgets every version.
+    /// Deletes every version of the configuration.
     DeleteConfig,
-    /// A new version, whose chunks the nodes hold already.
+    /// Publishes an artifact version whose chunks the nodes already hold.
     Publish(Arc<Package>),
-    /// Forgets this version, or every one.
+    /// Deletes this version of the artifact, or all versions.
     DeleteArtifact(Option<String>),
 }
 
 impl AssetChange {
-    /// As an operator would have typed it.
+    /// The equivalent command line.
     pub fn to_command_line(&self, name: &AssetName) -> String {
         match self {
             Self::PutConfig { .. } => format!("config put {name}"),

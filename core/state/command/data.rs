@@ -1,8 +1,7 @@
 //! Changes to what the cluster knows and has decided about the data of one slot.
 
+use quorate_model::ids::{NodeId, SlotId, Token};
 use serde::{Deserialize, Serialize};
-
-use crate::ids::{NodeId, SlotId, Token};
 
 /// One such change. The first three are decisions of an operator, the others are observations of the planner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +33,14 @@ pub enum DataChange {
         /// The generation of its folder.
         generation: Token,
     },
+    /// A recovery has found newer data than these, and nothing shows that the newer ones continue them. They are kept as
+    /// displaced data.
+    Displace {
+        /// The node that has them.
+        node: NodeId,
+        /// Their generation.
+        generation: Token,
+    },
 }
 
 impl DataChange {
@@ -45,7 +52,7 @@ impl DataChange {
             }
             Self::StartEmpty => Some(format!("state {slot} --empty")),
             Self::KeepCurrent => Some(format!("state {slot} --keep")),
-            Self::Confirm { .. } | Self::Discover { .. } => None,
+            Self::Confirm { .. } | Self::Discover { .. } | Self::Displace { .. } => None,
         }
     }
 }

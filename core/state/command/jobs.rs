@@ -1,29 +1,28 @@
 //! Commands about jobs and sessions. Known since level 7.
 
+use quorate_model::ids::{Revision, ServiceName, Token};
+use quorate_model::job::{AttemptEnd, RunKey, RunResult};
+use quorate_model::session::{SessionId, SessionSpec};
+use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Revision, ServiceName, Token};
-use crate::job::{AttemptEnd, RunKey, RunResult};
-use crate::session::{SessionId, SessionSpec};
-use crate::units::WallMs;
-
-/// What an operator does with a job.
+/// An operator's action on a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobAction {
-    /// One more run, now. Answered with its number.
+    /// Queues a run now. The reply is the run's number.
     Run,
-    /// No more ticks; what is under way goes on.
+    /// Pauses the schedule. Active runs continue.
     Pause,
-    /// Ticks again, from now on.
+    /// Resumes the schedule from the current time.
     Resume,
-    /// The same, even if later times were fired already, by clocks that were wrong.
+    /// Resumes from the current time, even if wrong clocks have already fired later times.
     Rewind,
-    /// Stops this run, or all that wait or are under way.
+    /// Cancels this run, or all waiting and active runs.
     Cancel(Option<u64>),
 }
 
 impl JobAction {
-    /// As it follows `quorate` on the command line.
+    /// The equivalent command line, without `quorate`.
     pub fn to_command_line(self, job: &ServiceName) -> String {
         match self {
             Self::Run => format!("job run {job}"),
@@ -36,21 +35,21 @@ impl JobAction {
     }
 }
 
-/// Takes a job's schedule through a span of time. Refused unless it begins where the last one ended, so each time is
-/// fired once, whoever leads.
+/// Advances a job's schedule over a span of time. A tick is refused unless it begins where the last one ended, so each
+/// scheduled time fires only once, whichever node leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tick {
     /// The job.
     pub job: ServiceName,
-    /// When the schedule that it was worked out from was set.
+    /// The revision of the schedule that this tick was computed from.
     pub schedule_revision: Revision,
-    /// `None` for the first one of that schedule, which fires nothing.
+    /// Where the span begins. `None` for a schedule's first tick, which fires nothing.
     pub from: Option<WallMs>,
     /// Where the span ends.
     pub through: WallMs,
-    /// The first and last of the times that get no run.
+    /// The first and last of the scheduled times that were missed.
     pub missed: Option<(WallMs, WallMs)>,
-    /// The times that get one, in order.
+    /// The scheduled times that get a run, in order.
     pub due: Vec<WallMs>,
     /// The first time after the span.
     pub next: Option<WallMs>,
@@ -61,40 +60,40 @@ pub struct Tick {
 pub struct AttemptId {
     /// Its run.
     pub run: RunKey,
-    /// From 0.
+    /// The shard's index, from 0.
     pub shard: usize,
     /// Its fencing token.
     pub token: Token,
 }
 
-/// What the leader, or a worker, has happen to a run.
+/// A step of a run, proposed by the leader or a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunStep {
-    /// Time has passed.
+    /// Advances the job's schedule.
     Tick(Tick),
-    /// It is this run's turn.
+    /// Starts a waiting run.
     Begin(RunKey),
-    /// It has not started within its deadline.
+    /// Marks a run as missed, because it did not start within its deadline.
     Miss(RunKey),
-    /// Gives a shard to a worker. Nodes get theirs by a grant.
+    /// Assigns a shard to a worker. Nodes get their shards by a grant.
     Assign(RunKey, usize, SessionId),
-    /// An attempt is to stop, with this result.
+    /// Orders an attempt to stop, with this result.
     Stop(AttemptId, RunResult),
-    /// An attempt has ended. A node also tells when it started.
+    /// Records the end of an attempt. A node also reports when the attempt started.
     End(AttemptId, Option<WallMs>, AttemptEnd),
     /// The back-off after this attempt is over.
     Retry(AttemptId),
 }
 
-/// What happens to a session.
+/// A change to a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionChange {
     /// A program joins a group.
     Open(SessionId, SessionSpec),
-    /// Its holder has given it up.
+    /// The holder closes its session.
     Close(SessionId),
-    /// Its holder was silent for so long that it must have.
+    /// The holder has been silent for so long that it must have given up the session.
     Expire(SessionId),
-    /// An operator ends the renewals of this group's sessions with this identifier.
+    /// An operator blocks further renewals of the group's sessions with this identifier.
     Evict(ServiceName, String),
 }

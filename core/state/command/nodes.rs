@@ -1,12 +1,13 @@
-//! What commands say of nodes and of recoveries.
+//! The payloads of commands about nodes and recoveries.
 
+use quorate_model::fencing::FenceLevels;
+use quorate_model::ids::{
+    BootId, ClusterId, DiskId, Endpoint, Epoch, MachineId, NodeId, Revision, SlotId, Token,
+};
+use quorate_model::observation::{ExecutorFact, Unavailable};
+use quorate_model::spec::Resources;
+use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
-
-use crate::fencing::FenceLevels;
-use crate::ids::{BootId, ClusterId, DiskId, Endpoint, Epoch, MachineId, NodeId, Revision, SlotId, Token};
-use crate::observation::{ExecutorFact, Unavailable};
-use crate::spec::Resources;
-use crate::units::WallMs;
 
 /// How a cluster continues from incomplete data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,12 +18,13 @@ pub struct Recovery {
     pub latest_epoch: Epoch,
     /// The last revision that is certainly kept. Later ones may be gone or differ.
     pub last_revision: Revision,
-    /// Its new id, if it gets one: it then rejects members of the old cluster.
+    /// The cluster's new id, if it gets one. The cluster then rejects members of the old one.
     pub new_cluster_id: Option<ClusterId>,
-    /// The node it continues from, if that has a new disk. Answered with its number in Raft.
+    /// The node that the cluster continues from, if that node has a new disk. The reply is its Raft id.
     pub founding_node: Option<NodeAdmission>,
-    /// Number operations from beyond those that may be lost: nodes keep copies of state under their numbers, and a new
-    /// operation must not take one for its own. Not stored: other nodes get the recovered State, never this command.
+    /// True to skip the operation numbers that the lost log may have used. Nodes keep state copies under these numbers,
+    /// and a new operation must not mistake such a copy for its own. Not serialized: other nodes receive the recovered
+    /// State, never this command.
     #[serde(skip)]
     pub skips_operation_numbers: bool,
     /// Why the operator did it.
@@ -58,9 +60,9 @@ impl std::fmt::Display for RecoveryCause {
 pub struct FoundSlot {
     /// The slot.
     pub slot: SlotId,
-    /// The highest token it ever accepted there.
+    /// The highest token that the node ever accepted for the slot.
     pub highest_token: Token,
-    /// What may run there: its token and [`crate::spec::ServiceSpec::run_digest`].
+    /// The instance that may be running: its token and [`quorate_model::spec::ServiceSpec::run_digest`].
     pub running: Option<(Token, u64)>,
 }
 
@@ -75,9 +77,9 @@ pub struct NodeAdmission {
     pub boot: BootId,
     /// A witness votes and hosts nothing.
     pub witness: bool,
-    /// The heaviest healthy voter leads.
+    /// Leadership preference: the healthy voter with the highest weight leads.
     pub weight: u32,
-    /// All that may change later.
+    /// The properties that may change while the node runs.
     pub facts: NodeFacts,
 }
 
@@ -94,17 +96,17 @@ pub struct NodeFacts {
     pub http_address: String,
     /// Labels for placement.
     pub labels: std::collections::BTreeMap<String, String>,
-    /// What placement may reserve in all.
+    /// The total resources that placement may reserve.
     pub capacity: Resources,
-    /// What it can run.
+    /// The executors that the node has.
     pub executors: Vec<ExecutorFact>,
     /// How it can be fenced, level by level; the methods of a level all have to succeed.
     pub fencing: FenceLevels,
-    /// Have guard and twin both confirmed that they can kill every instance here?
+    /// True if guard and twin have both confirmed that they can kill every instance on the node.
     pub armed: bool,
-    /// Why they have not, if so.
+    /// Why the node is not armed, if it is not.
     pub unarmed: Option<Unavailable>,
-    /// Does silence count as evidence here?
+    /// True if this node's silence may count as evidence.
     pub silence_counts: bool,
     /// The number of the lease terms that its guard knows; 0 before its first lease.
     pub terms_number: u64,

@@ -1,9 +1,8 @@
-//! The steps by which operations go on.
+//! The steps by which operations advance.
 
+use quorate_model::ids::{NodeId, Token};
+use quorate_model::units::Millis;
 use serde::{Deserialize, Serialize};
-
-use crate::ids::{NodeId, Token};
-use crate::units::Millis;
 
 /// One step of an operation, as the planner saw it completed or due.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,7 +11,7 @@ pub enum OperationStep {
     Prepare {
         /// The target.
         target: NodeId,
-        /// Does the virtual machine itself move while it runs?
+        /// True for a live migration of a virtual machine.
         live: bool,
     },
     /// Migration: a pass of copying is complete.
@@ -21,14 +20,14 @@ pub enum OperationStep {
         pass: u32,
         /// How many bytes.
         bytes: u64,
-        /// Over names and contents.
+        /// A digest of the file names and contents.
         digest: String,
     },
-    /// Migration: the source is told to stop, and the slot changes hands.
+    /// Migration: the source is ordered to stop, so that the slot can be granted to the target.
     Switchover,
     /// Migration: the new instance runs at the target; its health is watched.
     Verify {
-        /// How long a machine that moved while it ran was paused, if that is known.
+        /// How long a live-migrated machine was paused, if known.
         paused: Option<Millis>,
     },
     /// Migration: the slot goes back to the source. Rollout: the service goes back to its last good version.
@@ -40,7 +39,7 @@ pub enum OperationStep {
     FenceAttempt {
         /// The node that carries it out.
         by: NodeId,
-        /// Counted over all levels.
+        /// The attempt's number, counted over all levels.
         attempt: u32,
         /// Which level, from 0.
         level: u32,
@@ -61,7 +60,7 @@ pub enum OperationStep {
     PowerOn {
         /// The node that carries it out.
         by: NodeId,
-        /// Counting on from the attempts to switch it off.
+        /// The attempt's number, continuing from the power-off attempts.
         attempt: u32,
         /// Which method of the level, from 0.
         method: u32,
@@ -80,7 +79,7 @@ pub enum OperationStep {
     },
     /// Rollout: these instances of the new version are healthy; `update.healthy_for` counts from here.
     Watch(Vec<WatchedInstance>),
-    /// Rollout: on to its next stage.
+    /// Rollout: advances to the next stage.
     Promote,
     /// Rollout: no further instance is replaced.
     Pause,
@@ -88,29 +87,29 @@ pub enum OperationStep {
     Resume,
 }
 
-/// A run that was found healthy. Its node counts its age, so neither a new leader nor a wall clock changes a wait.
+/// A run that was found healthy. Its node measures its age, so neither a new leader nor a wall clock affects the wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchedInstance {
-    /// Of its slot.
+    /// The ordinal of the run's slot.
     pub ordinal: u32,
-    /// Of its claim.
+    /// The token of the run's claim.
     pub token: Token,
     /// Which run under that token.
     pub restarts: u32,
-    /// For how long it had run then.
+    /// The run's age when it was found healthy.
     pub age: Millis,
 }
 
-/// What an operator does with a running rollout.
+/// An operator's action on a running rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutAction {
     /// Replace no further instance.
     Pause,
     /// End a pause.
     Resume,
-    /// Wait no longer for the window, for the group or for the canaries.
+    /// Stop waiting for the window, the group or the canaries.
     Promote,
-    /// Go back, with all of its group that were deployed with it.
+    /// Roll back, together with the services of the group that were deployed with this one.
     Undo,
 }
 

@@ -1,7 +1,8 @@
 //! The size and age of a state folder, in the words that previews, `why` and the command line share.
 
+use quorate_model::units::{Millis, WallMs};
+
 use super::messages::format_bytes;
-use crate::units::{Millis, WallMs};
 
 /// Marks the lines of a preview in which an instance starts on other data than its newest.
 pub const WITHOUT_NEWEST_DATA: &str = "WITHOUT its newest data";
@@ -13,7 +14,8 @@ pub fn describe_contents(bytes: Option<u64>, written_at: Option<WallMs>, now: Wa
     if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
 }
 
-/// How long ago a time was. The words change once a minute at most, so that they do not fill the recorded history.
+/// Formats how long ago a time was. The text changes at most once a minute, so that it does not fill the recorded
+/// history.
 pub fn format_data_age(at: WallMs, now: WallMs) -> String {
     match now.0.saturating_sub(at.0) / 60_000 {
         0 => "under a minute ago".to_owned(),

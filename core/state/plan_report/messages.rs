@@ -1,10 +1,11 @@
-//! One sentence for each cause of waiting, for an operator who was just woken up.
+//! Formats each waiting cause as one sentence for operators.
 
 use std::fmt;
 
-use crate::ids::NodeId;
+use quorate_model::ids::NodeId;
+use quorate_model::units::Millis;
+
 use crate::plan_report::{ForecastItem, Refusal, Subject, WaitCause};
-use crate::units::Millis;
 
 impl fmt::Display for ForecastItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -79,7 +80,7 @@ fn describe_evidence(node: &NodeId, then: Option<&NodeId>, holds: bool) -> Strin
     }
 }
 
-/// Every node's reason, those with the same one together.
+/// Lists the nodes' refusals, grouping nodes with the same reason.
 fn describe_refusals(refusals: &[(NodeId, Refusal)]) -> String {
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
     for (node, refusal) in refusals {
@@ -94,7 +95,7 @@ fn describe_refusals(refusals: &[(NodeId, Refusal)]) -> String {
     groups.join("; ")
 }
 
-/// A number of bytes for people.
+/// Formats a number of bytes in binary units.
 pub fn format_bytes(count: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = count;

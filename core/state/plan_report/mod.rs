@@ -1,46 +1,45 @@
-//! What `plan` answers with: commands to propose, what waits and why, and what a preview foretells. Nodes send it to one
-//! another, and `view` shows it. Nothing of it is replicated state.
+//! The output of `plan`: commands to propose, what waits and why, and previews. Nodes send these types to one another,
+//! and `view` shows them. None of this is replicated state.
 
 mod contents;
 mod messages;
 mod node_loss;
 
-pub use contents::{WITHOUT_NEWEST_DATA, describe_contents, format_data_age};
-pub use messages::format_bytes;
-pub use node_loss::{DataFate, FailoverTrigger, JointLoss, LostInstance, NodeLoss};
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+pub use contents::{WITHOUT_NEWEST_DATA, describe_contents, format_data_age};
+pub use messages::format_bytes;
+pub use node_loss::{DataFate, FailoverTrigger, JointLoss, LostInstance, NodeLoss};
+use quorate_model::ids::{NodeId, OperationId, RaftId, Revision, SlotId, Token};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{NodeId, OperationId, RaftId, Revision, SlotId, Token};
-use crate::state::Rejection;
+use crate::Rejection;
 
 /// What `plan` returns: commands to propose in this order, what waits, and who should vote.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Plan {
-    /// The revision it was made on.
+    /// The revision that the plan was made from.
     pub revision: Revision,
     /// To be proposed, in order.
     pub commands: Vec<crate::command::Command>,
     /// What waits for what, by subject.
     pub waiting: BTreeMap<Subject, Vec<Waiting>>,
-    /// What Raft's membership should be, when it should change: one step at a time.
+    /// The next change to Raft's membership, if one is needed.
     pub membership: Option<MembershipStep>,
 }
 
 /// What commands would lead to, worked out by the planner that would carry them out.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Preview {
-    /// The revision it was worked out on.
+    /// The revision that the preview was computed from.
     pub revision: Revision,
     /// What would be done, in order, in words.
     pub actions: Vec<String>,
     /// What would wait, and for what, in words.
     pub waiting: Vec<String>,
-    /// What happens by itself if nobody does anything, soonest first; then what would still wait.
+    /// What would happen without the commands, soonest first, followed by what would still wait.
     pub otherwise: Vec<ForecastItem>,
     /// The instances that lose their node at once.
     pub loses: Vec<DisplacedInstance>,
@@ -48,37 +47,37 @@ pub struct Preview {
     pub quorum: Option<String>,
     /// The first command that would be refused, if one would.
     pub rejected: Option<Rejection>,
-    /// The instances that start, stop or move in the end, and would not otherwise.
+    /// The instances that start, stop or move as a result of the commands.
     pub slots: Vec<SlotChange>,
-    /// Equal for equal commands and `slots`: a write can be bound to it.
+    /// A digest of the commands and `slots`. A write can be made conditional on it.
     pub digest: String,
     /// The time until all actions are done if every stop and start takes as long as it may, without copying state.
-    pub worst_case: Option<crate::units::Millis>,
-    /// Which nodes may die afterwards, if that changes.
+    pub worst_case: Option<quorate_model::units::Millis>,
+    /// Describes the change in which nodes may fail, if there is one.
     pub tolerance: Option<String>,
 }
 
-/// What becomes of one slot. With the same node on both sides it is replaced there; with none it waits.
+/// The change to one slot. If `from` equals `to`, the instance is replaced in place. If both are `None`, it waits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotChange {
     /// The slot.
     pub slot: SlotId,
     /// Where it runs without the change.
     pub from: Option<NodeId>,
-    /// Where it runs with it.
+    /// Where it runs with the change.
     pub to: Option<NodeId>,
-    /// What it runs then.
+    /// The digest of the spec that it runs with the change.
     pub run_digest: Option<u64>,
-    /// Does it take a state folder from one node to another?
+    /// True if its state folder is copied to another node.
     pub copies_state: bool,
 }
 
 /// One thing that will happen by itself, or that waits for something other than time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForecastItem {
-    /// After how long; `None` for what no time ends.
-    pub after: Option<crate::units::Millis>,
-    /// What, and why.
+    /// The time until it happens; `None` for a wait without a deadline.
+    pub after: Option<quorate_model::units::Millis>,
+    /// What happens, and why.
     pub what: String,
 }
 
@@ -88,27 +87,27 @@ pub struct DisplacedInstance {
     /// The slot.
     pub slot: SlotId,
     /// How important it is.
-    pub priority: crate::spec::Priority,
-    /// May only one instance of it run?
+    pub priority: quorate_model::spec::Priority,
+    /// True if the service is exclusive.
     pub exclusive: bool,
-    /// Does it keep state on that node?
+    /// True if the instance keeps state on the lost node.
     pub state: bool,
     /// Where it starts instead, if anywhere.
     pub to: Option<NodeId>,
-    /// Why there, or why nowhere.
+    /// Why that node was chosen, or why none was.
     pub because: String,
 }
 
 /// One step of Raft's membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembershipStep {
-    /// A node is to receive the log.
+    /// Adds a node as a learner, so that it receives the log.
     AddLearner(RaftId),
-    /// These are to vote.
+    /// Replaces the set of voters.
     SetVoters(Vec<RaftId>),
-    /// A node is to be forgotten by Raft.
+    /// Removes a node from Raft.
     Remove(RaftId),
-    /// Another voter is to lead.
+    /// Transfers leadership to another voter.
     TransferTo(RaftId),
 }
 
@@ -123,21 +122,21 @@ pub enum Subject {
     Operation(OperationId),
 }
 
-/// One thing that is waited for.
+/// One line of the waiting report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiting {
-    /// For what.
+    /// What the subject waits for.
     pub cause: WaitCause,
-    /// How long from the plan's making until it ends by itself, if it does.
-    pub left: Option<crate::units::Millis>,
+    /// The time from when the plan was made until the wait ends by itself, if it does.
+    pub left: Option<quorate_model::units::Millis>,
 }
 
 /// What something waits for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WaitCause {
-    /// No node can take the slot; each with its reason.
+    /// No node can take the slot.
     NoNodeFits {
-        /// Every node with why not.
+        /// Every node, with its reason.
         refusals: Arc<[(NodeId, Refusal)]>,
     },
     /// An older claim has not ended; lists what would end it.
@@ -151,14 +150,14 @@ pub enum WaitCause {
         /// The five kinds of evidence, with whether each holds.
         items: Vec<EvidenceItem>,
     },
-    /// A node is suspect; it is lost when this has passed.
+    /// A node is suspect, and will be declared lost when the wait ends.
     Suspect {
         /// The node.
         node: NodeId,
         /// The reason.
         because: Vec<String>,
     },
-    /// The instance is told to stop and has not acknowledged yet.
+    /// The instance was ordered to stop, and its node has not acknowledged the stop yet.
     Stopping {
         /// The node it is on.
         node: NodeId,
@@ -170,33 +169,33 @@ pub enum WaitCause {
         /// The node it is on.
         node: NodeId,
     },
-    /// An exit; the next start in place comes after this.
+    /// The instance exited, and restarts in place when the wait ends.
     Backoff {
         /// The node it is on.
         node: NodeId,
         /// How the last run ended.
         detail: String,
     },
-    /// It ended and its policy says to leave it.
+    /// The instance ended, and its restart policy does not restart it.
     Ended {
-        /// How.
+        /// How it ended.
         detail: String,
     },
-    /// An operation holds it.
+    /// Another operation must proceed first.
     Operation {
         /// The operation.
         operation: OperationId,
-        /// Doing what.
+        /// What that operation is doing.
         detail: String,
     },
-    /// Since a recovery some nodes were not heard: an exclusive instance may run there.
+    /// Some nodes have not reported since a recovery, and may be running an exclusive instance.
     Recovery {
-        /// What was done, and in which epoch it goes on.
+        /// The kind of recovery and its epoch, as a sentence.
         detail: String,
-        /// Which nodes, each with what it lacks.
+        /// The unsettled nodes, each with the step that is missing.
         unheard: Vec<(NodeId, String)>,
     },
-    /// As many moves as allowed are under way, or a minimum of healthy instances must stay.
+    /// A limit applies, such as the number of concurrent migrations or the minimum of healthy instances.
     Throttled {
         /// Which limit.
         detail: String,
@@ -205,7 +204,7 @@ pub enum WaitCause {
     Health {
         /// The node it is on.
         node: NodeId,
-        /// What the probe said.
+        /// The result of the last probe.
         detail: String,
     },
     /// State is being copied.
@@ -215,18 +214,18 @@ pub enum WaitCause {
         /// Bytes in all.
         total: u64,
     },
-    /// A fencing is under way, waits or failed.
+    /// A fencing is in progress, is waiting, or has failed.
     Fencing {
         /// The operation, if it is part of one.
         operation: Option<OperationId>,
-        /// Is an attempt under way, so that nothing blocks it?
+        /// True if an attempt is in progress, so that nothing blocks the fencing.
         under_way: bool,
-        /// Where it stands, and the remedy.
+        /// The status, and the remedy.
         detail: String,
     },
     /// An operator must decide.
     Operator {
-        /// What, and how.
+        /// What to decide, and how.
         detail: String,
     },
     /// Something else, in words.
@@ -234,11 +233,11 @@ pub enum WaitCause {
         /// The cause, as a sentence.
         detail: String,
     },
-    /// The data that it has to start on are out of reach. Known since level 8.
+    /// The data that the instance must start with are unreachable. Known since level 8.
     Data {
         /// The node that should have them.
         node: NodeId,
-        /// Why they are out of reach, and the ways out.
+        /// Why the data are unreachable, and the operator's options.
         detail: String,
     },
 }
@@ -252,22 +251,22 @@ pub enum Refusal {
     Cordoned,
     /// A witness hosts nothing.
     Witness,
-    /// The executor is not there.
+    /// The executor is missing or unavailable.
     Executor(String),
     /// Too little processor time: wanted, free.
-    Cpu(crate::units::CpuMillis, crate::units::CpuMillis),
+    Cpu(quorate_model::units::CpuMillis, quorate_model::units::CpuMillis),
     /// Too little memory: wanted, free.
-    Memory(crate::units::MemoryMib, crate::units::MemoryMib),
+    Memory(quorate_model::units::MemoryMib, quorate_model::units::MemoryMib),
     /// A constraint does not hold; the node's value, if it has one.
     Constraint(String, Option<String>),
     /// It has an instance of the service already, and `spread: require` allows one.
     Spread(SlotId),
     /// Only this other node may be chosen.
     NotWanted(NodeId),
-    /// Another instance uses something of which a host has only one: a port, or a unit.
+    /// Another instance uses a resource that exists once per host: a port or a systemd unit.
     Taken(String, SlotId),
-    /// Too little disk for its artifact, which needs so much.
-    Disk(crate::units::MemoryMib),
+    /// Too little free disk space; holds the space that the artifact needs.
+    Disk(quorate_model::units::MemoryMib),
 }
 
 impl fmt::Display for Refusal {
@@ -293,12 +292,15 @@ impl fmt::Display for Refusal {
 /// One line of the evidence list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvidenceItem {
-    /// As [`crate::evidence::Evidence::kind`].
+    /// As [`quorate_model::evidence::Evidence::kind`].
     pub kind: String,
-    /// Does it hold?
+    /// True if this evidence exists.
     pub holds: bool,
-    /// As a sentence.
+    /// The status, as a sentence.
     pub detail: String,
-    /// When it will hold by itself, if it will.
-    pub left: Option<crate::units::Millis>,
+    /// The time until this evidence holds by itself, if it will.
+    pub left: Option<quorate_model::units::Millis>,
 }
+
+/// Shown when a preview stopped before the planner had finished.
+pub const NOT_FORESEEN: &str = "not foreseen: more follows than a preview looks at";

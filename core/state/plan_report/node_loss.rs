@@ -1,23 +1,22 @@
 //! What the death of one node would lead to.
 
+use quorate_model::ids::NodeId;
+use quorate_model::units::WallMs;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::ids::NodeId;
-use crate::units::WallMs;
 
 /// The planner's answer to "what if this node died now?".
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NodeLoss {
     /// Too few voters would be left: nothing would start elsewhere.
     pub costs_quorum: bool,
-    /// What would stop, the worst off first.
+    /// The instances that would stop, the worst affected first.
     pub instances: Vec<LostInstance>,
-    /// How many more there are than are listed.
+    /// The number of further instances that are not listed.
     pub unlisted: usize,
 }
 
-/// The same for several nodes at once. Programs rely on the field names.
+/// The forecast for losing several nodes at once. Programs rely on the field names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JointLoss {
     /// The nodes that would be lost.
@@ -33,15 +32,15 @@ pub struct LostInstance {
     pub slot: String,
     /// Where it would start again, if anywhere.
     pub to: Option<NodeId>,
-    /// Why nowhere; empty if it has a place.
+    /// Why no node could take the instance; empty if one can.
     pub obstacle: String,
     /// What has to happen before it starts again.
     pub after: FailoverTrigger,
-    /// Would its state folder stay behind?
+    /// True if the instance's state folder would stay behind.
     pub leaves_data: bool,
-    /// Would it start in a newer version that is healthy nowhere?
+    /// True if the instance would start in a newer version that is not healthy anywhere.
     pub is_untried: bool,
-    /// What it would have instead of its newest data, if the cluster records that.
+    /// What happens to the instance without its newest data, if the cluster records where those are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataFate>,
 }
@@ -50,7 +49,7 @@ pub struct LostInstance {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum DataFate {
-    /// It waits for them.
+    /// The instance waits for its data.
     Waits,
     /// It starts on an older copy.
     OlderCopy {
@@ -61,31 +60,31 @@ pub enum DataFate {
     Empty,
 }
 
-/// What lets an instance start elsewhere, from the harmless to the one that wakes somebody up.
+/// What allows an instance to start elsewhere, ordered from harmless to needing an operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum FailoverTrigger {
     /// It is not exclusive: the loss is enough.
     Loss,
-    /// It runs on another node, and is stopped there for a more important one.
+    /// The instance runs on a surviving node, and is preempted there by one of higher priority.
     Preemption,
-    /// The node is fenced without being asked.
+    /// The node is fenced automatically.
     Fencing,
-    /// The node has been silent for so many milliseconds.
+    /// The node must be silent for this many milliseconds.
     Silence(u64),
     /// An operator fences the node, or attests that it is dead.
     Operator,
 }
 
 impl LostInstance {
-    /// Would it run again without anybody's help?
+    /// True if the instance would run again without an operator's help.
     pub fn is_replaced(&self) -> bool {
         self.to.is_some() && !self.is_untried && self.after != FailoverTrigger::Operator
     }
 }
 
 impl NodeLoss {
-    /// The worst that would follow, unless everything would run again by itself.
+    /// Describes the worst consequence. `None` if everything would run again by itself.
     pub fn describe_harm(&self) -> Option<String> {
         if self.costs_quorum {
             return Some("quorum would be lost".to_owned());
@@ -101,7 +100,7 @@ impl NodeLoss {
         })
     }
 
-    /// Would everything run again without anybody's help, if not with its data?
+    /// True if everything would run again without an operator's help, though possibly without its data.
     pub fn is_survived(&self) -> bool {
         !self.costs_quorum && self.instances.iter().all(LostInstance::is_replaced)
     }

@@ -1,7 +1,7 @@
 //! The form of `released.log`: logs as a released program wrote them, with what it made of each entry. Shared by the
 //! program that records them and the test that replays them.
 
-use quorate_core::state::{AppliedEntry, State, codec};
+use quorate_state::{AppliedEntry, State, codec};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use xxhash_rust::xxh3::xxh3_64;

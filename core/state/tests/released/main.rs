@@ -7,11 +7,11 @@ mod format;
 use std::collections::BTreeSet;
 
 use format::{Log, Outcome, Released};
-use quorate_core::command::{Command, OperationStep};
-use quorate_core::ids::Revision;
-use quorate_core::level::FeatureLevel;
-use quorate_core::spec::{OnFailure, ServiceSpec, SpecDefaults, parse_services};
-use quorate_core::state::{State, codec};
+use quorate_model::ids::Revision;
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::{OnFailure, SpecDefaults, parse_services};
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::{State, codec};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A release of which there is a recording.
@@ -45,10 +45,28 @@ macro_rules! recording_in {
 
 static RELEASES: [Release; 5] = [
     Release { name: "0.1", level: FeatureLevel(3), commands: 29, steps: 12, files: recording_in!(".") },
-    Release { name: "0.2", level: FeatureLevel(4), commands: 33, steps: 12, files: recording_in!("0.2") },
-    Release { name: "0.3", level: FeatureLevel(5), commands: 40, steps: 12, files: recording_in!("0.3") },
-    Release { name: "0.4", level: FeatureLevel(6), commands: 47, steps: 16, files: recording_in!("0.4") },
-    Release { name: "0.5", level: FeatureLevel(7), commands: 53, steps: 16, files: recording_in!("0.5") },
+    Release {
+        name: "0.2",
+        level: FeatureLevel::RUN_ENDS,
+        commands: 33,
+        steps: 12,
+        files: recording_in!("0.2"),
+    },
+    Release {
+        name: "0.3",
+        level: FeatureLevel::TOKENS,
+        commands: 40,
+        steps: 12,
+        files: recording_in!("0.3"),
+    },
+    Release {
+        name: "0.4",
+        level: FeatureLevel::ROLLOUTS,
+        commands: 47,
+        steps: 16,
+        files: recording_in!("0.4"),
+    },
+    Release { name: "0.5", level: FeatureLevel::JOBS, commands: 53, steps: 16, files: recording_in!("0.5") },
 ];
 
 impl Release {
@@ -139,7 +157,7 @@ fn kind<T: serde::Serialize>(value: &T) -> u8 {
 
 #[test]
 fn a_cluster_from_before_rollbacks_holds_a_failed_rollout() {
-    for release in RELEASES.iter().filter(|release| release.level < FeatureLevel(6)) {
+    for release in RELEASES.iter().filter(|release| release.level < FeatureLevel::ROLLOUTS) {
         for log in release.read_logs().logs {
             assert_eq!(codec::decode_state(&log.stored).unwrap().on_failure, OnFailure::Hold);
         }
@@ -157,8 +175,10 @@ fn released_service_files_mean_the_same_and_run_alike() {
             let digest = format!("{:016x}", spec.run_digest());
             assert_eq!(digest, runs, "what runs of {name} of release {} would be replaced", release.name);
             // The first release did not note which default a file writes out, and carries that note along unread.
-            let names_sigterm = spec.names_sigterm && release.level > FeatureLevel::FIRST;
-            let stored = codec::encode(&ServiceSpec { names_sigterm, ..spec.clone() });
+            let names_sigterm = spec.extras.names_sigterm && release.level > FeatureLevel::FIRST;
+            let mut as_stored = spec.clone();
+            as_stored.extras.names_sigterm = names_sigterm;
+            let stored = codec::encode(&as_stored);
             assert_eq!(format!("{:016x}", xxh3_64(&stored)), whole, "release {}: {spec:#?}", release.name);
         }
         assert_eq!(specs.len(), recorded.lines().count());

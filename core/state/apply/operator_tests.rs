@@ -1,0 +1,85 @@
+//! What a non-admin may ask for in a cluster whose nodes have different rules for operators.
+
+use std::sync::Arc;
+
+use quorate_model::config;
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_service};
+use quorate_model::units::WallMs;
+
+use super::testkit::{Cluster, facts, service};
+use crate::ReportedData;
+use crate::command::Command;
+
+fn allow(cluster: &mut Cluster, node: &str, users: &str) {
+    let file = config::parse(&format!("node_id: {node}\noperators: {{users: [{users}]}}")).unwrap();
+    let mut facts = facts(node);
+    facts.set_operator_rules(&file.operators.unwrap());
+    cluster.ok(Command::UpdateNode(facts));
+}
+
+fn deploy_as(cluster: &Cluster, user: &str, is_admin: bool) -> Command {
+    let text = format!("name: web\nspec: {{command: [run], user: {user}}}");
+    let mut spec: ServiceSpec = parse_service(&text, &SpecDefaults::default()).unwrap();
+    cluster.state.mark_restricted(&mut spec, is_admin);
+    Command::Deploy { spec: Arc::new(spec) }
+}
+
+#[test]
+fn without_rules_an_operator_deploys_the_same_bytes_as_an_admin() {
+    let cluster = Cluster::of(&["n1"]);
+    let command = deploy_as(&cluster, "root", false);
+    assert_eq!(command, deploy_as(&cluster, "root", true));
+    assert_eq!(cluster.state.check_operator_command(&command), Ok(()));
+}
+
+#[test]
+fn an_operators_service_needs_one_node_that_allows_it_and_an_admins_needs_all() {
+    let mut cluster = Cluster::of(&["n1", "n2"]);
+    let may = |cluster: &Cluster, command: &Command| cluster.state.check_operator_command(command).is_ok();
+    allow(&mut cluster, "n1", "app");
+    assert!(may(&cluster, &deploy_as(&cluster, "root", false)), "n2 has no rules");
+    allow(&mut cluster, "n2", "other");
+    assert!(!may(&cluster, &deploy_as(&cluster, "root", false)));
+    let of_operator = deploy_as(&cluster, "app", false);
+    assert!(may(&cluster, &of_operator));
+    assert_eq!(of_operator.required_level(), FeatureLevel::DATA);
+
+    // The same file from an admin may run on n2 as well, where an operator may not use that account.
+    cluster.ok(deploy_as(&cluster, "app", true));
+    assert!(!may(&cluster, &Command::Restart { service: service("web") }));
+    let unchanged = deploy_as(&cluster, "app", false);
+    assert!(may(&cluster, &unchanged) && unchanged == deploy_as(&cluster, "app", true));
+    cluster.ok(Command::StopService { service: service("web") });
+    assert!(!may(&cluster, &unchanged), "it would start the service");
+}
+
+#[test]
+fn the_name_of_an_admins_deleted_service_is_reserved_while_its_data_may_exist() {
+    let mut cluster = Cluster::of(&["n1"]);
+    allow(&mut cluster, "n1", "app");
+    let web = service("web");
+    let kept = ReportedData { services: [web.clone()].into(), is_complete: true };
+    let (unknown, gone) = (ReportedData::default(), ReportedData { is_complete: true, ..Default::default() });
+    let may = |cluster: &Cluster, reported: &ReportedData, now: u64| {
+        cluster.state.check_name_reuse(&web, reported, WallMs(now)).is_ok()
+    };
+    let later = 1_000_000;
+    assert!(may(&cluster, &unknown, later), "a name that was never used");
+    assert!(!may(&cluster, &kept, later), "data from before the rules");
+
+    cluster.ok(deploy_as(&cluster, "app", false));
+    cluster.ok(Command::DeleteService { service: web.clone() });
+    assert!(may(&cluster, &kept, 1_000), "an operator's own data");
+
+    cluster.ok(deploy_as(&cluster, "root", true));
+    cluster.ok(Command::DeleteService { service: web.clone() });
+    let purge = Command::PurgeService { service: web.clone() };
+    for command in [&purge, &deploy_as(&cluster, "app", false)] {
+        assert_eq!(cluster.state.list_reused_names(command), [&web]);
+    }
+    assert!(!may(&cluster, &kept, later) && !may(&cluster, &unknown, later) && !may(&cluster, &gone, 1_000));
+    assert!(may(&cluster, &gone, later));
+    cluster.ok(purge);
+    assert!(may(&cluster, &unknown, 1_000), "an admin has erased the data");
+}

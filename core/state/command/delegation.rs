@@ -1,0 +1,40 @@
+//! Commands by which a cell's leader runs the slots of its parent. Known since level 7.
+
+use std::sync::Arc;
+
+use quorate_model::ids::{ClusterId, SlotId, Token};
+use quorate_model::spec::ServiceSpec;
+use serde::{Deserialize, Serialize};
+
+/// One step for one slot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DelegationStep {
+    /// The parent cluster.
+    pub parent: ClusterId,
+    /// The slot, as the parent names it.
+    pub slot: SlotId,
+    /// The action to apply.
+    pub action: DelegationAction,
+}
+
+/// An action on a slot of the parent. All tokens are the parent's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DelegationAction {
+    /// Starts an instance.
+    Start {
+        /// The token of the parent's claim.
+        token: Token,
+        /// The restart count under this token; 0 for the first start.
+        restart: u32,
+        /// The spec as the parent has it.
+        spec: Arc<ServiceSpec>,
+    },
+    /// Stops the instance on the parent's order. Lower tokens are refused afterwards.
+    Stop(Token),
+    /// Stops the instance according to its priority, because the cell has no lease from the parent.
+    Withdraw,
+    /// Removes the slot's record and service, because the parent has deleted the service.
+    Forget,
+    /// Reports a failed start, because no host of the cell can take the instance.
+    GiveBack,
+}

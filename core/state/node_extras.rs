@@ -1,0 +1,215 @@
+//! The facts about a node that were added after release 0.1. `NodeFacts` is a stored type and cannot get new fields, so
+//! these facts are stored as labels. Their keys contain a space, which the key of a user's label cannot. No other file
+//! knows these keys or the form of their values.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use quorate_model::ids::{Epoch, NodeId, Revision};
+use quorate_model::level::FeatureLevel;
+use quorate_model::operator_rules::OperatorRules;
+use quorate_model::plugin::PluginStatus;
+use quorate_model::spec::ServiceSpec;
+use quorate_model::units::Millis;
+
+use crate::State;
+use crate::command::NodeFacts;
+
+const PLUGIN_PREFIX: &str = "plugin ";
+/// The text comes from another cluster and enters this cluster's log, so its length is limited.
+const MAX_TROUBLE_CHARS: usize = 240;
+
+#[derive(Clone, Copy)]
+enum NodeExtra<'a> {
+    Agent,
+    Cell,
+    OperatorRules,
+    ParentTrouble,
+    PlainCallers,
+    Receivers,
+    WatchdogDelay,
+    Plugin(&'a str),
+}
+
+impl NodeExtra<'_> {
+    fn label(self) -> Cow<'static, str> {
+        match self {
+            Self::Agent => "is agent".into(),
+            Self::Cell => "is cell".into(),
+            Self::OperatorRules => "operator rules".into(),
+            Self::ParentTrouble => "parent trouble".into(),
+            Self::PlainCallers => "plain callers".into(),
+            Self::Receivers => "has receivers".into(),
+            Self::WatchdogDelay => "watchdog delay".into(),
+            Self::Plugin(name) => format!("{PLUGIN_PREFIX}{name}").into(),
+        }
+    }
+}
+
+/// What a cell promises its parent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CellPromise {
+    /// How much longer than a node the cell may take to stop an instance after its lease expires, in addition to a
+    /// second grace period.
+    pub stop_time: Millis,
+    /// The position of the cell's own log: recovery epoch, term and revision. The parent ignores a promise that is older
+    /// than the one it has.
+    pub made_at: (Epoch, u64, Revision),
+}
+
+impl NodeFacts {
+    fn extra(&self, extra: NodeExtra<'_>) -> Option<&str> {
+        self.labels.get(&*extra.label()).map(String::as_str)
+    }
+
+    fn set_extra(&mut self, extra: NodeExtra<'_>, value: String) {
+        self.labels.insert(extra.label().into_owned(), value);
+    }
+
+    /// The labels that the node's operator gave it.
+    pub fn user_labels(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.labels.iter().filter(|(label, _)| !label.contains(' '))
+    }
+
+    /// The level that a cluster needs to admit this node.
+    pub fn required_level(&self) -> FeatureLevel {
+        if self.is_agent() { FeatureLevel::JOBS } else { FeatureLevel::FIRST }
+    }
+
+    /// True if the node runs instances without a log or a vote. A cell is an agent too.
+    pub fn is_agent(&self) -> bool {
+        self.extra(NodeExtra::Agent).is_some()
+    }
+
+    /// Records that the node is an agent.
+    pub fn mark_agent(&mut self) {
+        self.set_extra(NodeExtra::Agent, String::new());
+    }
+
+    /// True if the node is a cluster of its own.
+    pub fn is_cell(&self) -> bool {
+        self.extra(NodeExtra::Cell).is_some()
+    }
+
+    /// Returns the promise of a cell, or `None` for any other node.
+    pub fn cell_promise(&self) -> Option<CellPromise> {
+        let mut numbers = self.extra(NodeExtra::Cell)?.split(' ').map(|number| number.parse().ok());
+        let mut next = || numbers.next().flatten();
+        Some(CellPromise {
+            stop_time: Millis(next()?),
+            made_at: (Epoch(next()?), next()?, Revision(next()?)),
+        })
+    }
+
+    /// Records that the node is a cell with this promise.
+    pub fn set_cell_promise(&mut self, promise: CellPromise) {
+        let CellPromise { stop_time, made_at: (epoch, term, revision) } = promise;
+        self.mark_agent();
+        self.set_extra(NodeExtra::Cell, format!("{} {} {term} {}", stop_time.0, epoch.0, revision.0));
+    }
+
+    /// True if the node restricts what non-admins may run.
+    pub fn has_operator_rules(&self) -> bool {
+        self.extra(NodeExtra::OperatorRules).is_some()
+    }
+
+    /// The node's rules for operators. Rules that cannot be read allow nothing.
+    pub fn operator_rules(&self) -> Option<OperatorRules> {
+        Some(serde_json::from_str(self.extra(NodeExtra::OperatorRules)?).unwrap_or_default())
+    }
+
+    /// Records the node's rules for operators.
+    pub fn set_operator_rules(&mut self, rules: &OperatorRules) {
+        self.set_extra(NodeExtra::OperatorRules, serde_json::to_string(rules).unwrap_or_default());
+    }
+
+    /// Returns the reason if a non-admin deployed the service and the node's rules do not allow it.
+    pub fn explain_restriction(&self, spec: &ServiceSpec) -> Option<String> {
+        let why = spec.extras.restricted.then(|| self.operator_rules()?.explain_violation(spec))??;
+        Some(format!("an operator deployed it, and {why}"))
+    }
+
+    /// On the leader of a cell: the reason why it cannot reach its parent.
+    pub fn parent_trouble(&self) -> Option<&str> {
+        self.extra(NodeExtra::ParentTrouble)
+    }
+
+    /// Records why the parent cannot be reached, if there is a reason.
+    pub fn set_parent_trouble(&mut self, why: Option<&str>) {
+        if let Some(why) = why {
+            let text = why.chars().filter(|c| !c.is_control()).take(MAX_TROUBLE_CHARS).collect();
+            self.set_extra(NodeExtra::ParentTrouble, text);
+        }
+    }
+
+    /// The addresses that have called this node without TLS within the last day, separated by commas.
+    pub fn plain_callers(&self) -> Option<&str> {
+        self.extra(NodeExtra::PlainCallers)
+    }
+
+    /// Records the callers without TLS. An empty text means that there are none.
+    pub fn set_plain_callers(&mut self, callers: String) {
+        if callers.is_empty() {
+            self.labels.remove(&*NodeExtra::PlainCallers.label());
+        } else {
+            self.set_extra(NodeExtra::PlainCallers, callers);
+        }
+    }
+
+    /// True if the node has receivers, and so can notify people.
+    pub fn has_receivers(&self) -> bool {
+        self.extra(NodeExtra::Receivers).is_some()
+    }
+
+    /// Records that the node has receivers.
+    pub fn note_receivers(&mut self) {
+        self.set_extra(NodeExtra::Receivers, String::new());
+    }
+
+    /// How long after a deadline the node's watchdog may take to reset the host; zero without a watchdog.
+    pub fn watchdog_delay(&self) -> Millis {
+        Millis(
+            self.extra(NodeExtra::WatchdogDelay).and_then(|ms| ms.parse::<u32>().ok()).map_or(0, u64::from),
+        )
+    }
+
+    /// Records the delay of the node's watchdog, if it has one.
+    pub fn set_watchdog_delay(&mut self, delay: Millis) {
+        if delay.0 > 0 {
+            self.set_extra(NodeExtra::WatchdogDelay, delay.0.to_string());
+        }
+    }
+
+    /// The status of one of the node's plugins.
+    pub fn plugin_status(&self, name: &str) -> Option<PluginStatus> {
+        serde_json::from_str(self.extra(NodeExtra::Plugin(name))?).ok()
+    }
+
+    /// The status of all the node's plugins, by name.
+    pub fn list_plugins(&self) -> BTreeMap<String, PluginStatus> {
+        let names = self.labels.keys().filter_map(|label| label.strip_prefix(PLUGIN_PREFIX));
+        names.filter_map(|name| Some((name.to_owned(), self.plugin_status(name)?))).collect()
+    }
+
+    /// Records the status of a plugin.
+    pub fn set_plugin_status(&mut self, name: &str, status: &PluginStatus) {
+        self.set_extra(NodeExtra::Plugin(name), serde_json::to_string(status).unwrap_or_default());
+    }
+
+    /// Returns the reason if the node lacks a plugin that the service needs.
+    pub fn explain_missing_plugin(&self, spec: &ServiceSpec) -> Option<String> {
+        spec.required_plugins().find_map(|(name, call)| match self.plugin_status(name) {
+            None => Some(format!("no plugin {name} there")),
+            Some(status) if status.calls.iter().any(|known| known == call) => None,
+            Some(PluginStatus { calls, trouble: Some(why) }) if calls.is_empty() => Some(why),
+            Some(_) => Some(format!("plugin {name} does not answer the call {call}")),
+        })
+    }
+}
+
+impl State {
+    /// Each node that is still called without TLS, with the addresses of those callers.
+    pub fn plain_callers(&self) -> impl Iterator<Item = (&NodeId, &str)> {
+        self.nodes.iter().filter_map(|(node, record)| Some((node, record.facts.plain_callers()?)))
+    }
+}

@@ -1,0 +1,175 @@
+//! Decides what a non-admin may ask for once a node has rules for operators. The node that is asked checks this before
+//! it proposes the command, because the log does not record roles.
+//!
+//! A spec that a non-admin deploys is marked as restricted, and each node then applies its own rules to it. An unmarked
+//! spec runs everywhere, so a non-admin may only influence it if the rules of all nodes allow it anyway.
+
+use std::collections::BTreeSet;
+
+use quorate_model::ids::{AssetName, NodeId, ServiceName, Version};
+use quorate_model::operator_rules::OperatorRules;
+use quorate_model::spec::ServiceSpec;
+
+use crate::command::{AssetChange, Command, RolloutAction};
+use crate::{NodeRecord, OperationKind, State, slot_range};
+
+/// Why a non-admin may not do something.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OperatorDenial {
+    /// The reason.
+    pub because: String,
+    /// What the caller can do about it.
+    pub remedy: &'static str,
+}
+
+impl State {
+    /// True if any node restricts what non-admins may run.
+    pub fn has_operator_rules(&self) -> bool {
+        self.nodes.values().any(|record| record.facts.has_operator_rules())
+    }
+
+    /// The nodes on which a non-admin may run anything as the node's account.
+    pub fn unrestricted_nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.hosts().filter(|(_, record)| !record.facts.has_operator_rules()).map(|(node, _)| node)
+    }
+
+    /// Sets the mark of a spec that is about to be deployed. A non-admin who deploys a file unchanged changes nothing.
+    pub fn mark_restricted(&self, spec: &mut ServiceSpec, is_admin: bool) {
+        let is_deployed = self.services.get(&spec.name).is_some_and(|record| *record.spec == *spec);
+        spec.extras.restricted = !is_admin && !is_deployed && self.has_operator_rules();
+    }
+
+    /// Checks a command of a non-admin.
+    pub fn check_operator_command(&self, command: &Command) -> Result<(), OperatorDenial> {
+        let rules = self.hosts().filter_map(|(node, record)| Some((node, record.facts.operator_rules()?)));
+        let check = OperatorCheck { state: self, rules: rules.collect() };
+        if check.rules.is_empty() { Ok(()) } else { check.check_command(command) }
+    }
+
+    fn hosts(&self) -> impl Iterator<Item = (&NodeId, &NodeRecord)> {
+        self.nodes.iter().filter(|(_, record)| !record.witness)
+    }
+}
+
+struct OperatorCheck<'a> {
+    state: &'a State,
+    rules: Vec<(&'a NodeId, OperatorRules)>,
+}
+
+impl OperatorCheck<'_> {
+    fn check_command(&self, command: &Command) -> Result<(), OperatorDenial> {
+        match command {
+            Command::Deploy { spec } => self.check_deploy(spec),
+            Command::DeployServices { specs } => specs.iter().try_for_each(|spec| self.check_deploy(spec)),
+            Command::RollBack { service, to } => self.check_rollback(service, *to),
+            Command::SteerRollout { service, action: RolloutAction::Undo } => {
+                self.check_rollback(service, self.state.rollouts.get(service).and_then(|it| it.previous))
+            }
+            Command::Scale { service, .. }
+            | Command::Restart { service }
+            | Command::StopService { service }
+            | Command::DeleteService { service }
+            | Command::PurgeService { service }
+            | Command::SteerRollout { service, .. }
+            | Command::SteerJob(service, _) => self.check_service(service),
+            Command::ChangeData(slot, _) => self.check_service(&slot.service),
+            Command::CancelOperation { operation } => {
+                match self.state.operations.get(operation).map(|it| &it.kind) {
+                    Some(OperationKind::Rollout(rollout)) => self.check_service(&rollout.service),
+                    _ => Ok(()),
+                }
+            }
+            Command::ChangeAsset(name, AssetChange::PutConfig { .. } | AssetChange::DeleteConfig) => {
+                self.check_asset(&format!("the configuration {name}"), |spec| uses_config(spec, name))
+            }
+            Command::ChangeAsset(name, AssetChange::Publish(_) | AssetChange::DeleteArtifact(_)) => self
+                .check_asset(&format!("the artifact {name}"), |spec| {
+                    spec.extras.assets.artifact.as_ref().is_some_and(|(used, _)| used == name)
+                }),
+            // Moving, draining and fencing change where a service runs, but not what it runs.
+            _ => Ok(()),
+        }
+    }
+
+    fn check_deploy(&self, spec: &ServiceSpec) -> Result<(), OperatorDenial> {
+        let known = self.state.services.get(&spec.name);
+        if known.is_some_and(|record| *record.spec == *spec && !record.stopped) {
+            return Ok(());
+        }
+        self.check_service(&spec.name)?;
+        self.check_spec(spec)?;
+        // An instance can print what it is given, so a secret of an admin's service would not stay secret.
+        for name in spec.extras.assets.configs.iter().map(|config| &config.name) {
+            let is_secret =
+                self.state.configs.versions_of(name).any(|(_, it)| it.content.sealed_by.is_some());
+            if is_secret && !known.is_some_and(|record| uses_config(&record.spec, name)) {
+                self.check_asset(&format!("the secret {name}"), |other| uses_config(other, name))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_rollback(&self, name: &ServiceName, to: Option<Version>) -> Result<(), OperatorDenial> {
+        self.check_service(name)?;
+        // If there is no such version, `apply` refuses the rollback and says so.
+        self.state.spec_for_rollback(name, to).map_or(Ok(()), |spec| self.check_spec(&spec))
+    }
+
+    /// Checks a spec that is to run. A restricted one needs only one node that takes it.
+    fn check_spec(&self, spec: &ServiceSpec) -> Result<(), OperatorDenial> {
+        if !spec.extras.restricted {
+            return self.check_unprivileged(spec, &format!("that version of {}", spec.name));
+        }
+        let is_taken = self.state.unrestricted_nodes().next().is_some()
+            || self.rules.iter().any(|(_, rules)| rules.explain_violation(spec).is_none());
+        match self.find_violation(spec).filter(|_| !is_taken) {
+            None => Ok(()),
+            Some(why) => Err(OperatorDenial {
+                because: format!("no node lets an operator run {}: {why}", spec.name),
+                remedy: "change the service file, or ask an admin to deploy it or to extend operators: in the nodes' files",
+            }),
+        }
+    }
+
+    /// Checks the versions of a service that run, or that a failed rollout would bring back.
+    fn check_service(&self, name: &ServiceName) -> Result<(), OperatorDenial> {
+        let Some(record) = self.state.services.get(name) else { return Ok(()) };
+        let claims = self.state.slots.range(slot_range(name)).flat_map(|(_, slot)| &slot.claims);
+        let mut versions: BTreeSet<Version> = claims.map(|claim| claim.version).collect();
+        versions.extend(self.state.last_good_version(name));
+        versions.insert(record.version);
+        versions
+            .into_iter()
+            .try_for_each(|version| self.check_unprivileged(record.spec_of(version), name.as_str()))
+    }
+
+    /// Checks all remembered versions, because a rollback would bring their use of the asset back.
+    fn check_asset(&self, asset: &str, uses: impl Fn(&ServiceSpec) -> bool) -> Result<(), OperatorDenial> {
+        let versions = self.state.services.values().flat_map(|record| &record.versions);
+        versions.map(|known| &*known.spec).filter(|spec| uses(spec)).try_for_each(|spec| {
+            self.check_unprivileged(spec, &format!("{asset} is used by {}, which", spec.name))
+        })
+    }
+
+    fn check_unprivileged(&self, spec: &ServiceSpec, subject: &str) -> Result<(), OperatorDenial> {
+        if spec.extras.restricted {
+            return Ok(());
+        }
+        self.find_violation(spec).map_or(Ok(()), |why| {
+            Err(OperatorDenial {
+                because: format!("{subject} has more rights than an operator may use ({why})"),
+                remedy: "this takes the role admin",
+            })
+        })
+    }
+
+    fn find_violation(&self, spec: &ServiceSpec) -> Option<String> {
+        self.rules
+            .iter()
+            .find_map(|(node, rules)| Some(format!("on {node}, {}", rules.explain_violation(spec)?)))
+    }
+}
+
+fn uses_config(spec: &ServiceSpec, name: &AssetName) -> bool {
+    spec.extras.assets.configs.iter().any(|config| config.name == *name)
+}

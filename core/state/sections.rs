@@ -1,0 +1,151 @@
+//! The table of State's sections. A section is a field of [`State`] that was added after release 0.1. Its row decides how
+//! the field is stored and hashed, and a change of any section wakes the control loop.
+
+use std::sync::Arc;
+
+use quorate_model::data::MaxLoss;
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::OnFailure;
+use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::incident::Incident;
+use crate::table::hash_of;
+use crate::{RecordTable, SecretChange, State};
+
+/// One row of the table.
+pub(crate) struct Section {
+    /// Identifies the section in a snapshot. A tag is never reused.
+    pub(crate) tag: u32,
+    pub(crate) is_written: fn(&State) -> bool,
+    pub(crate) encode: fn(&State) -> postcard::Result<Vec<u8>>,
+    pub(crate) decode: fn(&mut State, &[u8]) -> postcard::Result<()>,
+    hash: fn(&State) -> u64,
+}
+
+/// When a snapshot contains a section. A release refuses a snapshot with a section that it does not know.
+enum Written {
+    /// As soon as the cluster has this level.
+    From(FeatureLevel),
+    /// Only while the field differs from its initial value.
+    IfUsed,
+}
+
+macro_rules! sections {
+    ($($tag:literal $field:ident $written:expr,)*) => {
+        pub(crate) const SECTIONS: &[Section] = &[$(Section {
+            tag: $tag,
+            is_written: |state| match $written {
+                Written::From(level) => state.level >= level,
+                Written::IfUsed => state.level > FeatureLevel::FIRST && state.$field.is_used(),
+            },
+            encode: |state| postcard::to_stdvec(&state.$field),
+            decode: |state, bytes| postcard::from_bytes(bytes).map(|value| state.$field = value),
+            hash: |state| state.$field.section_hash(),
+        }),*];
+
+        // This pattern has no `..`, so a field of State without a row does not compile.
+        const _: fn(&State) = |State {
+            revision: _, cluster: _, nodes: _, services: _, slots: _, operations: _, kv: _, clients: _, events: _,
+            scope: _, $($field: _),*
+        }| {};
+    };
+}
+
+sections! {
+    1 level Written::IfUsed,
+    2 runs Written::IfUsed,
+    3 purges Written::IfUsed,
+    4 tokens Written::IfUsed,
+    5 secret_change Written::IfUsed,
+    6 requires_encryption Written::IfUsed,
+    7 rollouts Written::From(FeatureLevel::ROLLOUTS),
+    8 on_failure Written::From(FeatureLevel::ROLLOUTS),
+    9 groups Written::From(FeatureLevel::ROLLOUTS),
+    10 backups Written::From(FeatureLevel::ROLLOUTS),
+    11 incident Written::From(FeatureLevel::ROLLOUTS),
+    12 silences Written::From(FeatureLevel::ROLLOUTS),
+    13 jobs Written::From(FeatureLevel::JOBS),
+    14 open_runs Written::From(FeatureLevel::JOBS),
+    15 past_runs Written::From(FeatureLevel::JOBS),
+    16 followers Written::From(FeatureLevel::JOBS),
+    17 run_limits Written::From(FeatureLevel::JOBS),
+    18 sessions Written::From(FeatureLevel::JOBS),
+    19 configs Written::From(FeatureLevel::JOBS),
+    20 artifacts Written::From(FeatureLevel::JOBS),
+    21 delegated Written::IfUsed,
+    22 data Written::From(FeatureLevel::DATA),
+    23 max_loss Written::From(FeatureLevel::DATA),
+    39 former_services Written::IfUsed,
+}
+
+impl State {
+    /// The combined hash of all sections. It is 0 while none is used, so that release 0.1 computes the same hash of State.
+    pub(crate) fn sections_hash(&self) -> u64 {
+        SECTIONS.iter().fold(0, |sum, section| sum ^ (section.hash)(self).rotate_left(section.tag - 1))
+    }
+
+    /// A hash of everything that decisions and views depend on. It leaves out the key-value store and the remembered
+    /// answers, so that writing a key does not wake the control loop.
+    pub fn decision_hash(&self) -> u64 {
+        let tables = [self.nodes.hash(), self.services.hash(), self.slots.hash(), self.operations.hash()];
+        let others = [self.cluster.settings_changed.0, self.sections_hash()];
+        tables.into_iter().chain(others).fold(0, |sum, hash| xxh3_64_with_seed(&hash.to_le_bytes(), sum))
+    }
+}
+
+/// The value of a section.
+trait SectionValue {
+    /// Returns 0 for the initial value. Nodes of different releases compare these hashes, so none may ever change.
+    fn section_hash(&self) -> u64;
+
+    fn is_used(&self) -> bool {
+        self.section_hash() != 0
+    }
+}
+
+impl<K: Ord + Clone + Serialize, V: Clone + Serialize> SectionValue for RecordTable<K, V> {
+    fn section_hash(&self) -> u64 {
+        self.hash()
+    }
+
+    fn is_used(&self) -> bool {
+        !self.is_empty()
+    }
+}
+
+macro_rules! section_hashes {
+    ($($type:ty: |$value:ident| $hash:expr,)*) => {$(
+        impl SectionValue for $type {
+            fn section_hash(&self) -> u64 {
+                let $value = self;
+                $hash
+            }
+        }
+    )*};
+}
+
+section_hashes! {
+    FeatureLevel: |level| if *level == FeatureLevel::FIRST { 0 } else { hash_of(level) },
+    Option<SecretChange>: |change| change.as_ref().map_or(0, hash_of),
+    Option<Arc<Incident>>: |incident| incident.as_ref().map_or(0, |incident| incident.step),
+    bool: |is_on| u64::from(*is_on),
+    OnFailure: |choice| u64::from(*choice == OnFailure::RollBack),
+    MaxLoss: |max_loss| u64::from(*max_loss == MaxLoss::Nothing),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_in_a_section_wakes_the_control_loop_and_a_key_does_not() {
+        let mut state = State::empty();
+        let before = state.decision_hash();
+        state.revision.0 += 1;
+        state.cluster.kv_bytes += 10;
+        assert_eq!(state.decision_hash(), before);
+        state.run_limits.insert("nightly".parse().unwrap(), 2);
+        assert_ne!(state.decision_hash(), before);
+    }
+}
