@@ -1,5 +1,5 @@
-//! Judges which nodes are alive, suspect or lost, and who reaches whom, as one observer sees it at one moment. Only the
-//! leader's verdicts on nodes become commands; the others are shown to people.
+//! Failure detection: which nodes are alive, suspect or lost, and which nodes reach each other, as seen by one observer
+//! at one moment. Only the leader's verdicts on nodes lead to commands; all others are only displayed.
 
 mod accusers;
 mod divergence;
@@ -13,24 +13,24 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use crate::ids::NodeId;
-use crate::observation::{NodeVerdict, Observed, Verdicts};
-use crate::sorted::SortedLookup;
-use crate::state::{NodeRecord, NodeStanding, State};
 use matrix::Matrix;
+use quorate_model::ids::NodeId;
+use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
+use quorate_model::sorted::SortedLookup;
+use quorate_state::{NodeRecord, NodeStanding, State};
 
 /// A verdict on every admitted node, and on the links between them.
 pub fn detect(observed: &Observed, state: &State) -> Verdicts {
-    let doubt = silence::explain_self_doubt(observed, state);
+    let self_doubt = silence::explain_self_doubt(observed, state);
     let mut reports = SortedLookup::new(&observed.nodes);
     let nodes: BTreeMap<NodeId, NodeVerdict> = state
         .nodes
         .iter()
         .map(|(node, record)| {
-            let heard = reports.advance_to(node).filter(|_| !record.is_lost());
-            match heard.is_some_and(|heard| silence::is_in_touch(observed, state, heard)) {
+            let received = reports.advance_to(node).filter(|_| !record.is_lost());
+            match received.is_some_and(|received| silence::is_in_touch(observed, state, received)) {
                 true => (node.clone(), NodeVerdict::Alive),
-                false => (node.clone(), judge_node(observed, state, node, record, doubt.as_deref())),
+                false => (node.clone(), judge_node(observed, state, node, record, self_doubt.as_deref())),
             }
         })
         .collect();
@@ -42,7 +42,7 @@ pub fn detect(observed: &Observed, state: &State) -> Verdicts {
         links.extend(links::judge_links(&matrix, &split.own_side));
     }
     links.extend(partition::judge_remaining_nodes(observed, &matrix, split.as_ref(), &nodes));
-    // The sort keeps the order within a kind.
+    // The sort is stable, so verdicts of the same kind keep their order.
     links.sort_by_key(|verdict| verdict.kind);
     let sides = partition::list_sides(observed, state, &matrix, split.as_ref());
     Verdicts { nodes, links, sides, diverged: divergence::find_diverged_nodes(observed, state) }
@@ -57,7 +57,7 @@ fn judge_node(
 ) -> NodeVerdict {
     match &record.standing {
         NodeStanding::Lost { because, .. } => NodeVerdict::Lost { because: because.clone() },
-        // A node that can judge itself is running. Whether it may start anything depends on its lease.
+        // The observer is evidently running. Whether it may start anything depends on its lease.
         NodeStanding::Alive if *node == observed.me => NodeVerdict::Alive,
         NodeStanding::Alive => silence::judge_silence(observed, state, node, doubt),
     }

@@ -1,56 +1,59 @@
-//! Finds trouble on the links between the nodes that the observer reaches: segments that do not join everybody, broken
-//! links, links that work one way, and flapping ones.
+//! Finds link faults among the nodes that the observer reaches: split segments, broken links, one-way links and
+//! flapping links.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::matrix::{Matrix, NodeIndex, PairState};
-use crate::detect::messages::{format_nodes, format_pair, format_pairs, format_seconds};
-use crate::ids::{NodeId, Segment};
-use crate::reach::{LinkVerdict, LinkVerdictKind};
-use crate::units::Millis;
+use quorate_model::ids::{NodeId, Segment};
+use quorate_model::reach::{LinkVerdict, LinkVerdictKind};
+use quorate_model::units::Millis;
 
-/// Changes within the remembered minute that make a link flap.
+use super::matrix::{Matrix, NodeIndex, PairState};
+use crate::messages::{format_nodes, format_pair, format_pairs, format_seconds};
+
+/// A link is flapping if it changed state this many times within the last minute.
 const MIN_FLAPPING_CHANGES: usize = 4;
 
-/// Verdicts on the links among `mine`, and between them and whoever else is heard.
-pub(super) fn judge_links(matrix: &Matrix<'_>, mine: &BTreeSet<NodeIndex>) -> Vec<LinkVerdict> {
-    let mut found = Vec::new();
-    found.extend(find_partial_partition(matrix, mine));
-    let mut split = BTreeMap::new();
+/// Verdicts on the links within `own_side`, and between those nodes and any other node that is heard.
+pub(super) fn judge_links(matrix: &Matrix<'_>, own_side: &BTreeSet<NodeIndex>) -> Vec<LinkVerdict> {
+    let mut verdicts = Vec::new();
+    verdicts.extend(find_partial_partition(matrix, own_side));
+    let mut groups_by_segment = BTreeMap::new();
     for segment in matrix.all_segments() {
-        let parts = connected_groups(matrix, mine, segment);
-        found.extend(find_segment_down(matrix, segment, &parts));
-        split.insert(segment, parts);
+        let groups = connected_groups(matrix, own_side, segment);
+        verdicts.extend(find_segment_down(matrix, segment, &groups));
+        groups_by_segment.insert(segment, groups);
     }
-    found.extend(find_single_link_faults(matrix, mine, &split));
-    found.extend(find_flapping_links(matrix));
-    found
+    verdicts.extend(find_single_link_faults(matrix, own_side, &groups_by_segment));
+    verdicts.extend(find_flapping_links(matrix));
+    verdicts
 }
 
-/// Some reach one another only by way of others.
-fn find_partial_partition(matrix: &Matrix<'_>, mine: &BTreeSet<NodeIndex>) -> Option<LinkVerdict> {
-    let apart: Vec<(NodeIndex, NodeIndex)> = matrix
+/// Finds nodes that reach each other only through other nodes.
+fn find_partial_partition(matrix: &Matrix<'_>, own_side: &BTreeSet<NodeIndex>) -> Option<LinkVerdict> {
+    let disconnected_pairs: Vec<(NodeIndex, NodeIndex)> = matrix
         .broken_pairs()
         .into_iter()
-        .filter(|(a, b)| mine.contains(a) && mine.contains(b) && !matrix.are_connected(*a, *b))
+        .filter(|(a, b)| own_side.contains(a) && own_side.contains(b) && !matrix.are_connected(*a, *b))
         .collect();
-    if apart.is_empty() {
+    if disconnected_pairs.is_empty() {
         return None;
     }
-    let sides = assign_sides(&apart);
-    let torn: BTreeSet<NodeIndex> = apart.iter().flat_map(|(a, b)| [*a, *b]).collect();
-    let bridges: Vec<NodeId> = matrix.node_names(mine.iter().copied().filter(|at| !torn.contains(at)));
-    let lasted = apart.iter().map(|(a, b)| matrix.outage_between(*a, *b)).max().unwrap_or_default();
+    let sides = assign_sides(&disconnected_pairs);
+    let affected: BTreeSet<NodeIndex> = disconnected_pairs.iter().flat_map(|(a, b)| [*a, *b]).collect();
+    let bridges: Vec<NodeId> =
+        matrix.node_names(own_side.iter().copied().filter(|node| !affected.contains(node)));
+    let lasted =
+        disconnected_pairs.iter().map(|(a, b)| matrix.outage_between(*a, *b)).max().unwrap_or_default();
     let mut evidence = vec![format!(
         "nothing passes between {} for {}",
-        format_pairs(matrix, &apart),
+        format_pairs(matrix, &disconnected_pairs),
         format_seconds(lasted)
     )];
     evidence.push(match bridges.as_slice() {
         [] => "each of them is reached by way of others".to_owned(),
         some => format!("{} reach{} both sides", format_nodes(some), if some.len() == 1 { "es" } else { "" }),
     });
-    let accusers = accusing_ends(matrix, apart.iter().copied());
+    let accusers = accusing_ends(matrix, disconnected_pairs.iter().copied());
     Some(LinkVerdict {
         kind: LinkVerdictKind::PartialPartition,
         segment: None,
@@ -61,10 +64,10 @@ fn find_partial_partition(matrix: &Matrix<'_>, mine: &BTreeSet<NodeIndex>) -> Op
     })
 }
 
-/// Divides nodes that do not reach one another into two sides, as well as it can be done.
-fn assign_sides(apart: &[(NodeIndex, NodeIndex)]) -> [BTreeSet<NodeIndex>; 2] {
+/// Divides the disconnected pairs into two sides, on a best-effort basis.
+fn assign_sides(disconnected_pairs: &[(NodeIndex, NodeIndex)]) -> [BTreeSet<NodeIndex>; 2] {
     let mut sides = [BTreeSet::new(), BTreeSet::new()];
-    for (a, b) in apart {
+    for (a, b) in disconnected_pairs {
         let (one, other) = if sides[1].contains(a) || sides[0].contains(b) { (b, a) } else { (a, b) };
         for (side, node) in [(0, one), (1, other)] {
             if !sides[1 - side].contains(node) {
@@ -78,23 +81,24 @@ fn assign_sides(apart: &[(NodeIndex, NodeIndex)]) -> [BTreeSet<NodeIndex>; 2] {
 /// The groups into which a segment has split.
 fn connected_groups(
     matrix: &Matrix<'_>,
-    mine: &BTreeSet<NodeIndex>,
+    own_side: &BTreeSet<NodeIndex>,
     segment: &Segment,
 ) -> Vec<BTreeSet<NodeIndex>> {
-    let mut left: BTreeSet<NodeIndex> =
-        mine.iter().copied().filter(|at| matrix.has_address_on(*at, segment)).collect();
-    let whole = |a, b| {
+    let mut remaining: BTreeSet<NodeIndex> =
+        own_side.iter().copied().filter(|node| matrix.has_address_on(*node, segment)).collect();
+    let is_connected = |a, b| {
         matrix.pair_state(a, b, segment) != PairState::Disconnected
             && !matches!(matrix.pair_state(a, b, segment), PairState::OneWay(..))
     };
-    let mut parts = Vec::new();
-    while let Some(first) = left.first().copied() {
-        let part = matrix.reachable_from(first, &left, whole);
-        left.retain(|at| !part.contains(at));
-        parts.push(part);
+    let mut groups = Vec::new();
+    while let Some(first) = remaining.first().copied() {
+        let group = matrix.reachable_from(first, &remaining, is_connected);
+        remaining.retain(|node| !group.contains(node));
+        groups.push(group);
     }
-    parts.sort_by_key(|part: &BTreeSet<NodeIndex>| (std::cmp::Reverse(part.len()), part.first().copied()));
-    parts
+    groups
+        .sort_by_key(|group: &BTreeSet<NodeIndex>| (std::cmp::Reverse(group.len()), group.first().copied()));
+    groups
 }
 
 fn find_segment_down(
@@ -102,63 +106,69 @@ fn find_segment_down(
     segment: &Segment,
     parts: &[BTreeSet<NodeIndex>],
 ) -> Option<LinkVerdict> {
-    let across = |(a, b): &(NodeIndex, NodeIndex)| {
-        let part = |at: &NodeIndex| parts.iter().position(|part| part.contains(at));
+    let spans_groups = |(a, b): &(NodeIndex, NodeIndex)| {
+        let part = |node: &NodeIndex| parts.iter().position(|part| part.contains(node));
         matches!((part(a), part(b)), (Some(one), Some(other)) if one != other)
     };
-    let torn: Vec<(NodeIndex, NodeIndex)> = matrix.broken_pairs().into_iter().filter(across).collect();
-    let elsewhere = torn.iter().any(|(a, b)| matrix.are_connected(*a, *b));
-    if parts.len() < 2 || !elsewhere {
+    let broken_pairs: Vec<(NodeIndex, NodeIndex)> =
+        matrix.broken_pairs().into_iter().filter(spans_groups).collect();
+    let connected_elsewhere = broken_pairs.iter().any(|(a, b)| matrix.are_connected(*a, *b));
+    if parts.len() < 2 || !connected_elsewhere {
         return None;
     }
-    let lasted =
-        torn.iter().map(|(a, b)| outage_on_segment(matrix, *a, *b, segment)).min().unwrap_or_default();
+    let lasted = broken_pairs
+        .iter()
+        .map(|(a, b)| outage_on_segment(matrix, *a, *b, segment))
+        .min()
+        .unwrap_or_default();
     let others: Vec<&str> =
         matrix.all_segments().into_iter().filter(|other| *other != segment).map(Segment::as_str).collect();
     let names: Vec<Vec<NodeId>> = parts.iter().map(|part| matrix.node_names(part.iter().copied())).collect();
-    let alone = parts.iter().all(|part| part.len() == 1);
-    let what = if alone {
+    let all_isolated = parts.iter().all(|part| part.len() == 1);
+    let summary = if all_isolated {
         format!("{segment} joins nobody for {}", format_seconds(lasted))
     } else {
         let groups: Vec<String> = names.iter().map(|names| format_nodes(names)).collect();
         format!("{segment} does not join {} for {}", groups.join(" and "), format_seconds(lasted))
     };
     let evidence = vec![
-        what,
+        summary,
         format!("all reach one another over {}: a degraded path, nothing moves", others.join(", ")),
     ];
-    let accusers = accusing_ends(matrix, torn);
+    let accusers = accusing_ends(matrix, broken_pairs);
     let kind = LinkVerdictKind::SegmentDown;
     Some(LinkVerdict { kind, segment: Some(segment.clone()), sides: names, evidence, accusers, lasted })
 }
 
 fn outage_on_segment(matrix: &Matrix<'_>, a: NodeIndex, b: NodeIndex, segment: &Segment) -> Millis {
-    let of = |from, to| {
+    let outage_from = |from, to| {
         matrix
             .broken_between(from, to)
             .iter()
-            .filter(|bad| &bad.report.segment == segment)
-            .map(|bad| bad.broken_for())
+            .filter(|broken| &broken.report.segment == segment)
+            .map(|broken| broken.broken_for())
             .max()
     };
-    of(a, b).max(of(b, a)).unwrap_or_default()
+    outage_from(a, b).max(outage_from(b, a)).unwrap_or_default()
 }
 
-/// Single links: those that work one way only, and those that are down although their segment is not.
+/// Finds faults of single links: one-way links, and links that are down although their segment is up.
 fn find_single_link_faults(
     matrix: &Matrix<'_>,
-    mine: &BTreeSet<NodeIndex>,
-    split: &BTreeMap<&Segment, Vec<BTreeSet<NodeIndex>>>,
+    own_side: &BTreeSet<NodeIndex>,
+    groups_by_segment: &BTreeMap<&Segment, Vec<BTreeSet<NodeIndex>>>,
 ) -> Vec<LinkVerdict> {
-    let mut deaf: BTreeMap<(&Segment, NodeIndex), Vec<NodeIndex>> = BTreeMap::new();
+    let mut one_way_links: BTreeMap<(&Segment, NodeIndex), Vec<NodeIndex>> = BTreeMap::new();
     let mut down: Vec<(NodeIndex, NodeIndex, &Segment)> = Vec::new();
     for (a, b) in matrix.broken_pairs() {
-        let both_mine = mine.contains(&a) && mine.contains(&b);
+        let both_on_own_side = own_side.contains(&a) && own_side.contains(&b);
         for segment in matrix.common_segments(a, b) {
             match matrix.pair_state(a, b, segment) {
-                PairState::OneWay(from, to) => deaf.entry((segment, from)).or_default().push(to),
+                PairState::OneWay(from, to) => one_way_links.entry((segment, from)).or_default().push(to),
                 PairState::Disconnected
-                    if both_mine && are_in_same_group(split, segment, a, b) && matrix.are_connected(a, b) =>
+                    if both_on_own_side
+                        && are_in_same_group(groups_by_segment, segment, a, b)
+                        && matrix.are_connected(a, b) =>
                 {
                     down.push((a, b, segment));
                 }
@@ -166,10 +176,11 @@ fn find_single_link_faults(
             }
         }
     }
-    let one_way = deaf.into_iter().map(|((segment, from), to)| {
+    let one_way = one_way_links.into_iter().map(|((segment, from), to)| {
         let lasted =
             to.iter().map(|to| outage_on_segment(matrix, from, *to, segment)).max().unwrap_or_default();
-        let (speaker, hearers) = (matrix.nodes[from].clone(), matrix.node_names(to.iter().copied()));
+        let speaker = matrix.nodes[from].clone();
+        let hearers = matrix.node_names(to.iter().copied());
         LinkVerdict {
             kind: LinkVerdictKind::OneWayLink,
             segment: Some(segment.clone()),
@@ -186,11 +197,12 @@ fn find_single_link_faults(
     });
     let down = down.into_iter().map(|(a, b, segment)| {
         let lasted = outage_on_segment(matrix, a, b, segment);
-        let over =
+        let is_alternative =
             |other: &&Segment| *other != segment && matrix.pair_state(a, b, other) == PairState::Connected;
         let others: Vec<&str> =
-            matrix.common_segments(a, b).into_iter().filter(over).map(Segment::as_str).collect();
-        let (one, other) = (matrix.nodes[a], matrix.nodes[b]);
+            matrix.common_segments(a, b).into_iter().filter(is_alternative).map(Segment::as_str).collect();
+        let one = matrix.nodes[a];
+        let other = matrix.nodes[b];
         LinkVerdict {
             kind: LinkVerdictKind::LinkDown,
             segment: Some(segment.clone()),
@@ -210,30 +222,32 @@ fn find_single_link_faults(
 }
 
 fn are_in_same_group(
-    split: &BTreeMap<&Segment, Vec<BTreeSet<NodeIndex>>>,
+    groups_by_segment: &BTreeMap<&Segment, Vec<BTreeSet<NodeIndex>>>,
     segment: &Segment,
     a: NodeIndex,
     b: NodeIndex,
 ) -> bool {
-    split.get(segment).is_some_and(|parts| parts.iter().any(|part| part.contains(&a) && part.contains(&b)))
+    groups_by_segment
+        .get(segment)
+        .is_some_and(|groups| groups.iter().any(|group| group.contains(&a) && group.contains(&b)))
 }
 
-/// Those of the two ends whose own probes do not come back.
+/// The nodes in these pairs whose own probes of the other end go unanswered.
 fn accusing_ends(
     matrix: &Matrix<'_>,
-    between: impl IntoIterator<Item = (NodeIndex, NodeIndex)>,
+    pairs: impl IntoIterator<Item = (NodeIndex, NodeIndex)>,
 ) -> Vec<NodeId> {
-    let says = |(a, b): (NodeIndex, NodeIndex)| {
+    let accusers_in_pair = |(a, b): (NodeIndex, NodeIndex)| {
         [(a, b), (b, a)]
             .into_iter()
             .filter(|(from, to)| !matrix.broken_between(*from, *to).is_empty())
             .map(|(from, _)| from)
     };
-    let found: BTreeSet<NodeIndex> = between.into_iter().flat_map(says).collect();
-    matrix.node_names(found)
+    let accusers: BTreeSet<NodeIndex> = pairs.into_iter().flat_map(accusers_in_pair).collect();
+    matrix.node_names(accusers)
 }
 
-/// What both ends say of a link that changes often.
+/// The combined reports of both ends of a flapping link.
 #[derive(Default)]
 struct FlappingLink {
     changes: usize,

@@ -1,32 +1,32 @@
-//! The reachability matrix: what the rows of all nodes report about each pair on each segment. It keeps only the cells
-//! that do not work, so a healthy cluster costs nothing.
+//! The reachability matrix: what every node's row reports about each pair of nodes on each segment. Only broken links
+//! are stored, so a healthy cluster costs almost nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{Endpoint, NodeId, Segment};
-use crate::observation::Observed;
-use crate::reach::{KnownRow, LinkReport};
-use crate::sorted::SortedLookup;
-use crate::state::State;
-use crate::units::{BootMs, Millis};
+use quorate_model::ids::{Endpoint, NodeId, Segment};
+use quorate_model::observation::Observed;
+use quorate_model::reach::{KnownRow, LinkReport};
+use quorate_model::sorted::SortedLookup;
+use quorate_model::units::{BootMs, Millis};
+use quorate_state::State;
 
-/// A node by its place in the matrix.
+/// A node's index in the matrix.
 pub(super) type NodeIndex = usize;
 
-/// What is known of a pair on one segment.
+/// The state of the link between two nodes on one segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PairState {
-    /// Probes come back.
+    /// Probes are answered.
     Connected,
-    /// What the first sends reaches the second, and nothing comes back.
+    /// Packets from the first node reach the second, but none arrive in the other direction.
     OneWay(NodeIndex, NodeIndex),
-    /// Nothing passes.
+    /// No packets arrive in either direction.
     Disconnected,
-    /// Nobody who is heard knows.
+    /// Neither node has a recent row.
     Unknown,
 }
 
-/// A cell that does not work, with how old its row is.
+/// A link that is reported as broken, with the age of the row that reports it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BrokenLink<'a> {
     pub report: &'a LinkReport,
@@ -34,14 +34,14 @@ pub(super) struct BrokenLink<'a> {
 }
 
 impl BrokenLink<'_> {
-    /// For how long it has not worked.
+    /// How long the link has been broken.
     pub fn broken_for(&self) -> Millis {
         self.report.state_age + self.row_age
     }
 
-    /// Did anything come in from there after probes stopped coming back?
-    fn is_still_heard(&self, patience: Millis) -> bool {
-        self.report.heard.is_some_and(|heard| heard < self.report.state_age && heard <= patience)
+    /// True if the peer was heard recently, and after the probes to it began to fail.
+    fn is_still_heard(&self, timeout: Millis) -> bool {
+        self.report.heard.is_some_and(|heard| heard < self.report.state_age && heard <= timeout)
     }
 }
 
@@ -56,34 +56,34 @@ pub(super) struct Matrix<'a> {
 }
 
 impl<'a> Matrix<'a> {
-    /// Of the rows that are not older than `patience`.
+    /// Builds the matrix from the rows that are no older than `patience`.
     pub fn new(observed: &'a Observed, state: &'a State, patience: Millis) -> Self {
         // Agents neither probe nor are probed.
         let (nodes, endpoints): (Vec<&NodeId>, _) =
             state.log_keepers().map(|(node, record)| (node, record.facts.endpoints.as_slice())).unzip();
         let mut known_rows = SortedLookup::new(&observed.reach.rows);
-        let fresh = |row: &&KnownRow| observed.now.duration_since(row.at) <= patience;
+        let is_recent = |row: &&KnownRow| observed.now.duration_since(row.at) <= patience;
         let rows: Vec<Option<&KnownRow>> =
-            nodes.iter().map(|node| known_rows.advance_to(node).filter(fresh)).collect();
-        let mut bad: BTreeMap<(NodeIndex, NodeIndex), Vec<BrokenLink<'_>>> = BTreeMap::new();
+            nodes.iter().map(|node| known_rows.advance_to(node).filter(is_recent)).collect();
+        let mut broken: BTreeMap<(NodeIndex, NodeIndex), Vec<BrokenLink<'_>>> = BTreeMap::new();
         for (from, row) in rows.iter().enumerate() {
             let Some(row) = row.filter(|row| !row.calm) else { continue };
             let age = observed.now.duration_since(row.at);
             for link in row.row.links.iter().filter(|link| !link.ok) {
                 if let Ok(to) = nodes.binary_search(&&link.to) {
-                    bad.entry((from, to)).or_default().push(BrokenLink { report: link, row_age: age });
+                    broken.entry((from, to)).or_default().push(BrokenLink { report: link, row_age: age });
                 }
             }
         }
-        Self { endpoints, nodes, rows, broken_links: bad, patience, now: observed.now }
+        Self { endpoints, nodes, rows, broken_links: broken, patience, now: observed.now }
     }
 
-    /// The place of a node.
+    /// The index of a node.
     pub fn index_of(&self, node: &NodeId) -> Option<NodeIndex> {
         self.nodes.binary_search(&node).ok()
     }
 
-    /// Is the node's own row known and recent?
+    /// True if the node's own row is known and recent.
     pub fn has_recent_row(&self, node: NodeIndex) -> bool {
         self.rows[node].is_some()
     }
@@ -93,30 +93,31 @@ impl<'a> Matrix<'a> {
         self.rows[node]
     }
 
-    /// How old a recent row is.
+    /// The age of the node's row; zero if there is no recent row.
     pub fn row_age(&self, node: NodeIndex) -> Millis {
         self.rows[node].map_or(Millis(0), |row| self.now.duration_since(row.at))
     }
 
-    /// The segments that join two nodes by their addresses; where they share none, all of both.
+    /// The segments on which both nodes have an address. If they share none, the segments of either node.
     pub fn common_segments(&self, a: NodeIndex, b: NodeIndex) -> Vec<&'a Segment> {
-        let [a, b] =
-            [a, b].map(|node| self.endpoints[node].iter().map(|at| &at.segment).collect::<BTreeSet<_>>());
+        let [a, b] = [a, b].map(|node| {
+            self.endpoints[node].iter().map(|endpoint| &endpoint.segment).collect::<BTreeSet<_>>()
+        });
         let shared: Vec<&Segment> = a.intersection(&b).copied().collect();
         if shared.is_empty() { a.union(&b).copied().collect() } else { shared }
     }
 
     /// All segments.
     pub fn all_segments(&self) -> BTreeSet<&'a Segment> {
-        self.endpoints.iter().copied().flatten().map(|at| &at.segment).collect()
+        self.endpoints.iter().copied().flatten().map(|endpoint| &endpoint.segment).collect()
     }
 
-    /// Has a node an address there?
+    /// True if the node has an address on the segment.
     pub fn has_address_on(&self, node: NodeIndex, segment: &Segment) -> bool {
-        self.endpoints[node].iter().any(|at| at.segment == *segment)
+        self.endpoints[node].iter().any(|endpoint| endpoint.segment == *segment)
     }
 
-    /// The cells of one node towards another that do not work.
+    /// The broken links that `from` reports towards `to`.
     pub fn broken_between(&self, from: NodeIndex, to: NodeIndex) -> &[BrokenLink<'a>] {
         self.broken_links.get(&(from, to)).map_or(&[], Vec::as_slice)
     }
@@ -127,29 +128,33 @@ impl<'a> Matrix<'a> {
         to: NodeIndex,
         segment: &Segment,
     ) -> Option<&BrokenLink<'a>> {
-        self.broken_between(from, to).iter().find(|bad| &bad.report.segment == segment)
+        self.broken_between(from, to).iter().find(|broken| &broken.report.segment == segment)
     }
 
-    /// Pairs of which some cell does not work, each once, the smaller place first.
+    /// The pairs with at least one broken link, each listed once with the lower index first.
     pub fn broken_pairs(&self) -> BTreeSet<(NodeIndex, NodeIndex)> {
         self.broken_links.keys().map(|(from, to)| (*from.min(to), *from.max(to))).collect()
     }
 
-    /// What both ends say of one segment between them.
+    /// The state of the link between two nodes on one segment, combining the reports of both ends.
     pub fn pair_state(&self, a: NodeIndex, b: NodeIndex, segment: &Segment) -> PairState {
-        let (ab, ba) = (self.broken_on_segment(a, b, segment), self.broken_on_segment(b, a, segment));
+        let ab = self.broken_on_segment(a, b, segment);
+        let ba = self.broken_on_segment(b, a, segment);
         match (self.has_recent_row(a), ab, self.has_recent_row(b), ba) {
             (false, _, false, _) => PairState::Unknown,
             (_, None, _, None) => PairState::Connected,
-            // One end may be a moment ahead of the other.
-            (true, None, _, Some(bad)) | (_, Some(bad), true, None) if bad.broken_for() < self.patience => {
+            // One end may notice a change slightly before the other.
+            (true, None, _, Some(broken)) | (_, Some(broken), true, None)
+                if broken.broken_for() < self.patience =>
+            {
                 PairState::Connected
             }
             (true, None, _, Some(_)) => PairState::OneWay(a, b),
             (_, Some(_), true, None) => PairState::OneWay(b, a),
             (_, ab, _, ba) => {
-                let hears =
-                    |bad: Option<&BrokenLink<'_>>| bad.is_some_and(|bad| bad.is_still_heard(self.patience));
+                let hears = |broken: Option<&BrokenLink<'_>>| {
+                    broken.is_some_and(|broken| broken.is_still_heard(self.patience))
+                };
                 match (hears(ab), hears(ba)) {
                     (true, false) => PairState::OneWay(b, a),
                     (false, true) => PairState::OneWay(a, b),
@@ -159,13 +164,13 @@ impl<'a> Matrix<'a> {
         }
     }
 
-    /// Does one hear the other, which it does not reach?
+    /// True if `one` hears `other` but cannot reach it.
     pub fn can_only_hear(&self, one: NodeIndex, other: NodeIndex) -> bool {
         let heard = |segment: &Segment| self.pair_state(one, other, segment) == PairState::OneWay(other, one);
         !self.broken_between(one, other).is_empty() && self.common_segments(one, other).into_iter().any(heard)
     }
 
-    /// Do the two reach one another over any segment?
+    /// True if the two nodes reach each other over any segment.
     pub fn are_connected(&self, a: NodeIndex, b: NodeIndex) -> bool {
         if self.broken_between(a, b).is_empty() && self.broken_between(b, a).is_empty() {
             return self.has_recent_row(a) || self.has_recent_row(b);
@@ -175,36 +180,39 @@ impl<'a> Matrix<'a> {
             .any(|segment| self.pair_state(a, b, segment) == PairState::Connected)
     }
 
-    /// Everybody whom one node reaches, itself included, by way of others too; only among `within`, over
-    /// links of which `joined` holds.
+    /// The nodes that `from` reaches directly or indirectly, including itself. Considers only nodes in `within`, and
+    /// only links for which `joined` is true.
     pub fn reachable_from(
         &self,
         from: NodeIndex,
         within: &BTreeSet<NodeIndex>,
         joined: impl Fn(NodeIndex, NodeIndex) -> bool,
     ) -> BTreeSet<NodeIndex> {
-        let (mut found, mut left) = (BTreeSet::from([from]), within.clone());
-        left.remove(&from);
-        let mut edge = vec![from];
-        while let Some(at) = edge.pop() {
-            let next: Vec<NodeIndex> = left.iter().copied().filter(|other| joined(at, *other)).collect();
+        let mut found = BTreeSet::from([from]);
+        let mut unvisited = within.clone();
+        unvisited.remove(&from);
+        let mut frontier = vec![from];
+        while let Some(node) = frontier.pop() {
+            let next: Vec<NodeIndex> =
+                unvisited.iter().copied().filter(|other| joined(node, *other)).collect();
             for other in next {
-                left.remove(&other);
+                unvisited.remove(&other);
                 found.insert(other);
-                edge.push(other);
+                frontier.push(other);
             }
         }
         found
     }
 
-    /// For how long nothing has passed between two, by whoever says so latest.
+    /// How long two nodes have been disconnected. Each end counts from its most recently broken link, and the longer of
+    /// the two times is returned.
     pub fn outage_between(&self, a: NodeIndex, b: NodeIndex) -> Millis {
-        let of = |from, to| self.broken_between(from, to).iter().map(BrokenLink::broken_for).min();
-        [of(a, b), of(b, a)].into_iter().flatten().max().unwrap_or_default()
+        let outage_from = |from, to| self.broken_between(from, to).iter().map(BrokenLink::broken_for).min();
+        [outage_from(a, b), outage_from(b, a)].into_iter().flatten().max().unwrap_or_default()
     }
 
-    /// The names of some places.
-    pub fn node_names(&self, places: impl IntoIterator<Item = NodeIndex>) -> Vec<NodeId> {
-        places.into_iter().map(|at| self.nodes[at].clone()).collect()
+    /// The names of the nodes with these indexes.
+    pub fn node_names(&self, indexes: impl IntoIterator<Item = NodeIndex>) -> Vec<NodeId> {
+        indexes.into_iter().map(|index| self.nodes[index].clone()).collect()
     }
 }

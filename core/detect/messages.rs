@@ -1,13 +1,14 @@
-//! Phrases for durations, nodes and pairs of nodes in the evidence.
+//! Formats durations, nodes and pairs of nodes for the evidence of a verdict.
 
-use crate::detect::matrix::{Matrix, NodeIndex};
-use crate::ids::NodeId;
-use crate::units::Millis;
+use quorate_model::ids::NodeId;
+use quorate_model::units::Millis;
 
-/// Pairs that are named one by one; more are counted.
+use crate::matrix::{Matrix, NodeIndex};
+
+/// The most pairs that are listed by name; the rest are only counted.
 const MAX_NAMED_PAIRS: usize = 3;
 
-/// A length of time with one decimal.
+/// Formats a duration in seconds, with one decimal.
 pub(super) fn format_seconds(length: Millis) -> String {
     format!("{}.{} s", length.0 / 1_000, length.0 % 1_000 / 100)
 }
@@ -20,12 +21,12 @@ pub(super) fn format_nodes(nodes: &[NodeId]) -> String {
     }
 }
 
-/// The link between two.
+/// Formats the two ends of a link.
 pub(super) fn format_pair(one: &NodeId, other: &NodeId) -> String {
     format!("{one} and {other}")
 }
 
-/// Pairs, the first few by name.
+/// Formats pairs of nodes, naming the first few and counting the rest.
 pub(super) fn format_pairs(matrix: &Matrix<'_>, pairs: &[(NodeIndex, NodeIndex)]) -> String {
     let named =
         pairs.iter().take(MAX_NAMED_PAIRS).map(|(a, b)| format_pair(matrix.nodes[*a], matrix.nodes[*b]));

@@ -1,31 +1,33 @@
-//! Finds the sides of a split: the observer's own by its rows, the others by when they fell silent. An observer that
-//! hears nobody suspects itself first.
+//! Finds the sides of a network partition. The observer's side follows from the matrix rows; the other nodes are
+//! grouped by when they went silent. An observer that hears no other node suspects itself first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::detect::matrix::{Matrix, NodeIndex};
-use crate::detect::messages::{format_nodes, format_seconds};
-use crate::ids::NodeId;
-use crate::observation::{NodeVerdict, Observed};
-use crate::reach::{LinkFault, LinkVerdict, LinkVerdictKind, PartitionSide};
-use crate::state::{NodeRecord, State};
-use crate::units::Millis;
+use quorate_model::ids::NodeId;
+use quorate_model::observation::{NodeVerdict, Observed};
+use quorate_model::reach::{LinkFault, LinkVerdict, LinkVerdictKind, PartitionSide};
+use quorate_model::units::Millis;
+use quorate_state::{NodeRecord, State};
 
-/// Those who fell silent within this time of one another fell silent together.
+use crate::matrix::{Matrix, NodeIndex};
+use crate::messages::{format_nodes, format_seconds};
+
+/// Nodes that went silent within this time of each other belong to the same outage.
 const SAME_OUTAGE_WINDOW: Millis = Millis(2_000);
 
-/// The cluster as the observer sees it split.
+/// The sides of the cluster, as seen by the observer.
 #[derive(Default)]
 pub(super) struct Partition {
-    /// Whom it reaches, itself included.
+    /// The nodes that the observer reaches, including itself.
     pub own_side: BTreeSet<NodeIndex>,
-    /// Groups that fell silent together, each of two or more, or all others of a lonely observer.
+    /// Groups of two or more nodes that went silent together. If the observer suspects itself, one group of all other
+    /// nodes.
     pub other_sides: Vec<BTreeSet<NodeIndex>>,
-    /// Nodes that nobody reaches, each by itself.
+    /// Unreachable nodes that belong to no group.
     pub unreached: Vec<NodeIndex>,
-    /// Nodes that are heard and not reached: they run, but nothing arrives there.
+    /// Nodes that are heard but not reached: they are running, but receive nothing.
     pub heard_only: Vec<NodeIndex>,
-    /// Does the observer suspect itself?
+    /// True if the observer suspects that it is the one that is cut off.
     pub suspects_self: bool,
 }
 
@@ -34,93 +36,100 @@ pub(super) fn find_partition(matrix: &Matrix<'_>, observed: &Observed, state: &S
     let me = matrix.index_of(&observed.me)?;
     matrix.recent_row(me)?;
     let all: BTreeSet<NodeIndex> = (0..matrix.nodes.len()).collect();
-    let mine = matrix.reachable_from(me, &all, |a, b| matrix.are_connected(a, b));
-    let gone: BTreeSet<NodeIndex> = all.difference(&mine).copied().collect();
-    if gone.is_empty() {
-        return Some(Partition { own_side: mine, ..Partition::default() });
+    let reachable = matrix.reachable_from(me, &all, |a, b| matrix.are_connected(a, b));
+    let unreachable: BTreeSet<NodeIndex> = all.difference(&reachable).copied().collect();
+    if unreachable.is_empty() {
+        return Some(Partition { own_side: reachable, ..Partition::default() });
     }
-    let answered = matrix.recent_row(me).is_some_and(|row| row.row.arbiters.iter().any(|arbiter| arbiter.ok));
-    let turned_away = gone.iter().any(|at| is_connection_refused(matrix, &mine, *at));
-    if mine.len() == 1 && !turned_away && !answered {
+    let arbiter_answers =
+        matrix.recent_row(me).is_some_and(|row| row.row.arbiters.iter().any(|arbiter| arbiter.ok));
+    let any_refused = unreachable.iter().any(|node| is_connection_refused(matrix, &reachable, *node));
+    if reachable.len() == 1 && !any_refused && !arbiter_answers {
         return Some(Partition {
-            own_side: mine,
-            other_sides: vec![gone],
+            own_side: reachable,
+            other_sides: vec![unreachable],
             suspects_self: true,
             ..Partition::default()
         });
     }
-    let (mut down, mut silent, mut deaf) = (Vec::new(), Vec::new(), Vec::new());
-    for at in gone {
-        let proven = state.nodes.get(matrix.nodes[at]).and_then(NodeRecord::proof).is_some();
-        if proven || is_connection_refused(matrix, &mine, at) {
-            down.push(at);
-        } else if mine.iter().any(|to| matrix.can_only_hear(*to, at)) {
-            deaf.push(at);
+    let mut down = Vec::new();
+    let mut silent = Vec::new();
+    let mut only_heard = Vec::new();
+    for node in unreachable {
+        let proven = state.nodes.get(matrix.nodes[node]).and_then(NodeRecord::proof).is_some();
+        if proven || is_connection_refused(matrix, &reachable, node) {
+            down.push(node);
+        } else if reachable.iter().any(|to| matrix.can_only_hear(*to, node)) {
+            only_heard.push(node);
         } else {
-            silent.push(at);
+            silent.push(node);
         }
     }
-    silent.sort_by_key(|at| (unreached_for(matrix, &mine, *at), *at));
+    silent.sort_by_key(|node| (unreached_for(matrix, &reachable, *node), *node));
     let mut groups: Vec<BTreeSet<NodeIndex>> = Vec::new();
     let mut last = None;
-    for at in silent {
-        let lasted = unreached_for(matrix, &mine, at);
+    for node in silent {
+        let outage = unreached_for(matrix, &reachable, node);
         match groups.last_mut() {
-            Some(group) if last.is_some_and(|last| lasted - last <= SAME_OUTAGE_WINDOW) => {
-                group.insert(at);
+            Some(group) if last.is_some_and(|last| outage - last <= SAME_OUTAGE_WINDOW) => {
+                group.insert(node);
             }
-            Some(_) | None => groups.push(BTreeSet::from([at])),
+            Some(_) | None => groups.push(BTreeSet::from([node])),
         }
-        last = Some(lasted);
+        last = Some(outage);
     }
     let (others, single): (Vec<_>, Vec<_>) = groups.into_iter().partition(|group| group.len() > 1);
     down.extend(single.into_iter().flatten());
     down.sort_unstable();
     Some(Partition {
-        own_side: mine,
+        own_side: reachable,
         other_sides: others,
         unreached: down,
-        heard_only: deaf,
+        heard_only: only_heard,
         suspects_self: false,
     })
 }
 
-/// Does the host itself refuse connections? Then its node is down, but the host is not cut off.
-fn is_connection_refused(matrix: &Matrix<'_>, mine: &BTreeSet<NodeIndex>, at: NodeIndex) -> bool {
-    let says = |from: &NodeIndex| {
-        matrix.broken_between(*from, at).iter().any(|bad| bad.report.fault == Some(LinkFault::Refused))
+/// True if the node's host refuses connections, which means that the node process is down but the host is reachable.
+fn is_connection_refused(matrix: &Matrix<'_>, own_side: &BTreeSet<NodeIndex>, node: NodeIndex) -> bool {
+    let reports_refusal = |from: &NodeIndex| {
+        matrix
+            .broken_between(*from, node)
+            .iter()
+            .any(|broken| broken.report.fault == Some(LinkFault::Refused))
     };
-    mine.iter().any(says)
+    own_side.iter().any(reports_refusal)
 }
 
-/// For how long nobody on this side reaches a node.
-fn unreached_for(matrix: &Matrix<'_>, mine: &BTreeSet<NodeIndex>, at: NodeIndex) -> Millis {
-    mine.iter()
-        .map(|from| matrix.outage_between(*from, at))
-        .filter(|lasted| lasted.0 > 0)
+/// How long the node has been unreachable from every node on the observer's side.
+fn unreached_for(matrix: &Matrix<'_>, own_side: &BTreeSet<NodeIndex>, node: NodeIndex) -> Millis {
+    own_side
+        .iter()
+        .map(|from| matrix.outage_between(*from, node))
+        .filter(|outage| outage.0 > 0)
         .min()
         .unwrap_or_default()
 }
 
-/// The split as a verdict.
+/// Verdicts on the other sides of the partition, and on each unreachable node.
 pub(super) fn judge_partition(
     matrix: &Matrix<'_>,
     observed: &Observed,
     split: &Partition,
 ) -> Vec<LinkVerdict> {
-    let mut found = Vec::new();
+    let mut verdicts = Vec::new();
     let me = &observed.me;
     let own = matrix.node_names(split.own_side.iter().copied());
     for other in &split.other_sides {
         let names = matrix.node_names(other.iter().copied());
         let lasted =
-            other.iter().map(|at| unreached_for(matrix, &split.own_side, *at)).min().unwrap_or_default();
+            other.iter().map(|node| unreached_for(matrix, &split.own_side, *node)).min().unwrap_or_default();
         let (bad, all) = count_broken_links(matrix, &split.own_side, other);
         let mut evidence = Vec::new();
         let kind = if split.suspects_self {
             let own = split.own_side.first().copied();
             let heard = matrix.node_names(
-                other.iter().copied().filter(|at| own.is_some_and(|own| matrix.can_only_hear(own, *at))),
+                other.iter().copied().filter(|node| own.is_some_and(|own| matrix.can_only_hear(own, *node))),
             );
             evidence.push(match heard.as_slice() {
                 [] => format!(
@@ -150,18 +159,23 @@ pub(super) fn judge_partition(
             sides.reverse();
         }
         let accusers = accusing_nodes(matrix, &split.own_side, other);
-        found.push(LinkVerdict { kind, segment: None, sides, evidence, accusers, lasted });
+        verdicts.push(LinkVerdict { kind, segment: None, sides, evidence, accusers, lasted });
     }
-    for at in &split.unreached {
-        found.push(judge_unreached_node(matrix, me, split, *at));
+    for node in &split.unreached {
+        verdicts.push(judge_unreached_node(matrix, me, split, *node));
     }
-    found
+    verdicts
 }
 
-fn judge_unreached_node(matrix: &Matrix<'_>, me: &NodeId, split: &Partition, at: NodeIndex) -> LinkVerdict {
-    let node = matrix.nodes[at];
-    let lasted = unreached_for(matrix, &split.own_side, at);
-    let mut evidence = vec![if is_connection_refused(matrix, &split.own_side, at) {
+fn judge_unreached_node(
+    matrix: &Matrix<'_>,
+    me: &NodeId,
+    split: &Partition,
+    index: NodeIndex,
+) -> LinkVerdict {
+    let node = matrix.nodes[index];
+    let lasted = unreached_for(matrix, &split.own_side, index);
+    let mut evidence = vec![if is_connection_refused(matrix, &split.own_side, index) {
         format!("{node}'s process has been gone for {}; its host answers", format_seconds(lasted))
     } else {
         format!("nobody here has heard {node} for {}: it is dead, frozen or cut off", format_seconds(lasted))
@@ -169,18 +183,18 @@ fn judge_unreached_node(matrix: &Matrix<'_>, me: &NodeId, split: &Partition, at:
     if split.own_side.len() == 1 {
         evidence.extend(describe_arbiters(matrix, me));
     }
-    let others = (0..matrix.nodes.len()).filter(|other| *other != at);
+    let others = (0..matrix.nodes.len()).filter(|other| *other != index);
     LinkVerdict {
         kind: LinkVerdictKind::NodeDown,
         segment: None,
         sides: vec![matrix.node_names(others), vec![node.clone()]],
         evidence,
-        accusers: accusing_nodes(matrix, &split.own_side, &BTreeSet::from([at])),
+        accusers: accusing_nodes(matrix, &split.own_side, &BTreeSet::from([index])),
         lasted,
     }
 }
 
-/// How many links from one group to another are down, of how many.
+/// Counts the links from one group to another. Returns the number of broken links, and the total.
 fn count_broken_links(
     matrix: &Matrix<'_>,
     from: &BTreeSet<NodeIndex>,
@@ -196,8 +210,8 @@ fn count_broken_links(
 }
 
 fn accusing_nodes(matrix: &Matrix<'_>, from: &BTreeSet<NodeIndex>, to: &BTreeSet<NodeIndex>) -> Vec<NodeId> {
-    let says = |at: &NodeIndex| to.iter().any(|other| !matrix.broken_between(*at, *other).is_empty());
-    matrix.node_names(from.iter().copied().filter(says))
+    let accuses = |node: &NodeIndex| to.iter().any(|other| !matrix.broken_between(*node, *other).is_empty());
+    matrix.node_names(from.iter().copied().filter(accuses))
 }
 
 fn describe_arbiters(matrix: &Matrix<'_>, me: &NodeId) -> Vec<String> {
@@ -207,33 +221,34 @@ fn describe_arbiters(matrix: &Matrix<'_>, me: &NodeId) -> Vec<String> {
     arbiters.iter().map(|arbiter| format!("{} {} {me}", arbiter.name, word(arbiter.ok))).collect()
 }
 
-/// Doubts about nodes that the matrix alone does not explain.
+/// Verdicts on suspect or lost nodes that the matrix alone does not explain.
 pub(super) fn judge_remaining_nodes(
     observed: &Observed,
     matrix: &Matrix<'_>,
     split: Option<&Partition>,
     verdicts: &BTreeMap<NodeId, NodeVerdict>,
 ) -> Vec<LinkVerdict> {
-    let told = |node: &NodeId| {
-        let at = matrix.index_of(node);
+    let is_explained = |node: &NodeId| {
+        let index = matrix.index_of(node);
         split.is_some_and(|split| {
-            at.is_some_and(|at| {
-                split.unreached.contains(&at) || split.other_sides.iter().any(|side| side.contains(&at))
+            index.is_some_and(|index| {
+                split.unreached.contains(&index) || split.other_sides.iter().any(|side| side.contains(&index))
             })
         })
     };
-    let mut found = Vec::new();
+    let mut link_verdicts = Vec::new();
     for (node, verdict) in verdicts {
         let (kind, evidence) = match verdict.clone() {
             NodeVerdict::Alive => continue,
-            _ if *node == observed.me || told(node) => continue,
+            _ if *node == observed.me || is_explained(node) => continue,
             NodeVerdict::Suspect { because, .. } => (LinkVerdictKind::NodeSuspect, because),
             NodeVerdict::Lost { because } => (LinkVerdictKind::NodeDown, because),
         };
-        let at = matrix.index_of(node);
-        let accuses = |from: &NodeIndex| at.is_some_and(|at| !matrix.broken_between(*from, at).is_empty());
+        let index = matrix.index_of(node);
+        let accuses =
+            |from: &NodeIndex| index.is_some_and(|index| !matrix.broken_between(*from, index).is_empty());
         let others = matrix.nodes.iter().copied().filter(|other| *other != node).cloned().collect();
-        found.push(LinkVerdict {
+        link_verdicts.push(LinkVerdict {
             kind,
             segment: None,
             sides: vec![others, vec![node.clone()]],
@@ -242,13 +257,13 @@ pub(super) fn judge_remaining_nodes(
             lasted: observed
                 .nodes
                 .get(node)
-                .map_or(Millis(0), |heard| observed.now.duration_since(heard.received_at)),
+                .map_or(Millis(0), |received| observed.now.duration_since(received.received_at)),
         });
     }
-    found
+    link_verdicts
 }
 
-/// The sides for people: who is where and where the majority is.
+/// The sides for display: which nodes each side has, and which side has the majority.
 pub(super) fn list_sides(
     observed: &Observed,
     state: &State,
@@ -257,24 +272,21 @@ pub(super) fn list_sides(
 ) -> Vec<PartitionSide> {
     let voters = state.nodes.iter().filter(|(_, record)| observed.raft.voters.contains(&record.raft_id));
     let voters: Vec<&NodeId> = voters.map(|(node, _)| node).collect();
-    let all = observed.raft.voters.len();
+    let voter_count = observed.raft.voters.len();
     let side = |nodes: Vec<NodeId>, mine: bool, observed: bool| {
         let voters = voters.iter().filter(|voter| nodes.binary_search(voter).is_ok()).count();
-        PartitionSide { voters: voters as u32, majority: voters * 2 > all, mine, observed, nodes }
+        PartitionSide { voters: voters as u32, majority: voters * 2 > voter_count, mine, observed, nodes }
     };
     let Some(split) = split else {
         return vec![side(matrix.node_names(0..matrix.nodes.len()), true, false)];
     };
     let mut sides = vec![side(matrix.node_names(split.own_side.iter().copied()), true, true)];
-    let speaks = |at: &NodeIndex| matrix.has_recent_row(*at);
-    sides.extend(
-        split
-            .other_sides
-            .iter()
-            .map(|other| side(matrix.node_names(other.iter().copied()), false, other.iter().any(speaks))),
-    );
+    let has_recent_row = |index: &NodeIndex| matrix.has_recent_row(*index);
+    sides.extend(split.other_sides.iter().map(|other| {
+        side(matrix.node_names(other.iter().copied()), false, other.iter().any(has_recent_row))
+    }));
     let single = split.unreached.iter().chain(&split.heard_only);
-    sides.extend(single.map(|at| side(matrix.node_names([*at]), false, speaks(at))));
+    sides.extend(single.map(|index| side(matrix.node_names([*index]), false, has_recent_row(index))));
     sides.sort_by_key(|side| {
         (std::cmp::Reverse(side.majority), std::cmp::Reverse(side.voters), side.nodes.clone())
     });

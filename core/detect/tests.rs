@@ -5,16 +5,18 @@
 use std::collections::BTreeMap;
 
 use imbl::OrdMap;
+use quorate_model::ids::{BootId, ClusterId, DiskId, Endpoint, MachineId, NodeId, RaftId, Revision, Segment};
+use quorate_model::observation::{Observed, RaftObserved, Verdicts};
+use quorate_model::reach::{
+    ArbiterReport, KnownRow, LinkFault, LinkReport, LinkVerdict, ReachRow, Reachability,
+};
+use quorate_model::settings::ClusterSettings;
+use quorate_model::spec::Resources;
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::State;
+use quorate_state::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
 
 use super::detect;
-use crate::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
-use crate::ids::{BootId, ClusterId, DiskId, Endpoint, MachineId, NodeId, RaftId, Revision, Segment};
-use crate::observation::{Observed, RaftObserved, Verdicts};
-use crate::reach::{ArbiterReport, KnownRow, LinkFault, LinkReport, LinkVerdict, ReachRow, Reachability};
-use crate::settings::ClusterSettings;
-use crate::spec::Resources;
-use crate::state::State;
-use crate::units::{BootMs, Millis, WallMs};
 
 const NOW: BootMs = BootMs(1_000_000);
 
@@ -175,6 +177,7 @@ impl Picture {
             },
             state_hashes: BTreeMap::new(),
             deleted_data: BTreeMap::new(),
+            disks: BTreeMap::new(),
         };
         detect(&observed, &self.state())
     }
@@ -468,7 +471,7 @@ fn every_small_matrix_puts_each_node_on_exactly_one_side() {
             let cut = seen
                 .links
                 .iter()
-                .any(|verdict| verdict.kind <= crate::reach::LinkVerdictKind::CleanPartition);
+                .any(|verdict| verdict.kind <= quorate_model::reach::LinkVerdictKind::CleanPartition);
             assert!(!cut || seen.sides.len() > 1, "{me} sees\n{picture}");
         }
     }
