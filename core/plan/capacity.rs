@@ -1,20 +1,20 @@
-//! What is reserved on each node. Capacity is counted by claims that have not ended, never by use.
+//! Tracks the capacity reserved on each node. Every claim that has not ended counts, whatever its actual usage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::ids::{NodeId, ServiceName, SlotId};
-use crate::plan_report::Refusal;
-use crate::spec::{Resources, ServiceSpec};
-use crate::state::{Claim, MigrationRecord, OperationKind, State};
-use crate::units::{CpuMillis, MemoryMib};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::{Resources, ServiceSpec};
+use quorate_model::units::{CpuMillis, MemoryMib};
+use quorate_state::plan_report::Refusal;
+use quorate_state::{Claim, MigrationRecord, OperationKind, State};
 
 /// What is reserved on one node.
 #[derive(Debug, Clone)]
 pub(super) struct NodeReservation {
     pub resources: Resources,
     pub instances: u32,
-    /// The slots whose instance uses something of which a host has only one: a port, or a unit of the host.
+    /// Slots whose instance uses a resource that exists once per host: a port or a systemd unit.
     host_exclusive: Vec<(SlotId, Arc<ServiceSpec>)>,
 }
 
@@ -24,19 +24,19 @@ static NOTHING_RESERVED: NodeReservation = NodeReservation {
     host_exclusive: Vec::new(),
 };
 
-/// What the claims in State reserve, by node.
+/// The capacity reserved by the claims in State, by node.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClaimedCapacity(BTreeMap<NodeId, NodeReservation>);
 
-/// What is reserved in one pass: by claims, by running migrations, and by what the pass itself decides.
+/// The capacity reserved in one pass: by claims, by running migrations, and by the decisions of the pass itself.
 #[derive(Debug)]
 pub(super) struct ReservedCapacity<'a> {
     claimed: &'a ClaimedCapacity,
     /// Nodes on which more is reserved than is claimed.
     raised: BTreeMap<NodeId, NodeReservation>,
-    /// Instances that are about to come, by ordinal and node.
+    /// Instances that have reserved capacity but no claim yet, as ordinal and node.
     incoming: BTreeMap<ServiceName, Vec<(u32, NodeId)>>,
-    /// The node of each of them, in the order in which they were reserved.
+    /// The node of each incoming instance, in order of reservation.
     pub history: Vec<NodeId>,
 }
 
@@ -60,7 +60,7 @@ impl ClaimedCapacity {
         claimed
     }
 
-    /// Sums up the claims of one node anew.
+    /// Recomputes the reservation of one node from its claims.
     pub fn recount_node(&mut self, state: &State, node: &NodeId) {
         self.0.remove(node);
         state.claims_on_node(node).for_each(|(slot, claim)| self.add_claim(state, slot, claim));
@@ -80,7 +80,7 @@ impl ClaimedCapacity {
 }
 
 impl<'a> ReservedCapacity<'a> {
-    /// The claims, and what running migrations reserve at both ends.
+    /// Starts from the claims, and adds the reservations of running migrations on their source and target.
     pub fn new(state: &State, claimed: &'a ClaimedCapacity) -> Self {
         let mut reserved =
             Self { claimed, raised: BTreeMap::new(), incoming: BTreeMap::new(), history: Vec::new() };
@@ -92,7 +92,7 @@ impl<'a> ReservedCapacity<'a> {
         reserved
     }
 
-    /// A migration needs its target free until the grant, and its source free until nothing can come back.
+    /// A migration holds capacity on its target until the grant, and on its source as long as it may roll back.
     fn reserve_migration(&mut self, state: &State, migration: &MigrationRecord) {
         let Some(service) = state.service_to_start(&migration.slot) else { return };
         let claims = state.slots.get(&migration.slot).map_or(&[][..], |slot| slot.claims.as_slice());
@@ -103,7 +103,7 @@ impl<'a> ReservedCapacity<'a> {
         }
     }
 
-    /// Reserves room for an instance that is about to come.
+    /// Reserves capacity for an instance that has no claim on the node yet.
     pub fn reserve_instance(&mut self, slot: &SlotId, node: &NodeId, spec: &Arc<ServiceSpec>) {
         let reserved =
             self.raised.entry(node.clone()).or_insert_with(|| self.claimed.claimed_on(node).clone());
@@ -116,7 +116,7 @@ impl<'a> ReservedCapacity<'a> {
         self.raised.get(node).unwrap_or_else(|| self.claimed.claimed_on(node))
     }
 
-    /// The instances of a service that are about to come, by ordinal and node.
+    /// The incoming instances of a service, as ordinal and node.
     pub fn incoming_of(&self, service: &ServiceName) -> &[(u32, NodeId)] {
         self.incoming.get(service).map_or(&[], Vec::as_slice)
     }
@@ -131,8 +131,8 @@ impl NodeReservation {
         }
     }
 
-    /// What this instance needs for itself and another slot already uses here. The slot's own claim does not count: it
-    /// ends before the instance starts again.
+    /// Returns a refusal if another slot on this node already uses a port or unit that the instance needs. The slot's
+    /// own claim is ignored, because that claim ends before the instance starts again.
     pub fn find_collision(&self, slot: &SlotId, spec: &ServiceSpec) -> Option<Refusal> {
         if !spec.workload.needs_exclusive_resource() {
             return None;

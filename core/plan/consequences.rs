@@ -1,35 +1,38 @@
-//! What a preview comes to in the end: where instances run, how long that may take, and which loss the cluster bears.
+//! Summarises the end state of a preview: where instances run, how long the change may take, and which node failures
+//! the cluster tolerates afterwards.
 
 use std::collections::BTreeSet;
+
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::observation::{Observed, Verdicts};
+use quorate_model::units::Millis;
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::SlotChange;
+use quorate_state::{OperationKind, State, codec};
 
 use super::Planner;
 use super::forecast::{complete_all_work, forecast_verdicts};
 use super::migration::START_MARGIN_MS;
-use crate::command::{Command, OperationStep};
-use crate::ids::{NodeId, SlotId};
-use crate::observation::{Observed, Verdicts};
-use crate::plan_report::SlotChange;
-use crate::state::{OperationKind, State, codec};
-use crate::units::Millis;
 
-/// In a larger cluster a preview does not try the loss of each node.
+/// Above these sizes, a preview does not simulate the loss of each node.
 const MAX_TRIED_NODES: usize = 64;
 const MAX_TRIED_SLOTS: usize = 5_000;
 
-/// The slots that end otherwise with a change than without it, both as seen from `now`.
+/// Lists the slots whose forecast end state differs `with` and `without` a change. Both forecasts start at `now`.
 pub fn list_changed_slots(now: &State, without: &State, with: &State) -> Vec<SlotChange> {
     let find_place = |state: &State, slot: &SlotId| {
         let claim = state.slots.get(slot)?.claims.iter().rfind(|claim| claim.stop.is_none())?;
         let digest = state.services.get(&slot.service)?.spec_of(claim.version).run_digest();
         Some((claim.node.clone(), claim.since > now.revision, digest))
     };
-    // An operator's choice of other data copies nothing, and changes what counts as displaced.
+    // When an operator chooses other data, nothing is copied, but the list of displaced data changes.
     let is_chosen = |slot: &SlotId| {
         let [before, after] = [without, with].map(|state| state.data.get(slot).map(|data| &data.displaced));
         before.zip(after).is_some_and(|(before, after)| before != after)
     };
     let changes = with.slots.changed_keys(&without.slots).filter_map(|slot| {
-        let (from, to) = (find_place(without, slot), find_place(with, slot));
+        let from = find_place(without, slot);
+        let to = find_place(with, slot);
         let is_left_waiting = to.is_none() && with.is_slot_wanted(slot) && !without.is_slot_wanted(slot);
         (from != to || is_left_waiting).then(|| SlotChange {
             slot: slot.clone(),
@@ -45,9 +48,9 @@ pub fn list_changed_slots(now: &State, without: &State, with: &State) -> Vec<Slo
     changes.collect()
 }
 
-/// Short enough to be typed. It guards against change, not against forgery.
+/// A digest short enough to type. It detects a changed plan, and is no defence against forgery.
 pub(super) fn digest_changes(commands: &[Command], changes: &[SlotChange]) -> String {
-    // Reasons are typed after the plan was seen.
+    // Leave out commands with a reason: the operator types the reason after seeing the plan.
     let commands: Vec<_> = commands
         .iter()
         .filter(|it| !matches!(it, Command::Fence { .. } | Command::AttestDead { .. }))
@@ -55,7 +58,8 @@ pub(super) fn digest_changes(commands: &[Command], changes: &[SlotChange]) -> St
     format!("{:012x}", xxhash_rust::xxh3::xxh3_64(&codec::encode(&(commands, changes))) >> 16)
 }
 
-/// The longest that nodes may take for what one plan asks of them, and to report it. Copying state has no such limit.
+/// The longest time that nodes may need to carry out these commands and report back. Excludes copying state, which has
+/// no time limit.
 pub(super) fn max_step_time(state: &State, commands: &[Command]) -> Millis {
     let grace_of = |slot: &SlotId| {
         let service = state.services.get(&slot.service)?;
@@ -91,7 +95,7 @@ pub(super) fn max_step_time(state: &State, commands: &[Command]) -> Millis {
     commands.iter().filter_map(time_of).max().unwrap_or_default() + state.cluster.settings.terms.heartbeat
 }
 
-/// A sentence, if the change alters which nodes may die.
+/// Describes how the change affects which nodes may fail, if it does.
 pub(super) fn describe_tolerance_change(
     now: &State,
     without: &State,
@@ -114,16 +118,17 @@ pub(super) fn describe_tolerance_change(
 }
 
 fn list_fatal_losses(state: &State, observed: &Observed, verdicts: &Verdicts) -> Vec<(NodeId, String)> {
-    let (mut seen, mut planner) = (observed.clone(), Planner::default());
-    complete_all_work(state, None, &mut seen);
+    let mut forecast = observed.clone();
+    let mut planner = Planner::default();
+    complete_all_work(state, None, &mut forecast);
     let staying = || state.nodes.iter().filter(|(_, record)| !record.leaving);
-    if seen.raft.voters.iter().any(|id| !staying().any(|(_, record)| record.raft_id == *id)) {
-        // Others get the seats of voters that leave.
-        let heirs = staying().filter(|(_, record)| record.keeps_log()).map(|(_, record)| record.raft_id);
-        seen.raft.voters = heirs.take(seen.raft.voters.len()).collect();
+    if forecast.raft.voters.iter().any(|id| !staying().any(|(_, record)| record.raft_id == *id)) {
+        // Other nodes replace the voters that are leaving.
+        let successors = staying().filter(|(_, record)| record.keeps_log()).map(|(_, record)| record.raft_id);
+        forecast.raft.voters = successors.take(forecast.raft.voters.len()).collect();
     }
     let fatal = staying().filter_map(|(node, _)| {
-        Some((node.clone(), planner.forecast_loss(state, &seen, verdicts, node)?.describe_harm()?))
+        Some((node.clone(), planner.forecast_loss(state, &forecast, verdicts, node)?.describe_harm()?))
     });
     fatal.collect()
 }

@@ -1,29 +1,33 @@
-//! The context of one pass of the planner: its inputs, sums that are needed often, and the plan so far. It answers
-//! questions such as whether a node is heard or an instance may be stopped, and decides nothing.
+//! The context of one planner pass: its inputs, cached totals, and the plan so far. The context answers queries, such
+//! as whether a node is alive or an instance may be stopped, and makes no decisions.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::changes::ChangeTracker;
-use crate::command::{Command, OperationStep};
-use crate::ids::{NodeId, OperationId, ServiceName, SlotId, Token};
-use crate::observation::{InstancePhase, InstanceReport, NodeVerdict, Observed, ReceivedReport, Verdicts};
-use crate::plan::capacity::{ClaimedCapacity, ReservedCapacity};
-use crate::plan::ranking::NodeRankings;
-use crate::plan_report::{Plan, Refusal, Subject, WaitCause, Waiting};
-use crate::state::{
+use quorate_model::evidence::NodeProof;
+use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Token};
+use quorate_model::observation::{
+    InstancePhase, InstanceReport, NodeVerdict, Observed, ReceivedReport, Verdicts,
+};
+use quorate_model::units::Millis;
+use quorate_state::changes::ChangeTracker;
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::{Plan, Refusal, Subject, WaitCause, Waiting};
+use quorate_state::{
     Claim, FencePhase, FenceRecord, MigrationPhase, MigrationRecord, NodeRecord, Operation, OperationKind,
     ServiceRecord, SlotRecord, State, slot_range,
 };
-use crate::units::Millis;
 
-/// What a pass looks at.
+use crate::capacity::{ClaimedCapacity, ReservedCapacity};
+use crate::ranking::NodeRankings;
+
+/// The slots and nodes that a pass examines.
 #[derive(Clone, Copy)]
 pub(super) enum PlanScope<'a> {
-    /// These slots, which are all there are, and every node: it takes no shortcut.
+    /// Every slot (listed here) and every node, without shortcuts.
     Full(&'a BTreeSet<SlotId>),
-    /// What is not steady.
+    /// Only the slots and nodes that are not steady.
     Unsteady(&'a ChangeTracker),
 }
 
@@ -33,9 +37,9 @@ pub(super) struct PlanContext<'a> {
     pub observed: &'a Observed,
     pub verdicts: &'a Verdicts,
     scope: PlanScope<'a>,
-    /// Filled as placement asks for them.
+    /// Node rankings, computed on demand by placement.
     pub rankings: RefCell<NodeRankings<'a>>,
-    /// What is free on each node, with this pass's own grants counted.
+    /// The capacity reserved on each node, including the grants of this pass.
     pub reserved: ReservedCapacity<'a>,
     /// Slots that a running migration is moving.
     pub migrations: BTreeMap<SlotId, OperationId>,
@@ -43,25 +47,25 @@ pub(super) struct PlanContext<'a> {
     pub planned_moves: BTreeSet<SlotId>,
     /// Running fencings by target.
     pub fences: BTreeMap<NodeId, OperationId>,
-    /// Slots whose instance this pass stops: they count as unavailable from here on.
+    /// Slots whose instance this pass stops. They count as unavailable for the rest of the pass.
     pub interrupted: BTreeSet<SlotId>,
-    /// Claims that this pass ends: nothing more is asked of them.
+    /// Claims that this pass ends. They need no further commands.
     pub ending: BTreeSet<(SlotId, Token)>,
-    /// Claims that this pass tells to stop. By token: another instance of the slot may be elsewhere, and stay.
+    /// Claims that this pass orders to stop. Keyed by token, because the slot may have another instance that stays.
     stopping: BTreeSet<(SlotId, Token)>,
-    /// Slots of which this pass finds that their work has ended.
+    /// Slots whose work this pass found to be finished.
     pub finished: BTreeSet<SlotId>,
-    /// Slots of which this pass finds newer data than State knows.
+    /// Slots for which this pass found newer data than State records.
     pub discovered: BTreeSet<SlotId>,
-    /// Nodes that this pass lets back in.
+    /// Nodes that rejoin in this pass.
     pub rejoining: BTreeSet<NodeId>,
-    /// Slots that got a token in this pass: there is one grant or stop for each slot and pass.
+    /// Slots that have used their token in this pass. A slot gets at most one grant or stop per pass.
     reserved_tokens: BTreeSet<SlotId>,
-    /// Where this pass grants a slot.
+    /// The node to which this pass grants each slot.
     pub grants: BTreeMap<SlotId, NodeId>,
-    /// Why no node takes a slot.
+    /// For each slot that could not be placed, every node's reason.
     pub refusals: BTreeMap<SlotId, Arc<[(NodeId, Refusal)]>>,
-    /// Proposed after all else.
+    /// Rollbacks of rollouts, proposed after all other commands.
     pub rollbacks: Vec<Command>,
     pub plan: Plan,
 }
@@ -74,15 +78,15 @@ impl<'a> PlanContext<'a> {
         scope: PlanScope<'a>,
         claimed: &'a ClaimedCapacity,
     ) -> Self {
-        let mut moving = BTreeMap::new();
-        let mut fencing = BTreeMap::new();
+        let mut migrations = BTreeMap::new();
+        let mut fences = BTreeMap::new();
         for (id, operation) in state.operations.iter().filter(|(_, operation)| operation.ended.is_none()) {
             match &operation.kind {
                 OperationKind::Migration(migration) => {
-                    moving.insert(migration.slot.clone(), *id);
+                    migrations.insert(migration.slot.clone(), *id);
                 }
                 OperationKind::Fence(fence) => {
-                    fencing.insert(fence.node.clone(), *id);
+                    fences.insert(fence.node.clone(), *id);
                 }
                 OperationKind::Drain(_) | OperationKind::Rollout(_) => {}
             }
@@ -94,9 +98,9 @@ impl<'a> PlanContext<'a> {
             scope,
             rankings: RefCell::default(),
             reserved: ReservedCapacity::new(state, claimed),
-            migrations: moving,
+            migrations,
             planned_moves: BTreeSet::new(),
-            fences: fencing,
+            fences,
             interrupted: BTreeSet::new(),
             ending: BTreeSet::new(),
             stopping: BTreeSet::new(),
@@ -115,7 +119,7 @@ impl<'a> PlanContext<'a> {
         matches!(self.scope, PlanScope::Full(_))
     }
 
-    /// The slots about which there may be something to decide or to explain.
+    /// The slots that may need a decision or an explanation.
     pub fn open_slots(&self) -> &'a BTreeSet<SlotId> {
         match self.scope {
             PlanScope::Full(all) => all,
@@ -123,18 +127,18 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// The same, with their records.
+    /// The open slots that have a record, with that record.
     pub fn open_records(&self) -> impl Iterator<Item = (&'a SlotId, &'a SlotRecord)> + use<'a> {
         let state = self.state;
         self.open_slots().iter().filter_map(|slot| Some((slot, state.slots.get(slot)?)))
     }
 
-    /// Is the node known to be alive, heard in its boot and in possession of its lease?
+    /// True if the node is known to be alive, to report from its recorded boot, and to hold its lease.
     pub fn is_known_steady(&self, node: &NodeId) -> bool {
         matches!(self.scope, PlanScope::Unsteady(tracker) if !tracker.unsteady_nodes().contains(node))
     }
 
-    /// The nodes whose report may name a slot, in order.
+    /// The nodes whose report may mention the slot, sorted by id.
     pub fn possible_reporters(&self, slot: &SlotId) -> Vec<&'a NodeId> {
         match self.scope {
             PlanScope::Full(_) => self.observed.nodes.keys().collect(),
@@ -149,28 +153,29 @@ impl<'a> PlanContext<'a> {
         self.plan.commands.push(command);
     }
 
-    /// Is this claim ended by this pass?
+    /// True if this pass ends the claim.
     pub fn is_ending(&self, slot: &SlotId, claim: &Claim) -> bool {
         self.ending.contains(&(slot.clone(), claim.token))
     }
 
-    /// Is this claim told to stop, by State or by this pass?
+    /// True if State or this pass has ordered the claim to stop.
     pub fn is_stopping(&self, slot: &SlotId, claim: &Claim) -> bool {
         claim.stop.is_some() || self.stopping.contains(&(slot.clone(), claim.token))
     }
 
-    /// Reserves the one token that a slot may get in a pass. False if it is used up: then the next pass decides.
+    /// Reserves the one token that a slot may get in a pass. Returns false if the token is already taken, in which case
+    /// the decision waits for the next pass.
     pub fn reserve_token(&mut self, slot: &SlotId) -> bool {
         self.reserved_tokens.insert(slot.clone())
     }
 
-    /// Has this pass decided on the slot already?
+    /// True if this pass has already reserved the slot's token.
     pub fn has_used_token(&self, slot: &SlotId) -> bool {
         self.reserved_tokens.contains(slot)
     }
 
-    /// May this claim's instance be stopped to make room for another? Not if it is stopping already or an operation is
-    /// working on it.
+    /// True if the claim's instance may be stopped to make room for another. An instance that is already stopping or
+    /// migrating, or that this pass has acted on, may not.
     pub fn can_be_preempted(&self, slot: &SlotId, claim: &Claim) -> bool {
         claim.stop.is_none()
             && !self.is_moving(slot)
@@ -179,12 +184,12 @@ impl<'a> PlanContext<'a> {
             && !self.is_ending(slot, claim)
     }
 
-    /// Takes an operation one step on.
+    /// Proposes the next step of an operation.
     pub fn advance_operation(&mut self, operation: OperationId, record: &Operation, step: OperationStep) {
         self.push_command(Command::Advance { operation, from_step: record.step, step });
     }
 
-    /// Notes what something waits for.
+    /// Adds a line to the waiting report, unless the line is already there.
     pub fn report_waiting(&mut self, subject: Subject, cause: WaitCause, left: Option<Millis>) {
         let list = self.plan.waiting.entry(subject).or_default();
         let line = Waiting { cause, left };
@@ -193,7 +198,7 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// Notes what an operation and the slot it is about wait for.
+    /// Reports the same waiting cause for an operation and for its slot.
     pub fn report_operation_waiting(
         &mut self,
         operation: OperationId,
@@ -214,23 +219,24 @@ impl<'a> PlanContext<'a> {
         self.state.nodes.get(node)
     }
 
-    /// Is the node committed lost, or not known at all?
+    /// True if State records the node as lost, or does not know the node.
     pub fn is_lost(&self, node: &NodeId) -> bool {
         self.node_record(node).is_none_or(NodeRecord::is_lost)
     }
 
-    /// Is it lost, and not let back in by this pass?
+    /// True if the node is lost, does not rejoin in this pass, and is not still awaited after a recovery.
     pub fn is_gone(&self, node: &NodeId) -> bool {
         self.is_lost(node) && !self.rejoining.contains(node) && !self.is_still_awaited(node)
     }
 
-    /// After a recovery all nodes are lost at first: does the planner still wait for this one, as if it were alive?
+    /// True if the node is unsettled after a recovery and has been silent for less than a lease. A recovery marks all
+    /// nodes lost, so the planner gives each of them that long to report.
     fn is_still_awaited(&self, node: &NodeId) -> bool {
         let unsettled = self.node_record(node).is_some_and(|record| !record.is_settled());
         unsettled && self.silent_for(node) < self.state.cluster.settings.terms.lease
     }
 
-    /// Is the node alive, without any doubt?
+    /// True if the node is neither lost nor suspect.
     pub fn is_alive(&self, node: &NodeId) -> bool {
         !self.is_lost(node) && matches!(self.verdicts.nodes.get(node), Some(NodeVerdict::Alive))
     }
@@ -240,29 +246,32 @@ impl<'a> PlanContext<'a> {
         self.observed.nodes.get(node)
     }
 
-    /// How old the newest report is; counted from when this leader could have heard one at the earliest.
+    /// How long the node has been silent. Counts from this leader's election at the earliest, because an earlier leader
+    /// may have renewed the node's lease until then.
     pub fn silent_for(&self, node: &NodeId) -> Millis {
         let floor = self.observed.raft.leading_since.unwrap_or_default();
         let received = self.last_contact(node).map_or(floor, |heard| heard.received_at.max(floor));
         self.observed.now.duration_since(received)
     }
 
-    /// Was the node heard since this node began to lead? What an earlier leader passed on may be over.
+    /// True if the node has reported since this leader was elected. Reports forwarded by an earlier leader may be
+    /// stale.
     fn was_heard_by_this_leader(&self, node: &NodeId) -> bool {
         let since = self.observed.raft.leading_since.unwrap_or_default();
-        self.last_contact(node).is_some_and(|heard| heard.received_at >= since)
+        self.last_contact(node).is_some_and(|received| received.received_at >= since)
     }
 
-    /// Has this leader not had the time yet to hear the node? Nothing is decided against it before.
+    /// True if the node counts as alive but has not reported to this leader yet. Decisions against the node wait for
+    /// its first report.
     pub fn is_yet_to_be_heard(&self, node: &NodeId) -> bool {
         !self.was_heard_by_this_leader(node) && self.is_alive(node)
     }
 
-    /// Was the node heard within its last two heartbeats?
+    /// True if the node has reported within the last two and a half heartbeat intervals.
     pub fn heard_recently(&self, node: &NodeId) -> bool {
-        let patience = self.state.cluster.settings.terms.heartbeat.0 * 5 / 2;
+        let max_age = self.state.cluster.settings.terms.heartbeat.0 * 5 / 2;
         self.last_contact(node)
-            .is_some_and(|heard| self.observed.now.duration_since(heard.received_at).0 < patience)
+            .is_some_and(|received| self.observed.now.duration_since(received.received_at).0 < max_age)
     }
 
     /// The running fence operation against a node.
@@ -281,37 +290,41 @@ impl<'a> PlanContext<'a> {
         (fence.forced && open).then_some(id)
     }
 
-    /// Can the node be given work? Its record and report, or why not.
+    /// Returns the node's record and report if the node can take work, or else the reason why it cannot.
     pub fn check_usable(&self, node: &NodeId) -> Result<(&'a NodeRecord, &'a ReceivedReport), Refusal> {
-        let no = |why: String| Err(Refusal::NotAlive(why));
-        let Some(record) = self.node_record(node) else { return no("not admitted".to_owned()) };
+        let refuse = |why: String| Err(Refusal::NotAlive(why));
+        let Some(record) = self.node_record(node) else { return refuse("not admitted".to_owned()) };
         if !record.is_settled() {
-            return no("what runs there is not known since the cluster was recovered".to_owned());
+            return refuse("what runs there is not known since the cluster was recovered".to_owned());
         }
         if record.is_lost() {
-            return no(if record.proof().is_some() { "lost and proven dead" } else { "lost" }.to_owned());
+            return refuse(match record.proof() {
+                Some(NodeProof::Fenced { .. }) => "fenced".to_owned(),
+                Some(NodeProof::Attested { .. }) => "declared dead".to_owned(),
+                None => "lost".to_owned(),
+            });
         }
         match self.verdicts.nodes.get(node) {
             Some(NodeVerdict::Alive) => {}
             Some(NodeVerdict::Suspect { because, .. } | NodeVerdict::Lost { because }) => {
                 let why = because.first().map_or("silent", String::as_str);
-                return no(format!("suspect: {why}"));
+                return refuse(format!("suspect: {why}"));
             }
-            None => return no("not judged yet".to_owned()),
+            None => return refuse("not judged yet".to_owned()),
         }
-        let Some(heard) = self.last_contact(node) else {
-            return no("not heard by this leader yet".to_owned());
+        let Some(received) = self.last_contact(node) else {
+            return refuse("not heard by this leader yet".to_owned());
         };
-        if heard.report.boot != record.boot {
-            return no("rebooted and not let back in yet".to_owned());
+        if received.report.boot != record.boot {
+            return refuse("rebooted and not let back in yet".to_owned());
         }
-        if heard.report.wants_rejoin {
-            return no("its lease ran out and it is not let back in yet".to_owned());
+        if received.report.wants_rejoin {
+            return refuse("its lease ran out and it is not let back in yet".to_owned());
         }
         if let Some(operation) = self.forced_fence(node) {
-            return no(format!("to be fenced by operation {operation}"));
+            return refuse(format!("to be fenced by operation {operation}"));
         }
-        Ok((record, heard))
+        Ok((record, received))
     }
 
     pub fn service_record(&self, name: &ServiceName) -> Option<&'a ServiceRecord> {
@@ -330,23 +343,24 @@ impl<'a> PlanContext<'a> {
         self.state.slots.get(slot).map_or(&[], |record| record.claims.as_slice())
     }
 
-    /// Is an instance of this slot to run? Not once its work has ended.
+    /// True if the slot should have a running instance. False once its work has finished.
     pub fn is_wanted(&self, slot: &SlotId) -> bool {
         self.state.is_slot_wanted(slot) && !self.finished.contains(slot)
     }
 
-    /// Has the work of this slot ended, in the newest version of its service?
+    /// True if the slot's work has finished in the newest version of its service.
     pub fn is_finished(&self, slot: &SlotId) -> bool {
         self.finished.contains(slot) || self.state.finished_run(slot).is_some()
     }
 
-    /// Has the slot failed on this node again and again, and not long ago?
+    /// True if the slot has recently failed repeatedly on this node.
     pub fn is_avoided(&self, slot: &SlotId, node: &NodeId) -> bool {
         let now = self.state.events.last().map(|event| event.at).unwrap_or_default();
         self.state.current_runs(slot).is_some_and(|runs| runs.is_avoided(node, now))
     }
 
-    /// Does this claim run an older version that nothing replaces, because the newer one does not live?
+    /// True if the claim runs an older version and no rollout is replacing it, because the rollout failed or did not
+    /// finish.
     pub fn is_held_back(&self, slot: &SlotId, claim: &Claim) -> bool {
         let rolls_out = |operation: &Operation| matches!(&operation.kind, OperationKind::Rollout(rollout) if rollout.service == slot.service);
         self.service_record(&slot.service).is_some_and(|service| claim.version < service.version)
@@ -354,62 +368,64 @@ impl<'a> PlanContext<'a> {
             && !self.running_operations().any(|(_, operation)| rolls_out(operation))
     }
 
-    /// The instance that the claim's node reports under this very claim.
+    /// The instance that the claim's node reports with the claim's boot and token.
     pub fn reported_instance(&self, slot: &SlotId, claim: &Claim) -> Option<&'a InstanceReport> {
-        let report = &self.last_contact(&claim.node).filter(|heard| heard.report.boot == claim.boot)?.report;
+        let report =
+            &self.last_contact(&claim.node).filter(|received| received.report.boot == claim.boot)?.report;
         report.slots.get(slot)?.instance.as_ref().filter(|instance| instance.id.token == claim.token)
     }
 
-    /// Is the claim's instance healthy, without any doubt?
+    /// True if the claim is not stopping, its node is alive and holds its lease, and the instance is reported healthy.
     pub fn is_healthy(&self, slot: &SlotId, claim: &Claim) -> bool {
         claim.stop.is_none()
             && self.is_alive(&claim.node)
-            && self.last_contact(&claim.node).is_some_and(|heard| !heard.report.wants_rejoin)
+            && self.last_contact(&claim.node).is_some_and(|received| !received.report.wants_rejoin)
             && self.reported_instance(slot, claim).is_some_and(InstanceReport::is_healthy)
     }
 
-    /// Does the node's newest report say what runs there now? Not if it came before the node was let in or this node led,
-    /// nor if it was made while its guard does not answer.
+    /// True if the node's newest report reflects what runs there now. A report is not current if it predates the node's
+    /// admission or this leader's election, or if the node's guard was not answering.
     fn has_current_report(&self, node: &NodeId) -> bool {
         let since = self.observed.known_since.get(node).copied().unwrap_or_default();
-        let heard = self.last_contact(node);
+        let received = self.last_contact(node);
         self.is_alive(node)
             && self.was_heard_by_this_leader(node)
-            && heard.is_some_and(|heard| heard.report.guard.answering && heard.received_at >= since)
+            && received
+                .is_some_and(|received| received.report.guard.answering && received.received_at >= since)
     }
 
-    /// Is one instance of the slot healthy, and left alone by this pass? One of which no current report tells counts as
-    /// running, but not as available.
+    /// True if the slot has a healthy instance that this pass does not stop. An instance without a current report
+    /// counts as running, but not as available.
     pub fn is_available(&self, slot: &SlotId) -> bool {
         let confirmed = |claim: &&Claim| self.has_current_report(&claim.node);
         !self.interrupted.contains(slot)
             && self.slot_claims(slot).iter().filter(confirmed).any(|claim| self.is_healthy(slot, claim))
     }
 
-    /// Could an instance of the slot be healthy? Until a current report says that it is not, it could: a new leader has yet
-    /// to hear of most instances.
+    /// True unless current reports show that the slot has no healthy instance. The optimistic default matters for a new
+    /// leader, which has no current report of most instances.
     fn may_be_available(&self, slot: &SlotId) -> bool {
         let could_be_healthy = |claim: &Claim| {
             let reported = self.reported_instance(slot, claim);
-            let is_told_so = reported.is_some_and(|instance| match instance.phase {
+            let is_reported_healthy = reported.is_some_and(|instance| match instance.phase {
                 InstancePhase::Running => instance.health.is_good(),
                 InstancePhase::Unknown(_) => true,
                 _ => false,
             });
-            is_told_so || !self.has_current_report(&claim.node)
+            is_reported_healthy || !self.has_current_report(&claim.node)
         };
-        let mut standing =
+        let mut active_claims =
             self.slot_claims(slot).iter().filter(|claim| claim.stop.is_none() && !self.is_lost(&claim.node));
-        !self.interrupted.contains(slot) && standing.any(could_be_healthy)
+        !self.interrupted.contains(slot) && active_claims.any(could_be_healthy)
     }
 
-    /// May an operation stop the slot's instance? Operations never take more than one instance of a service away at a
-    /// time; a service with a single instance is interrupted. If not, says why.
+    /// Checks that an operation may stop the slot's instance, or returns the reason why not. Operations take down at
+    /// most one instance of a service at a time. A service with a single instance is interrupted.
     pub fn check_may_interrupt(&self, slot: &SlotId) -> Result<(), String> {
         self.check_healthy_minimum(slot, 1)
     }
 
-    /// The same where so many instances may be missing, as a rollout's `parallel` says.
+    /// Like `check_may_interrupt`, but up to `may_miss` instances may be down, as set by a rollout's `parallel`.
     pub fn check_healthy_minimum(&self, slot: &SlotId, may_miss: u32) -> Result<(), String> {
         let Some(service) = self.service_record(&slot.service) else { return Ok(()) };
         let wanted = service.wanted_count();
@@ -417,14 +433,14 @@ impl<'a> PlanContext<'a> {
             return Ok(());
         }
         let others = || self.slots_of(&slot.service).filter(|(id, _)| *id != slot && id.ordinal < wanted);
-        let is_in_order = |id: &SlotId| self.is_available(id) || self.is_finished(id);
-        let well = others().filter(|(id, _)| is_in_order(id)).count();
+        let is_available_or_finished = |id: &SlotId| self.is_available(id) || self.is_finished(id);
+        let healthy_count = others().filter(|(id, _)| is_available_or_finished(id)).count();
         let minimum = (wanted - may_miss) as usize;
-        if well >= minimum {
+        if healthy_count >= minimum {
             return Ok(());
         }
         let missing: Vec<String> =
-            others().filter(|(id, _)| !is_in_order(id)).map(|(id, _)| id.to_string()).collect();
+            others().filter(|(id, _)| !is_available_or_finished(id)).map(|(id, _)| id.to_string()).collect();
         let noun = if minimum == 1 { "instance" } else { "instances" };
         let verb = if missing.len() == 1 { "is" } else { "are" };
         Err(format!(
@@ -434,7 +450,7 @@ impl<'a> PlanContext<'a> {
         ))
     }
 
-    /// Another wanted slot of the same service that no node has.
+    /// Another wanted slot of the same service that has no claim.
     pub fn other_unplaced_slot(&self, slot: &SlotId) -> Option<SlotId> {
         let wanted = self.service_record(&slot.service)?.wanted_count();
         let all = (0..wanted).map(|ordinal| SlotId { service: slot.service.clone(), ordinal });
@@ -442,15 +458,17 @@ impl<'a> PlanContext<'a> {
         all.into_iter().find(|other| other != slot && unplaced(other))
     }
 
-    /// Could a running migration still bring an instance to this node?
+    /// True if the node is the source or target of a running migration, and so may still receive an instance.
     pub fn has_running_migration(&self, node: &NodeId) -> bool {
         self.running_operations().any(|(_, operation)| match &operation.kind {
-            OperationKind::Migration(move_) => move_.source == *node || move_.target.as_ref() == Some(node),
+            OperationKind::Migration(migration) => {
+                migration.source == *node || migration.target.as_ref() == Some(node)
+            }
             OperationKind::Drain(_) | OperationKind::Rollout(_) | OperationKind::Fence(_) => false,
         })
     }
 
-    /// Is a migration moving this slot, or about to begin?
+    /// True if a migration is moving this slot, or begins in this pass.
     pub fn is_moving(&self, slot: &SlotId) -> bool {
         self.migrations.contains_key(slot) || self.planned_moves.contains(slot)
     }
@@ -469,7 +487,7 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// The migration that alone decides where this slot goes next, since its switchover.
+    /// The slot's migration, if it has reached the switchover. From then on, only the migration may place the slot.
     pub fn migration_since_switchover(&self, slot: &SlotId) -> Option<OperationId> {
         let (id, migration) = self.migration_of(slot)?;
         (migration.phase >= MigrationPhase::Switchover).then_some(id)

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::command::{Command, DataChange};
-use crate::data::DataReport;
-use crate::ids::{NodeId, SlotId, Token};
-use crate::plan::context::PlanContext;
-use crate::state::{Claim, DataReadiness, PendingData, State};
+use quorate_model::data::{DataMark, DataReport};
+use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_state::command::{Command, DataChange};
+use quorate_state::{Claim, DataReadiness, PendingData, State};
+
+use crate::context::PlanContext;
 
 impl<'a> PlanContext<'a> {
     /// What a node has reported of its state folders.
@@ -106,10 +107,48 @@ pub(super) fn discover_data(ctx: &mut PlanContext<'_>) {
         let runs_elsewhere =
             |claim: &Claim| claim.node != *node && claim.stop.is_none() && !ctx.is_lost(&claim.node);
         if !ctx.slot_claims(slot).iter().any(runs_elsewhere) && ctx.reserve_token(slot) {
+            displace_overtaken_data(ctx, slot, generation);
             let change = DataChange::Discover { node: node.clone(), generation };
             ctx.push_command(Command::ChangeData(slot.clone(), change));
             ctx.discovered.insert(slot.clone());
         }
+    }
+}
+
+/// Comes before the command that makes a generation from the lost part of the log the slot's newest. The slot may have
+/// gone on without its earlier data there, and the record of that is lost too. So earlier data count as displaced unless
+/// the mark of another folder shows that it began with them.
+pub(super) fn displace_overtaken_data(ctx: &mut PlanContext<'_>, slot: &SlotId, newest: Token) {
+    let state = ctx.state;
+    let home = state.data_home(slot);
+    if home.is_some_and(|home| home.generation >= newest) {
+        return;
+    }
+    let is_unrecorded = |mark: DataMark| state.is_unrecorded_generation(slot, mark.generation);
+    let mut unrecorded: Vec<(&NodeId, DataMark)> = Vec::new();
+    for node in ctx.observed.deleted_data.keys().filter(|node| state.nodes.contains_key(*node)) {
+        let folders = ctx.data_report(node).into_iter().flat_map(|report| report.folders_of(slot));
+        unrecorded.extend(folders.filter(|it| is_unrecorded(it.mark)).map(|it| (node, it.mark)));
+    }
+    let is_continued = |generation: Token| unrecorded.iter().any(|(_, mark)| mark.base == Some(generation));
+    // A node that has not reported yet may still have the recorded data.
+    let recorded = home.filter(|home| {
+        let generation = home.marked_generation();
+        let has_them =
+            |report: &DataReport| report.folders_of(slot).iter().any(|it| it.mark.holds(generation));
+        state.nodes.contains_key(&home.node)
+            && !is_continued(generation)
+            && ctx.data_report(&home.node).is_none_or(has_them)
+    });
+    let mut left: Vec<(Token, NodeId)> = unrecorded
+        .iter()
+        .filter(|(_, mark)| mark.generation < newest && !is_continued(mark.generation))
+        .map(|(node, mark)| (mark.generation, (*node).clone()))
+        .chain(recorded.map(|home| (home.generation, home.node.clone())))
+        .collect();
+    left.sort();
+    for (generation, node) in left {
+        ctx.push_command(Command::ChangeData(slot.clone(), DataChange::Displace { node, generation }));
     }
 }
 

@@ -1,14 +1,15 @@
 //! Drives a migration that moves only data: choose a target, copy once, and confirm the folder there. Any failure leaves
 //! the newest data at the source.
 
-use crate::command::OperationStep;
-use crate::ids::{OperationId, SlotId};
-use crate::plan::context::PlanContext;
-use crate::plan::data::{confirm_if_prepared, explain_unchecked_data};
-use crate::plan::migration::{RunningMigration, record_copy_pass};
-use crate::plan::placement::{PlacementRequest, choose_node};
-use crate::plan_report::WaitCause;
-use crate::state::{MigrationPhase, OperationKind, OperationResult, PASS_STOPPED};
+use quorate_model::ids::{OperationId, SlotId};
+use quorate_state::command::OperationStep;
+use quorate_state::plan_report::WaitCause;
+use quorate_state::{MigrationPhase, OperationKind, OperationResult, PASS_STOPPED};
+
+use crate::context::PlanContext;
+use crate::data::{confirm_if_prepared, explain_unchecked_data};
+use crate::migration::{RunningMigration, record_copy_pass};
+use crate::placement::{PlacementRequest, choose_node};
 
 /// After this many failures the planner leaves the next attempt to an operator.
 pub(super) const MAX_DATA_MOVE_FAILURES: usize = 3;
@@ -34,7 +35,8 @@ pub(super) fn drive_data_move(ctx: &mut PlanContext<'_>, migration: &RunningMigr
 }
 
 fn explain_obsolete_data_move(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>) -> Option<String> {
-    let (slot, record) = (migration.slot(), migration.record);
+    let slot = migration.slot();
+    let record = migration.record;
     // Once the copy is complete, the source is no longer needed.
     let source = Some(&record.source).filter(|_| record.passes < PASS_STOPPED);
     let lost = [source, record.target.as_ref()].into_iter().flatten().find(|node| ctx.is_lost(node));
@@ -57,7 +59,9 @@ fn explain_obsolete_data_move(ctx: &PlanContext<'_>, migration: &RunningMigratio
 }
 
 fn choose_data_target(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
-    let (slot, spec, source) = (migration.slot(), &migration.service.spec, &migration.record.source);
+    let slot = migration.slot();
+    let spec = &migration.service.spec;
+    let source = &migration.record.source;
     let wanted = migration.record.wanted_target.as_ref();
     let request = PlacementRequest {
         required_node: wanted,

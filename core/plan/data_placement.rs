@@ -1,16 +1,17 @@
 //! Places a slot that has data. It starts where its data are; if that node is alive and cannot take it, the data move
 //! first; if that node is gone, it waits, unless `state.max_loss` or an operator says otherwise.
 
-use crate::command::{Command, DataChange};
-use crate::data::MaxLoss;
-use crate::ids::{NodeId, SlotId};
-use crate::plan::context::PlanContext;
-use crate::plan::data::explain_unchecked_data;
-use crate::plan::data_move::{MAX_DATA_MOVE_FAILURES, list_data_move_failures};
-use crate::plan::placement::{PlacementRequest, choose_node};
-use crate::plan::{grants, preemption};
-use crate::plan_report::{Refusal, Subject, WaitCause};
-use crate::state::{OperationKind, ServiceRecord};
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_state::command::{Command, DataChange};
+use quorate_state::plan_report::{Refusal, Subject, WaitCause};
+use quorate_state::{OperationKind, ServiceRecord};
+
+use crate::context::PlanContext;
+use crate::data::explain_unchecked_data;
+use crate::data_move::{MAX_DATA_MOVE_FAILURES, list_data_move_failures};
+use crate::placement::{PlacementRequest, choose_node};
+use crate::{grants, preemption};
 
 /// Grants the slot, begins to move its data, or reports why it waits. False if its data do not tie it to a node.
 pub(super) fn place_by_data(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceRecord) -> bool {

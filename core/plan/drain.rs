@@ -1,20 +1,21 @@
-//! Drives drains: starts migrations one after another, the most important first and within the limits, and names what
-//! blocks them. A drain is done when no claim is left on the node, and no needed data that another node could take.
+//! Drives drains: starts migrations in priority order and within the limits, and reports what blocks them. A drain is
+//! done when the node has no claims left, and no needed data that another node could take.
 
 use std::cmp::Reverse;
+
+use quorate_model::ids::{NodeId, OperationId, SlotId};
+use quorate_model::observation::{Health, InstancePhase, InstanceReport};
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::{Refusal, Subject, WaitCause};
+use quorate_state::{Claim, DrainRecord, MigrationRecord, Operation, OperationKind, OperationResult};
 
 use super::data_placement::explain_failed_preparation;
 use super::drain_data::move_idle_data;
 use super::migration::describe_held_back;
 use super::placement::{PlacementRequest, choose_node};
-use crate::command::{Command, OperationStep};
-use crate::ids::{NodeId, OperationId, SlotId};
-use crate::observation::{Health, InstancePhase, InstanceReport};
-use crate::plan::context::PlanContext;
-use crate::plan_report::{Refusal, Subject, WaitCause};
-use crate::state::{Claim, DrainRecord, MigrationRecord, Operation, OperationKind, OperationResult};
+use crate::context::PlanContext;
 
-/// A slot whose moves failed this often is not tried again by the same drain.
+/// A drain gives up on a slot after this many failed migrations.
 const MAX_MOVE_FAILURES: usize = 3;
 
 pub(super) fn drive_drains(ctx: &mut PlanContext<'_>) {
@@ -29,7 +30,7 @@ pub(super) fn drive_drains(ctx: &mut PlanContext<'_>) {
     }
 }
 
-/// The moves of a drain, newest first.
+/// The migrations of a drain, newest first.
 fn drain_migrations<'a>(
     ctx: &PlanContext<'a>,
     parent: OperationId,
@@ -40,7 +41,7 @@ fn drain_migrations<'a>(
     })
 }
 
-/// A cancelled drain ends with its last move; the moves were cancelled with it.
+/// A cancelled drain ends when its last migration does. Its migrations were cancelled together with the drain.
 fn report_cancelled_drain(ctx: &mut PlanContext<'_>, id: OperationId) {
     let open: Vec<_> = drain_migrations(ctx, id).filter(|(_, child, _)| child.ended.is_none()).collect();
     for (child, _, migration) in open {
@@ -54,42 +55,42 @@ fn drive_drain(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation
         return ctx.advance_operation(id, operation, OperationStep::Finish);
     }
     let mut claims: Vec<(&SlotId, &Claim)> = ctx.state.claims_on_node(&drain.node).collect();
-    // A move may still give its slot back to this node.
+    // A running migration may still roll back to this node.
     let is_empty = claims.is_empty() && !drain_migrations(ctx, id).any(|(_, child, _)| child.ended.is_none());
     claims.sort_by_key(|(slot, _)| {
         (Reverse(ctx.service_record(&slot.service).map(|s| s.spec.priority)), slot.ordinal, *slot)
     });
-    let mut round = DrainProgress { in_flight: 0, failure: None, busy: false, next: None };
+    let mut progress = DrainProgress { in_flight: 0, failure: None, busy: false, next: None };
     for (_, _, record) in drain_migrations(ctx, id).filter(|(_, child, _)| child.ended.is_none()) {
-        round.in_flight += 1;
-        round.busy = true;
+        progress.in_flight += 1;
+        progress.busy = true;
         let detail = format!("{}: {}", record.slot, record.phase.name());
         ctx.report_waiting(Subject::Operation(id), WaitCause::Other { detail }, None);
     }
     for (slot, claim) in claims {
         if ctx.is_moving(slot) || ctx.is_ending(slot, claim) {
-            round.busy = true;
+            progress.busy = true;
             continue;
         }
-        move_claim(ctx, id, drain, slot, claim, &mut round);
+        move_claim(ctx, id, drain, slot, claim, &mut progress);
     }
-    if !move_idle_data(ctx, id, drain, &mut round) && is_empty {
+    if !move_idle_data(ctx, id, drain, &mut progress) && is_empty {
         return ctx.advance_operation(id, operation, OperationStep::Finish);
     }
-    if let Some(because) = round.failure.filter(|_| !round.busy) {
+    if let Some(because) = progress.failure.filter(|_| !progress.busy) {
         ctx.advance_operation(id, operation, OperationStep::Fail { because });
     }
 }
 
-/// What one pass over a drain's claims keeps count of.
+/// The tallies of one pass over a drain's claims.
 pub(super) struct DrainProgress {
     pub in_flight: u32,
-    /// A slot that this drain gave up on.
+    /// Why the drain gave up on a slot, if it did.
     pub failure: Option<String>,
-    /// Is anything else under way, or waiting for something that may happen?
+    /// True if other work is in progress, or waits for something that may still happen.
     pub busy: bool,
-    /// The slot whose turn it is. None overtakes it while it only waits for a move that goes on: the order decides the
-    /// targets, and a preview could not foretell one that depends on which move is quicker.
+    /// The slot that moves next. No other slot overtakes it while it waits for a migration that is making progress. The
+    /// order determines the targets, so a preview could not predict them if the order depended on timing.
     next: Option<SlotId>,
 }
 
@@ -99,11 +100,11 @@ fn move_claim(
     drain: &DrainRecord,
     slot: &SlotId,
     claim: &Claim,
-    round: &mut DrainProgress,
+    progress: &mut DrainProgress,
 ) {
     let node = &drain.node;
     if ctx.is_stopping(slot, claim) || ctx.is_lost(node) || !ctx.is_wanted(slot) {
-        round.busy = true;
+        progress.busy = true;
         let because = if ctx.is_lost(node) { format!("{node} is lost") } else { "its stop".to_owned() };
         return ctx.report_operation_waiting(
             id,
@@ -113,19 +114,19 @@ fn move_claim(
         );
     }
     if let Some((key, ..)) = ctx.state.run_in_slot(slot) {
-        round.busy = true;
+        progress.busy = true;
         let detail = format!("{key} ends first; to stop it: quorate job cancel {} {}", key.job, key.number);
         return ctx.report_waiting(Subject::Operation(id), WaitCause::Throttled { detail }, None);
     }
     let other =
         |other: &&Claim| other.token != claim.token && other.stop.is_none() && !ctx.is_lost(&other.node);
     if let Some(other) = ctx.slot_claims(slot).iter().find(other) {
-        round.busy = true;
+        progress.busy = true;
         let detail = format!("{slot} runs on {} too: one of the two stops first", other.node);
         return ctx.report_operation_waiting(id, slot, WaitCause::Throttled { detail }, None);
     }
     if let Err(refusal) = ctx.check_usable(node) {
-        round.busy = true;
+        progress.busy = true;
         let detail = format!("nothing is moved from {node} until it is heard or lost: {refusal}");
         return ctx.report_operation_waiting(id, slot, WaitCause::Throttled { detail }, None);
     }
@@ -134,13 +135,13 @@ fn move_claim(
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator { detail }, None);
     }
     if ctx.pending_data(slot).is_some() {
-        round.busy = true;
+        progress.busy = true;
         let cause =
             explain_failed_preparation(ctx, slot).unwrap_or(WaitCause::Starting { node: node.clone() });
         return ctx.report_waiting(Subject::Operation(id), cause, None);
     }
     if has_nothing_to_move(ctx, slot, claim) && ctx.reserve_token(slot) {
-        round.busy = true;
+        progress.busy = true;
         return ctx.push_command(Command::StopClaim {
             slot: slot.clone(),
             token: claim.token,
@@ -150,13 +151,13 @@ fn move_claim(
     }
     let (failures, last) = move_failures(ctx, id, slot);
     if failures >= MAX_MOVE_FAILURES {
-        round.failure.get_or_insert(format!("{slot} could not be moved: {last}"));
+        progress.failure.get_or_insert(format!("{slot} could not be moved: {last}"));
         let detail = format!("{slot} could not be moved: {last}; move it by hand: quorate migrate {slot}");
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator { detail }, None);
     }
-    if let Err(cause) = reserve_move(ctx, drain, slot, round) {
+    if let Err(cause) = reserve_move(ctx, drain, slot, progress) {
         if needs_help(&cause) && may_pause(ctx, node, slot) && ctx.reserve_token(slot) {
-            round.busy = true;
+            progress.busy = true;
             ctx.interrupted.insert(slot.clone());
             return ctx.push_command(Command::StopClaim {
                 slot: slot.clone(),
@@ -165,36 +166,36 @@ fn move_claim(
                 operation: Some(id),
             });
         }
-        round.busy |= !needs_help(&cause);
+        progress.busy |= !needs_help(&cause);
         return ctx.report_operation_waiting(id, slot, cause, None);
     }
-    round.busy = true;
-    round.in_flight += 1;
+    progress.busy = true;
+    progress.in_flight += 1;
     ctx.push_command(Command::Migrate { slot: slot.clone(), to: None, parent: Some(id) });
 }
 
-/// May an instance that fits nowhere else stop until its node is uncordoned? Only if the service has other instances,
-/// which the caller has found healthy, and the node is expected back.
+/// True if an instance that fits nowhere else may stop until its node is uncordoned. This requires that the node is not
+/// leaving, and that the service has other instances. The caller has checked their health.
 fn may_pause(ctx: &PlanContext<'_>, node: &NodeId, slot: &SlotId) -> bool {
     ctx.node_record(node).is_some_and(|record| !record.leaving)
         && ctx.service_record(&slot.service).is_some_and(|service| service.wanted_count() > 1)
 }
 
-/// Does this end only once somebody changes something, and not by itself?
+/// True if the wait will not end until an operator changes something.
 pub(super) fn needs_help(cause: &WaitCause) -> bool {
-    let stays = |refusal: &Refusal| !matches!(refusal, Refusal::NotAlive(_));
-    matches!(cause, WaitCause::NoNodeFits { refusals } if refusals.iter().all(|(_, refusal)| stays(refusal)))
+    let is_permanent = |refusal: &Refusal| !matches!(refusal, Refusal::NotAlive(_));
+    matches!(cause, WaitCause::NoNodeFits { refusals } if refusals.iter().all(|(_, refusal)| is_permanent(refusal)))
 }
 
-/// Is the slot without an instance that works, and without data here? Then it starts elsewhere like any other: a move
-/// would wait for it to become healthy, and what fails here may fail there too.
+/// True if the slot's instance is failing and has no state folder. Such a slot is stopped and placed again instead of
+/// migrated: a migration would wait for the instance to become healthy, which may never happen.
 fn has_nothing_to_move(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
     let keeps_data =
         ctx.service_record(&slot.service).is_some_and(|service| service.spec.state_dir.is_some());
     let fails = |instance: &InstanceReport| match &instance.phase {
         InstancePhase::StartFailed(_) => true,
         InstancePhase::Exited(end) => !end.was_ended_by_host(),
-        // One that was started again has failed before.
+        // A restarted instance has already failed once.
         InstancePhase::Running => match instance.health {
             Health::Unhealthy => true,
             Health::Starting => instance.restarts > 0,
@@ -205,28 +206,28 @@ fn has_nothing_to_move(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> b
     !keeps_data && ctx.reported_instance(slot, claim).is_some_and(fails)
 }
 
-/// Reserves the room for a move in this pass, or says what it waits for.
+/// Reserves capacity for a migration in this pass, or returns the reason why the migration must wait.
 fn reserve_move(
     ctx: &mut PlanContext<'_>,
     drain: &DrainRecord,
     slot: &SlotId,
-    round: &mut DrainProgress,
+    progress: &mut DrainProgress,
 ) -> Result<(), WaitCause> {
     let Some(service) = ctx.state.service_to_start(slot) else { return Ok(()) };
-    if round.in_flight >= drain.max_in_flight.max(1) {
-        let detail = format!("{} of {} moves are under way", round.in_flight, drain.max_in_flight.max(1));
+    if progress.in_flight >= drain.max_in_flight.max(1) {
+        let detail = format!("{} of {} moves are under way", progress.in_flight, drain.max_in_flight.max(1));
         return Err(WaitCause::Throttled { detail });
     }
     if let Some(other) = ctx.moving_slot_of(&slot.service) {
         let mut waits = ctx.plan.waiting.get(&Subject::Slot(other.clone())).into_iter().flatten();
         if !waits.any(|line| matches!(line.cause, WaitCause::Throttled { .. } | WaitCause::NoNodeFits { .. }))
         {
-            round.next.get_or_insert_with(|| slot.clone());
+            progress.next.get_or_insert_with(|| slot.clone());
         }
         let detail = format!("{other} moves first: one instance of a service at a time");
         return Err(WaitCause::Throttled { detail });
     }
-    if let Some(next) = &round.next {
+    if let Some(next) = &progress.next {
         return Err(WaitCause::Throttled { detail: format!("{next} moves first") });
     }
     ctx.check_may_interrupt(slot).map_err(|detail| WaitCause::Throttled { detail })?;
@@ -236,13 +237,13 @@ fn reserve_move(
     };
     let choice =
         choose_node(ctx, &request).map_err(|refusals| WaitCause::NoNodeFits { refusals: refusals.into() })?;
-    // Counted until the migration itself chooses, in the next pass.
+    // This reservation holds until the migration chooses its own target in the next pass.
     ctx.reserved.reserve_instance(slot, &choice.node, &service.spec);
     ctx.planned_moves.insert(slot.clone());
     Ok(())
 }
 
-/// How often the drain's moves of a slot failed, and why the last one did.
+/// How many of the drain's migrations of this slot failed, and why the last one did.
 fn move_failures(ctx: &PlanContext<'_>, id: OperationId, slot: &SlotId) -> (usize, String) {
     let failed = drain_migrations(ctx, id).filter(|(_, _, record)| record.slot == *slot).filter_map(
         |(_, child, _)| match &child.ended.as_ref()?.result {

@@ -1,15 +1,16 @@
 //! The part of a drain that concerns data without an instance: those of stopped services, of jobs between their runs,
 //! and of instances whose move failed after they had stopped.
 
-use crate::command::Command;
-use crate::data::MaxLoss;
-use crate::ids::{NodeId, OperationId, SlotId};
-use crate::plan::context::PlanContext;
-use crate::plan::data_move::{MAX_DATA_MOVE_FAILURES, list_data_move_failures};
-use crate::plan::drain::{DrainProgress, needs_help};
-use crate::plan::placement::{PlacementRequest, choose_node};
-use crate::plan_report::{Subject, WaitCause};
-use crate::state::DrainRecord;
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{NodeId, OperationId, SlotId};
+use quorate_state::DrainRecord;
+use quorate_state::command::Command;
+use quorate_state::plan_report::{Subject, WaitCause};
+
+use crate::context::PlanContext;
+use crate::data_move::{MAX_DATA_MOVE_FAILURES, list_data_move_failures};
+use crate::drain::{DrainProgress, needs_help};
+use crate::placement::{PlacementRequest, choose_node};
 
 /// Moves the needed data that no claim on the node covers. Returns whether any of them keep the drain from finishing.
 pub(super) fn move_idle_data(

@@ -1,35 +1,35 @@
-//! Has the cluster remember how runs ended, from what nodes report: work that is done is not run again, and what fails
-//! again and again on one node is tried on another.
+//! Records in State how runs ended, based on node reports. This keeps finished work from running again, and moves an
+//! instance that fails repeatedly on one node to another.
 
-use crate::command::{Command, RunVerdict};
-use crate::ids::SlotId;
-use crate::level::FeatureLevel;
-use crate::observation::{ExitKind, InstancePhase, InstanceReport, Observed, RunEnd};
-use crate::plan::context::PlanContext;
-use crate::plan::placement::{PlacementRequest, choose_node};
-use crate::spec::{ServiceSpec, Workload};
-use crate::state::{Claim, ServiceRecord, SlotRuns, State};
-use crate::units::{Millis, WallMs};
+use quorate_model::ids::SlotId;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{ExitKind, InstancePhase, InstanceReport, Observed, RunEnd};
+use quorate_model::spec::{ServiceSpec, Workload};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::{Command, RunVerdict};
+use quorate_state::{Claim, ServiceRecord, SlotRuns, State};
 
-/// So many failures in a row on one node, and another one takes over.
+use crate::context::PlanContext;
+use crate::placement::{PlacementRequest, choose_node};
+
+/// After this many consecutive failures on one node, the slot moves to another node.
 const MAX_FAILURES_ON_NODE: u32 = 5;
-/// Ends of one slot that change nothing are written down no more often than this: a service that crashes all the time
-/// must not fill the log.
+/// Minimum interval between records of a slot's ends that affect no decision, so that a crash loop cannot fill the log.
 const RECORD_INTERVAL: Millis = Millis(60_000);
 
 /// A run that ended, as its node reports it.
 pub(super) struct ReportedEnd {
-    /// Which run under the token of its claim, from 0.
+    /// The number of the run under its claim's token, starting at 0.
     pub run: u32,
     pub end: RunEnd,
-    /// When, by the clock of its node.
+    /// When the run ended, by its node's clock.
     at: WallMs,
-    /// How long it ran.
+    /// How long the run lasted.
     ran: Millis,
 }
 
 impl ReportedEnd {
-    /// The newest end that this report tells of, if nobody asked for it. A stop that took a kill is told of too.
+    /// The newest unrequested end in the report. A requested stop also counts if the instance had to be killed.
     pub fn from_report(instance: &InstanceReport) -> Option<Self> {
         let after = |ran: Millis| WallMs(instance.started_at.0.saturating_add(ran.0));
         let (run, end, at, ran) = match &instance.phase {
@@ -40,7 +40,7 @@ impl ReportedEnd {
             InstancePhase::StartFailed(why) => {
                 (instance.restarts, RunEnd::StartFailed(why.clone()), instance.started_at, Millis(0))
             }
-            // It runs again already.
+            // The instance has already restarted, so use its previous run.
             InstancePhase::Starting | InstancePhase::Running | InstancePhase::Stopping => {
                 let run = instance.restarts.checked_sub(1)?;
                 let reason = instance.last_exit.clone()?;
@@ -49,24 +49,25 @@ impl ReportedEnd {
             InstancePhase::Unknown(_) => return None,
         };
         let runs_again = instance.phase.may_run();
-        let told = match &end {
+        let should_record = match &end {
             RunEnd::Exited(reason) => match reason.kind {
                 ExitKind::Killed => true,
-                // Nobody asked for it, and work that does not run again has not ended by it either.
+                // An expired lease is an unrequested end, but it must not mark the work as finished. So it counts only
+                // once the instance runs again.
                 ExitKind::LeaseExpired => runs_again,
                 _ => !reason.was_ended_by_host(),
             },
             RunEnd::StartFailed(_) => true,
         };
-        told.then_some(Self { run, end, at, ran })
+        should_record.then_some(Self { run, end, at, ran })
     }
 
-    /// Did the node end it, and not the program itself?
+    /// True if the node killed the run, as opposed to the program exiting by itself.
     fn is_kill(&self) -> bool {
         matches!(&self.end, RunEnd::Exited(reason) if matches!(reason.kind, ExitKind::Killed | ExitKind::LeaseExpired))
     }
 
-    /// Failures in a row on this node, with what is remembered of those before.
+    /// The number of consecutive failures on this node, including those already recorded.
     pub fn count_failures(&self, known: Option<&SlotRuns>, claim: &Claim, spec: &ServiceSpec) -> u32 {
         let before = known.filter(|known| known.token == claim.token);
         let earlier = before.map_or(0, |known| known.failures);
@@ -81,9 +82,9 @@ impl ReportedEnd {
     }
 }
 
-/// Writes down the ends that are new.
+/// Records the run ends that State does not have yet.
 pub(super) fn record_ended_runs(ctx: &mut PlanContext<'_>) {
-    if ctx.state.level < FeatureLevel(4) {
+    if ctx.state.level < FeatureLevel::RUN_ENDS {
         return;
     }
     for (slot, record) in ctx.open_records() {
@@ -101,18 +102,19 @@ pub(super) fn record_ended_runs(ctx: &mut PlanContext<'_>) {
     }
 }
 
-/// Has a running instance told of an earlier run whose end is still to be written down?
+/// True if an instance of the slot reports an ended run that is due to be recorded.
 pub(super) fn has_unrecorded_end(state: &State, observed: &Observed, slot: &SlotId) -> bool {
     state.slots.get(slot).into_iter().flat_map(|record| &record.claims).any(|claim| {
-        let reported = observed.nodes.get(&claim.node).and_then(|heard| heard.report.slots.get(slot));
-        let ended = reported.and_then(|known| ReportedEnd::from_report(known.instance.as_ref()?));
+        let reported = observed.nodes.get(&claim.node).and_then(|received| received.report.slots.get(slot));
+        let ended = reported.and_then(|report| ReportedEnd::from_report(report.instance.as_ref()?));
         ended.is_some_and(|ended| is_record_due(state, slot, claim, &ended, RunVerdict::Restarts))
     })
 }
 
-/// Has the claim's work ended well for good, in a cluster whose level cannot write that down? It keeps its claim there.
+/// True if the claim's work has completed and will not restart, but the cluster's feature level is too low to record
+/// that. Such an instance keeps its claim.
 pub(super) fn has_finished_unrecorded(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
-    if ctx.state.level >= FeatureLevel(4) || claim.stop.is_some() {
+    if ctx.state.level >= FeatureLevel::RUN_ENDS || claim.stop.is_some() {
         return false;
     }
     let phase = ctx.reported_instance(slot, claim).map(|instance| &instance.phase);
@@ -131,15 +133,15 @@ fn is_record_due(
     verdict: RunVerdict,
 ) -> bool {
     let newest = state.runs.get(slot);
-    // What another claim of the slot did later says more, whichever version it ran: two claims that fail would replace
-    // each other's record for ever.
+    // A later record from another claim of the slot wins, whichever version it ran. Otherwise two failing claims would
+    // overwrite each other's record forever.
     if newest.is_some_and(|newest| (newest.token, newest.run) > (claim.token, ended.run)) {
         return false;
     }
     match newest.filter(|known| known.version == claim.version && known.token == claim.token) {
         None => true,
-        Some(told) if told.run == ended.run => {
-            told.verdict == RunVerdict::Restarts && verdict != RunVerdict::Restarts
+        Some(recorded) if recorded.run == ended.run => {
+            recorded.verdict == RunVerdict::Restarts && verdict != RunVerdict::Restarts
         }
         Some(known) => {
             let recent = ended.at.0.abs_diff(known.at.0) < RECORD_INTERVAL.0;
@@ -205,13 +207,15 @@ fn judge_end(
     failures: u32,
 ) -> RunVerdict {
     let restarts = ended.end.should_restart(service.spec_of(claim.version).restart.when);
-    // Work that never began is not done. A migration that fails by it starts it where it was.
-    let unbegun = !restarts && matches!(ended.end, RunEnd::StartFailed(_));
-    if unbegun && ctx.is_moving(slot) {
+    // Work that never started is not finished. If the failed start belongs to a migration, the rollback starts the
+    // instance on the source again.
+    let never_started = !restarts && matches!(ended.end, RunEnd::StartFailed(_));
+    if never_started && ctx.is_moving(slot) {
         return RunVerdict::Restarts;
     }
-    let hopeless = !ended.is_kill() && (unbegun || (restarts && failures >= MAX_FAILURES_ON_NODE));
-    if hopeless && can_go_elsewhere(ctx, slot, service, claim) {
+    let should_leave_node =
+        !ended.is_kill() && (never_started || (restarts && failures >= MAX_FAILURES_ON_NODE));
+    if should_leave_node && can_go_elsewhere(ctx, slot, service, claim) {
         RunVerdict::LeavesNode
     } else if restarts {
         RunVerdict::Restarts
@@ -220,7 +224,8 @@ fn judge_end(
     }
 }
 
-/// Could another node, on which it has not failed lately, take this slot? One that keeps data on its host stays with them.
+/// True if the slot fits on another node where it has not failed recently. A slot with data on its host never moves for
+/// this reason.
 pub(super) fn can_go_elsewhere(
     ctx: &PlanContext<'_>,
     slot: &SlotId,
@@ -242,7 +247,7 @@ pub(super) fn can_go_elsewhere(
     choose_node(ctx, &request).is_ok_and(|choice| !ctx.is_avoided(slot, &choice.node))
 }
 
-/// Would it begin without its data on another node?
+/// True if the instance would start without its data on another node.
 fn keeps_data_on_host(spec: &ServiceSpec) -> bool {
     let mounts = match &spec.workload {
         Workload::Container(container) => container.mounts.iter().any(|mount| !mount.read_only),

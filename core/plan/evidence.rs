@@ -1,27 +1,43 @@
-//! Finds the evidence that ends claims. There are five kinds, each looked for in what was observed, and a checklist
-//! shows where each stands.
+//! Finds the evidence that ends claims, and builds the checklist that shows the status of each kind.
+//!
+//! An exclusive slot is granted again only after its claim has ended. An unreachable node may still run its instance,
+//! so a claim ends only with one of five proofs that the instance has stopped:
+//!
+//! - The node acknowledged the stop: in the claim's boot, it reports the stop's token or a higher one, and no instance
+//!   that may run. Absence alone is not enough, because a start could still be pending. The raised token makes the
+//!   guard refuse that start.
+//! - The host rebooted: the same machine reports from a new boot, without the instance. Another machine under the same
+//!   node name proves nothing about the old host.
+//! - A fence device read the node back as off.
+//! - An operator attested that the node is dead. Like a fencing, an attestation counts only if it is newer than the
+//!   claim, and not while the node is heard in the claim's boot.
+//! - The node is lost, and has been silent for so long that its guard must have killed the instance.
+//!   `explain_useless_silence` lists the cases in which the guard cannot be relied on.
+//!
+//! `apply` checks the evidence again, against committed State, before it ends the claim.
 
 use std::collections::BTreeSet;
 
-use crate::command::Command;
-use crate::ids::SlotId;
-use crate::observation::{Observed, SlotReport, Verdicts};
-use crate::plan::capacity::ClaimedCapacity;
-use crate::plan::context::{PlanContext, PlanScope};
-use crate::plan_report::EvidenceItem;
-use crate::state::{Claim, Evidence, NodeRecord, State};
-use crate::units::Millis;
+use quorate_model::ids::SlotId;
+use quorate_model::observation::{Observed, SlotReport, Verdicts};
+use quorate_model::units::Millis;
+use quorate_state::command::Command;
+use quorate_state::plan_report::EvidenceItem;
+use quorate_state::{Claim, Evidence, NodeRecord, State};
 
-/// Ends every claim that something proves over.
+use crate::capacity::ClaimedCapacity;
+use crate::context::{PlanContext, PlanScope};
+
+/// Ends every claim for which there is evidence.
 pub(super) fn end_proven_claims(ctx: &mut PlanContext<'_>) {
     for (slot, record) in ctx.open_records() {
         for claim in &record.claims {
             if let Some(evidence) = find_evidence(ctx, slot, claim) {
-                // Ending an old claim takes nothing from a slot that another one stands for.
-                let stands = |other: &Claim| {
+                // Ending an old claim does not interrupt a slot that has another active claim.
+                let is_other_active = |other: &Claim| {
                     other.token != claim.token && other.stop.is_none() && !ctx.is_lost(&other.node)
                 };
-                if !record.claims.iter().any(stands) {
+                if !record.claims.iter().any(is_other_active) {
                     ctx.interrupted.insert(slot.clone());
                 }
                 ctx.ending.insert((slot.clone(), claim.token));
@@ -39,10 +55,10 @@ fn find_evidence(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<
         .or_else(|| silence_evidence(ctx, claim, record).and_then(Result::ok))
 }
 
-/// What the claim's node says of the slot, in the boot of the claim.
+/// The node's report for the slot, if that report comes from the claim's boot.
 fn reported_slot<'a>(ctx: &PlanContext<'a>, slot: &SlotId, claim: &Claim) -> Option<&'a SlotReport> {
-    let heard = ctx.last_contact(&claim.node).filter(|heard| heard.report.boot == claim.boot)?;
-    heard.report.slots.get(slot)
+    let received = ctx.last_contact(&claim.node).filter(|received| received.report.boot == claim.boot)?;
+    received.report.slots.get(slot)
 }
 
 fn stop_evidence(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<Evidence> {
@@ -62,8 +78,8 @@ fn reboot_evidence(
     if record.boot == claim.boot || record.machine != claim.machine {
         return None;
     }
-    let heard = ctx.last_contact(&claim.node).filter(|heard| heard.report.boot == record.boot)?;
-    let instance = heard.report.slots.get(slot).and_then(|known| known.instance.as_ref());
+    let received = ctx.last_contact(&claim.node).filter(|received| received.report.boot == record.boot)?;
+    let instance = received.report.slots.get(slot).and_then(|known| known.instance.as_ref());
     let runs = instance.is_some_and(|i| i.id.token == claim.token && i.phase.may_run());
     (!runs).then(|| Evidence::Rebooted { boot: record.boot.clone() })
 }
@@ -73,13 +89,13 @@ fn node_proof_evidence(ctx: &PlanContext<'_>, claim: &Claim, record: &NodeRecord
     (!is_heard_in_same_boot(ctx, claim)).then(|| proof.as_evidence())
 }
 
-/// A node that is heard in the boot of the claim is neither dead nor off, whatever a device or an operator said.
+/// True if the node was recently heard in the claim's boot. This overrides any fencing result or attestation.
 fn is_heard_in_same_boot(ctx: &PlanContext<'_>, claim: &Claim) -> bool {
     ctx.heard_recently(&claim.node)
-        && ctx.last_contact(&claim.node).is_some_and(|heard| heard.report.boot == claim.boot)
+        && ctx.last_contact(&claim.node).is_some_and(|received| received.report.boot == claim.boot)
 }
 
-/// Evidence from silence, where it counts, or the time until it is one.
+/// Returns the evidence from silence, or the time left until silence is evidence. `None` if silence does not count.
 fn silence_evidence(
     ctx: &PlanContext<'_>,
     claim: &Claim,
@@ -88,7 +104,7 @@ fn silence_evidence(
     if !record.is_lost() || explain_useless_silence(ctx.state, claim, record).is_some() {
         return None;
     }
-    // While it is not known when this leadership began, it is not known how long this node has listened.
+    // Silence counts from this leader's election, so that time must be known.
     ctx.observed.raft.leading_since?;
     let waited = ctx.silent_for(&claim.node);
     let wait = silence_wait(ctx.state, claim, record);
@@ -99,12 +115,13 @@ fn silence_evidence(
     })
 }
 
-/// By the stricter of the terms in force and those the node may still hold.
+/// How long the node must be silent before the claim may end. Uses the longer wait of the current lease terms and the
+/// terms that the node may still hold.
 pub(super) fn silence_wait(state: &State, claim: &Claim, record: &NodeRecord) -> Millis {
     record.silence_wait(state.cluster.settings.terms, claim).max(record.silence_wait(record.held, claim))
 }
 
-/// Why silence proves nothing for this claim, if it does not.
+/// Explains why silence is no evidence against this claim. `None` if silence counts.
 pub(super) fn explain_useless_silence(state: &State, claim: &Claim, record: &NodeRecord) -> Option<String> {
     let because = if !record.is_settled() {
         "since the recovery only its own report, a fence or an attestation counts"
@@ -132,7 +149,9 @@ pub fn evidence_checklist(
     slot: &SlotId,
     claim: &Claim,
 ) -> Vec<EvidenceItem> {
-    let (verdicts, no_slots, claimed) = (Verdicts::default(), BTreeSet::new(), ClaimedCapacity::default());
+    let verdicts = Verdicts::default();
+    let no_slots = BTreeSet::new();
+    let claimed = ClaimedCapacity::default();
     evidence_items(
         &PlanContext::new(state, observed, &verdicts, PlanScope::Full(&no_slots), &claimed),
         slot,
@@ -173,21 +192,21 @@ fn fenced_item(ctx: &PlanContext<'_>, claim: &Claim, record: &NodeRecord) -> Evi
     let node = &claim.node;
     let proof = node_proof_evidence(ctx, claim, record);
     let holds = matches!(proof, Some(Evidence::Fenced { .. }));
-    let belied = record.proof().is_some() && is_heard_in_same_boot(ctx, claim);
+    let is_contradicted = record.proof().is_some() && is_heard_in_same_boot(ctx, claim);
     let detail = match ctx.running_fence(node) {
         _ if holds => format!("{node} was read back as off"),
-        _ if belied => format!("{node} is heard, so it is not off"),
+        _ if is_contradicted => format!("{node} is heard, so it is not off"),
         Some((operation, fence)) => {
             format!("operation {operation}: {}", super::fencing::describe_fence(ctx, fence))
         }
         None if record.facts.fencing.is_empty() => format!("{node} has no fence method"),
         None if ctx.failed_fence(node).is_some() => {
-            format!("every fence method of {node} failed: quorate fence {node} tries again")
+            format!("every fence method of {node} failed; to try again: quorate fence {node} --reason WHY")
         }
         None if !ctx.state.cluster.settings.fencing_auto => {
-            format!("fencing.auto is off: quorate fence {node}")
+            format!("fencing.auto is off: quorate fence {node} --reason WHY")
         }
-        None => format!("{node} can be fenced: quorate fence {node}"),
+        None => format!("{node} can be fenced: quorate fence {node} --reason WHY"),
     };
     new_evidence_item("fenced", holds, detail)
 }

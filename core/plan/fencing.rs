@@ -1,17 +1,23 @@
-//! Drives fencing: begins it for lost nodes that hold exclusive claims, tries the methods of each level until one reads
-//! back as off, and switches the node on again where its file says so. Another module carries the attempts out.
+//! Drives fencing: starts it for lost nodes that hold exclusive claims, tries each level's methods until the node reads
+//! back as off, and powers the node on again if its configuration asks for that. This module only orders attempts; the
+//! chosen node carries them out.
+//!
+//! Only an attempt that reports `ProvenOff` advances the proof. A node is declared lost before it is fenced, so that
+//! its lease is not renewed, and it cannot rejoin while an attempt is in progress. An operation is tied to the lease
+//! epoch of one loss, so it never proves anything about a node that has rejoined since.
 
-use crate::command::{Command, OperationStep};
-use crate::fencing::{FenceAction, FenceMethod};
-use crate::ids::{NodeId, OperationId, SlotId};
-use crate::observation::{FenceAttemptReport, FenceOutcome, ReceivedReport};
-use crate::plan::context::PlanContext;
-use crate::plan_report::{Subject, WaitCause};
-use crate::state::{FencePhase, FenceRecord, NodeRecord, Operation, OperationKind, OperationResult};
+use quorate_model::fencing::{FenceAction, FenceMethod};
+use quorate_model::ids::{NodeId, OperationId, SlotId};
+use quorate_model::observation::{FenceAttemptReport, FenceOutcome, ReceivedReport};
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{FencePhase, FenceRecord, NodeRecord, Operation, OperationKind, OperationResult};
+
+use crate::context::PlanContext;
 
 /// The limit on attempts for one fencing, whatever its methods allow.
 const MAX_ATTEMPTS: u32 = 50;
-/// How much of one method's output fits into the sentence that names them all.
+/// The number of characters of each method's output in the failure summary.
 const MAX_OUTPUT_CHARS: usize = 160;
 
 pub(super) fn drive_fencing(ctx: &mut PlanContext<'_>) {
@@ -29,23 +35,23 @@ pub(super) fn drive_fencing(ctx: &mut PlanContext<'_>) {
 }
 
 impl<'a> PlanContext<'a> {
-    /// Will this lost node be fenced without being asked? Not once any fencing of this loss has begun, running or
-    /// ended.
+    /// True if this lost node qualifies for automatic fencing. False once any fencing has begun for this loss, whether
+    /// or not it has ended.
     pub(super) fn will_fence_automatically(&self, node: &NodeId) -> bool {
         let Some(record) = self.node_record(node) else { return false };
         let tried = self.state.operations.values().any(|operation| {
             matches!(&operation.kind, OperationKind::Fence(fence)
                 if fence.node == *node && fence.lease_epoch == record.lease_epoch)
         });
-        // After a recovery all nodes are lost at first: then an operator decides which to fence.
+        // A recovery marks all nodes lost, so an operator decides which of them to fence.
         record.is_settled()
             && !tried
             && self.state.cluster.settings.fencing_auto
             && !record.facts.fencing.is_empty()
     }
 
-    /// The fencing attempt under way against this node, with the node that makes it. Until it ends the target cannot be
-    /// let back in.
+    /// The fencing attempt in progress against this node, and the node that makes the attempt. The target cannot rejoin
+    /// until the attempt ends.
     pub(super) fn running_fence_attempt(&self, node: &NodeId) -> Option<(OperationId, &'a NodeId)> {
         let (id, fence) = self.running_fence(node).filter(|(_, fence)| fence.phase == FencePhase::Running)?;
         let by = fence.by_node.as_ref().filter(|by| self.may_be_fencing(by))?;
@@ -53,12 +59,12 @@ impl<'a> PlanContext<'a> {
         (!ended).then_some((id, by))
     }
 
-    /// Does a node that was told to fence another still do so? One that is in doubt does as long as it is heard.
+    /// True if a node that was ordered to fence may still be doing so. A suspect node counts while it is still heard.
     fn may_be_fencing(&self, by: &NodeId) -> bool {
         self.is_alive(by) || (!self.is_lost(by) && self.heard_recently(by))
     }
 
-    /// The newest fencing of this loss of the node that ended without proof, and why.
+    /// The newest failed fencing for this loss of the node, and why it failed.
     pub(super) fn failed_fence(&self, node: &NodeId) -> Option<(OperationId, String)> {
         let epoch = self.node_record(node)?.lease_epoch;
         self.state.operations.iter().rev().find_map(|(id, operation)| {
@@ -67,7 +73,7 @@ impl<'a> PlanContext<'a> {
             match &operation.ended.as_ref().filter(|_| same)?.result {
                 OperationResult::Failed(why) => {
                     let remedy = format!(
-                        "quorate fence {node} tries again, or if you know that it is dead: quorate attest \
+                        "quorate fence {node} --reason WHY tries again, or if you know that it is dead: quorate attest \
                          {node} --dead --reason WHY"
                     );
                     Some((*id, format!("fencing {node} failed: {why}; {remedy}")))
@@ -80,29 +86,34 @@ impl<'a> PlanContext<'a> {
         })
     }
 
-    /// What its doer reports of the current attempt.
+    /// The fencing node's report of the current attempt.
     fn attempt_report(&self, id: OperationId, fence: &FenceRecord) -> Option<&'a FenceAttemptReport> {
         let attempts = &self.last_contact(fence.by_node.as_ref()?)?.report.fencing.attempts;
         attempts.iter().find(|report| report.operation == id && report.attempt == fence.attempt)
     }
 
-    /// The node that is to carry a method out: this leader if it has all that the method needs, else another that has.
-    /// If none has, this leader, so that its attempt reports what is missing.
+    /// Chooses the node that runs a fence method: the leader if it has the required tools, else another node that has
+    /// them. If no node has them, the leader is chosen so that its attempt reports what is missing.
     fn choose_fencer(&self, target: &NodeId, method: &FenceMethod) -> Option<NodeId> {
         let me = &self.observed.me;
-        let able = |node: &NodeId| {
-            node != target && self.is_alive(node) && has_tools_for(self.last_contact(node), method)
+        // A node that cannot write keeps its lease, but would never apply the entry that orders the attempt.
+        let can_write = |node: &NodeId| self.observed.disks.get(node).is_none_or(|it| !it.is_unwritable());
+        let can_fence = |node: &NodeId| {
+            node != target
+                && self.is_alive(node)
+                && can_write(node)
+                && has_tools_for(self.last_contact(node), method)
         };
-        // An agent does not hear whether the target answers again.
+        // Agents are excluded: they cannot tell whether the target is answering again.
         let others = self.state.log_keepers().map(|(node, _)| node);
-        let first = std::iter::once(me).chain(others).find(|node| able(node));
+        let first = std::iter::once(me).chain(others).find(|node| can_fence(node));
         first.or_else(|| Some(me).filter(|me| !self.is_lost(me) && *me != target)).cloned()
     }
 }
 
-/// Does a node miss nothing that this method needs, as far as it has said?
-pub(super) fn has_tools_for(heard: Option<&ReceivedReport>, method: &FenceMethod) -> bool {
-    let missing = heard.map_or(&[][..], |heard| &heard.report.fencing.missing);
+/// True unless the node has reported that it lacks a tool that this method needs.
+pub(super) fn has_tools_for(received: Option<&ReceivedReport>, method: &FenceMethod) -> bool {
+    let missing = received.map_or(&[][..], |received| &received.report.fencing.missing);
     !method.required_tools().into_iter().any(|tool| missing.iter().any(|it| it.tool == tool))
 }
 
@@ -139,7 +150,7 @@ fn report_failed_fence(ctx: &mut PlanContext<'_>, node: &NodeId) {
     }
 }
 
-/// How far a fencing is, for people.
+/// Describes the progress of a fencing for operators.
 pub(super) fn describe_fence(ctx: &PlanContext<'_>, fence: &FenceRecord) -> String {
     let node = &fence.node;
     let levels = ctx.node_record(node).map_or(&[][..], |record| &record.facts.fencing);
@@ -153,7 +164,7 @@ pub(super) fn describe_fence(ctx: &PlanContext<'_>, fence: &FenceRecord) -> Stri
         (FencePhase::Running, Some(by)) => {
             format!("{by} fences {node}{by_what}, attempt {}", fence.attempt)
         }
-        (FencePhase::Running, None) => format!("fencing of {node} goes on after attempt {}", fence.attempt),
+        (FencePhase::Running, None) => format!("fencing of {node} continues after attempt {}", fence.attempt),
         (FencePhase::Proven, Some(by)) => format!("{node} was read back as off; {by} switches it on again"),
         (FencePhase::Proven, None) => format!("{node} was read back as off"),
         (FencePhase::Failed, _) => format!("fencing of {node} failed: {}", fence.output),
@@ -163,7 +174,7 @@ pub(super) fn describe_fence(ctx: &PlanContext<'_>, fence: &FenceRecord) -> Stri
 
 fn drive_fence(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation, fence: &FenceRecord) {
     let node = &fence.node;
-    // The node's return ends the wait.
+    // The rejoin ends this operation.
     if ctx.rejoining.contains(node) {
         return;
     }
@@ -183,7 +194,8 @@ fn drive_fence(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation
     if record.proof().is_some() && !is_attempt_running(fence) {
         return fail(ctx, format!("{node} is attested dead: nothing is left to do"));
     }
-    // Waiting would keep all work off the node, and switch it off whenever another one comes, perhaps days later.
+    // Fail instead of waiting for a successor. Waiting would keep all work off the node, and power it off whenever
+    // another node joins, perhaps days later.
     if fence.forced && *node == ctx.observed.me && !is_attempt_running(fence) && !has_successor(ctx) {
         let because =
             format!("{node} leads, and no other node is left to lead; let one join, then fence {node} again");
@@ -199,7 +211,7 @@ fn drive_fence(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation
     }
 }
 
-/// Is there another node that could come to lead?
+/// True if another node could become the leader.
 fn has_successor(ctx: &PlanContext<'_>) -> bool {
     let mut others = ctx.state.log_keepers().filter(|(node, _)| **node != ctx.observed.me);
     others.any(|(node, record)| !record.is_lost() || ctx.heard_recently(node))
@@ -209,7 +221,7 @@ fn report_fence_waiting(ctx: &mut PlanContext<'_>, id: OperationId, fence: &Fenc
     report_fence(ctx, id, fence, false, detail);
 }
 
-/// Reports how far the attempt under way is.
+/// Reports the progress of the current attempt.
 fn report_fence_progress(ctx: &mut PlanContext<'_>, id: OperationId, fence: &FenceRecord) {
     report_fence(ctx, id, fence, true, describe_fence(ctx, fence));
 }
@@ -233,7 +245,7 @@ fn explain_fence_delay(ctx: &PlanContext<'_>, fence: &FenceRecord, record: &Node
         return Some(format!("{node} leads: another node leads first, then it is fenced"));
     }
     if !record.is_lost() {
-        return Some(format!("{node} is committed lost first"));
+        return Some(format!("{node} has to be declared lost first"));
     }
     if !fence.forced && ctx.heard_recently(node) && !is_attempt_running(fence) {
         return Some(format!("{node} is heard again: letting it back in ends this"));
@@ -241,7 +253,7 @@ fn explain_fence_delay(ctx: &PlanContext<'_>, fence: &FenceRecord, record: &Node
     None
 }
 
-/// Has an attempt been ordered whose end is not recorded?
+/// True if an attempt has been ordered and its outcome is not recorded yet.
 pub(super) fn is_attempt_running(fence: &FenceRecord) -> bool {
     fence.phase == FencePhase::Running && fence.by_node.is_some()
 }
@@ -288,24 +300,25 @@ fn start_attempt(
         let because = describe_failure(operation, fence, record);
         return ctx.advance_operation(id, operation, OperationStep::Fail { because });
     };
-    let known = record.facts.fencing.get(level as usize).and_then(|level| level.get(method as usize));
-    match known.and_then(|known| ctx.choose_fencer(&fence.node, known)) {
+    let fence_method = record.facts.fencing.get(level as usize).and_then(|level| level.get(method as usize));
+    match fence_method.and_then(|fence_method| ctx.choose_fencer(&fence.node, fence_method)) {
         Some(by) => {
             let attempt = fence.attempt + 1;
             ctx.advance_operation(id, operation, OperationStep::FenceAttempt { by, attempt, level, method });
         }
         None => {
             let me = &ctx.observed.me;
-            let doing = format!("{me} leads and may not fence before it is let back in or hands over");
-            report_fence_waiting(ctx, id, fence, doing);
+            let detail = format!("{me} leads and may not fence before it is let back in or hands over");
+            report_fence_waiting(ctx, id, fence, detail);
         }
     }
 }
 
-/// Level and method of the next attempt: the same again while it has tries left, else the next level.
+/// The level and method of the next attempt: the same method while it has attempts left, then the next level.
 fn next_attempt(operation: &Operation, fence: &FenceRecord, record: &NodeRecord) -> Option<(u32, u32)> {
     let levels = &record.facts.fencing;
-    let (level, method) = (fence.level, fence.method);
+    let level = fence.level;
+    let method = fence.method;
     let known = levels.get(level as usize)?.get(method as usize);
     if known.is_some_and(|known| {
         count_failures(operation, AttemptedMethod::Off(level, method)) < known.attempts.max(1)
@@ -316,32 +329,32 @@ fn next_attempt(operation: &Operation, fence: &FenceRecord, record: &NodeRecord)
     (!levels.get(next as usize)?.is_empty()).then_some((next, 0))
 }
 
-/// Why nothing proved the node off: the last output of every method.
+/// Explains why fencing failed, with the last output of every method.
 fn describe_failure(operation: &Operation, fence: &FenceRecord, record: &NodeRecord) -> String {
     if record.facts.fencing.is_empty() {
         return format!("{} has no fence method", fence.node);
     }
-    let mut said: Vec<((u32, u32), &str)> = Vec::new();
-    let mut at = None;
+    let mut outputs: Vec<((u32, u32), &str)> = Vec::new();
+    let mut current_method = None;
     for note in &operation.history {
         match &note.step {
-            OperationStep::FenceAttempt { level, method, .. } => at = Some((*level, *method)),
+            OperationStep::FenceAttempt { level, method, .. } => current_method = Some((*level, *method)),
             OperationStep::FenceFailed { output } => {
-                if let Some(at) = at {
-                    said.retain(|(known, _)| *known != at);
-                    said.push((at, output));
+                if let Some(current_method) = current_method {
+                    outputs.retain(|(known, _)| *known != current_method);
+                    outputs.push((current_method, output));
                 }
             }
             _ => {}
         }
     }
     let cut = |text: &str| text.chars().take(MAX_OUTPUT_CHARS).collect::<String>();
-    let lines: Vec<String> = said.into_iter().map(|(_, text)| cut(text)).collect();
+    let lines: Vec<String> = outputs.into_iter().map(|(_, text)| cut(text)).collect();
     let lines = if lines.is_empty() { String::new() } else { format!(" ({})", lines.join(" | ")) };
     format!("no level read {} back as off{lines}", fence.node)
 }
 
-/// Switches the node on again by those methods of the proven level that are to, then ends the operation.
+/// Powers the node on again with each method of the proven level whose action is `reboot`, then ends the operation.
 fn restore_power(
     ctx: &mut PlanContext<'_>,
     id: OperationId,
@@ -387,24 +400,24 @@ fn next_power_on<'a>(
     })
 }
 
-/// What an attempt used.
+/// The method that an attempt used: level and method for power-off, method for power-on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AttemptedMethod {
     Off(u32, u32),
     On(u32),
 }
 
-/// How often a method failed; attempts cut short by a lost leader do not count.
+/// How often a method failed. Attempts that were abandoned without an outcome do not count.
 fn count_failures(operation: &Operation, wanted: AttemptedMethod) -> u32 {
-    let mut at = None;
+    let mut current_method = None;
     let mut failed = 0;
     for note in &operation.history {
         match &note.step {
             OperationStep::FenceAttempt { level, method, .. } => {
-                at = Some(AttemptedMethod::Off(*level, *method));
+                current_method = Some(AttemptedMethod::Off(*level, *method));
             }
-            OperationStep::PowerOn { method, .. } => at = Some(AttemptedMethod::On(*method)),
-            OperationStep::FenceFailed { .. } if at == Some(wanted) => failed += 1,
+            OperationStep::PowerOn { method, .. } => current_method = Some(AttemptedMethod::On(*method)),
+            OperationStep::FenceFailed { .. } if current_method == Some(wanted) => failed += 1,
             _ => {}
         }
     }

@@ -1,23 +1,25 @@
-//! Forecasts what would be observed if every healthy node did at once what State asks of it. Only previews use it. An
-//! instance that fails today keeps failing, a silent node stays silent, and a fenced one falls silent.
+//! Forecasts what would be observed if every healthy node carried out its orders in State at once. Used only by
+//! previews. A failing instance keeps failing, a silent node stays silent, and a fenced node falls silent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::data::{DataFolder, DataMark, DataSource, choose_preparation};
-use crate::ids::{InstanceId, NodeId, SlotId};
-use crate::observation::{
+use quorate_model::data::{DataFolder, DataMark, DataSource, choose_preparation};
+use quorate_model::ids::{InstanceId, NodeId, SlotId};
+use quorate_model::observation::{
     FenceAttemptReport, FenceOutcome, Health, InstancePhase, InstanceReport, InstanceUsage, NodeReport,
     NodeVerdict, Observed, ReceivedReport, SlotReport, TransferOutcome, TransferReport, Verdicts,
 };
-use crate::state::{Claim, DataReadiness, FencePhase, OperationKind, State, slot_range};
-use crate::units::{Millis, WallMs};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::{Claim, DataReadiness, FencePhase, OperationKind, State, slot_range};
 
-/// Has all nodes obey. If they have obeyed an earlier State, only those are looked at that have something new to do.
-pub(super) fn complete_all_work(state: &State, obeyed: Option<&State>, observed: &mut Observed) {
+/// Simulates all nodes carrying out `state`. If they have already carried out an earlier State (`applied`), only the
+/// nodes with new work are updated.
+pub(super) fn complete_all_work(state: &State, applied: Option<&State>, observed: &mut Observed) {
     observed.raft.applied = state.revision;
-    complete_preparations(state, obeyed, observed);
-    let nodes: BTreeSet<&NodeId> = match obeyed.filter(|earlier| earlier.nodes.hash() == state.nodes.hash()) {
+    complete_preparations(state, applied, observed);
+    let nodes: BTreeSet<&NodeId> = match applied.filter(|earlier| earlier.nodes.hash() == state.nodes.hash())
+    {
         None => state.nodes.keys().collect(),
         Some(earlier) => {
             let changed =
@@ -35,19 +37,19 @@ pub(super) fn complete_all_work(state: &State, obeyed: Option<&State>, observed:
     for (node, record) in nodes.into_iter().filter_map(|node| Some((node, state.nodes.get(node)?))) {
         if record.proof().is_some() {
             observed.nodes.remove(node);
-        } else if let Some(heard) = observed.nodes.get_mut(node)
+        } else if let Some(received) = observed.nodes.get_mut(node)
             && !record.is_lost()
-            && record.boot == heard.report.boot
-            && !heard.report.wants_rejoin
+            && record.boot == received.report.boot
+            && !received.report.wants_rejoin
         {
-            complete_node_work(state, node, &mut heard.report);
+            complete_node_work(state, node, &mut received.report);
         }
     }
 }
 
-/// Has the nodes prepare the state folders that State asks for. A node that fails at it today keeps failing.
-pub(super) fn complete_preparations(state: &State, obeyed: Option<&State>, observed: &mut Observed) {
-    let slots: Vec<&SlotId> = match obeyed {
+/// Simulates the preparation of pending state folders. A preparation that fails now keeps failing.
+pub(super) fn complete_preparations(state: &State, applied: Option<&State>, observed: &mut Observed) {
+    let slots: Vec<&SlotId> = match applied {
         Some(earlier) => state.data.changed_keys(&earlier.data).collect(),
         None => state.data.keys().collect(),
     };
@@ -80,7 +82,7 @@ pub(super) fn complete_preparations(state: &State, obeyed: Option<&State>, obser
     }
 }
 
-/// Lets the instances that rollouts watch stay healthy for some time.
+/// Adds `time` to the age of the healthy instances that rollouts are watching.
 pub(super) fn age_watched_instances(state: &State, observed: &mut Observed, time: Millis) {
     for (name, _) in state.rollouts.iter().filter(|(_, progress)| !progress.watched.is_empty()) {
         for (slot, record) in state.slots.range(slot_range(name)) {
@@ -88,7 +90,7 @@ pub(super) fn age_watched_instances(state: &State, observed: &mut Observed, time
                 let instance = observed
                     .nodes
                     .get_mut(&claim.node)
-                    .and_then(|heard| heard.report.slots.get_mut(slot)?.instance.as_mut());
+                    .and_then(|received| received.report.slots.get_mut(slot)?.instance.as_mut());
                 if let Some(instance) = instance.filter(|instance| instance.is_healthy()) {
                     instance.phase_age = instance.phase_age + time;
                 }
@@ -97,35 +99,35 @@ pub(super) fn age_watched_instances(state: &State, observed: &mut Observed, time
     }
 }
 
-/// The observations as the leader would have them. Any node may be asked for a preview; a follower knows the others
-/// from the leader's reports.
+/// The observations as the leader would have them. Any node may be asked for a preview, and a follower knows about
+/// other nodes from the reports that the leader forwards.
 pub(super) fn as_leader(observed: &Observed) -> Observed {
-    let mut seen = observed.clone();
+    let mut forecast = observed.clone();
     if let Some(leader) = observed.raft.leader.clone().filter(|_| !observed.raft.leading) {
-        seen.me = leader;
-        seen.raft.leading_since = Some(observed.raft.followed_since.unwrap_or_default());
+        forecast.me = leader;
+        forecast.raft.leading_since = Some(observed.raft.followed_since.unwrap_or_default());
     }
-    seen
+    forecast
 }
 
-/// The observations once another node leads: it has heard the same nodes as the leader before it.
+/// The observations after leadership moves to `leader`, which is assumed to have the same reports.
 pub(super) fn with_leader(observed: &Observed, leader: NodeId) -> Observed {
-    let mut seen = observed.clone();
-    seen.raft.leader = Some(leader.clone());
-    seen.raft.leading_since = Some(observed.now);
-    seen.me = leader;
-    seen
+    let mut forecast = observed.clone();
+    forecast.raft.leader = Some(leader.clone());
+    forecast.raft.leading_since = Some(observed.now);
+    forecast.me = leader;
+    forecast
 }
 
-/// The observations once the leader has heard every node that is alive. A leader that has just begun, or stood still,
-/// decides nothing about a node until its next heartbeat. That wait is too short to show in a preview.
+/// The observations once the leader has heard from every live node. A leader that is new, or was paused, decides
+/// nothing about a node until the node's next heartbeat. That wait is too short to show in a preview.
 pub(super) fn hear_alive_nodes(mut observed: Observed, verdicts: &Verdicts) -> Observed {
     let since = observed.raft.leading_since.unwrap_or_default();
     for (node, verdict) in &verdicts.nodes {
         if matches!(verdict, NodeVerdict::Alive)
-            && let Some(heard) = observed.nodes.get_mut(node)
+            && let Some(received) = observed.nodes.get_mut(node)
         {
-            heard.received_at = heard.received_at.max(since);
+            received.received_at = received.received_at.max(since);
         }
     }
     observed
@@ -135,23 +137,23 @@ pub(super) fn hear_alive_nodes(mut observed: Observed, verdicts: &Verdicts) -> O
 pub(super) fn advance_time(observed: &Observed, verdicts: &Verdicts, time: Millis) -> Observed {
     let mut next = observed.clone();
     next.now = observed.now + time;
-    for (node, heard) in &observed.nodes {
+    for (node, received) in &observed.nodes {
         if !matches!(verdicts.nodes.get(node), Some(NodeVerdict::Alive)) {
             continue;
         }
         let later = ReceivedReport {
-            received_at: heard.received_at + time,
-            answered_at: heard.answered_at.map(|at| at + time),
-            answer_advanced_at: heard.answer_advanced_at + time,
-            report: heard.report.clone(),
+            received_at: received.received_at + time,
+            answered_at: received.answered_at.map(|at| at + time),
+            answer_advanced_at: received.answer_advanced_at + time,
+            report: received.report.clone(),
         };
         next.nodes.insert(node.clone(), later);
     }
     next
 }
 
-/// The verdicts for a State that moved on: only what is committed changes, and nodes that were suspect for too long are
-/// lost.
+/// The verdicts for a later State. Committed losses and rejoins are reflected, and suspect nodes become lost once their
+/// time has passed. All other verdicts stay the same.
 pub(super) fn forecast_verdicts(
     before: &State,
     after: &State,
@@ -184,12 +186,13 @@ pub(super) fn complete_node_work(state: &State, node: &NodeId, report: &mut Node
         .transfers
         .retain(|transfer| state.operations.get(&transfer.operation).is_some_and(|it| it.ended.is_none()));
     for (slot, claim) in state.claims_on_node(node).filter(|(_, claim)| claim.boot == report.boot) {
-        let known = report.slots.get(slot);
+        let reported = report.slots.get(slot);
         let next = match &claim.stop {
             Some(stop) => SlotReport { highest_token: stop.token, instance: None },
             None if state.data_readiness(slot, claim) == DataReadiness::Pending => continue,
-            None if known
-                .is_some_and(|known| known.highest_token >= claim.token && !is_first_start(known)) =>
+            None if reported.is_some_and(|reported| {
+                reported.highest_token >= claim.token && !is_first_start(reported)
+            }) =>
             {
                 continue;
             }
@@ -233,12 +236,12 @@ pub(super) fn complete_node_work(state: &State, node: &NodeId, report: &mut Node
     }
 }
 
-/// An instance that is on its way up, and has not failed yet, is expected to get there.
-fn is_first_start(known: &SlotReport) -> bool {
-    known.instance.as_ref().is_some_and(|it| {
-        let is_starting = it.phase == InstancePhase::Starting
-            || (it.phase == InstancePhase::Running && it.health == Health::Starting);
-        is_starting && it.restarts == 0
+/// True if the instance is starting and has not failed yet. The forecast assumes that it becomes healthy.
+fn is_first_start(report: &SlotReport) -> bool {
+    report.instance.as_ref().is_some_and(|instance| {
+        let is_starting = instance.phase == InstancePhase::Starting
+            || (instance.phase == InstancePhase::Running && instance.health == Health::Starting);
+        is_starting && instance.restarts == 0
     })
 }
 

@@ -1,23 +1,24 @@
-//! Gives each wanted slot that no claim blocks to the best node: new slots, slots whose claim was ended by evidence, and
-//! slots that are not exclusive and whose node is lost. The most important are placed first.
+//! Grants each wanted slot that no claim blocks to the best node, in priority order. These are new slots, slots whose
+//! claim was ended by evidence, and non-exclusive slots whose node is lost.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::Command;
-use crate::ids::{NodeId, OperationId, ServiceName, SlotId};
-use crate::observation::KeptFolder;
-use crate::plan::context::PlanContext;
-use crate::plan::placement::{PlacementChoice, PlacementRequest, choose_node};
-use crate::plan::{data_placement, preemption, recovery};
-use crate::plan_report::{Subject, WaitCause};
-use crate::state::{Claim, EndedClaim, OperationKind, ServiceRecord};
+use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
+use quorate_model::observation::KeptFolder;
+use quorate_state::command::Command;
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{Claim, EndedClaim, OperationKind, ServiceRecord};
 
-/// What nodes keep of deleted services, by slot.
+use crate::context::PlanContext;
+use crate::placement::{PlacementChoice, PlacementRequest, choose_node};
+use crate::{data_placement, preemption, recovery};
+
+/// The folders of deleted services that nodes still keep, by slot.
 type KeptFolders<'a> = BTreeMap<&'a SlotId, Vec<(&'a NodeId, &'a KeptFolder)>>;
 
-/// Grants what can be granted.
+/// Grants every slot that can be granted now.
 pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
     let open: Vec<&SlotId> = ctx.open_slots().iter().collect();
     let mut services: Vec<(&ServiceName, &ServiceRecord, &[&SlotId])> = open
@@ -27,8 +28,8 @@ pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
     if services.is_empty() {
         return;
     }
-    // At equal priority, services with a running rollout come first: the others must not take the room of the slots that
-    // it has just stopped.
+    // At equal priority, services with a running rollout come first, so that other services do not take the capacity of
+    // the instances that the rollout has just stopped.
     let rolling_services: BTreeSet<&ServiceName> = ctx
         .running_operations()
         .filter_map(|(_, operation)| match &operation.kind {
@@ -36,19 +37,21 @@ pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
             _ => None,
         })
         .collect();
-    // Before both come those that have data: they fit on one node only.
+    // Services with data come even before those, because their slots fit on only one node.
     services.sort_by_cached_key(|(name, service, slots)| {
         let mut free = slots.iter().filter(|slot| can_grant_slot(ctx, slot, service));
         let has_data = free.any(|slot| ctx.state.find_data_node(slot).is_some());
         (Reverse(service.spec.priority), !has_data, !rolling_services.contains(name), *name)
     });
-    let mut kept = KeptFolders::new();
+    let mut kept_folders = KeptFolders::new();
     for (node, data) in &ctx.observed.deleted_data {
-        data.folders.iter().for_each(|folder| kept.entry(&folder.slot).or_default().push((node, folder)));
+        data.folders
+            .iter()
+            .for_each(|folder| kept_folders.entry(&folder.slot).or_default().push((node, folder)));
     }
     for (name, service, slots) in services {
         let duplicates = explain_duplicate_claims(ctx, name, service);
-        // Slots that are nowhere are alike: what refused the one before refuses the next.
+        // Slots that are tied to no node are interchangeable, so the next slot can reuse the refusals of the last.
         let mut last_refusals = None;
         for &slot in slots {
             if !can_grant_slot(ctx, slot, service) {
@@ -59,16 +62,16 @@ pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
             } else if ctx.migration_since_switchover(slot).is_none()
                 && !report_recovery_wait(ctx, slot, service)
             {
-                let is_nowhere = !ctx.is_full_pass()
+                let is_interchangeable = !ctx.is_full_pass()
                     && ctx.slot_claims(slot).is_empty()
                     && !ctx.is_moving(slot)
                     && !service.versions.iter().any(|known| known.spec.state_dir.is_some())
                     && ctx.state.kept_version(slot).is_none();
-                match last_refusals.filter(|_| is_nowhere) {
+                match last_refusals.filter(|_| is_interchangeable) {
                     Some(refusals) => drop(ctx.refusals.insert(slot.clone(), refusals)),
-                    None => place_slot(ctx, slot, &choose_version(ctx, slot, service), &kept),
+                    None => place_slot(ctx, slot, &choose_version(ctx, slot, service), &kept_folders),
                 }
-                last_refusals = ctx.refusals.get(slot).filter(|_| is_nowhere).cloned();
+                last_refusals = ctx.refusals.get(slot).filter(|_| is_interchangeable).cloned();
             }
         }
     }
@@ -83,8 +86,8 @@ pub(super) fn wanted_slots(
     (0..service.wanted_count()).map(move |ordinal| SlotId { service: service_name.clone(), ordinal })
 }
 
-/// May a new claim be made now? An exclusive slot must have none at all; of another, claims on lost nodes
-/// do not count.
+/// True if the slot may get a new claim now. An exclusive slot must have no claim at all, because any claim may have a
+/// running instance. For other slots, claims on lost nodes are ignored.
 pub(super) fn can_grant_slot(ctx: &PlanContext<'_>, slot: &SlotId, service: &ServiceRecord) -> bool {
     let claims = ctx.slot_claims(slot);
     if !ctx.is_wanted(slot) {
@@ -93,7 +96,7 @@ pub(super) fn can_grant_slot(ctx: &PlanContext<'_>, slot: &SlotId, service: &Ser
     if service.exclusive { claims.is_empty() } else { claims.iter().all(|claim| ctx.is_gone(&claim.node)) }
 }
 
-/// The claim that stands in the way of a new one on this node, if one does.
+/// The claim that prevents a new claim on this node, if any.
 pub(super) fn blocking_claim<'a>(
     ctx: &PlanContext<'a>,
     slot: &SlotId,
@@ -119,8 +122,7 @@ pub(super) fn explain_duplicate_claims(
     ))
 }
 
-/// While a recovery is open nothing exclusive is granted. If the slot has to wait for that, reports the cause and returns
-/// true.
+/// No exclusive slot is granted while a recovery is open. If this slot must wait, reports the cause and returns true.
 fn report_recovery_wait(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceRecord) -> bool {
     let Some(cause) = recovery::recovery_wait_cause(ctx).filter(|_| service.exclusive) else { return false };
     ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
@@ -135,18 +137,25 @@ fn choose_version<'a>(
 ) -> Cow<'a, ServiceRecord> {
     let can_place =
         |service: &ServiceRecord| choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).is_ok();
-    let kept = ctx.state.kept_version(slot).and_then(|_| ctx.state.service_to_start(slot));
-    kept.filter(|kept| can_place(kept) || !can_place(newest)).unwrap_or(Cow::Borrowed(newest))
+    let kept_version = ctx.state.kept_version(slot).and_then(|_| ctx.state.service_to_start(slot));
+    kept_version
+        .filter(|kept_version| can_place(kept_version) || !can_place(newest))
+        .unwrap_or(Cow::Borrowed(newest))
 }
 
-fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRecord, kept: &KeptFolders<'a>) {
+fn place_slot<'a>(
+    ctx: &mut PlanContext<'a>,
+    slot: &SlotId,
+    service: &ServiceRecord,
+    kept_folders: &KeptFolders<'a>,
+) {
     if data_placement::place_by_data(ctx, slot, service) {
         return;
     }
     let same_raft_id =
         |end: &&EndedClaim| ctx.node_record(&end.node).is_some_and(|record| record.raft_id == end.raft_id);
     let last_ended = ctx.state.slots.get(slot).and_then(|record| record.last_ended.as_ref());
-    let earlier = if last_ended.is_none() { find_earlier_data(ctx, slot, kept) } else { None };
+    let earlier = if last_ended.is_none() { find_earlier_data(ctx, slot, kept_folders) } else { None };
     let request = PlacementRequest {
         previous_node: ctx
             .state
@@ -157,8 +166,8 @@ fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRec
         has_kept_data: earlier.as_ref().is_some_and(|data| data.folder.is_some()),
         ..PlacementRequest::anywhere(slot, &service.spec)
     };
-    // Instances that are replaced side by side stay where they are, so that it does not matter which is quicker.
-    let is_parallel = service.spec.update.is_some_and(|policy| policy.parallel > 1)
+    // In a parallel rollout, instances stay on their nodes, so that placement does not depend on which stops first.
+    let is_parallel = service.spec.extras.update.is_some_and(|policy| policy.parallel > 1)
         && ctx.state.running_rollout(&slot.service).is_some();
     let in_place =
         request.previous_node.filter(|node| is_parallel && !ctx.is_avoided(slot, node)).and_then(|node| {
@@ -168,15 +177,18 @@ fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRec
     let in_place = in_place.or_else(|| service.is_job().then(|| avoid_unheard_node(ctx, &request))?);
     match in_place.map_or_else(|| choose_node(ctx, &request), Ok) {
         Ok(PlacementChoice { node, because }) => {
-            let left = request.previous_node.filter(|left| **left != node && request.keeps_data());
-            if left.is_some_and(|left| data_placement::adopt_earlier_data(ctx, slot, service, left)) {
+            let data_node =
+                request.previous_node.filter(|data_node| **data_node != node && request.keeps_data());
+            if data_node
+                .is_some_and(|data_node| data_placement::adopt_earlier_data(ctx, slot, service, data_node))
+            {
                 return;
             }
-            let because = match (left, earlier.and_then(|data| data.folder)) {
+            let because = match (data_node, earlier.and_then(|data| data.folder)) {
                 (None, _) => because,
-                (Some(left), None) => format!("{because}; the data it had on {left} stay there"),
-                (Some(left), Some(folder)) => {
-                    format!("{because}; the data it had on {left} stay there, in {folder}")
+                (Some(data_node), None) => format!("{because}; the data it had on {data_node} stay there"),
+                (Some(data_node), Some(folder)) => {
+                    format!("{because}; the data it had on {data_node} stay there, in {folder}")
                 }
             };
             try_grant_slot(ctx, slot, service, &node, None, because);
@@ -190,7 +202,8 @@ fn place_slot<'a>(ctx: &mut PlanContext<'a>, slot: &SlotId, service: &ServiceRec
     }
 }
 
-/// The leader before this one looks alive for a while after its death. A run given to it would wait for evidence.
+/// Prefers a node that this leader has heard. A previous leader that died still looks alive for a while, and a run
+/// granted to that node would have to wait for evidence.
 fn avoid_unheard_node(ctx: &PlanContext<'_>, request: &PlacementRequest<'_>) -> Option<PlacementChoice> {
     let best = choose_node(ctx, request).ok()?;
     if !ctx.is_yet_to_be_heard(&best.node) || request.keeps_data() {
@@ -206,14 +219,14 @@ fn avoid_unheard_node(ctx: &PlanContext<'_>, request: &PlacementRequest<'_>) -> 
     })
 }
 
-/// What a slot left on a node before its service was deleted.
+/// Data that a slot left on a node when its service was deleted.
 struct EarlierData<'a> {
     node: &'a NodeId,
-    /// Where, if the node has put it aside by now.
+    /// The path, once the node has moved the data aside.
     folder: Option<&'a str>,
 }
 
-/// The newest data that any node has of a slot that was never granted, as far as it is in State.
+/// For a slot that State has never seen granted, finds the newest data that any node still has.
 fn find_earlier_data<'a>(
     ctx: &PlanContext<'a>,
     slot: &SlotId,
@@ -221,7 +234,7 @@ fn find_earlier_data<'a>(
 ) -> Option<EarlierData<'a>> {
     let kept = kept.get(slot).into_iter().flatten();
     let kept = kept.map(|(node, folder)| (folder.token, *node, Some(folder.path.as_str())));
-    // A node that has yet to put them aside reports the slot itself.
+    // A node that has not moved the data aside yet still reports the slot itself.
     let reported = ctx.possible_reporters(slot).into_iter().filter_map(|node| {
         let report = ctx.last_contact(node)?.report.slots.get(slot)?;
         Some((report.highest_token, node, None))
@@ -232,8 +245,8 @@ fn find_earlier_data<'a>(
     newest.max_by_key(|(token, ..)| *token).map(|(_, node, folder)| EarlierData { node, folder })
 }
 
-/// Gives a slot to a node, in the boot and lease epoch that State knows it by. Grants nothing while a recovery is open, if
-/// State does not know the node, or if no token can be reserved for the slot.
+/// Grants a slot to a node, in the boot and lease epoch that State records. Does nothing if the slot is exclusive and a
+/// recovery is open, if State does not know the node, or if the slot's token is already used in this pass.
 pub(super) fn try_grant_slot(
     ctx: &mut PlanContext<'_>,
     slot: &SlotId,

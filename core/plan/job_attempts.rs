@@ -1,12 +1,13 @@
-//! Has the cluster remember how the attempts of jobs ended, from what their nodes report.
+//! Records in State how job attempts ended, based on node reports.
 
-use crate::command::{Command, RunStep};
-use crate::ids::SlotId;
-use crate::job::{AttemptEnd, RunOutcome, ShardStatus};
-use crate::observation::{ExitKind, InstancePhase, InstanceReport, RunEnd};
-use crate::plan::context::PlanContext;
-use crate::state::Claim;
-use crate::units::Millis;
+use quorate_model::ids::SlotId;
+use quorate_model::job::{AttemptEnd, RunOutcome, ShardStatus};
+use quorate_model::observation::{ExitKind, InstancePhase, InstanceReport, RunEnd};
+use quorate_model::units::Millis;
+use quorate_state::Claim;
+use quorate_state::command::{Command, RunStep};
+
+use crate::context::PlanContext;
 
 pub(super) fn record_attempt(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim) {
     let Some((id, status)) = ctx.state.attempt_of_claim(slot, claim.token) else { return };
@@ -20,18 +21,19 @@ pub(super) fn record_attempt(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &C
         )),
         None => None,
     };
-    // An end also orders the claim to stop.
+    // Recording an end also orders the claim to stop, which needs the slot's token.
     if let Some(step) = step.filter(|_| ctx.reserve_token(slot)) {
         ctx.push_command(Command::AdvanceRun(step));
     }
 }
 
-/// The guard has accepted the token and knows of no instance. A service would be started again; an attempt never is.
+/// True if the guard has accepted the claim's token. The caller has found no instance, so the attempt may or may not
+/// have run. A service would be started again, but an attempt never is.
 fn is_without_trace(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
-    let heard = ctx.last_contact(&claim.node).filter(|heard| heard.report.boot == claim.boot);
-    heard
-        .and_then(|heard| heard.report.slots.get(slot))
-        .is_some_and(|known| known.highest_token == claim.token)
+    let received = ctx.last_contact(&claim.node).filter(|received| received.report.boot == claim.boot);
+    received
+        .and_then(|received| received.report.slots.get(slot))
+        .is_some_and(|report| report.highest_token == claim.token)
 }
 
 fn read_end(claim: &Claim, instance: &InstanceReport) -> Option<AttemptEnd> {

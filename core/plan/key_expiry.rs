@@ -1,24 +1,24 @@
-//! Expires keys. State has no clock, so the leader counts each key's time from when it first saw the put. A new leader
-//! starts counting again, so a key can live longer than asked for, never shorter.
+//! Expires keys. State has no clock, so the leader counts each key's TTL from when it first saw the put. A new leader
+//! restarts the count, so a key may outlive its TTL but never expires early.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::Command;
-use crate::ids::Revision;
-use crate::state::State;
-use crate::units::BootMs;
+use quorate_model::ids::Revision;
+use quorate_model::units::BootMs;
+use quorate_state::State;
+use quorate_state::command::Command;
 
-/// Keys proposed at a time.
+/// The maximum number of keys in one expiry command.
 const MAX_KEYS_PER_COMMAND: usize = 256;
 
-/// When the leader first saw each put that has a time to live.
+/// Tracks when each key with a TTL expires, by the leader's clock.
 #[derive(Debug, Clone, Default)]
 pub struct TtlClock {
-    /// The hash of the keys that it last looked at.
+    /// The hash of the key-value table at the last check.
     seen_keys: Option<u64>,
-    /// By key: the put, and when it runs out.
+    /// For each key, the revision of its put and its expiry time.
     puts: BTreeMap<Vec<u8>, (Revision, BootMs)>,
-    /// The same by time.
+    /// The keys ordered by expiry time.
     due: BTreeSet<(BootMs, Vec<u8>)>,
 }
 
@@ -41,13 +41,13 @@ impl TtlClock {
         }
     }
 
-    /// When the next key runs out.
+    /// When the next key expires.
     pub fn next_expiry(&self) -> Option<BootMs> {
         self.due.first().map(|(at, _)| *at)
     }
 }
 
-/// Removes the keys whose time ran out, each only if unchanged since.
+/// Returns a command that removes the expired keys, each only if it has not been modified since.
 pub fn plan_key_expiry(state: &State, clock: &mut TtlClock, now: BootMs) -> Option<Command> {
     clock.track_puts(state, now);
     let due = clock.due.iter().take_while(|(at, _)| *at <= now).take(MAX_KEYS_PER_COMMAND);

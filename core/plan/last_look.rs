@@ -1,10 +1,13 @@
-//! The last check before a node is fenced: the device is only called if the State after a fresh quorum round still
-//! wants it. The node that makes the attempt and the simulator call this same function.
+//! The last check before a fence device is called. The fencing node and the simulator share this function.
+//!
+//! An attempt can be delayed after it was ordered. Meanwhile the target may have rejoined and received work, or the
+//! operation may have been cancelled or handed to another node. So the caller first completes a quorum round, and calls
+//! the device only if the resulting State still asks for this exact attempt.
 
-use crate::effect::PowerAction;
-use crate::ids::{NodeId, OperationId};
-use crate::state::{FencePhase, OperationKind, State};
-use crate::units::Millis;
+use quorate_model::effect::PowerAction;
+use quorate_model::ids::{NodeId, OperationId};
+use quorate_model::units::Millis;
+use quorate_state::{FencePhase, OperationKind, State};
 
 /// One attempt to switch a node off, or on again.
 #[derive(Debug, Clone, Copy)]
@@ -19,11 +22,11 @@ pub struct PendingFenceAttempt<'a> {
     pub power: PowerAction,
     /// The node that makes the attempt.
     pub by: &'a NodeId,
-    /// How long ago the target was heard there; `None` if it never was.
+    /// How long ago the fencing node last heard from the target; `None` if it never has.
     pub heard_ago: Option<Millis>,
 }
 
-/// Why this attempt must not be made any more, if so.
+/// Explains why this attempt must no longer be made. `None` if it may proceed.
 pub fn explain_withheld_fence(state: &State, attempt: &PendingFenceAttempt<'_>) -> Option<String> {
     let PendingFenceAttempt { operation, number, target, power, by, heard_ago: heard } = *attempt;
     let running = state.operations.get(&operation).filter(|known| known.ended.is_none());
@@ -45,7 +48,7 @@ pub fn explain_withheld_fence(state: &State, attempt: &PendingFenceAttempt<'_>) 
         return Some(format!("{target} is not lost any more"));
     }
     // Two heartbeat intervals, and half of one to spare.
-    let patience = state.cluster.settings.terms.heartbeat.0 * 5 / 2;
-    let answers = heard.is_some_and(|ago| ago.0 < patience);
+    let max_age = state.cluster.settings.terms.heartbeat.0 * 5 / 2;
+    let answers = heard.is_some_and(|ago| ago.0 < max_age);
     (answers && power == PowerAction::Off && !fence.forced).then(|| format!("{target} answers again"))
 }

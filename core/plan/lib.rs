@@ -1,6 +1,6 @@
-//! Decides what the leader should propose next, and explains what everything else waits for. It is one pure pass over
-//! State and the observations. The commands are proposed in order, and the next pass sees their results. What
-//! [`Planner`] keeps between passes saves work and changes no decision.
+//! Decides what the leader should propose next, and explains what everything else waits for. Planning is one pure pass
+//! over State and the observations. The commands are proposed in order, and the next pass sees their results. The
+//! caches that [`Planner`] keeps between passes save work and never change a decision.
 
 mod capacity;
 mod consequences;
@@ -8,6 +8,7 @@ mod context;
 mod data;
 mod data_move;
 mod data_placement;
+mod disks;
 mod drain;
 mod drain_data;
 mod ended_runs;
@@ -40,27 +41,28 @@ mod siblings;
 mod surplus_claims;
 mod waiting;
 
-pub use crate::plan::key_expiry::{TtlClock, plan_key_expiry};
 pub use consequences::list_changed_slots;
+pub use disks::{adds_data, has_sound_majority, may_keep_lease_without_disk};
 pub use evidence::evidence_checklist;
 pub use last_look::{PendingFenceAttempt, explain_withheld_fence};
 pub use node_loss::select_lost_nodes;
 pub use nodes::{DIVERGED, check_attestation, check_leaving, heard_by};
-pub use preview::{NOT_FORESEEN, PreviewOptions, preview_commands};
+pub use preview::{PreviewOptions, preview_commands};
+use quorate_model::ids::SlotId;
+use quorate_model::observation::{Observed, SlotReport, Verdicts};
+use quorate_state::State;
+use quorate_state::changes::{ChangeTracker, SlotInterest};
+use quorate_state::plan_report::Plan;
 pub use rollout::plan_window_openings;
 pub use scheduler::{ScheduledSteps, Scheduler};
 pub use session_expiry::SessionClock;
 
-use crate::changes::{ChangeTracker, SlotInterest};
-use crate::ids::SlotId;
-use crate::observation::{Observed, SlotReport, Verdicts};
-use crate::plan::capacity::ClaimedCapacity;
-use crate::plan::context::{PlanContext, PlanScope};
-use crate::plan_report::Plan;
-use crate::state::State;
+use crate::capacity::ClaimedCapacity;
+use crate::context::{PlanContext, PlanScope};
+pub use crate::key_expiry::{TtlClock, plan_key_expiry};
 
-/// The next commands, the waiting report and the next step of Raft's membership, by a look at every slot and, for each
-/// placement, at every node. This is what a [`Planner`] has to come to; the simulator compares the two.
+/// Returns the next commands, the waiting report and the next Raft membership change. Examines every slot, and every
+/// node for each placement. This is the reference for [`Planner`]; the simulator checks that both agree.
 pub fn plan(state: &State, observed: &Observed, verdicts: &Verdicts) -> Plan {
     let wanted = state.services.iter().flat_map(|(name, service)| grants::wanted_slots(name, service));
     let slots = state.slots.keys().cloned().chain(wanted).collect();
@@ -68,7 +70,7 @@ pub fn plan(state: &State, observed: &Observed, verdicts: &Verdicts) -> Plan {
     run_pass(PlanContext::new(state, observed, verdicts, PlanScope::Full(&slots), &claimed))
 }
 
-/// Makes the plans of [`plan`], at the cost of what changed since its last one and what is not steady.
+/// Produces the same plans as [`plan`], but examines only what changed since the last pass or is not steady.
 #[derive(Debug, Clone, Default)]
 pub struct Planner {
     tracker: ChangeTracker,
@@ -101,9 +103,9 @@ impl SlotInterest for Planner {
 }
 
 fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
-    // First of all: a run that ended in time is not to be taken for one that was interrupted.
+    // First, so that a run that completed is not mistaken for one that was interrupted.
     ended_runs::record_ended_runs(&mut ctx);
-    // Before the rejoins: they make a node's proof void.
+    // Before the rejoins, because a rejoin invalidates the proof that its node was fenced or attested dead.
     evidence::end_proven_claims(&mut ctx);
     nodes::plan_node_changes(&mut ctx);
     fencing::drive_fencing(&mut ctx);

@@ -1,18 +1,19 @@
-//! Decides which nodes vote and which Raft should forget: one step at a time, each safe by itself. A lost voter keeps
-//! its vote until another node can take it over.
+//! Decides which nodes vote and which members Raft should remove. Membership changes one step at a time, and each step
+//! is safe by itself. A lost voter keeps its vote until another node can replace it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::leadership;
-use crate::ids::{NodeId, RaftId};
-use crate::plan::context::PlanContext;
-use crate::plan_report::MembershipStep;
-use crate::state::NodeRecord;
+use quorate_model::ids::{NodeId, RaftId};
+use quorate_state::NodeRecord;
+use quorate_state::plan_report::MembershipStep;
 
-/// More voters cost writes and save nothing.
+use super::leadership;
+use crate::context::PlanContext;
+
+/// More voters would slow down writes for little gain.
 const MAX_VOTERS: usize = 5;
-/// A learner that lacks more entries than this is not made a voter yet, and a voter that does is not made leader.
+/// A node that lags by more entries than this is not promoted to voter, and is not made leader.
 const MAX_VOTER_LAG: u64 = 100;
 /// The highest standing: that of a voter that is not lost.
 const GOOD_VOTER: u8 = 3;
@@ -32,15 +33,15 @@ pub(super) fn is_voter(ctx: &PlanContext<'_>, id: RaftId) -> bool {
     ctx.observed.raft.voters.contains(&id)
 }
 
-/// Ids in order, to be searched.
+/// Sorts ids for binary search.
 fn sort_ids(ids: impl Iterator<Item = RaftId>) -> Vec<RaftId> {
     let mut ids: Vec<RaftId> = ids.collect();
     ids.sort_unstable();
     ids
 }
 
-/// Has the node left: nothing runs there any more, and no move could still bring something? After a recovery it stays
-/// until it is known what runs there, since only a member catches up and can report that.
+/// True if a leaving node has no claims or needed data left, and no migration can bring it any. After a recovery the
+/// node stays until its inventory is known, because only a member can catch up and report one.
 fn has_departed(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> bool {
     record.leaving
         && record.is_settled()
@@ -49,8 +50,9 @@ fn has_departed(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> bo
         && super::drain_data::find_remaining_data(ctx, node).is_none()
 }
 
-/// Every admitted node but an agent gets the log: a lost one could not come back without it, nor could a leaving one report what it
-/// runs. A node that a recovery left behind gets none, because its old data would be taken for a member's.
+/// Every admitted node except an agent receives the log: a lost node needs it to rejoin, and a leaving node needs it to
+/// report what it runs. A node left behind by a recovery is not added, because its old data would be mistaken for a
+/// member's.
 fn next_learner(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
     let members = sort_ids(ctx.observed.raft.voters.iter().chain(&ctx.observed.raft.learners).copied());
     let outside = |(node, record): &(&NodeId, &NodeRecord)| {
@@ -66,16 +68,16 @@ pub(super) fn is_caught_up(ctx: &PlanContext<'_>, record: &NodeRecord) -> bool {
     ctx.observed.raft.lag.get(&record.raft_id).is_some_and(|lag| *lag <= MAX_VOTER_LAG)
 }
 
-/// Why one node votes rather than another: the first field that differs decides, greater wins.
+/// Ranks candidates for a vote. The first field that differs decides, and the greater value wins.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct VoterRank {
-    /// A voter in good standing, before a learner in good standing, before a voter that is lost.
+    /// A healthy voter ranks above a healthy learner, which ranks above a lost voter.
     standing: u8,
-    /// The leader stays, before any witness, where one decides alone.
+    /// With a single voter, the leader keeps its vote, even ahead of a witness.
     leads_alone: bool,
     /// Fewest voters in its zone.
     voters_in_zone: Reverse<u32>,
-    /// A witness is there to vote.
+    /// A witness exists only to vote.
     witness: bool,
     /// The leader stays.
     is_leader: bool,
@@ -88,10 +90,10 @@ fn voter_standing(ctx: &PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> 
         return None;
     }
     match (is_voter(ctx, record.raft_id), record.is_lost()) {
-        // As the only voter it has nobody to hand over to, so it gives its vote away.
+        // A leader that is to be fenced gives up its vote. As the only voter, it would have nobody to hand over to.
         (true, _) if *node == ctx.observed.me && ctx.forced_fence(node).is_some() => Some(1),
         (true, false) => Some(GOOD_VOTER),
-        // A leader that is about to be let back in, as after a recovery, gives its vote to nobody who may be gone by then.
+        // A leader that is about to rejoin, as after a recovery, keeps its vote: a replacement may be gone by then.
         (true, true) if *node == ctx.observed.me => Some(GOOD_VOTER),
         (true, true) => Some(1),
         (false, false) => {
@@ -109,23 +111,28 @@ fn next_voters(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
     let seats = largest_odd(staying.len().min(MAX_VOTERS));
     let mut chosen = choose_voters(ctx, &staying, seats);
     chosen.truncate(largest_odd(chosen.len()));
-    let now: BTreeSet<RaftId> = ctx.observed.raft.voters.iter().copied().collect();
-    let then: BTreeSet<RaftId> = chosen.iter().map(|(_, record)| record.raft_id).collect();
-    let grows_or_stays = then.len() >= now.len();
-    let all_gone = now.difference(&then).all(|id| {
+    let current: BTreeSet<RaftId> = ctx.observed.raft.voters.iter().copied().collect();
+    let proposed: BTreeSet<RaftId> = chosen.iter().map(|(_, record)| record.raft_id).collect();
+    let grows_or_stays = proposed.len() >= current.len();
+    let all_gone = current.difference(&proposed).all(|id| {
         ctx.state
             .node_by_raft_id(*id)
             .is_none_or(|(node, record)| has_departed(ctx, node, record) || record.is_lost())
     });
-    // Whoever is to decide alone leads first: nobody else is known to live at that moment.
-    let leads = ctx.node_record(&ctx.observed.me).is_some_and(|me| then.contains(&me.raft_id));
-    let hands_over = then.len() == 1 && then.is_subset(&now) && !leads;
-    if then.is_empty() || then == now || hands_over || !(grows_or_stays || all_gone || now.len() > seats) {
+    // A future sole voter must become leader first, because only the leader is certain to be alive at the change.
+    let leads = ctx.node_record(&ctx.observed.me).is_some_and(|me| proposed.contains(&me.raft_id));
+    let must_transfer_first = proposed.len() == 1 && proposed.is_subset(&current) && !leads;
+    if proposed.is_empty()
+        || proposed == current
+        || must_transfer_first
+        || !(grows_or_stays || all_gone || current.len() > seats)
+    {
         return None;
     }
-    let safe =
-        has_majority_alive(ctx, &now) && has_majority_alive(ctx, &then) && has_majority_following(ctx, &then);
-    safe.then(|| MembershipStep::SetVoters(then.into_iter().collect()))
+    let safe = has_majority_alive(ctx, &current)
+        && has_majority_alive(ctx, &proposed)
+        && has_majority_following(ctx, &proposed);
+    safe.then(|| MembershipStep::SetVoters(proposed.into_iter().collect()))
 }
 
 fn choose_voters<'a>(
@@ -133,20 +140,20 @@ fn choose_voters<'a>(
     staying: &[(&'a NodeId, &'a NodeRecord)],
     seats: usize,
 ) -> Vec<(&'a NodeId, &'a NodeRecord)> {
-    // While the voters in good standing fill all seats, no learner has to be looked at.
+    // If healthy voters fill all seats, learners need not be considered.
     let is_seated = |(node, record): &&(&NodeId, &NodeRecord)| {
         is_voter(ctx, record.raft_id) && voter_standing(ctx, node, record) == Some(GOOD_VOTER)
     };
     let seated: Vec<_> = staying.iter().filter(is_seated).copied().collect();
     let candidates = if seated.len() >= seats { &seated } else { staying };
-    let mut left: Vec<(u8, &NodeId, &NodeRecord)> = candidates
+    let mut remaining: Vec<(u8, &NodeId, &NodeRecord)> = candidates
         .iter()
         .filter_map(|(node, record)| Some((voter_standing(ctx, node, record)?, *node, *record)))
         .collect();
     let mut zones: BTreeMap<&str, u32> = BTreeMap::new();
     let mut chosen = Vec::new();
     while chosen.len() < seats {
-        let best = left.iter().enumerate().max_by_key(|(_, (standing, node, record))| {
+        let best = remaining.iter().enumerate().max_by_key(|(_, (standing, node, record))| {
             let zone = record.facts.labels.get("zone").map(String::as_str);
             VoterRank {
                 standing: *standing,
@@ -159,7 +166,7 @@ fn choose_voters<'a>(
             }
         });
         let Some((at, _)) = best else { break };
-        let (_, node, record) = left.remove(at);
+        let (_, node, record) = remaining.remove(at);
         if let Some(zone) = record.facts.labels.get("zone") {
             *zones.entry(zone).or_default() += 1;
         }
@@ -173,17 +180,17 @@ fn largest_odd(count: usize) -> usize {
     if count == 0 { 0 } else { (count - 1) / 2 * 2 + 1 }
 }
 
-/// Could these voters decide right now? A node counts only if it is heard: a new leader has not waited for anybody yet,
-/// and a membership change that begins without a majority never ends. The leader always counts, lost or not: one that
-/// is to be fenced is not let back in, and as the only voter it could not hand over.
+/// True if a majority of these voters is alive and was heard recently. A membership change that begins without a
+/// majority never completes, and a new leader has not had time to declare any node lost. The leader counts even if it
+/// is lost: a leader that is to be fenced cannot rejoin, and as the only voter could otherwise never hand over.
 fn has_majority_alive(ctx: &PlanContext<'_>, voters: &BTreeSet<RaftId>) -> bool {
     let heard = |node: &NodeId| (ctx.is_alive(node) || *node == ctx.observed.me) && ctx.heard_recently(node);
     let heard = |id: &&RaftId| ctx.state.node_by_raft_id(**id).is_some_and(|(node, _)| heard(node));
     voters.iter().filter(heard).count() * 2 > voters.len()
 }
 
-/// Have most of these voters taken something from this leader since it was elected? One that died just before was heard
-/// only by the leader before it, and would be waited for in vain.
+/// True if a majority of these voters has accepted entries from this leader. A voter that died just before the election
+/// still looks alive, and the membership change would wait for it forever.
 fn has_majority_following(ctx: &PlanContext<'_>, voters: &BTreeSet<RaftId>) -> bool {
     let raft = &ctx.observed.raft;
     let is_me =
@@ -192,7 +199,7 @@ fn has_majority_following(ctx: &PlanContext<'_>, voters: &BTreeSet<RaftId>) -> b
     voters.iter().filter(follows).count() * 2 > voters.len()
 }
 
-/// The next member to remove: one that is no node any more, has left, or was left behind by a recovery.
+/// The next learner to remove: one that has no node record, has left, or was left behind by a recovery.
 fn next_removal(ctx: &PlanContext<'_>) -> Option<MembershipStep> {
     let raft = &ctx.observed.raft;
     let nodes = ctx.state.log_keepers();

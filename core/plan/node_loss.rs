@@ -1,28 +1,31 @@
-//! Asks the planner what the death of one node would lead to. Unlike a preview it skips the wait for evidence, and costs
-//! only as much as that node runs, so that it can be asked for every node.
+//! Forecasts what would happen if a node died. Unlike a preview, this skips the wait for evidence, and its cost depends
+//! only on what that node runs, so it can be computed for every node.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
+use quorate_model::units::WallMs;
+use quorate_state::command::{Actor, Command};
+use quorate_state::plan_report::{
+    DataFate, FailoverTrigger, LostInstance, NOT_FORESEEN, NodeLoss, Plan, Subject, WaitCause,
+};
+use quorate_state::{Claim, NodeRecord, Rejection, State, slot_range};
 
 use super::Planner;
 use super::evidence::{explain_useless_silence, silence_wait};
 use super::fencing::has_tools_for;
 use super::forecast::{as_leader, complete_node_work, complete_preparations};
-use super::preview::{NOT_FORESEEN, apply_commands};
+use super::preview::apply_commands;
 use super::preview_data::ReportedFolders;
-use crate::command::{Actor, Command};
-use crate::data::MaxLoss;
-use crate::ids::{NodeId, SlotId};
-use crate::observation::{NodeVerdict, Observed, Verdicts};
-use crate::plan_report::{DataFate, FailoverTrigger, LostInstance, NodeLoss, Plan, Subject};
-use crate::state::{Claim, NodeRecord, Rejection, State, slot_range};
-use crate::units::WallMs;
 
-/// Enough for each priority to make room at the cost of the next.
+/// Enough rounds for each priority to preempt the next lower one.
 const MAX_ROUNDS: usize = 16;
 
 impl Planner {
-    /// What would follow if this node died now; nothing for one that is lost already.
+    /// Forecasts what would happen if this node died now. `None` if the node is unknown or already lost.
     pub fn forecast_loss(
         &mut self,
         state: &State,
@@ -34,7 +37,7 @@ impl Planner {
         Some(self.forecast_losses(state, observed, verdicts, &BTreeSet::from([node.clone()])))
     }
 
-    /// What would follow if all of these nodes died at once.
+    /// Forecasts what would happen if all of these nodes died at once.
     pub fn forecast_losses(
         &mut self,
         state: &State,
@@ -46,18 +49,21 @@ impl Planner {
         verdicts
             .nodes
             .extend(nodes.iter().map(|node| (node.clone(), NodeVerdict::Lost { because: Vec::new() })));
-        let Some(mut seen) = observe_without(state, observed, &verdicts, nodes) else {
+        let Some(mut forecast) = observe_without(state, observed, &verdicts, nodes) else {
             return NodeLoss { costs_quorum: true, ..NodeLoss::default() };
         };
-        let (mut stopped, mut lost, mut proven) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut stopped = BTreeMap::new();
+        let mut lost = Vec::new();
+        let mut proven = Vec::new();
         for (node, record) in nodes.iter().filter_map(|node| Some((node, state.nodes.get(node)?))) {
-            let is_fenced = state.cluster.settings.fencing_auto && can_be_fenced(record, &seen, &verdicts);
+            let is_fenced =
+                state.cluster.settings.fencing_auto && can_be_fenced(record, &forecast, &verdicts);
             stopped.extend(
                 state
                     .claims_on_node(node)
                     .map(|(slot, claim)| (slot.clone(), find_trigger(state, slot, claim, record, is_fenced))),
             );
-            // An instance between two nodes, and a job between two runs, depend on the node by their data alone.
+            // A slot without a claim (a moving instance, or a job between runs) may still need data on the node.
             for slot in state.list_needed_data(node) {
                 stopped.entry(slot.clone()).or_insert(FailoverTrigger::Loss);
             }
@@ -71,11 +77,11 @@ impl Planner {
         let mut after = state.clone();
         let operator = Actor::Operator { name: "preview".to_owned(), from: String::new() };
         let mut plan = Plan::default();
-        // As in a real failover, what is not exclusive has taken its place by the time the proof comes.
+        // As in a real failover, non-exclusive instances are placed before the evidence arrives.
         for (actor, step) in [(Actor::Planner, lost), (operator, proven)] {
             apply_commands(&mut after, &actor, WallMs(0), &step);
             for _ in 0..MAX_ROUNDS {
-                plan = self.next_plan(&after, &seen, &verdicts);
+                plan = self.next_plan(&after, &forecast, &verdicts);
                 if plan.commands.is_empty() {
                     break;
                 }
@@ -84,7 +90,7 @@ impl Planner {
                         stopped.entry(slot.clone()).or_insert(FailoverTrigger::Preemption);
                     }
                 }
-                carry_out(&mut after, &mut seen, &plan.commands);
+                carry_out(&mut after, &mut forecast, &plan.commands);
             }
         }
         let instances = list_instances(state, observed, &after, &plan, nodes, &stopped);
@@ -92,14 +98,15 @@ impl Planner {
     }
 }
 
-/// The nodes that are lost with all of these: `n2`, `zone=a`, `segment/main`. With a segment go the nodes that share no
-/// other one with the voter that still reaches most voters.
+/// Resolves subjects such as `n2`, `zone=a` and `segment/main` to the nodes that would be lost. Losing a segment loses
+/// every node that shares no other segment with the best-connected remaining voter.
 pub fn select_lost_nodes(
     state: &State,
     observed: &Observed,
     subjects: &[String],
 ) -> Result<BTreeSet<NodeId>, Rejection> {
-    let (mut lost, mut segments) = (BTreeSet::new(), Vec::new());
+    let mut lost = BTreeSet::new();
+    let mut segments = Vec::new();
     for subject in subjects {
         let select = |what: &str, fits: &dyn Fn(&NodeRecord) -> bool| {
             let found: Vec<NodeId> =
@@ -136,14 +143,15 @@ pub fn select_lost_nodes(
         .filter(|(node, record)| !lost.contains(*node) && !record.is_lost())
         .map(|(_, record)| record)
         .collect();
-    let heir = voters.iter().max_by_key(|heir| voters.iter().filter(|other| can_reach(heir, other)).count());
-    if let Some(heir) = heir.filter(|_| !segments.is_empty()) {
+    let leader =
+        voters.iter().max_by_key(|leader| voters.iter().filter(|other| can_reach(leader, other)).count());
+    if let Some(leader) = leader.filter(|_| !segments.is_empty()) {
         lost.extend(
             state
                 .nodes
                 .iter()
                 // The parent knows no address of a cell.
-                .filter(|(_, record)| !can_reach(heir, record) && !record.facts.is_cell())
+                .filter(|(_, record)| !can_reach(leader, record) && !record.facts.is_cell())
                 .map(|(node, _)| node.clone()),
         );
     }
@@ -154,7 +162,7 @@ fn is_alive(verdicts: &Verdicts, node: &NodeId) -> bool {
     verdicts.nodes.get(node) == Some(&NodeVerdict::Alive)
 }
 
-/// What the leader would observe, if the voters that are left can have one.
+/// What the leader would observe without these nodes. `None` if the remaining voters cannot elect a leader.
 fn observe_without(
     state: &State,
     observed: &Observed,
@@ -162,49 +170,55 @@ fn observe_without(
     nodes: &BTreeSet<NodeId>,
 ) -> Option<Observed> {
     let voters = observed.raft.voters.iter().filter_map(|id| state.node_by_raft_id(*id));
-    let left: Vec<&NodeId> =
+    let survivors: Vec<&NodeId> =
         voters.map(|(voter, _)| voter).filter(|voter| is_alive(verdicts, voter)).collect();
     let is_cut = |from: &NodeId, to: &NodeId| {
         let links = observed.reach.rows.get(from).into_iter().flat_map(|known| &known.row.links);
         links.filter(|link| link.to == *to).map(|link| link.ok).max() == Some(false)
     };
-    let count_votes =
-        |heir: &NodeId| left.iter().filter(|voter| !is_cut(heir, voter) && !is_cut(voter, heir)).count();
-    let heir = left.iter().find(|heir| count_votes(heir) * 2 > observed.raft.voters.len())?;
-    let mut seen = as_leader(observed);
-    nodes.iter().for_each(|node| drop(seen.nodes.remove(node)));
-    if nodes.contains(&seen.me) {
-        (seen.me, seen.raft.leader) = ((*heir).clone(), Some((*heir).clone()));
+    let count_votes = |leader: &NodeId| {
+        survivors.iter().filter(|voter| !is_cut(leader, voter) && !is_cut(voter, leader)).count()
+    };
+    let leader = survivors.iter().find(|leader| count_votes(leader) * 2 > observed.raft.voters.len())?;
+    let mut forecast = as_leader(observed);
+    nodes.iter().for_each(|node| drop(forecast.nodes.remove(node)));
+    if nodes.contains(&forecast.me) {
+        (forecast.me, forecast.raft.leader) = ((*leader).clone(), Some((*leader).clone()));
     }
-    Some(seen)
+    Some(forecast)
 }
 
-/// Is there a level whose every method some other node has the tools for, and did not fail its last test?
-fn can_be_fenced(record: &NodeRecord, seen: &Observed, verdicts: &Verdicts) -> bool {
-    let works = |place: (u32, u32), method| {
-        let tests = seen.nodes.values().flat_map(|heard| &heard.report.fencing.tests);
+/// True if the node has a fencing level in which every method passed its last test (if any), and can be run by a live
+/// node that has the tools.
+fn can_be_fenced(record: &NodeRecord, forecast: &Observed, verdicts: &Verdicts) -> bool {
+    let is_usable = |place: (u32, u32), method| {
+        let tests = forecast.nodes.values().flat_map(|received| &received.report.fencing.tests);
         let last = tests
             .filter(|test| test.target == record.facts.node && (test.level, test.method) == place)
             .max_by_key(|test| test.at);
         last.is_none_or(|test| test.power.is_ok())
-            && seen
+            && forecast
                 .nodes
                 .iter()
-                .any(|(by, heard)| is_alive(verdicts, by) && has_tools_for(Some(heard), method))
+                .any(|(by, received)| is_alive(verdicts, by) && has_tools_for(Some(received), method))
     };
     let mut levels = (0..).zip(&record.facts.fencing).filter(|(_, methods)| !methods.is_empty());
     record.is_settled()
-        && levels.any(|(level, methods)| (0..).zip(methods).all(|(at, method)| works((level, at), method)))
+        && levels
+            .any(|(level, methods)| (0..).zip(methods).all(|(at, method)| is_usable((level, at), method)))
 }
 
-/// A failover starts the newest version, also of a slot that a failed rollout has left on an older one.
+/// True if a failover would start a version that is not healthy anywhere. A failover starts the newest version, even
+/// for a slot that a failed rollout left on an older one.
 fn is_untried(state: &State, observed: &Observed, slot: &SlotId) -> bool {
     let Some((service, own)) = state.services.get(&slot.service).zip(state.slots.get(slot)) else {
         return false;
     };
     let shows_health = |slot: &SlotId, claim: &Claim| {
-        let instance =
-            observed.nodes.get(&claim.node).and_then(|heard| heard.report.slots.get(slot)?.instance.as_ref());
+        let instance = observed
+            .nodes
+            .get(&claim.node)
+            .and_then(|received| received.report.slots.get(slot)?.instance.as_ref());
         claim.version == service.version
             && instance.is_some_and(|it| it.id.token == claim.token && it.is_healthy())
     };
@@ -235,24 +249,24 @@ fn find_trigger(
     }
 }
 
-/// Applies the commands, and has the nodes obey that they concern.
-fn carry_out(state: &mut State, seen: &mut Observed, commands: &[Command]) {
+/// Applies the commands, and simulates the affected nodes carrying them out.
+fn carry_out(state: &mut State, forecast: &mut Observed, commands: &[Command]) {
     let before = state.clone();
     apply_commands(state, &Actor::Planner, WallMs(0), commands);
-    seen.raft.applied = state.revision;
-    complete_preparations(state, Some(&before), seen);
+    forecast.raft.applied = state.revision;
+    complete_preparations(state, Some(&before), forecast);
     let changed = state.slots.changed_keys(&before.slots).chain(state.data.changed_keys(&before.data));
     let changed = changed.filter_map(|slot| state.slots.get(slot));
     let nodes: BTreeSet<&NodeId> = changed.flat_map(|slot| &slot.claims).map(|claim| &claim.node).collect();
     for node in nodes.into_iter().filter(|node| state.nodes.get(node).is_some_and(|record| !record.is_lost()))
     {
-        if let Some(heard) = seen.nodes.get_mut(node) {
-            complete_node_work(state, node, &mut heard.report);
+        if let Some(received) = forecast.nodes.get_mut(node) {
+            complete_node_work(state, node, &mut received.report);
         }
     }
 }
 
-/// What the slot has in the end instead of its newest data, if those are on one of the lost nodes.
+/// What happens to a slot whose newest data are on one of the lost nodes.
 fn find_data_fate(
     now: &State,
     observed: &Observed,
@@ -274,6 +288,16 @@ fn find_data_fate(
     Some(DataFate::OlderCopy { written_at: copy.and_then(|folder| folder.written_at) })
 }
 
+/// Says why an instance would not start again. The lost nodes are left out, because they are dead only in the forecast.
+fn describe_obstacle(cause: &WaitCause, lost: &BTreeSet<NodeId>) -> String {
+    let WaitCause::NoNodeFits { refusals } = cause else { return cause.to_string() };
+    let others: Vec<_> = refusals.iter().filter(|(node, _)| !lost.contains(node)).cloned().collect();
+    if others.is_empty() {
+        return "no other node fits".to_owned();
+    }
+    WaitCause::NoNodeFits { refusals: others.into() }.to_string().replacen("no node", "no other node", 1)
+}
+
 fn list_instances(
     now: &State,
     observed: &Observed,
@@ -285,25 +309,25 @@ fn list_instances(
     let mut lost: Vec<_> = stopped
         .iter()
         .filter_map(|(slot, after)| {
-            let (service, data) =
-                (end.services.get(&slot.service)?, find_data_fate(now, observed, end, nodes, slot));
+            let service = end.services.get(&slot.service)?;
+            let data = find_data_fate(now, observed, end, nodes, slot);
             let holds_up_job = service.is_job() && data == Some(DataFate::Waits);
             if !end.is_slot_wanted(slot) && !holds_up_job {
                 return None;
             }
-            let (spec, mut claims) =
-                (&service.spec, end.slots.get(slot).into_iter().flat_map(|it| &it.claims));
+            let spec = &service.spec;
+            let mut claims = end.slots.get(slot).into_iter().flat_map(|it| &it.claims);
             let to = claims
                 .find(|claim| claim.stop.is_none() && !nodes.contains(&claim.node))
                 .map(|claim| claim.node.clone());
             let obstacle =
                 match plan.waiting.get(&Subject::Slot(slot.clone())).and_then(|lines| lines.first()) {
                     _ if to.is_some() => String::new(),
-                    Some(line) => line.cause.to_string(),
+                    Some(line) => describe_obstacle(&line.cause, nodes),
                     None if holds_up_job => "its next run waits for its data".to_owned(),
                     None => NOT_FORESEEN.to_owned(),
                 };
-            // A move whose copy is complete, or an instance that is stopped for another one, takes its data along.
+            // The data move with the instance if a migration had finished its copy, or if the instance is preempted.
             let keeps_data = data.is_none() && to.is_some() && now.data_home(slot).is_some();
             let leaves_data = spec.state_dir.is_some() && !keeps_data;
             Some((

@@ -1,19 +1,22 @@
-//! Decides when nodes are committed lost, let back in with their inventory, and forgotten after they leave. Also
-//! answers whether an operator may attest that a node is dead.
+//! Decides when nodes are declared lost, when they rejoin, and when they are removed after leaving. Also checks whether
+//! an operator may attest that a node is dead.
+
+use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::level::REJOIN_REMEDY;
+use quorate_model::observation::{NodeReport, NodeVerdict, Observed};
+use quorate_state::command::Command;
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{NodeRecord, OperationKind, Rejection, State};
 
 use super::drain_data::find_remaining_data;
 use super::recovery;
-use crate::command::Command;
-use crate::ids::{NodeId, SlotId, Token};
-use crate::observation::{NodeReport, NodeVerdict, Observed};
-use crate::plan::context::PlanContext;
-use crate::plan_report::{Subject, WaitCause};
-use crate::state::{NodeRecord, OperationKind, REJOIN_REMEDY, Rejection, State};
+use crate::context::PlanContext;
 
-/// Moves at a time when a node leaves.
+/// Concurrent migrations in the drain of a leaving node.
 const LEAVING_IN_FLIGHT: u32 = 2;
 
-/// How the waiting report begins for a node whose State differs from that of the others; every release passes it on.
+/// The prefix of the waiting line for a node whose State differs from that of the others. A waiting line is used
+/// because every release forwards those.
 pub const DIVERGED: &str = "DIVERGED STATE";
 
 pub(super) fn plan_node_changes(ctx: &mut PlanContext<'_>) {
@@ -29,9 +32,9 @@ pub(super) fn plan_node_changes(ctx: &mut PlanContext<'_>) {
         if is_staying && ctx.is_known_steady(node) && !ctx.fences.contains_key(node) {
             continue;
         }
-        let going = !record.is_lost()
+        let is_marked_lost = !record.is_lost()
             && (mark_lost_for_fence(ctx, node, record) || mark_lost_by_verdict(ctx, node, record));
-        if !going {
+        if !is_marked_lost {
             rejoin_node(ctx, node, record);
         }
         if record.leaving {
@@ -60,7 +63,7 @@ fn mark_lost_by_verdict(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeR
     }
 }
 
-/// A node that an operator wants fenced is committed lost first, so that its lease is not renewed.
+/// A node that an operator wants fenced is declared lost first, so that its lease is not renewed.
 fn mark_lost_for_fence(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRecord) -> bool {
     let Some(operation) = ctx.forced_fence(node).filter(|_| *node != ctx.observed.me) else { return false };
     let because = vec![format!("it is to be fenced by operation {operation}")];
@@ -68,14 +71,15 @@ fn mark_lost_for_fence(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRe
     true
 }
 
-/// Lets a node back in once it has caught up and runs nothing that it should not.
+/// Proposes a node's rejoin once it has caught up and has stopped every instance without a current claim. The rejoin
+/// gives the node a new lease, under which a stale instance could run beside its replacement.
 fn rejoin_node(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRecord) {
     if let Some(detail) = recovery::explain_left_behind(ctx, node, record) {
         ctx.report_waiting(Subject::Node(node.clone()), WaitCause::Operator { detail }, None);
         return;
     }
-    let Some(heard) = ctx.last_contact(node).filter(|_| ctx.heard_recently(node)) else { return };
-    let report = &heard.report;
+    let Some(received) = ctx.last_contact(node).filter(|_| ctx.heard_recently(node)) else { return };
+    let report = &received.report;
     if !(record.is_lost() || report.wants_rejoin || report.boot != record.boot || !record.is_settled()) {
         return;
     }
@@ -83,7 +87,9 @@ fn rejoin_node(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRecord) {
         ctx.report_waiting(Subject::Node(node.clone()), WaitCause::Other { detail: why }, None);
         return;
     }
-    if recovery::take_inventory(ctx, node, record, report) {
+    if recovery::take_inventory(ctx, node, record, report)
+        || recovery::stop_idle_claims(ctx, node, record, report)
+    {
         return;
     }
     if let Some(why) = explain_stale_instance(ctx, node, report) {
@@ -125,10 +131,10 @@ fn explain_not_ready(
     None
 }
 
-/// What the node runs without a claim that still stands, and so has to stop first.
+/// Names an instance that the node runs without a current claim, and must stop before it rejoins.
 fn explain_stale_instance(ctx: &PlanContext<'_>, node: &NodeId, report: &NodeReport) -> Option<String> {
     let stale = running_slots(report).find(|(slot, token)| {
-        let current = |claim: &&crate::state::Claim| {
+        let current = |claim: &&quorate_state::Claim| {
             claim.node == *node && claim.token == *token && claim.stop.is_none() && claim.boot == report.boot
         };
         ctx.slot_claims(slot).iter().find(current).is_none()
@@ -138,10 +144,10 @@ fn explain_stale_instance(ctx: &PlanContext<'_>, node: &NodeId, report: &NodeRep
     })
 }
 
-/// Slots of which something may run there.
+/// The slots that may have a running instance on the node, with that instance's token.
 fn running_slots(report: &NodeReport) -> impl Iterator<Item = (&SlotId, Token)> {
-    report.slots.iter().filter_map(|(slot, known)| {
-        let instance = known.instance.as_ref().filter(|instance| instance.phase.may_run())?;
+    report.slots.iter().filter_map(|(slot, slot_report)| {
+        let instance = slot_report.instance.as_ref().filter(|instance| instance.phase.may_run())?;
         Some((slot, instance.id.token))
     })
 }
@@ -183,7 +189,8 @@ fn drive_leaving_node(ctx: &mut PlanContext<'_>, node: &NodeId, record: &NodeRec
     ctx.report_waiting(subject, WaitCause::Other { detail }, None);
 }
 
-/// May an operator attest that this node is dead? Not while anyone hears it.
+/// Checks that an operator may attest that this node is dead. An attestation ends the node's claims, so it is refused
+/// unless the node is lost and no node has heard from it within a lease.
 pub fn check_attestation(observed: &Observed, state: &State, node: &NodeId) -> Result<(), Rejection> {
     let Some(record) = state.nodes.get(node) else {
         return Err(Rejection::NotFound { what: "node".to_owned(), name: node.to_string() });
@@ -193,7 +200,8 @@ pub fn check_attestation(observed: &Observed, state: &State, node: &NodeId) -> R
         let remedy = "wait until it is lost, or fence it".to_owned();
         return refused(format!("node {node} is not lost"), remedy);
     }
-    let since_heard = observed.nodes.get(node).map(|heard| observed.now.duration_since(heard.received_at));
+    let since_heard =
+        observed.nodes.get(node).map(|received| observed.now.duration_since(received.received_at));
     let limit = state.cluster.settings.terms.lease;
     if let Some(age) = since_heard.filter(|age| *age < limit) {
         return refused(
@@ -210,7 +218,8 @@ pub fn check_attestation(observed: &Observed, state: &State, node: &NodeId) -> R
     }
 }
 
-/// May a node leave? Not if only nodes that run nothing would stay with the services: its own would never end there.
+/// Checks that a node may leave. Refuses if services exist and none of the remaining nodes can run them, because the
+/// drain would never finish.
 pub fn check_leaving(state: &State, node: &NodeId) -> Result<(), Rejection> {
     let Some(record) = state.nodes.get(node).filter(|record| !record.witness && !record.leaving) else {
         return Ok(());
@@ -226,7 +235,7 @@ pub fn check_leaving(state: &State, node: &NodeId) -> Result<(), Rejection> {
     })
 }
 
-/// A node that heard from this one within a lease, over any link, if one did.
+/// A node that has heard from `node` within the last lease, over any link.
 pub fn heard_by<'a>(observed: &'a Observed, state: &State, node: &NodeId) -> Option<&'a NodeId> {
     let limit = state.cluster.settings.terms.lease;
     observed.reach.rows.iter().find_map(|(from, known)| {
@@ -234,7 +243,7 @@ pub fn heard_by<'a>(observed: &'a Observed, state: &State, node: &NodeId) -> Opt
         if from == node {
             return (age < limit).then_some(&observed.me);
         }
-        let recent = |at: Option<crate::units::Millis>| at.is_some_and(|at| age + at < limit);
+        let recent = |at: Option<quorate_model::units::Millis>| at.is_some_and(|at| age + at < limit);
         let mut links = known.row.links.iter().filter(|link| link.to == *node);
         links.any(|link| recent(link.last_good) || recent(link.heard)).then_some(from)
     })

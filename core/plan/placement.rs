@@ -1,16 +1,17 @@
-//! Chooses the node for a slot: filters give every unsuitable node its reason, then a score decides, whose field order
-//! is the policy.
+//! Chooses the node for a slot. Filters reject unsuitable nodes, each with a reason, and a `Score` ranks the rest. The
+//! field order of `Score` is the placement policy.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use crate::ids::{NodeId, SlotId};
-use crate::observation::ReceivedReport;
-use crate::plan::context::PlanContext;
-use crate::plan::siblings::{SiblingInstances, zone_of};
-use crate::plan_report::Refusal;
-use crate::spec::{Constraint, Resources, RestartWhen, ServiceSpec, Spread};
-use crate::state::NodeRecord;
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::observation::ReceivedReport;
+use quorate_model::spec::{Constraint, Resources, RestartWhen, ServiceSpec, Spread};
+use quorate_state::NodeRecord;
+use quorate_state::plan_report::Refusal;
+
+use crate::context::PlanContext;
+use crate::siblings::{SiblingInstances, zone_of};
 
 /// A slot to be placed, and the conditions.
 pub(super) struct PlacementRequest<'a> {
@@ -21,13 +22,13 @@ pub(super) struct PlacementRequest<'a> {
     pub required_node: Option<&'a NodeId>,
     /// This node may not be chosen: the slot is moving away from it.
     pub excluded_node: Option<&'a NodeId>,
-    /// Where it ran last.
+    /// The node where the slot last ran.
     pub previous_node: Option<&'a NodeId>,
-    /// That node keeps data of it since its service was deleted.
+    /// True if the previous node kept the slot's data when its service was deleted.
     pub has_kept_data: bool,
-    /// The migration that asks has already reserved the room.
+    /// True if the requesting migration has already reserved the capacity.
     pub capacity_reserved: bool,
-    /// A cordon does not matter: the slot only returns to where it was.
+    /// True if a cordon is ignored, because the slot is only returning to its previous node.
     pub ignores_cordon: bool,
 }
 
@@ -53,52 +54,54 @@ impl<'a> PlacementRequest<'a> {
             || self.ignores_cordon
     }
 
-    /// Would it miss its data on any other node than the previous one?
+    /// True if the slot would be without its data on any node but the previous one.
     pub fn keeps_data(&self) -> bool {
         self.has_kept_data || self.spec.state_dir.is_some()
     }
 }
 
-/// Why one node is better than another: the first field that differs decides, greater wins.
+/// Ranks nodes for a slot. The first field that differs decides, and the greater value wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Score<'a> {
-    /// It failed there again and again.
+    /// The slot has failed repeatedly on this node.
     pub is_avoided: Reverse<bool>,
-    /// The slot's state is there.
+    /// The node has the slot's data.
     pub has_state: bool,
-    /// Fewest instances of the same service on the node: a loss costs as little as can be.
+    /// The node's disk is not full.
+    pub has_room: bool,
+    /// Fewest instances of the same service on the node, to limit the impact of losing the node.
     pub instances: Reverse<usize>,
     /// Fewest instances of the same service in the node's zone (its label `zone`).
     pub instances_in_zone: Reverse<usize>,
     /// The operator's preferences, summed.
     pub affinity: i32,
-    /// It ran there before: images and caches are warm.
+    /// The slot ran on this node before, so images and caches are warm.
     pub ran_before: bool,
-    /// The least reserved afterwards, in thousandths of the scarcer of processor and memory.
+    /// Lowest reservation after placement, in thousandths of CPU or memory, whichever is fuller.
     pub load: Reverse<u64>,
-    /// The fewest instances of anything.
+    /// Fewest instances of any service.
     pub all_instances: Reverse<u32>,
-    /// So that equal nodes are always taken in the same order.
+    /// Breaks ties deterministically.
     pub id: Reverse<&'a NodeId>,
 }
 
-/// The chosen node, and why, for people.
+/// The chosen node, with an explanation for operators.
 pub(super) struct PlacementChoice {
     pub node: NodeId,
     pub because: String,
 }
 
-/// The best node, or every node's reason.
+/// Returns the best node, or every node's refusal if none fits.
 pub(super) fn choose_node(
     ctx: &PlanContext<'_>,
     request: &PlacementRequest<'_>,
 ) -> Result<PlacementChoice, Vec<(NodeId, Refusal)>> {
-    // Where no node fits, each has to be asked for its reason.
+    // If the rankings have no answer, rate every node, which also collects the refusals.
     let (score, fitting) = look_up_best(ctx, request).map_or_else(|| rate_all_nodes(ctx, request), Ok)?;
     Ok(build_choice(request, score, fitting))
 }
 
-/// The best score and how many nodes fit, if the rankings of this pass know it.
+/// The best score and the number of fitting nodes, if this pass's rankings can answer the request.
 fn look_up_best<'a>(ctx: &PlanContext<'a>, request: &PlacementRequest<'_>) -> Option<(Score<'a>, usize)> {
     let spec = &*ctx.service_record(&request.slot.service)?.spec;
     if ctx.is_full_pass() || request.has_conditions() || !std::ptr::eq(spec, request.spec) {
@@ -113,7 +116,8 @@ fn rate_all_nodes<'a>(
 ) -> Result<(Score<'a>, usize), Vec<(NodeId, Refusal)>> {
     let siblings = SiblingInstances::new(ctx, &request.slot.service);
     let rater = NodeRater::new(ctx, request, &siblings);
-    let (mut best, mut refusals) = (None, Vec::new());
+    let mut best = None;
+    let mut refusals = Vec::new();
     for (node, record) in ctx.state.nodes.iter() {
         match rater.check_eligible(node, record).and_then(|()| rater.rate_node(node, record)) {
             Ok(score) => best = best.max(Some(score)),
@@ -133,6 +137,8 @@ fn build_choice(request: &PlacementRequest<'_>, score: Score<'_>, fitting: usize
         format!("{node} holds its state")
     } else if fitting == 1 {
         format!("only {node} fits")
+    } else if !score.has_room {
+        format!("{node} is the best of {fitting}, though its disk is full")
     } else if score.ran_before {
         format!("{node} ran it before")
     } else {
@@ -175,13 +181,13 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         Self { ctx, request, siblings, avoided }
     }
 
-    /// The nodes that are rated otherwise for this slot than for a new one of its service.
+    /// The nodes that may score differently for this slot than for a new slot of the same service.
     pub fn nodes_known_to_slot(&self) -> BTreeSet<&NodeId> {
         let own = self.siblings.places_of(self.request.slot.ordinal).iter().map(|(node, _)| node);
         own.chain(self.avoided.iter().copied()).chain(self.request.previous_node).collect()
     }
 
-    /// The filters that nothing changes within a pass.
+    /// Applies the filters whose result cannot change within a pass.
     pub fn check_eligible(&self, node: &NodeId, record: &NodeRecord) -> Result<(), Refusal> {
         let request = self.request;
         if let Some(only) = request.required_node.filter(|only| *only != node) {
@@ -190,7 +196,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         if record.witness {
             return Err(Refusal::Witness);
         }
-        let (_, heard) = self.ctx.check_usable(node)?;
+        let (_, received) = self.ctx.check_usable(node)?;
         if (record.cordoned || record.leaving) && !request.ignores_cordon {
             return Err(Refusal::Cordoned);
         }
@@ -200,15 +206,20 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         if record.facts.is_cell() {
             check_fits_cell(request.spec, node)?;
         }
-        check_executor(request.spec, record, heard)?;
+        if let Some(trouble) = self.ctx.observed.disks.get(node).filter(|trouble| trouble.is_unwritable()) {
+            // Nodes of every release can read this variant.
+            return Err(Refusal::Executor(trouble.describe_with_remedy(node)));
+        }
+        check_executor(request.spec, record, received)?;
         let package = request
             .spec
+            .extras
             .assets
             .artifact
             .as_ref()
             .and_then(|(name, version)| self.ctx.state.find_package(name, version));
-        let usage = &heard.report.usage;
-        // A file system that tells no size is given the benefit of the doubt.
+        let usage = &received.report.usage;
+        // Skip the check if the file system reports no size.
         if let Some(package) = package.filter(|it| {
             usage.disk_total.0 > 0
                 && it.needed_disk().0 > usage.disk_total.0.saturating_sub(usage.disk_used.0)
@@ -223,7 +234,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         }
     }
 
-    /// The score of an eligible node, or why it does not fit beside what is reserved there.
+    /// Scores an eligible node, or explains why the slot does not fit beside the node's reservations.
     pub fn rate_node(&self, node: &'a NodeId, record: &NodeRecord) -> Result<Score<'a>, Refusal> {
         let PlacementRequest { slot, spec, .. } = *self.request;
         if spec.placement.spread == Spread::Require
@@ -235,13 +246,14 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         if let Some(refusal) = reserved.find_collision(slot, spec) {
             return Err(refusal);
         }
-        // Last, because room can still be made: see `preemption`.
+        // Checked last, so that `preemption` knows that a node refused for capacity passes every other filter.
         check_capacity(self.request, reserved.resources, record.facts.capacity)?;
         let ran_before = self.request.previous_node == Some(node);
         let preferences = spec.placement.affinity.iter();
         Ok(Score {
             is_avoided: Reverse(self.avoided.contains(&node)),
             has_state: ran_before && self.request.keeps_data(),
+            has_room: self.ctx.observed.disks.get(node).is_none_or(|trouble| !trouble.is_serious()),
             instances: Reverse(self.siblings.count_others_on(node, slot.ordinal)),
             instances_in_zone: Reverse(self.siblings.count_others_in(zone_of(record), slot.ordinal)),
             affinity: preferences
@@ -256,7 +268,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
     }
 }
 
-/// Why a cell may not take a service: it starts an instance again by itself, and shares no files with its parent.
+/// Why a cell cannot take a service. A cell restarts instances by itself, and shares no files with its parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CellObstacle {
     Ends,
@@ -265,9 +277,9 @@ pub(super) enum CellObstacle {
 }
 
 pub(super) fn find_cell_obstacle(spec: &ServiceSpec) -> Option<CellObstacle> {
-    if spec.job.is_some() || spec.restart.when != RestartWhen::Always {
+    if spec.extras.job.is_some() || spec.restart.when != RestartWhen::Always {
         Some(CellObstacle::Ends)
-    } else if !spec.assets.is_empty() {
+    } else if !spec.extras.assets.is_empty() {
         Some(CellObstacle::Assets)
     } else {
         spec.state_dir.as_ref().map(|_| CellObstacle::StateFolder)
@@ -296,7 +308,7 @@ fn check_capacity(
     capacity: Resources,
 ) -> Result<(), Refusal> {
     let want = request.spec.resources;
-    // Reserved room is counted as used already.
+    // The migration's own reservation is part of `reserved`, and must not count twice.
     let own = if request.capacity_reserved { want } else { Resources::default() };
     let free = capacity.saturating_sub(reserved.saturating_sub(own));
     if want.cpu > free.cpu {
@@ -308,13 +320,15 @@ fn check_capacity(
     Ok(())
 }
 
-fn check_executor(spec: &ServiceSpec, record: &NodeRecord, heard: &ReceivedReport) -> Result<(), Refusal> {
-    if let Some(why) = record.facts.explain_missing_plugin(spec) {
+fn check_executor(spec: &ServiceSpec, record: &NodeRecord, received: &ReceivedReport) -> Result<(), Refusal> {
+    if let Some(why) =
+        record.facts.explain_restriction(spec).or_else(|| record.facts.explain_missing_plugin(spec))
+    {
         return Err(Refusal::Executor(why));
     }
     let kind = spec.workload.executor_kind();
-    let mut known = heard.report.executors.iter().chain(&record.facts.executors);
-    match known.find(|fact| fact.kind == kind) {
+    let mut executors = received.report.executors.iter().chain(&record.facts.executors);
+    match executors.find(|fact| fact.kind == kind) {
         None => Err(Refusal::Executor(format!("no executor {kind} there"))),
         Some(fact) => match &fact.unavailable {
             None => Ok(()),

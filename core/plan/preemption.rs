@@ -1,17 +1,18 @@
-//! Makes room for more important slots: where no node has room, instances of lower priority stop on the one node where
-//! that costs least, and only if it is enough. `grants` grants the slot once they have stopped.
+//! Preempts lower-priority instances when a slot fits on no node. Instances are stopped on the one node where that
+//! costs least, and only if stopping them frees enough capacity. `grants` grants the slot once they have stopped.
 
 use std::cmp::Reverse;
 
-use super::capacity::resources_of;
-use crate::command::Command;
-use crate::ids::{NodeId, SlotId};
-use crate::plan::context::PlanContext;
-use crate::plan_report::Refusal;
-use crate::spec::{Priority, Resources};
-use crate::state::{Claim, ServiceRecord};
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::spec::{Priority, Resources};
+use quorate_state::command::Command;
+use quorate_state::plan_report::Refusal;
+use quorate_state::{Claim, ServiceRecord};
 
-/// A node where stopping these would make room.
+use super::capacity::resources_of;
+use crate::context::PlanContext;
+
+/// A node, and the instances to stop there to make room.
 struct PreemptionPlan<'a> {
     node: NodeId,
     victims: Vec<Victim<'a>>,
@@ -25,14 +26,14 @@ struct Victim<'a> {
 }
 
 impl PreemptionPlan<'_> {
-    /// What it costs: the priority of the most important victim first, then their number. No victims is best.
+    /// Orders plans by the highest priority among the victims, then by their number. A plan without victims is best.
     fn preemption_cost(&self) -> (Option<Priority>, usize, &NodeId) {
         (self.victims.iter().map(|victim| victim.priority).max(), self.victims.len(), &self.node)
     }
 }
 
-/// Stops instances to make room for a slot that no node took, or waits for those that are stopping already; returns
-/// what it waits for. `None` where no stop would help: then the refusals stand.
+/// Stops instances to make room for a slot that every node refused, or waits for instances that are already stopping.
+/// Returns a description of the wait, or `None` if preemption would not help.
 pub(super) fn make_room(
     ctx: &mut PlanContext<'_>,
     slot: &SlotId,
@@ -42,12 +43,12 @@ pub(super) fn make_room(
     if !ctx.is_full_pass() && !has_room_to_gain(ctx, service.spec.priority) {
         return None;
     }
-    // Capacity is checked last, so a node that refuses only for that would take the slot. Nothing is stopped to free a
-    // port or a unit of the host: the refusal names the instance that has it, and people decide.
+    // Capacity is checked last, so a node that refuses for capacity passes every other filter. Nothing is preempted to
+    // free a port or a systemd unit: the refusal names the instance that holds it, and an operator decides.
     let full = refusals.iter().filter(|(_, why)| matches!(why, Refusal::Cpu(..) | Refusal::Memory(..)));
-    let offers = full.filter_map(|(node, _)| plan_preemption(ctx, service, node));
+    let plans = full.filter_map(|(node, _)| plan_preemption(ctx, service, node));
     let PreemptionPlan { node, victims } =
-        offers.min_by(|a, b| a.preemption_cost().cmp(&b.preemption_cost()))?;
+        plans.min_by(|a, b| a.preemption_cost().cmp(&b.preemption_cost()))?;
     let stopping: Vec<String> = match victims.as_slice() {
         [] => {
             claims_freeing_room(ctx, &node, service.spec.priority).map(|(slot, _)| slot.to_string()).collect()
@@ -65,13 +66,14 @@ pub(super) fn make_room(
             });
         }
     }
-    // So that no less important slot takes it meanwhile.
+    // Keep lower-priority slots from taking the capacity in the meantime.
     ctx.reserved.reserve_instance(slot, &node, &service.spec);
     let end = if stopping.len() == 1 { "stops" } else { "stop" };
     Some(format!("room is made on {node}: {} {end} first", stopping.join(", ")))
 }
 
-/// Is anything less important, or on its way out? In a full cluster this saves a look at every claim in every pass.
+/// True if any service has a lower priority, or any unwanted slot still has a claim. In a full cluster this check
+/// avoids scanning every claim in every pass.
 fn has_room_to_gain(ctx: &PlanContext<'_>, priority: Priority) -> bool {
     ctx.state.services.values().any(|service| service.spec.priority < priority)
         || ctx.open_records().any(|(slot, record)| !record.claims.is_empty() && !ctx.is_wanted(slot))
@@ -83,11 +85,11 @@ fn plan_preemption<'a>(
     node: &NodeId,
 ) -> Option<PreemptionPlan<'a>> {
     let record = ctx.node_record(node)?;
-    let coming = claims_freeing_room(ctx, node, service.spec.priority)
+    let being_freed = claims_freeing_room(ctx, node, service.spec.priority)
         .map(|(slot, claim)| resources_of(ctx.state, slot, claim));
     let needed = ctx.reserved.reserved_on(node).resources.saturating_add(service.spec.resources);
     let lacking = needed.saturating_sub(record.facts.capacity);
-    let lacking = coming.fold(lacking, Resources::saturating_sub);
+    let lacking = being_freed.fold(lacking, Resources::saturating_sub);
     let mut victims: Vec<Victim<'a>> = ctx
         .state
         .claims_on_node(node)
@@ -98,7 +100,7 @@ fn plan_preemption<'a>(
             (priority < service.spec.priority).then_some(Victim { slot, claim, priority, resources })
         })
         .collect();
-    // The least important first, of these the largest: few stop.
+    // Lowest priority first, then the largest, so that few instances stop.
     victims.sort_by_key(|v| (v.priority, Reverse((v.resources.cpu, v.resources.memory)), v.slot));
     let mut left = lacking;
     let enough = (0..=victims.len()).find(|&count| {
@@ -106,7 +108,7 @@ fn plan_preemption<'a>(
         left == Resources::default()
     })?;
     victims.truncate(enough);
-    // Leaves out instances whose stop is not needed, the most important first.
+    // Spare the instances that need not stop, starting with the highest priority.
     for at in (0..victims.len()).rev() {
         let others = victims.iter().enumerate().filter(|(other, _)| *other != at).map(|(_, v)| v.resources);
         if others.fold(lacking, Resources::saturating_sub) == Resources::default() {
@@ -116,8 +118,8 @@ fn plan_preemption<'a>(
     Some(PreemptionPlan { node: node.clone(), victims })
 }
 
-/// Claims on a node that free room for a slot of this priority: they are stopping, and no slot before it in the queue
-/// wants that room back.
+/// The claims on a node that are freeing capacity for a slot of this priority: they are stopping, and their own slot
+/// will not take the capacity back at an equal or higher priority.
 fn claims_freeing_room<'a>(
     ctx: &PlanContext<'a>,
     node: &NodeId,

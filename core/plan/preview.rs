@@ -1,40 +1,41 @@
-//! Previews what commands would lead to: they are applied to a copy of State, and the planner is asked again and again,
-//! as if every healthy node did its part. When nothing is left to do, time jumps to the next moment that something
-//! waits for. What would happen anyway, and as soon, is left out.
+//! Previews the effect of commands. They are applied to a copy of State, and the planner runs repeatedly as if every
+//! healthy node carried out its orders. When nothing is left to do, time jumps to the next deadline. Actions that would
+//! happen just as soon without the commands are omitted.
 
 use std::collections::BTreeMap;
+
+use quorate_model::ids::{NodeId, Revision, SlotId};
+use quorate_model::observation::{Observed, Verdicts};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::event::describe_placement;
+use quorate_state::plan_report::{
+    DisplacedInstance, ForecastItem, MembershipStep, NOT_FORESEEN, Plan, Preview, Subject,
+    WITHOUT_NEWEST_DATA, WaitCause,
+};
+use quorate_state::{Claim, Rejection, State};
 
 use super::consequences::{describe_tolerance_change, digest_changes, list_changed_slots, max_step_time};
 use super::preview_data::ReportedFolders;
 use super::preview_lines::describe_command;
+use super::rollout::HEALTHY_CANARY;
 use super::{Planner, check_attestation, check_leaving};
-use crate::command::{Actor, Command, Proposal};
-use crate::event::describe_placement;
-use crate::ids::{NodeId, Revision, SlotId};
-use crate::observation::{Observed, Verdicts};
-use crate::plan::forecast::{
+use crate::forecast::{
     advance_time, age_watched_instances, as_leader, complete_all_work, forecast_verdicts, hear_alive_nodes,
     with_leader,
 };
-use crate::plan_report::{
-    DisplacedInstance, ForecastItem, MembershipStep, Plan, Preview, Subject, WITHOUT_NEWEST_DATA, WaitCause,
-};
-use crate::state::{Claim, Rejection, State};
-use crate::units::{Millis, WallMs};
 
-/// Calls of the planner that every preview may make, and more for each slot.
+/// The planner passes that every preview may use. Each slot adds `ROUNDS_PER_SLOT`.
 const BASE_ROUNDS: usize = 300;
 const ROUNDS_PER_SLOT: usize = 10;
-/// The limit on further rounds, each counted by the records that it may look at: a few seconds.
+/// Caps the additional passes by the number of records that they may visit. This amounts to a few seconds.
 const MAX_RECORD_VISITS: usize = 2_000_000;
-/// The limit on jumps in time.
+/// The maximum number of time jumps.
 const MAX_TIME_JUMPS: u32 = 32;
 const HORIZON: Millis = Millis(15 * 60_000);
-/// A leader that has to go hands over; without this limit that could repeat for ever.
+/// Limits leadership transfers, which could otherwise repeat forever.
 const MAX_LEADER_CHANGES: u32 = 3;
-/// What is shown if the planner was not followed to the end.
-pub const NOT_FORESEEN: &str = "not foreseen: more follows than a preview looks at";
-/// Lines shown at most, of each kind.
+/// The maximum number of lines in each section.
 const MAX_LINES: usize = 2_000;
 
 /// How a preview is made.
@@ -42,11 +43,11 @@ const MAX_LINES: usize = 2_000;
 pub struct PreviewOptions {
     /// The time of day, for maintenance windows.
     pub at: WallMs,
-    /// Is it to say whether any one node may still die afterwards? That takes a forecast for each node.
+    /// True to check whether the cluster still tolerates the loss of any one node. Costs one forecast per node.
     pub checks_losses: bool,
 }
 
-/// What these commands would lead to, at the revision of `state`. The first one that is refused ends it.
+/// Previews these commands at the revision of `state`. If a command is refused, the preview holds only that rejection.
 pub fn preview_commands(
     state: &State,
     observed: &Observed,
@@ -57,7 +58,7 @@ pub fn preview_commands(
     let mut after = state.clone();
     let operator = Actor::Operator { name: "preview".to_owned(), from: String::new() };
     for command in commands {
-        // As the leader checks them before the log.
+        // The same checks that the leader makes before proposing.
         let checked = match command {
             Command::Leave { node } => check_leaving(&after, node),
             Command::AttestDead { node, .. } => check_attestation(observed, &after, node),
@@ -70,62 +71,65 @@ pub fn preview_commands(
         }
     }
     let observed = &hear_alive_nodes(as_leader(observed), verdicts);
-    let anyway = Forecast::from_state(state.clone(), observed, verdicts, options.at);
-    let then = Forecast::from_state(after, observed, verdicts, options.at);
-    let known: BTreeMap<&String, Millis> =
-        anyway.actions.iter().rev().map(|action| (&action.what, action.after)).collect();
-    let sooner = |action: &&ForecastAction| known.get(&action.what).is_none_or(|after| action.after < *after);
-    // What is in trouble anyway fares a little differently after any change, which says nothing about that change.
-    let is_beside_the_point = |line: &str| {
+    let baseline = Forecast::from_state(state.clone(), observed, verdicts, options.at);
+    let with_commands = Forecast::from_state(after, observed, verdicts, options.at);
+    let baseline_times: BTreeMap<&String, Millis> =
+        baseline.actions.iter().rev().map(|action| (&action.what, action.after)).collect();
+    let sooner =
+        |action: &&ForecastAction| baseline_times.get(&action.what).is_none_or(|after| action.after < *after);
+    // A slot that waits or restarts anyway is described slightly differently after any change. Omit such lines, unless
+    // a command concerns that slot.
+    let is_unrelated = |line: &str| {
         line.split(' ').next().and_then(|word| word.parse::<SlotId>().ok()).is_some_and(|slot| {
-            let (waits, starts) = (
-                |it: &Forecast| it.wait_reasons.contains_key(&slot),
-                |it: &Forecast| it.starts.contains_key(&slot),
-            );
-            let fares_alike = (waits(&anyway), starts(&anyway)) == (waits(&then), starts(&then))
-                && (waits(&then) || starts(&then));
-            fares_alike && !commands.iter().any(|command| is_about(state, command, &slot))
+            let waits = |it: &Forecast| it.wait_reasons.contains_key(&slot);
+            let starts = |it: &Forecast| it.starts.contains_key(&slot);
+            let has_same_outcome = (waits(&baseline), starts(&baseline))
+                == (waits(&with_commands), starts(&with_commands))
+                && (waits(&with_commands) || starts(&with_commands));
+            has_same_outcome && !commands.iter().any(|command| is_about(state, command, &slot))
         })
     };
     let waiting =
-        then.waiting.iter().filter(|line| !anyway.waiting.contains(line) && !is_beside_the_point(line));
+        with_commands.waiting.iter().filter(|line| !baseline.waiting.contains(line) && !is_unrelated(line));
     let mut preview = Preview {
         revision: state.revision,
         actions: truncate_lines(
-            then.actions
+            with_commands
+                .actions
                 .iter()
                 .filter(sooner)
-                .filter(|action| !is_beside_the_point(&action.what))
+                .filter(|action| !is_unrelated(&action.what))
                 .map(|action| action.to_forecast_item().to_string()),
         ),
         waiting: truncate_lines(waiting.cloned()),
-        otherwise: anyway.forecast_items(),
+        otherwise: baseline.forecast_items(),
         ..Preview::default()
     };
-    preview.worst_case = (!then.cut_short && !preview.actions.is_empty()).then_some(then.worst_case);
-    if let (Some(without), Some(with)) = (&anyway.end, &then.end) {
+    preview.worst_case =
+        (!with_commands.cut_short && !preview.actions.is_empty()).then_some(with_commands.worst_case);
+    if let (Some(without), Some(with)) = (&baseline.end, &with_commands.end) {
         let folders = ReportedFolders { observed, at: options.at };
         let untouched = commands
             .iter()
-            .filter(|_| !then.cut_short)
+            .filter(|_| !with_commands.cut_short)
             .flat_map(|it| folders.describe_untouched(state, with, it));
         preview.actions.extend(truncate_lines(untouched));
         preview.slots = list_changed_slots(state, without, with);
         preview.digest = digest_changes(commands, &preview.slots);
-        let is_known = options.checks_losses && !then.cut_short;
+        let is_known = options.checks_losses && !with_commands.cut_short;
         preview.tolerance =
             is_known.then(|| describe_tolerance_change(state, without, with, observed, verdicts)).flatten();
     }
     for command in commands {
         if let Command::Fence { node, .. } = command {
-            preview.loses.extend(displaced_instances(state, node, &then).take(MAX_LINES));
+            preview.loses.extend(displaced_instances(state, node, &with_commands).take(MAX_LINES));
             preview.quorum = Some(describe_quorum_without(state, observed, node));
         }
     }
     preview
 }
 
-/// Does the command name the slot's service or its node? One of another kind may be about anything.
+/// True if the command names the slot's service or node. Commands of other kinds may affect any slot.
 fn is_about(state: &State, command: &Command, slot: &SlotId) -> bool {
     match command {
         Command::Deploy { spec } => spec.name == slot.service,
@@ -143,19 +147,20 @@ fn is_about(state: &State, command: &Command, slot: &SlotId) -> bool {
     }
 }
 
-/// The instances that lose this node, the most important first, each with where it goes.
+/// The instances on this node in priority order, each with the node it will move to.
 fn displaced_instances(
     state: &State,
     node: &NodeId,
-    then: &Forecast,
+    forecast: &Forecast,
 ) -> impl Iterator<Item = DisplacedInstance> {
-    let known = |(slot, claim): (&SlotId, &Claim)| {
+    let describe = |(slot, claim): (&SlotId, &Claim)| {
         let service = state.services.get(&slot.service)?;
         let spec = service.spec_of(claim.version);
-        let (to, because) = match (then.starts.get(slot), then.wait_reasons.get(slot)) {
+        let (to, because) = match (forecast.starts.get(slot), forecast.wait_reasons.get(slot)) {
             (Some((to, because)), _) => {
                 let prefix = format!("{slot} ");
-                let mut lines = then.actions.iter().filter_map(|action| action.what.strip_prefix(&prefix));
+                let mut lines =
+                    forecast.actions.iter().filter_map(|action| action.what.strip_prefix(&prefix));
                 let loss = lines.find(|line| line.contains(WITHOUT_NEWEST_DATA));
                 (
                     Some(to.clone()),
@@ -163,10 +168,10 @@ fn displaced_instances(
                 )
             }
             (None, Some(because)) => (None, because.clone()),
-            (None, None) if then.cut_short => (None, NOT_FORESEEN.to_owned()),
-            (None, None) => match then.end.as_ref().map(|end| find_other_instance(end, slot, node)) {
+            (None, None) if forecast.cut_short => (None, NOT_FORESEEN.to_owned()),
+            (None, None) => match forecast.end.as_ref().map(|end| find_other_instance(end, slot, node)) {
                 Some(Some(other)) => (Some(other), "it runs there too".to_owned()),
-                Some(None) if !then.end.as_ref().is_some_and(|end| end.is_slot_wanted(slot)) => {
+                Some(None) if !forecast.end.as_ref().is_some_and(|end| end.is_slot_wanted(slot)) => {
                     (None, "it is not wanted any more".to_owned())
                 }
                 Some(None) | None => (None, "not foreseen: the next leader decides".to_owned()),
@@ -181,7 +186,7 @@ fn displaced_instances(
             state: spec.state_dir.is_some(),
         })
     };
-    let mut lost: Vec<DisplacedInstance> = state.claims_on_node(node).filter_map(known).collect();
+    let mut lost: Vec<DisplacedInstance> = state.claims_on_node(node).filter_map(describe).collect();
     lost.sort_by(|one, two| two.priority.cmp(&one.priority).then_with(|| one.slot.cmp(&two.slot)));
     lost.into_iter()
 }
@@ -234,7 +239,7 @@ fn truncate_lines(lines: impl Iterator<Item = String>) -> Vec<String> {
     lines
 }
 
-/// One thing that happens. Two are equal whatever caused them.
+/// One forecast action. Actions are compared by `what` alone, whatever their cause.
 struct ForecastAction {
     what: String,
     why: Option<String>,
@@ -251,7 +256,7 @@ impl ForecastAction {
     }
 }
 
-/// How things go on from a State until nothing is left to do.
+/// The course of events from a State until the planner has nothing left to do.
 #[derive(Default)]
 struct Forecast {
     actions: Vec<ForecastAction>,
@@ -261,40 +266,46 @@ struct Forecast {
     starts: BTreeMap<SlotId, (NodeId, String)>,
     /// Why a slot still waits at the end.
     wait_reasons: BTreeMap<SlotId, String>,
-    /// Was something left to do when it ended?
+    /// True if the forecast ran out of passes before the work was done.
     cut_short: bool,
-    /// How long it takes if every stop and start takes as long as it may.
+    /// The total time if every stop and start takes as long as allowed.
     worst_case: Millis,
-    /// What all of it leads to.
+    /// The final State.
     end: Option<State>,
 }
 
 impl Forecast {
     fn from_state(mut state: State, observed: &Observed, verdicts: &Verdicts, at: WallMs) -> Self {
         let before = state.clone();
-        let (mut course, folders) = (Forecast::default(), ReportedFolders { observed, at });
-        let (mut seen, mut planner) = (observed.clone(), Planner::default());
-        let (mut after, mut jumps, mut leaders) = (Millis(0), 0, 0);
-        let (last_round, mut obeyed) = (count_rounds(&state), None);
+        let mut forecast = Forecast::default();
+        let folders = ReportedFolders { observed, at };
+        let mut simulated = observed.clone();
+        let mut planner = Planner::default();
+        let mut after = Millis(0);
+        let mut jumps = 0;
+        let mut leaders = 0;
+        let last_round = count_rounds(&state);
+        let mut applied = None;
         for round in 0..=last_round {
             if round == last_round {
-                course.cut_short = true;
-                course.waiting.push(NOT_FORESEEN.to_owned());
+                forecast.cut_short = true;
+                forecast.waiting.push(NOT_FORESEEN.to_owned());
                 break;
             }
-            let next = planner.next_plan(&state, &seen, &forecast_verdicts(&before, &state, verdicts, after));
+            let next =
+                planner.next_plan(&state, &simulated, &forecast_verdicts(&before, &state, verdicts, after));
             if next.commands.is_empty() {
-                // A leader does not carry out what concerns itself: the next one continues.
-                let heir = next_leader(&state, &next).filter(|_| leaders < MAX_LEADER_CHANGES);
-                if let Some(heir) = heir {
+                // A leader does not carry out operations against itself, so continue with its successor.
+                let successor = next_leader(&state, &next).filter(|_| leaders < MAX_LEADER_CHANGES);
+                if let Some(successor) = successor {
                     leaders += 1;
-                    seen = hear_alive_nodes(with_leader(&seen, heir), verdicts);
+                    simulated = hear_alive_nodes(with_leader(&simulated, successor), verdicts);
                     continue;
                 }
-                // What is being started or copied right now comes to its end too.
-                if obeyed.is_none() {
-                    complete_all_work(&state, None, &mut seen);
-                    obeyed = Some(state.clone());
+                // Let the starts and copies that are already in progress complete.
+                if applied.is_none() {
+                    complete_all_work(&state, None, &mut simulated);
+                    applied = Some(state.clone());
                     continue;
                 }
                 let watch = next
@@ -306,61 +317,68 @@ impl Forecast {
                     next_moment(&next).filter(|left| jumps < MAX_TIME_JUMPS && after + *left <= HORIZON);
                 let left = watch.filter_map(|line| line.left).chain(other).min();
                 let Some(left) = left else {
-                    course.record_waiting(&next, |slot| folders.describe_newest(&before, slot));
+                    forecast.record_waiting(&next, |slot| folders.describe_newest(&before, slot));
                     break;
                 };
                 (after, jumps) = (after + left, jumps + u32::from(other == Some(left)));
-                course.worst_case = course.worst_case + left;
-                age_watched_instances(&state, &mut seen, left);
-                seen = advance_time(&seen, verdicts, left);
+                forecast.worst_case = forecast.worst_case + left;
+                age_watched_instances(&state, &mut simulated, left);
+                simulated = advance_time(&simulated, verdicts, left);
                 continue;
             }
-            course.worst_case = course.worst_case + max_step_time(&state, &next.commands);
+            forecast.worst_case = forecast.worst_case + max_step_time(&state, &next.commands);
             let describe = |command| {
                 let data = folders.describe_confirmation(&before, &state, command).into_iter();
                 describe_command(&state, command).into_iter().chain(data.map(|line| (line, None))).collect()
             };
             let descriptions: Vec<Vec<_>> = next.commands.iter().map(describe).collect();
-            let taken = apply_commands(&mut state, &Actor::Planner, at, &next.commands);
-            for ((command, description), taken) in next.commands.iter().zip(descriptions).zip(&taken) {
-                if taken.is_err() {
+            let results = apply_commands(&mut state, &Actor::Planner, at, &next.commands);
+            for ((command, description), results) in next.commands.iter().zip(descriptions).zip(&results) {
+                if results.is_err() {
                     continue;
                 }
                 if let Command::Grant { slot, node, because, .. } = command {
-                    course.starts.entry(slot.clone()).or_insert_with(|| (node.clone(), because.clone()));
+                    forecast.starts.entry(slot.clone()).or_insert_with(|| (node.clone(), because.clone()));
                 }
-                course.actions.extend(description.into_iter().map(|(what, why)| ForecastAction {
+                forecast.actions.extend(description.into_iter().map(|(what, why)| ForecastAction {
                     what,
                     why,
                     after,
                 }));
             }
-            // If the whole plan was refused, it would only be made again.
-            if taken.iter().all(Result::is_err) {
+            // If every command was refused, the next pass would only produce the same plan.
+            if results.iter().all(Result::is_err) {
                 break;
             }
-            complete_all_work(&state, obeyed.replace(state.clone()).as_ref(), &mut seen);
+            complete_all_work(&state, applied.replace(state.clone()).as_ref(), &mut simulated);
         }
-        course.end = Some(state);
-        course
+        forecast.end = Some(state);
+        forecast
     }
 
     fn record_waiting(&mut self, plan: &Plan, describe_newest: impl Fn(&SlotId) -> String) {
-        // An operation waits for what its node or its instance waits for: that is said once.
+        // Omit an operation's line if its node or instance has the same line.
         let is_operation = |subject: &Subject| matches!(subject, Subject::Operation(_));
-        let is_said =
+        let is_duplicate =
             |line| plan.waiting.iter().any(|(other, lines)| !is_operation(other) && lines.contains(line));
         for (subject, lines) in &plan.waiting {
-            for line in lines.iter().filter(|line| !(is_operation(subject) && is_said(line))) {
+            for line in lines.iter().filter(|line| !(is_operation(subject) && is_duplicate(line))) {
                 let what = match (subject, &line.cause) {
                     (Subject::Slot(slot), WaitCause::Data { .. }) => {
                         format!(" for its data{}", describe_newest(slot))
                     }
                     _ => String::new(),
                 };
-                self.waiting.push(format!("{subject} waits{what}: {}", line.cause));
+                let cause = line.cause.to_string();
+                // The canary is healthy only in the forecast, which assumes that every start succeeds.
+                self.waiting.push(match cause.strip_prefix(HEALTHY_CANARY) {
+                    Some(commands) => {
+                        format!("once the canary is healthy, the rollout will wait for you: {commands}")
+                    }
+                    None => format!("{subject} waits{what}: {cause}"),
+                });
                 if let Subject::Slot(slot) = subject {
-                    self.wait_reasons.entry(slot.clone()).or_insert_with(|| line.cause.to_string());
+                    self.wait_reasons.entry(slot.clone()).or_insert(cause);
                 }
             }
         }
@@ -385,7 +403,7 @@ fn next_leader(state: &State, plan: &Plan) -> Option<NodeId> {
     state.node_by_raft_id(id).map(|(node, _)| node.clone())
 }
 
-/// The time until the planner continues by itself. Restarts in place are the host's own and change no plan.
+/// The time until the planner's next deadline. Restarts in place are ignored, because they do not change the plan.
 fn next_moment(plan: &Plan) -> Option<Millis> {
     let timed = plan.waiting.values().flatten().filter(|line| {
         matches!(

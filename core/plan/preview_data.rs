@@ -1,12 +1,12 @@
 //! The lines of a preview that name data: those that would be copied, put aside or left, with their size and age.
 
-use crate::command::{Command, DataChange};
-use crate::data::{DataFolder, DataSource, find_generation};
-use crate::ids::{NodeId, SlotId, Token};
-use crate::observation::Observed;
-use crate::plan_report::{WITHOUT_NEWEST_DATA, describe_contents};
-use crate::state::{DataHome, State};
-use crate::units::WallMs;
+use quorate_model::data::{DataFolder, DataSource, find_generation};
+use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::observation::Observed;
+use quorate_model::units::WallMs;
+use quorate_state::command::{Command, DataChange};
+use quorate_state::plan_report::{WITHOUT_NEWEST_DATA, describe_contents};
+use quorate_state::{DataHome, State};
 
 /// The folders as the nodes report them now. A forecast changes its own copy of the reports, and measures nothing.
 #[derive(Clone, Copy)]
@@ -49,7 +49,8 @@ impl<'a> ReportedFolders<'a> {
         let Command::ChangeData(slot, DataChange::Confirm { base, .. }) = command else { return Vec::new() };
         let Some(data) = state.data.get(slot) else { return Vec::new() };
         let Some((home, pending)) = data.home.as_ref().zip(data.pending.as_ref()) else { return Vec::new() };
-        let (from, to) = (&home.node, &pending.node);
+        let from = &home.node;
+        let to = &pending.node;
         let newest = now.data_home(slot).and_then(|home| self.find_home(slot, home));
         let is_copied = matches!(pending.source, DataSource::Copied { .. });
         if from == to && *base == Some(home.marked_generation()) {
@@ -63,7 +64,8 @@ impl<'a> ReportedFolders<'a> {
                 Some(_) => format!("the copy on {to}{}", self.describe(used)),
                 None => format!("an empty folder on {to}"),
             };
-            let (contents, fate) = (self.describe(newest), if from == to { "are put aside" } else { "stay" });
+            let contents = self.describe(newest);
+            let fate = if from == to { "are put aside" } else { "stay" };
             lines.push(format!(
                 "{slot} gets {start}, {WITHOUT_NEWEST_DATA}{contents}, which {fate} on {from}"
             ));
@@ -106,7 +108,8 @@ impl<'a> ReportedFolders<'a> {
                     )];
                 }
                 let lines = data.displaced.iter().map(|it| {
-                    let (node, contents) = (&it.home.node, self.describe(self.find_home(slot, &it.home)));
+                    let node = &it.home.node;
+                    let contents = self.describe(self.find_home(slot, &it.home));
                     format!(
                         "{slot} gives up the data that it left on {node}{contents}; they become an older copy"
                     )

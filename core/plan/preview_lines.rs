@@ -1,11 +1,11 @@
-//! What the planner's commands do, as the lines of a preview.
+//! Describes the planner's commands as the lines of a preview.
 
-use crate::command::{Command, OperationStep};
-use crate::event::describe_placement;
-use crate::evidence::Evidence;
-use crate::state::{OperationKind, State};
+use quorate_model::evidence::Evidence;
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::event::describe_placement;
+use quorate_state::{OperationKind, State};
 
-/// A planner's command for people; `None` for one that only records what happened.
+/// Describes a planner command as an action and an optional reason. `None` for commands that only record a fact.
 pub(super) fn describe_command(state: &State, command: &Command) -> Option<(String, Option<String>)> {
     let explained = |what: String, why: &str| Some((what, Some(why.to_owned())));
     let plain = |what: String| Some((what, None));
@@ -23,17 +23,17 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
             explained(format!("{slot} is free to start elsewhere"), &evidence.describe())
         }
         Command::MarkLost { node, because, .. } => {
-            explained(format!("{node} is committed lost"), &because.join("; "))
+            explained(format!("{node} will be declared lost"), &because.join("; "))
         }
         Command::Rejoin { node, .. } => plain(format!("{node} is let back in")),
         Command::TakeInventory { node, .. } => plain(format!("what runs on {node} is taken in")),
         Command::RemoveNode { node } => plain(format!("{node} is forgotten")),
         Command::Drain { node, .. } => plain(format!("{node} is drained")),
-        Command::Fence { node, reason } => explained(format!("{node} is fenced"), reason),
+        Command::Fence { node, reason } => explained(format!("fencing of {node} will begin"), reason),
         Command::Advance { operation, step, .. } => {
             describe_step(&state.operations.get(operation)?.kind, step)
         }
-        // Begun by the planner only to be taken on at once, or never made by it.
+        // A migration is described by its first step instead. The others only record facts, or are not the planner's.
         Command::Migrate { .. }
         | Command::Bootstrap { .. }
         | Command::Recover(_)
@@ -82,7 +82,7 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
     }
 }
 
-/// What a step does, and why where it says so.
+/// Describes an operation step as an action and an optional reason.
 fn describe_step(kind: &OperationKind, step: &OperationStep) -> Option<(String, Option<String>)> {
     match (kind, step) {
         (OperationKind::Migration(migration), OperationStep::Prepare { target, .. })
@@ -94,7 +94,7 @@ fn describe_step(kind: &OperationKind, step: &OperationStep) -> Option<(String, 
             let how = if *live { ", and runs on meanwhile" } else { "" };
             Some((format!("{} moves from {} to {target}{how}", migration.slot, migration.source), None))
         }
-        (OperationKind::Migration(_), OperationStep::Finish) => None,
+        (OperationKind::Migration(_) | OperationKind::Fence(_), OperationStep::Finish) => None,
         (_, OperationStep::Finish) => Some((format!("{} is done", kind.describe()), None)),
         (_, OperationStep::Fail { because }) => {
             Some((format!("{} fails", kind.describe()), Some(because.clone())))

@@ -1,56 +1,59 @@
-//! Finds the best node for a slot without rating every node again. Services that need the same share a ranking of the
-//! nodes, in which only those are rated anew that got an instance since. The rules are those of `placement`.
+//! Finds the best node for a slot without rating every node again. Services with the same needs share a ranking, in
+//! which only the nodes that have since received an instance are rated again. The rules are those of `placement`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{NodeId, ServiceName, SlotId};
-use crate::plan::context::PlanContext;
-use crate::plan::placement::{NodeRater, PlacementRequest, Score, find_cell_obstacle};
-use crate::plan::siblings::{SiblingInstances, zone_of};
-use crate::spec::ServiceSpec;
-use crate::state::NodeRecord;
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::ServiceSpec;
+use quorate_state::NodeRecord;
 
-/// Rankings kept in one pass. A service that shares none costs one look at every node.
+use crate::context::PlanContext;
+use crate::placement::{NodeRater, PlacementRequest, Score, find_cell_obstacle};
+use crate::siblings::{SiblingInstances, zone_of};
+
+/// The maximum number of rankings kept in one pass. A service that shares no ranking costs one scan of all nodes.
 const MAX_RANKINGS: usize = 16;
 
-/// The rankings of one pass, the one that was used last at the end.
+/// The rankings of one pass, with the most recently used last.
 #[derive(Default)]
 pub(super) struct NodeRankings<'a> {
-    /// Of the service that was placed last.
+    /// The instances of the service that was placed last.
     siblings: Option<SiblingInstances<'a>>,
     rankings: Vec<NodeRanking<'a>>,
 }
 
-/// The nodes as they suit a slot that has never been anywhere.
+/// The nodes, ranked for a slot that has never run anywhere.
 struct NodeRanking<'a> {
-    /// The spec that it was made for.
+    /// The spec that the ranking was built for.
     spec: &'a ServiceSpec,
-    /// The nodes that could take it if they had room, with the score of those that have.
+    /// The eligible nodes, with a score for each one on which the slot fits.
     eligible: BTreeMap<&'a NodeId, (&'a NodeRecord, Option<Score<'a>>)>,
-    /// The instances in a zone count alike for all its nodes, so they are left out of these scores.
+    /// Scores by zone. `instances_in_zone` is the same for all nodes of a zone, so these scores leave it at zero.
     by_zone: BTreeMap<Option<&'a str>, BTreeSet<Score<'a>>>,
-    /// The service whose instances the scores count, and the nodes that have any.
+    /// The service whose instances the scores count. `occupied` lists the nodes with such instances.
     service: ServiceName,
     occupied: BTreeSet<&'a NodeId>,
     /// How many of the pass's reservations the scores count.
     reservations: usize,
 }
 
-/// Does every node suit both alike, but for their own instances?
+/// True if both specs rank the nodes the same way, apart from where their own instances run.
 fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let takes_from_host = |spec: &ServiceSpec| spec.workload.needs_exclusive_resource();
     one.resources == other.resources
         && one.placement == other.placement
-        && one.assets.artifact == other.assets.artifact
+        && one.extras.assets.artifact == other.extras.assets.artifact
         && find_cell_obstacle(one) == find_cell_obstacle(other)
         && one.workload.executor_kind() == other.workload.executor_kind()
         && one.required_plugins().eq(other.required_plugins())
+        && one.extras.restricted == other.extras.restricted
+        && (!one.extras.restricted || one.host_needs() == other.host_needs())
         && (one.name == other.name || !(takes_from_host(one) || takes_from_host(other)))
 }
 
 impl<'a> NodeRankings<'a> {
-    /// The best score and how many nodes fit, for a request without conditions; `spec` is the one that it names.
+    /// The best score and the number of fitting nodes, for a request without conditions. `spec` is the request's spec.
     pub fn find_best(
         &mut self,
         ctx: &PlanContext<'a>,
@@ -95,7 +98,7 @@ impl<'a> NodeRanking<'a> {
         ranking
     }
 
-    /// Rates the nodes again that got an instance since, or whose score counts the instances of another service.
+    /// Rates again the nodes that have received an instance since, or whose score counts another service's instances.
     fn catch_up(&mut self, rater: &NodeRater<'_, 'a>) {
         let history = &rater.ctx.reserved.history;
         let mut outdated: Vec<&NodeId> = history[self.reservations..].iter().collect();
@@ -126,7 +129,7 @@ impl<'a> NodeRanking<'a> {
         }
     }
 
-    /// The best is the highest of some zone, or a node that this slot is on, last ran on or avoids.
+    /// The best node is either the top node of a zone, or a node that this slot is on, last ran on, or avoids.
     fn find_best(&self, rater: &NodeRater<'_, 'a>) -> Option<(Score<'a>, usize)> {
         let known = rater.nodes_known_to_slot();
         let firsts = self.by_zone.iter().filter_map(|(zone, ranked)| {

@@ -1,25 +1,29 @@
-//! Drives rollouts through their stages. Instances of older versions are replaced a few at a time, unhealthy ones first,
-//! and the next only once a new one has proven itself. `grants` makes the new grant; `rollout_failure` says when a
-//! version does not live.
+//! Drives rollouts through their stages. Old instances are replaced a few at a time, unhealthy ones first, and each
+//! further replacement waits until a new instance has proven healthy. `grants` makes the new grants, and
+//! `rollout_failure` decides when a version has failed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::ended_runs::has_finished_unrecorded;
-use super::rollout_failure::{choose_last_step, explain_dead_version, is_failing};
-use crate::command::{Command, OperationStep, WatchedInstance};
-use crate::ids::{OperationId, ServiceName, SlotId};
-use crate::plan::context::PlanContext;
-use crate::plan::grants::wanted_slots;
-use crate::plan::placement::{PlacementRequest, choose_node};
-use crate::plan_report::{Subject, WaitCause};
-use crate::spec::UpdatePolicy;
-use crate::state::{
+use quorate_model::ids::{OperationId, ServiceName, SlotId};
+use quorate_model::spec::UpdatePolicy;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::{Command, OperationStep, WatchedInstance};
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{
     Claim, Operation, OperationKind, RolloutProgress, RolloutRecord, RolloutStage, ServiceRecord, State,
 };
-use crate::units::{Millis, WallMs};
 
-/// Begins the rollouts whose maintenance window is open. Apart from the planner, which knows no time of day.
+use super::ended_runs::has_finished_unrecorded;
+use super::rollout_failure::{choose_last_step, explain_dead_version, is_failing};
+use crate::context::PlanContext;
+use crate::grants::wanted_slots;
+use crate::placement::{PlacementRequest, choose_node};
+
+/// Begins the reason of a rollout that waits to be promoted. The operator's commands follow.
+pub(super) const HEALTHY_CANARY: &str = "the canary is healthy: ";
+
+/// Starts the rollouts whose maintenance window is open. Separate from the planner, which has no wall clock.
 pub fn plan_window_openings(state: &State, now: WallMs) -> Vec<Command> {
     let running = state.operations.iter().filter(|(_, operation)| operation.ended.is_none());
     let due = running.filter_map(|(id, operation)| {
@@ -51,7 +55,8 @@ struct RunningRollout<'a> {
 }
 
 pub(super) fn drive_rollouts(ctx: &mut PlanContext<'_>) {
-    let (state, unrecorded) = (ctx.state, RolloutProgress::default());
+    let state = ctx.state;
+    let unrecorded = RolloutProgress::default();
     let mut heads_of_groups = BTreeMap::new();
     for (id, operation) in ctx.running_operations() {
         let OperationKind::Rollout(record) = &operation.kind else { continue };
@@ -60,11 +65,11 @@ pub(super) fn drive_rollouts(ctx: &mut PlanContext<'_>) {
             continue;
         };
         let progress = state.rollouts.get(&record.service).unwrap_or(&unrecorded);
-        let mut policy = service.spec.update.unwrap_or_default();
-        if service.spec.update.is_none() || progress.previous.is_none() {
+        let mut policy = service.spec.extras.update.unwrap_or_default();
+        if service.spec.extras.update.is_none() || progress.previous.is_none() {
             policy.healthy_for = Millis(0);
         }
-        // Of several instances, one always stays.
+        // If the service has several instances, at least one keeps running.
         policy.parallel = policy.parallel.min(service.wanted_count().saturating_sub(1)).max(1);
         let head = progress
             .first_of_group
@@ -75,19 +80,21 @@ pub(super) fn drive_rollouts(ctx: &mut PlanContext<'_>) {
     }
 }
 
-fn drive_rollout(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, ahead: Option<&ServiceName>) {
-    let RunningRollout { id, operation, record, service, progress, .. } = *it;
-    let (name, subject) = (&record.service, Subject::Operation(id));
+fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead: Option<&ServiceName>) {
+    let RunningRollout { id, operation, record, service, progress, .. } = *rollout;
+    let name = &record.service;
+    let subject = Subject::Operation(id);
     if service.version > record.version {
         let because = format!("version {} came after version {}", service.version, record.version);
         return ctx.advance_operation(id, operation, OperationStep::Fail { because });
     }
-    // What fails of the version that is taken back serves nobody, and goes however the others are.
+    // In a rollback, failing instances of the bad version serve nobody, so they are replaced without waiting their
+    // turn.
     if progress.rollback.is_some() && !progress.is_paused {
-        let is_useless =
+        let is_failing_claim =
             |(slot, claim): &(&SlotId, &Claim)| claim.stop.is_none() && is_failing(ctx, slot, claim);
-        let useless: Vec<_> = outdated_claims(ctx, it).into_iter().filter(is_useless).collect();
-        useless.into_iter().for_each(|(slot, claim)| replace_claim(ctx, it, slot, claim));
+        let failing: Vec<_> = outdated_claims(ctx, rollout).into_iter().filter(is_failing_claim).collect();
+        failing.into_iter().for_each(|(slot, claim)| replace_claim(ctx, rollout, slot, claim));
     }
     match explain_dead_version(ctx, record, service).map(|because| choose_last_step(ctx, service, because)) {
         Some(step @ OperationStep::RollBack { .. }) => {
@@ -96,12 +103,13 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, ahead: Opti
         Some(step) => return ctx.advance_operation(id, operation, step),
         None => {}
     }
-    let found = find_newly_healthy(ctx, it);
+    let found = find_newly_healthy(ctx, rollout);
     if !found.is_empty() {
         return ctx.advance_operation(id, operation, OperationStep::Watch(found));
     }
-    let (old, unproven) = (outdated_claims(ctx, it), list_unproven(ctx, it));
-    if unproven.is_empty() && is_through_where_it_can_be(ctx, it, &old) {
+    let old = outdated_claims(ctx, rollout);
+    let unproven = list_unproven(ctx, rollout);
+    if unproven.is_empty() && is_through_where_it_can_be(ctx, rollout, &old) {
         return ctx.advance_operation(id, operation, OperationStep::Promote);
     }
     if old.is_empty() && progress.stage >= RolloutStage::Replacing && !progress.is_paused {
@@ -109,7 +117,7 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, ahead: Opti
             return;
         }
         return match unproven.iter().any(|(_, left)| left.is_some()) {
-            true => report_unproven(ctx, it, &unproven),
+            true => report_unproven(ctx, rollout, &unproven),
             false => ctx.advance_operation(id, operation, OperationStep::Finish),
         };
     }
@@ -137,54 +145,55 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, ahead: Opti
             );
         }
         (RolloutStage::Queued, None) => ctx.advance_operation(id, operation, OperationStep::Promote),
-        (RolloutStage::Canary, _) => drive_canaries(ctx, it, old, unproven),
+        (RolloutStage::Canary, _) => drive_canaries(ctx, rollout, old, unproven),
         (RolloutStage::Replacing | RolloutStage::Done, _) => {
-            replace_claims(ctx, it, old, unproven, usize::MAX);
+            replace_claims(ctx, rollout, old, unproven, usize::MAX);
         }
     }
 }
 
-/// Is all that is left on lost nodes, or new and without room? That may last for days, in which the version is not to be
-/// taken back for other causes, nor its group kept waiting.
+/// True if only instances on lost nodes, and new slots without capacity, remain. That can last for days, during which
+/// unrelated failures must not roll the version back, and the rest of the group must not wait.
 fn is_through_where_it_can_be(
     ctx: &PlanContext<'_>,
-    it: &RunningRollout<'_>,
+    rollout: &RunningRollout<'_>,
     old: &[(&SlotId, &Claim)],
 ) -> bool {
-    let slots = || ctx.slots_of(&it.record.service).filter(|(slot, _)| ctx.is_wanted(slot));
+    let slots = || ctx.slots_of(&rollout.record.service).filter(|(slot, _)| ctx.is_wanted(slot));
     let empty = || slots().filter(|(_, record)| record.claims.is_empty());
-    it.progress.stage == RolloutStage::Replacing
-        && it.progress.previous.is_some()
-        && !it.progress.is_paused
+    rollout.progress.stage == RolloutStage::Replacing
+        && rollout.progress.previous.is_some()
+        && !rollout.progress.is_paused
         && old.iter().all(|(_, claim)| ctx.is_lost(&claim.node))
         && (!old.is_empty() || empty().next().is_some())
         && empty().all(|(_, record)| record.last_ended.is_none())
         && slots().any(|(slot, record)| record.claims.iter().any(|claim| ctx.is_healthy(slot, claim)))
 }
 
-/// A slot that has yet to show that the new version lives; if it is healthy, with the time for which it has to stay so.
+/// A slot that has yet to prove the new version. If the slot is healthy, includes how much longer it must stay so.
 type UnprovenSlot = (SlotId, Option<Millis>);
 
-/// Canaries are failing instances, else the highest ordinals: the lowest one often has a special part.
+/// Canaries are the failing instances first, then the highest ordinals, because the lowest often has a special role.
 fn drive_canaries(
     ctx: &mut PlanContext<'_>,
-    it: &RunningRollout<'_>,
+    rollout: &RunningRollout<'_>,
     mut old: Vec<(&SlotId, &Claim)>,
     unproven: Vec<UnprovenSlot>,
 ) {
-    let name = &it.record.service;
+    let name = &rollout.record.service;
     let has_new =
-        |slot: &SlotId| ctx.slot_claims(slot).iter().any(|claim| claim.version == it.record.version);
+        |slot: &SlotId| ctx.slot_claims(slot).iter().any(|claim| claim.version == rollout.record.version);
     let is_canary = |slot: &SlotId| {
-        it.progress.canaries.contains(&slot.ordinal) || has_new(slot) || ctx.is_finished(slot)
+        rollout.progress.canaries.contains(&slot.ordinal) || has_new(slot) || ctx.is_finished(slot)
     };
-    let canaries: Vec<SlotId> = wanted_slots(name, it.service).filter(is_canary).collect();
-    let missing = (it.policy.canary.min(it.service.wanted_count()) as usize).saturating_sub(canaries.len());
+    let canaries: Vec<SlotId> = wanted_slots(name, rollout.service).filter(is_canary).collect();
+    let missing =
+        (rollout.policy.canary.min(rollout.service.wanted_count()) as usize).saturating_sub(canaries.len());
     if missing > 0 && old.is_empty() {
-        report_unhealthy_slots(ctx, it.id, it.record, it.service);
+        report_unhealthy_slots(ctx, rollout.id, rollout.record, rollout.service);
     }
     if missing > 0 {
-        // Which ones they are must not depend on which instance is quicker to start.
+        // The choice of canaries must not depend on which instance starts faster.
         old.sort_by_cached_key(|(slot, claim)| {
             (
                 ctx.is_lost(&claim.node),
@@ -195,75 +204,76 @@ fn drive_canaries(
             )
         });
         old.truncate(missing);
-        return replace_claims(ctx, it, old, unproven, missing);
+        return replace_claims(ctx, rollout, old, unproven, missing);
     }
     let time_left = |slot: &SlotId| {
-        ctx.slot_claims(slot).iter().filter_map(|claim| time_to_proof(ctx, it, slot, claim)).min()
+        ctx.slot_claims(slot).iter().filter_map(|claim| time_to_proof(ctx, rollout, slot, claim)).min()
     };
     let waiting =
         canaries.iter().filter(|slot| ctx.is_wanted(slot)).map(|slot| (slot.clone(), time_left(slot)));
     let waiting: Vec<UnprovenSlot> = waiting.filter(|(_, left)| *left != Some(Millis(0))).collect();
     if !waiting.is_empty() {
-        report_unproven(ctx, it, &waiting);
-        // A node that was lost may have brought a canary's old instance back.
+        report_unproven(ctx, rollout, &waiting);
+        // A node that was lost may have come back with a canary's old instance.
         old.retain(|(slot, claim)| claim.stop.is_none() && canaries.binary_search(slot).is_ok());
-        replace_claims(ctx, it, old, unproven, usize::MAX);
-    } else if it.policy.needs_approval {
+        replace_claims(ctx, rollout, old, unproven, usize::MAX);
+    } else if rollout.policy.needs_approval {
         let detail =
-            format!("the canary is healthy: quorate rollout promote {name}, or quorate rollout undo {name}");
-        ctx.report_waiting(Subject::Operation(it.id), WaitCause::Operator { detail }, None);
+            format!("{HEALTHY_CANARY}quorate rollout promote {name}, or quorate rollout undo {name}");
+        ctx.report_waiting(Subject::Operation(rollout.id), WaitCause::Operator { detail }, None);
     } else {
-        ctx.advance_operation(it.id, it.operation, OperationStep::Promote);
+        ctx.advance_operation(rollout.id, rollout.operation, OperationStep::Promote);
     }
 }
 
-/// Stops at most `most` of these claims. A broken version costs no more instances than may be replaced at a time, even
-/// where the others count as not healthy yet.
+/// Stops at most `most` of these claims. Unproven slots count against `parallel`, so a broken version takes down no
+/// more instances than that, even if the others do not count as healthy yet.
 fn replace_claims(
     ctx: &mut PlanContext<'_>,
-    it: &RunningRollout<'_>,
+    rollout: &RunningRollout<'_>,
     old: Vec<(&SlotId, &Claim)>,
     mut unproven: Vec<UnprovenSlot>,
     most: usize,
 ) {
-    // Where a successor starts must not depend on which stop is quicker, or no preview could foretell it.
+    // Wait for unwanted slots to stop first. If placement depended on which stop is faster, no preview could predict
+    // it.
     if let Some((slot, claim)) =
         old.iter().find(|(slot, claim)| !ctx.is_wanted(slot) && !ctx.is_lost(&claim.node))
     {
-        return replace_claim(ctx, it, slot, claim);
+        return replace_claim(ctx, rollout, slot, claim);
     }
-    let limit = (it.policy.parallel as usize).min(unproven.len().saturating_add(most));
+    let limit = (rollout.policy.parallel as usize).min(unproven.len().saturating_add(most));
     for (slot, claim) in old {
         if unproven.len() >= limit {
-            return report_unproven(ctx, it, &unproven);
+            return report_unproven(ctx, rollout, &unproven);
         }
         let was_stopping = ctx.is_stopping(slot, claim);
-        replace_claim(ctx, it, slot, claim);
+        replace_claim(ctx, rollout, slot, claim);
         if !was_stopping && ctx.is_stopping(slot, claim) {
             unproven.push((slot.clone(), None));
         }
     }
 }
 
-fn report_unproven(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, unproven: &[UnprovenSlot]) {
+fn report_unproven(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, unproven: &[UnprovenSlot]) {
     let Some((slot, left)) = unproven.iter().min_by_key(|(_, left)| (left.is_none(), *left)) else { return };
     let detail = match left {
-        Some(_) => format!("{slot} has to stay healthy for {}", it.policy.healthy_for),
-        None => format!("{slot} has to become healthy in version {} first", it.record.version),
+        Some(_) => format!("{slot} has to stay healthy for {}", rollout.policy.healthy_for),
+        None => format!("{slot} has to become healthy in version {} first", rollout.record.version),
     };
-    ctx.report_waiting(Subject::Operation(it.id), WaitCause::Throttled { detail }, *left);
+    ctx.report_waiting(Subject::Operation(rollout.id), WaitCause::Throttled { detail }, *left);
 }
 
-/// The run under a claim as it is now, if it is of the new version and healthy.
+/// The claim's current run, if it is healthy and of the new version.
 fn find_healthy_run(
     ctx: &PlanContext<'_>,
-    it: &RunningRollout<'_>,
+    rollout: &RunningRollout<'_>,
     slot: &SlotId,
     claim: &Claim,
 ) -> Option<WatchedInstance> {
     let instance = ctx
         .reported_instance(slot, claim)
-        .filter(|_| claim.version == it.record.version && ctx.is_healthy(slot, claim))?;
+        .filter(|_| claim.version == rollout.record.version && ctx.is_healthy(slot, claim))?;
     Some(WatchedInstance {
         ordinal: slot.ordinal,
         token: claim.token,
@@ -272,66 +282,66 @@ fn find_healthy_run(
     })
 }
 
-/// Its age when it was first found healthy.
-fn watched_since(it: &RunningRollout<'_>, run: WatchedInstance) -> Option<Millis> {
-    let first = it.progress.watched.get(&run.ordinal)?;
+/// The run's age when it was first seen healthy.
+fn watched_since(rollout: &RunningRollout<'_>, run: WatchedInstance) -> Option<Millis> {
+    let first = rollout.progress.watched.get(&run.ordinal)?;
     ((first.token, first.restarts) == (run.token, run.restarts)).then_some(first.age)
 }
 
-fn find_newly_healthy(ctx: &PlanContext<'_>, it: &RunningRollout<'_>) -> Vec<WatchedInstance> {
-    let slots = ctx.slots_of(&it.record.service).take_while(|_| it.policy.healthy_for > Millis(0));
+fn find_newly_healthy(ctx: &PlanContext<'_>, rollout: &RunningRollout<'_>) -> Vec<WatchedInstance> {
+    let slots = ctx.slots_of(&rollout.record.service).take_while(|_| rollout.policy.healthy_for > Millis(0));
     let runs = slots.filter_map(|(slot, record)| {
-        record.claims.iter().rev().find_map(|claim| find_healthy_run(ctx, it, slot, claim))
+        record.claims.iter().rev().find_map(|claim| find_healthy_run(ctx, rollout, slot, claim))
     });
-    runs.filter(|run| watched_since(it, *run).is_none()).collect()
+    runs.filter(|run| watched_since(rollout, *run).is_none()).collect()
 }
 
-/// For how much longer a healthy instance of the new version has to stay so.
+/// How much longer a healthy instance of the new version must stay healthy.
 fn time_to_proof(
     ctx: &PlanContext<'_>,
-    it: &RunningRollout<'_>,
+    rollout: &RunningRollout<'_>,
     slot: &SlotId,
     claim: &Claim,
 ) -> Option<Millis> {
-    if claim.version == it.record.version && has_finished_unrecorded(ctx, slot, claim) {
+    if claim.version == rollout.record.version && has_finished_unrecorded(ctx, slot, claim) {
         return Some(Millis(0));
     }
-    let run = find_healthy_run(ctx, it, slot, claim)?;
-    let healthy_for = watched_since(it, run).map_or(0, |since| run.age.0.saturating_sub(since.0));
-    Some(Millis(it.policy.healthy_for.0.saturating_sub(healthy_for)))
+    let run = find_healthy_run(ctx, rollout, slot, claim)?;
+    let healthy_for = watched_since(rollout, run).map_or(0, |since| run.age.0.saturating_sub(since.0));
+    Some(Millis(rollout.policy.healthy_for.0.saturating_sub(healthy_for)))
 }
 
-fn list_unproven(ctx: &PlanContext<'_>, it: &RunningRollout<'_>) -> Vec<UnprovenSlot> {
-    let wanted = wanted_slots(&it.record.service, it.service).filter(|slot| ctx.is_wanted(slot));
+fn list_unproven(ctx: &PlanContext<'_>, rollout: &RunningRollout<'_>) -> Vec<UnprovenSlot> {
+    let wanted = wanted_slots(&rollout.record.service, rollout.service).filter(|slot| ctx.is_wanted(slot));
     let unproven = wanted.filter_map(|slot| {
         let claims = ctx.slot_claims(&slot);
         if claims.is_empty() {
-            return choose_node(ctx, &PlacementRequest::anywhere(&slot, &it.service.spec))
+            return choose_node(ctx, &PlacementRequest::anywhere(&slot, &rollout.service.spec))
                 .is_ok()
                 .then_some((slot, None));
         }
         let left = claims.iter().filter(|claim| !ctx.is_lost(&claim.node)).find_map(|claim| {
-            let left = time_to_proof(ctx, it, &slot, claim).filter(|_| !ctx.is_stopping(&slot, claim));
-            let is_changing = claim.version == it.record.version || ctx.is_stopping(&slot, claim);
+            let left = time_to_proof(ctx, rollout, &slot, claim).filter(|_| !ctx.is_stopping(&slot, claim));
+            let is_changing = claim.version == rollout.record.version || ctx.is_stopping(&slot, claim);
             (is_changing && left != Some(Millis(0))).then_some(left)
         })?;
         Some((slot, left))
     });
-    unproven.take(it.policy.parallel as usize).collect()
+    unproven.take(rollout.policy.parallel as usize).collect()
 }
 
 /// Claims of older versions, unhealthy ones first.
-fn outdated_claims<'a>(ctx: &PlanContext<'a>, it: &RunningRollout<'_>) -> Vec<(&'a SlotId, &'a Claim)> {
+fn outdated_claims<'a>(ctx: &PlanContext<'a>, rollout: &RunningRollout<'_>) -> Vec<(&'a SlotId, &'a Claim)> {
     let mut old: Vec<(&SlotId, &Claim)> = ctx
-        .slots_of(&it.record.service)
+        .slots_of(&rollout.record.service)
         .flat_map(|(slot, record)| record.claims.iter().map(move |claim| (slot, claim)))
-        .filter(|(_, claim)| claim.version < it.record.version)
+        .filter(|(_, claim)| claim.version < rollout.record.version)
         .collect();
     old.sort_by_cached_key(|(slot, claim)| ctx.is_healthy(slot, claim));
     old
 }
 
-/// Says which slots have no healthy instance of the new version yet. False if there is none such.
+/// Reports the slots that have no healthy instance of the new version yet. Returns false if there are none.
 fn report_unhealthy_slots(
     ctx: &mut PlanContext<'_>,
     id: OperationId,
@@ -356,8 +366,10 @@ fn report_unhealthy_slots(
     true
 }
 
-fn replace_claim(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, slot: &SlotId, claim: &Claim) {
-    let (id, rollout, node) = (it.id, it.record, claim.node.clone());
+fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: &SlotId, claim: &Claim) {
+    let id = rollout.id;
+    let record = rollout.record;
+    let node = claim.node.clone();
     let subject = Subject::Operation(id);
     if ctx.is_moving(slot) {
         let detail = format!("{slot} is being moved, and is replaced afterwards");
@@ -367,18 +379,18 @@ fn replace_claim(ctx: &mut PlanContext<'_>, it: &RunningRollout<'_>, slot: &Slot
         let because = if ctx.is_lost(&node) { format!("{node} is lost") } else { "its stop".to_owned() };
         return ctx.report_waiting(subject, WaitCause::Stopping { node, because }, None);
     }
-    // This pass already stops or ends it.
+    // This pass already stops the instance or ends its claim.
     if ctx.interrupted.contains(slot) || ctx.is_ending(slot, claim) {
         return;
     }
-    match ctx.check_healthy_minimum(slot, it.policy.parallel) {
+    match ctx.check_healthy_minimum(slot, rollout.policy.parallel) {
         Err(detail) => ctx.report_waiting(subject, WaitCause::Throttled { detail }, None),
         Ok(()) if ctx.reserve_token(slot) => {
             ctx.interrupted.insert(slot.clone());
             ctx.push_command(Command::StopClaim {
                 slot: slot.clone(),
                 token: claim.token,
-                because: format!("version {} replaces version {}", rollout.version, claim.version),
+                because: format!("version {} replaces version {}", record.version, claim.version),
                 operation: Some(id),
             });
         }

@@ -1,49 +1,52 @@
-//! Tells when the new version of a rollout does not live, and whether the service then goes back or holds.
+//! Decides when the new version of a rollout has failed, and whether the service then rolls back or holds.
+
+use quorate_model::ids::SlotId;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{ExitKind, Health, InstancePhase, InstanceReport, RunEnd};
+use quorate_model::spec::{OnFailure, RestartWhen, ServiceSpec, UpdatePolicy};
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::{Refusal, WaitCause};
+use quorate_state::{Claim, OperationKind, RolloutRecord, RolloutStage, ServiceRecord, slot_range};
 
 use super::ended_runs::{self, ReportedEnd};
-use crate::command::{Command, OperationStep};
-use crate::ids::SlotId;
-use crate::level::FeatureLevel;
-use crate::observation::{ExitKind, Health, InstancePhase, InstanceReport, RunEnd};
-use crate::plan::context::PlanContext;
-use crate::plan::grants::wanted_slots;
-use crate::plan::placement::{PlacementRequest, choose_node};
-use crate::plan_report::{Refusal, WaitCause};
-use crate::spec::{OnFailure, RestartWhen, ServiceSpec, UpdatePolicy};
-use crate::state::{Claim, OperationKind, RolloutRecord, RolloutStage, ServiceRecord, slot_range};
+use crate::context::PlanContext;
+use crate::grants::wanted_slots;
+use crate::placement::{PlacementRequest, choose_node};
 
-/// So many ends in a row, and a version counts as one that does not live.
+/// A version has failed after this many consecutive exits.
 const MAX_ENDS: u32 = 3;
-/// The same for a service with an `update:` section.
+/// The same limit for a service with an `update:` section.
 const MAX_ENDS_WITH_POLICY: u32 = 2;
 
-/// The `update:` section by which a new version is judged. The way back and a restart are given up less soon.
+/// The `update:` section that a new version is judged by. Rollbacks and restarts are judged more leniently.
 fn strict_policy(ctx: &PlanContext<'_>, service: &ServiceRecord) -> Option<UpdatePolicy> {
     service
         .spec
+        .extras
         .update
         .filter(|_| ctx.state.rollouts.get(&service.spec.name).is_some_and(|it| it.previous.is_some()))
 }
 
-/// What the service goes back to by itself, if it does. Work that ends is not run again in an old version unless its own
-/// file asks for that.
+/// The spec that the service rolls back to automatically, if any. A service whose restart policy is not `always` rolls
+/// back only if its own file asks for that, because its work would run again in the old version.
 fn find_way_back<'a>(ctx: &PlanContext<'_>, service: &'a ServiceRecord) -> Option<&'a ServiceSpec> {
     let standard =
         if service.spec.restart.when == RestartWhen::Always { ctx.state.on_failure } else { OnFailure::Hold };
-    let choice = service.spec.update.and_then(|policy| policy.on_failure).unwrap_or(standard);
+    let choice = service.spec.extras.update.and_then(|policy| policy.on_failure).unwrap_or(standard);
     let progress =
         ctx.state.rollouts.get(&service.spec.name).filter(|progress| progress.stage != RolloutStage::Done)?;
     progress.previous.filter(|_| choice == OnFailure::RollBack).map(|version| &**service.spec_of(version))
 }
 
-/// Is the claim's instance worse off than on its first way up?
+/// True if the claim's instance is not healthy, for another reason than its first start being in progress.
 pub(super) fn is_failing(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> bool {
-    ctx.reported_instance(slot, claim).is_some_and(|it| {
-        !it.is_healthy() && (it.restarts > 0 || it.health == Health::Unhealthy || !it.phase.may_run())
+    ctx.reported_instance(slot, claim).is_some_and(|instance| {
+        !instance.is_healthy()
+            && (instance.restarts > 0 || instance.health == Health::Unhealthy || !instance.phase.may_run())
     })
 }
 
-/// The last step of a rollout whose version does not live.
+/// The last step of a rollout whose version has failed.
 pub(super) fn choose_last_step(
     ctx: &PlanContext<'_>,
     service: &ServiceRecord,
@@ -64,7 +67,7 @@ pub(super) fn choose_last_step(
     OperationStep::RollBack { because }
 }
 
-/// After the grants: a version that fits nowhere, where the one before it would, is not waited for.
+/// Rolls back a version that fits on no node, if the previous version would fit. Runs after the grants.
 pub(super) fn roll_back_unplaceable(ctx: &mut PlanContext<'_>) {
     for (id, operation) in ctx.running_operations() {
         let OperationKind::Rollout(rollout) = &operation.kind else { continue };
@@ -79,7 +82,7 @@ pub(super) fn roll_back_unplaceable(ctx: &mut PlanContext<'_>) {
         else {
             continue;
         };
-        let may_pass = refusals.iter().any(|(node, refusal)| {
+        let may_fit_later = refusals.iter().any(|(node, refusal)| {
             let is_making_room =
                 ctx.state.claims_on_node(node).any(|(slot, claim)| ctx.is_stopping(slot, claim));
             (matches!(refusal, Refusal::NotAlive(_)) || is_making_room) && !ctx.is_lost(node)
@@ -90,7 +93,10 @@ pub(super) fn roll_back_unplaceable(ctx: &mut PlanContext<'_>) {
             .iter()
             .chain(&ctx.rollbacks)
             .any(|command| matches!(command, Command::Advance { operation, .. } if *operation == id));
-        if !may_pass && !has_step && choose_node(ctx, &PlacementRequest::anywhere(slot, previous)).is_ok() {
+        if !may_fit_later
+            && !has_step
+            && choose_node(ctx, &PlacementRequest::anywhere(slot, previous)).is_ok()
+        {
             let because = format!("{slot}: {}", WaitCause::NoNodeFits { refusals: refusals.clone() });
             ctx.rollbacks.push(Command::Advance {
                 operation: id,
@@ -99,11 +105,11 @@ pub(super) fn roll_back_unplaceable(ctx: &mut PlanContext<'_>) {
             });
         }
     }
-    // Last of all: they make new versions, which would void the grants of this pass.
+    // Rollbacks go last: they create new versions, which would invalidate the grants of this pass.
     ctx.plan.commands.append(&mut ctx.rollbacks);
 }
 
-/// Why the new version cannot live, if one of its instances shows it.
+/// Explains why the new version has failed, if one of its instances shows that.
 pub(super) fn explain_dead_version(
     ctx: &PlanContext<'_>,
     rollout: &RolloutRecord,
@@ -119,7 +125,7 @@ pub(super) fn explain_dead_version(
         ctx.slot_claims(&slot).iter().filter(new).find_map(|claim| {
             let instance = ctx.reported_instance(&slot, claim).filter(|_| !ctx.is_lost(&claim.node))?;
             if ctx.is_healthy(&slot, claim) {
-                // One that ends now and then would be watched anew for ever.
+                // An instance that exits now and then would otherwise restart its `healthy_for` period forever.
                 let end = instance.last_exit.as_ref().filter(|end| !end.was_ended_by_host())?;
                 let is_unstable =
                     strict_policy(ctx, service).is_some() && instance.restarts >= MAX_ENDS_WITH_POLICY;
@@ -130,11 +136,11 @@ pub(super) fn explain_dead_version(
                     )
                 });
             }
-            let lives_elsewhere = is_healthy_beside(ctx, rollout, claim);
-            let why = explain_dead_instance(ctx, &slot, service, claim, instance, lives_elsewhere)?;
-            // Then the node may be to blame: another one tries first.
-            let moves = lives_elsewhere
-                && ctx.state.level >= FeatureLevel(4)
+            let is_healthy_elsewhere = is_healthy_beside(ctx, rollout, claim);
+            let why = explain_dead_instance(ctx, &slot, service, claim, instance, is_healthy_elsewhere)?;
+            // If the version is healthy elsewhere, the node may be at fault, so another node tries first.
+            let moves = is_healthy_elsewhere
+                && ctx.state.level >= FeatureLevel::RUN_ENDS
                 && ended_runs::can_go_elsewhere(ctx, &slot, service, claim);
             let why = format!("{slot} {why} on {}", claim.node);
             (!moves).then(|| with_output(why, instance.last_output()))
@@ -142,7 +148,7 @@ pub(super) fn explain_dead_version(
     })
 }
 
-/// Does the new version live on another node than that of this claim?
+/// True if the new version is healthy on a node other than the claim's.
 fn is_healthy_beside(ctx: &PlanContext<'_>, rollout: &RolloutRecord, claim: &Claim) -> bool {
     ctx.slots_of(&rollout.service).any(|(slot, record)| {
         let mut others = record.claims.iter().filter(|other| other.version == rollout.version);
@@ -150,18 +156,21 @@ fn is_healthy_beside(ctx: &PlanContext<'_>, rollout: &RolloutRecord, claim: &Cla
     })
 }
 
-/// How an instance shows that its version does not live, such as `ended with code 3, 3 times in a row,`. Where the
-/// version is known to live elsewhere, a single failed health check shows nothing.
+/// Describes how an instance shows that its version has failed, such as `ended with code 3, 3 times in a row,`. If the
+/// version is healthy elsewhere, a single failed health check does not count.
 fn explain_dead_instance(
     ctx: &PlanContext<'_>,
     slot: &SlotId,
     service: &ServiceRecord,
     claim: &Claim,
     instance: &InstanceReport,
-    lives_elsewhere: bool,
+    is_healthy_elsewhere: bool,
 ) -> Option<String> {
     let spec = service.spec_of(claim.version);
-    if instance.phase == InstancePhase::Running && instance.health == Health::Unhealthy && !lives_elsewhere {
+    if instance.phase == InstancePhase::Running
+        && instance.health == Health::Unhealthy
+        && !is_healthy_elsewhere
+    {
         return Some(format!("fails its health check ({})", instance.last_probe()));
     }
     if let Some(policy) = strict_policy(ctx, service) {
@@ -171,20 +180,20 @@ fn explain_dead_instance(
             return Some(format!("is not healthy after {}", policy.deadline));
         }
         if let InstancePhase::StartFailed(why) = &instance.phase
-            && !lives_elsewhere
+            && !is_healthy_elsewhere
         {
             return Some(format!("could not start ({why})"));
         }
     }
     let ended = ReportedEnd::from_report(instance)?;
     match &ended.end {
-        RunEnd::Exited(end) if end.kind == ExitKind::Unhealthy && !lives_elsewhere => {
+        RunEnd::Exited(end) if end.kind == ExitKind::Unhealthy && !is_healthy_elsewhere => {
             return Some(ended.end.to_string());
         }
         RunEnd::Exited(end) if end.was_ended_by_host() => return None,
         RunEnd::Exited(_) | RunEnd::StartFailed(_) => {}
     }
-    // At the first level nothing remembers how work ended.
+    // Judge by the report: at low feature levels, State does not record how runs ended.
     if !ended.end.should_restart(spec.restart.when) {
         return (!ended.end.is_success()).then(|| ended.end.to_string());
     }

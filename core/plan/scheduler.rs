@@ -1,45 +1,55 @@
-//! Decides what time brings for jobs: ticks, deadlines, time-outs and retries, and whose turn it is. The planner then
+//! Schedules jobs: ticks, deadlines, timeouts, retries, and the order in which waiting runs start. The planner then
 //! finds nodes for the slots that have become wanted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::{AttemptId, Command, RunStep, Tick};
-use crate::ids::{GroupName, NodeId, ServiceName, SlotId};
-use crate::job::{
+use quorate_model::ids::{GroupName, NodeId, ServiceName, SlotId};
+use quorate_model::job::{
     AgreedTime, DueTimes, JobRun, RunCause, RunKey, RunOutcome, Runner, ShardStatus, Timetable, WallClocks,
 };
-use crate::observation::Observed;
-use crate::plan_report::{Plan, Subject, WaitCause, Waiting};
-use crate::session::SessionId;
-use crate::spec::JobPolicy;
-use crate::state::{JobRecord, RecordTable, State};
-use crate::units::{BootMs, Millis, WallMs};
+use quorate_model::observation::Observed;
+use quorate_model::session::SessionId;
+use quorate_model::spec::JobPolicy;
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::command::{AttemptId, Command, RunStep, Tick};
+use quorate_state::plan_report::{Plan, Subject, WaitCause, Waiting};
+use quorate_state::{JobRecord, RecordTable, State};
 
-/// So that they fit into one log entry with their grants.
+/// Limits the ticks of one pass, so that they fit into one log entry with their grants.
 const MAX_TICKS_PER_PASS: usize = 128;
-/// `missed: skip` still runs a time that is noticed so late: an election is no reason to leave it out.
+/// With `missed: skip`, a tick that is at most this late still runs, so that an election does not skip it.
 const ON_TIME: Millis = Millis(60_000);
-/// While the time is less certain, a new schedule does not begin: it might fire for the past, or not for years.
+/// A new schedule does not start while the time is less certain than this: it might fire for the past, or not for
+/// years.
 const MAX_CLOCK_DOUBT: Millis = Millis(60_000);
-/// A clock that is further off is named.
+/// A clock that is off by more than this is reported.
 const NOTABLE_SKEW: Millis = Millis(2_000);
 
-/// The leader's memory of what is due when. A new leader counts back-offs anew, so they get longer, never shorter.
+/// The leader's in-memory timers for jobs. A new leader restarts back-offs, so they can get longer but never shorter.
 #[derive(Debug, Clone, Default)]
 pub struct Scheduler {
     seen_jobs: RecordTable<ServiceName, JobRecord>,
     by_next_time: BTreeSet<(WallMs, ServiceName)>,
     /// Jobs whose schedule has yet to begin.
     restarted: BTreeSet<ServiceName>,
-    /// When each attempt was first seen running (false), and backing off (true).
-    first_seen: BTreeMap<(AttemptId, bool), BootMs>,
+    /// When this leader first saw each timer of an attempt.
+    first_seen: BTreeMap<(AttemptId, Timer), BootMs>,
     next_wakeup: Option<BootMs>,
+}
+
+/// The timers of an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    /// Stops a running attempt.
+    Timeout,
+    /// Retries after an attempt has ended.
+    Backoff,
 }
 
 /// What the scheduler proposes.
 #[derive(Debug, Clone)]
 pub struct ScheduledSteps {
-    /// As it will be after them, for the planner.
+    /// The State after these steps, for the planner to work on.
     pub state: State,
     commands: Vec<Command>,
     wrong_clocks: Vec<(NodeId, String)>,
@@ -52,7 +62,7 @@ impl ScheduledSteps {
         self.commands.extend(commands);
     }
 
-    /// Puts them before the commands that were planned on their State.
+    /// Puts the steps before the commands of a plan that was made from `self.state`.
     pub fn prepend_to(self, plan: &mut Plan) {
         plan.commands.splice(0..0, self.commands);
         for (node, detail) in self.wrong_clocks {
@@ -65,31 +75,32 @@ impl ScheduledSteps {
 }
 
 impl Scheduler {
-    /// When something will be due.
+    /// When the next tick or timer is due.
     pub fn next_wakeup(&self) -> Option<BootMs> {
         self.next_wakeup
     }
 
-    /// What is due now.
+    /// Returns the steps that are due now.
     pub fn next_steps(&mut self, state: &State, observed: &Observed, clocks: &WallClocks) -> ScheduledSteps {
         self.next_wakeup = None;
-        let mut out = ScheduledSteps { state: state.clone(), commands: Vec::new(), wrong_clocks: Vec::new() };
+        let mut steps =
+            ScheduledSteps { state: state.clone(), commands: Vec::new(), wrong_clocks: Vec::new() };
         if state.jobs.is_empty() {
-            return out;
+            return steps;
         }
         let voters: Vec<&NodeId> =
             observed.raft.voters.iter().filter_map(|id| Some(state.node_by_raft_id(*id)?.0)).collect();
-        let Some(time) = clocks.agreed_time(&observed.me, &voters, observed.now) else { return out };
+        let Some(time) = clocks.agreed_time(&observed.me, &voters, observed.now) else { return steps };
         self.index_jobs(state);
-        out.take_steps(self.plan_ticks(state, time, observed.now), time.earliest);
-        out.take_steps(self.plan_timers(&out.state, observed, time.earliest), time.earliest);
-        begin_runs(&mut out, time.earliest);
-        out.commands.extend(assign_workers(&out.state).into_iter().map(Command::AdvanceRun));
+        steps.take_steps(self.plan_ticks(state, time, observed.now), time.earliest);
+        steps.take_steps(self.plan_timers(&steps.state, observed, time.earliest), time.earliest);
+        begin_runs(&mut steps, time.earliest);
+        steps.commands.extend(assign_workers(&steps.state).into_iter().map(Command::AdvanceRun));
         let describe = |node: &NodeId| {
             Some((node.clone(), describe_skew(node, clocks.time_of(node, observed.now)?, time.earliest)?))
         };
-        out.wrong_clocks = state.nodes.keys().filter_map(describe).collect();
-        out
+        steps.wrong_clocks = state.nodes.keys().filter_map(describe).collect();
+        steps
     }
 
     fn index_jobs(&mut self, state: &State) {
@@ -105,7 +116,7 @@ impl Scheduler {
         }
     }
 
-    /// Is this time over? If not, the scheduler is to be asked again then.
+    /// True if no time is left. Otherwise schedules a wakeup for the moment when the time runs out.
     fn is_over(&mut self, left: Millis, now: BootMs) -> bool {
         if left > Millis(0) {
             self.next_wakeup = Some(self.next_wakeup.map_or(now + left, |other| other.min(now + left)));
@@ -129,7 +140,9 @@ impl Scheduler {
     }
 
     fn plan_timers(&mut self, state: &State, observed: &Observed, time: WallMs) -> Vec<RunStep> {
-        let (known, now, mut steps) = (std::mem::take(&mut self.first_seen), observed.now, Vec::new());
+        let known = std::mem::take(&mut self.first_seen);
+        let now = observed.now;
+        let mut steps = Vec::new();
         for (key, run) in state.open_runs.iter() {
             let Some(policy) = state.job_policy(&key.job) else { continue };
             let deadline = policy
@@ -140,17 +153,16 @@ impl Scheduler {
             {
                 steps.push(RunStep::Miss(key.clone()));
             }
-            for (id, is_backing_off, span) in list_timers(key, run, policy) {
-                let since = known.get(&(id.clone(), is_backing_off)).copied().unwrap_or(now);
-                self.first_seen.insert((id.clone(), is_backing_off), since);
+            for (id, timer, span) in list_timers(key, run, policy) {
+                let since = known.get(&(id.clone(), timer)).copied().unwrap_or(now);
+                self.first_seen.insert((id.clone(), timer), since);
                 let age = now.duration_since(since).max(reported_age(observed, &id, run).unwrap_or_default());
                 if self.is_over(span - age, now) {
                     let timed_out =
                         RunOutcome::TimedOut.with_detail(format!("it had not ended after {span}"));
-                    steps.push(if is_backing_off {
-                        RunStep::Retry(id)
-                    } else {
-                        RunStep::Stop(id, timed_out)
+                    steps.push(match timer {
+                        Timer::Backoff => RunStep::Retry(id),
+                        Timer::Timeout => RunStep::Stop(id, timed_out),
                     });
                 }
             }
@@ -160,8 +172,8 @@ impl Scheduler {
 }
 
 fn build_tick(state: &State, name: &ServiceName, time: AgreedTime) -> Option<Tick> {
-    let (job, policy) =
-        (state.jobs.get(name)?, state.services.get(name).filter(|it| !it.deleting)?.spec.job.as_ref()?);
+    let job = state.jobs.get(name)?;
+    let policy = state.services.get(name).filter(|it| !it.deleting)?.spec.extras.job.as_ref()?;
     let timetable = Timetable::of_job(name, policy);
     let (through, DueTimes { newest: mut due, older: mut missed }) = match job.through {
         None => (time.latest.max(job.last_tick), DueTimes::default()),
@@ -185,27 +197,23 @@ fn build_tick(state: &State, name: &ServiceName, time: AgreedTime) -> Option<Tic
     })
 }
 
-/// The attempts that something follows after a time: a retry (true) or their stop.
+/// The active timers of a run's attempts, each with its duration.
 fn list_timers(
     key: &RunKey,
     run: &JobRun,
     policy: &JobPolicy,
-) -> impl Iterator<Item = (AttemptId, bool, Millis)> {
+) -> impl Iterator<Item = (AttemptId, Timer, Millis)> {
     run.shards.iter().enumerate().filter_map(|(at, shard)| {
-        let span = match shard.status {
-            ShardStatus::Running => policy.timeout?,
-            ShardStatus::BackingOff => shard.retry_delay(policy),
+        let (timer, span) = match shard.status {
+            ShardStatus::Running => (Timer::Timeout, policy.timeout?),
+            ShardStatus::BackingOff => (Timer::Backoff, shard.retry_delay(policy)),
             ShardStatus::Ready | ShardStatus::Stopping(_) | ShardStatus::Done => return None,
         };
-        Some((
-            AttemptId { run: key.clone(), shard: at, token: shard.attempts.last()?.token },
-            shard.status == ShardStatus::BackingOff,
-            span,
-        ))
+        Some((AttemptId { run: key.clone(), shard: at, token: shard.attempts.last()?.token }, timer, span))
     })
 }
 
-/// For how long its node says that it runs. So a change of leader does not put a time-out off.
+/// How long the attempt has run according to its node, so that a change of leader does not delay the timeout.
 fn reported_age(observed: &Observed, id: &AttemptId, run: &JobRun) -> Option<Millis> {
     let Runner::Node(node) = &run.shards[id.shard].open_attempt()?.runner else { return None };
     let slot = SlotId { service: id.run.job.clone(), ordinal: run.first_slot + id.shard as u32 };
@@ -213,9 +221,9 @@ fn reported_age(observed: &Observed, id: &AttemptId, run: &JobRun) -> Option<Mil
     (instance.id.token == id.token && instance.phase.may_run()).then_some(instance.phase_age)
 }
 
-/// The runs that have waited longest get the free places of their job and group.
-fn begin_runs(out: &mut ScheduledSteps, at: WallMs) {
-    let state = out.state.clone();
+/// Begins waiting runs, longest wait first, within the limits of their job and group.
+fn begin_runs(steps: &mut ScheduledSteps, at: WallMs) {
+    let state = steps.state.clone();
     let mut waiting: Vec<_> = state.open_runs.iter().filter(|(_, run)| !run.has_begun()).collect();
     waiting.sort_by_key(|(key, run)| waiting_since(&state, key, run));
     let mut begun: BTreeMap<&GroupName, u32> = BTreeMap::new();
@@ -224,18 +232,18 @@ fn begin_runs(out: &mut ScheduledSteps, at: WallMs) {
             .run_limit_of(&key.job)
             .map(|(group, most)| (begun.entry(group).or_insert_with(|| state.count_begun_runs(group)), most));
         if limit.as_ref().is_some_and(|(count, most)| **count >= *most)
-            || out.state.find_free_slots(&key.job).is_none()
+            || steps.state.find_free_slots(&key.job).is_none()
         {
             continue;
         }
         if let Some((count, _)) = limit {
             *count += 1;
         }
-        out.take_steps([RunStep::Begin(key.clone())], at);
+        steps.take_steps([RunStep::Begin(key.clone())], at);
     }
 }
 
-/// Gives each ready shard to the least busy worker of its group, the oldest runs first.
+/// Assigns each ready shard to the least busy worker of its group, oldest runs first.
 fn assign_workers(state: &State) -> Vec<RunStep> {
     let mut busy: BTreeMap<&SessionId, u32> = BTreeMap::new();
     state.worker_attempts().for_each(|(session, ..)| *busy.entry(session).or_default() += 1);
@@ -245,7 +253,8 @@ fn assign_workers(state: &State) -> Vec<RunStep> {
         .filter_map(|(key, run)| Some((key, run, state.job_policy(&key.job)?.workers.as_ref()?)))
         .collect();
     runs.sort_by_key(|(key, run, _)| waiting_since(state, key, run));
-    let (mut steps, mut full_groups) = (Vec::new(), BTreeSet::new());
+    let mut steps = Vec::new();
+    let mut full_groups = BTreeSet::new();
     for (key, run, group) in runs {
         for (at, shard) in
             run.shards.iter().enumerate().filter(|(_, shard)| shard.status == ShardStatus::Ready)
@@ -271,16 +280,16 @@ fn assign_workers(state: &State) -> Vec<RunStep> {
 
 fn describe_skew(node: &NodeId, own: WallMs, agreed: WallMs) -> Option<String> {
     let skew = Millis((own.0.abs_diff(agreed.0) + 500) / 1_000 * 1_000);
-    let way = if own > agreed { "ahead of" } else { "behind" };
+    let direction = if own > agreed { "ahead of" } else { "behind" };
     (skew > NOTABLE_SKEW).then(|| {
         format!(
-            "the clock of {node} is {} {way} the time that jobs go by; check its time service",
+            "the clock of {node} is {} {direction} the time that jobs go by; check its time service",
             skew.format_rounded()
         )
     })
 }
 
-/// A run that took the place of a waiting one has waited as long as that.
+/// When the run began to wait. A run that replaced a waiting run inherits that run's waiting time.
 fn waiting_since(state: &State, key: &RunKey, run: &JobRun) -> WallMs {
     state
         .jobs

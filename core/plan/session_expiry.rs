@@ -1,26 +1,27 @@
-//! Ends sessions that are not renewed. A holder relies on a renewal from when it sent it, the leader counts from when it
-//! came, and for longer. So the holder has given up before anybody else is told that it leads.
+//! Expires sessions that are not renewed. The holder counts its lease from when it sent the renewal. The leader counts
+//! from when the renewal arrived, and waits longer. So the holder has given up before another member is notified that
+//! it leads the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::{Command, SessionChange};
-use crate::session::{SessionId, SessionRecord};
-use crate::state::{RecordTable, State};
-use crate::units::BootMs;
+use quorate_model::session::{SessionId, SessionRecord};
+use quorate_model::units::BootMs;
+use quorate_state::command::{Command, SessionChange};
+use quorate_state::{RecordTable, State};
 
-/// When each session may be ended. A renewal is noted here first, and answered only after a quorum round that began
-/// later: whoever leads next then counts from a later moment still.
+/// Tracks when each session may expire. A renewal is recorded here first, and answered only after a quorum round that
+/// began later. Any later leader therefore starts counting after the last answered renewal.
 #[derive(Debug, Clone, Default)]
 pub struct SessionClock {
     seen: RecordTable<SessionId, SessionRecord>,
     deadlines: BTreeMap<SessionId, BootMs>,
     by_deadline: BTreeSet<(BootMs, SessionId)>,
-    /// Their end is proposed, or about to be.
+    /// Sessions whose expiry is proposed, or about to be.
     closed: BTreeSet<SessionId>,
 }
 
 impl SessionClock {
-    /// Counts anew for a new leadership: others may have given renewals meanwhile.
+    /// Restarts all countdowns after an election, because another leader may have renewed sessions in the meantime.
     pub fn restart_counting(&mut self) {
         *self = Self { closed: std::mem::take(&mut self.closed), ..Self::default() };
     }
@@ -38,7 +39,8 @@ impl SessionClock {
         }
     }
 
-    /// False if it must not be answered. A session that this State lacks is counted from when it is first seen.
+    /// Records a renewal. Returns false if the renewal must not be answered. A session that is not in this State yet is
+    /// counted from when it first appears.
     pub fn note_renewal(&mut self, state: &State, id: &SessionId, now: BootMs) -> bool {
         let is_open = !self.closed.contains(id) && state.sessions.get(id).is_none_or(|it| !it.is_evicted);
         if is_open {
@@ -47,12 +49,12 @@ impl SessionClock {
         is_open
     }
 
-    /// When the next one may be ended.
+    /// When the next session may expire.
     pub fn next_expiry(&self, now: BootMs) -> Option<BootMs> {
         self.by_deadline.iter().map(|(at, _)| *at).find(|at| *at > now)
     }
 
-    /// Ends those whose time is over. They get no renewal from here on.
+    /// Returns commands that expire the overdue sessions. Their renewals are refused from now on.
     pub fn plan_expiry(&mut self, state: &State, now: BootMs) -> Vec<Command> {
         let before = std::mem::replace(&mut self.seen, state.sessions.clone());
         for id in state.sessions.changed_keys(&before) {

@@ -1,23 +1,24 @@
-//! Where the instances of one service are or will be, by node and by zone: placement spreads them.
+//! Counts the current and incoming instances of one service by node and by zone, so that placement can spread them.
 
 use std::collections::BTreeMap;
 
-use crate::ids::{NodeId, ServiceName};
-use crate::plan::context::PlanContext;
-use crate::state::NodeRecord;
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_state::NodeRecord;
+
+use crate::context::PlanContext;
 
 /// The zone of a node: its label `zone`.
 pub(super) fn zone_of(record: &NodeRecord) -> Option<&str> {
     record.facts.labels.get("zone").map(String::as_str)
 }
 
-/// The claims of a service, and its instances that are about to come.
+/// The claims of a service, and its incoming instances.
 pub(super) struct SiblingInstances<'a> {
     pub service: ServiceName,
     ordinals_by_node: BTreeMap<NodeId, Vec<u32>>,
     places_by_ordinal: BTreeMap<u32, Vec<(NodeId, Option<&'a str>)>>,
     count_by_zone: BTreeMap<&'a str, usize>,
-    /// How many of those that are about to come are counted.
+    /// How many incoming instances have been counted.
     incoming: usize,
 }
 
@@ -37,7 +38,7 @@ impl<'a> SiblingInstances<'a> {
         found
     }
 
-    /// Counts what the pass has reserved meanwhile.
+    /// Counts the instances that the pass has reserved since the last call.
     pub fn catch_up(&mut self, ctx: &PlanContext<'a>) {
         for (ordinal, node) in &ctx.reserved.incoming_of(&self.service)[self.incoming..] {
             self.add_instance(ctx, *ordinal, node);
@@ -54,12 +55,12 @@ impl<'a> SiblingInstances<'a> {
         }
     }
 
-    /// The nodes that have any.
+    /// The nodes that have an instance of the service.
     pub fn occupied_nodes(&self) -> impl Iterator<Item = &NodeId> {
         self.ordinals_by_node.keys()
     }
 
-    /// The nodes that have one of this slot, with their zones.
+    /// The nodes that have an instance of this slot, with their zones.
     pub fn places_of(&self, ordinal: u32) -> &[(NodeId, Option<&'a str>)] {
         self.places_by_ordinal.get(&ordinal).map_or(&[], Vec::as_slice)
     }

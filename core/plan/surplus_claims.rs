@@ -1,22 +1,23 @@
-//! Stops instances whose claims should not be there: slots no longer wanted, disks that were replaced, and duplicates
-//! after a node came back. Each is told to stop; only its acknowledgement or other evidence ends the claim.
+//! Stops instances whose claims should not exist: slots that are no longer wanted, claims from a replaced disk, and
+//! duplicates after a node came back. This only orders the stop; the claim ends by acknowledgement or other evidence.
 
-use crate::command::Command;
-use crate::ids::SlotId;
-use crate::job::ShardStatus;
-use crate::plan::context::PlanContext;
-use crate::state::{Claim, ServiceRecord, SlotRecord};
+use quorate_model::ids::SlotId;
+use quorate_model::job::ShardStatus;
+use quorate_state::command::Command;
+use quorate_state::{Claim, ServiceRecord, SlotRecord};
+
+use crate::context::PlanContext;
 
 pub(super) fn stop_surplus_claims(ctx: &mut PlanContext<'_>) {
     for (slot, record) in ctx.open_records() {
         let Some(service) = ctx.service_record(&slot.service) else { continue };
         let is_wanted = ctx.is_wanted(slot);
-        // A migration would wait for a start that never comes there.
+        // Also during a migration, which would otherwise wait for a start that never happens.
         if is_wanted {
             stop_replaced_disks(ctx, slot, record);
             stop_void_claims(ctx, slot, record);
         }
-        // A migration past its switchover ends first; it learns that the slot is no longer wanted.
+        // A migration past its switchover must end first. It notices by itself if the slot is no longer wanted.
         if ctx.migration_since_switchover(slot).is_some() {
             continue;
         }
@@ -28,7 +29,7 @@ pub(super) fn stop_surplus_claims(ctx: &mut PlanContext<'_>) {
     }
 }
 
-fn stop_claim(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim, because: String) {
+pub(super) fn stop_claim(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim, because: String) {
     if ctx.is_ending(slot, claim) || !ctx.reserve_token(slot) {
         return;
     }
@@ -69,14 +70,15 @@ fn stop_replaced_disks(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRe
     }
 }
 
-/// A node starts nothing by a token below one that it has accepted for the slot, nor what it ended for want of a lease
-/// while a recovery is open. A recovery may find such a claim again, and nothing would ever run under it.
+/// Stops claims under which nothing will ever run, such as those that a recovery brings back. A node refuses a token
+/// below the highest one it has accepted for the slot. While a recovery is open, a node also does not restart an
+/// exclusive instance that it stopped when its lease expired.
 fn stop_void_claims(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecord) {
     for claim in record.claims.iter().filter(|claim| claim.stop.is_none()) {
-        let heard = ctx.last_contact(&claim.node).filter(|heard| heard.report.boot == claim.boot);
-        let is_void = heard.and_then(|heard| heard.report.slots.get(slot)).is_some_and(|known| {
-            let runs = known.instance.as_ref().is_some_and(|instance| instance.phase.may_run());
-            known.highest_token > claim.token && !runs
+        let received = ctx.last_contact(&claim.node).filter(|received| received.report.boot == claim.boot);
+        let is_void = received.and_then(|received| received.report.slots.get(slot)).is_some_and(|report| {
+            let runs = report.instance.as_ref().is_some_and(|instance| instance.phase.may_run());
+            report.highest_token > claim.token && !runs
         });
         let is_late = ctx.service_record(&slot.service).is_some_and(|service| service.exclusive)
             && ctx
@@ -92,20 +94,20 @@ fn stop_void_claims(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecor
     }
 }
 
-/// Is its node alive, and is it known what runs there?
+/// True if the claim's node is not lost, and its inventory is known.
 fn is_node_settled(ctx: &PlanContext<'_>, claim: &Claim) -> bool {
     ctx.node_record(&claim.node).is_some_and(|record| !record.is_lost() && record.is_settled())
 }
 
 /// An instance that was replaced while its node was lost is a duplicate when the node is back.
 fn stop_duplicates(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecord) {
-    let mut standing: Vec<&Claim> =
+    let mut active_claims: Vec<&Claim> =
         record.claims.iter().filter(|claim| claim.stop.is_none() && is_node_settled(ctx, claim)).collect();
     let stays = |node| ctx.node_record(node).is_some_and(|record| !record.cordoned);
-    standing
+    active_claims
         .sort_by_key(|claim| (ctx.is_healthy(slot, claim), stays(&claim.node), claim.version, claim.token));
-    let Some(keep) = standing.pop() else { return };
-    for claim in standing {
+    let Some(keep) = active_claims.pop() else { return };
+    for claim in active_claims {
         stop_claim(ctx, slot, claim, format!("{slot} runs on {} too", keep.node));
     }
 }

@@ -1,15 +1,16 @@
-//! Writes the waiting report: for every slot that should be healthy and is not, what it waits for; for every slot that
-//! should be gone and is not, what keeps it. No such slot is ever without a line.
+//! Writes the waiting report. Every slot that should be healthy and is not, or should be gone and is not, gets at least
+//! one line that explains why.
+
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::observation::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeVerdict};
+use quorate_model::spec::ServiceSpec;
+use quorate_model::units::Millis;
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{Claim, ServiceRecord};
 
 use super::placement::{PlacementRequest, choose_node};
 use super::{data_placement, evidence};
-use crate::ids::{NodeId, SlotId};
-use crate::observation::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeVerdict};
-use crate::plan::context::PlanContext;
-use crate::plan_report::{Subject, WaitCause};
-use crate::spec::ServiceSpec;
-use crate::state::{Claim, ServiceRecord};
-use crate::units::Millis;
+use crate::context::PlanContext;
 
 /// Explains every slot that is not as it should be.
 pub(super) fn explain_waiting_slots(ctx: &mut PlanContext<'_>) {
@@ -45,7 +46,7 @@ fn explain_slot(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceRecor
     for claim in ctx.slot_claims(slot) {
         explain_claim(ctx, slot, service, claim);
     }
-    // An instance that could be replaced at once but is not yet: what its old claim waits for.
+    // Fallback for an instance that could be replaced now but is not yet: report what its old claim waits for.
     if !ctx.plan.waiting.contains_key(&Subject::Slot(slot.clone())) {
         ctx.slot_claims(slot).iter().for_each(|claim| explain_missing_evidence(ctx, slot, service, claim));
     }
@@ -93,18 +94,18 @@ fn explain_instance(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceR
     let other = |detail: String| (WaitCause::Other { detail }, None);
     let (cause, left) = match (ctx.last_contact(&node), ctx.reported_instance(slot, claim)) {
         (None, _) => other(format!("{node} has not reported to this leader yet")),
-        (Some(heard), _) if heard.report.boot != claim.boot => {
+        (Some(received), _) if received.report.boot != claim.boot => {
             other(format!("{node} has rebooted and is not let back in yet"))
         }
-        (Some(heard), _) if heard.report.wants_rejoin => {
+        (Some(received), _) if received.report.wants_rejoin => {
             other(format!("the lease of {node} ran out, and it is not let back in yet"))
         }
         (Some(_), None) => (
             data_placement::explain_failed_preparation(ctx, slot).unwrap_or(WaitCause::Starting { node }),
             None,
         ),
-        (Some(heard), Some(instance)) => {
-            let age = ctx.observed.now.duration_since(heard.received_at);
+        (Some(received), Some(instance)) => {
+            let age = ctx.observed.now.duration_since(received.received_at);
             phase_wait_cause(node, service.spec_of(claim.version), instance, age)
         }
     };
@@ -171,7 +172,8 @@ fn remaining_backoff(end: &ExitReason, spec: &ServiceSpec, instance: &InstanceRe
     end.restart_backoff(&spec.restart, instance.restarts, ran) - instance.phase_age - age
 }
 
-/// A claim that only evidence can end: the checklist, the fencing, and what an operator can do if nothing else is left.
+/// Explains a claim that only evidence can end: the checklist, the fencing status, and as a last resort what an
+/// operator can do.
 fn explain_missing_evidence(
     ctx: &mut PlanContext<'_>,
     slot: &SlotId,
@@ -183,7 +185,7 @@ fn explain_missing_evidence(
     let proven = items.iter().any(|item| item.holds);
     let tie = data_placement::explain_tie_to(ctx, slot, &claim.node).filter(|_| ctx.is_wanted(slot));
     let then = (ctx.is_wanted(slot) && tie.is_none()).then(|| expected_node(ctx, slot, service)).flatten();
-    // First, because no evidence will make it start elsewhere.
+    // Reported first, because no evidence will let a slot start away from its data.
     if let Some(cause) = tie.filter(|_| ctx.is_lost(&claim.node) && !ctx.rejoining.contains(&claim.node)) {
         report_slot_waiting(ctx, slot, cause, None);
     }

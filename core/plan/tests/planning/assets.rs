@@ -1,11 +1,11 @@
 //! Configurations and artifacts in State, and what the planner makes of them.
 
-use quorate_core::asset::{ConfigBody, Digest, Package};
-use quorate_core::command::{AssetChange, Command};
-use quorate_core::ids::Version;
-use quorate_core::spec::{SpecDefaults, parse_service};
-use quorate_core::state::codec::{decode_state, encode_state};
-use quorate_core::units::MemoryMib;
+use quorate_model::asset::{ConfigBody, Digest, Package};
+use quorate_model::ids::Version;
+use quorate_model::spec::{SpecDefaults, parse_service};
+use quorate_model::units::MemoryMib;
+use quorate_state::codec::{decode_state, encode_state};
+use quorate_state::command::{AssetChange, Command};
 
 use crate::world::{World, node};
 
@@ -59,7 +59,7 @@ fn all_services_take_a_new_version_or_none_does_and_a_stopped_one_stays_so() {
     world.ask(Command::StopService { service: "b".parse().unwrap() });
     world.ask(put_config(1, None));
     world.settle();
-    assert!(world.state.services.values().all(|service| service.spec.assets.configs[0].version == 2));
+    assert!(world.state.services.values().all(|service| service.spec.extras.assets.configs[0].version == 2));
     assert_eq!(
         Vec::from_iter(world.state.claims_on_node(&node("n1")).map(|(_, claim)| claim.version)),
         [Version(2)]

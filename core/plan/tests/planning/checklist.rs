@@ -1,13 +1,14 @@
 //! The checklist of evidence against a claim: when each of the five kinds holds, and what it says until then.
 
+use quorate_model::ids::{BootId, LeaseEpoch, MachineId, OperationId, Revision};
+use quorate_model::observation::{FenceOutcome, InstancePhase, Unavailable};
+use quorate_model::units::Millis;
+use quorate_plan::evidence_checklist;
+use quorate_state::command::Command;
+use quorate_state::plan_report::EvidenceItem;
+use quorate_state::{Evidence, InventoryStatus, NodeProof, NodeRecord, NodeStanding};
+
 use crate::world::{World, node, slot};
-use quorate_core::command::Command;
-use quorate_core::ids::{BootId, LeaseEpoch, MachineId, OperationId, Revision};
-use quorate_core::observation::{FenceOutcome, InstancePhase, Unavailable};
-use quorate_core::plan::evidence_checklist;
-use quorate_core::plan_report::EvidenceItem;
-use quorate_core::state::{Evidence, InventoryStatus, NodeProof, NodeRecord, NodeStanding};
-use quorate_core::units::Millis;
 
 /// n1 leads, and the exclusive db/0 runs on n2.
 pub fn db_on_n2() -> World {
@@ -65,9 +66,9 @@ fn a_node_that_is_not_fenced_says_what_stands_in_the_way() {
     let mut world = db_on_n2();
     expect_item(&world, "fenced", false, "n2 has no fence method");
     world.fence_method("n2");
-    expect_item(&world, "fenced", false, "n2 can be fenced: quorate fence n2");
+    expect_item(&world, "fenced", false, "n2 can be fenced: quorate fence n2 --reason WHY");
     world.set("fencing.auto", "off");
-    expect_item(&world, "fenced", false, "fencing.auto is off: quorate fence n2");
+    expect_item(&world, "fenced", false, "fencing.auto is off: quorate fence n2 --reason WHY");
     world.lose("n2");
     world.ask(Command::Fence { node: node("n2"), reason: "stuck".to_owned() });
     expect_item(&world, "fenced", false, "operation 1: ");

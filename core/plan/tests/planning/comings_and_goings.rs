@@ -1,15 +1,16 @@
 //! Each condition on which a node is let back in, counts as heard, reports its inventory, or leaves.
 
+use quorate_model::ids::{BootId, Revision, Segment};
+use quorate_model::observation::InstancePhase;
+use quorate_model::reach::LinkReport;
+use quorate_model::units::Millis;
+use quorate_plan::{check_attestation, check_leaving, heard_by};
+use quorate_state::InventoryStatus;
+use quorate_state::command::Command;
+use quorate_state::plan_report::{Subject, WaitCause};
+
 use crate::checklist::{change_n2, db_on_n2, order_stop};
 use crate::world::{World, node, slot};
-use quorate_core::command::Command;
-use quorate_core::ids::{BootId, Revision, Segment};
-use quorate_core::observation::InstancePhase;
-use quorate_core::plan::{check_attestation, check_leaving, heard_by};
-use quorate_core::plan_report::{Subject, WaitCause};
-use quorate_core::reach::LinkReport;
-use quorate_core::state::InventoryStatus;
-use quorate_core::units::Millis;
 
 type Change = fn(&mut World);
 

@@ -1,11 +1,11 @@
 //! Instances and their data: where they start, what they wait for, and what drains and recoveries do with data.
 
-use quorate_core::command::{Command, DataChange};
-use quorate_core::data::{DataMark, MaxLoss, UNMARKED};
-use quorate_core::ids::{OperationId, Token};
-use quorate_core::level::FeatureLevel;
-use quorate_core::plan_report::WaitCause;
-use quorate_core::state::{OperationResult, SlotData, codec};
+use quorate_model::data::{DataMark, MaxLoss, UNMARKED};
+use quorate_model::ids::{OperationId, Token};
+use quorate_model::level::FeatureLevel;
+use quorate_state::command::{Command, DataChange};
+use quorate_state::plan_report::WaitCause;
+use quorate_state::{OperationResult, SlotData, codec};
 
 use super::world::{World, node, slot};
 
@@ -210,6 +210,64 @@ fn a_recovery_finds_data_that_moved_in_the_lost_part_of_the_log() {
     world.recover(&backup);
     world.settle();
     assert_eq!((world.at("db/0"), home(&world), data(&world).displaced.len()), ("n3".into(), "n3".into(), 0));
+}
+
+#[test]
+fn data_that_were_left_behind_in_the_lost_part_of_the_log_are_kept_until_that_is_settled() {
+    for is_running in [false, true] {
+        for restarts in 0..3 {
+            let mut world = world_with(DB);
+            let backup = world.state.clone();
+            for _ in 0..restarts {
+                world.reboot("n2");
+                world.settle();
+            }
+            let left = generation(&world);
+            let mark = DataMark { generation: left, base: None };
+            let is_kept = |world: &World| world.state.must_keep_data(&node("n2"), &slot("db/0"), mark);
+            decide(&mut world, DataChange::StartEmpty);
+            if !is_running {
+                world.reboot("n2");
+            }
+            world.recover(&backup);
+            assert!(is_kept(&world), "no node has reported yet");
+            world.settle();
+            let displaced: Vec<Token> = data(&world).displaced.iter().map(|it| it.home.generation).collect();
+            assert_eq!((world.at("db/0"), displaced), ("n2".to_owned(), vec![left]));
+            assert!(is_kept(&world));
+            decide(&mut world, DataChange::KeepCurrent);
+            assert!(data(&world).displaced.is_empty() && !is_kept(&world));
+        }
+    }
+}
+
+#[test]
+fn a_running_instance_is_adopted_only_once_its_node_has_reported_its_folders() {
+    let mut world = world_with(DB);
+    let backup = world.state.clone();
+    world.recover(&backup);
+    world.obey();
+    let takes_inventory = |world: &World| {
+        let is_of_n2 =
+            |it: &Command| matches!(it, Command::TakeInventory { node: of, .. } if *of == node("n2"));
+        world.plan().commands.iter().any(is_of_n2)
+    };
+    assert!(takes_inventory(&world));
+    world.observed.deleted_data.remove(&node("n2"));
+    assert!(!takes_inventory(&world));
+}
+
+#[test]
+fn restarts_in_the_lost_part_of_the_log_leave_no_data_behind() {
+    let mut world = world_with(DB);
+    let backup = world.state.clone();
+    for _ in 0..2 {
+        world.reboot("n2");
+        world.settle();
+    }
+    world.recover(&backup);
+    world.settle();
+    assert_eq!((world.at("db/0"), data(&world).displaced.len()), ("n2".to_owned(), 0));
 }
 
 #[test]

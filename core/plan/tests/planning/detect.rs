@@ -1,11 +1,12 @@
 //! Verdicts of a leader n1 over n2 and n3, by what it heard, what reached them, and how it fares itself.
 
+use quorate_detect::detect;
+use quorate_model::ids::{NodeId, Segment};
+use quorate_model::observation::{NodeVerdict, Observed};
+use quorate_model::reach::{LinkFault, LinkMonitor};
+use quorate_model::units::{BootMs, Millis};
+
 use crate::world::{World, node};
-use quorate_core::detect::detect;
-use quorate_core::ids::{NodeId, Segment};
-use quorate_core::observation::{NodeVerdict, Observed};
-use quorate_core::reach::{LinkFault, LinkMonitor};
-use quorate_core::units::{BootMs, Millis};
 
 /// A cluster in which all were heard at 100 s.
 fn world() -> World {
@@ -19,7 +20,7 @@ fn verdict(world: &World, name: &str) -> NodeVerdict {
 fn change(
     observed: &mut Observed,
     name: &str,
-    change: impl FnOnce(&mut quorate_core::observation::ReceivedReport),
+    change: impl FnOnce(&mut quorate_model::observation::ReceivedReport),
 ) {
     let id: NodeId = node(name);
     let mut heard = observed.nodes.get(&id).unwrap().clone();

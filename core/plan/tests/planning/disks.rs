@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use quorate_core::data::{DataFailure, DataFolder, Preparation, choose_preparation};
-use quorate_core::ids::NodeId;
-use quorate_core::observation::Observed;
-use quorate_core::state::State;
+use quorate_model::data::{DataFailure, DataFolder, Preparation, choose_preparation};
+use quorate_model::ids::NodeId;
+use quorate_model::observation::Observed;
+use quorate_state::State;
 
 /// Has a node prepare the folders that State asks of it.
 pub fn prepare_folders(state: &State, node: &NodeId, observed: &mut Observed) {

@@ -1,13 +1,13 @@
 //! Work that ends, services that fail, and versions that do not live.
 
-use quorate_core::command::{Command, RunVerdict};
-use quorate_core::event::Event;
-use quorate_core::ids::{NodeId, OperationId};
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport};
-use quorate_core::plan_report::Subject;
-use quorate_core::state::OperationResult;
-use quorate_core::units::{Millis, WallMs};
+use quorate_model::ids::{NodeId, OperationId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::OperationResult;
+use quorate_state::command::{Command, RunVerdict};
+use quorate_state::event::Event;
+use quorate_state::plan_report::Subject;
 
 use crate::world::{World, node, slot};
 

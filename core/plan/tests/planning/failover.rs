@@ -1,15 +1,16 @@
 //! Placement, failover by evidence, rejoin, stops: State made by `apply`, then what the plan asks and waits for.
 
+use quorate_model::ids::{MachineId, Revision, Segment};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{Health, InstancePhase};
+use quorate_model::reach::LinkMonitor;
+use quorate_model::units::{BootMs, CpuMillis, MemoryMib, Millis};
+use quorate_plan::{check_attestation, evidence_checklist};
+use quorate_state::Evidence;
+use quorate_state::command::{Command, NodeAdmission};
+use quorate_state::plan_report::{Refusal, Subject, WaitCause};
+
 use crate::world::{World, node, slot};
-use quorate_core::command::{Command, NodeAdmission};
-use quorate_core::ids::{MachineId, Revision, Segment};
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{Health, InstancePhase};
-use quorate_core::plan::{check_attestation, evidence_checklist};
-use quorate_core::plan_report::{Refusal, Subject, WaitCause};
-use quorate_core::reach::LinkMonitor;
-use quorate_core::state::Evidence;
-use quorate_core::units::{BootMs, CpuMillis, MemoryMib, Millis};
 
 fn ended_by(world: &World, text: &str) -> Evidence {
     world.state.slots.get(&slot(text)).unwrap().last_ended.clone().unwrap().evidence
@@ -153,7 +154,7 @@ fn a_lost_node_is_not_recovered_before_its_fence_is_proven() {
     );
     assert_eq!(evidence_of(&world, "db/0").len(), 5);
     assert!(evidence_of(&world, "db/0").iter().all(|(_, holds)| !holds));
-    world.fence = Some(quorate_core::observation::FenceOutcome::ProvenOff { output: "off".to_owned() });
+    world.fence = Some(quorate_model::observation::FenceOutcome::ProvenOff { output: "off".to_owned() });
     world.settle();
     assert_eq!(world.at("db/0"), "n1");
     assert!(matches!(ended_by(&world, "db/0"), Evidence::Fenced { .. }));
@@ -245,6 +246,28 @@ fn silence_counts_only_of_armed_guards_after_the_whole_wait() {
     world.settle();
     assert_eq!(world.at("db/0"), "n1");
     assert_eq!(ended_by(&world, "db/0").kind(), "silence");
+}
+
+#[test]
+fn silence_also_waits_until_the_watchdog_has_reset_the_host() {
+    let mut world = World::new(&["n1", "n2"]);
+    world.facts("n2", |facts| {
+        facts.armed = true;
+        facts.set_watchdog_delay(Millis(6_000));
+    });
+    world.deploy(
+        "name: db\npriority: low\nplacement: {affinity: [{constraint: \"node == n2\", weight: 50}]}\n",
+    );
+    world.settle();
+    world.lose("n2");
+    world.settle();
+    let wait = world.state.cluster.settings.terms.silence_wait(Millis(6_000));
+    world.pass(wait.0 - 5_000 - 1);
+    world.settle();
+    assert_eq!(world.at("db/0"), "n2");
+    world.pass(1);
+    world.settle();
+    assert_eq!(world.at("db/0"), "n1");
 }
 
 #[test]
@@ -430,13 +453,13 @@ fn an_unhealthy_or_ended_copy_says_what_it_waits_for() {
     assert!(
         matches!(&world.waits("web/0")[..], [WaitCause::Health { detail, .. }] if detail == "status 500")
     );
-    let exit = |code, kind| quorate_core::observation::ExitReason { kind, code: Some(code), signal: None };
-    let failed = exit(3, quorate_core::observation::ExitKind::Failed);
+    let exit = |code, kind| quorate_model::observation::ExitReason { kind, code: Some(code), signal: None };
+    let failed = exit(3, quorate_model::observation::ExitKind::Failed);
     world.instance_on("n1", "web/0", |instance| instance.phase = InstancePhase::Exited(failed));
     let line = world.plan().waiting[&Subject::Slot(slot("web/0"))][0].clone();
     assert!(matches!(&line.cause, WaitCause::Backoff { detail, .. } if detail == "ended with code 3"));
     assert_eq!(line.left, Some(Millis(3_000)), "of four seconds one has passed");
-    let done = exit(0, quorate_core::observation::ExitKind::Completed);
+    let done = exit(0, quorate_model::observation::ExitKind::Completed);
     world.instance_on("n1", "web/0", |instance| instance.phase = InstancePhase::Exited(done));
     assert!(matches!(world.waits("web/0")[..], [WaitCause::Ended { .. }]));
 }

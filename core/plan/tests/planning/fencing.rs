@@ -1,14 +1,15 @@
 //! Fencings from their request to every end: levels, attempts, who does them, and the races with a node
 //! that comes back.
 
+use quorate_model::fencing::{FenceAction, FenceTool};
+use quorate_model::ids::{NodeId, OperationId};
+use quorate_model::observation::{FenceOutcome, MissingTool, Unavailable};
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{OperationKind, OperationResult};
+
 use crate::operations::{is_step, until};
 use crate::world::{World, node};
-use quorate_core::command::{Command, OperationStep};
-use quorate_core::fencing::{FenceAction, FenceTool};
-use quorate_core::ids::{NodeId, OperationId};
-use quorate_core::observation::{FenceOutcome, MissingTool, Unavailable};
-use quorate_core::plan_report::{Subject, WaitCause};
-use quorate_core::state::{OperationKind, OperationResult};
 
 #[test]
 fn fencing_tries_each_method_as_often_as_it_may_then_names_the_operators_way_out() {
@@ -233,7 +234,7 @@ fn an_operators_fence_of_a_living_node_takes_its_lease_first_and_is_not_called_o
     assert!(matches!(world.step()[..], [Command::MarkLost { .. }]));
     world.settle();
     assert!(world.state.nodes.get(&node("n2")).unwrap().is_lost(), "heard, but not let back in");
-    let fenced = |operation: &quorate_core::state::Operation| match &operation.kind {
+    let fenced = |operation: &quorate_state::Operation| match &operation.kind {
         OperationKind::Fence(fence) => fence.attempt == 1,
         _ => false,
     };

@@ -1,12 +1,12 @@
 //! What a node does in the slots of jobs: an attempt starts once, and slots between runs leave its report.
 
-use quorate_core::command::Command;
-use quorate_core::effect::Effect;
-use quorate_core::ids::{Revision, Token};
-use quorate_core::lease::Lease;
-use quorate_core::observation::{ExitKind, ExitReason, InstancePhase, NodeReport, SlotReport};
-use quorate_core::reconcile::{list_idle_slots, reconcile};
-use quorate_core::units::Millis;
+use quorate_model::effect::Effect;
+use quorate_model::ids::{Revision, Token};
+use quorate_model::lease::Lease;
+use quorate_model::observation::{ExitKind, ExitReason, InstancePhase, NodeReport, SlotReport};
+use quorate_model::units::Millis;
+use quorate_reconcile::{list_idle_slots, reconcile};
+use quorate_state::command::Command;
 
 use crate::jobs::{set_clocks, start_world};
 use crate::world::{World, node, slot};

@@ -1,13 +1,13 @@
 //! What the time brings for jobs.
 
-use quorate_core::command::{Command, JobAction};
-use quorate_core::detect::detect;
-use quorate_core::job::{RunOutcome, WallClocks};
-use quorate_core::observation::{ExitKind, ExitReason, InstancePhase};
-use quorate_core::plan::Scheduler;
-use quorate_core::plan_report::Plan;
-use quorate_core::units::{Millis, WallMs};
-use quorate_core::view::{ClusterKind, ViewBuilder, ViewInput};
+use quorate_detect::detect;
+use quorate_model::job::{RunOutcome, WallClocks};
+use quorate_model::observation::{ExitKind, ExitReason, InstancePhase};
+use quorate_model::units::{Millis, WallMs};
+use quorate_plan::Scheduler;
+use quorate_state::command::{Command, JobAction};
+use quorate_state::plan_report::Plan;
+use quorate_view::{ClusterKind, ViewBuilder, ViewInput};
 
 use crate::world::{World, node};
 

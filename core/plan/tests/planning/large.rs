@@ -1,12 +1,12 @@
 //! Clusters with zones, nodes of several sizes and services of many kinds. The world compares each plan with that of a
 //! full pass, so these show that rankings choose what a look at every node would.
 
-use quorate_core::command::Command;
-use quorate_core::detect::detect;
-use quorate_core::plan_report::WaitCause;
-use quorate_core::units::{CpuMillis, Millis, WallMs};
-use quorate_core::view::delta::{ViewAssembler, diff_views};
-use quorate_core::view::{ClusterKind, ViewBuilder, ViewInput, view};
+use quorate_detect::detect;
+use quorate_model::units::{CpuMillis, Millis, WallMs};
+use quorate_state::command::Command;
+use quorate_state::plan_report::WaitCause;
+use quorate_view::delta::{ViewAssembler, diff_views};
+use quorate_view::{ClusterKind, ViewBuilder, ViewInput, view};
 
 use crate::random::Random;
 use crate::world::{World, node, slot};

@@ -1,13 +1,14 @@
 //! Who leads: weight decides among those who reach as many, slowly; a bridge leads before a heavyweight that is
 //! half cut off, and a witness only while nobody else can.
 
+use quorate_model::ids::{Revision, Segment};
+use quorate_model::observation::StateHash;
+use quorate_model::reach::{LinkFault, LinkMonitor, LinkReport};
+use quorate_model::units::{BootMs, Millis};
+use quorate_state::command::Command;
+use quorate_state::plan_report::{MembershipStep, Subject};
+
 use crate::world::{World, node};
-use quorate_core::command::Command;
-use quorate_core::ids::{Revision, Segment};
-use quorate_core::observation::StateHash;
-use quorate_core::plan_report::{MembershipStep, Subject};
-use quorate_core::reach::{LinkFault, LinkMonitor, LinkReport};
-use quorate_core::units::{BootMs, Millis};
 
 fn to(world: &World) -> Option<String> {
     match world.plan().membership {

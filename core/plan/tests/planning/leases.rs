@@ -1,14 +1,15 @@
 //! Leases at their edges, as the holder, the issuer and the guard see them.
 
-use crate::world::{World, node};
-use quorate_core::command::Command;
-use quorate_core::effect::{Isolation, StartInstance};
-use quorate_core::guard::{EndedRun, GuardRules, GuardedSlot, check_lease, kill_deadline};
-use quorate_core::ids::{BootId, LeaseEpoch, Revision, Version};
-use quorate_core::lease::{
+use quorate_model::effect::{Isolation, StartInstance};
+use quorate_model::guard::{EndedRun, GuardRules, GuardedSlot, check_lease, kill_deadline};
+use quorate_model::ids::{BootId, LeaseEpoch, Revision, Version};
+use quorate_model::lease::{
     Lease, LeaseAnswer, LeaseHolder, LeaseIssuer, LeaseStanding, LeaseTerms, PendingHeartbeat,
 };
-use quorate_core::units::{BootMs, Millis};
+use quorate_model::units::{BootMs, Millis};
+use quorate_state::command::Command;
+
+use crate::world::{World, node};
 
 const EPOCH: LeaseEpoch = LeaseEpoch(1);
 const TERMS: LeaseTerms = LeaseTerms {

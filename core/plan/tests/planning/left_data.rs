@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_core::ids::Token;
-use quorate_core::observation::{DeletedData, KeptFolder};
-use quorate_core::units::{Millis, WallMs};
+use quorate_model::ids::Token;
+use quorate_model::observation::{DeletedData, KeptFolder};
+use quorate_model::units::{Millis, WallMs};
 
 use super::world::{World, node, slot};
 

@@ -1,15 +1,16 @@
 //! Machines that move while they run: copied whole, paused at the target, and going on there once it is granted.
 
+use quorate_model::evidence::Evidence;
+use quorate_model::ids::{BootId, OperationId, Version};
+use quorate_model::observation::Unavailable;
+use quorate_model::spec::ExecutorKind;
+use quorate_model::units::Millis;
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{MigrationPhase, OperationResult};
+
 use crate::operations::{is_step, until};
 use crate::world::{World, node, slot};
-use quorate_core::command::{Command, OperationStep};
-use quorate_core::evidence::Evidence;
-use quorate_core::ids::{BootId, OperationId, Version};
-use quorate_core::observation::Unavailable;
-use quorate_core::plan_report::{Subject, WaitCause};
-use quorate_core::spec::ExecutorKind;
-use quorate_core::state::{MigrationPhase, OperationResult};
-use quorate_core::units::Millis;
 
 /// A machine on n1, asked to move to n2, with libvirts on these hosts.
 fn moving(hosts: [&str; 2]) -> World {

@@ -10,6 +10,7 @@ mod disks;
 mod ended_runs;
 mod failover;
 mod fencing;
+mod full_disks;
 mod job_slots;
 mod jobs;
 mod large;

@@ -1,10 +1,11 @@
 //! Who votes, who leads, who is forgotten.
 
+use quorate_model::ids::RaftId;
+use quorate_plan::check_leaving;
+use quorate_state::command::Command;
+use quorate_state::plan_report::MembershipStep;
+
 use crate::world::{World, node};
-use quorate_core::command::Command;
-use quorate_core::ids::RaftId;
-use quorate_core::plan::check_leaving;
-use quorate_core::plan_report::MembershipStep;
 
 fn ids(world: &World, names: &[&str]) -> Vec<RaftId> {
     let mut ids: Vec<RaftId> = names.iter().map(|name| world.raft_id(name)).collect();

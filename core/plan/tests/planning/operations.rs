@@ -1,12 +1,13 @@
 //! Migrations, drains and rollouts from their beginning to every end.
 
+use quorate_model::ids::{NodeId, OperationId, SlotId};
+use quorate_model::observation::{ExitKind, ExitReason, Health, InstancePhase};
+use quorate_model::units::Millis;
+use quorate_state::OperationResult;
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::{Subject, WaitCause};
+
 use crate::world::{World, node, slot};
-use quorate_core::command::{Command, OperationStep};
-use quorate_core::ids::{NodeId, OperationId, SlotId};
-use quorate_core::observation::{ExitKind, ExitReason, Health, InstancePhase};
-use quorate_core::plan_report::{Subject, WaitCause};
-use quorate_core::state::OperationResult;
-use quorate_core::units::Millis;
 
 const ON_N1: &str = "placement: {affinity: [{constraint: \"node == n1\", weight: 50}]}\n";
 
@@ -149,7 +150,7 @@ fn a_wanted_target_that_refuses_fails_the_migration_with_its_reason() {
     let mut world = World::new(&["n1", "n2"]);
     world.deploy(&format!("name: db\nresources: {{cpu: 2}}\n{ON_N1}"));
     world.settle();
-    world.facts("n2", |facts| facts.capacity.cpu = quorate_core::units::CpuMillis(500));
+    world.facts("n2", |facts| facts.capacity.cpu = quorate_model::units::CpuMillis(500));
     migrate(&mut world, "db/0", Some("n2"));
     world.settle();
     let why = "n2 cannot take db/0: cpu: 2.00 wanted, 0.50 free";

@@ -1,11 +1,11 @@
 //! What the cockpit's first screen is made of: the forecast of a loss, the history, and the folded changes.
 
-use quorate_core::command::Command;
-use quorate_core::detect::detect;
-use quorate_core::observation::FenceTest;
-use quorate_core::plan::Planner;
-use quorate_core::units::{CpuMillis, Millis, WallMs};
-use quorate_core::view::{
+use quorate_detect::detect;
+use quorate_model::observation::FenceTest;
+use quorate_model::units::{CpuMillis, Millis, WallMs};
+use quorate_plan::Planner;
+use quorate_state::command::Command;
+use quorate_view::{
     ClusterHistory, ClusterKind, ClusterView, FailoverTrigger, NodeLoss, OutlookQuery, Severity, ViewInput,
     view,
 };

@@ -1,8 +1,9 @@
 //! Room for what matters more: who stops for whom, where, and that nobody stops for nothing.
 
+use quorate_state::command::Command;
+use quorate_state::plan_report::WaitCause;
+
 use crate::world::{World, node, slot};
-use quorate_core::command::Command;
-use quorate_core::plan_report::WaitCause;
 
 const TWO: [&str; 2] = ["n1", "n2"];
 

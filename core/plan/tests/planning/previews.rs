@@ -1,12 +1,13 @@
 //! What-if answers, by the planner itself, and keys that run out.
 
+use quorate_detect::detect;
+use quorate_model::ids::Revision;
+use quorate_model::units::{BootMs, Millis};
+use quorate_plan::{TtlClock, plan_key_expiry, preview_commands};
+use quorate_state::command::Command;
+use quorate_state::plan_report::{Preview, Subject};
+
 use crate::world::{World, node, slot};
-use quorate_core::command::Command;
-use quorate_core::detect::detect;
-use quorate_core::ids::Revision;
-use quorate_core::plan::{TtlClock, plan_key_expiry, preview_commands};
-use quorate_core::plan_report::{Preview, Subject};
-use quorate_core::units::{BootMs, Millis};
 
 fn foresee(world: &World, command: Command) -> Preview {
     let verdicts = detect(&world.observed, &world.state);
@@ -170,7 +171,7 @@ fn a_node_in_doubt_is_foreseen_lost_when_its_time_has_passed() {
     world.pass(3_000);
     world.obey();
     let shown = foresee(&world, Command::Cordon { node: node("n3"), on: true });
-    let lost = shown.otherwise.iter().find(|line| line.what.starts_with("n2 is committed lost")).unwrap();
+    let lost = shown.otherwise.iter().find(|line| line.what.starts_with("n2 will be declared lost")).unwrap();
     assert!(lost.after.is_some_and(|after| after > Millis(0) && after < Millis(5_000)), "{shown:?}");
     assert!(
         shown.otherwise.iter().any(|line| line.what.contains(" starts on n") && line.after == lost.after)

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeSet;
 
+use quorate_model::ids::{OperationId, ServiceName, SlotId};
+use quorate_model::observation::{ExitKind, ExitReason, FenceOutcome, Health, InstancePhase};
+use quorate_state::command::Command;
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{OperationKind, State};
+
 use crate::world::{World, node, slot};
-use quorate_core::command::Command;
-use quorate_core::ids::{OperationId, ServiceName, SlotId};
-use quorate_core::observation::{ExitKind, ExitReason, FenceOutcome, Health, InstancePhase};
-use quorate_core::plan_report::{Subject, WaitCause};
-use quorate_core::state::{OperationKind, State};
 
 /// A small generator (splitmix64), so that a seed is a history.
 pub struct Random(pub u64);
@@ -32,7 +33,7 @@ const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const SERVICES: [&str; 4] = ["a", "b", "c", "d"];
 
 fn wanted(state: &State) -> Vec<SlotId> {
-    let of = |(name, service): (&ServiceName, &quorate_core::state::ServiceRecord)| {
+    let of = |(name, service): (&ServiceName, &quorate_state::ServiceRecord)| {
         let name = name.clone();
         (0..service.wanted_count())
             .map(move |ordinal| SlotId { service: name.clone(), ordinal })

@@ -1,9 +1,9 @@
 //! After a restore or a forced quorum: what runs is adopted, what is exclusive waits for everybody's word.
 
-use quorate_core::command::{Command, OperationStep};
-use quorate_core::ids::DiskId;
-use quorate_core::observation::{ExitKind, ExitReason, InstancePhase, SlotReport};
-use quorate_core::plan_report::{MembershipStep, Subject, WaitCause};
+use quorate_model::ids::DiskId;
+use quorate_model::observation::{ExitKind, ExitReason, InstancePhase, SlotReport};
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::{MembershipStep, Subject, WaitCause};
 
 use crate::operations::{is_step, until};
 use crate::world::{World, node};

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use quorate_core::command::{Command, RolloutAction};
-use quorate_core::group::GroupRules;
-use quorate_core::ids::Version;
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{ExitReason, Health};
-use quorate_core::plan::plan_window_openings;
-use quorate_core::spec::{OnFailure, SpecDefaults, parse_service, parse_services};
-use quorate_core::state::{OperationResult, codec};
-use quorate_core::units::{Millis, WallMs};
+use quorate_model::group::GroupRules;
+use quorate_model::ids::Version;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{ExitReason, Health};
+use quorate_model::spec::{OnFailure, SpecDefaults, parse_service, parse_services};
+use quorate_model::units::{Millis, WallMs};
+use quorate_plan::plan_window_openings;
+use quorate_state::command::{Command, RolloutAction};
+use quorate_state::{OperationResult, codec};
 
 use crate::world::{World, node};
 

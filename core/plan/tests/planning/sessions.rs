@@ -1,9 +1,9 @@
 //! When a session ends, and who leads then.
 
-use quorate_core::command::{Command, SessionChange};
-use quorate_core::plan::SessionClock;
-use quorate_core::session::{SessionId, SessionSpec};
-use quorate_core::units::{BootMs, Millis};
+use quorate_model::session::{SessionId, SessionSpec};
+use quorate_model::units::{BootMs, Millis};
+use quorate_plan::SessionClock;
+use quorate_state::command::{Command, SessionChange};
 
 use crate::world::World;
 

@@ -1,10 +1,10 @@
 //! What previews come to in the end, and the loss of several nodes at once.
 
-use quorate_core::command::Command;
-use quorate_core::detect::detect;
-use quorate_core::ids::Endpoint;
-use quorate_core::plan::{Planner, PreviewOptions, list_changed_slots, preview_commands, select_lost_nodes};
-use quorate_core::plan_report::Preview;
+use quorate_detect::detect;
+use quorate_model::ids::Endpoint;
+use quorate_plan::{Planner, PreviewOptions, list_changed_slots, preview_commands, select_lost_nodes};
+use quorate_state::command::Command;
+use quorate_state::plan_report::Preview;
 
 use crate::world::{World, node};
 

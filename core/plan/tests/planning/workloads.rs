@@ -1,13 +1,14 @@
 //! What a host can run, and what it can give only once: executors, ports, units of its own.
 
+use quorate_detect::detect;
+use quorate_model::observation::Unavailable;
+use quorate_model::spec::ExecutorKind;
+use quorate_plan::preview_commands;
+use quorate_state::OperationResult;
+use quorate_state::command::Command;
+use quorate_state::plan_report::{Refusal, WaitCause};
+
 use crate::world::{World, node, slot};
-use quorate_core::command::Command;
-use quorate_core::detect::detect;
-use quorate_core::observation::Unavailable;
-use quorate_core::plan::preview_commands;
-use quorate_core::plan_report::{Refusal, WaitCause};
-use quorate_core::spec::ExecutorKind;
-use quorate_core::state::OperationResult;
 
 const KINDS: [(ExecutorKind, &str); 4] = [
     (ExecutorKind::Docker, "image: web"),

@@ -5,28 +5,28 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal, Recovery};
-use quorate_core::detect::detect;
-use quorate_core::fencing::FenceMethod;
-use quorate_core::ids::{
+use quorate_detect::detect;
+use quorate_model::fencing::FenceMethod;
+use quorate_model::ids::{
     BootId, ClusterId, DiskId, Epoch, InstanceId, LeaseEpoch, MachineId, NodeId, OperationId, RaftId,
     Revision, SlotId,
 };
-use quorate_core::observation::{
+use quorate_model::observation::{
     ExecutorFact, FenceAttemptReport, FenceOutcome, GuardReport, Health, InstancePhase, InstanceReport,
     InstanceUsage, LIVE_MIGRATION_PREFIX, MissingTool, NodeReport, NodeUsage, Observed, RaftObserved,
     ReceivedReport, SlotReport, TransferOutcome, TransferReport, Unavailable,
 };
-use quorate_core::plan::{Planner, plan};
-use quorate_core::plan_report::{Plan, Subject, WaitCause};
-use quorate_core::reach::{KnownRow, LinkReport, ReachRow, Reachability};
-use quorate_core::settings::{ClusterSettings, SettingChange};
-use quorate_core::spec::{ExecutorKind, Resources, SpecDefaults, parse_service};
-use quorate_core::state::{
+use quorate_model::reach::{KnownRow, LinkReport, ReachRow, Reachability};
+use quorate_model::settings::{ClusterSettings, SettingChange};
+use quorate_model::spec::{ExecutorKind, Resources, SpecDefaults, parse_service};
+use quorate_model::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
+use quorate_plan::{Planner, plan};
+use quorate_state::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal, Recovery};
+use quorate_state::plan_report::{Plan, Subject, WaitCause};
+use quorate_state::{
     Answer, Claim, DataReadiness, FencePhase, InventoryStatus, MigrationPhase, MigrationRecord,
     OperationKind, OperationResult, RecoveryCause, State,
 };
-use quorate_core::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
 
 pub fn node(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
@@ -85,6 +85,7 @@ impl World {
             },
             state_hashes: BTreeMap::new(),
             deleted_data: BTreeMap::new(),
+            disks: BTreeMap::new(),
         };
         let mut world = Self {
             state: State::empty(),
