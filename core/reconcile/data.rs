@@ -1,13 +1,13 @@
-//! The state folders that this node has to prepare before an instance may start on them.
+//! Decides which state folders this node must prepare before an instance may start on them.
 
-use crate::effect::{Effect, PrepareData};
-use crate::lease::Lease;
-use crate::observation::NodeReport;
-use crate::state::State;
-use crate::units::BootMs;
+use quorate_model::effect::{Effect, PrepareData};
+use quorate_model::lease::Lease;
+use quorate_model::observation::NodeReport;
+use quorate_model::units::BootMs;
+use quorate_state::State;
 
-/// Preparations that are due. They need a State that is as new as a live lease, so that a replica that is catching up
-/// repeats no old one, and a folder that no process uses.
+/// The folder preparations that are due. Each requires a live lease and a State at least as new as that lease, so that
+/// a replica that is catching up never repeats an old preparation. No process may be using the folder.
 pub(super) fn data_to_prepare(
     state: &State,
     own: &NodeReport,

@@ -1,28 +1,45 @@
-//! Decides which instances of this node stop, start or start again, slot by slot. An instance
-//! stops unless a claim made for this node, Raft id and boot has its token.
+//! Decides, slot by slot, which instances on this node stop, start or restart. An instance is stopped unless its token
+//! belongs to a claim for this node, Raft id and boot.
+//!
+//! # Safety
+//!
+//! This node's State can lag behind the leader's, so a claim in it may already have ended, and the slot may be running
+//! elsewhere. A claim alone therefore never starts an instance:
+//!
+//! - The node is cut off. Its lease expires before the leader can use the silence as evidence, and a start needs a live
+//!   lease.
+//! - The node is replaying its log. A start needs a State at least as new as the revision in the lease.
+//! - The node was declared lost and has rejoined. Rejoining raises the lease epoch, and the claim, the lease and the
+//!   node's record must all have the same epoch.
+//! - The host rebooted, or its disk was wiped. Claims for another boot or Raft id start nothing.
+//! - The guard has already seen a later start or stop. A claim below the slot's highest token starts nothing.
+//!
+//! The one exception is a crashed instance that may run without a lease. It restarts in place under the same token
+//! without a live lease or a matching epoch, but only if this process has held a lease and State is as new as that
+//! lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::effect::{Effect, Isolation, StartInstance, StopInstance};
-use crate::ids::{InstanceId, OperationId, SlotId, Token};
-use crate::job::ShardStatus;
-use crate::lease::Lease;
-use crate::observation::{
+use quorate_model::effect::{Effect, Isolation, StartInstance, StopInstance};
+use quorate_model::ids::{InstanceId, OperationId, SlotId, Token};
+use quorate_model::job::ShardStatus;
+use quorate_model::lease::Lease;
+use quorate_model::observation::{
     ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeReport, SlotReport,
 };
-use crate::spec::{MaxLoss, ServiceSpec};
-use crate::state::{
+use quorate_model::spec::{MaxLoss, ServiceSpec};
+use quorate_model::units::{BootMs, Millis};
+use quorate_state::{
     Claim, DataReadiness, InventoryStatus, MigrationPhase, OperationKind, PASS_STOPPED, ServiceRecord, State,
 };
-use crate::units::{BootMs, Millis};
 
 /// SIGTERM, where no spec says otherwise.
 const SIGTERM: i32 = 15;
-/// The grace of an instance whose service is not known any more.
+/// The grace period of an instance whose service is no longer in State.
 const ORPHAN_GRACE: Millis = Millis(10_000);
 
-/// What the slots of this node need.
+/// The stops and starts that this node's slots need.
 #[derive(Default)]
 pub(super) struct SlotEffects {
     pub(super) stops: Vec<Effect>,
@@ -36,23 +53,23 @@ pub(super) fn stops_and_starts(
     lease: Option<&Lease>,
     now: BootMs,
 ) -> SlotEffects {
-    let mut todo = SlotEffects::default();
+    let mut effects = SlotEffects::default();
     let mut slots: BTreeSet<&SlotId> = own.slots.keys().filter(|slot| state.covers_slot(slot)).collect();
     slots.extend(state.claims_on_node(&own.node).map(|(slot, _)| slot));
     for slot in slots {
-        let here = LocalSlot { state, own, lease, now, slot };
-        if let Some(stop) = here.needed_stop() {
-            todo.stops.push(Effect::Stop(stop));
-        } else if let Some(start) = here.needed_start() {
-            todo.starts.push(Effect::Start(start));
+        let local_slot = LocalSlot { state, own, lease, now, slot };
+        if let Some(stop) = local_slot.needed_stop() {
+            effects.stops.push(Effect::Stop(stop));
+        } else if let Some(start) = local_slot.needed_start() {
+            effects.starts.push(Effect::Start(start));
         }
     }
-    todo
+    effects
 }
 
-/// Folders of slots whose service is deleted and in which nothing can run.
+/// Deletes the folders of slots whose service was deleted and in which nothing can still be running.
 pub(super) fn folders_to_delete(state: &State, own: &NodeReport) -> Vec<Effect> {
-    let gone = |slot: &SlotId, report: &SlotReport| {
+    let is_deletable = |slot: &SlotId, report: &SlotReport| {
         !needs_inventory(state, own)
             && state.covers_slot(slot)
             && report.highest_token <= state.current_token()
@@ -60,12 +77,13 @@ pub(super) fn folders_to_delete(state: &State, own: &NodeReport) -> Vec<Effect> 
             && state.slots.get(slot).is_none_or(|record| record.claims.is_empty())
             && report.instance.as_ref().is_none_or(|instance| !instance.phase.may_run())
     };
-    let slots = own.slots.iter().filter(|(slot, report)| gone(slot, report));
+    let slots = own.slots.iter().filter(|(slot, report)| is_deletable(slot, report));
     slots.map(|(slot, _)| Effect::DeleteFolder { slot: slot.clone() }).collect()
 }
 
-/// The slots of jobs that have nothing to tell until their next run, with their tokens. Reports would otherwise grow with
-/// every job that ever ran here. The one with the highest token stays, since a recovery asks for that.
+/// The job slots that have nothing to report until their next run, with their tokens. Omitting them keeps reports from
+/// growing with every job that ever ran here. The slot with the highest token is never listed, because a recovery needs
+/// that token.
 pub fn list_idle_slots(state: &State, own: &NodeReport) -> Vec<(SlotId, Token)> {
     let highest = own
         .slots
@@ -86,8 +104,8 @@ pub fn list_idle_slots(state: &State, own: &NodeReport) -> Vec<(SlotId, Token)> 
     idle.map(|(slot, report)| (slot.clone(), report.highest_token)).collect()
 }
 
-/// Does State still need this node's inventory, since a recovery or since it joined? A State without this node is older
-/// than its admission.
+/// True if State is still waiting for this node's inventory, after a recovery or a join. A State that lacks this node
+/// predates its admission, and also counts as waiting.
 fn needs_inventory(state: &State, own: &NodeReport) -> bool {
     state.nodes.get(&own.node).is_none_or(|record| record.inventory == InventoryStatus::Unheard)
 }
@@ -95,23 +113,23 @@ fn needs_inventory(state: &State, own: &NodeReport) -> bool {
 /// This node's claims of one slot, made for its current Raft id (new after a wipe) and boot; oldest first.
 fn claims_here<'a>(state: &'a State, own: &NodeReport, slot: &SlotId) -> Vec<&'a Claim> {
     let Some(raft_id) = state.nodes.get(&own.node).map(|record| record.raft_id) else { return Vec::new() };
-    let mut mine: Vec<&Claim> =
+    let mut claims: Vec<&Claim> =
         claims_of_any_disk(state, own, slot).filter(|claim| claim.raft_id == raft_id).collect();
-    mine.sort_by_key(|claim| claim.token);
-    mine
+    claims.sort_by_key(|claim| claim.token);
+    claims
 }
 
-/// A claim of this host and boot that was told to stop, whatever its Raft id: after a wipe no other node can report
-/// that nothing of it runs here.
+/// Finds a claim for this host and boot that has a stop order. The Raft id is ignored, because after a disk wipe only
+/// this node can report that the instance no longer runs here.
 fn find_stop_order<'a>(
     state: &'a State,
     own: &NodeReport,
     slot: &SlotId,
-) -> Option<(&'a Claim, &'a crate::state::StopOrder)> {
+) -> Option<(&'a Claim, &'a quorate_state::StopOrder)> {
     claims_of_any_disk(state, own, slot).find_map(|claim| Some((claim, claim.stop.as_ref()?)))
 }
 
-/// The claims of this host and boot, also those of disks that it had before.
+/// The claims for this host and boot, including those made for its previous disks.
 fn claims_of_any_disk<'a>(
     state: &'a State,
     own: &NodeReport,
@@ -143,15 +161,16 @@ impl LocalSlot<'_> {
         self.state.services.get(&self.slot.service)
     }
 
-    /// The stop that is due: of an instance that no claim covers, or whose claim was told to stop.
+    /// The stop that is due, if the instance has no claim or its claim has a stop order.
     fn needed_stop(&self) -> Option<StopInstance> {
         let claims = claims_here(self.state, self.own, self.slot);
         let running = self.instance().filter(|instance| instance.phase.may_run()).map(|i| i.id.token);
         if let Some(token) = running
             && !claims.iter().any(|claim| claim.token == token)
         {
-            // After a recovery its claim is made again first. After a wipe it stands under the old disk's number until
-            // the cluster orders the stop: if it cannot, what is critical runs on.
+            // After a recovery, the claim is first rebuilt from the inventory. After a disk wipe, the claim remains
+            // under the old Raft id until the cluster orders a stop; if the cluster cannot, a critical instance keeps
+            // running.
             if needs_inventory(self.state, self.own) || self.is_claimed_by_old_disk(token) {
                 return None;
             }
@@ -169,7 +188,8 @@ impl LocalSlot<'_> {
         Some(self.build_stop(order.token, spec.map(AsRef::as_ref), order.because.clone()))
     }
 
-    /// Of an instance that no claim of the present disk covers.
+    /// True if a claim without a stop order has this token. Called only when no claim of the current disk has it, so a
+    /// match belongs to a previous disk.
     fn is_claimed_by_old_disk(&self, token: Token) -> bool {
         claims_of_any_disk(self.state, self.own, self.slot)
             .any(|claim| claim.token == token && claim.stop.is_none())
@@ -178,8 +198,8 @@ impl LocalSlot<'_> {
     fn stop_unclaimed(&self, running: Token, granted_again: bool) -> StopInstance {
         let epoch = self.state.cluster.epoch;
         let changed = self.state.slots.get(self.slot).map(|record| Token { epoch, revision: record.changed });
-        // The revision that ended the claim, so that this stop never makes a later grant void. Where that grant is known
-        // already, the slot may have changed with it.
+        // Use the revision that ended the claim, so that this stop never invalidates a later grant. If State already
+        // has such a grant, the slot's last change may be the grant itself, so use the highest token seen instead.
         let token = if granted_again {
             self.highest_seen_token()
         } else {
@@ -199,17 +219,18 @@ impl LocalSlot<'_> {
         }
     }
 
-    /// The start that is due: of a granted slot without an instance, or one whose run ended.
+    /// The start that is due, if the slot is granted and has no instance, or its instance needs a restart.
     fn needed_start(&self) -> Option<StartInstance> {
         let claims = claims_here(self.state, self.own, self.slot);
-        // A claim waits until the older ones of its slot ended, because their acknowledgement must be seen first.
+        // A claim waits until the slot's older claims have ended, because the leader must see their stops acknowledged
+        // first.
         let [claim] = claims.as_slice() else { return None };
         if claim.stop.is_some() || claim.token < self.highest_seen_token() {
             return None;
         }
         let service = self.service()?;
         let spec = service.spec_of(claim.version);
-        let of_attempt = if service.is_job() { Some(self.spec_of_attempt(claim, spec)?) } else { None };
+        let attempt_spec = if service.is_job() { Some(self.spec_of_attempt(claim, spec)?) } else { None };
         let data_generation = match self.state.data_readiness(self.slot, claim) {
             DataReadiness::Unchecked => None,
             DataReadiness::Confirmed => Some(claim.token),
@@ -231,12 +252,12 @@ impl LocalSlot<'_> {
             Some(_) | None if !self.may_start_claim(claim) => return None,
             Some(_) | None => 0,
         };
-        let mut spec_to_run = of_attempt.map_or_else(|| spec.clone(), Arc::new);
-        // A service that may lose everything may also lose its folder while it runs.
+        let mut spec_to_run = attempt_spec.map_or_else(|| spec.clone(), Arc::new);
+        // Only a service that may lose no data is tied to its generation; any other may lose its folder while it runs.
         if data_generation.is_some() && self.state.max_loss_of(&self.slot.service) == MaxLoss::Nothing {
-            Arc::make_mut(&mut spec_to_run).data_generation = data_generation;
+            Arc::make_mut(&mut spec_to_run).extras.data_generation = data_generation;
         }
-        // A confirmed folder has had the copy moved into it already.
+        // If the folder is confirmed, the copy has already been moved into it.
         let takes_copy = data_generation.is_none() && (restart == 0 || self.all_starts_failed());
         Some(StartInstance {
             id: InstanceId { slot: self.slot.clone(), token: claim.token },
@@ -250,11 +271,12 @@ impl LocalSlot<'_> {
         })
     }
 
-    /// What starts under the claim of a job, if anything: once, however it ends. Only the log makes another attempt.
+    /// The spec to start under a job's claim, if any. Each claim starts once, however the run ends: another attempt
+    /// needs a new grant in the log.
     fn spec_of_attempt(&self, claim: &Claim, spec: &ServiceSpec) -> Option<ServiceSpec> {
         let (key, run, shard) = self.state.run_in_slot(self.slot)?;
         let is_untried = claim.token > self.highest_seen_token()
-            && self.instance().is_none_or(|it| it.id.token != claim.token);
+            && self.instance().is_none_or(|instance| instance.id.token != claim.token);
         let is_wanted = self
             .state
             .attempt_of_claim(self.slot, claim.token)
@@ -262,8 +284,8 @@ impl LocalSlot<'_> {
         (is_untried && is_wanted).then(|| spec.with_variables(run.attempt_variables(key, shard)))
     }
 
-    /// Is the claim's machine moving to another node while it runs? It may be there already, so it starts again here
-    /// only if the migration fails.
+    /// True if the claim's virtual machine may have left in a live migration. It may already be on the target, so it
+    /// restarts here only if the migration fails.
     fn is_moving_away(&self, claim: &Claim, instance: &InstanceReport) -> bool {
         let may_have_left = match &instance.phase {
             InstancePhase::Exited(end) => matches!(end.kind, ExitKind::Moved | ExitKind::Lost),
@@ -284,16 +306,16 @@ impl LocalSlot<'_> {
         record.and_then(|record| record.facts.endpoints.first()).map(|at| at.host.clone()).unwrap_or_default()
     }
 
-    /// Has this process had a lease, and is State as new as its answer? If not, the node may just have been fenced, and
-    /// the claims that it knows may be over.
+    /// True if this process has held a lease and State is at least as new as that lease. Otherwise the node may just
+    /// have been fenced, and the claims in its State may have ended.
     fn knows_its_claims(&self) -> bool {
         self.lease.is_some_and(|lease| self.state.revision >= lease.revision)
     }
 
-    /// May the claim's instance start now? All of this has to hold:
-    /// - the lease is live, and State is at least as new as the answer that gave it;
+    /// True if the claim's instance may start now. All of these must hold:
+    /// - the lease is live, and State is at least as new as the answer that granted the lease;
     /// - the claim, the lease and State's record of this node have the same lease epoch;
-    /// - the record is of this boot, settled and not lost;
+    /// - the record is for this boot, and the node is settled and not lost;
     /// - the guard is armed, if the record says so.
     fn may_start_claim(&self, claim: &Claim) -> bool {
         let Some(lease) = self.lease else { return false };
@@ -305,18 +327,19 @@ impl LocalSlot<'_> {
             && record.boot == self.own.boot
             && record.is_settled()
             && !record.is_lost()
-            // If State says that the guard is armed, it has to be: otherwise nothing starts until State is corrected.
+            // The leader relies on the recorded armed flag, so nothing starts while that flag is wrongly set.
             && (self.own.guard.armed || !record.facts.armed)
     }
 
-    /// Is there an instance that never ran, because all its starts failed?
+    /// True if the slot has an instance that never ran because every start failed.
     fn all_starts_failed(&self) -> bool {
-        let failed =
-            |own: &InstanceReport| matches!(own.phase, InstancePhase::StartFailed(_)) && !own.has_run();
-        self.instance().is_some_and(failed)
+        let never_started = |instance: &InstanceReport| {
+            matches!(instance.phase, InstancePhase::StartFailed(_)) && !instance.has_run()
+        };
+        self.instance().is_some_and(never_started)
     }
 
-    /// Does the slot return here because its machine had left and was lost?
+    /// True if the slot is returning to this node because its virtual machine was lost after a live migration.
     fn should_keep_disk(&self, claim: &Claim) -> bool {
         let operation = claim.operation.and_then(|id| self.state.operations.get(&id));
         let Some(OperationKind::Migration(migration)) = operation.map(|one| &one.kind) else { return false };
@@ -332,7 +355,7 @@ impl LocalSlot<'_> {
             return moved_here.then_some(id);
         }
         spec.state_dir.as_ref()?;
-        let given_back = match migration.phase {
+        let is_rollback = match migration.phase {
             MigrationPhase::RollingBack | MigrationPhase::RolledBack => true,
             MigrationPhase::Planned
             | MigrationPhase::Preparing
@@ -341,21 +364,21 @@ impl LocalSlot<'_> {
             | MigrationPhase::Verifying
             | MigrationPhase::Done => false,
         };
-        // A source that gets its slot back has its own state, unless the target ran and its state was copied back.
-        let passes_before = if given_back { PASS_STOPPED } else { 0 };
-        let staged = migration.passes > passes_before;
-        staged.then_some(id)
+        // After a rollback the source uses its own state, unless the target ran and its state was copied back.
+        let passes_before = if is_rollback { PASS_STOPPED } else { 0 };
+        let is_staged = migration.passes > passes_before;
+        is_staged.then_some(id)
     }
 }
 
-/// May this ended or unhealthy instance be started again now? If so: did it crash?
+/// Returns `Some` if this exited or unhealthy instance is due for a restart. The value is true if the instance crashed.
 fn find_due_restart(instance: &InstanceReport, spec: &ServiceSpec) -> Option<bool> {
     let policy = &spec.restart;
     let unhealthy = ExitReason { kind: ExitKind::Unhealthy, code: None, signal: None };
     let failed = ExitReason { kind: ExitKind::Failed, code: None, signal: None };
-    let (end, ran, crashed) = match &instance.phase {
+    let (end, run_length, crashed) = match &instance.phase {
         InstancePhase::Exited(end) => (end, instance.last_run_length, !end.was_ended_by_host()),
-        // It did not run this time, so the back-off does not start again. The first start is no restart.
+        // The instance did not run this time, so the backoff is not reset. A failed first start is not a crash.
         InstancePhase::StartFailed(_) => {
             (&failed, Millis(0), instance.restarts > 0 && instance.last_exit.is_some())
         }
@@ -367,11 +390,11 @@ fn find_due_restart(instance: &InstanceReport, spec: &ServiceSpec) -> Option<boo
         | InstancePhase::Stopping
         | InstancePhase::Unknown(_) => return None,
     };
-    let due = instance.phase_age >= end.restart_backoff(policy, instance.restarts, ran);
+    let due = instance.phase_age >= end.restart_backoff(policy, instance.restarts, run_length);
     (end.should_restart(policy.when) && due).then_some(crashed)
 }
 
-/// What the guard does with an instance of this spec when the lease runs out.
+/// What the guard does with an instance of this spec when the lease expires.
 fn choose_isolation(spec: &ServiceSpec) -> Isolation {
     let grace = spec.isolation_grace();
     if spec.may_run_without_lease() {

@@ -9,25 +9,26 @@ mod starts;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::reconcile;
-use crate::command::NodeFacts;
-use crate::effect::{Effect, Isolation, MigratedState, StartInstance, StopInstance};
-use crate::ids::{
+use quorate_model::effect::{Effect, Isolation, MigratedState, StartInstance, StopInstance};
+use quorate_model::ids::{
     BootId, DiskId, Epoch, InstanceId, LeaseEpoch, MachineId, NodeId, OperationId, RaftId, Revision,
     ServiceName, SlotId, Token, Version,
 };
-use crate::lease::Lease;
-use crate::observation::{
+use quorate_model::lease::Lease;
+use quorate_model::observation::{
     ExitKind, ExitReason, GuardReport, Health, InstancePhase, InstanceReport, InstanceUsage, NodeReport,
     NodeUsage, SlotReport, TransferOutcome, TransferReport,
 };
-use crate::spec::{Resources, ServiceSpec, SpecDefaults, parse_service};
-use crate::state::{
+use quorate_model::spec::{Resources, ServiceSpec, SpecDefaults, parse_service};
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::command::NodeFacts;
+use quorate_state::{
     Claim, EndedClaim, Evidence, InventoryStatus, MigrationPhase, MigrationRecord, NodeRecord, NodeStanding,
     Operation, OperationEnd, OperationKind, OperationResult, RecoveryCause, RecoveryRecord, ServiceRecord,
     SlotRecord, State, StopOrder, TimingProfile, VersionRecord,
 };
-use crate::units::{BootMs, Millis, WallMs};
+
+use super::reconcile;
 
 const NOW: BootMs = BootMs(100_000);
 

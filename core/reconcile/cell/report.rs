@@ -1,20 +1,21 @@
-//! A cell as the report of one node. **An instance counts as running for as long as the cell could start it by itself**,
-//! since the parent takes anything else for its end.
+//! Presents a cell to its parent as the report of a single node. **An instance counts as running for as long as the
+//! cell could start it by itself**, because the parent treats any other status as proof that the instance has ended.
 
-use super::{ParentLink, boot_of, facts};
-use crate::ids::{InstanceId, SlotId};
-use crate::observation::{
+use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::observation::{
     ExitKind, ExitReason, FencingReport, GuardReport, Health, InstancePhase, InstanceReport, InstanceUsage,
     NodeReport, NodeUsage, Observed, SlotReport, TransferOutcome, TransferReport,
 };
-use crate::state::{DelegatedEnd, DelegatedRun, DelegatedSlot, NodeRecord, State};
-use crate::units::{Millis, WallMs};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::{DelegatedEnd, DelegatedRun, DelegatedSlot, NodeRecord, State};
+
+use super::{ParentLink, boot_of, facts};
 
 impl ParentLink {
-    /// The cell's report between two heartbeats; `None` where this node knows no parent.
+    /// Builds the cell's report, without heartbeat numbers. Returns `None` if this node has no parent configured.
     pub fn build_report(&self, cell: &State, observed: &Observed, wall: WallMs) -> Option<NodeReport> {
         let setup = self.setup.as_ref()?;
-        let own = self.own_record().map(NodeRecord::lease_standing);
+        let lease_standing = self.own_record().map(NodeRecord::lease_standing);
         let is_armed = Self::is_armed(cell);
         let slots = cell.delegated.iter().filter(|(_, record)| record.parent == setup.parent).map(
             |(slot, record)| {
@@ -36,12 +37,13 @@ impl ParentLink {
         Some(NodeReport {
             node: setup.name.clone(),
             boot: boot_of(&cell.cluster.id),
-            lease_epoch: own.map_or_else(Default::default, |own| own.lease_epoch),
-            wants_rejoin: self.lease_holder.needs_rejoin(own),
+            lease_epoch: lease_standing
+                .map_or_else(Default::default, |lease_standing| lease_standing.lease_epoch),
+            wants_rejoin: self.lease_holder.needs_rejoin(lease_standing),
             heartbeat: 0,
             last_answered: 0,
             revision: self.part.revision,
-            // By this the parent sees that heartbeats are counted anew.
+            // A new pid signals to the parent that the heartbeat numbers have restarted.
             pid: self.term as u32,
             guard: GuardReport { answering: true, armed: is_armed, ..GuardReport::default() },
             usage: sum_usage(cell, observed),
@@ -55,9 +57,9 @@ impl ParentLink {
 
 fn sum_usage(cell: &State, observed: &Observed) -> NodeUsage {
     let mut sum = NodeUsage::default();
-    for (node, heard) in &observed.nodes {
+    for (node, received) in &observed.nodes {
         if cell.nodes.get(node).is_some_and(|record| !record.witness && !record.is_lost()) {
-            let usage = &heard.report.usage;
+            let usage = &received.report.usage;
             sum.cpu_total.0 = sum.cpu_total.0.saturating_add(usage.cpu_total.0);
             sum.cpu_used.0 = sum.cpu_used.0.saturating_add(usage.cpu_used.0);
             sum.memory_total.0 = sum.memory_total.0.saturating_add(usage.memory_total.0);
@@ -74,7 +76,7 @@ fn report_instance(
     (slot, record, run): (&SlotId, &DelegatedSlot, &DelegatedRun),
 ) -> InstanceReport {
     let id = InstanceId { slot: slot.clone(), token: run.token };
-    let bare = |phase, health_detail| InstanceReport {
+    let report_with_phase = |phase, health_detail| InstanceReport {
         id: id.clone(),
         spec: run.spec_digest,
         phase,
@@ -98,25 +100,27 @@ fn report_instance(
             Some(DelegatedEnd::LeaseLost) => ended(ExitKind::LeaseExpired),
             Some(DelegatedEnd::Stopped) | None => ended(ExitKind::Stopped),
         };
-        return bare(phase, String::new());
+        return report_with_phase(phase, String::new());
     }
     let Some((own_slot, claim)) = cell.claims_of_delegation(record).last() else {
-        let name = crate::state::delegated_name(slot);
-        return bare(
+        let name = quorate_state::delegated_name(slot);
+        return report_with_phase(
             InstancePhase::Starting,
             format!("the cell has not placed it; there, `quorate why {name}` tells"),
         );
     };
     if cell.nodes.get(&claim.node).is_none_or(NodeRecord::is_lost) {
-        return bare(
+        return report_with_phase(
             InstancePhase::Unknown(format!("{}, its node in the cell, is lost", claim.node)),
             String::new(),
         );
     }
-    let reported =
-        observed.nodes.get(&claim.node).and_then(|heard| heard.report.slots.get(own_slot)?.instance.as_ref());
+    let reported = observed
+        .nodes
+        .get(&claim.node)
+        .and_then(|received| received.report.slots.get(own_slot)?.instance.as_ref());
     let Some(instance) = reported.filter(|instance| instance.id.token == claim.token) else {
-        return bare(InstancePhase::Starting, String::new());
+        return report_with_phase(InstancePhase::Starting, String::new());
     };
     let mut instance = InstanceReport { id, spec: run.spec_digest, pid: None, ..instance.clone() };
     instance.restarts = instance.restarts.saturating_add(run.restart);

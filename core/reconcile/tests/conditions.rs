@@ -1,11 +1,12 @@
 //! Each condition of a copy, a fencing attempt, a start, a stop and a clean-up, taken away alone.
 
+use quorate_model::effect::PowerAction;
+use quorate_model::fencing::FenceMethod;
+use quorate_model::observation::FenceAttemptReport;
+use quorate_state::MigrationPhase::{Copying, RollingBack, Switchover, Verifying};
+use quorate_state::{FencePhase, FenceRecord};
+
 use super::*;
-use crate::effect::PowerAction;
-use crate::fencing::FenceMethod;
-use crate::observation::FenceAttemptReport;
-use crate::state::MigrationPhase::{Copying, RollingBack, Switchover, Verifying};
-use crate::state::{FencePhase, FenceRecord};
 
 const OPERATION: OperationId = OperationId(4);
 

@@ -1,7 +1,8 @@
 //! The last copy of a moved instance's state is made once nothing writes to it any more.
 
+use quorate_state::MigrationPhase;
+
 use super::{Case, node, token};
-use crate::state::MigrationPhase;
 
 #[test]
 fn the_last_copy_waits_for_whatever_runs_at_the_source() {

@@ -1,12 +1,13 @@
 //! Orders of the cluster: to stop an instance, and to fence another node.
 
+use quorate_model::effect::Effect;
+use quorate_model::fencing::FenceMethod;
+use quorate_model::ids::{LeaseEpoch, OperationId, Revision};
+use quorate_model::observation::{ExitKind, FenceAttemptReport, InstancePhase, SlotReport};
+use quorate_model::units::Millis;
+use quorate_state::{FencePhase, FenceRecord, MigrationPhase, OperationKind, SlotRecord};
+
 use super::{Case, exit, node, slot, token};
-use crate::effect::Effect;
-use crate::fencing::FenceMethod;
-use crate::ids::{LeaseEpoch, OperationId, Revision};
-use crate::observation::{ExitKind, FenceAttemptReport, InstancePhase, SlotReport};
-use crate::state::{FencePhase, FenceRecord, MigrationPhase, OperationKind, SlotRecord};
-use crate::units::Millis;
 
 #[test]
 fn a_stop_order_is_repeated_until_token_and_emptiness_acknowledge_it() {

@@ -1,7 +1,8 @@
 //! What a start or a stop says, beside whether it is due.
 
+use quorate_model::ids::{Endpoint, Segment};
+
 use super::*;
-use crate::ids::{Endpoint, Segment};
 
 fn with_exit(mut case: Case) -> Case {
     let last = ExitReason { kind: ExitKind::Failed, code: Some(1), signal: None };
