@@ -1,16 +1,18 @@
-//! What in a view is worth waking somebody if it lasts. Planned work is not, nor what becomes of a drained node.
+//! Derives alerts from a view: conditions that should notify an operator if they persist. Planned work raises no alert,
+//! and neither does the failure of a drained node.
 
 use std::cmp::Reverse;
 
+use quorate_model::ids::NodeId;
+use quorate_state::incident::ALL_ALERTS;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::headline::{DIVERGED_PREFIX, alarm_part, has_left_cluster, links_part, recovery_part};
+use super::rollouts::describe_failed_deploy;
 use super::{ClusterView, LinkVerdictView, NodeState, Severity};
-use crate::ids::NodeId;
-use crate::incident::ALL_ALERTS;
 
-/// One thing that is wrong now.
+/// A problem that exists now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Alert {
     /// Such as `quorum`, `node/n2` or `service/web`.
@@ -19,46 +21,53 @@ pub struct Alert {
     pub level: Severity,
     /// What is wrong.
     pub text: String,
-    /// The key of the silence that covers it.
+    /// The key of the silence that covers this alert, if any.
     pub silenced_by: Option<String>,
 }
 
-/// The event of a broken invariant stays, and nothing ends it.
+/// How long a broken invariant or a failed deploy counts as an alert. Both stay in State, and nothing may come to clear
+/// them.
 const ALARM_SPAN_MS: u64 = 3_600_000;
 
-/// The key of a silence that covers an alert: its own, a beginning of it, that of its node, or that for all.
+/// Returns the key of a silence that covers an alert: a prefix of the alert's key, the key itself, the key for all
+/// alerts, or the key of the alert's node.
 pub(super) fn find_silence(view: &ClusterView, alert: &str) -> Option<String> {
     let node = match alert.split('/').collect::<Vec<_>>()[..] {
         ["backup" | "plugin", node, ..] => Some(format!("node/{node}")),
         ["quorum"] if view.standing.others_may_decide => Some(format!("node/{}", view.me)),
         _ => None,
     };
-    let beginnings = alert.match_indices('/').map(|(at, _)| &alert[..at]);
-    beginnings
+    let prefixes = alert.match_indices('/').map(|(at, _)| &alert[..at]);
+    prefixes
         .chain([alert, ALL_ALERTS])
         .chain(node.as_deref())
         .find(|key| view.cluster.silences.contains_key(*key))
         .map(str::to_owned)
 }
 
-/// The worst first. Without a quorum nothing else is known for sure, so that is the only one.
+/// Returns the current alerts, most severe first. Without a quorum nothing else is certain, so the only possible alerts
+/// are the missing quorum and the disk problems that may have caused it.
 pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
     let mut alerts = Vec::new();
     let mut add = |key: &str, level, text| {
         let silenced_by = find_silence(view, key);
         alerts.push(Alert { key: key.to_owned(), level, text, silenced_by });
     };
+    if !has_left_cluster(view) {
+        crate::disks::list_alerts(view).for_each(|(key, level, text)| add(&key, level, text));
+    }
     let is_drained = |node: &NodeId| view.nodes.get(node).is_some_and(|node| node.drained);
     if !view.standing.quorum || has_left_cluster(view) {
         let is_excused = is_drained(&view.me) && view.standing.others_may_decide;
         if !is_excused && !has_left_cluster(view) && !view.nodes.is_empty() {
             add("quorum", Severity::Critical, format!("{} has no quorum", view.me));
         }
+        alerts.sort_by_key(|alert| Reverse(alert.level));
         return alerts;
     }
     let is_unplanned = |verdict: &LinkVerdictView| {
         let sides_at_work = verdict.sides.iter().filter(|side| !side.iter().all(is_drained)).count();
-        // Flapping tells of outages that are over, and each of them has counted while it lasted.
+        // Flapping describes past outages, each of which raised its own alert while it lasted.
         !verdict.kind.starts_with("node_")
             && verdict.kind != "flapping"
             && sides_at_work >= verdict.sides.len().min(2)
@@ -79,10 +88,7 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
             add(
                 &format!("node/{name}"),
                 Severity::Warning,
-                format!(
-                    "{name} is {}",
-                    if node.state == NodeState::Suspect { "hardly heard" } else { "lost" }
-                ),
+                format!("{name} is {}", if node.state == NodeState::Suspect { "suspect" } else { "lost" }),
             );
             continue;
         }
@@ -106,9 +112,21 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
     for (kind, spec, level, why) in
         services.chain(jobs).filter(|(_, _, level, _)| *level >= Severity::Warning)
     {
-        let runbook =
-            spec.runbook.as_ref().map(|text| format!("; its runbook says: {text}")).unwrap_or_default();
+        let runbook = spec
+            .extras
+            .runbook
+            .as_ref()
+            .map(|text| format!("; its runbook says: {text}"))
+            .unwrap_or_default();
         add(&format!("{kind}/{}", spec.name), level, format!("{}{runbook}", why.verdict));
+    }
+    for service in view.services.values().filter(|service| service.verdict.level == Severity::Notice) {
+        // Scaling adds a deployment, which must not raise the alert of an old failure again.
+        let rollback = service.versions.iter().find(|it| it.cause != "scale");
+        let is_recent = rollback.is_some_and(|it| view.at.0.saturating_sub(it.at.0) < ALARM_SPAN_MS);
+        if let Some(text) = describe_failed_deploy(service).filter(|_| is_recent) {
+            add(&format!("service/{}", service.name), Severity::Warning, text);
+        }
     }
     alerts.sort_by_key(|alert| Reverse(alert.level));
     alerts

@@ -1,22 +1,21 @@
-//! The artifact and configurations of a service, beside the newest that there are. Scripts rely on the field names.
+//! The artifact and configurations of a service, compared with their newest versions. Scripts rely on the field names.
 
+use quorate_model::ids::AssetName;
+use quorate_model::spec::ServiceAssets;
+use quorate_state::State;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::AssetName;
-use crate::spec::ServiceAssets;
-use crate::state::State;
-
-/// An artifact or a configuration that a service names.
+/// An artifact or a configuration that a service uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AssetView {
     /// `artifact`, `config` or `secret`.
     pub kind: String,
     /// Its name.
     pub name: AssetName,
-    /// The one that is deployed.
+    /// The deployed version.
     pub version: String,
-    /// What a deploy would take that names none.
+    /// The newest version, which a deploy uses if the spec names no version.
     pub newest: String,
 }
 

@@ -1,5 +1,5 @@
-//! Keeps the rows of a view, and makes only those anew that changed or are not steady. A new builder makes them all; the
-//! simulator compares the two.
+//! Builds views incrementally: caches the rows, and rebuilds only those that changed or are not steady. A new builder
+//! builds every row; the simulator checks that both ways produce the same view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -7,29 +7,35 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use quorate_model::ids::{NodeId, OperationId, RaftId, ServiceName, SlotId};
+use quorate_model::observation::{DeletedData, Observed, ReceivedReport, SlotReport};
+use quorate_model::session::{SessionId, SessionRecord};
+use quorate_model::settings::ClusterSettings;
+use quorate_state::changes::{ChangeTracker, Changes, SlotInterest};
+use quorate_state::event::{EventRecord, Severity};
+use quorate_state::plan_report::Subject;
+use quorate_state::{Operation, OperationKind, RecordTable, RolloutProgress, State, slot_range};
 
-use crate::changes::{ChangeTracker, Changes, SlotInterest};
-use crate::event::EventRecord;
-use crate::ids::{NodeId, OperationId, RaftId, ServiceName, SlotId};
-use crate::observation::{DeletedData, Observed, ReceivedReport, SlotReport};
-use crate::plan_report::Subject;
-use crate::session::{SessionId, SessionRecord};
-use crate::settings::ClusterSettings;
-use crate::state::{Operation, OperationKind, RecordTable, RolloutProgress, State, slot_range};
-use crate::view::change_log::{ChangeView, list_changes};
-use crate::view::context::{ViewContext, ViewInput};
-use crate::view::data::DataRowTracker;
-use crate::view::jobs::JobRowTracker;
-use crate::view::model::{ClusterView, InstanceView, NodeView, OperationView, QuorumStatus, ServiceView};
-use crate::view::sessions::session_group_view;
-use crate::view::totals::{GrantedByNode, ServiceTotals};
-use crate::view::{data_advice, instances, nodes, operations, quorum_status, services};
+use crate::change_log::list_changes;
+use crate::context::{ViewContext, ViewInput};
+use crate::data::DataRowTracker;
+use crate::jobs::JobRowTracker;
+use crate::model::{
+    ChangeView, ClusterSummary, ClusterView, Headline, InstanceView, NodeView, OperationView, QuorumStatus,
+    RecoveryView, ServiceView,
+};
+use crate::sessions::session_group_view;
+use crate::totals::{GrantedByNode, ServiceTotals};
+use crate::{
+    countdowns, data_advice, headline, instances, links, local_events, nodes, operations, quorum_status,
+    services, shown_events,
+};
 
-/// Rows of steady nodes whose ages each view brings up to date, in turn. In a larger cluster the others show theirs as of
-/// their last heartbeat at the earliest.
+/// How many rows of steady nodes have their ages refreshed for each view, round-robin. In a larger cluster the
+/// remaining rows may show ages as of the node's last heartbeat.
 const AGED_NODE_ROWS: usize = 16;
 
-/// Makes the views of [`view`](super::view), at the cost of what changed since its last one.
+/// Produces the same views as [`view`](super::view), at a cost proportional to the changes since the previous view.
 #[derive(Debug, Clone)]
 pub struct ViewBuilder {
     tracker: ChangeTracker,
@@ -38,46 +44,49 @@ pub struct ViewBuilder {
     aged_node_rows: usize,
 }
 
-/// The rows, and what they were made from beside what the tracker knows.
+/// The cached rows, and those of their inputs that the change tracker does not cover.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ViewRows {
-    pub nodes: OrdMap<NodeId, Arc<NodeView>>,
-    pub services: OrdMap<ServiceName, Arc<ServiceView>>,
-    pub instances: OrdMap<String, Arc<InstanceView>>,
-    pub operations: OrdMap<OperationId, Arc<OperationView>>,
-    pub jobs: OrdMap<ServiceName, Arc<super::JobView>>,
-    pub sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
-    pub data: OrdMap<String, Arc<super::DataView>>,
+struct ViewRows {
+    nodes: OrdMap<NodeId, Arc<NodeView>>,
+    services: OrdMap<ServiceName, Arc<ServiceView>>,
+    instances: OrdMap<String, Arc<InstanceView>>,
+    operations: OrdMap<OperationId, Arc<OperationView>>,
+    jobs: OrdMap<ServiceName, Arc<super::JobView>>,
+    sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
+    data: OrdMap<String, Arc<super::DataView>>,
     data_tracker: DataRowTracker,
-    pub totals: ServiceTotals,
-    pub job_tracker: JobRowTracker,
+    totals: ServiceTotals,
+    job_tracker: JobRowTracker,
     seen_sessions: RecordTable<SessionId, SessionRecord>,
     seen_assets: [u64; 2],
-    pub changes: Vec<Arc<ChangeView>>,
-    /// The newest event and the hashes of the tables that they were folded from. A recovery gives revisions again.
+    changes: Vec<Arc<ChangeView>>,
+    /// The newest event and the table hashes from which `changes` was built. A revision would not do as the cache key,
+    /// because revisions are reused after a recovery.
     folded_from: (Option<Arc<EventRecord>>, [u64; 3]),
     by_slot: BTreeMap<SlotId, Vec<Arc<InstanceView>>>,
     seen_operations: RecordTable<OperationId, Operation>,
     seen_rollouts: RecordTable<ServiceName, RolloutProgress>,
     seen_reports: OrdMap<NodeId, ReceivedReport>,
-    /// Was there a quorum, and what was advised without one? Every row tells of that.
-    seen_quorum: (bool, Option<String>),
+    /// Whether the previous view had a quorum and, if not, its advice and whether it had a lease. Every row depends on
+    /// these.
+    seen_quorum: (bool, Option<(String, bool)>),
     seen_by_nodes: Option<NodeRowInputs>,
-    /// The hashes of the tables that say what is left on a cordoned node.
+    /// The hashes of the tables that determine what remains on a cordoned node.
     seen_by_cordoned: [u64; 5],
-    /// The nodes whose row told of something that passes.
+    /// The nodes whose row showed something transient in the previous view.
     eventful_nodes: BTreeSet<NodeId>,
     last_aged_node: Option<NodeId>,
 }
 
-/// What the row of every node tells of.
+/// The inputs that every node's row depends on.
 #[derive(Debug, Clone, PartialEq)]
 struct NodeRowInputs {
     settings: ClusterSettings,
     voters: Vec<RaftId>,
-    /// They can fence nobody.
+    /// Nodes without a recent report, which cannot fence other nodes.
     unseen: Vec<NodeId>,
     deleted_data: BTreeMap<NodeId, Arc<DeletedData>>,
+    disks: BTreeMap<NodeId, crate::DiskTrouble>,
     quorum: bool,
 }
 
@@ -90,7 +99,7 @@ impl Default for ViewBuilder {
 impl SlotInterest for ViewBuilder {
     fn is_same_report(one: &SlotReport, other: &SlotReport) -> bool {
         let mut both = one.instance.iter().zip(&other.instance);
-        // How long it has run matters only to the advice after a restart.
+        // An instance's age matters only for the advice that is shown after a restart.
         one.is_same_status(other)
             && both.all(|(one, other)| {
                 (one.usage, &one.health_detail) == (other.usage, &other.health_detail)
@@ -98,7 +107,7 @@ impl SlotInterest for ViewBuilder {
             })
     }
 
-    /// These rows say how long ago something was.
+    /// True if the slot's rows show the age of an event, and therefore change with time.
     fn needs_attention(state: &State, _: &Observed, slot: &SlotId) -> bool {
         let has_ended_runs = state
             .runs
@@ -110,8 +119,9 @@ impl SlotInterest for ViewBuilder {
 }
 
 impl ViewBuilder {
-    /// With none, a small cluster is shown the way most of a large one is.
-    pub(crate) fn with_aged_node_rows(aged_node_rows: usize) -> Self {
+    /// Creates a builder that refreshes the ages of this many steady nodes for each view. With 0, a small cluster is
+    /// shown the way most nodes of a large cluster are.
+    pub fn with_aged_node_rows(aged_node_rows: usize) -> Self {
         Self {
             tracker: ChangeTracker::default(),
             granted: GrantedByNode::default(),
@@ -126,11 +136,13 @@ impl ViewBuilder {
         let state = input.state;
         let mut changes = tracker.find_changes::<Self>(state, input.observed, input.verdicts);
         changes.claiming_nodes.iter().for_each(|node| granted.recount_node(state, node));
-        let mut sight = ViewContext::new(input, granted, tracker);
-        let standing = quorum_status::quorum_status(&sight);
-        sight.quorum_advice = quorum_status::advise_regaining_quorum(&sight, &standing);
+        let mut ctx = ViewContext::new(input, granted, tracker);
+        let quorum_status = quorum_status::quorum_status(&ctx);
+        ctx.quorum_advice = quorum_status::advise_regaining_quorum(&ctx, &quorum_status);
+        ctx.is_quorum_lost_everywhere = ctx.quorum_advice.is_some() && !quorum_status.others_may_decide;
 
-        let quorum = (standing.quorum, sight.quorum_advice.clone());
+        let has_lease = quorum_status.lease_left_ms > 0;
+        let quorum = (quorum_status.quorum, ctx.quorum_advice.clone().map(|advice| (advice, has_lease)));
         if rows.seen_quorum != quorum {
             rows.seen_quorum = quorum;
             changes.slots.extend(rows.by_slot.keys().cloned());
@@ -142,21 +154,22 @@ impl ViewBuilder {
         if std::mem::replace(&mut rows.seen_assets, assets) != assets {
             changes.services.extend(state.assets_in_use().map(|(name, _)| name.clone()));
         }
-        rows.data_tracker.add_outdated(&sight, &mut changes);
+        rows.data_tracker.add_outdated(&ctx, &mut changes);
         rows.job_tracker.add_outdated(state, input.at, &mut changes.services);
-        rows.update_operations(&sight, &mut changes);
+        rows.update_operations(&ctx, &mut changes);
         for slot in changes.slots.union(tracker.unsteady_slots()) {
-            rows.update_slot(&sight, slot);
+            rows.update_slot(&ctx, slot);
             changes.services.insert(slot.service.clone());
         }
-        changes.services.iter().for_each(|name| rows.update_service(&sight, name, &standing));
-        let mut outdated = rows.take_outdated_nodes(&sight, changes, &standing);
+        changes.services.iter().for_each(|name| rows.update_service(&ctx, name, &quorum_status));
+        let mut outdated = rows.take_outdated_nodes(&ctx, changes, &quorum_status);
         outdated.extend(rows.take_nodes_to_age(state, *aged_node_rows));
         for node in outdated {
-            let row = state.nodes.get(&node).map(|record| nodes::node_view(&sight, &node, record, &standing));
+            let row =
+                state.nodes.get(&node).map(|record| nodes::node_view(&ctx, &node, record, &quorum_status));
             set_row(&mut rows.nodes, input.previous.map(|view| &view.nodes), node, row);
         }
-        super::complete_view(&sight, standing, rows)
+        complete_view(&ctx, quorum_status, rows)
     }
 }
 
@@ -177,16 +190,17 @@ impl ViewRows {
         }
     }
 
-    /// Also adds the subjects of the operations that changed to `changes`: their rows name them.
-    fn update_operations(&mut self, sight: &ViewContext<'_>, changes: &mut Changes) {
-        let all = &sight.state.operations;
+    /// Updates the rows of operations. Also adds the subject of each changed operation to `changes`, because the
+    /// subject's row mentions the operation.
+    fn update_operations(&mut self, ctx: &ViewContext<'_>, changes: &mut Changes) {
+        let all = &ctx.state.operations;
         let before = std::mem::replace(&mut self.seen_operations, all.clone());
         let mut outdated: BTreeSet<OperationId> = all.changed_keys(&before).copied().collect();
-        // A rollout also changes with the others of its group, and with their windows.
+        // A running rollout also depends on the other rollouts of its group and on maintenance windows.
         let rollouts =
             all.values().filter(|it| it.ended.is_none() && matches!(it.kind, OperationKind::Rollout(_)));
-        changes.services.extend(sight.state.rollouts.changed_keys(&self.seen_rollouts).cloned());
-        self.seen_rollouts = sight.state.rollouts.clone();
+        changes.services.extend(ctx.state.rollouts.changed_keys(&self.seen_rollouts).cloned());
+        self.seen_rollouts = ctx.state.rollouts.clone();
         for operation in
             outdated.iter().flat_map(|id| [before.get(id), all.get(id)]).flatten().chain(rollouts)
         {
@@ -204,41 +218,40 @@ impl ViewRows {
             OperationKind::Rollout(rollout) => {
                 changes.slots.range(slot_range(&rollout.service)).next().is_some()
             }
-            // An ended drain counts its moves.
+            // The row of an ended drain counts its migrations, which are separate operations.
             OperationKind::Drain(_) => has_changed,
             OperationKind::Fence(fence) => changes.nodes.contains(&fence.node),
         };
         outdated.extend(all.iter().filter(|(_, operation)| is_outdated(operation)).map(|(id, _)| *id));
         for id in outdated {
-            let row = all.get(&id).map(|operation| operations::operation_view(sight, id, operation));
-            set_row(&mut self.operations, sight.input.previous.map(|view| &view.operations), id, row);
+            let row = all.get(&id).map(|operation| operations::operation_view(ctx, id, operation));
+            set_row(&mut self.operations, ctx.input.previous.map(|view| &view.operations), id, row);
         }
     }
 
-    fn update_data(&mut self, sight: &ViewContext<'_>, slot: &SlotId) -> Option<Arc<super::DataView>> {
-        let row = self.data_tracker.build_row(sight, slot);
+    fn update_data(&mut self, ctx: &ViewContext<'_>, slot: &SlotId) -> Option<Arc<super::DataView>> {
+        let row = self.data_tracker.build_row(ctx, slot);
         if row.is_none() && self.data.is_empty() {
             return None;
         }
-        let row = set_row(&mut self.data, sight.input.previous.map(|view| &view.data), slot.to_string(), row);
+        let row = set_row(&mut self.data, ctx.input.previous.map(|view| &view.data), slot.to_string(), row);
         self.data_tracker.keep_row(slot, row.clone());
         row
     }
 
-    fn update_slot(&mut self, sight: &ViewContext<'_>, slot: &SlotId) {
+    fn update_slot(&mut self, ctx: &ViewContext<'_>, slot: &SlotId) {
         fn key_of(row: &InstanceView) -> &String {
             row.id.as_ref().unwrap_or(&row.slot)
         }
-        let mut claimed =
-            sight.state.slots.get(slot).map(|record| instances::slot_views(sight, slot, record));
-        if let Some(data) = self.update_data(sight, slot) {
+        let mut claimed = ctx.state.slots.get(slot).map(|record| instances::slot_views(ctx, slot, record));
+        if let Some(data) = self.update_data(ctx, slot) {
             for row in claimed.iter_mut().flatten() {
                 row.displaced = !data.displaced.is_empty();
-                data_advice::add_to_instance(sight, Arc::make_mut(&mut row.why), &data);
+                data_advice::add_to_instance(ctx, Arc::make_mut(&mut row.why), &data);
             }
         }
-        let previous = sight.input.previous.map(|view| &view.instances);
-        let rows = claimed.into_iter().flatten().chain(instances::unclaimed_views(sight, slot));
+        let previous = ctx.input.previous.map(|view| &view.instances);
+        let rows = claimed.into_iter().flatten().chain(instances::unclaimed_views(ctx, slot));
         let rows: Vec<Arc<InstanceView>> = rows
             .filter_map(|row| set_row(&mut self.instances, previous, key_of(&row).clone(), Some(row)))
             .collect();
@@ -252,44 +265,40 @@ impl ViewRows {
         }
     }
 
-    fn update_service(&mut self, sight: &ViewContext<'_>, name: &ServiceName, standing: &QuorumStatus) {
+    fn update_service(&mut self, ctx: &ViewContext<'_>, name: &ServiceName, quorum_status: &QuorumStatus) {
         let instances: Vec<_> =
             self.by_slot.range(slot_range(name)).flat_map(|(_, rows)| rows).cloned().collect();
         let data = self.data_tracker.rows_of(name);
-        let job = self.job_tracker.build_row(sight, name, &instances, &data);
-        set_row(&mut self.jobs, sight.input.previous.map(|view| &view.jobs), name.clone(), job);
-        let row = sight
+        let job = self.job_tracker.build_row(ctx, name, &instances, &data);
+        set_row(&mut self.jobs, ctx.input.previous.map(|view| &view.jobs), name.clone(), job);
+        let row = ctx
             .state
             .services
             .get(name)
             .filter(|record| !record.is_job())
-            .map(|record| services::service_view(sight, name, record, &instances, &data, standing));
+            .map(|record| services::service_view(ctx, name, record, &instances, &data, quorum_status));
         self.totals.replace_service(self.services.get(name).map(AsRef::as_ref), row.as_ref());
-        set_row(&mut self.services, sight.input.previous.map(|view| &view.services), name.clone(), row);
+        set_row(&mut self.services, ctx.input.previous.map(|view| &view.services), name.clone(), row);
     }
 
     fn take_outdated_nodes(
         &mut self,
-        sight: &ViewContext<'_>,
+        ctx: &ViewContext<'_>,
         changes: Changes,
-        standing: &QuorumStatus,
+        quorum_status: &QuorumStatus,
     ) -> BTreeSet<NodeId> {
-        let (state, observed) = (sight.state, sight.input.observed);
+        let state = ctx.state;
+        let observed = ctx.input.observed;
         let inputs = Some(NodeRowInputs {
             settings: state.cluster.settings.clone(),
             voters: observed.raft.voters.clone(),
-            unseen: sight
-                .tracker
-                .unsteady_nodes()
-                .iter()
-                .filter(|node| !sight.is_seen(node))
-                .cloned()
-                .collect(),
+            unseen: ctx.tracker.unsteady_nodes().iter().filter(|node| !ctx.is_seen(node)).cloned().collect(),
             deleted_data: observed.deleted_data.clone(),
-            quorum: standing.quorum,
+            disks: observed.disks.clone(),
+            quorum: quorum_status.quorum,
         });
-        // Each row says which other nodes could fence its own.
-        let mut is_all = !standing.quorum || !changes.nodes.is_empty() || inputs != self.seen_by_nodes;
+        // Each row lists the other nodes that could fence its node, so a change to one node affects all rows.
+        let mut is_all = !quorum_status.quorum || !changes.nodes.is_empty() || inputs != self.seen_by_nodes;
         self.seen_by_nodes = inputs;
         let mut outdated = changes.claiming_nodes;
         for change in std::mem::replace(&mut self.seen_reports, observed.nodes.clone()).diff(&observed.nodes)
@@ -303,7 +312,7 @@ impl ViewRows {
                 DiffItem::Update { .. } | DiffItem::Add(..) | DiffItem::Remove(..) => is_all = true,
             }
         }
-        outdated.extend(std::mem::replace(&mut self.eventful_nodes, find_eventful_nodes(sight, standing)));
+        outdated.extend(std::mem::replace(&mut self.eventful_nodes, find_eventful_nodes(ctx, quorum_status)));
         outdated.extend(self.eventful_nodes.iter().cloned().chain(changes.nodes));
         let tables = [
             state.operations.hash(),
@@ -331,23 +340,23 @@ impl ViewRows {
     }
 }
 
-/// The nodes whose row may change by time alone, or with the leader's report.
-fn find_eventful_nodes(sight: &ViewContext<'_>, standing: &QuorumStatus) -> BTreeSet<NodeId> {
-    let waiting = sight.input.waiting.keys().filter_map(|subject| match subject {
+/// Returns the nodes whose row may change merely with time, or with the leader's report.
+fn find_eventful_nodes(ctx: &ViewContext<'_>, quorum_status: &QuorumStatus) -> BTreeSet<NodeId> {
+    let waiting = ctx.input.waiting.keys().filter_map(|subject| match subject {
         Subject::Node(node) => Some(node),
         Subject::Slot(_) | Subject::Operation(_) => None,
     });
-    let drained = sight.state.operations.values().filter_map(|operation| match &operation.kind {
+    let drained = ctx.state.operations.values().filter_map(|operation| match &operation.kind {
         OperationKind::Drain(drain) if operation.ended.is_none() => Some(&drain.node),
         _ => None,
     });
     let troubled =
-        sight.tracker.unsteady_nodes().iter().chain(waiting).chain(sight.blocking_nodes()).chain(drained);
-    troubled.chain([sight.me()]).chain(&standing.leader).cloned().collect()
+        ctx.tracker.unsteady_nodes().iter().chain(waiting).chain(ctx.blocking_nodes()).chain(drained);
+    troubled.chain([ctx.me()]).chain(&quorum_status.leader).cloned().collect()
 }
 
-/// Sets or removes a row. One that is still the same stays, or is taken from the previous view: those who compare find
-/// that out at once.
+/// Sets or removes a row. An unchanged row keeps its `Arc`, or takes the one from the previous view, so that comparing
+/// two views needs only a pointer comparison.
 fn set_row<K: Ord + Clone, T: PartialEq>(
     rows: &mut OrdMap<K, Arc<T>>,
     previous: Option<&OrdMap<K, Arc<T>>>,
@@ -365,4 +374,63 @@ fn set_row<K: Ord + Clone, T: PartialEq>(
     let row = previous.and_then(find_same).unwrap_or_else(|| Arc::new(row));
     rows.insert(key, row.clone());
     Some(row)
+}
+
+/// Combines the cached rows with the parts that are rebuilt for every view.
+fn complete_view(ctx: &ViewContext<'_>, quorum_status: QuorumStatus, rows: &ViewRows) -> ClusterView {
+    let input = ctx.input;
+    let state = ctx.state;
+    let mut view = ClusterView {
+        me: ctx.me().clone(),
+        revision: state.revision,
+        at: input.at,
+        cluster: ClusterSummary {
+            id: state.cluster.id.clone(),
+            name: state.cluster.name.clone(),
+            epoch: state.cluster.epoch,
+            recovery: state.cluster.recovery.as_ref().map(|recovery| RecoveryView {
+                what: recovery.describe_cause(),
+                epoch: recovery.epoch,
+                last_revision: recovery.kept,
+                at: recovery.at,
+                by: recovery.by.clone(),
+                reason: recovery.reason.clone(),
+                open: recovery.open,
+                unheard: state.unsettled_nodes().map(|(node, _)| node.clone()).collect(),
+            }),
+            kind: input.kind,
+            level: state.level,
+            max_loss: Some(state.max_loss),
+            incident: state
+                .incident
+                .clone()
+                .filter(|_| state.nodes.values().any(|node| node.facts.has_receivers())),
+            silences: state
+                .silences
+                .iter()
+                .filter(|(_, it)| it.until > input.at)
+                .map(|(key, it)| (key.clone(), it.clone()))
+                .collect(),
+            groups: state.groups.iter().map(|(name, rules)| (name.clone(), rules.clone())).collect(),
+            max_running: state.run_limits.iter().map(|(name, most)| (name.clone(), *most)).collect(),
+            backups: state.backups.iter().map(|(node, status)| (node.clone(), status.clone())).collect(),
+        },
+        verdict: Headline { level: Severity::Warning, word: String::new(), sentence: String::new() },
+        countdowns: countdowns::list_countdowns(ctx, &quorum_status),
+        sightings: local_events::local_events(ctx, &quorum_status),
+        nodes: rows.nodes.clone(),
+        services: rows.services.clone(),
+        sessions: rows.sessions.clone(),
+        jobs: rows.jobs.clone(),
+        data: rows.data.clone(),
+        operations: rows.operations.clone(),
+        links: links::links_view(ctx, &quorum_status),
+        instances: rows.instances.clone(),
+        events: shown_events::event_views(input),
+        changes: rows.changes.clone(),
+        standing: quorum_status,
+    };
+    view.verdict = headline::build_headline(ctx, &view, &rows.totals, &rows.job_tracker.troubled);
+    crate::disks::add_to_headline(&mut view);
+    view
 }

@@ -1,57 +1,105 @@
-//! Folds events into changes: one line for what a person did or what broke, with the steps that followed as its outcome.
+//! Folds events into changes: one line for each operator action or failure, with the steps that followed as its
+//! outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId, Version};
+use quorate_model::spec::diff_services;
+use quorate_model::units::WallMs;
+use quorate_state::command::OperationStep;
+use quorate_state::event::{Event, EventRecord, Severity};
+use quorate_state::{
+    FencePhase, Operation, OperationKind, OperationResult, PASS_RUNNING, State, VersionRecord,
+};
 
-use super::messages::join_with_and;
-use crate::event::{Event, EventRecord, Severity};
-use crate::ids::{NodeId, OperationId, Revision, ServiceName, SlotId, Version};
-use crate::spec::diff_services;
-use crate::state::{FencePhase, Operation, OperationKind, OperationResult, State};
-use crate::units::WallMs;
+use crate::model::ChangeView;
+use crate::shown_events::ROLLBACK;
+use crate::wording::{MAX_NAMED, format_count, join_some, join_with_and, operator_name};
 
 const MAX_CHANGES: usize = 40;
-/// More instances than this are counted instead of named.
-const MAX_NAMED: usize = 3;
-
-/// Something that a person did, or that broke.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangeView {
-    /// The revision with which it began.
-    pub revision: Revision,
-    /// When it began.
-    pub at: WallMs,
-    /// The operator who asked for it, if one did.
-    pub by: Option<String>,
-    /// What it concerns, as events name it.
-    pub subject: String,
-    /// Such as `drained n3`.
-    pub what: String,
-    /// Such as `4 instances moved`; empty where nothing followed.
-    pub outcome: String,
-    /// How bad it is.
-    pub level: Severity,
-    /// From its beginning to its last step, once that is taken.
-    pub took_ms: Option<u64>,
-}
-
-/// An operator's name without the place that they asked from.
-pub fn operator_name(by: &str) -> &str {
-    by.split(" (").next().unwrap_or(by)
-}
+/// Consecutive deploys of one operator within this time count as one, as those of a file or a script do.
+const SAME_DEPLOY_MS: u64 = 30_000;
 
 /// The newest changes, newest first.
 pub(super) fn list_changes(state: &State) -> Vec<Arc<ChangeView>> {
     let events: Vec<&EventRecord> = state.events.iter().map(AsRef::as_ref).collect();
     let mut ended_slots = BTreeSet::new();
-    // A crash loop is one change, told by its newest event.
+    // A crash loop counts as one change, represented by its newest event.
     let newest = (0..events.len()).rev().filter(|at| match &events[*at].event {
         Event::RunEnded { slot, .. } => ended_slots.insert(slot),
         _ => true,
     });
-    newest.filter_map(|at| fold_change(state, &events, at)).take(MAX_CHANGES).map(Arc::new).collect()
+    let mut newest = newest.filter(|at| !is_machine_step(events[*at])).peekable();
+    let mut changes = Vec::new();
+    while let Some(last) = newest.next().filter(|_| changes.len() < MAX_CHANGES) {
+        let mut batch = vec![last];
+        while let Some(at) = newest.next_if(|at| is_same_deploy(events[*at], events[last], state)) {
+            batch.extend(is_deploy(events[at]).then_some(at));
+        }
+        if batch.len() > MAX_NAMED {
+            changes.extend(fold_deploys(state, &events, &batch));
+        } else {
+            changes.extend(batch.into_iter().filter_map(|at| fold_change(state, &events, at)));
+        }
+    }
+    changes.into_iter().take(MAX_CHANGES).map(Arc::new).collect()
+}
+
+fn is_deploy(record: &EventRecord) -> bool {
+    matches!(&record.event, Event::ServiceDeployed { cause, .. } if cause == "deploy")
+}
+
+/// True if an earlier event belongs to the same file or script as the deploy `last`: it is another deploy by the same
+/// operator shortly before, or the rollout that such a deploy began.
+fn is_same_deploy(earlier: &EventRecord, last: &EventRecord, state: &State) -> bool {
+    let is_rollout = || {
+        matches!(earlier.event, Event::OperationBegan { .. })
+            && begun_operation(state, earlier).is_none_or(|it| matches!(it.kind, OperationKind::Rollout(_)))
+    };
+    is_deploy(last)
+        && earlier.by == last.by
+        && last.at.0.abs_diff(earlier.at.0) <= SAME_DEPLOY_MS
+        && (is_deploy(earlier) || is_rollout())
+}
+
+/// Makes one change of many deploys, given newest first. Its outcome is the worst of theirs.
+fn fold_deploys(state: &State, events: &[&EventRecord], batch: &[usize]) -> Option<ChangeView> {
+    let first = fold_change(state, events, *batch.last()?)?;
+    let services: BTreeSet<&ServiceName> = batch
+        .iter()
+        .filter_map(|at| match &events[*at].event {
+            Event::ServiceDeployed { service, .. } => Some(service),
+            _ => None,
+        })
+        .collect();
+    let begun = events[*batch.last()?..].iter().take_while(|it| it.revision <= events[batch[0]].revision);
+    let rollouts =
+        begun.filter_map(|record| begun_operation(state, record)).filter_map(|it| match &it.kind {
+            OperationKind::Rollout(rollout) if services.contains(&rollout.service) => {
+                Some((&rollout.service, &it.ended))
+            }
+            _ => None,
+        });
+    let (running, ended): (Vec<_>, Vec<_>) = rollouts.partition(|(_, ended)| ended.is_none());
+    let has_failed = |result: &OperationResult| {
+        matches!(result, OperationResult::Failed(_) | OperationResult::RolledBack(_))
+    };
+    let failed = ended.into_iter().filter(|(_, end)| end.as_ref().is_some_and(|end| has_failed(&end.result)));
+    let failed: BTreeSet<&ServiceName> = failed.map(|(service, _)| service).collect();
+    let (level, outcome) = match (failed.len(), running.len()) {
+        (0, 0) => (Severity::Ok, join_some(&services)),
+        (0, count) => {
+            (Severity::Notice, format!("{} in progress", format_count(count, "rollout", "rollouts")))
+        }
+        _ => (Severity::Warning, format!("the rollout failed for {}", join_some(failed))),
+    };
+    let what = match services.len() {
+        1 => format!("deployed {} {} times", services.first()?, batch.len()),
+        count => format!("deployed {count} services"),
+    };
+    let subject = if services.len() == 1 { first.subject } else { "cluster".to_owned() };
+    Some(ChangeView { subject, what, outcome, level, took_ms: None, ..first })
 }
 
 fn is_machine_step(record: &EventRecord) -> bool {
@@ -76,12 +124,10 @@ fn begun_operation<'a>(state: &'a State, record: &EventRecord) -> Option<&'a Ope
     state.operations.get(operation)
 }
 
-/// The change that begins with this event, if one does.
+/// Returns the change that begins with the event at index `at`, if any.
 fn fold_change(state: &State, events: &[&EventRecord], at: usize) -> Option<ChangeView> {
-    let (record, later) = (events[at], &events[at + 1..]);
-    if is_machine_step(record) {
-        return None;
-    }
+    let record = events[at];
+    let later = &events[at + 1..];
     let mut change = ChangeView {
         revision: record.revision,
         at: record.at,
@@ -96,6 +142,9 @@ fn fold_change(state: &State, events: &[&EventRecord], at: usize) -> Option<Chan
         Event::ServiceDeployed { service, version, cause } => {
             change.what = describe_deployment(state, service, *version, cause, record.at);
             change.add_deployment(state, service, later);
+            if cause == ROLLBACK {
+                change.add_rollback_reason(state, service);
+            }
         }
         Event::OperationBegan { operation, .. } => change.add_operation(state, *operation)?,
         Event::NodeLost { node, .. } => change.add_failover(state, node, later),
@@ -133,12 +182,20 @@ fn describe_deployment(
         ("scale", Some(known)) => format!("scaled {service} to {}", known.spec.replicas),
         ("scale", None) => format!("scaled {service}"),
         ("restart", _) => format!("restarted {service}"),
+        (ROLLBACK, known) => {
+            let is_restored =
+                |old: &&VersionRecord| known.is_some_and(|it| it.spec.has_same_instance_spec(&old.spec));
+            match versions.find(is_restored) {
+                Some(old) => format!("rolled {service} back to version {}", old.version),
+                None => format!("rolled {service} back"),
+            }
+        }
         (_, known) => {
             let changes = known
                 .zip(versions.next())
                 .map(|(new, old)| diff_services(&old.spec, &new.spec))
                 .unwrap_or_default();
-            // By their keys alone: viewers read this, and values may be secret.
+            // List only the changed keys: users with the viewer role read this text, and the values may be secret.
             let keys: BTreeSet<&str> =
                 changes.iter().filter_map(|change| change.path.split('.').next()).collect();
             match keys.is_empty() {
@@ -164,7 +221,7 @@ impl ChangeView {
 
     fn set_result(&mut self, operation: &Operation, if_done: String) {
         (self.outcome, self.level) = match operation.ended.as_ref().map(|end| &end.result) {
-            None => ("under way".to_owned(), Severity::Notice),
+            None => ("in progress".to_owned(), Severity::Notice),
             Some(OperationResult::Done) => (if_done, Severity::Ok),
             Some(OperationResult::Released(why)) => (format!("stopped: {why}"), Severity::Notice),
             Some(result) => (result.describe(), Severity::Warning),
@@ -174,7 +231,8 @@ impl ChangeView {
         }
     }
 
-    /// Nothing for a rollout, which is told with its deployment, and for an operation that is forgotten.
+    /// Describes an operation. Returns `None` for a rollout, which is shown as part of its deployment, and for an
+    /// operation that is no longer in State.
     fn add_operation(&mut self, state: &State, id: OperationId) -> Option<()> {
         let operation = state.operations.get(&id)?;
         let ending = if operation.ended.as_ref().is_some_and(|end| end.result == OperationResult::Done) {
@@ -190,8 +248,13 @@ impl ChangeView {
             }
             OperationKind::Migration(migration) => {
                 let to = migration.target.as_ref().map(|to| format!(" to {to}")).unwrap_or_default();
-                let copied =
-                    Some(migration.bytes >> 20).filter(|mib| *mib > 0).map(|mib| format!("{mib} MiB copied"));
+                // Later passes copy changed files again, so only the first one tells the size of the state.
+                let size = operation.history.iter().rev().find_map(|note| match note.step {
+                    OperationStep::Copied { pass: PASS_RUNNING, bytes, .. } => Some(bytes),
+                    _ => None,
+                });
+                let mib = size.unwrap_or(migration.bytes) >> 20;
+                let copied = (mib > 0).then(|| format!("{mib} MiB copied"));
                 let data = if migration.moves_only_data() { "the data of " } else { "" };
                 (
                     format!("mov{ending} {data}{} from {}{to}", migration.slot, migration.source),
@@ -208,7 +271,8 @@ impl ChangeView {
     }
 
     fn add_deployment(&mut self, state: &State, service: &ServiceName, later: &[&EventRecord]) {
-        let (mut places, revision) = (BTreeMap::new(), self.revision);
+        let mut places = BTreeMap::new();
+        let revision = self.revision;
         for record in later.iter().take_while(|record| record.revision == revision || is_machine_step(record))
         {
             if let Some(operation) = begun_operation(state, record)
@@ -226,6 +290,17 @@ impl ChangeView {
             }
         }
         self.outcome = describe_places(&places);
+    }
+
+    /// Shows why a rollback happened, for as long as State knows, instead of how many instances it replaced.
+    fn add_rollback_reason(&mut self, state: &State, service: &ServiceName) {
+        let rollback = state.rollouts.get(service).and_then(|progress| progress.rollback.as_ref());
+        if let Some((_, reason)) =
+            rollback.filter(|(revision, _)| *revision == self.revision && self.by.is_none())
+        {
+            self.outcome.clone_from(reason);
+            self.level = Severity::Warning;
+        }
     }
 
     fn add_failover(&mut self, state: &State, lost: &NodeId, later: &[&EventRecord]) {

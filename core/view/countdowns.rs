@@ -1,35 +1,38 @@
-//! What will happen by itself, soonest first: from the leader's waiting report and, without quorum, from the viewer's
-//! own lease.
+//! Lists what will happen automatically, soonest first. The source is the leader's waiting report or, without a quorum,
+//! the viewer's own lease.
+
+use quorate_state::Claim;
+use quorate_state::plan_report::{Subject, WaitCause, Waiting};
 
 use super::model::{Countdown, QuorumStatus};
-use crate::plan_report::{Subject, WaitCause, Waiting};
-use crate::state::Claim;
-use crate::view::context::ViewContext;
-use crate::view::isolation_stops;
-use crate::view::messages;
-use crate::view::messages::format_count;
+use crate::context::ViewContext;
+use crate::wording::{format_all_are, format_count};
+use crate::{isolation_stops, messages};
 
-/// No screen shows more.
+/// No screen shows more countdowns than this.
 const MAX_COUNTDOWNS: usize = 200;
 
-pub(super) fn list_countdowns(sight: &ViewContext<'_>, standing: &QuorumStatus) -> Vec<Countdown> {
+pub(super) fn list_countdowns(ctx: &ViewContext<'_>, quorum_status: &QuorumStatus) -> Vec<Countdown> {
     let mut all: Vec<Countdown> = Vec::new();
-    // While enough voters are heard, this is an election, and the leader's report stays valid until it is over.
-    let electing = standing.voters_heard >= standing.voters_needed && standing.lease_left_ms > 0;
-    if standing.quorum || electing {
-        for (subject, waiting) in sight.input.waiting {
-            // Evidence frees no instance that waits for its data, so it is not counted down.
-            let is_tied = messages::waits_for_data(waiting);
+    // If enough voters are heard, an election is in progress, and the last leader's report stays valid meanwhile.
+    let electing =
+        quorum_status.voters_heard >= quorum_status.voters_needed && quorum_status.lease_left_ms > 0;
+    if quorum_status.quorum || electing {
+        for (subject, waiting) in ctx.input.waiting {
+            // Evidence does not unblock an instance that also waits for its data, so show no countdown for it.
+            let waits_for_data = messages::waits_for_data(waiting);
             all.extend(
                 waiting
                     .iter()
-                    .filter(|waiting| !(is_tied && matches!(waiting.cause, WaitCause::Evidence { .. })))
-                    .filter_map(|waiting| build_countdown(sight, subject, &sight.age_wait(waiting))),
+                    .filter(|waiting| {
+                        !(waits_for_data && matches!(waiting.cause, WaitCause::Evidence { .. }))
+                    })
+                    .filter_map(|waiting| build_countdown(ctx, subject, &ctx.age_wait(waiting))),
             );
         }
     } else {
-        // What waited for a decision waits in vain on a side that takes none.
-        all.extend(isolation_stops::isolation_countdowns(sight));
+        // The leader's report no longer applies: a side without a quorum makes no decisions.
+        all.extend(isolation_stops::isolation_countdowns(ctx));
     }
     all.sort_by(|one, two| {
         let time = |countdown: &Countdown| (countdown.done, countdown.in_ms.is_none(), countdown.in_ms);
@@ -39,17 +42,15 @@ pub(super) fn list_countdowns(sight: &ViewContext<'_>, standing: &QuorumStatus) 
     all
 }
 
-fn build_countdown(sight: &ViewContext<'_>, subject: &Subject, waiting: &Waiting) -> Option<Countdown> {
-    let (action, why, then) = describe_wait(sight, subject, waiting)?;
+fn build_countdown(ctx: &ViewContext<'_>, subject: &Subject, waiting: &Waiting) -> Option<Countdown> {
+    let (action, why, then) = describe_wait(ctx, subject, waiting)?;
     let (subject, priority) = match subject {
         Subject::Node(node) => (format!("node {node}"), None),
-        Subject::Slot(slot) => {
-            (slot.to_string(), sight.service_of(slot).map(|service| service.spec.priority))
-        }
+        Subject::Slot(slot) => (slot.to_string(), ctx.service_of(slot).map(|service| service.spec.priority)),
         Subject::Operation(operation) => (format!("operation {operation}"), None),
     };
     let here = match &waiting.cause {
-        WaitCause::Evidence { node, .. } => format!("1? ({node})"),
+        WaitCause::Evidence { node, .. } => format!("maybe on {node}"),
         _ => String::new(),
     };
     Some(Countdown {
@@ -62,13 +63,13 @@ fn build_countdown(sight: &ViewContext<'_>, subject: &Subject, waiting: &Waiting
         why,
         then,
         then_ms: None,
-        observed: sight.is_leader_report_fresh(),
+        observed: ctx.is_leader_report_fresh(),
     })
 }
 
-/// Action, trigger and what follows, for causes that end by themselves or never will.
+/// Returns the action, trigger and consequence of a countdown, or `None` if the cause gets no countdown.
 fn describe_wait(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     subject: &Subject,
     waiting: &Waiting,
 ) -> Option<(String, String, String)> {
@@ -96,14 +97,14 @@ fn describe_wait(
             }
         }
         WaitCause::Suspect { node, because } => {
-            let held = sight.granted_to(node).claims as usize;
+            let claim_count = ctx.granted_to(node).claims as usize;
             match subject {
                 Subject::Node(_) => line(
-                    "is committed lost".to_owned(),
+                    "will be declared lost".to_owned(),
                     because.join("; "),
                     format!(
-                        "its {} replaced, exclusive ones by proof only",
-                        format_count(held, "instance is", "instances are")
+                        "its {} will be replaced; exclusive ones only once {node} is proven off",
+                        format_count(claim_count, "instance", "instances")
                     ),
                 ),
                 Subject::Slot(_) | Subject::Operation(_) => None,
@@ -115,39 +116,39 @@ fn describe_wait(
             "the wait doubles with each exit".to_owned(),
         ),
         WaitCause::Health { node, detail } if timed => {
-            line(format!("is started anew on {node}"), detail.clone(), String::new())
+            line(format!("will be restarted on {node}"), detail.clone(), String::new())
         }
         WaitCause::Fencing { operation: None, detail, .. } => line(
-            "is fenced".to_owned(),
+            "will be fenced".to_owned(),
             detail.clone(),
-            "what it held can start elsewhere once it is off".to_owned(),
+            "its instances can start elsewhere once it is off".to_owned(),
         ),
         WaitCause::Fencing { detail, .. } => line(
             "is being fenced".to_owned(),
             detail.clone(),
-            "what it held can start elsewhere once it is off".to_owned(),
+            "its instances can start elsewhere once it is off".to_owned(),
         ),
         WaitCause::Data { detail, .. } => {
             line("waits for its data".to_owned(), detail.clone(), String::new())
         }
         WaitCause::Operator { detail } => line("waits for you".to_owned(), detail.clone(), String::new()),
         WaitCause::NoNodeFits { .. } => {
-            let why = messages::describe_cause(&waiting.cause);
+            let why = waiting.cause.to_string();
             let runs_on = match subject {
                 Subject::Slot(slot) => {
-                    // Where it was lost it does not stay: there it is to be replaced.
+                    // An instance on a lost node is not shown as staying there, because it has to be replaced.
                     let is_there = |claim: &&Claim| {
                         claim.stop.is_none()
-                            && sight.state.nodes.get(&claim.node).is_some_and(|node| !node.is_lost())
+                            && ctx.state.nodes.get(&claim.node).is_some_and(|node| !node.is_lost())
                     };
-                    sight.state.slots.get(slot).and_then(|record| record.claims.iter().find(is_there))
+                    ctx.state.slots.get(slot).and_then(|record| record.claims.iter().find(is_there))
                 }
                 Subject::Node(_) => None,
-                // The instance that it is about has a line of its own.
+                // The affected instance has its own countdown.
                 Subject::Operation(_) => return None,
             };
             let pausing = match subject {
-                Subject::Slot(slot) => super::drains::find_pausing_node(sight, slot),
+                Subject::Slot(slot) => super::drains::find_pausing_node(ctx, slot),
                 Subject::Node(_) | Subject::Operation(_) => None,
             };
             if let Some(node) = pausing {
@@ -162,10 +163,10 @@ fn describe_wait(
         }
         WaitCause::Recovery { unheard, .. } => line(
             "stays unplaced".to_owned(),
-            messages::describe_cause(&waiting.cause),
-            format!("starts once {} heard, fenced or attested dead", messages::format_all_are(unheard.len())),
+            waiting.cause.to_string(),
+            format!("starts once {} heard, fenced or attested dead", format_all_are(unheard.len())),
         ),
-        cause if timed => line("goes on".to_owned(), messages::describe_cause(cause), String::new()),
+        cause if timed => line("continues".to_owned(), cause.to_string(), String::new()),
         WaitCause::Stopping { .. }
         | WaitCause::Starting { .. }
         | WaitCause::Ended { .. }

@@ -1,27 +1,28 @@
-//! The data of instances as rows: what State records, joined with the folders that the nodes report.
+//! Builds the rows for instance data by joining the records in State with the folders that nodes report.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_model::data::{DataFolder, MaxLoss, UNMARKED, find_generation};
+use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
+use quorate_model::observation::DeletedData;
+use quorate_model::sorted::join_sorted;
+use quorate_state::changes::Changes;
+use quorate_state::plan_report::WaitCause;
+use quorate_state::{SlotData, slot_range};
+
 use super::context::ViewContext;
 use super::data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
-use crate::changes::Changes;
-use crate::data::{DataFolder, MaxLoss, UNMARKED, find_generation};
-use crate::ids::{NodeId, ServiceName, SlotId, Token};
-use crate::observation::DeletedData;
-use crate::plan_report::WaitCause;
-use crate::sorted::join_sorted;
-use crate::state::{SlotData, slot_range};
 
-/// Keeps the rows, and knows which of them a change outdates.
+/// Caches the data rows, and finds those that a change invalidates.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DataRowTracker {
     rows: BTreeMap<SlotId, Arc<DataView>>,
     /// The nodes that report a folder of each slot.
     holders: BTreeMap<SlotId, BTreeSet<NodeId>>,
     seen_reports: BTreeMap<NodeId, Arc<DeletedData>>,
-    /// The cluster's `state.max_loss`, and whether it records data.
+    /// The cluster's `state.max_loss`, and whether State records data locations, as of the previous view.
     seen_rules: Option<(MaxLoss, bool)>,
 }
 
@@ -30,17 +31,19 @@ fn list_folders(report: Option<&Arc<DeletedData>>) -> Option<&[DataFolder]> {
 }
 
 impl DataRowTracker {
-    /// Adds the slots whose row is outdated by something that the change tracker does not follow.
-    pub fn add_outdated(&mut self, sight: &ViewContext<'_>, changes: &mut Changes) {
-        let (state, reports) = (sight.state, &sight.input.observed.deleted_data);
+    /// Adds the slots whose data row is invalidated by an input that the change tracker does not cover.
+    pub fn add_outdated(&mut self, ctx: &ViewContext<'_>, changes: &mut Changes) {
+        let state = ctx.state;
+        let reports = &ctx.input.observed.deleted_data;
         let mut nodes: BTreeSet<&NodeId> = changes.nodes.iter().collect();
         let before = std::mem::replace(&mut self.seen_reports, reports.clone());
         for (node, old, new) in join_sorted(&before, reports) {
             if old.zip(new).is_some_and(|(old, new)| Arc::ptr_eq(old, new)) {
                 continue;
             }
-            let (old, new) = (list_folders(old), list_folders(new));
-            // A node's first report also tells which recorded folders are missing there.
+            let old = list_folders(old);
+            let new = list_folders(new);
+            // A node's first report also reveals which recorded folders are missing on that node.
             nodes.extend((old.is_some() != new.is_some()).then_some(node));
             self.compare_folders(node, old.unwrap_or_default(), new.unwrap_or_default(), &mut changes.slots);
         }
@@ -98,15 +101,16 @@ impl DataRowTracker {
         }
     }
 
-    /// `None` for a slot without data.
-    pub fn build_row(&self, sight: &ViewContext<'_>, slot: &SlotId) -> Option<DataView> {
-        let state = sight.state;
-        let (data, node) = (state.data.get(slot), state.find_data_node(slot));
+    /// Builds the data row of a slot. Returns `None` if the slot has no data.
+    pub fn build_row(&self, ctx: &ViewContext<'_>, slot: &SlotId) -> Option<DataView> {
+        let state = ctx.state;
+        let data = state.data.get(slot);
+        let node = state.find_data_node(slot);
         if data.is_none() && node.is_none() {
             return None;
         }
-        let is_unsteady = sight.tracker.unsteady_slots().contains(slot);
-        let waits = if is_unsteady { sight.current_slot_waits(slot) } else { Vec::new() };
+        let is_unsteady = ctx.tracker.unsteady_slots().contains(slot);
+        let waits = if is_unsteady { ctx.current_slot_waits(slot) } else { Vec::new() };
         let wait_reason = waits.into_iter().find_map(|waiting| match waiting.cause {
             WaitCause::Data { detail, .. } => Some(detail),
             _ => None,
@@ -132,54 +136,55 @@ impl DataRowTracker {
             wait_reason,
             choice,
             displaced: displaced.collect(),
-            copies: self.list_copies(sight, slot, data, node),
+            copies: self.list_copies(ctx, slot, data, node),
         })
     }
 
     fn list_copies(
         &self,
-        sight: &ViewContext<'_>,
+        ctx: &ViewContext<'_>,
         slot: &SlotId,
         data: Option<&SlotData>,
         newest_node: Option<&NodeId>,
     ) -> Vec<DataCopyView> {
-        let newest = sight.state.data_home(slot).map_or(UNMARKED, |home| home.marked_generation());
+        let newest = ctx.state.data_home(slot).map_or(UNMARKED, |home| home.marked_generation());
         let left = data.into_iter().flat_map(|data| data.displaced.iter().rev());
         let left = left.map(|it| (&it.home.node, it.home.marked_generation(), DataCopyKind::LeftBehind));
         let recorded = newest_node.map(|node| (node, newest, DataCopyKind::Newest)).into_iter().chain(left);
-        let (mut copies, mut named) = (Vec::new(), BTreeSet::new());
+        let mut copies = Vec::new();
+        let mut named = BTreeSet::new();
         for (node, generation, kind) in recorded {
-            let folders = find_folders(sight, node, slot);
+            let folders = find_folders(ctx, node, slot);
             let index = folders.and_then(|folders| find_generation(folders, generation));
             let folder =
                 folders.zip(index.filter(|index| named.insert((node, *index)))).map(|(all, at)| &all[at]);
             let missing = folders.is_some() && folder.is_none();
-            copies.push(DataCopyView { missing, ..copy_view(sight, node, generation, kind, folder) });
+            copies.push(DataCopyView { missing, ..copy_view(ctx, node, generation, kind, folder) });
         }
-        // A folder that is being prepared is about to become the newest, and is no copy to choose.
+        // A pending folder is about to become the newest generation, so it is not offered as a copy to choose.
         let pending = data.and_then(|data| data.pending.as_ref()).map(|pending| pending.generation);
         let mut older: Vec<(&NodeId, &DataFolder)> = Vec::new();
         for node in self.holders.get(slot).into_iter().flatten() {
-            let folders = find_folders(sight, node, slot).unwrap_or_default().iter().enumerate();
+            let folders = find_folders(ctx, node, slot).unwrap_or_default().iter().enumerate();
             let others = folders
                 .filter(|(at, it)| !named.contains(&(node, *at)) && Some(it.mark.generation) != pending);
             older.extend(others.map(|(_, folder)| (node, folder)));
         }
         older.sort_by_key(|(_, folder)| Reverse(folder.mark.generation));
         copies.extend(older.into_iter().map(|(node, folder)| {
-            copy_view(sight, node, folder.mark.generation, DataCopyKind::Older, Some(folder))
+            copy_view(ctx, node, folder.mark.generation, DataCopyKind::Older, Some(folder))
         }));
         copies
     }
 }
 
-/// `None` if the node has not reported its folders.
-fn find_folders<'a>(sight: &ViewContext<'a>, node: &NodeId, slot: &SlotId) -> Option<&'a [DataFolder]> {
-    Some(sight.input.observed.deleted_data.get(node)?.state_folders.as_ref()?.folders_of(slot))
+/// Returns a slot's folders on a node, or `None` if the node has not reported its folders.
+fn find_folders<'a>(ctx: &ViewContext<'a>, node: &NodeId, slot: &SlotId) -> Option<&'a [DataFolder]> {
+    Some(ctx.input.observed.deleted_data.get(node)?.state_folders.as_ref()?.folders_of(slot))
 }
 
 fn copy_view(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     node: &NodeId,
     generation: Token,
     kind: DataCopyKind,
@@ -195,7 +200,7 @@ fn copy_view(
         missing: false,
         aside: folder.is_some_and(|folder| folder.is_aside),
         protected: kind != DataCopyKind::Older
-            || folder.is_some_and(|folder| sight.state.must_keep_data(node, &folder.slot, folder.mark)),
-        reachable: sight.state.nodes.get(node).is_some_and(|record| !record.is_lost()),
+            || folder.is_some_and(|folder| ctx.state.must_keep_data(node, &folder.slot, folder.mark)),
+        reachable: ctx.state.nodes.get(node).is_some_and(|record| !record.is_lost()),
     }
 }

@@ -1,29 +1,28 @@
-//! What the data of instances add to verdicts and to `why`: the wait, the mark of displaced data, and the ways out.
+//! Adds data problems to verdicts and to `why`: waits for data, displaced data, and the operator's options.
 
 use std::sync::Arc;
 
-use super::context::ViewContext;
-use super::data_model::{DataCopyKind, DataView};
-use super::model::{Explanation, Headline, NextStepView};
-use crate::event::Severity;
-use crate::plan_report::{describe_contents, format_data_age};
-use crate::units::WallMs;
+use quorate_model::units::WallMs;
+use quorate_state::event::Severity;
+use quorate_state::plan_report::{describe_contents, format_data_age};
 
-/// The verdict of a service or job that runs, or will run, on other data than its newest.
+use crate::context::ViewContext;
+use crate::data_model::{DataCopyKind, DataView};
+use crate::model::{Explanation, Headline, NextStepView};
+use crate::wording::{MAX_NAMED, operator_name};
+
+/// The verdict of a service or job that runs, or will run, on data other than its newest.
 pub(super) const DISPLACED: &str = "displaced";
-/// `why` names so many copies or instances; `quorate state` lists them all.
-const MAX_NAMED: usize = 3;
-
 /// One thing that an operator can do about the data of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WayOut {
-    /// What follows from it, such as `it starts with an empty folder`.
+    /// The consequence, such as `it starts with an empty folder`.
     pub outcome: String,
     /// The command line.
     pub command: String,
 }
 
-/// The decisions that are open to an operator, the safest first. Waiting takes no command, and is not among them.
+/// Lists the operator's options, safest first. Waiting needs no command, so it is not listed.
 pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     let way = |outcome: String, option: &str| WayOut {
         outcome,
@@ -64,13 +63,14 @@ pub fn describe_data(data: &DataView, now: WallMs) -> Vec<String> {
         });
         let contents = copy.map(|it| describe_contents(it.bytes, it.written_at, now)).unwrap_or_default();
         let allowed = match &displaced.chosen_by {
-            Some(by) => format!("{} chose that", super::operator_name(by)),
+            Some(_) if displaced.is_from_recovery() => "a recovery found that".to_owned(),
+            Some(by) => format!("{} chose that", operator_name(by)),
             None => "state.max_loss allowed that".to_owned(),
         };
         let ago = format_data_age(displaced.at, now);
         lines.push(format!("{instance} {}{contents}; {allowed} {ago}", displaced.describe()));
     }
-    // The size and age of data in use change all the time, and would fill the recorded history.
+    // Omit the size and age of data in use: both change constantly, and would fill the recorded history.
     lines.extend(data.newest_copy().map(|copy| match data.waits {
         true => format!("{instance} needs {}", copy.describe(now)),
         false => format!("the data of {instance} are on {}", copy.node),
@@ -85,7 +85,7 @@ fn list_steps(data: &DataView, now: WallMs) -> Vec<NextStepView> {
     let wait =
         lost.map(|copy| step("it starts with all its data".to_owned(), format!("{} comes back", copy.node)));
     let mut ways = if data.is_unsettled() { list_ways_out(data, now) } else { Vec::new() };
-    // The empty folder comes last, and is a way out only for an instance that cannot start.
+    // The empty folder is the last option, and is offered only for an instance that cannot start.
     let empty = ways.pop().filter(|_| data.waits);
     ways.truncate(if data.choice.is_some() { 1 } else { MAX_NAMED });
     let ways =
@@ -105,22 +105,22 @@ pub(super) fn explain_idle_data(data: &DataView, now: WallMs) -> Explanation {
 }
 
 /// Adds the data of an instance to its explanation.
-pub(super) fn add_to_instance(sight: &ViewContext<'_>, why: &mut Explanation, data: &DataView) {
-    why.because.extend(describe_data(data, sight.input.at));
+pub(super) fn add_to_instance(ctx: &ViewContext<'_>, why: &mut Explanation, data: &DataView) {
+    why.because.extend(describe_data(data, ctx.input.at));
     if let Some(displaced) = data.displaced.last() {
         why.verdict = format!("{}; it {}", why.verdict, displaced.describe());
     }
-    if sight.quorum_advice.is_none() {
-        why.next.extend(list_steps(data, sight.input.at));
+    if ctx.quorum_advice.is_none() {
+        why.next.extend(list_steps(data, ctx.input.at));
     }
 }
 
-/// Adds the data of its instances to the explanation of a service or job, unless it has taken them from an instance.
-pub(super) fn add_to_service(sight: &ViewContext<'_>, why: &mut Explanation, rows: &[Arc<DataView>]) {
+/// Adds the data of a service's or job's instances to its explanation, skipping steps that are already listed.
+pub(super) fn add_to_service(ctx: &ViewContext<'_>, why: &mut Explanation, rows: &[Arc<DataView>]) {
     let (unsettled, settled): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.is_unsettled());
     for data in unsettled.into_iter().chain(settled).take(MAX_NAMED) {
-        why.because.extend(describe_data(data, sight.input.at));
-        for step in list_steps(data, sight.input.at).into_iter().filter(|_| sight.quorum_advice.is_none()) {
+        why.because.extend(describe_data(data, ctx.input.at));
+        for step in list_steps(data, ctx.input.at).into_iter().filter(|_| ctx.quorum_advice.is_none()) {
             let named = NextStepView { what: format!("{}: {}", data.instance, step.what), ..step.clone() };
             if !why.next.contains(&step) && !why.next.contains(&named) {
                 why.next.push(named);
@@ -129,8 +129,8 @@ pub(super) fn add_to_service(sight: &ViewContext<'_>, why: &mut Explanation, row
     }
 }
 
-/// Raises the verdict of a service or job: critical while an instance waits for its data, a warning while one carries
-/// the mark. `is_planned` says which waits belong to planned work.
+/// Raises the verdict of a service or job: to critical while an instance waits for its data, and to a warning while an
+/// instance has displaced data. `is_planned` selects the waits that are part of planned work.
 pub(super) fn judge_data(
     verdict: &mut Headline,
     rows: &[Arc<DataView>],
@@ -142,7 +142,7 @@ pub(super) fn judge_data(
     };
     let waits = rows.iter().filter(|row| !is_planned(row)).filter_map(|row| describe_wait(row));
     if let Some(sentence) = and_others(waits.collect()) {
-        // That an instance may still run on the lost node is worth its own word.
+        // Keep the word "unconfirmed": the operator needs to know that an instance may still run on the lost node.
         let word = if verdict.word == "unconfirmed" { "unconfirmed" } else { "waiting" };
         *verdict = Headline { level: Severity::Critical, word: word.to_owned(), sentence };
     } else if let Some(sentence) = and_others(rows.iter().filter_map(|row| describe_mark(row)).collect()) {

@@ -1,13 +1,13 @@
 //! The data of instances as people and scripts see them. Scripts rely on the field names.
 
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::units::WallMs;
+use quorate_state::plan_report::describe_contents;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::model::ClusterView;
-use crate::data::MaxLoss;
-use crate::ids::{NodeId, ServiceName};
-use crate::plan_report::describe_contents;
-use crate::units::WallMs;
+use crate::wording::operator_name;
 
 /// The data of one instance of a service or job with a state folder, whether or not the instance runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -22,17 +22,17 @@ pub struct DataView {
     pub max_loss: MaxLoss,
     /// True if the instance cannot start because its data are out of reach.
     pub waits: bool,
-    /// Why they are out of reach.
+    /// Why the data are out of reach.
     pub wait_reason: Option<String>,
     /// An operator's decision that has not been carried out yet.
     pub choice: Option<DataChoiceView>,
-    /// Data that the instance has continued without, oldest first, until an operator settles the matter.
+    /// Data that the instance has continued without, oldest first. Listed until an operator decides about them.
     pub displaced: Vec<DisplacedView>,
     /// Every known copy: the newest data first, then those left behind, then older ones.
     pub copies: Vec<DataCopyView>,
 }
 
-/// An operator's decision to start an instance on other data than its newest.
+/// An operator's decision to start an instance on data other than its newest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DataChoiceView {
     /// The node with the chosen copy; absent for an empty folder.
@@ -46,15 +46,15 @@ pub struct DataChoiceView {
 /// Data that were the newest when an instance continued without them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DisplacedView {
-    /// The node that has them.
+    /// The node that holds the data.
     pub node: NodeId,
     /// Their generation.
     pub generation: String,
     /// When the instance continued without them.
     pub at: WallMs,
-    /// True if it continued with an empty folder, false if with an older copy.
+    /// True if the instance continued with an empty folder, false if with an older copy.
     pub started_empty: bool,
-    /// The operator who chose that; absent if `state.max_loss` allowed it.
+    /// The operator who chose to continue; absent if `state.max_loss` allowed the loss.
     pub chosen_by: Option<String>,
 }
 
@@ -63,9 +63,9 @@ pub struct DisplacedView {
 pub struct DataCopyView {
     /// The node.
     pub node: NodeId,
-    /// Names the copy among those of its node; `0.0` for a folder without a mark.
+    /// Identifies the copy on its node; `0.0` for a folder without a mark.
     pub generation: String,
-    /// What the copy is to its instance.
+    /// Whether the copy is the newest, left behind, or older.
     pub kind: DataCopyKind,
     /// The size of its files when the node last measured them.
     pub bytes: Option<u64>,
@@ -75,7 +75,7 @@ pub struct DataCopyView {
     pub path: Option<String>,
     /// True if the node has reported its folders and this one is not among them.
     pub missing: bool,
-    /// True if it was put aside, as the data of deleted services are.
+    /// True if the folder was set aside, as happens to the data of deleted services.
     pub aside: bool,
     /// True if the node must not erase it, however old it is.
     pub protected: bool,
@@ -83,7 +83,7 @@ pub struct DataCopyView {
     pub reachable: bool,
 }
 
-/// What a copy is to its instance.
+/// The role of a copy for its instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DataCopyKind {
@@ -96,7 +96,7 @@ pub enum DataCopyKind {
 }
 
 impl DataCopyKind {
-    /// Its name in tables.
+    /// Returns the name shown in tables.
     pub fn name(self) -> &'static str {
         match self {
             Self::Newest => "newest",
@@ -107,7 +107,7 @@ impl DataCopyKind {
 }
 
 impl DataCopyView {
-    /// As `--use-copy` takes it: `NODE@GENERATION`.
+    /// Returns the name that `--use-copy` accepts: `NODE@GENERATION`.
     pub fn name(&self) -> String {
         format!("{}@{}", self.node, self.generation)
     }
@@ -127,7 +127,7 @@ impl DataCopyView {
 impl DataChoiceView {
     /// Such as `alice chose an empty folder`.
     pub fn describe(&self) -> String {
-        let by = super::operator_name(&self.by);
+        let by = operator_name(&self.by);
         match &self.node {
             Some(node) => format!("{by} chose the copy on {node}"),
             None => format!("{by} chose an empty folder"),
@@ -136,8 +136,16 @@ impl DataChoiceView {
 }
 
 impl DisplacedView {
+    /// Did a recovery record these data, without knowing whether the instance has left them?
+    pub(super) fn is_from_recovery(&self) -> bool {
+        self.chosen_by.as_deref() == Some(quorate_state::DisplacedData::BY_RECOVERY)
+    }
+
     /// Such as `started empty, without its data on n1`.
     pub fn describe(&self) -> String {
+        if self.is_from_recovery() {
+            return format!("may have continued without its data on {}", self.node);
+        }
         let how = if self.started_empty { "empty" } else { "on an older copy" };
         format!("started {how}, without its data on {}", self.node)
     }
@@ -157,26 +165,5 @@ impl DataView {
     /// True if an operator has something to decide, or a decision is not carried out yet.
     pub fn is_unsettled(&self) -> bool {
         self.waits || self.choice.is_some() || !self.displaced.is_empty()
-    }
-}
-
-impl ClusterView {
-    /// The data of the instances of one service or job.
-    pub fn data_of<'a>(&'a self, service: &ServiceName) -> impl Iterator<Item = &'a DataView> + use<'a> {
-        let prefix = format!("{service}/");
-        let rest = self.data.range(prefix.clone()..);
-        rest.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, row)| &**row)
-    }
-
-    /// The services and jobs that would start without their data only because the cluster's setting allows it.
-    pub fn list_endangered_services(&self) -> Vec<&ServiceName> {
-        if self.cluster.max_loss != Some(MaxLoss::All) {
-            return Vec::new();
-        }
-        let specs = self.services.values().map(|it| &it.spec).chain(self.jobs.values().map(|it| &it.spec));
-        specs
-            .filter(|spec| spec.state_dir.is_some() && spec.max_loss.is_none())
-            .map(|spec| &spec.name)
-            .collect()
     }
 }

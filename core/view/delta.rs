@@ -1,21 +1,20 @@
-//! Splits a view into items, so that a watcher gets only what changed, and puts it together again.
+//! Splits a view into items, so that a watcher receives only the changed ones, and reassembles a view from items.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use quorate_model::ids::{NodeId, OperationId, Revision, ServiceName};
+use quorate_model::sorted::join_sorted;
+use quorate_model::units::WallMs;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{NodeId, OperationId, Revision, ServiceName};
-use crate::sorted::join_sorted;
-use crate::units::WallMs;
-use crate::view::change_log::ChangeView;
-use crate::view::links::LinksView;
-use crate::view::model::{
-    ClusterSummary, ClusterView, Countdown, EventView, Headline, InstanceView, NodeView, OperationView,
-    QuorumStatus, ServiceView,
+use crate::link_model::LinksView;
+use crate::model::{
+    ChangeView, ClusterSummary, ClusterView, Countdown, EventView, Headline, InstanceView, NodeView,
+    OperationView, QuorumStatus, ServiceView,
 };
 
 /// An item's kind and key.
@@ -24,7 +23,7 @@ pub type ItemKey = (String, String);
 /// Items of a view, encoded, by kind and key.
 pub type ViewItems = BTreeMap<ItemKey, Vec<u8>>;
 
-/// What is left of a view without its lists.
+/// The part of a view that remains without its tables.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct ViewHead {
     me: NodeId,
@@ -36,7 +35,7 @@ struct ViewHead {
     countdowns: Vec<Countdown>,
 }
 
-/// Why items do not make a view.
+/// Why items cannot be assembled into a view.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ItemError {
     /// The head is missing: the stream began in the middle.
@@ -49,13 +48,13 @@ pub enum ItemError {
         kind: String,
         /// Its key.
         key: String,
-        /// What is wrong with it.
+        /// The reason.
         because: String,
     },
 }
 
-/// What has to be sent to somebody who has `old`, or nothing yet, for them to have `new`; an empty value means gone. Rows
-/// that both share are not looked at.
+/// Returns the items that turn `old` (or nothing) into `new`. An empty value means that the item was removed. Rows that
+/// both views share are skipped without being compared.
 pub fn diff_views(old: Option<&ClusterView>, new: &ClusterView, hides_secrets: bool) -> ViewItems {
     let mut items = ViewItems::new();
     let mut put = |kind: &str, key: String, json: Vec<u8>| drop(items.insert((kind.to_owned(), key), json));
@@ -102,7 +101,8 @@ pub fn diff_views(old: Option<&ClusterView>, new: &ClusterView, hides_secrets: b
         put("operation", format!("{:020}", id.0), operation.map(encode_item).unwrap_or_default());
     }
     if old.is_none_or(|old| old.events != new.events) {
-        let (before, now) = (old.map(number_events).unwrap_or_default(), number_events(new));
+        let before = old.map(number_events).unwrap_or_default();
+        let now = number_events(new);
         for ((revision, number), _, event) in join_sorted(&before, &now).filter(|(_, old, new)| old != new) {
             put(
                 "event",
@@ -126,7 +126,7 @@ fn head_of(view: &ClusterView) -> ViewHead {
     }
 }
 
-/// The rows that are new or changed, and the keys of those that are gone.
+/// Returns the rows that are new or changed, and the keys of removed rows.
 pub fn changed_rows<'a, K: Ord, T: Eq>(
     old: Option<&'a OrdMap<K, Arc<T>>>,
     new: &'a OrdMap<K, Arc<T>>,
@@ -139,7 +139,7 @@ pub fn changed_rows<'a, K: Ord, T: Eq>(
     changes.collect()
 }
 
-/// Several events may share a revision; a counter within it keeps them apart and in order.
+/// Keys events by revision and by position within the revision, because several events may share a revision.
 fn number_events(view: &ClusterView) -> BTreeMap<(Revision, usize), &Arc<EventView>> {
     let revisions = view.events.chunk_by(|one, next| one.revision == next.revision);
     revisions
@@ -148,7 +148,7 @@ fn number_events(view: &ClusterView) -> BTreeMap<(Revision, usize), &Arc<EventVi
         .collect()
 }
 
-/// Puts views together again, and reads each item once.
+/// Reassembles views from items, decoding each item only once.
 #[derive(Debug, Default)]
 pub struct ViewAssembler {
     head: Option<ViewHead>,
@@ -166,7 +166,7 @@ pub struct ViewAssembler {
 }
 
 impl ViewAssembler {
-    /// Takes in one item of [`diff_views`].
+    /// Applies one item from [`diff_views`].
     pub fn apply_item(&mut self, key: &ItemKey, json: &[u8]) -> Result<(), ItemError> {
         match key.0.as_str() {
             "head" => self.head = Some(decode_item(key, json)?),
@@ -181,13 +181,13 @@ impl ViewAssembler {
             "sessions" => apply_row(&mut self.sessions, key.1.parse().ok(), key, json)?,
             "data" => apply_row(&mut self.data, Some(key.1.clone()), key, json)?,
             "event" => apply_row(&mut self.events, Some(key.1.clone()), key, json)?,
-            // Kinds of a later release are not this one's to judge.
+            // Ignore kinds that a later release added.
             _ => {}
         }
         Ok(())
     }
 
-    /// The view that the items so far make.
+    /// Returns the view assembled from the items so far.
     pub fn to_view(&self) -> Result<ClusterView, ItemError> {
         let head = self.head.clone().ok_or(ItemError::NoHead)?;
         Ok(ClusterView {
@@ -229,7 +229,7 @@ fn apply_row<K: Ord + Clone, T: DeserializeOwned>(
 }
 
 fn encode_item<T: Serialize>(value: &T) -> Vec<u8> {
-    // Plain data always encodes; a row that would not counts as gone rather than ending the watch.
+    // Encoding plain data cannot fail. If it did, the row would count as removed, and the watch would continue.
     serde_json::to_vec(value).unwrap_or_default()
 }
 

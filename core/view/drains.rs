@@ -1,15 +1,14 @@
-//! How far a drain really is: what has left the node, what is still there, and what is stopped until it is uncordoned.
+//! The progress of a drain: which instances have left the node, which remain, and which are stopped until the node is
+//! uncordoned.
 
 use std::collections::BTreeSet;
 
-use super::context::ViewContext;
-use super::messages::{format_count, join_with_and};
-use crate::evidence::Evidence;
-use crate::ids::{NodeId, OperationId, SlotId};
-use crate::state::{DrainRecord, MigrationRecord, Operation, OperationKind, OperationResult, State, limits};
+use quorate_model::evidence::Evidence;
+use quorate_model::ids::{NodeId, OperationId, SlotId};
+use quorate_state::{DrainRecord, MigrationRecord, Operation, OperationKind, OperationResult, State, limits};
 
-/// More instances than this are counted instead of named.
-const MAX_NAMED: usize = 3;
+use crate::context::ViewContext;
+use crate::wording::{MAX_NAMED, format_count, join_with_and};
 
 fn list_migrations(state: &State) -> impl Iterator<Item = (&MigrationRecord, Option<&OperationResult>)> {
     state.operations.values().filter_map(|operation| match &operation.kind {
@@ -33,34 +32,50 @@ fn find_last_drain<'a>(state: &'a State, node: &NodeId) -> Option<&'a Operation>
         .find(|it| matches!(&it.kind, OperationKind::Drain(drain) if drain.node == *node))
 }
 
-/// The cordoned node on which one of several instances was stopped, if the instance has found no other place since.
-pub(super) fn find_pausing_node<'a>(sight: &ViewContext<'a>, slot: &SlotId) -> Option<&'a NodeId> {
-    let state = sight.state;
+/// Returns the drain that has emptied a node, if the node is still cordoned and another drain would have nothing to do.
+pub fn find_finished_drain(state: &State, node: &NodeId) -> Option<OperationId> {
+    let mut newest_first = state.operations.iter().rev();
+    let (id, last) = newest_first
+        .find(|(_, it)| matches!(&it.kind, OperationKind::Drain(drain) if drain.node == *node))?;
+    let is_finished = last.ended.as_ref().is_some_and(|end| end.result == OperationResult::Done)
+        && state.nodes.get(node).is_some_and(|record| record.cordoned && !record.is_lost())
+        && state.slots.claimed_by(node).next().is_none()
+        && list_moving_from(state, node).next().is_none()
+        && state.list_needed_data(node).is_empty();
+    is_finished.then_some(*id)
+}
+
+/// Returns the cordoned node on which an instance of a replicated service was stopped, if the instance has not been
+/// placed elsewhere since.
+pub(super) fn find_pausing_node<'a>(ctx: &ViewContext<'a>, slot: &SlotId) -> Option<&'a NodeId> {
+    let state = ctx.state;
     let ended = state.slots.get(slot).filter(|record| record.claims.is_empty())?.last_ended.as_ref()?;
     let is_paused = state.nodes.get(&ended.node).is_some_and(|record| record.cordoned && !record.leaving)
         && matches!(ended.evidence, Evidence::StopAcknowledged { .. })
-        && sight.service_of(slot).is_some_and(|service| !service.is_job() && service.wanted_count() > 1)
+        && ctx.service_of(slot).is_some_and(|service| !service.is_job() && service.wanted_count() > 1)
         && state.is_slot_wanted(slot)
         && state.finished_run(slot).is_none()
-        && sight.running_move(slot).is_none();
+        && ctx.running_move(slot).is_none();
     is_paused.then_some(&ended.node)
 }
 
-fn list_paused<'a>(sight: &ViewContext<'a>, node: &NodeId) -> Vec<&'a SlotId> {
-    let unsteady = sight.tracker.unsteady_slots().iter();
-    unsteady.filter(|slot| find_pausing_node(sight, slot) == Some(node)).collect()
+fn list_paused<'a>(ctx: &ViewContext<'a>, node: &NodeId) -> Vec<&'a SlotId> {
+    let unsteady = ctx.tracker.unsteady_slots().iter();
+    unsteady.filter(|slot| find_pausing_node(ctx, slot) == Some(node)).collect()
 }
 
-/// The instances that have not left the node. One counts until its move has ended, and while its data are there.
-pub(super) fn count_remaining(sight: &ViewContext<'_>, node: &NodeId) -> usize {
-    let state = sight.state;
+/// Counts the instances that have not left the node. An instance counts until its migration has ended, while its data
+/// are on the node, and while it is stopped for the drain.
+pub(super) fn count_remaining(ctx: &ViewContext<'_>, node: &NodeId) -> usize {
+    let state = ctx.state;
     let mut slots: BTreeSet<&SlotId> = state.slots.claimed_by(node).collect();
     slots.extend(list_moving_from(state, node).chain(state.list_needed_data(node)));
-    slots.extend(list_paused(sight, node));
+    slots.extend(list_paused(ctx, node));
     slots.len()
 }
 
-/// May a cordoned node without instances be switched off? Data that a finished drain has left there fit nowhere else.
+/// True if a cordoned node without instances may be switched off. Data left behind by a finished drain do not prevent
+/// this, because they fit on no other node.
 pub(super) fn is_drained(state: &State, node: &NodeId) -> bool {
     let has_finished =
         |drain: &Operation| drain.ended.as_ref().is_some_and(|end| end.result == OperationResult::Done);
@@ -68,19 +83,20 @@ pub(super) fn is_drained(state: &State, node: &NodeId) -> bool {
         && (find_last_drain(state, node).is_some_and(has_finished) || state.list_needed_data(node).is_empty())
 }
 
-/// What still depends on a cordoned node without running there, in sentences.
-pub(super) fn list_drain_notes(sight: &ViewContext<'_>, node: &NodeId) -> Vec<String> {
+/// Describes what still depends on a cordoned node without running there: stopped instances and idle data.
+pub(super) fn list_drain_notes(ctx: &ViewContext<'_>, node: &NodeId) -> Vec<String> {
     let name = |slots: &[&SlotId]| match slots.len() {
         ..=MAX_NAMED => join_with_and(slots),
         count => format!("{count} instances"),
     };
-    let (mut notes, paused) = (Vec::new(), list_paused(sight, node));
+    let mut notes = Vec::new();
+    let paused = list_paused(ctx, node);
     if !paused.is_empty() {
         let verb = if paused.len() == 1 { "is" } else { "are" };
         notes.push(format!("{} {verb} stopped until {node} is uncordoned", name(&paused)));
     }
-    let mut idle = sight.state.list_needed_data(node);
-    idle.retain(|slot| !sight.state.is_data_in_use(slot));
+    let mut idle = ctx.state.list_needed_data(node);
+    idle.retain(|slot| !ctx.state.is_data_in_use(slot));
     if !idle.is_empty() {
         notes.push(format!("the data of {} are still on {node}", name(&idle)));
     }
@@ -90,7 +106,7 @@ pub(super) fn list_drain_notes(sight: &ViewContext<'_>, node: &NodeId) -> Vec<St
 /// How many instances an ended drain has moved.
 pub(super) fn count_moved(state: &State, id: OperationId, drain: &DrainRecord) -> u32 {
     let result = state.operations.get(&id).and_then(|it| it.ended.as_ref()).map(|end| &end.result);
-    // Only so many ended operations are remembered, so a long drain has forgotten its first moves.
+    // State retains a limited number of ended operations, so the first migrations of a long drain may be gone.
     let next = OperationId(id.0 + 1);
     let has_forgotten = state.operations.len() >= limits::ENDED_OPERATIONS
         && state.operations.range(next..).next().is_some_and(|(first, _)| *first != next);
@@ -104,8 +120,8 @@ pub(super) fn count_moved(state: &State, id: OperationId, drain: &DrainRecord) -
 
 /// What a finished drain has achieved, such as `2 of 3 instances moved; 1 move failed`.
 pub(super) fn describe_outcome(state: &State, id: OperationId, drain: &DrainRecord) -> String {
-    let (moved, all) =
-        (count_moved(state, id, drain), format_count(drain.total as usize, "instance", "instances"));
+    let moved = count_moved(state, id, drain);
+    let all = format_count(drain.total as usize, "instance", "instances");
     let outcome =
         if moved == drain.total { format!("{all} moved") } else { format!("{moved} of {all} moved") };
     let failures = list_migrations(state).filter(|(it, result)| {

@@ -1,28 +1,19 @@
-//! Which nodes are reached over a network and do not encrypt. Whoever can listen in there reads the cluster's secret.
+//! Finds nodes that use a network without encryption. Anyone who can intercept their traffic can read the cluster's
+//! secret.
 
-use core::net::IpAddr;
+use quorate_model::ids::NodeId;
+use quorate_model::level::FeatureLevel;
+use quorate_model::reach::is_beyond_loopback;
 
 use super::model::{ClusterView, NodeView};
-use crate::ids::NodeId;
-use crate::level::FeatureLevel;
 
-/// Does what is sent to a host, by its name or address, leave the host that sends it?
-pub fn is_beyond_loopback(host: &str) -> bool {
-    let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
-    match inner.parse::<IpAddr>() {
-        Ok(address) => !address.to_canonical().is_loopback(),
-        // Any other name may lead anywhere.
-        Err(_) => !inner.eq_ignore_ascii_case("localhost"),
-    }
-}
-
-/// The nodes whose traffic others can read, by where they say they are reached.
+/// Returns the nodes that do not encrypt and that advertise an address other than loopback.
 pub fn unencrypted_nodes(view: &ClusterView) -> Vec<&NodeId> {
     let nodes = view.nodes.values();
     nodes.filter(|node| !encrypts(node) && is_reached_by_network(node)).map(|node| &node.name).collect()
 }
 
-/// Does the node's release encrypt what it sends to others?
+/// True if the node's release encrypts its traffic to other nodes.
 pub fn encrypts(node: &NodeView) -> bool {
     FeatureLevel::of_release(&node.release).has_tls()
 }

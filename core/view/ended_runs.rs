@@ -1,15 +1,17 @@
-//! Work that has ended, and runs that fail, in words: how, where and when, what they wrote last, and what to do.
+//! Describes finished work and failing runs: how, where and when they ended, their last output, and what to do.
 
-use super::messages::{format_ago, join_with_and};
-use super::model::{Explanation, FinishedView, InstanceState, InstanceView, NextStepView};
-use crate::command::RunVerdict;
-use crate::exit_advice::{AdvisedRun, advise_on_end, advise_on_report};
-use crate::ids::SlotId;
-use crate::observation::{InstanceReport, RunEnd};
-use crate::state::{ServiceRecord, SlotRuns};
-use crate::units::Millis;
-use crate::view::context::ViewContext;
 use std::sync::Arc;
+
+use quorate_model::exit_advice::{AdvisedRun, advise_on_end, advise_on_report};
+use quorate_model::ids::SlotId;
+use quorate_model::observation::{ExitKind, ExitReason, InstanceReport, RunEnd};
+use quorate_model::units::Millis;
+use quorate_state::command::RunVerdict;
+use quorate_state::{ServiceRecord, SlotRuns};
+
+use super::model::{ExitView, Explanation, FinishedView, InstanceState, InstanceView, NextStepView};
+use super::wording::{format_ago, join_with_and};
+use crate::context::ViewContext;
 
 /// How the work of a slot ended.
 pub(super) fn finished_view(run: &SlotRuns) -> FinishedView {
@@ -21,15 +23,15 @@ pub(super) fn finished_view(run: &SlotRuns) -> FinishedView {
     }
 }
 
-/// The row of a slot whose work has ended; `blank` has what every row of it has.
+/// Builds the row of a slot whose work has ended. `blank` holds the fields common to all rows of the slot.
 pub(super) fn finished_row(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     slot: &SlotId,
     run: &SlotRuns,
     blank: InstanceView,
 ) -> InstanceView {
     let exit = match &run.end {
-        RunEnd::Exited(reason) => Some(super::instances::exit_view(reason)),
+        RunEnd::Exited(reason) => Some(exit_view(reason)),
         RunEnd::StartFailed(_) => None,
     };
     InstanceView {
@@ -40,9 +42,9 @@ pub(super) fn finished_row(
         finished: Some(finished_view(run)),
         why: Arc::new(Explanation {
             subject: slot.to_string(),
-            verdict: describe_finished(sight, slot, run),
+            verdict: describe_finished(ctx, slot, run),
             because: describe_output(&run.output)
-                .chain(describe_failed_work(sight, slot, run))
+                .chain(describe_failed_work(ctx, slot, run))
                 .chain(["its restart policy leaves it so, on every node".to_owned()])
                 .collect(),
             evidence: Vec::new(),
@@ -53,8 +55,8 @@ pub(super) fn finished_row(
 }
 
 /// `job/0 ended with code 0 on n2, 5m ago`.
-pub(super) fn describe_finished(sight: &ViewContext<'_>, slot: &SlotId, run: &SlotRuns) -> String {
-    format!("{slot} {} on {}, {}", run.end, run.node, format_ago(sight.wall_age(run.at)))
+pub(super) fn describe_finished(ctx: &ViewContext<'_>, slot: &SlotId, run: &SlotRuns) -> String {
+    format!("{slot} {} on {}, {}", run.end, run.node, format_ago(ctx.wall_age(run.at)))
 }
 
 fn step_to_run_again(slot: &SlotId) -> NextStepView {
@@ -70,31 +72,31 @@ pub(super) fn describe_output<S: AsRef<str>>(lines: &[S]) -> impl Iterator<Item 
     lines.iter().map(|line| format!("it wrote: {}", line.as_ref()))
 }
 
-/// Begins a reason that is a likely cause with its remedy.
+/// The prefix of a reason that names a likely cause and its remedy.
 pub(super) const HINT: &str = "hint: ";
 
-/// What to do about the end of an instance, if its cause is a known one.
+/// Returns advice on why an instance ended, if the cause is recognised.
 pub(super) fn describe_advice(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     slot: &SlotId,
     report: Option<&InstanceReport>,
 ) -> Option<String> {
-    let advice = advise_on_report(&sight.service_of(slot)?.spec, report?)?;
+    let advice = advise_on_report(&ctx.service_of(slot)?.spec, report?)?;
     Some(format!("{HINT}{advice}"))
 }
 
-/// The same for work that has failed for good.
-fn describe_failed_work(sight: &ViewContext<'_>, slot: &SlotId, run: &SlotRuns) -> Option<String> {
+/// Returns advice on why work failed permanently, if the cause is recognised.
+fn describe_failed_work(ctx: &ViewContext<'_>, slot: &SlotId, run: &SlotRuns) -> Option<String> {
     let output: Vec<&str> = run.output.iter().map(String::as_str).collect();
-    let spec = &sight.service_of(slot).filter(|_| !run.is_finished_well())?.spec;
+    let spec = &ctx.service_of(slot).filter(|_| !run.is_finished_well())?.spec;
     let advice = advise_on_end(&AdvisedRun { spec, end: &run.end, ran: Millis::default(), output: &output })?;
     Some(format!("{HINT}{advice}"))
 }
 
-/// On which nodes the slot failed again and again, and the way back.
-pub(super) fn describe_failing_nodes(sight: &ViewContext<'_>, slot: &SlotId) -> Option<String> {
-    let runs = sight.state.current_runs(slot)?;
-    let now = sight.input.at;
+/// Names the nodes that are avoided because the slot failed there repeatedly, and how to retry on one of them.
+pub(super) fn describe_failing_nodes(ctx: &ViewContext<'_>, slot: &SlotId) -> Option<String> {
+    let runs = ctx.state.current_runs(slot)?;
+    let now = ctx.input.at;
     let nodes: Vec<_> =
         runs.failing_nodes.iter().map(|(node, _)| node).filter(|node| runs.is_avoided(node, now)).collect();
     let first = nodes.first()?;
@@ -105,19 +107,19 @@ pub(super) fn describe_failing_nodes(sight: &ViewContext<'_>, slot: &SlotId) -> 
     ))
 }
 
-/// How often in a row an instance that still fails has failed, once it is worth telling.
-pub(super) fn describe_failures(sight: &ViewContext<'_>, slot: &SlotId) -> Option<String> {
-    let runs = sight.state.current_runs(slot).filter(|runs| runs.verdict == RunVerdict::Restarts)?;
+/// Says how many times an instance that is still being restarted has failed, if more than once.
+pub(super) fn describe_failures(ctx: &ViewContext<'_>, slot: &SlotId) -> Option<String> {
+    let runs = ctx.state.current_runs(slot).filter(|runs| runs.verdict == RunVerdict::Restarts)?;
     (runs.alike > 1).then(|| format!("it {} on {}, {} times lately", runs.end, runs.node, runs.alike))
 }
 
-/// Why the newest version of a service was not rolled out everywhere, if it does not live.
-pub(super) fn failed_rollout(sight: &ViewContext<'_>, service: &ServiceRecord) -> Option<String> {
-    let why = sight.state.find_rollout_failure(service)?;
+/// Explains why the rollout of a service's newest version failed, if it did.
+pub(super) fn failed_rollout(ctx: &ViewContext<'_>, service: &ServiceRecord) -> Option<String> {
+    let why = ctx.state.find_rollout_failure(service)?;
     Some(format!("the rollout to version {} failed: {why}", service.version))
 }
 
-/// The ways out of a rollout that failed.
+/// Returns the operator's options after a failed rollout.
 pub(super) fn steps_after_failed_rollout(service: &ServiceRecord) -> [NextStepView; 2] {
     let step = |what: &str, condition: String| NextStepView {
         what: what.to_owned(),
@@ -134,4 +136,25 @@ pub(super) fn steps_after_failed_rollout(service: &ServiceRecord) -> [NextStepVi
         ),
         step("this version is tried again", format!("you ask for it: quorate restart {}", service.spec.name)),
     ]
+}
+
+pub(super) fn exit_view(end: &ExitReason) -> ExitView {
+    let kind = match end.kind {
+        ExitKind::Completed => "completed",
+        ExitKind::Failed => "failed",
+        ExitKind::Signaled => "signaled",
+        ExitKind::Stopped => "stopped",
+        ExitKind::Killed => "killed",
+        ExitKind::OutOfMemory => "out_of_memory",
+        ExitKind::LeaseExpired => "lease_expired",
+        ExitKind::Unhealthy => "unhealthy",
+        ExitKind::Lost => "lost",
+        ExitKind::Moved => "moved",
+    };
+    ExitView {
+        kind: kind.to_owned(),
+        code: end.code,
+        signal: end.signal,
+        oom: end.kind == ExitKind::OutOfMemory,
+    }
 }

@@ -1,26 +1,27 @@
-//! The evidence checklist of a whole node: what proves that nothing runs there any more. A line holds only if it holds
-//! for everything that waits for the node.
+//! The evidence checklist of a whole node: what would prove that nothing runs there any more. An item holds only if it
+//! holds for every slot that waits for the node.
+
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_state::plan_report::EvidenceItem;
 
 use super::model::EvidenceView;
-use crate::ids::{NodeId, SlotId};
-use crate::plan_report::EvidenceItem;
-use crate::view::context::ViewContext;
+use crate::context::ViewContext;
 
-/// The five kinds of evidence for everything that waits for proof about a node; empty where nothing does.
-pub(super) fn node_evidence(sight: &ViewContext<'_>, node: &NodeId) -> Vec<EvidenceView> {
-    let lists = sight.slots_blocked_by(node);
+/// Merges the checklists of all slots that wait for evidence about a node. Empty if no slot is waiting.
+pub(super) fn node_evidence(ctx: &ViewContext<'_>, node: &NodeId) -> Vec<EvidenceView> {
+    let lists = ctx.slots_blocked_by(node);
     let Some((_, first)) = lists.first() else { return Vec::new() };
     let kinds = first.iter().map(|item| item.kind.as_str());
-    kinds.map(|kind| merge_evidence(sight, kind, lists)).collect()
+    kinds.map(|kind| merge_evidence(ctx, kind, lists)).collect()
 }
 
-fn merge_evidence(sight: &ViewContext<'_>, kind: &str, lists: &[(&SlotId, &[EvidenceItem])]) -> EvidenceView {
+fn merge_evidence(ctx: &ViewContext<'_>, kind: &str, lists: &[(&SlotId, &[EvidenceItem])]) -> EvidenceView {
     let of_kind = |(slot, items): &(&SlotId, &'_ [EvidenceItem])| {
         items.iter().find(|item| item.kind == kind).map(|item| (slot.to_string(), item.clone()))
     };
     let items: Vec<(String, EvidenceItem)> = lists.iter().filter_map(of_kind).collect();
     let open = || items.iter().filter(|(_, item)| !item.holds);
-    // What comes by itself is said with the last of it; then what never will is named beside.
+    // Show the timed item that will hold last, followed by an item that time alone will never satisfy.
     let timed = open().filter(|(_, item)| item.left.is_some()).max_by_key(|(_, item)| item.left);
     let never = open().find(|(_, item)| item.left.is_none());
     let several = items.len() > 1;
@@ -34,6 +35,6 @@ fn merge_evidence(sight: &ViewContext<'_>, kind: &str, lists: &[(&SlotId, &[Evid
         (Some(one), None) | (None, Some(one)) => named(one),
         (None, None) => items.first().map(named).unwrap_or_default(),
     };
-    let left = timed.and_then(|(_, item)| item.left).map(|left| (left - sight.input.waiting_age).0);
+    let left = timed.and_then(|(_, item)| item.left).map(|left| (left - ctx.input.waiting_age).0);
     EvidenceView { kind: kind.to_owned(), holds: open().next().is_none(), detail, left_ms: left }
 }

@@ -1,20 +1,21 @@
-//! The answer to "why?" as plain data. Scripts rely on the field names.
+//! Verdicts and the answer to "why?" as plain data. Scripts rely on the field names.
 
+use quorate_state::event::Severity;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Why something is as it is.
+/// Why a subject is in its current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
-    /// Whom the question is about.
+    /// The subject of the question.
     pub subject: String,
     /// The answer in a sentence.
     pub verdict: String,
-    /// What led there, most important first.
+    /// The reasons, most important first.
     pub because: Vec<String>,
-    /// The evidence checklist for starting it elsewhere; empty where nothing waits for evidence.
+    /// The evidence checklist for starting the instance elsewhere; empty if nothing waits for evidence.
     pub evidence: Vec<EvidenceView>,
-    /// What happens next by itself, or what the operator can do.
+    /// What happens next automatically, or what the operator can do.
     pub next: Vec<NextStepView>,
 }
 
@@ -23,11 +24,11 @@ pub struct Explanation {
 pub struct EvidenceView {
     /// `stop_acknowledged`, `fenced`, `rebooted`, `silence`, `attested`.
     pub kind: String,
-    /// Does it hold?
+    /// True if this evidence is present.
     pub holds: bool,
-    /// As a sentence.
+    /// The details, as a sentence.
     pub detail: String,
-    /// In how many milliseconds it holds by itself, if it does not yet and a time is set.
+    /// Milliseconds until this evidence holds, if it does not hold yet and depends only on time.
     pub left_ms: Option<u64>,
 }
 
@@ -38,7 +39,18 @@ pub struct NextStepView {
     pub what: String,
     /// In how many milliseconds, if a time is set.
     pub when_ms: Option<u64>,
-    /// On which condition.
+    /// The condition under which the step happens.
     #[serde(rename = "if")]
     pub condition: Option<String>,
+}
+
+/// One word and one sentence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Headline {
+    /// The severity.
+    pub level: Severity,
+    /// One word, such as `healthy`, `degraded`, `waiting`, `down`.
+    pub word: String,
+    /// One sentence.
+    pub sentence: String,
 }

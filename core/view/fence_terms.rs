@@ -1,29 +1,30 @@
-//! What an operator has to know before a node is fenced: whether it is allowed and by which quorum, the reasons, and
-//! how to undo it. Used by the cockpit's dialog and the command line's dry run.
+//! What an operator must know before fencing a node: whether fencing is allowed and by which quorum, the reasons, and
+//! how to undo it. Used by the cockpit's dialog and by the command line's dry run.
 
-use crate::ids::{NodeId, OperationId};
-use crate::units::Millis;
-use crate::view::messages::format_count;
-use crate::view::model::{ClusterView, EvidenceView, NodeState, NodeView};
+use quorate_model::ids::{NodeId, OperationId};
+use quorate_model::units::Millis;
 
-/// The terms of a fencing.
+use crate::model::{ClusterView, EvidenceView, NodeState, NodeView};
+use crate::wording::format_count;
+
+/// The conditions and consequences of fencing a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceTerms {
-    /// May it be asked for from here?
+    /// True if fencing may be requested through the viewing node.
     pub allowed: bool,
-    /// By which quorum; or why not, and what to do instead.
+    /// The quorum that allows fencing; or why fencing is not allowed, and what to do instead.
     pub allowance: String,
     /// What would be done, level by level.
     pub methods: Vec<String>,
-    /// The reasons, and since when they hold.
+    /// The node's state and the reasons for it.
     pub because: Vec<String>,
-    /// Other evidence that nothing runs there; empty where nothing waits for it.
+    /// Other evidence that nothing runs on the node; empty if nothing waits for evidence.
     pub evidence: Vec<EvidenceView>,
     /// How to undo it.
     pub undo: String,
 }
 
-/// The terms of fencing this node, as this view has them.
+/// Returns the terms of fencing a node, according to this view.
 pub fn fence_terms(view: &ClusterView, node: &NodeView) -> FenceTerms {
     let (allowed, allowance) = check_allowance(view, node);
     let name = &node.name;
@@ -32,7 +33,7 @@ pub fn fence_terms(view: &ClusterView, node: &NodeView) -> FenceTerms {
     if node.state == NodeState::Alive && node.observed {
         because.insert(0, format!("{name} is ALIVE: draining or stopping it is gentler"));
     }
-    let method = |level: &[crate::view::FenceMethodView]| {
+    let method = |level: &[crate::FenceMethodView]| {
         let names = level.iter().map(|method| {
             let attempts = format_count(method.attempts as usize, "attempt", "attempts");
             format!(
@@ -59,16 +60,24 @@ pub fn fence_terms(view: &ClusterView, node: &NodeView) -> FenceTerms {
 }
 
 fn check_allowance(view: &ClusterView, node: &NodeView) -> (bool, String) {
-    let (standing, name) = (&view.standing, &node.name);
-    let (heard, voters) = (standing.voters_heard, standing.voters);
-    if !standing.quorum {
-        let needed = standing.voters_needed;
+    let quorum_status = &view.standing;
+    let name = &node.name;
+    let heard = quorum_status.voters_heard;
+    let voters = quorum_status.voters;
+    if !quorum_status.quorum {
+        let needed = quorum_status.voters_needed;
+        let way = if *name == view.me {
+            format!("{name} cannot fence itself")
+        } else if node.fencing.levels.is_empty() {
+            format!("switch {name} off by hand, since it has no fence method")
+        } else {
+            format!("quorate fence {name} --without-quorum --confirm {name} --reason WHY")
+        };
         return (
             false,
             format!(
                 "NO QUORUM from here: {heard} of {voters} voters heard, {needed} needed. The side with quorum may \
-                 fence. If there is none any more and this is the survivor: quorate fence {name} \
-                 --without-quorum"
+                 fence. If there is none any more and this is the survivor: {way}"
             ),
         );
     }
@@ -85,13 +94,14 @@ fn check_allowance(view: &ClusterView, node: &NodeView) -> (bool, String) {
         return (false, format!("operation {id} fences {name} already: wait for it, or cancel it"));
     }
     if node.state == NodeState::Fenced {
-        return (false, format!("{name} is proven unable to act already: nothing is left to do"));
+        return (false, format!("{} already: nothing is left to do", node.why.verdict));
     }
     let side = view.links.sides.iter().find(|side| side.mine).filter(|_| view.links.sides.len() > 1);
     let side = side.map_or_else(String::new, |side| {
         let nodes: Vec<&str> = side.nodes.iter().map(NodeId::as_str).collect();
         format!("Side {} {{{}}} has ", side.name, nodes.join(" "))
     });
-    let leader = standing.leader.as_ref().map_or_else(String::new, |leader| format!(", leader {leader}"));
-    (true, format!("{side}quorum ({heard}/{voters}, term {}{leader})", standing.term))
+    let leader =
+        quorum_status.leader.as_ref().map_or_else(String::new, |leader| format!(", leader {leader}"));
+    (true, format!("{side}quorum ({heard}/{voters}, term {}{leader})", quorum_status.term))
 }

@@ -1,26 +1,27 @@
-//! Follows services after a change until it is known what came of it: every wanted instance of the newest version is
-//! healthy or has finished its work, or that version cannot live. Looks at the same rows as everybody else.
+//! Follows services after a change until the outcome is known: every wanted instance of the newest version is healthy
+//! or has finished its work, or that version cannot run. Reads the same view as every other client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::model::{ClusterView, InstanceState, InstanceView, OperationKindView, ServiceView};
-use super::services::is_healthy;
-use crate::ids::{Revision, ServiceName, SlotId, Token};
-use crate::observation::{ExitKind, ExitReason};
-use crate::spec::RestartWhen;
-use crate::view::messages::format_count;
+use quorate_model::ids::{Revision, ServiceName, SlotId, Token};
+use quorate_model::observation::{ExitKind, ExitReason};
+use quorate_model::spec::RestartWhen;
 
-/// A version whose instance failed so often in a row is taken for one that cannot live.
+use super::instances::is_healthy;
+use super::model::{ClusterView, InstanceState, InstanceView, OperationKindView, ServiceView};
+use crate::wording::format_count;
+
+/// A version counts as unable to run once an instance has failed this many times in a row.
 const MAX_FAILURES: u32 = 3;
 
-/// What came of a change so far.
+/// The outcome of a change so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServiceProgress {
-    /// It is under way; how far.
+    /// The change is in progress; the text says how far it has come.
     Doing(String),
-    /// All is as it was asked for.
+    /// The services are in the requested state.
     Done(String),
-    /// It will not be as it was asked for.
+    /// The services will not reach the requested state.
     Failed {
         /// The reason.
         because: String,
@@ -29,16 +30,16 @@ pub enum ServiceProgress {
     },
 }
 
-/// A run that ended by itself, or could not start.
+/// A run that ended without being stopped, or could not start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FollowedRun {
     /// Its slot.
     pub slot: String,
     /// How it ended, on which node, and what follows.
     pub sentence: String,
-    /// The last lines that it wrote, where they are known.
+    /// The run's last lines of output, if known.
     pub output: Vec<String>,
-    /// Is it the first one of its service?
+    /// True if this is the service's first failed run since following began.
     pub is_first: bool,
 }
 
@@ -46,13 +47,13 @@ pub struct FollowedRun {
 #[derive(Debug)]
 pub struct ServiceFollower {
     services: Vec<String>,
-    /// The revision of the change: claims of a later one are all its own.
+    /// The revision of the change. Claims granted after this revision result from the change.
     since: Revision,
-    /// By instance: how many of its runs have been counted.
+    /// The number of ended runs already counted, by instance.
     counted: BTreeMap<String, u32>,
-    /// By slot: failures since it was last healthy.
+    /// The number of failures since the slot was last healthy, by slot.
     failures: BTreeMap<String, u32>,
-    /// Services of which a run has failed.
+    /// The services that have had a failed run.
     failed: BTreeSet<String>,
 }
 
@@ -62,59 +63,60 @@ impl ServiceFollower {
         Self { services, since, counted: BTreeMap::new(), failures: BTreeMap::new(), failed: BTreeSet::new() }
     }
 
-    /// Takes in a newer view: the runs that have ended since the last one, and how far things are.
+    /// Processes a newer view. Returns the runs that failed since the previous view, and the overall progress.
     pub fn follow(&mut self, view: &ClusterView) -> (Vec<FollowedRun>, ServiceProgress) {
-        let (mut runs, mut hopeless) = (Vec::new(), None);
+        let mut runs = Vec::new();
+        let mut first_failure = None;
         let mut states = Vec::new();
         for name in self.services.clone() {
-            // A job has nothing to start until its time comes.
+            // A job starts nothing until a run is due, so there is nothing to wait for.
             if name.parse().is_ok_and(|name: ServiceName| view.jobs.contains_key(&name)) {
                 continue;
             }
             let Some((_, service)) = view.services.iter().find(|(service, _)| service.as_str() == name)
             else {
-                hopeless.get_or_insert(failure(
+                first_failure.get_or_insert(failure(
                     format!("service {name} was deleted meanwhile"),
                     "deploy it again if it is to run",
                 ));
                 continue;
             };
             if let Some(why) = explain_not_wanted(service).or_else(|| explain_rollback(service, self.since)) {
-                hopeless.get_or_insert(why);
+                first_failure.get_or_insert(why);
                 continue;
             }
-            let copies: Vec<&InstanceView> = view
+            let instances: Vec<&InstanceView> = view
                 .instances
                 .values()
-                .map(|copy| &**copy)
-                .filter(|copy| copy.service == service.name)
+                .map(|instance| &**instance)
+                .filter(|instance| instance.service == service.name)
                 .collect();
-            for copy in copies.iter().filter(|copy| copy.version == service.version) {
-                let why = self.count_failures(service, copy, &mut runs);
-                hopeless = hopeless.or(why);
+            for instance in instances.iter().filter(|instance| instance.version == service.version) {
+                let why = self.count_failures(service, instance, &mut runs);
+                first_failure = first_failure.or(why);
             }
-            let state = service_state(service, &copies);
+            let state = service_state(service, &instances);
             if state.left.is_some() {
-                hopeless = hopeless.or_else(|| explain_failed_rollout(view, service, &copies));
+                first_failure = first_failure.or_else(|| explain_failed_rollout(view, service, &instances));
             }
             states.push(state);
         }
-        (runs, hopeless.unwrap_or_else(|| summarize(&states)))
+        (runs, first_failure.unwrap_or_else(|| summarize(&states)))
     }
 
-    /// Counts the runs of an instance that have failed since the last look; says if it cannot live.
+    /// Counts an instance's failed runs since the previous view. Returns a failure if the instance cannot run.
     fn count_failures(
         &mut self,
         service: &ServiceView,
-        copy: &InstanceView,
+        instance: &InstanceView,
         runs: &mut Vec<FollowedRun>,
     ) -> Option<ServiceProgress> {
-        if is_healthy(copy) {
-            self.failures.remove(&copy.slot);
+        if is_healthy(instance) {
+            self.failures.remove(&instance.slot);
         }
-        let failures = self.count_new_ends(copy);
-        let run = FailedRun::find(service, copy).filter(|_| failures > 0)?;
-        let in_a_row = self.failures.entry(copy.slot.clone()).or_default();
+        let failures = self.count_new_ends(instance);
+        let run = FailedRun::find(service, instance).filter(|_| failures > 0)?;
+        let in_a_row = self.failures.entry(instance.slot.clone()).or_default();
         *in_a_row += failures;
         let how = run.how;
         let why = if !run.is_retried {
@@ -127,32 +129,32 @@ impl ServiceFollower {
             None
         };
         runs.push(FollowedRun {
-            slot: copy.slot.clone(),
+            slot: instance.slot.clone(),
             sentence: if run.is_retried { format!("{how}; it is tried again") } else { how },
-            output: copy.output.clone(),
+            output: instance.output.clone(),
             is_first: self.failed.insert(service.name.to_string()),
         });
-        let remedy = format!("`quorate logs {}` and `quorate why {}` tell more", copy.slot, service.name);
+        let remedy = format!("`quorate logs {}` and `quorate why {}` tell more", instance.slot, service.name);
         why.map(|why| failure(format!("{} does not run: {why}", service.name), remedy))
     }
 
-    /// How many runs of this instance have ended since the last look.
-    fn count_new_ends(&mut self, copy: &InstanceView) -> u32 {
-        let has_ended = copy.state == InstanceState::Failed || copy.finished.is_some();
-        let ended = copy.restarts + u32::from(has_ended);
-        // Of an older claim nothing is known but that it fails now.
-        let before = match (self.is_new(copy), has_ended) {
+    /// Returns how many runs of an instance have ended since the previous view.
+    fn count_new_ends(&mut self, instance: &InstanceView) -> u32 {
+        let has_ended = instance.state == InstanceState::Failed || instance.finished.is_some();
+        let ended = instance.restarts + u32::from(has_ended);
+        // Earlier restarts of a claim older than the change are ignored; at most two count if it is failing now.
+        let before = match (self.is_new(instance), has_ended) {
             (true, _) => 0,
             (false, true) => ended.saturating_sub(2),
             (false, false) => ended,
         };
-        let id = copy.id.clone().unwrap_or_else(|| copy.slot.clone());
+        let id = instance.id.clone().unwrap_or_else(|| instance.slot.clone());
         ended.saturating_sub(self.counted.insert(id, ended).unwrap_or(before))
     }
 
-    /// Was it granted after the change?
-    fn is_new(&self, copy: &InstanceView) -> bool {
-        let token = copy.token.as_ref().and_then(|token| token.parse::<Token>().ok());
+    /// True if the instance was granted after the change.
+    fn is_new(&self, instance: &InstanceView) -> bool {
+        let token = instance.token.as_ref().and_then(|token| token.parse::<Token>().ok());
         token.is_some_and(|token| token.revision > self.since)
     }
 }
@@ -161,36 +163,36 @@ fn failure(because: impl Into<String>, remedy: impl Into<String>) -> ServiceProg
     ServiceProgress::Failed { because: because.into(), remedy: remedy.into() }
 }
 
-/// The newest run of an instance that failed.
+/// The newest failed run of an instance.
 struct FailedRun {
     /// Such as `web/0 on n2 ended with code 3`.
     how: String,
-    /// Does its restart policy start it again?
+    /// True if the restart policy starts the instance again.
     is_retried: bool,
     was_killed_by_check: bool,
 }
 
 impl FailedRun {
-    /// `None` if the last run ended well, or its host ended it.
-    fn find(service: &ServiceView, copy: &InstanceView) -> Option<Self> {
-        let slot = &copy.slot;
-        if let Some(end) = &copy.finished {
+    /// Returns `None` if the last run succeeded, or was ended by its host.
+    fn find(service: &ServiceView, instance: &InstanceView) -> Option<Self> {
+        let slot = &instance.slot;
+        if let Some(end) = &instance.finished {
             let how = format!("{slot} on {} {}", end.node, end.how);
             return (!end.well).then_some(Self { how, is_retried: false, was_killed_by_check: false });
         }
-        let node = copy.node.as_ref()?;
-        let exit = copy
+        let node = instance.node.as_ref()?;
+        let exit = instance
             .exit
             .as_ref()
             .and_then(|exit| serde_json::to_value(exit).and_then(serde_json::from_value::<ExitReason>).ok());
-        if has_finished_well(service, copy) || exit.as_ref().is_some_and(ExitReason::was_ended_by_host) {
+        if has_finished_well(service, instance) || exit.as_ref().is_some_and(ExitReason::was_ended_by_host) {
             return None;
         }
         let when = service.spec.restart.when;
         Some(Self {
             how: match &exit {
-                // The row tells of the run that has just ended.
-                _ if copy.state == InstanceState::Failed => copy.why.verdict.clone(),
+                // The row's verdict already describes the run that has just ended.
+                _ if instance.state == InstanceState::Failed => instance.why.verdict.clone(),
                 Some(exit) => format!("{slot} on {node} {exit}"),
                 None => format!("{slot} could not be started on {node}"),
             },
@@ -200,7 +202,7 @@ impl FailedRun {
     }
 }
 
-/// Why nothing of the service is going to run, whatever was asked for.
+/// Returns a failure if the service is stopped or being deleted, because no instance will run.
 fn explain_not_wanted(service: &ServiceView) -> Option<ServiceProgress> {
     let name = &service.name;
     if service.deleting {
@@ -210,27 +212,28 @@ fn explain_not_wanted(service: &ServiceView) -> Option<ServiceProgress> {
     service.stopped.then(|| failure(format!("{name} is stopped, so nothing of it runs"), way))
 }
 
-/// What runs after a rollback may be healthy, and is not what was asked for.
+/// Returns a failure after a rollback: the restored version may be healthy, but is not the requested one.
 fn explain_rollback(service: &ServiceView, since: Revision) -> Option<ServiceProgress> {
-    let (name, rollback) =
-        (&service.name, service.rollout.as_ref()?.rollback.as_ref().filter(|it| it.revision > since)?);
+    let name = &service.name;
+    let rollback = service.rollout.as_ref()?.rollback.as_ref().filter(|it| it.revision > since)?;
     Some(failure(
         format!("{name}: {}", rollback.sentence),
         format!("`quorate logs {name}` and `quorate versions {name}` tell more"),
     ))
 }
 
-/// Why the newest version was not rolled out, if its rollout has failed and was not made up for since.
+/// Returns a failure if the newest version's rollout failed or was cancelled, and no later deploy made up for that.
 fn explain_failed_rollout(
     view: &ClusterView,
     service: &ServiceView,
-    copies: &[&InstanceView],
+    instances: &[&InstanceView],
 ) -> Option<ServiceProgress> {
-    // A rollout begins with the deployment that makes the version. A later one of the same version starts what was
-    // stopped, and leaves older instances alone.
+    // The rollout begins with the deployment that creates the version. A later deployment of the same version starts
+    // stopped instances, but does not replace older ones.
     let made = service.versions.iter().filter(|one| one.version == service.version && one.cause != "scale");
     let made: Vec<_> = made.map(|one| one.at).collect();
-    let (newest, first) = (made.first()?, made.last()?);
+    let newest = made.first()?;
+    let first = made.last()?;
     let rollout = view.operations.values().rev().find(|operation| {
         operation.kind == OperationKindView::Rollout
             && operation.target == service.name.as_str()
@@ -238,7 +241,7 @@ fn explain_failed_rollout(
     })?;
     let result = rollout.result.as_deref()?;
     let has_failed = result.starts_with("failed") || result.starts_with("cancelled");
-    let holds = newest == first || copies.iter().any(|copy| copy.version < service.version);
+    let holds = newest == first || instances.iter().any(|instance| instance.version < service.version);
     let remedy =
         format!("`quorate why {}` and `quorate why operation/{}` tell more", service.name, rollout.id);
     (has_failed && holds).then(|| {
@@ -246,47 +249,51 @@ fn explain_failed_rollout(
     })
 }
 
-/// Has its work ended as it should, for good?
-fn has_finished_well(service: &ServiceView, copy: &InstanceView) -> bool {
-    if let Some(end) = &copy.finished {
+/// True if the instance has completed its work and will not be restarted.
+fn has_finished_well(service: &ServiceView, instance: &InstanceView) -> bool {
+    if let Some(end) = &instance.finished {
         return end.well;
     }
-    let completed = copy.exit.as_ref().is_some_and(|exit| exit.kind == "completed");
-    copy.state == InstanceState::Failed && completed && service.spec.restart.when != RestartWhen::Always
+    let completed = instance.exit.as_ref().is_some_and(|exit| exit.kind == "completed");
+    instance.state == InstanceState::Failed && completed && service.spec.restart.when != RestartWhen::Always
 }
 
-/// How far one service is.
+/// The progress of one service.
 struct ServiceState {
     name: String,
-    /// Runs, works, ended; what is left to do.
+    /// True if all instances that count as good have finished their work, and at least one has.
     finished: bool,
     wanted: u32,
     left: Option<String>,
 }
 
-fn service_state(service: &ServiceView, copies: &[&InstanceView]) -> ServiceState {
-    let (name, wanted) = (service.name.to_string(), service.replicas.wanted);
-    let is_wanted = |copy: &InstanceView| {
-        copy.version == service.version && copy.slot.parse::<SlotId>().is_ok_and(|slot| slot.ordinal < wanted)
+fn service_state(service: &ServiceView, instances: &[&InstanceView]) -> ServiceState {
+    let name = service.name.to_string();
+    let wanted = service.replicas.wanted;
+    let is_wanted = |instance: &InstanceView| {
+        instance.version == service.version
+            && instance.slot.parse::<SlotId>().is_ok_and(|slot| slot.ordinal < wanted)
     };
     let slots = |good: &dyn Fn(&InstanceView) -> bool| {
-        let found = copies.iter().filter(|copy| is_wanted(copy) && good(copy));
-        found.map(|copy| copy.slot.as_str()).collect::<BTreeSet<_>>().len()
+        let found = instances.iter().filter(|instance| is_wanted(instance) && good(instance));
+        found.map(|instance| instance.slot.as_str()).collect::<BTreeSet<_>>().len()
     };
-    let finished = slots(&|copy| has_finished_well(service, copy));
-    let good = slots(&|copy| is_healthy(copy) || has_finished_well(service, copy));
-    let ending = copies.iter().filter(|copy| match copy.state {
+    let finished = slots(&|instance| has_finished_well(service, instance));
+    let good = slots(&|instance| is_healthy(instance) || has_finished_well(service, instance));
+    let ending = instances.iter().filter(|instance| match instance.state {
         InstanceState::Stopping => true,
-        InstanceState::Starting | InstanceState::Running | InstanceState::Unknown => !is_wanted(copy),
-        // Where another one is to take its place, that one is waited for.
+        InstanceState::Starting | InstanceState::Running | InstanceState::Unknown => !is_wanted(instance),
+        // An instance that is still wanted is covered by the wait for its replacement.
         InstanceState::RunningUnconfirmed => {
-            copy.slot.parse::<SlotId>().is_ok_and(|slot| slot.ordinal >= wanted)
+            instance.slot.parse::<SlotId>().is_ok_and(|slot| slot.ordinal >= wanted)
         }
-        InstanceState::Waiting | InstanceState::Stopped | InstanceState::Failed => false,
+        // Without a quorum, a stop on a silent node is only inferred.
+        InstanceState::Stopped => !instance.observed && !is_wanted(instance),
+        InstanceState::Waiting | InstanceState::Failed => false,
     });
     let left = match ending.count() {
         _ if good < wanted as usize => Some(format!("{name}: {}", service.verdict.sentence)),
-        0 if service.spec.update.is_some()
+        0 if service.spec.extras.update.is_some()
             && service.rollout.as_ref().is_some_and(|it| it.operation.is_some()) =>
         {
             Some(format!("{name}: {}", service.verdict.sentence))

@@ -1,25 +1,28 @@
-//! The one sentence above all tables. Without quorum it never says that all is well.
+//! Builds the headline: the one sentence above all tables. Without a quorum it never reports a healthy cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::event::Severity;
-use crate::plan_report::{Subject, WaitCause};
-use crate::units::Millis;
-use crate::view::builder::ViewRows;
-use crate::view::context::{OtherSide, ViewContext};
-use crate::view::messages::{format_count, join_with_and, round_to_seconds};
-use crate::view::model::{ClusterView, Headline, NodeState, NodeView, ServiceView};
-use crate::view::totals::ServiceTotals;
-use crate::view::{data_advice, releases, work};
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::units::Millis;
+use quorate_state::event::Severity;
+use quorate_state::plan_report::{Subject, WaitCause};
 
-/// How the planner's alarm begins about a node whose State differs from that of the others.
+use crate::context::{OtherSide, ViewContext};
+use crate::link_model::SideView;
+use crate::model::{ClusterView, Headline, NodeState, NodeView, ServiceView};
+use crate::rollouts::describe_failed_deploy;
+use crate::totals::ServiceTotals;
+use crate::wording::{format_count, join_with_and, round_to_seconds};
+use crate::{data_advice, nodes, releases, without_quorum, work};
+
+/// The prefix of the planner's alarm about a node whose State differs from that of the other nodes.
 pub(super) const DIVERGED_PREFIX: &str = "DIVERGED STATE";
 
-/// The word of a viewer that has left its cluster.
+/// The headline's word when the viewing node has left its cluster.
 const LEFT: &str = "left";
 
-/// Has the node that shows this left its cluster?
+/// True if the viewing node has left its cluster.
 pub fn has_left_cluster(view: &ClusterView) -> bool {
     view.verdict.word == LEFT
 }
@@ -27,7 +30,7 @@ pub fn has_left_cluster(view: &ClusterView) -> bool {
 /// One part of the headline.
 pub(super) struct HeadlinePart {
     pub level: Severity,
-    /// What the whole is called if nothing is worse.
+    /// The headline's word if no other part is more severe.
     word: &'static str,
     pub sentence: String,
 }
@@ -42,45 +45,51 @@ impl HeadlinePart {
     }
 }
 
-/// Of a view that is complete but for its verdict.
-pub(super) fn build_headline(sight: &ViewContext<'_>, view: &ClusterView, rows: &ViewRows) -> Headline {
+/// Builds the headline from a view in which everything else is filled in.
+pub(super) fn build_headline(
+    ctx: &ViewContext<'_>,
+    view: &ClusterView,
+    totals: &ServiceTotals,
+    troubled_jobs: &BTreeSet<ServiceName>,
+) -> Headline {
     if view.cluster.id.0.is_empty() {
         let sentence = format!("{} belongs to no cluster yet: bootstrap one here, or join one", view.me);
         return Headline { level: Severity::Warning, word: "no cluster".to_owned(), sentence };
     }
-    if sight.input.removed {
+    if ctx.input.removed {
         let sentence = format!(
-            "{} has left this cluster, and shows what it last knew of it. To have it join again, start it with a new \
-             token of another node: quorate join",
+            "{} has left this cluster or was left behind by a recovery, and shows what it last knew. To have it join \
+             again, get a token from `quorate join-token` on a member, and run on its host: quorate join",
             view.me
         );
         return Headline { level: Severity::Warning, word: LEFT.to_owned(), sentence };
     }
     if !view.standing.quorum {
-        return headline_without_quorum(sight, view);
+        return headline_without_quorum(ctx, view);
     }
     let single = [
         recovery_part(view),
         links_part(view),
-        Some(nodes_part(sight, view)),
+        Some(nodes_part(ctx, view)),
         alarm_part(view),
-        divergence_part(sight),
+        divergence_part(ctx),
         parent_part(view),
         plugins_part(view),
-        Some(services_part(view, &rows.totals)),
-        jobs_part(view, rows),
+        Some(services_part(view, totals)),
+        failed_deploy_part(view, totals),
+        jobs_part(view, troubled_jobs),
     ];
     let mut parts: Vec<HeadlinePart> = single.into_iter().flatten().collect();
-    parts.extend(work::describe_operations(sight, view).into_iter().map(|(level, sentence)| {
+    parts.extend(work::describe_operations(ctx, view).into_iter().map(|(level, sentence)| {
         let word = if level == Severity::Warning { "stuck" } else { "moving" };
         HeadlinePart { level, word, sentence }
     }));
-    parts.extend(fault_tolerance_part(sight, view));
+    parts.extend(fault_tolerance_part(ctx, view));
     parts.extend(
         releases::describe_mixed_releases(view).map(|sentence| HeadlinePart::new(Severity::Notice, sentence)),
     );
     let level = parts.iter().map(|part| part.level).max().unwrap_or(Severity::Ok);
-    // Work under way is worth a word where nothing is wrong; a trouble of its own kind only where it is alone.
+    // Only the most severe parts supply the word, so "moving" and "stuck" appear only if nothing worse does.
     let words: BTreeSet<&str> =
         parts.iter().filter(|part| part.level == level).map(|part| part.word).collect();
     let word = ["down", "degraded", "stuck", "moving"].into_iter().find(|word| words.contains(word));
@@ -91,41 +100,49 @@ pub(super) fn build_headline(sight: &ViewContext<'_>, view: &ClusterView, rows: 
     }
 }
 
-fn headline_without_quorum(sight: &ViewContext<'_>, view: &ClusterView) -> Headline {
-    let (me, standing) = (sight.me(), &view.standing);
-    let left = standing.lease_left_ms;
-    let given = sight.granted_to(me).claims as usize;
-    let own = match (given, left) {
+fn headline_without_quorum(ctx: &ViewContext<'_>, view: &ClusterView) -> Headline {
+    let me = ctx.me();
+    let quorum_status = &view.standing;
+    let left = quorum_status.lease_left_ms;
+    let claim_count = ctx.granted_to(me).claims as usize;
+    let own = match (claim_count, left) {
         (0, _) => format!("{me} runs nothing"),
-        (_, 0) => format!("The lease of {me} has ended: what it runs stops, critical instances stay"),
+        (_, 0) => {
+            format!("The lease of {me} has ended, so {me} {}", describe_lease_end(ctx, "keeps", "stops"))
+        }
         (_, left) => format!(
-            "The lease of {me} ends in {}: then what it runs stops, critical instances stay",
-            round_to_seconds(Millis(left)).format_rounded()
+            "The lease of {me} ends in {}; then {me} {}",
+            round_to_seconds(Millis(left)).format_rounded(),
+            describe_lease_end(ctx, "will keep", "will stop")
         ),
     };
-    let leading = sight.input.observed.raft.leading;
-    let silent = round_to_seconds(Millis(standing.data_age_ms)).format_rounded();
+    let own = without_quorum::describe_what_is_left(ctx, &view.countdowns).unwrap_or(own);
+    let leading = ctx.input.observed.raft.leading;
+    let silent = round_to_seconds(Millis(quorum_status.data_age_ms)).format_rounded();
     let split = describe_partition(view).map(|split| format!("{split}. ")).unwrap_or_default();
-    if standing.voters_heard >= standing.voters_needed {
-        let sentence = match leading {
-            true => {
-                format!("{split}{me} leads, but no quorum acknowledges it for {silent}. Writes wait. {own}")
+    if quorum_status.voters_heard >= quorum_status.voters_needed {
+        let cause = match leading {
+            true => format!("{me} is the leader, but no quorum has acknowledged it for {silent}"),
+            false => {
+                format!("{me} has not heard from a leader for {silent}; an election is probably in progress")
             }
-            false => format!("{split}No leader since {silent}: an election is under way. Writes wait. {own}"),
         };
         let level = if left > 0 { Severity::Warning } else { Severity::Critical };
         let word = if leading { "unanswered" } else { "electing" };
-        return Headline { level, word: word.to_owned(), sentence };
+        return Headline {
+            level,
+            word: word.to_owned(),
+            sentence: format!("{split}{cause}. Writes wait. {own}"),
+        };
     }
-    let alone = match (leading, standing.voters_heard) {
-        (true, 0..=1) => format!("{me} led and stands alone: no quorum acknowledges it for {silent}"),
-        (true, _) => format!("{me} led, but no quorum acknowledges it for {silent}"),
-        (false, _) => format!("no word of a leader for {silent}"),
-    };
-    let way = sight.quorum_advice.as_deref().unwrap_or_default();
-    let way = match sight.other_side() {
+    let way = ctx.quorum_advice.as_deref().unwrap_or_default();
+    let way = match ctx.other_side() {
         OtherSide::CannotDecide => {
-            format!("To get quorum back: {way}; if they are lost for good: quorate raft recover")
+            format!("To get quorum back: {way}; if they are lost for good: {}", recover_command(ctx))
+        }
+        // A node cannot tell the death of the only voter from a cut, and has no other way to continue.
+        OtherSide::MayDecide | OtherSide::Unknown if quorum_status.voters == 1 => {
+            format!("{way}; if it is lost for good: {}", recover_command(ctx))
         }
         OtherSide::MayDecide | OtherSide::Unknown => way.to_owned(),
     };
@@ -133,15 +150,33 @@ fn headline_without_quorum(sight: &ViewContext<'_>, view: &ClusterView) -> Headl
         level: Severity::Critical,
         word: "no quorum".to_owned(),
         sentence: format!(
-            "{split}Writes are refused here: {me} hears {} of {}, {} are needed. {way}. {own}; {alone}",
-            standing.voters_heard,
-            format_count(standing.voters as usize, "voter", "voters"),
-            standing.voters_needed
+            "{split}Writes are refused here: {me} hears {} of {} and needs {}. {own}. {way}",
+            quorum_status.voters_heard,
+            format_count(quorum_status.voters as usize, "voter", "voters"),
+            quorum_status.voters_needed
         ),
     }
 }
 
-/// Said first until all is known again.
+/// The command that previews a forced quorum of the nodes with a log that the viewer hears.
+fn recover_command(ctx: &ViewContext<'_>) -> String {
+    let heard = ctx.state.log_keepers().filter(|(_, record)| ctx.can_hear(record.raft_id));
+    let survivors: Vec<&str> = heard.map(|(node, _)| node.as_str()).collect();
+    format!("quorate raft recover --survivors {}", survivors.join(","))
+}
+
+/// Says what the viewing node does with its instances without a lease, in the tense of the two verbs.
+pub(super) fn describe_lease_end(ctx: &ViewContext<'_>, keep: &str, stop: &str) -> String {
+    if ctx.state.are_deadlines_lifted(ctx.me()) {
+        return format!("probably {keep} its instances running (split_brain.autonomous_shutdown is off)");
+    }
+    let mut own = ctx.state.slots.claimed_by(ctx.me()).filter_map(|slot| ctx.service_of(slot));
+    let kept =
+        if own.any(|it| it.spec.keep_on_isolation) { " and those with on_isolation: keep" } else { "" };
+    format!("{stop} its instances, except critical ones{kept}")
+}
+
+/// Reports an open recovery. This part leads the headline until every node is accounted for.
 pub(super) fn recovery_part(view: &ClusterView) -> Option<HeadlinePart> {
     let recovery = view.cluster.recovery.as_ref().filter(|recovery| recovery.open)?;
     Some(HeadlinePart::new(
@@ -157,13 +192,15 @@ pub(super) fn recovery_part(view: &ClusterView) -> Option<HeadlinePart> {
     ))
 }
 
-/// Who is not there, and where nothing new is placed. A node counts as alive only while it is heard.
-fn nodes_part(sight: &ViewContext<'_>, view: &ClusterView) -> HeadlinePart {
+/// Reports absent and cordoned nodes. A node counts as alive only while it is heard.
+fn nodes_part(ctx: &ViewContext<'_>, view: &ClusterView) -> HeadlinePart {
     let away = |node: &&Arc<NodeView>| match node.state {
-        NodeState::Fenced => Some(format!("{} is lost and proven unable to act", node.name)),
+        NodeState::Fenced => {
+            ctx.state.nodes.get(&node.name)?.proof().map(|proof| nodes::describe_proof(&node.name, proof))
+        }
         NodeState::Lost => Some(format!("{} is lost", node.name)),
         NodeState::Suspect => Some(node.why.verdict.clone()),
-        NodeState::Alive if node.name != view.me && !sight.can_reach(&node.name) => {
+        NodeState::Alive if node.name != view.me && !ctx.can_reach(&node.name) => {
             Some(format!("{} is not heard", node.name))
         }
         NodeState::Alive => None,
@@ -173,11 +210,9 @@ fn nodes_part(sight: &ViewContext<'_>, view: &ClusterView) -> HeadlinePart {
     let (level, alive) = match (away.len(), total) {
         (0, 1) => (Severity::Ok, "The only node is alive".to_owned()),
         (0, _) => (Severity::Ok, format!("All {total} nodes are alive")),
-        (gone, _) => {
-            (Severity::Warning, format!("{} ({} of {total} alive)", join_with_and(away), total - gone))
-        }
+        (gone, _) => (Severity::Warning, format!("{} ({} of {total} alive)", away.join("; "), total - gone)),
     };
-    match work::describe_cordoned_nodes(sight, view) {
+    match work::describe_cordoned_nodes(ctx, view) {
         Some(cordoned) => HeadlinePart::new(level.max(Severity::Notice), format!("{alive}; {cordoned}")),
         None => HeadlinePart::new(level, alive),
     }
@@ -200,11 +235,11 @@ fn plugins_part(view: &ClusterView) -> Option<HeadlinePart> {
     Some(HeadlinePart::new(Severity::Warning, format!("On {}, {why}", node.name)))
 }
 
-/// Nodes whose State differs from that of the others.
-fn divergence_part(sight: &ViewContext<'_>) -> Option<HeadlinePart> {
+/// Reports a node whose State differs from that of the other nodes.
+fn divergence_part(ctx: &ViewContext<'_>) -> Option<HeadlinePart> {
     let of_node =
-        |subject: &&Subject| matches!(subject, Subject::Node(node) if sight.state.nodes.contains_key(node));
-    let waiting = sight.input.waiting.keys().filter(of_node).flat_map(|node| sight.current_waits(node));
+        |subject: &&Subject| matches!(subject, Subject::Node(node) if ctx.state.nodes.contains_key(node));
+    let waiting = ctx.input.waiting.keys().filter(of_node).flat_map(|node| ctx.current_waits(node));
     let alarms = waiting.filter_map(|waiting| match waiting.cause {
         WaitCause::Operator { detail } if detail.starts_with(DIVERGED_PREFIX) => Some(detail),
         _ => None,
@@ -232,7 +267,7 @@ fn services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
     };
     let Headline { level, word, sentence } = &worst.verdict;
     let stuck = bad.iter().all(|service| service.verdict.word == "stuck");
-    let told = match word.as_str() {
+    let description = match word.as_str() {
         "stuck" => sentence.clone(),
         data_advice::DISPLACED => format!("{} ({}): {sentence}", worst.name, worst.priority),
         _ => format!("{} ({}) is {word}: {sentence}", worst.name, worst.priority),
@@ -242,11 +277,23 @@ fn services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
         _ if stuck => "stuck",
         _ => "degraded",
     };
-    HeadlinePart { level: *level, word, sentence: format!("{told}{more}") }
+    HeadlinePart { level: *level, word, sentence: format!("{description}{more}") }
 }
 
-fn jobs_part(view: &ClusterView, rows: &ViewRows) -> Option<HeadlinePart> {
-    let troubled = &rows.job_tracker.troubled;
+/// Reports the newest deploy that failed and was rolled back, until that service is deployed again.
+fn failed_deploy_part(view: &ClusterView, totals: &ServiceTotals) -> Option<HeadlinePart> {
+    let services = totals.rolled_back.iter().filter_map(|name| view.services.get(name));
+    let newest = services.max_by_key(|service| service.versions.first().map(|version| version.at))?;
+    let more = match totals.rolled_back.len() - 1 {
+        0 => String::new(),
+        more => {
+            format!(" ({} rolled back too)", format_count(more, "other service was", "other services were"))
+        }
+    };
+    Some(HeadlinePart::new(Severity::Notice, describe_failed_deploy(newest)? + &more))
+}
+
+fn jobs_part(view: &ClusterView, troubled: &BTreeSet<ServiceName>) -> Option<HeadlinePart> {
     let jobs = troubled.iter().rev().filter_map(|name| view.jobs.get(name));
     let Some(first) = jobs.max_by_key(|job| job.verdict.level) else {
         return (!view.jobs.is_empty())
@@ -259,7 +306,7 @@ fn jobs_part(view: &ClusterView, rows: &ViewRows) -> Option<HeadlinePart> {
     Some(HeadlinePart::new(first.verdict.level, format!("Job {}{more}", first.why.verdict)))
 }
 
-/// Nothing is wrong with any service; some may be on their way.
+/// Summarises the services when none has a problem; some instances may still be starting or moving.
 fn healthy_services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
     let ServiceTotals { healthy, wanted, .. } = *totals;
     let sentence = match view.services.len() {
@@ -276,13 +323,13 @@ fn healthy_services_part(view: &ClusterView, totals: &ServiceTotals) -> Headline
     }
 }
 
-/// How much more may fail.
-fn fault_tolerance_part(sight: &ViewContext<'_>, view: &ClusterView) -> Option<HeadlinePart> {
-    let standing = &view.standing;
-    if standing.voters_spare > 0 {
+/// Warns if the cluster cannot lose another voter.
+fn fault_tolerance_part(ctx: &ViewContext<'_>, view: &ClusterView) -> Option<HeadlinePart> {
+    let quorum_status = &view.standing;
+    if quorum_status.voters_spare > 0 {
         return None;
     }
-    let (level, sentence) = match (sight.state.fault_tolerance(), standing.voters) {
+    let (level, sentence) = match (ctx.state.fault_tolerance(), quorum_status.voters) {
         (Some(why), _) if view.nodes.len() == 1 => (Severity::Notice, why),
         (Some(why), _) => (Severity::Warning, why),
         (None, 1) => {
@@ -293,7 +340,7 @@ fn fault_tolerance_part(sight: &ViewContext<'_>, view: &ClusterView) -> Option<H
     Some(HeadlinePart::new(level, sentence))
 }
 
-/// Trouble between nodes; nodes that are gone are told of by themselves.
+/// Reports network problems between nodes. Failed nodes are reported by `nodes_part`.
 pub(super) fn links_part(view: &ClusterView) -> Option<HeadlinePart> {
     let mut found = view.links.verdicts.iter().filter(|verdict| !verdict.kind.starts_with("node_"));
     let worst = found.next()?;
@@ -307,22 +354,29 @@ pub(super) fn links_part(view: &ClusterView) -> Option<HeadlinePart> {
     Some(HeadlinePart::new(Severity::Warning, format!("{}{more}", worst.evidence.join("; "))))
 }
 
-/// A split with its sides, if there is one.
+/// Describes the network partition and its sides, if there is one.
 fn describe_partition(view: &ClusterView) -> Option<String> {
     let cut = view.links.verdicts.iter().find(|verdict| verdict.kind == "clean_partition")?;
-    let me = &view.me;
-    let sides =
-        view.links.sides.iter().filter(|side| side.nodes.len() > 1 || side.mine || side.quorum).map(|side| {
-            let nodes: Vec<&str> = side.nodes.iter().map(crate::ids::NodeId::as_str).collect();
-            let quorum = if side.quorum { "HAS QUORUM" } else { "no quorum" };
-            let mine = if side.mine { format!(" = the side of {me}") } else { String::new() };
-            let (name, voters, all) = (&side.name, side.voters, side.voters_total);
-            format!("side {name} {{{}}} {voters}/{all} voters {quorum}{mine}", nodes.join(" "))
-        });
-    let sides: Vec<String> = sides.collect();
+    let describe = |side: &SideView| {
+        let nodes: Vec<&str> = side.nodes.iter().map(NodeId::as_str).collect();
+        format!("{} ({} of {} voters)", nodes.join(", "), side.voters, side.voters_total)
+    };
+    let own = view.links.sides.iter().filter(|side| side.mine).map(|side| match side.quorum {
+        true => format!("you are on the majority side, which has quorum: {}", describe(side)),
+        false if side.voters * 2 > side.voters_total => {
+            format!("you are on the majority side, which has no leader yet: {}", describe(side))
+        }
+        false => format!("you are on the minority side: {}", describe(side)),
+    });
+    // Nothing is heard from another side, so its quorum is a guess. That it has too few voters is certain.
+    let others = view.links.sides.iter().filter(|side| !side.mine && (side.nodes.len() > 1 || side.quorum));
+    let others = others.map(|side| match side.quorum {
+        true => format!("The other side probably has quorum: {}", describe(side)),
+        false => format!("Cut off without quorum: {}", describe(side)),
+    });
     Some(format!(
         "SPLIT-BRAIN for {}: {}",
         round_to_seconds(Millis(cut.since_ms)).format_rounded(),
-        sides.join("; ")
+        own.chain(others).collect::<Vec<_>>().join(". ")
     ))
 }

@@ -1,45 +1,47 @@
-//! Remembers ten minutes of loads and an hour of health, as one node saw them. Nothing is decided from it.
+//! Records ten minutes of load and one hour of health, as seen by one node. No decision depends on this history.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::outlook::{LoadSample, Outlook, OutlookQuery};
-use crate::changes::{ChangeTracker, SlotInterest};
-use crate::event::{Event, Severity};
-use crate::ids::{NodeId, Revision, ServiceName, SlotId};
-use crate::observation::{
+use quorate_model::ids::{NodeId, Revision, ServiceName, SlotId};
+use quorate_model::observation::{
     Health, InstancePhase, InstanceReport, NodeVerdict, Observed, SlotReport, Verdicts,
 };
-use crate::state::{OperationKind, State};
-use crate::units::{BootMs, CpuMillis, MemoryMib, Millis};
+use quorate_model::units::{BootMs, CpuMillis, MemoryMib, Millis};
+use quorate_state::changes::{ChangeTracker, SlotInterest};
+use quorate_state::event::{Event, Severity};
+use quorate_state::{OperationKind, State};
 
-/// Between two samples.
+use super::outlook::{LoadSample, Outlook, OutlookQuery};
+
+/// The interval between two samples.
 pub const SAMPLE_INTERVAL: Millis = Millis(4_000);
-/// Samples in a graph of one, two, five and ten minutes. A young history takes the shortest that holds it.
+/// The number of samples in a graph of one, two, five and ten minutes. The shortest graph that fits is used.
 const GRAPH_SAMPLES: [u64; 4] = [15, 30, 75, 150];
 const MAX_SAMPLES: u64 = GRAPH_SAMPLES[3];
-/// A full graph moves on by a minute at a time: each move repaints all of it.
+/// A full graph scrolls by one minute at a time, because each scroll repaints the whole graph.
 const SCROLL_SAMPLES: u64 = 15;
 const SAMPLES_PER_PERIOD: u64 = 45;
 const HEALTH_PERIODS: u64 = 20;
-/// A follower that nobody watches gets the loads of the others in turn. One that is older than this leaves a gap.
+/// An unwatched follower receives the other nodes' loads in rotation. A load is repeated for at most this many samples;
+/// after that the graph has a gap.
 const MAX_REPEATED_SAMPLES: u64 = 8;
-/// In a larger cluster the load of an instance is recorded from when somebody first asks for it.
+/// With more slots than this, an instance's load is recorded only from the first time that a client requests it.
 const MAX_RECORDED_SLOTS: usize = 1_000;
 
-/// What was recorded. Samples are numbered from the first.
+/// The recorded load and health. Samples are numbered from the start of the recording.
 #[derive(Debug, Default)]
 pub struct ClusterHistory {
     began_ms: Option<u64>,
     newest: u64,
     nodes: BTreeMap<NodeId, LoadSeries>,
     slots: BTreeMap<SlotId, LoadSeries>,
-    /// For each period in which the cluster was seen: the services that were not well.
+    /// For each period in which the cluster was observed, the services that were not healthy.
     periods: BTreeMap<u64, BTreeMap<ServiceName, Severity>>,
     /// The period in which each service was first seen.
     first_seen: BTreeMap<ServiceName, u64>,
-    /// The last heartbeat that came of each node, and with which sample.
+    /// For each node, its last heartbeat and the number of the sample in which that heartbeat arrived.
     heartbeats: BTreeMap<NodeId, (u64, u64)>,
-    /// State at the last two samples. A slot that changed since the older one has had no time to start.
+    /// The revisions at the last two samples. A slot that changed after the older one has not had time to start.
     sampled_revisions: [Revision; 2],
     seen_revision: Option<Revision>,
     tracker: ChangeTracker,
@@ -48,7 +50,7 @@ pub struct ClusterHistory {
 #[derive(Debug, Default)]
 struct LoadSeries {
     samples: VecDeque<(u32, LoadSample)>,
-    /// With which sample it was last asked for.
+    /// The number of the sample at which this series was last requested.
     last_wanted: u64,
 }
 
@@ -86,7 +88,7 @@ impl SlotInterest for ClusterHistory {
     }
 }
 
-/// What a slot runs on the nodes that are heard.
+/// Returns a slot's instances on nodes that are alive.
 fn heard_instances<'a>(
     state: &'a State,
     observed: &'a Observed,
@@ -105,7 +107,7 @@ fn is_heard(observed: &Observed, verdicts: &Verdicts, node: &NodeId) -> bool {
 }
 
 impl ClusterHistory {
-    /// Takes the sample that was due at this moment. One is due every [`SAMPLE_INTERVAL`].
+    /// Records the sample that was due at `due`. A sample is due every [`SAMPLE_INTERVAL`].
     pub fn record_sample(&mut self, due: BootMs, state: &State, observed: &Observed, verdicts: &Verdicts) {
         let since = due.0.saturating_sub(*self.began_ms.get_or_insert(due.0));
         self.newest = self.newest.max((since + SAMPLE_INTERVAL.0 / 2) / SAMPLE_INTERVAL.0);
@@ -113,9 +115,9 @@ impl ClusterHistory {
         self.complete_sample(state, observed, verdicts);
     }
 
-    /// Adds to the newest sample what has appeared since, so that nothing new is without a graph.
+    /// Adds nodes and instances that appeared since the newest sample, so that they have a graph immediately.
     pub fn complete_sample(&mut self, state: &State, observed: &Observed, verdicts: &Verdicts) {
-        // Without a quorum behind the leader, reports are memories: the history has a gap there.
+        // Unless a quorum backs the leader, reports may be stale, so the history gets a gap.
         if observed.raft.quorum_ack_age.is_some_and(|age| age <= state.cluster.settings.terms.lease) {
             self.record_loads(state, observed, verdicts);
             self.record_health(state, observed, verdicts);
@@ -194,7 +196,7 @@ impl ClusterHistory {
             *worst = level.max(*worst);
         };
 
-        // Most failovers are over between two samples; their events remain.
+        // Most failovers complete between two samples, so they are found through their events.
         let seen = self.seen_revision.replace(state.revision).unwrap_or(state.revision);
         for record in state.events.iter().rev().take_while(|record| record.revision > seen) {
             if let Event::ClaimEnded { slot, .. } | Event::RunEnded { slot, .. } = &record.event {
@@ -219,7 +221,7 @@ impl ClusterHistory {
         }
     }
 
-    /// An outlook with the history of what is asked for.
+    /// Returns an outlook with the history of the requested nodes, instances and services.
     pub fn look_back(&mut self, query: &OutlookQuery) -> Outlook {
         query.slots.iter().for_each(|slot| self.begin_series(slot));
         let samples = GRAPH_SAMPLES.into_iter().find(|samples| self.newest < *samples).unwrap_or(MAX_SAMPLES);
@@ -253,7 +255,7 @@ impl ClusterHistory {
     }
 }
 
-/// Is it healthy, in its first start, or only just asked for?
+/// True if the slot's instance is healthy or in its first start, or the slot changed after revision `seen`.
 fn is_up_or_coming(
     state: &State,
     observed: &Observed,

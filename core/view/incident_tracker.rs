@@ -1,27 +1,31 @@
-//! Follows alerts from view to view, and says when people are notified and by which node.
+//! Tracks alerts from view to view, and decides when to notify people and from which node.
 //!
-//! With a quorum a notification is in the log before it is sent, and so is its arrival: a new leader repeats nothing and
-//! forgets nothing. Without one, a node keeps that record to itself until the log takes it.
+//! With a quorum, a notification is written to the log before it is sent, and its delivery is recorded afterwards. A
+//! new leader therefore neither forgets a notification nor repeats one whose delivery was recorded. Without a quorum, a
+//! node keeps the record locally until the log accepts it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::alerts::find_silence;
-use super::{Alert, ClusterView, NodeState, NodeView, Severity, clean_line, find_alerts, format_count};
-use crate::config::NotifyConfig;
-use crate::ids::NodeId;
-use crate::incident::{ALL_ALERTS, Delivery, Incident, IncidentStatus, Notification};
-use crate::level::FeatureLevel;
-use crate::units::{BootMs, Millis, WallMs};
+use quorate_model::config::NotifyConfig;
+use quorate_model::ids::NodeId;
+use quorate_model::level::FeatureLevel;
+use quorate_model::text::clean_line;
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::incident::{ALL_ALERTS, Delivery, Incident, IncidentStatus, Notification};
 
-/// A node that stood still has seen nothing meanwhile.
+use super::alerts::find_silence;
+use super::{Alert, ClusterView, NodeState, NodeView, Severity, find_alerts, format_count};
+
+/// The most time credited between two views. A node that was paused has observed nothing meanwhile.
 const MAX_LOOK_GAP: Millis = Millis(2_000);
-/// With the pauses between them, about a day.
+/// Delivery is abandoned after this many failures, which takes about a day with the retry delays.
 const MAX_FAILURES: u32 = 300;
 const MAX_RETRY_DELAY: Millis = Millis(300_000);
-/// More alerts than this are no news any more.
+/// Once an incident has reported this many alerts, further alerts cause no new notification.
 const MAX_TOLD: usize = 500;
 const MAX_LISTED: usize = 20;
-/// A service that crashes at every start is up for a moment. Told then as a warning, it would be told again at once.
+/// How long an alert still counts as critical after it was last critical. A crash-looping service is briefly up;
+/// reported as a warning at that moment, it would cause a second notification right afterwards.
 const CRITICAL_HOLD: Millis = Millis(5_000);
 
 /// What a node does next.
@@ -29,11 +33,12 @@ const CRITICAL_HOLD: Millis = Millis(5_000);
 pub enum IncidentStep {
     /// Propose this record.
     Record(Incident),
-    /// Send its notification to the receivers that lack it, and report by [`IncidentTracker::note_delivery`].
+    /// Send the incident's notification to the receivers that have not received it, and report the result to
+    /// [`IncidentTracker::note_delivery`].
     Deliver(Incident),
 }
 
-/// One node's watch over the alerts.
+/// Tracks the alerts on one node.
 #[derive(Debug, Clone)]
 pub struct IncidentTracker {
     after: Millis,
@@ -41,24 +46,24 @@ pub struct IncidentTracker {
     alerts: BTreeMap<String, AlertAge>,
     last_look: Option<BootMs>,
     quorum_age: Millis,
-    /// A change by this node that is not in the log.
+    /// A change that this node made to the incident and that is not in the log yet.
     unrecorded: Option<Incident>,
-    /// After so many failures the next attempt is due then.
+    /// The number of failed deliveries, and when the next attempt is due.
     retry: (u32, BootMs),
 }
 
-/// Time is summed up over short breaks, so that a service which crashes again and again is one alert.
+/// How long an alert has lasted. Time accumulates across short breaks, so that a crash loop counts as one alert.
 #[derive(Debug, Clone, Copy, Default)]
 struct AlertAge {
     present: Millis,
     critical: Millis,
     absent: Millis,
-    /// For how much longer it is told as critical, whatever it is at that moment.
+    /// How much longer the alert is reported as critical, regardless of its current level.
     critical_hold: Millis,
 }
 
 impl IncidentTracker {
-    /// One that has seen nothing yet, with what its node had kept of [`IncidentTracker::unrecorded_change`].
+    /// Creates a tracker. `unrecorded` is the value of [`IncidentTracker::unrecorded_change`] that the node saved.
     pub fn new(config: &NotifyConfig, unrecorded: Option<Incident>) -> Self {
         Self {
             after: config.after,
@@ -71,18 +76,19 @@ impl IncidentTracker {
         }
     }
 
-    /// To be kept over a restart: people may have been told of it.
+    /// Returns the change that is not in the log. The node must save it across restarts, because people may already
+    /// have been notified of it.
     pub fn unrecorded_change(&self) -> Option<&Incident> {
         self.unrecorded.as_ref()
     }
 
-    /// Takes in a view. To be called at least once a second.
+    /// Processes a view and returns the next step, if any. Must be called at least once a second.
     pub fn next_step(&mut self, view: &ClusterView, now: BootMs) -> Option<IncidentStep> {
         let alerts = find_alerts(view);
         self.age_alerts(view, &alerts, now);
         let recorded = view.cluster.incident.as_deref();
         let (number, step) = recorded.map_or((0, 1), |it| (it.number, it.step + 1));
-        // What this node said after the others had called it over has to be called over again.
+        // If this node notified after the others had resolved the incident, reopen it so that it is resolved again.
         let reopens = |own: &Incident| {
             recorded.is_some_and(|it| {
                 !it.is_open()
@@ -93,7 +99,7 @@ impl IncidentTracker {
         };
         self.unrecorded.take_if(|own| own.step < step && own.number <= number && !reopens(own));
         if view.standing.quorum && view.standing.lease_left_ms == 0 {
-            // Its State may be old.
+            // Without a lease, this node's State may be stale.
             return None;
         }
         let has_log = can_record(view);
@@ -123,7 +129,7 @@ impl IncidentTracker {
                     ..it.clone()
                 }
             }
-            // A receiver that is broken holds up no news for the others.
+            // Wait only for the first attempt: a broken receiver must not delay news for the other receivers.
             Some(it) if it.delivery.failures == 0 => return None,
             _ => self.decide_change(view, &alerts, current.as_ref())?,
         };
@@ -135,7 +141,7 @@ impl IncidentTracker {
         None
     }
 
-    /// Takes in what each receiver made of a delivery. After a failure the next node tries: the fault may be this one's.
+    /// Records each receiver's result. After a failure the next node retries, because this node may be at fault.
     pub fn note_delivery(
         &mut self,
         view: &ClusterView,
@@ -200,9 +206,9 @@ impl IncidentTracker {
         last: Option<&Incident>,
     ) -> Option<Incident> {
         let open = last.filter(|it| it.is_open());
-        let loud: Vec<&Alert> = alerts.iter().filter(|alert| alert.silenced_by.is_none()).collect();
+        let unsilenced: Vec<&Alert> = alerts.iter().filter(|alert| alert.silenced_by.is_none()).collect();
         let mut told = open.map(|it| it.told.clone()).unwrap_or_default();
-        // Where another side may have a quorum, that one has spoken already.
+        // If another side may have a quorum, that side has probably notified already, so `cut_off_after` applies.
         let wait = if view.standing.others_may_decide { self.cut_off_after } else { self.after };
         let age_of = |alert: &Alert| self.alerts.get(&alert.key).copied().unwrap_or_default();
         let is_news = |alert: &&&Alert| match told.get(&alert.key) {
@@ -211,9 +217,9 @@ impl IncidentTracker {
         };
         let delivery = Delivery { sender: Some(view.me.clone()), ..Delivery::default() };
         let sequence = open.map_or(1, |it| it.notification.sequence + 1);
-        if let Some(news) = loud.iter().find(is_news) {
+        if let Some(news) = unsilenced.iter().find(is_news) {
             let mut worst = open.map_or(Severity::Ok, |it| it.notification.level);
-            for alert in std::iter::once(news).chain(loud.iter().take(MAX_TOLD)) {
+            for alert in std::iter::once(news).chain(unsilenced.iter().take(MAX_TOLD)) {
                 let held =
                     if age_of(alert).critical_hold > Millis(0) { Severity::Critical } else { alert.level };
                 let level = told.entry(alert.key.clone()).or_insert(held);
@@ -225,7 +231,7 @@ impl IncidentTracker {
                 level: worst,
                 at: view.at,
                 summary: format!("{:.160}", clean_line(&news.text)),
-                details: describe_alerts(view, &loud),
+                details: describe_alerts(view, &unsilenced),
             };
             let number = open.map_or_else(|| next_number(view, last), |it| it.number);
             let began_at =
@@ -246,11 +252,11 @@ impl IncidentTracker {
                 level: open.notification.level,
                 at: view.at,
                 summary,
-                details: describe_alerts(view, &loud),
+                details: describe_alerts(view, &unsilenced),
             };
             return Some(Incident { told, added, notification, delivery, ..open.clone() });
         }
-        if !told.is_empty() || !loud.is_empty() {
+        if !told.is_empty() || !unsilenced.is_empty() {
             return (told != open.told).then(|| Incident { told, ..open.clone() });
         }
         let lasted = Millis(view.at.0.saturating_sub(open.began_at.0 + self.after.0).next_multiple_of(1_000));
@@ -267,7 +273,8 @@ impl IncidentTracker {
     }
 }
 
-/// A recovery may have lost incidents, and receivers remember their numbers.
+/// Returns the next incident number. Each recovery epoch starts a new range, because a recovery may lose incidents
+/// whose numbers the receivers still remember.
 fn next_number(view: &ClusterView, last: Option<&Incident>) -> u64 {
     last.map_or(0, |it| it.number).max(view.cluster.epoch.0.saturating_sub(1) * 1_000_000) + 1
 }
@@ -279,11 +286,11 @@ fn is_retry_silenced(view: &ClusterView, incident: &Incident) -> bool {
 }
 
 fn can_record(view: &ClusterView) -> bool {
-    let knows_incidents = |release: &str| FeatureLevel::of_release(release) >= FeatureLevel(6);
+    let knows_incidents = |release: &str| FeatureLevel::of_release(release) >= FeatureLevel::ROLLOUTS;
     view.standing.quorum && view.nodes.values().all(|node| knows_incidents(&node.release))
 }
 
-/// The nodes of this side that have receivers, by name.
+/// Returns the nodes on this side that have receivers, sorted by name.
 fn list_notifiers(view: &ClusterView) -> Vec<&NodeId> {
     let is_here = |node: &NodeView| match view.standing.quorum {
         true => node.state <= NodeState::Suspect,

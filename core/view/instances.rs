@@ -1,48 +1,47 @@
-//! Instances as rows: one for each claim, one for each wanted slot without a claim, and one for whatever still runs
-//! without a claim.
+//! Builds the rows of instances: one for each claim, one for each wanted slot without a claim, and one for each
+//! instance that still runs without a claim.
 
 use std::sync::Arc;
 
+use quorate_model::ids::{InstanceId, NodeId, SlotId};
+use quorate_model::observation::{Health, InstancePhase, InstanceReport, InstanceUsage, STATE_FOLDER_NOTE};
+use quorate_model::spec::Priority;
+use quorate_state::event::describe_placement;
+use quorate_state::plan_report::{WaitCause, Waiting};
+use quorate_state::{Claim, ServiceRecord, SlotRecord};
+
 use super::ended_runs;
-use super::model::{ExitView, Explanation, InstanceState, InstanceView};
-use crate::event::describe_placement;
-use crate::ids::{InstanceId, NodeId, SlotId};
-use crate::observation::{
-    ExitReason, Health, InstancePhase, InstanceReport, InstanceUsage, STATE_FOLDER_NOTE,
-};
-use crate::plan_report::{WaitCause, Waiting};
-use crate::spec::Priority;
-use crate::state::{Claim, ServiceRecord, SlotRecord};
-use crate::view::context::ViewContext;
-use crate::view::messages;
+use super::model::{Explanation, InstanceState, InstanceView};
+use crate::context::ViewContext;
+use crate::{messages, without_quorum};
 
 /// All rows of one slot.
-pub(super) fn slot_views(sight: &ViewContext<'_>, slot: &SlotId, record: &SlotRecord) -> Vec<InstanceView> {
-    let Some(service) = sight.service_of(slot) else { return Vec::new() };
-    let waiting = sight.current_slot_waits(slot);
+pub(super) fn slot_views(ctx: &ViewContext<'_>, slot: &SlotId, record: &SlotRecord) -> Vec<InstanceView> {
+    let Some(service) = ctx.service_of(slot) else { return Vec::new() };
+    let waiting = ctx.current_slot_waits(slot);
     let mut rows: Vec<InstanceView> =
-        record.claims.iter().map(|claim| claim_view(sight, slot, claim, service, &waiting)).collect();
-    let stands = |claim: &Claim| service.exclusive || (claim.stop.is_none() && !sight.is_gone(claim));
-    if (slot.ordinal < service.wanted_count() || sight.state.is_slot_wanted(slot))
-        && !record.claims.iter().any(stands)
+        record.claims.iter().map(|claim| claim_view(ctx, slot, claim, service, &waiting)).collect();
+    let occupies_slot = |claim: &Claim| service.exclusive || (claim.stop.is_none() && !ctx.is_gone(claim));
+    if (slot.ordinal < service.wanted_count() || ctx.state.is_slot_wanted(slot))
+        && !record.claims.iter().any(occupies_slot)
     {
-        rows.push(match sight.state.finished_run(slot) {
-            Some(run) => ended_runs::finished_row(sight, slot, run, blank_view(slot, service)),
-            None => waiting_slot_view(sight, slot, record, service, &waiting),
+        rows.push(match ctx.state.finished_run(slot) {
+            Some(run) => ended_runs::finished_row(ctx, slot, run, blank_view(slot, service)),
+            None => waiting_slot_view(ctx, slot, record, service, &waiting),
         });
     }
     rows
 }
 
 fn claim_view(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     slot: &SlotId,
     claim: &Claim,
     service: &ServiceRecord,
     waiting: &[Waiting],
 ) -> InstanceView {
-    let report = sight.instance_report(slot, claim);
-    let state = instance_state(sight, claim, report);
+    let report = ctx.instance_report(slot, claim);
+    let state = instance_state(ctx, slot, claim, report);
     let well = state == InstanceState::Running && report.is_none_or(|report| report.health.is_good());
     let waiting = if well { &[][..] } else { waiting };
     let id = InstanceId { slot: slot.clone(), token: claim.token };
@@ -52,27 +51,27 @@ fn claim_view(
         state,
         token: Some(claim.token.to_string()),
         version: claim.version,
-        observed: sight.is_seen(&claim.node),
+        observed: ctx.is_seen(&claim.node),
         waiting: messages::waiting_views(waiting),
-        why: Arc::new(explain_instance(sight, slot, claim, state, waiting)),
+        why: Arc::new(explain_instance(ctx, slot, claim, state, waiting)),
         ..blank_view(slot, service)
     };
     let mut row = match report {
         Some(report) => with_report(row, report),
         None => row,
     };
-    let runs = sight.state.runs.get(slot).filter(|runs| runs.token == claim.token);
+    let runs = ctx.state.runs.get(slot).filter(|runs| runs.token == claim.token);
     if let Some(runs) = runs.filter(|_| !well && row.output.is_empty()) {
         row.output.clone_from(&runs.output);
     }
-    row.finished = runs.filter(|_| sight.state.finished_run(slot).is_some()).map(ended_runs::finished_view);
+    row.finished = runs.filter(|_| ctx.state.finished_run(slot).is_some()).map(ended_runs::finished_view);
     if row.state == InstanceState::Stopped && row.finished.as_ref().is_some_and(|finished| !finished.well) {
         row.state = InstanceState::Failed;
     }
     row
 }
 
-/// What its guard says of it.
+/// Fills in a row from the guard's report of the instance.
 fn with_report(row: InstanceView, report: &InstanceReport) -> InstanceView {
     let exit = match &report.phase {
         InstancePhase::Exited(end) => Some(end),
@@ -89,7 +88,7 @@ fn with_report(row: InstanceView, report: &InstanceReport) -> InstanceView {
         pid: report.pid,
         started_at: Some(report.started_at),
         restarts: report.restarts,
-        exit: exit.map(exit_view),
+        exit: exit.map(ended_runs::exit_view),
         usage: report.usage,
         armed: report.armed,
         unenforced: report.unenforced.clone(),
@@ -97,31 +96,17 @@ fn with_report(row: InstanceView, report: &InstanceReport) -> InstanceView {
     }
 }
 
-pub(super) fn exit_view(end: &ExitReason) -> ExitView {
-    use crate::observation::ExitKind;
-    let kind = match end.kind {
-        ExitKind::Completed => "completed",
-        ExitKind::Failed => "failed",
-        ExitKind::Signaled => "signaled",
-        ExitKind::Stopped => "stopped",
-        ExitKind::Killed => "killed",
-        ExitKind::OutOfMemory => "out_of_memory",
-        ExitKind::LeaseExpired => "lease_expired",
-        ExitKind::Unhealthy => "unhealthy",
-        ExitKind::Lost => "lost",
-        ExitKind::Moved => "moved",
-    };
-    ExitView {
-        kind: kind.to_owned(),
-        code: end.code,
-        signal: end.signal,
-        oom: end.kind == ExitKind::OutOfMemory,
+fn instance_state(
+    ctx: &ViewContext<'_>,
+    slot: &SlotId,
+    claim: &Claim,
+    report: Option<&InstanceReport>,
+) -> InstanceState {
+    if without_quorum::has_probably_stopped(ctx, slot, claim) {
+        return InstanceState::Stopped;
     }
-}
-
-fn instance_state(sight: &ViewContext<'_>, claim: &Claim, report: Option<&InstanceReport>) -> InstanceState {
-    if sight.is_gone(claim) {
-        return if sight.is_proven_off(claim) {
+    if ctx.is_gone(claim) {
+        return if ctx.is_proven_off(claim) {
             InstanceState::Stopped
         } else {
             InstanceState::RunningUnconfirmed
@@ -130,14 +115,14 @@ fn instance_state(sight: &ViewContext<'_>, claim: &Claim, report: Option<&Instan
     let Some(report) = report else {
         return if claim.stop.is_some() { InstanceState::Stopping } else { InstanceState::Starting };
     };
-    if report.phase.may_run() && !sight.is_guard_answering(&claim.node) {
+    if report.phase.may_run() && !ctx.is_guard_answering(&claim.node) {
         return InstanceState::Unknown;
     }
     match &report.phase {
         InstancePhase::Exited(_) | InstancePhase::StartFailed(_) if claim.stop.is_some() => {
             InstanceState::Stopped
         }
-        InstancePhase::Exited(_) if sight.state.jobs.contains_key(&report.id.slot.service) => {
+        InstancePhase::Exited(_) if ctx.state.jobs.contains_key(&report.id.slot.service) => {
             InstanceState::Stopped
         }
         _ if claim.stop.is_some() => InstanceState::Stopping,
@@ -150,38 +135,37 @@ fn instance_state(sight: &ViewContext<'_>, claim: &Claim, report: Option<&Instan
 }
 
 fn waiting_slot_view(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     slot: &SlotId,
     record: &SlotRecord,
     service: &ServiceRecord,
     waiting: &[Waiting],
 ) -> InstanceView {
-    let mut because: Vec<String> =
-        waiting.iter().map(|waiting| messages::describe_cause(&waiting.cause)).collect();
+    let mut because: Vec<String> = waiting.iter().map(|waiting| waiting.cause.to_string()).collect();
     if because.is_empty() {
-        because.push(if sight.is_leader_report_fresh() {
+        because.push(if ctx.is_leader_report_fresh() {
             "the leader has not looked at it yet".to_owned()
         } else {
             "no leader is heard here, and only a leader grants".to_owned()
         });
     }
-    let verdict = match super::drains::find_pausing_node(sight, slot) {
+    let verdict = match super::drains::find_pausing_node(ctx, slot) {
         Some(node) if !waiting.is_empty() => format!("{slot} is stopped until {node} is uncordoned"),
         _ if messages::waits_for_data(waiting) => format!("{slot} waits for its data"),
         _ => format!("{slot} waits: {}", because[0]),
     };
-    because.extend(ended_runs::describe_failing_nodes(sight, slot));
+    because.extend(ended_runs::describe_failing_nodes(ctx, slot));
     because.extend(describe_ended_claim(record));
     let why = Explanation {
         subject: slot.to_string(),
         verdict,
         because,
         evidence: messages::evidence_checklist(waiting),
-        next: messages::next_steps(sight, waiting),
+        next: messages::next_steps(ctx, waiting),
     };
     InstanceView {
         waiting: messages::waiting_views(waiting),
-        observed: sight.is_leader_report_fresh(),
+        observed: ctx.is_leader_report_fresh(),
         why: Arc::new(why),
         ..blank_view(slot, service)
     }
@@ -232,31 +216,30 @@ fn describe_ended_claim(record: &SlotRecord) -> Option<String> {
 }
 
 fn explain_instance(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     slot: &SlotId,
     claim: &Claim,
     state: InstanceState,
     waiting: &[Waiting],
 ) -> Explanation {
     let node = &claim.node;
-    let mut because: Vec<String> =
-        waiting.iter().map(|waiting| messages::describe_cause(&waiting.cause)).collect();
+    let mut because: Vec<String> = waiting.iter().map(|waiting| waiting.cause.to_string()).collect();
     if state != InstanceState::Running {
         let lines: Vec<&str> =
-            sight.instance_report(slot, claim).into_iter().flat_map(InstanceReport::last_output).collect();
+            ctx.instance_report(slot, claim).into_iter().flat_map(InstanceReport::last_output).collect();
         because.extend(ended_runs::describe_output(&lines));
-        because.extend(ended_runs::describe_failures(sight, slot));
+        because.extend(ended_runs::describe_failures(ctx, slot));
     }
     if state == InstanceState::Running {
-        because.extend(sight.instance_report(slot, claim).and_then(describe_restarts));
+        because.extend(ctx.instance_report(slot, claim).and_then(describe_restarts));
     }
-    because.extend(ended_runs::describe_advice(sight, slot, sight.instance_report(slot, claim)));
-    because.extend(ended_runs::describe_failing_nodes(sight, slot));
+    because.extend(ended_runs::describe_advice(ctx, slot, ctx.instance_report(slot, claim)));
+    because.extend(ended_runs::describe_failing_nodes(ctx, slot));
     if let Some(stop) = &claim.stop {
         because.push(format!("it was told to stop: {}", stop.because));
-        let linger = sight.service_of(slot).map(|service| service.linger_time(claim.version));
+        let linger = ctx.service_of(slot).map(|service| service.linger_time(claim.version));
         if let Some(linger) = linger.filter(|linger| {
-            linger.0 > 0 && sight.instance_report(slot, claim).is_some_and(InstanceReport::is_healthy)
+            linger.0 > 0 && ctx.instance_report(slot, claim).is_some_and(InstanceReport::is_healthy)
         }) {
             because.push(format!("it has left the catalogue, and serves on for {linger} (stop.linger)"));
         }
@@ -266,13 +249,14 @@ fn explain_instance(
         "" => String::new(),
         because => format!(": {}", describe_placement(because)),
     };
-    let report = sight.instance_report(slot, claim);
-    let artifact =
-        sight.service_of(slot).and_then(|service| service.spec_of(claim.version).assets.artifact.as_ref());
+    let report = ctx.instance_report(slot, claim);
+    let artifact = ctx
+        .service_of(slot)
+        .and_then(|service| service.spec_of(claim.version).extras.assets.artifact.as_ref());
     if let Some((name, version)) = artifact.filter(|_| state == InstanceState::Starting && report.is_none()) {
         because.push(format!("{node} first copies and unpacks {name}@{version}; `quorate artifacts {name}@{version}` tells how far it is"));
     }
-    let is_seen = state == InstanceState::Running && !sight.is_silent(node);
+    let is_seen = state == InstanceState::Running && !ctx.is_silent(node);
     let checked = report.filter(|report| is_seen && report.health == Health::Healthy);
     let checked = checked.filter(|report| !report.last_probe().is_empty());
     because.extend(checked.map(|report| format!("its health check: {}", report.last_probe())));
@@ -282,35 +266,38 @@ fn explain_instance(
         Some(trouble) => format!("ITS STATE FOLDER ON {node} {trouble}"),
         None => format!("not enforced on {node}: {what}"),
     }));
-    because.extend(sight.running_move(slot).map(|id| format!("operation {id} moves it")));
-    because.extend(sight.state.slots.get(slot).and_then(describe_ended_claim));
+    because.extend(ctx.running_move(slot).map(|id| format!("operation {id} moves it")));
+    because.extend(ctx.state.slots.get(slot).and_then(describe_ended_claim));
     Explanation {
         subject: InstanceId { slot: slot.clone(), token: claim.token }.to_string(),
-        verdict: describe_instance(sight, slot, claim, state),
+        verdict: describe_instance(ctx, slot, claim, state),
         because,
         evidence: messages::evidence_checklist(waiting),
-        next: messages::next_steps(sight, waiting),
+        next: messages::next_steps(ctx, waiting),
     }
 }
 
-/// That it was started again in place, and why the last time.
+/// Says how often the instance was restarted in place, and how the previous run ended.
 fn describe_restarts(report: &InstanceReport) -> Option<String> {
     let last = report.last_exit.as_ref().filter(|_| report.restarts > 0)?;
     let times = if report.restarts == 1 { "once".to_owned() } else { format!("{} times", report.restarts) };
     Some(format!("it was started again {times}; the run before {last}"))
 }
 
-/// What is known now, or what was last heard where its node is silent.
-fn describe_instance(sight: &ViewContext<'_>, slot: &SlotId, claim: &Claim, state: InstanceState) -> String {
+/// Describes an instance's current state or, if its node is silent, its last reported state.
+fn describe_instance(ctx: &ViewContext<'_>, slot: &SlotId, claim: &Claim, state: InstanceState) -> String {
     let node = &claim.node;
-    if !sight.is_silent(node) || sight.is_gone(claim) {
-        return describe_present_state(sight, slot, claim, state);
+    if !ctx.is_proven_off(claim) && without_quorum::has_probably_stopped(ctx, slot, claim) {
+        return format!("{slot} has probably stopped on {node}, because the lease of {node} has ended");
     }
-    let heard = sight.describe_last_heard(node);
+    if !ctx.is_silent(node) || ctx.is_gone(claim) {
+        return describe_present_state(ctx, slot, claim, state);
+    }
+    let heard = ctx.describe_last_heard(node);
     if state != InstanceState::Running {
-        return format!("{heard}: {}", describe_present_state(sight, slot, claim, state));
+        return format!("{heard}: {}", describe_present_state(ctx, slot, claim, state));
     }
-    let health = match sight.instance_report(slot, claim).map_or(Health::Unchecked, |report| report.health) {
+    let health = match ctx.instance_report(slot, claim).map_or(Health::Unchecked, |report| report.health) {
         Health::Unchecked | Health::Starting => "",
         Health::Healthy => " and was healthy",
         Health::Unhealthy => " and was UNHEALTHY",
@@ -319,7 +306,7 @@ fn describe_instance(sight: &ViewContext<'_>, slot: &SlotId, claim: &Claim, stat
 }
 
 fn describe_present_state(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     slot: &SlotId,
     claim: &Claim,
     state: InstanceState,
@@ -327,22 +314,23 @@ fn describe_present_state(
     let node = &claim.node;
     match state {
         InstanceState::Waiting => format!("{slot} waits"),
-        InstanceState::Starting if messages::waits_for_data(&sight.current_slot_waits(slot)) => {
+        InstanceState::Starting if messages::waits_for_data(&ctx.current_slot_waits(slot)) => {
             format!("{slot} waits for its data on {node}")
         }
         InstanceState::Starting => {
-            let is_cell = sight.state.nodes.get(node).is_some_and(|record| record.facts.is_cell());
-            let said =
-                sight.instance_report(slot, claim).filter(|it| is_cell && !it.health_detail.is_empty());
+            let is_cell = ctx.state.nodes.get(node).is_some_and(|record| record.facts.is_cell());
+            let detail =
+                ctx.instance_report(slot, claim).filter(|it| is_cell && !it.health_detail.is_empty());
             format!(
                 "{slot} starts on {node}{}",
-                said.map(|it| format!(": {}", it.health_detail)).unwrap_or_default()
+                detail.map(|it| format!(": {}", it.health_detail)).unwrap_or_default()
             )
         }
         InstanceState::Running => {
-            let report = sight.instance_report(slot, claim);
-            let said = report.map(InstanceReport::last_probe).filter(|said| !said.is_empty());
-            let with_detail = |text: &str| said.map_or(text.to_owned(), |said| format!("{text}: {said}"));
+            let report = ctx.instance_report(slot, claim);
+            let detail = report.map(InstanceReport::last_probe).filter(|detail| !detail.is_empty());
+            let with_detail =
+                |text: &str| detail.map_or(text.to_owned(), |detail| format!("{text}: {detail}"));
             let health = match report.map_or(Health::Unchecked, |report| report.health) {
                 Health::Unchecked => "it has no health check".to_owned(),
                 Health::Starting => with_detail("it is still starting"),
@@ -352,13 +340,13 @@ fn describe_present_state(
             format!("{slot} runs on {node}; {health}")
         }
         InstanceState::RunningUnconfirmed => {
-            let exclusive = sight.service_of(slot).is_some_and(|service| service.exclusive);
-            let waiting = sight.current_slot_waits(slot);
+            let exclusive = ctx.service_of(slot).is_some_and(|service| service.exclusive);
+            let waiting = ctx.current_slot_waits(slot);
             let silence = waiting
                 .iter()
                 .any(|waiting| waiting.left.is_some() && matches!(waiting.cause, WaitCause::Evidence { .. }));
             let then = match (exclusive, silence) {
-                (_, _) if sight.quorum_advice.is_some() => "nothing replaces it from here without a quorum",
+                (_, _) if ctx.quorum_advice.is_some() => "nothing replaces it from here without a quorum",
                 (_, _) if messages::waits_for_data(&waiting) => "it waits for its data, which are there",
                 (false, _) => "replaced elsewhere meanwhile",
                 (true, true) => "free to start elsewhere once its guarded deadline has passed",
@@ -370,33 +358,33 @@ fn describe_present_state(
         InstanceState::Stopped => {
             format!("{slot} does not run on {node} any more")
         }
-        InstanceState::Failed => match sight.instance_report(slot, claim).map(|report| &report.phase) {
+        InstanceState::Failed => match ctx.instance_report(slot, claim).map(|report| &report.phase) {
             Some(InstancePhase::Exited(end)) => format!("{slot} on {node} {end}"),
             Some(InstancePhase::StartFailed(why)) => format!("{slot} could not be started on {node}: {why}"),
             _ => format!("{slot} failed on {node}"),
         },
-        InstanceState::Unknown if !sight.is_guard_answering(node) => format!(
+        InstanceState::Unknown if !ctx.is_guard_answering(node) => format!(
             "the guard of {node} does not answer: {slot} ran there, and is ended at its deadline unless that answers"
         ),
         InstanceState::Unknown => format!("{node} cannot tell whether {slot} runs"),
     }
 }
 
-/// What still runs on a node that is heard, under no claim that stands: its node is stopping it.
-pub(super) fn unclaimed_views(sight: &ViewContext<'_>, slot: &SlotId) -> Vec<InstanceView> {
-    let claims = sight.state.slots.get(slot).map_or(&[][..], |record| &record.claims);
-    let rows = sight.tracker.reporters_of(slot).iter().filter_map(|node| {
-        let report = sight.last_report(node)?.report.slots.get(slot)?.instance.as_ref()?;
+/// Builds rows for instances that still run on a reachable node without a valid claim. The node is stopping them.
+pub(super) fn unclaimed_views(ctx: &ViewContext<'_>, slot: &SlotId) -> Vec<InstanceView> {
+    let claims = ctx.state.slots.get(slot).map_or(&[][..], |record| &record.claims);
+    let rows = ctx.tracker.reporters_of(slot).iter().filter_map(|node| {
+        let report = ctx.last_report(node)?.report.slots.get(slot)?.instance.as_ref()?;
         let is_stray = report.phase.may_run() && !claims.iter().any(|claim| claim.token == report.id.token);
-        // An old report tells nothing of now: what ended such a claim knew better.
-        (is_stray && sight.time_since_heard(node)? <= sight.lease_span())
-            .then(|| unclaimed_view(sight, node, slot, report))
+        // Ignore a stale report: the evidence that ended the claim is more reliable.
+        (is_stray && ctx.time_since_heard(node)? <= ctx.lease_span())
+            .then(|| unclaimed_view(ctx, node, slot, report))
     });
     rows.collect()
 }
 
 fn unclaimed_view(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     node: &NodeId,
     slot: &SlotId,
     report: &InstanceReport,
@@ -412,7 +400,7 @@ fn unclaimed_view(
         slot: slot.to_string(),
         id: Some(report.id.to_string()),
         service: slot.service.clone(),
-        priority: sight.service_of(slot).map_or(Priority::Normal, |service| service.spec.priority),
+        priority: ctx.service_of(slot).map_or(Priority::Normal, |service| service.spec.priority),
         node: Some(node.clone()),
         state: InstanceState::Stopping,
         health: report.health,
@@ -426,12 +414,22 @@ fn unclaimed_view(
         output: Vec::new(),
         finished: None,
         usage: report.usage,
-        version: sight.service_of(slot).map_or_else(Default::default, |service| service.version),
+        version: ctx.service_of(slot).map_or_else(Default::default, |service| service.version),
         waiting: Vec::new(),
         displaced: false,
         unenforced: Vec::new(),
-        observed: sight.is_seen(node),
+        observed: ctx.is_seen(node),
         why: Arc::new(why),
     };
     with_report(row, report)
+}
+
+/// True if the instance is running and healthy according to a recent report.
+pub(super) fn is_healthy(instance: &InstanceView) -> bool {
+    instance.observed && instance.state == InstanceState::Running && instance.health.is_good()
+}
+
+/// True if the instance is healthy, or has finished its work successfully.
+pub(super) fn is_in_order(instance: &InstanceView) -> bool {
+    is_healthy(instance) || instance.finished.as_ref().is_some_and(|finished| finished.well)
 }

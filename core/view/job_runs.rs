@@ -1,13 +1,15 @@
-//! Runs of jobs as rows. Scripts rely on the field names.
+//! The rows of job runs. Scripts rely on the field names.
 
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::job::{
+    Attempt, JobRun, RunCause, RunKey, RunOutcome, Runner, Shard, ShardStatus, format_utc,
+};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::State;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::messages::join_with_and;
-use crate::ids::{NodeId, ServiceName};
-use crate::job::{Attempt, JobRun, RunCause, RunKey, RunOutcome, Runner, Shard, ShardStatus, format_utc};
-use crate::state::State;
-use crate::units::{Millis, WallMs};
+use super::wording::join_with_and;
 
 /// One run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -16,7 +18,7 @@ pub struct RunView {
     pub job: ServiceName,
     /// Counted from 1 for each job.
     pub run: u64,
-    /// Its tick, or when it was asked for.
+    /// The scheduled time, or the time at which the run was requested.
     pub scheduled_at: WallMs,
     /// `schedule`, `by_hand` or `after`.
     pub trigger: String,
@@ -24,54 +26,54 @@ pub struct RunView {
     pub by: Option<String>,
     /// `waiting`, `running`, `stopping`, or its outcome.
     pub state: String,
-    /// Once it has ended.
+    /// The outcome, once the run has ended.
     pub outcome: Option<RunOutcome>,
-    /// What it waits for, or why it ended so.
+    /// What the run is waiting for, or the reason for its outcome.
     pub detail: String,
-    /// Of its first attempt.
+    /// When the first attempt started.
     pub started_at: Option<WallMs>,
-    /// From then to the end of its last one.
+    /// The time from the start of the first attempt to the end of the last.
     pub took_ms: Option<u64>,
-    /// By shard, oldest first.
+    /// The attempts, by shard and then oldest first.
     pub attempts: Vec<AttemptView>,
 }
 
 /// One start of one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AttemptView {
-    /// From 0.
+    /// The shard's index, counted from 0.
     pub shard: u32,
-    /// From 1.
+    /// The attempt's number, counted from 1.
     pub attempt: u32,
     /// Its fencing token.
     pub token: String,
-    /// Where it ran, unless a worker took it.
+    /// The node that ran the attempt, unless a worker ran it.
     pub node: Option<NodeId>,
-    /// That worker's identifier.
+    /// The identifier of the worker that ran the attempt.
     pub worker: Option<String>,
     /// When it started.
     pub started_at: WallMs,
-    /// Once it has ended.
+    /// The duration, once the attempt has ended.
     pub took_ms: Option<u64>,
-    /// Likewise.
+    /// The outcome, once the attempt has ended.
     pub outcome: Option<RunOutcome>,
     /// Its exit code.
     pub code: Option<i32>,
-    /// Why it ended so.
+    /// The reason for the outcome.
     pub detail: String,
-    /// The last lines of a failure, or what a worker reported.
+    /// The last output lines of a failed attempt, or the worker's report.
     pub output: String,
 }
 
 impl AttemptView {
-    /// Its node or worker.
+    /// Returns the name of the node or worker that ran the attempt.
     pub fn runner_name(&self) -> &str {
         self.node.as_ref().map(NodeId::as_str).or(self.worker.as_deref()).unwrap_or_default()
     }
 }
 
 impl RunView {
-    /// The nodes and workers that had a part in it.
+    /// Lists the nodes and workers that ran an attempt of this run.
     pub fn describe_runners(&self) -> String {
         let names: std::collections::BTreeSet<&str> =
             self.attempts.iter().map(AttemptView::runner_name).collect();
@@ -79,25 +81,25 @@ impl RunView {
     }
 }
 
-/// Which runs are asked for.
+/// Selects the runs to list.
 #[derive(Debug, Clone, Default)]
 pub struct RunFilter {
-    /// Those of one job.
+    /// Only runs of this job.
     pub job: Option<ServiceName>,
-    /// The one with this number.
+    /// Only the run with this number.
     pub number: Option<u64>,
-    /// In one of these states.
+    /// Only runs in one of these states; empty for all states.
     pub states: Vec<String>,
-    /// With an attempt on this node or worker.
+    /// Only runs with an attempt on this node or worker.
     pub runner: Option<String>,
-    /// Due then or later.
+    /// Only runs due at or after this time.
     pub since: WallMs,
 }
 
 /// The states of a run that has not ended.
 pub const OPEN_RUN_STATES: [&str; 3] = ["waiting", "running", "stopping"];
 
-/// The newest first.
+/// Lists the runs that match a filter, newest first.
 pub fn list_runs<'a>(state: &'a State, filter: &'a RunFilter) -> impl Iterator<Item = RunView> + 'a {
     let tables = [&state.open_runs, &state.past_runs].into_iter();
     let mut runs: Vec<_> = match &filter.job {
@@ -117,7 +119,7 @@ pub fn list_runs<'a>(state: &'a State, filter: &'a RunFilter) -> impl Iterator<I
     })
 }
 
-/// From the start of its first attempt to the end of its last.
+/// Returns the time from the start of a run's first attempt to the end of its last.
 pub(super) fn measure_run(run: &JobRun) -> Option<Millis> {
     let end = run.all_attempts().filter_map(|it| Some(it.started_at + it.end.as_ref()?.took)).max()?;
     Some(end.duration_since(run.all_attempts().map(|it| it.started_at).min()?))

@@ -1,85 +1,35 @@
-//! Jobs as rows: what runs, what comes next, how it has gone, and what is worth an alarm.
+//! Builds the rows of jobs: active runs, the next run, past results, and problems that deserve an alert.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use quorate_model::ids::{ServiceName, SlotId};
+use quorate_model::job::{JobRun, RunKey, RunOutcome, format_in_zone};
+use quorate_model::spec::{JobPolicy, ServiceSpec};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::event::Severity;
+use quorate_state::{JobRecord, RecordTable, State, TIMELINE_STEP};
 
 use super::context::ViewContext;
 use super::job_runs::{RunView, measure_run, run_view};
-use super::model::{Explanation, Headline, InstanceState, InstanceView, NextStepView, VersionView};
-use super::services::version_views;
+use super::model::{Explanation, Headline, InstanceState, InstanceView, NextStepView};
+use super::rollouts::version_views;
 use super::{DataView, data_advice};
-use crate::event::Severity;
-use crate::ids::{GroupName, ServiceName, SlotId, Version};
-use crate::job::{JobRun, RunKey, RunOutcome, Timetable, format_in_zone};
-use crate::spec::{JobPolicy, ServiceSpec};
-use crate::state::{JobRecord, RecordTable, State, TIMELINE_STEP};
-use crate::units::{Millis, WallMs};
+use crate::job_model::JobView;
 
-/// A run that has not started so long after its time is late, unless `start_within` says how long it may wait.
+/// The grace period before a run that has not started counts as late, unless `start_within` sets another.
 const LATE_AFTER: Millis = Millis(60_000);
-/// Ended runs in a row; `ListRuns` has all that are remembered.
+/// The number of ended runs in a job's row; `ListRuns` returns all that State retains.
 const SHOWN_PAST_RUNS: usize = 5;
 
-/// A job. Scripts rely on the field names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct JobView {
-    /// Its name.
-    pub name: ServiceName,
-    /// Its group.
-    pub group: Option<GroupName>,
-    /// What makes it run.
-    pub triggers: String,
-    /// Are its ticks left out?
-    pub paused: bool,
-    /// Its next tick.
-    pub next: Option<WallMs>,
-    /// In a word and a sentence.
-    pub verdict: Headline,
-    /// How many of all its runs have succeeded.
-    pub succeeded: u64,
-    /// How many have failed, timed out, were lost or missed.
-    pub failed: u64,
-    /// The median length of the successes that are remembered.
-    pub usual_ms: Option<u64>,
-    /// The worst outcome in each recent quarter of an hour in which it was due, by its beginning.
-    pub timeline: Vec<(WallMs, RunOutcome)>,
-    /// Those that have not ended and a few that have, the newest first.
-    pub runs: Vec<RunView>,
-    /// The one that its next attempt takes.
-    pub version: Version,
-    /// Its recent deployments, the newest first.
-    pub versions: Vec<VersionView>,
-    /// As it is stored.
-    #[schemars(with = "serde_json::Value")]
-    pub spec: Arc<ServiceSpec>,
-    /// The answer to `why`.
-    pub why: Arc<Explanation>,
-}
-
-impl JobView {
-    /// To work out more than its next tick; `None` while none comes.
-    pub fn to_timetable(&self) -> Option<Timetable> {
-        self.next.and(self.spec.job.as_ref()).map(|policy| Timetable::of_job(&self.name, policy))
-    }
-
-    /// Such as `98% of 51`.
-    pub fn describe_success_rate(&self) -> String {
-        let all = self.succeeded + self.failed;
-        (self.succeeded * 100).checked_div(all).map(|share| format!("{share}% of {all}")).unwrap_or_default()
-    }
-}
-
-/// Knows which rows are outdated, by a change or by time, and which need a look.
+/// Tracks which job rows are invalidated by a change or by time, and which jobs need attention.
 #[derive(Debug, Clone, Default)]
 pub(super) struct JobRowTracker {
     seen_jobs: RecordTable<ServiceName, JobRecord>,
     seen_runs: RecordTable<RunKey, JobRun>,
     seen_limits: [u64; 2],
     seen_at: WallMs,
-    /// The times at which a row changes by itself.
+    /// The times at which a row changes without any change to State.
     turns: BTreeSet<(WallMs, ServiceName)>,
     turns_by_job: BTreeMap<ServiceName, Vec<WallMs>>,
     pub troubled: BTreeSet<ServiceName>,
@@ -95,33 +45,37 @@ impl JobRowTracker {
             outdated.extend(state.followers.get(job).into_iter().flatten().chain([job]).cloned());
         }
         outdated.extend(state.open_runs.changed_keys(&self.seen_runs).map(|key| key.job.clone()));
-        let (from, until) = (at.min(self.seen_at), at.max(self.seen_at));
-        let passed =
-            self.turns.iter().take_while(|(turn, _)| *turn <= until).filter(|(turn, _)| *turn > from);
+        let from = at.min(self.seen_at);
+        let until = at.max(self.seen_at);
+        let passed = self
+            .turns
+            .iter()
+            .take_while(|(change_time, _)| *change_time <= until)
+            .filter(|(change_time, _)| *change_time > from);
         outdated.extend(passed.map(|(_, name)| name.clone()));
         (self.seen_jobs, self.seen_runs) = (state.jobs.clone(), state.open_runs.clone());
         (self.seen_limits, self.seen_at) = (limits, at);
     }
 
-    /// `None` if there is no such job.
+    /// Builds a job's row. Returns `None` if there is no such job.
     pub fn build_row(
         &mut self,
-        sight: &ViewContext<'_>,
+        ctx: &ViewContext<'_>,
         name: &ServiceName,
         instances: &[Arc<InstanceView>],
         data: &[Arc<DataView>],
     ) -> Option<JobView> {
-        for turn in self.turns_by_job.remove(name).unwrap_or_default() {
-            self.turns.remove(&(turn, name.clone()));
+        for change_time in self.turns_by_job.remove(name).unwrap_or_default() {
+            self.turns.remove(&(change_time, name.clone()));
         }
         self.troubled.remove(name);
-        let mut turns = Vec::new();
-        let row = job_view(sight, name, instances, data, &mut |turn| {
-            turns.push(turn);
-            turn <= sight.input.at
+        let mut change_times = Vec::new();
+        let row = job_view(ctx, name, instances, data, &mut |change_time| {
+            change_times.push(change_time);
+            change_time <= ctx.input.at
         })?;
-        self.turns.extend(turns.iter().map(|turn| (*turn, name.clone())));
-        self.turns_by_job.insert(name.clone(), turns);
+        self.turns.extend(change_times.iter().map(|change_time| (*change_time, name.clone())));
+        self.turns_by_job.insert(name.clone(), change_times);
         self.troubled.extend((row.verdict.level >= Severity::Warning).then(|| name.clone()));
         Some(row)
     }
@@ -134,19 +88,21 @@ fn is_held_up(instance: &InstanceView) -> bool {
     )
 }
 
-/// `has_come` is its only way to the present, so the caller learns when the row will change.
+/// Builds a job's row. The current time is read only through `has_come`, so the caller learns when the row will change.
 fn job_view(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     name: &ServiceName,
     instances: &[Arc<InstanceView>],
     data: &[Arc<DataView>],
     has_come: &mut impl FnMut(WallMs) -> bool,
 ) -> Option<JobView> {
-    let state = sight.state;
-    let (job, service, policy) = (state.jobs.get(name)?, state.services.get(name)?, state.job_policy(name)?);
+    let state = ctx.state;
+    let job = state.jobs.get(name)?;
+    let service = state.services.get(name)?;
+    let policy = state.job_policy(name)?;
     let open = state.open_runs_of(name).rev().map(|(key, run)| {
-        let is_its = |slot: SlotId| run.slot_ordinals().contains(&slot.ordinal);
-        let held_up = instances.iter().find(|it| is_held_up(it) && it.slot.parse().is_ok_and(is_its));
+        let belongs_to_run = |slot: SlotId| run.slot_ordinals().contains(&slot.ordinal);
+        let held_up = instances.iter().find(|it| is_held_up(it) && it.slot.parse().is_ok_and(belongs_to_run));
         let row = run_view(state, key, run);
         RunView { detail: held_up.map_or(row.detail, |it| it.why.verdict.clone()), ..row }
     });
@@ -171,20 +127,25 @@ fn job_view(
             (Severity::Notice, ("deleting", "it is forgotten once its runs have stopped".to_owned()))
         }
         Some(trouble) => (Severity::Warning, trouble),
-        None => (
-            if job.paused_by.is_some() { Severity::Notice } else { Severity::Ok },
-            describe_job(job, policy, &runs),
-        ),
+        None => {
+            let (word, sentence) = describe_job(job, policy, &runs);
+            match describe_pending_retry(&runs).filter(|_| job.paused_by.is_none()) {
+                Some(failure) => (Severity::Notice, (word, format!("{failure}; {sentence}"))),
+                None => {
+                    (if job.paused_by.is_some() { Severity::Notice } else { Severity::Ok }, (word, sentence))
+                }
+            }
+        }
     };
     let mut verdict = Headline { level, word: word.to_owned(), sentence };
     if !service.deleting {
         data_advice::judge_data(&mut verdict, data, |_| false);
     }
     let mut why = explain_job(job, &service.spec, &verdict, &runs, instances);
-    data_advice::add_to_service(sight, &mut why, data);
+    data_advice::add_to_service(ctx, &mut why, data);
     Some(JobView {
         name: name.clone(),
-        group: service.spec.group.clone(),
+        group: service.spec.extras.group.clone(),
         triggers: policy.describe_triggers(),
         paused: job.paused_by.is_some(),
         next: job.next,
@@ -208,7 +169,8 @@ fn find_trouble(
     longest_run: Millis,
     has_come: &mut impl FnMut(WallMs) -> bool,
 ) -> Option<(&'static str, String)> {
-    let (job, policy) = (state.jobs.get(name)?, state.job_policy(name)?);
+    let job = state.jobs.get(name)?;
+    let policy = state.job_policy(name)?;
     let format_time = |at| format_in_zone(at, &policy.time_zone);
     if let Some(next) = job.next.filter(|next| has_come(*next + LATE_AFTER)) {
         return Some((
@@ -230,14 +192,14 @@ fn find_trouble(
             ),
         ));
     }
-    // A group's limit is there to have runs wait.
+    // A run that is queued by its group's limit is waiting by design, and is not late.
     let is_queued =
         state.run_limit_of(name).is_some() && state.open_runs_of(name).all(|(_, run)| !run.has_begun());
     let mut open = runs.iter().rev().filter(|run| run.outcome.is_none());
-    // A job that has always taken longer than its interval is not late for that.
-    let patience = policy.start_within.unwrap_or(LATE_AFTER + longest_run + longest_run);
+    // Allow for the longest run, so that a job that usually outlasts its interval does not count as late.
+    let max_delay = policy.start_within.unwrap_or(LATE_AFTER + longest_run + longest_run);
     if let Some((since, run)) =
-        job.unserved_since.filter(|at| has_come(*at + patience)).zip(open.clone().next())
+        job.unserved_since.filter(|at| has_come(*at + max_delay)).zip(open.clone().next())
     {
         return Some((
             "late",
@@ -247,7 +209,7 @@ fn find_trouble(
     if let Some(run) = open
         .clone()
         .find(|run| run.started_at.is_none())
-        .filter(|run| !is_queued && has_come(run.scheduled_at + patience))
+        .filter(|run| !is_queued && has_come(run.scheduled_at + max_delay))
     {
         return Some((
             "late",
@@ -295,7 +257,16 @@ fn describe_run(run: &RunView) -> String {
     }
 }
 
-/// Why the last few attempts that were followed by another one ended.
+/// Describes the failed attempt of an open run that has not been tried again yet.
+fn describe_pending_retry(runs: &[RunView]) -> Option<String> {
+    runs.iter().filter(|run| run.outcome.is_none()).find_map(|run| {
+        let mut shards = run.attempts.chunk_by(|one, next| one.shard == next.shard).filter_map(<[_]>::last);
+        let failed = shards.find(|attempt| attempt.outcome.is_some_and(RunOutcome::is_bad))?;
+        Some(format!("attempt {} on {} failed", failed.attempt, failed.runner_name()))
+    })
+}
+
+/// Describes how the last few retried attempts ended.
 fn describe_retries(run: &RunView) -> impl Iterator<Item = String> {
     let retried = run.attempts.windows(2).filter(|pair| pair[0].shard == pair[1].shard).map(|pair| &pair[0]);
     retried.rev().take(SHOWN_PAST_RUNS).filter_map(|it| {
@@ -316,7 +287,7 @@ fn explain_job(
         runs.iter().filter(|run| job.last_failure.as_ref().is_some_and(|(number, _)| *number == run.run));
     let output = failed.flat_map(|run| &run.attempts).rfind(|it| it.outcome.is_some_and(RunOutcome::is_bad));
     let output = output.into_iter().flat_map(|it| it.output.lines()).map(|line| format!("it wrote: {line}"));
-    // A success is no reason for a job to be paused or idle.
+    // A successful run does not explain why a job is paused or idle.
     let is_reason = |run: &&RunView| {
         run.outcome != Some(RunOutcome::Succeeded) || !matches!(verdict.word.as_str(), "paused" | "idle")
     };
@@ -326,12 +297,12 @@ fn explain_job(
     let held_up = instances.iter().find(|it| is_held_up(it)).map(|it| &it.why);
     let step = |what: String, condition| NextStepView { what, when_ms: None, condition };
     let mut next = held_up.map(|why| why.next.clone()).unwrap_or_default();
-    let tick = job.next.zip(spec.job.as_ref()).filter(|_| verdict.word != "scheduled");
+    let tick = job.next.zip(spec.extras.job.as_ref()).filter(|_| verdict.word != "scheduled");
     next.extend(tick.map(|(at, policy)| {
         step(format!("its next run is {}", format_in_zone(at, &policy.time_zone)), None)
     }));
     next.extend(job.paused_by.as_ref().map(|_| {
-        step("its ticks come again".to_owned(), Some(format!("you resume it: quorate job resume {name}")))
+        step("the schedule resumes".to_owned(), Some(format!("you resume it: quorate job resume {name}")))
     }));
     next.extend(
         job.last_failure
@@ -339,7 +310,8 @@ fn explain_job(
             .map(|_| step("it is tried now".to_owned(), Some(format!("you run it: quorate job run {name}")))),
     );
     next.extend(
-        spec.runbook
+        spec.extras
+            .runbook
             .as_ref()
             .filter(|_| verdict.level >= Severity::Warning)
             .map(|text| step(format!("its runbook says: {text}"), None)),

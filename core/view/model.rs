@@ -1,50 +1,50 @@
 //! The cluster as people and scripts see it: plain data for the cockpit and for `-o json`. Scripts rely on the field
-//! names: new ones may come, none may change. The parent module works it out.
+//! names, so fields may be added but never renamed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
-use super::change_log::ChangeView;
-pub use super::explanation::{EvidenceView, Explanation, NextStepView};
-use super::fencing::FencingView;
-use super::links::LinksView;
-pub use super::operation_model::{BlockedView, NoteView, OperationKindView, OperationView};
-use super::rollouts::RolloutView;
-use crate::backup::BackupStatus;
-use crate::data::MaxLoss;
-use crate::event::Severity;
-use crate::group::GroupRules;
-use crate::ids::{
+use quorate_model::backup::BackupStatus;
+use quorate_model::data::MaxLoss;
+use quorate_model::disk::DiskTrouble;
+use quorate_model::group::GroupRules;
+use quorate_model::ids::{
     BootId, ClusterId, Endpoint, Epoch, GroupName, InstanceId, LeaseEpoch, NodeId, OperationId, RaftId,
     Revision, ServiceName, SlotId, Version,
 };
-use crate::incident::{Incident, Silence};
-use crate::level::FeatureLevel;
-use crate::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
-use crate::plugin::PluginStatus;
-use crate::spec::{ExecutorKind, Priority, Resources, ServiceSpec};
-use crate::units::WallMs;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable};
+use quorate_model::plugin::PluginStatus;
+use quorate_model::spec::{ExecutorKind, Priority, Resources, ServiceSpec};
+use quorate_model::units::WallMs;
+use quorate_state::event::Severity;
+use quorate_state::incident::{Incident, Silence};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
-/// Everything there is to see, from one node, at one moment.
+pub use super::explanation::{EvidenceView, Explanation, Headline, NextStepView};
+use super::fencing_model::FencingView;
+use super::link_model::LinksView;
+pub use super::operation_model::{BlockedView, NoteView, OperationKindView, OperationView};
+use super::rollouts::{RolloutView, VersionView};
+
+/// The complete view of the cluster from one node at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
-    /// The node that shows it.
+    /// The viewing node.
     pub me: NodeId,
-    /// The State it was made from.
+    /// The revision of the State from which the view was built.
     pub revision: Revision,
-    /// The viewer's wall clock when it was made.
+    /// The viewer's wall clock when the view was built.
     pub at: WallMs,
-    /// Which cluster.
+    /// The cluster's identity and settings.
     pub cluster: ClusterSummary,
     /// The quorum, leader and lease of the viewer's side.
     pub standing: QuorumStatus,
     /// The one sentence above all tables.
     pub verdict: Headline,
-    /// What will happen by itself, soonest first.
+    /// What will happen automatically, soonest first.
     pub countdowns: Vec<Countdown>,
     /// All nodes.
     pub nodes: OrdMap<NodeId, Arc<NodeView>>,
@@ -56,15 +56,14 @@ pub struct ClusterView {
     pub operations: OrdMap<OperationId, Arc<OperationView>>,
     /// Recent events, oldest first, bounded.
     pub events: Vec<Arc<EventView>>,
-    /// What happened here and is in no log: a side without quorum writes none. Oldest first, bounded; their
-    /// revision is 0.
+    /// Local events that are in no log, since a side without quorum writes none. Oldest first, bounded; revision 0.
     pub sightings: Vec<Arc<EventView>>,
-    /// The events, folded by what caused them. Newest first, bounded; an older release has none.
+    /// The events, grouped by cause. Newest first, bounded; empty from an older release.
     #[serde(default)]
     pub changes: Vec<Arc<ChangeView>>,
     /// Who reaches whom.
     pub links: LinksView,
-    /// Jobs; their instances are among the others.
+    /// All jobs. Their instances are listed in `instances`.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub jobs: OrdMap<ServiceName, Arc<super::JobView>>,
     /// Programs that hold a session, by group.
@@ -75,38 +74,38 @@ pub struct ClusterView {
     pub data: OrdMap<String, Arc<super::DataView>>,
 }
 
-/// Which cluster this is.
+/// The identity and settings of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterSummary {
     /// Its id.
     pub id: ClusterId,
     /// Its name.
     pub name: String,
-    /// State's epoch.
+    /// The recovery epoch.
     pub epoch: Epoch,
-    /// How it went on from less than it once had, if it did.
+    /// The last recovery, if any.
     pub recovery: Option<RecoveryView>,
     /// Whether it is a real, a demo or a simulated one.
     pub kind: ClusterKind,
-    /// What every node has to be able to read. A node of release 0.1 tells nothing of it.
+    /// The feature level that every node must support. A node of release 0.1 omits it.
     #[serde(default)]
     pub level: FeatureLevel,
-    /// The cluster's `state.max_loss`. A node of a release before 0.6 tells nothing of it.
+    /// The cluster's `state.max_loss`. A node of a release before 0.6 omits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_loss: Option<MaxLoss>,
     /// The groups that have a quota or windows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<GroupName, GroupRules>,
-    /// By the node that makes them.
+    /// The status of backups, by the node that makes them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub backups: BTreeMap<NodeId, BackupStatus>,
-    /// The newest one that people were notified of.
+    /// The newest incident that people were notified of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incident: Option<Arc<Incident>>,
-    /// Those in force, by key.
+    /// The active silences, by key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub silences: BTreeMap<String, Silence>,
-    /// How many runs of a group's jobs may be under way at once.
+    /// The most concurrent runs of each group's jobs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub max_running: BTreeMap<GroupName, u32>,
 }
@@ -116,11 +115,11 @@ pub struct ClusterSummary {
 pub struct RecoveryView {
     /// What was done, such as `restored from a snapshot`.
     pub what: String,
-    /// The epoch that began with it.
+    /// The epoch that the recovery began.
     pub epoch: Epoch,
-    /// The last revision that is surely there: acknowledged writes after it may be gone.
+    /// The last revision that certainly survived; acknowledged writes after it may be lost.
     pub last_revision: Revision,
-    /// When.
+    /// When the recovery happened.
     pub at: WallMs,
     /// Who did it.
     pub by: String,
@@ -128,11 +127,11 @@ pub struct RecoveryView {
     pub reason: String,
     /// Nothing exclusive is granted while this is true.
     pub open: bool,
-    /// Nodes of which it is not known what they run.
+    /// The nodes whose running instances are not known yet.
     pub unheard: Vec<NodeId>,
 }
 
-/// Marks what must never be taken for production.
+/// The kind of cluster, shown so that a demo or simulation is never mistaken for production.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ClusterKind {
@@ -144,62 +143,51 @@ pub enum ClusterKind {
     Sim,
 }
 
-/// How the viewer's side stands.
+/// The quorum status of the viewer's side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QuorumStatus {
-    /// Does the viewer's side have quorum, as far as can be told from here?
+    /// True if the viewer's side has a quorum, as far as the viewer can tell.
     pub quorum: bool,
-    /// Voters heard from here, counting itself.
+    /// The number of voters that the viewer hears, directly or through the leader, including itself.
     pub voters_heard: u32,
     /// All voters.
     pub voters: u32,
-    /// How many of them decide.
+    /// The number of voters needed for a quorum.
     pub voters_needed: u32,
-    /// How many voters may still be lost before quorum is.
+    /// How many more voters can be lost without losing the quorum.
     pub voters_spare: u32,
-    /// Without quorum here: may another side have one?
+    /// True if this side has no quorum and another side may have one.
     #[serde(default)]
     pub others_may_decide: bool,
-    /// Whom the viewer takes for the leader.
+    /// The leader according to the viewer.
     pub leader: Option<NodeId>,
-    /// Does the leader, as far as known here, accept proposals?
+    /// True if the leader accepts proposals, as far as the viewer knows.
     pub accepting_proposals: bool,
     /// How long ago a quorum acknowledged the leader.
     pub quorum_ack_age_ms: Option<u64>,
     /// Raft's term.
     pub term: u64,
-    /// What is left of the viewer's own lease.
+    /// The remaining time of the viewer's own lease.
     pub lease_left_ms: u64,
     /// How old the newest report of the leader is.
     pub data_age_ms: u64,
-    /// All of it in words, such as `3 of 3 voters heard, quorum, 1 spare`.
+    /// The status in words, such as `3 of 3 voters heard, quorum, 1 spare`.
     pub sentence: String,
 }
 
-/// One word and one sentence.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Headline {
-    /// How bad it is.
-    pub level: Severity,
-    /// One word, such as `healthy`, `degraded`, `waiting`, `down`.
-    pub word: String,
-    /// One sentence.
-    pub sentence: String,
-}
-
-/// Something that will happen by itself.
+/// Something that will happen automatically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Countdown {
-    /// In how many milliseconds; `None` when it waits for an event, not for a time.
+    /// Milliseconds until it happens; `None` if it depends on an event rather than a time.
     pub in_ms: Option<u64>,
-    /// Is it over already, and shown because it just happened?
+    /// True if it has already happened.
     pub done: bool,
-    /// What it concerns.
+    /// The affected node, instance, service or operation.
     pub subject: String,
-    /// The number of instances it concerns on the viewer's side, and their nodes: `2 (n4 n5)`; empty if it concerns
-    /// none.
+    /// The number of affected instances on the viewer's side and their nodes, such as `2 (n4 n5)` or
+    /// `maybe on n1`; empty if none.
     pub here: String,
-    /// The concerned service's priority, for order and colour.
+    /// The affected service's priority, for order and colour.
     pub priority: Option<Priority>,
     /// What happens, such as `starts on n3`.
     pub action: String,
@@ -207,9 +195,9 @@ pub struct Countdown {
     pub why: String,
     /// What follows, or what the operator can do.
     pub then: String,
-    /// In how many milliseconds that follows, if a time is set.
+    /// Milliseconds until `then` happens, if a time is set.
     pub then_ms: Option<u64>,
-    /// Is this seen from here, or inferred?
+    /// True if the viewer observes this, false if it is inferred.
     pub observed: bool,
 }
 
@@ -220,86 +208,89 @@ pub struct NodeView {
     pub name: NodeId,
     /// Its number in Raft.
     pub raft_id: RaftId,
-    /// Its process, if known.
+    /// The node's process id, if known.
     pub pid: Option<u32>,
-    /// Its guard's process.
+    /// The process id of the node's guard.
     pub guard_pid: Option<u32>,
-    /// Its guard's twin.
+    /// The process id of the guard's twin.
     pub twin_pid: Option<u32>,
-    /// Have guard and twin both confirmed that they can kill every instance there, as committed? Only then does silence
-    /// prove anything.
+    /// True if State records that guard and twin have both confirmed that they can kill every instance on the node.
+    /// Only then is the node's silence evidence.
     pub armed: bool,
-    /// Why they have not, and what to do about it.
+    /// Why the node is not armed, and the remedy.
     pub unarmed: Option<Unavailable>,
     /// Its lease epoch.
     pub lease_epoch: LeaseEpoch,
-    /// Its boot.
+    /// Its boot id.
     pub boot_id: BootId,
     /// Alive, suspect, lost or fenced.
     pub state: NodeState,
-    /// Does it believe itself cut off?
+    /// True if the node holds no lease and is waiting to rejoin.
     pub isolated: bool,
-    /// Does it vote?
+    /// True if the node is a Raft voter.
     pub voter: bool,
-    /// Votes but hosts nothing.
+    /// True if the node votes but hosts no instances.
     pub witness: bool,
-    /// Runs instances without a log or a vote.
+    /// True if the node runs instances without a log or a vote.
     #[serde(default)]
     pub agent: bool,
-    /// An agent that is a whole cluster.
+    /// True if the node is an agent that represents a whole cluster.
     #[serde(default)]
     pub cell: bool,
-    /// Does it lead?
+    /// True if the node is the leader.
     pub leader: bool,
-    /// The heaviest leads.
+    /// The preference for leadership; the node with the highest weight is preferred.
     pub weight: u32,
-    /// As leader: how long ago a quorum acknowledged it.
+    /// For the leader, how long ago a quorum acknowledged it.
     pub quorum_ack_age_ms: Option<u64>,
-    /// What is left of its lease, at least.
+    /// A lower bound on the remaining time of the node's lease.
     pub lease_left_ms: u64,
-    /// Is anything new placed there?
+    /// True if new instances may be placed on the node.
     pub schedulable: bool,
-    /// Cordoned, without instances, and without needed data that another node could take.
+    /// True if the node is cordoned, and has no instances and no needed data that another node could take.
     pub drained: bool,
-    /// Of a cordoned node: the instances that are stopped until it is uncordoned, and the data that are still there.
+    /// For a cordoned node: the instances that are stopped until it is uncordoned, and the data that remain on it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drain_notes: Vec<String>,
     /// Where it listens: `grpc`, `http`.
     pub endpoints: BTreeMap<String, String>,
     /// Its addresses by segment.
     pub segments: Vec<Endpoint>,
-    /// What it can run.
+    /// The executors on the node.
     pub executors: Vec<ExecutorFact>,
-    /// What it has and uses.
+    /// The node's capacity, reservations and usage.
     pub resources: NodeResources,
     /// How long ago the leader last heard it; `None` if never.
     pub heard_ms: Option<u64>,
-    /// Instances there.
+    /// The number of instances on the node.
     pub instances: u32,
     /// Labels for placement.
     pub labels: BTreeMap<String, String>,
     /// How it can be fenced, in words; empty when it cannot.
     pub fence_methods: Vec<String>,
-    /// How it can be fenced, by whom, what is missing, and what happened.
+    /// The details of fencing: methods, capable nodes, missing tools and history.
     pub fencing: FencingView,
     /// The release it runs.
     pub release: String,
-    /// For how long it keeps the data of deleted services. A node of release 0.1 says nothing, and keeps none.
+    /// How long the node retains the data of deleted services. A node of release 0.1 omits this, and retains none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keeps_deleted_ms: Option<u64>,
-    /// What it keeps of them.
+    /// The retained folders of deleted services.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted_data: Vec<KeptFolder>,
-    /// Can it notify people?
+    /// True if the node has notification receivers.
     #[serde(default)]
     pub has_receivers: bool,
-    /// Of the leader of a cell: why it is out of touch with its parent.
+    /// For the leader of a cell: why it has lost contact with its parent cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent_trouble: Option<String>,
+    /// The problem of the disk that holds its data directory, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskTrouble>,
     /// Its plugins, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub plugins: BTreeMap<String, PluginStatus>,
-    /// Seen from here, or reported by another node?
+    /// True if this is the viewing node, or its last report is recent.
     pub observed: bool,
     /// Why it is in this state and what follows.
     pub why: Arc<Explanation>,
@@ -309,17 +300,17 @@ pub struct NodeView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It is heard.
+    /// The node is heard.
     Alive,
-    /// A detector doubts it.
+    /// The detector suspects the node, but the log has not declared it lost.
     Suspect,
-    /// A committed verdict.
+    /// The log has declared the node lost.
     Lost,
-    /// Lost and proven unable to act.
+    /// Lost, and either fenced or declared dead by an operator.
     Fenced,
 }
 
-/// What a node has, has reserved and uses.
+/// A node's capacity, reservations and usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeResources {
     /// What placement may reserve.
@@ -335,39 +326,39 @@ pub struct NodeResources {
 pub struct ServiceView {
     /// Its name.
     pub name: ServiceName,
-    /// What runs it.
+    /// The executor that runs the instances.
     pub executor: ExecutorKind,
     /// Its priority.
     pub priority: Priority,
-    /// At most one running instance a slot?
+    /// True if each slot may have at most one running instance.
     pub exclusive: bool,
     /// Wanted, running and healthy instances.
     pub replicas: ReplicaCounts,
     /// Its newest deployment.
     pub version: Version,
-    /// How it is.
+    /// The service's status, as a word and a sentence.
     pub verdict: Headline,
-    /// Being deleted?
+    /// True if the service is being deleted.
     pub deleting: bool,
-    /// Stopped by an operator?
+    /// True if an operator stopped the service.
     pub stopped: bool,
     /// Where its instances are.
     pub nodes: Vec<NodeId>,
-    /// The spec as it stands.
+    /// The current spec.
     #[schemars(with = "serde_json::Value")]
     pub spec: Arc<ServiceSpec>,
     /// What the operator on call should read or do first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runbook: Option<String>,
-    /// The services that it belongs with.
+    /// The service's group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupName>,
-    /// How far its newest version has come, if that replaced another.
+    /// The progress of the newest version, if that version replaced another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutView>,
     /// Its recent deployments, newest first.
     pub versions: Vec<VersionView>,
-    /// Why it is so and what follows.
+    /// Why the service is in this state, and what happens next.
     pub why: Arc<Explanation>,
     /// `HOST:PORT` of its healthy instances, if it has a port.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -377,23 +368,6 @@ pub struct ServiceView {
     pub assets: Vec<super::AssetView>,
 }
 
-/// One deployment of a service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct VersionView {
-    /// The version of the service.
-    pub version: Version,
-    /// When.
-    pub at: WallMs,
-    /// By whom.
-    pub by: String,
-    /// `deploy`, `scale`, `restart`, `rollback`.
-    pub cause: String,
-    /// What was wanted then, unless that is what is wanted now.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "serde_json::Value")]
-    pub spec: Option<Arc<ServiceSpec>>,
-}
-
 /// Counts of instances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaCounts {
@@ -401,7 +375,7 @@ pub struct ReplicaCounts {
     pub wanted: u32,
     /// Running.
     pub running: u32,
-    /// Running and healthy.
+    /// Running and healthy according to a recent report.
     pub healthy: u32,
 }
 
@@ -418,13 +392,13 @@ pub struct InstanceView {
     pub priority: Priority,
     /// The node it is on.
     pub node: Option<NodeId>,
-    /// How far it is.
+    /// The instance's state.
     pub state: InstanceState,
-    /// What its health check says.
+    /// The result of the health check.
     pub health: Health,
-    /// What the last probe said.
+    /// The output of the last health probe.
     pub health_detail: String,
-    /// Can the guard and its twin each kill it at its deadline?
+    /// True if the guard and its twin can each kill the instance at its deadline.
     pub armed: bool,
     /// Its fencing token.
     pub token: Option<String>,
@@ -436,26 +410,26 @@ pub struct InstanceView {
     pub restarts: u32,
     /// How its last run ended.
     pub exit: Option<ExitView>,
-    /// The last lines that the run wrote which ended last, as long as it matters.
+    /// The last output lines of the most recently ended run, while they are relevant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub output: Vec<String>,
-    /// Its work has ended, and nothing runs it again in this version of the service.
+    /// Set if the work has ended, and this version of the service will not run it again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finished: Option<FinishedView>,
-    /// Its use of the host.
+    /// The instance's resource usage.
     pub usage: InstanceUsage,
-    /// Which deployment it is of.
+    /// The version of the service that the instance runs.
     pub version: Version,
     /// What it waits for.
     pub waiting: Vec<WaitingView>,
-    /// True if it has continued without its newest data, and no operator has settled that.
+    /// True if the instance has continued without its newest data, and no operator has decided about those data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub displaced: bool,
     /// Limits that its host does not enforce.
     pub unenforced: Vec<String>,
-    /// Seen, or inferred from what was last heard?
+    /// True if the row is based on a recent report, false if it is inferred from an old one.
     pub observed: bool,
-    /// Why it is so and what follows.
+    /// Why the instance is in this state, and what happens next.
     pub why: Arc<Explanation>,
 }
 
@@ -471,13 +445,13 @@ pub enum InstanceState {
     Running,
     /// Its node is lost and nothing proves that it stopped.
     RunningUnconfirmed,
-    /// Told to stop.
+    /// Ordered to stop.
     Stopping,
-    /// Not running, and that is right.
+    /// Not running, as intended.
     Stopped,
-    /// Ended or could not start; waits for its next try.
+    /// Exited unexpectedly or could not start.
     Failed,
-    /// Its executor does not answer for it.
+    /// The executor or the guard does not answer, so the state is not known.
     Unknown,
 }
 
@@ -490,16 +464,16 @@ pub struct ExitView {
     pub code: Option<i32>,
     /// Signal number.
     pub signal: Option<i32>,
-    /// Over its memory limit?
+    /// True if the run was killed for exceeding its memory limit.
     pub oom: bool,
 }
 
 /// Work that has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FinishedView {
-    /// Did it end with code 0?
+    /// True if the work ended with code 0.
     pub well: bool,
-    /// When.
+    /// When the work ended.
     pub at: WallMs,
     /// Where it ran.
     pub node: NodeId,
@@ -507,34 +481,77 @@ pub struct FinishedView {
     pub how: String,
 }
 
-/// One thing waited for.
+/// One reason for waiting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WaitingView {
-    /// As a sentence.
+    /// The reason, as a sentence.
     pub reason: String,
-    /// In how many milliseconds it ends by itself, if it does.
+    /// Milliseconds until the wait ends, if it depends only on time.
     pub until_ms: Option<u64>,
 }
 
 /// One event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventView {
-    /// The revision that made it.
+    /// The revision that produced the event.
     pub revision: Revision,
     /// The proposer's wall clock.
     pub at: WallMs,
-    /// How bad it is.
+    /// The severity.
     pub level: Severity,
-    /// What it concerns, such as `node n2`, `web/0`.
+    /// The subject, such as `node n2` or `web/0`.
     pub subject: String,
     /// What happened, in a sentence.
     pub text: String,
-    /// Who asked for it, if a person did.
+    /// The operator who caused the event, if any.
     pub by: Option<String>,
 }
 
+/// An operator's action or a failure, with its outcome.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeView {
+    /// The revision at which the change began.
+    pub revision: Revision,
+    /// When it began.
+    pub at: WallMs,
+    /// The operator who requested the change, if any.
+    pub by: Option<String>,
+    /// The subject, named as in events.
+    pub subject: String,
+    /// Such as `drained n3`.
+    pub what: String,
+    /// Such as `4 instances moved`; empty if nothing followed.
+    pub outcome: String,
+    /// The severity.
+    pub level: Severity,
+    /// The time from the start of the change to its last step, once that step has happened.
+    pub took_ms: Option<u64>,
+}
+
 impl ClusterView {
-    /// The newest spec of a service or job, and its remembered deployments.
+    /// The data of the instances of one service or job.
+    pub fn data_of<'a>(
+        &'a self,
+        service: &ServiceName,
+    ) -> impl Iterator<Item = &'a super::DataView> + use<'a> {
+        let prefix = format!("{service}/");
+        let rest = self.data.range(prefix.clone()..);
+        rest.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, row)| &**row)
+    }
+
+    /// The services and jobs that would start without their data only because the cluster's setting allows it.
+    pub fn list_endangered_services(&self) -> Vec<&ServiceName> {
+        if self.cluster.max_loss != Some(MaxLoss::All) {
+            return Vec::new();
+        }
+        let specs = self.services.values().map(|it| &it.spec).chain(self.jobs.values().map(|it| &it.spec));
+        specs
+            .filter(|spec| spec.state_dir.is_some() && spec.extras.max_loss.is_none())
+            .map(|spec| &spec.name)
+            .collect()
+    }
+
+    /// Returns the newest spec of a service or job, and its retained deployments.
     pub fn find_deployments(&self, name: &ServiceName) -> Option<(&ServiceSpec, &[VersionView])> {
         let of_service = self.services.get(name).map(|it| (&*it.spec, &it.versions[..]));
         of_service.or_else(|| self.jobs.get(name).map(|it| (&*it.spec, &it.versions[..])))
@@ -542,7 +559,7 @@ impl ClusterView {
 }
 
 impl InstanceView {
-    /// The key it has in [`ClusterView::instances`].
+    /// Returns an instance's key in [`ClusterView::instances`].
     pub fn key(slot: &SlotId, id: Option<&InstanceId>) -> String {
         id.map_or_else(|| slot.to_string(), InstanceId::to_string)
     }

@@ -1,22 +1,22 @@
 //! Operations as people and scripts see them. Scripts rely on the field names.
 
+use quorate_model::ids::{NodeId, OperationId};
+use quorate_model::units::WallMs;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::fencing::FenceRunView;
-use crate::ids::{NodeId, OperationId};
-use crate::units::WallMs;
+use super::fencing_model::FenceRunView;
 
 /// An operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OperationView {
     /// Its number.
     pub id: OperationId,
-    /// Which kind.
+    /// The kind of operation.
     pub kind: OperationKindView,
     /// The node, slot or service it is about.
     pub target: String,
-    /// Where to, for migrations.
+    /// The target node of a migration, or the node that carries out a fence operation.
     pub to: Option<NodeId>,
     /// The drain it belongs to.
     pub parent: Option<OperationId>,
@@ -24,44 +24,44 @@ pub struct OperationView {
     pub phase: String,
     /// Steps or moves done.
     pub done: u64,
-    /// Of how many.
+    /// The total number of steps or moves.
     pub total: u64,
     /// Bytes copied.
     pub bytes: u64,
     /// Bytes to copy.
     pub bytes_total: u64,
-    /// Bytes a second.
+    /// The copy rate, in bytes per second.
     pub rate: u64,
     /// Expected time left.
     pub eta_ms: Option<u64>,
-    /// The latest end there can be, on the wall clock.
+    /// The worst-case end, on the wall clock.
     pub worst_case_end: Option<WallMs>,
     /// What blocks it.
     pub blocked: Vec<BlockedView>,
     /// How it ended: `done`, `rolled back: ..`, `failed: ..`, `cancelled`.
     pub result: Option<String>,
-    /// Who asked.
+    /// Who requested the operation.
     pub by: String,
-    /// When.
+    /// When the operation began.
     pub begun_at: WallMs,
     /// When it ended.
     pub ended_at: Option<WallMs>,
-    /// Can it be cancelled?
+    /// True if the operation can be cancelled.
     pub cancellable: bool,
-    /// Why it was asked for.
+    /// Why the operation was requested.
     pub reason: String,
     /// What happened, oldest first, bounded.
     pub history: Vec<NoteView>,
-    /// How far a fencing is; absent for other kinds.
+    /// The progress of a fence operation; absent for other kinds.
     pub fence: Option<FenceRunView>,
 }
 
 /// One line of an operation's history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NoteView {
-    /// When.
+    /// When the step happened.
     pub at: WallMs,
-    /// What was done or said.
+    /// The description of the step.
     pub text: String,
 }
 
@@ -75,7 +75,7 @@ pub enum OperationKindView {
     Migration,
     /// Replaces a service's instances.
     Rollout,
-    /// Proves a node off.
+    /// Powers a node off and verifies the result.
     Fence,
 }
 
@@ -84,6 +84,6 @@ pub enum OperationKindView {
 pub struct BlockedView {
     /// What is blocked.
     pub what: String,
-    /// By what.
+    /// The cause.
     pub why: String,
 }

@@ -1,23 +1,22 @@
-//! Operations as rows: how far, how fast, what blocks them, when they end at the latest.
+//! Builds the rows of operations: progress, rate, blockers and worst-case end.
 
-use super::model::{BlockedView, NoteView, OperationKindView, OperationView};
-use crate::ids::{OperationId, SlotId};
-use crate::observation::{TransferOutcome, TransferReport};
-use crate::plan_report::{Subject, WaitCause};
-use crate::spec::ServiceSpec;
-use crate::state::{
+use quorate_model::ids::{OperationId, SlotId};
+use quorate_model::observation::{TransferOutcome, TransferReport};
+use quorate_model::spec::ServiceSpec;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::OperationStep;
+use quorate_state::plan_report::{Subject, WaitCause, format_bytes};
+use quorate_state::{
     FencePhase, FenceRecord, MigrationPhase, MigrationRecord, Operation, OperationKind, OperationResult,
     PASS_RUNNING, PASS_STOPPED, RolloutRecord, RolloutStage, slot_range,
 };
-use crate::units::{Millis, WallMs};
-use crate::view::context::ViewContext;
-use crate::view::{drains, messages};
 
-pub(super) fn operation_view(
-    sight: &ViewContext<'_>,
-    id: OperationId,
-    operation: &Operation,
-) -> OperationView {
+use super::model::{BlockedView, NoteView, OperationKindView, OperationView};
+use crate::context::ViewContext;
+use crate::drains;
+use crate::wording::round_to_seconds;
+
+pub(super) fn operation_view(ctx: &ViewContext<'_>, id: OperationId, operation: &Operation) -> OperationView {
     let running = operation.ended.is_none();
     let blank = OperationView {
         id,
@@ -33,7 +32,7 @@ pub(super) fn operation_view(
         rate: 0,
         eta_ms: None,
         worst_case_end: None,
-        blocked: list_blockers(sight, id, operation),
+        blocked: list_blockers(ctx, id, operation),
         result: operation.ended.as_ref().map(|end| end.result.describe()),
         by: operation.by.clone(),
         begun_at: operation.begun_at,
@@ -49,13 +48,13 @@ pub(super) fn operation_view(
     };
     let mut row = match &operation.kind {
         OperationKind::Drain(drain) => {
-            // What comes to the node after the drain is none of its business.
+            // Once the drain has ended, instances that are placed on the node later must not count.
             let left = match running {
-                true => drains::count_remaining(sight, &drain.node) as u64,
-                false => u64::from(drain.total - drains::count_moved(sight.state, id, drain)),
+                true => drains::count_remaining(ctx, &drain.node) as u64,
+                false => u64::from(drain.total - drains::count_moved(ctx.state, id, drain)),
             };
             let total = u64::from(drain.total).max(left);
-            let worst = latest_drain_end(sight, operation, drain.max_in_flight, &drain.node);
+            let worst = latest_drain_end(ctx, operation, drain.max_in_flight, &drain.node);
             OperationView {
                 target: drain.node.to_string(),
                 done: total - left,
@@ -64,9 +63,9 @@ pub(super) fn operation_view(
                 ..blank
             }
         }
-        OperationKind::Migration(migration) => migration_row(sight, id, operation, migration, blank),
-        OperationKind::Rollout(rollout) => rollout_row(sight, operation, rollout, blank),
-        OperationKind::Fence(fence) => fence_row(sight, operation, fence, blank),
+        OperationKind::Migration(migration) => migration_row(ctx, id, operation, migration, blank),
+        OperationKind::Rollout(rollout) => rollout_row(ctx, operation, rollout, blank),
+        OperationKind::Fence(fence) => fence_row(ctx, operation, fence, blank),
     };
     if !running {
         row.phase = "ended".to_owned();
@@ -76,13 +75,13 @@ pub(super) fn operation_view(
         && row.done > 0
         && row.total > row.done
     {
-        let each = sight.wall_age(operation.begun_at).0 / row.done;
+        let each = ctx.wall_age(operation.begun_at).0 / row.done;
         row.eta_ms = Some(each.saturating_mul(row.total - row.done));
     }
     row
 }
 
-/// Does its progress count things that take about as long each? Phases do not.
+/// True if progress counts units of similar duration, which allows an estimate. Phases vary too much.
 fn is_counted_in_instances(kind: &OperationKind) -> bool {
     match kind {
         OperationKind::Drain(_) | OperationKind::Rollout(_) => true,
@@ -99,8 +98,8 @@ fn is_cancellable(kind: &OperationKind) -> bool {
     }
 }
 
-/// What holds it up: its own lines of the report, and those of a drain's moves.
-fn list_blockers(sight: &ViewContext<'_>, id: OperationId, operation: &Operation) -> Vec<BlockedView> {
+/// Lists what blocks an operation: its own waits and, for a drain, the waits of the instances on the node.
+fn list_blockers(ctx: &ViewContext<'_>, id: OperationId, operation: &Operation) -> Vec<BlockedView> {
     if operation.ended.is_some() {
         return Vec::new();
     }
@@ -110,59 +109,92 @@ fn list_blockers(sight: &ViewContext<'_>, id: OperationId, operation: &Operation
         OperationKind::Rollout(rollout) => rollout.service.to_string(),
         OperationKind::Fence(fence) => fence.node.to_string(),
     };
-    let waiting = sight.current_waits(&Subject::Operation(id));
+    let waiting = ctx.current_waits(&Subject::Operation(id));
     let mut blocked: Vec<BlockedView> = waiting
         .iter()
         .filter(|waiting| !matches!(waiting.cause, WaitCause::Fencing { under_way: true, .. }))
-        .map(|waiting| BlockedView { what: what.clone(), why: describe_wait(operation, &waiting.cause) })
+        .map(|waiting| BlockedView { what: what.clone(), why: describe_wait(ctx, operation, &waiting.cause) })
         .collect();
     if let OperationKind::Drain(drain) = &operation.kind {
         let slots: Vec<&SlotId> =
-            sight.state.claims_on_node(&drain.node).map(|(slot, _)| slot).take(50).collect();
+            ctx.state.claims_on_node(&drain.node).map(|(slot, _)| slot).take(50).collect();
         let mut of_slots = Vec::new();
         for slot in slots {
-            of_slots.extend(sight.current_slot_waits(slot).iter().map(|waiting| BlockedView {
-                what: slot.to_string(),
-                why: messages::describe_cause(&waiting.cause),
-            }));
+            of_slots.extend(
+                ctx.current_slot_waits(slot)
+                    .iter()
+                    .map(|waiting| BlockedView { what: slot.to_string(), why: waiting.cause.to_string() }),
+            );
         }
-        // The drain waits for what its instances wait for: told once, by the name of the instance.
-        let is_told = |of_drain: &BlockedView| {
+        // A drain repeats the waits of its instances. List each wait once, under the instance's name.
+        let is_listed = |of_drain: &BlockedView| {
             of_slots.iter().any(|of_slot: &BlockedView| {
                 of_slot.why == of_drain.why || of_drain.why.starts_with(&format!("{}: ", of_slot.what))
             })
         };
-        blocked.retain(|of_drain| !is_told(of_drain));
+        blocked.retain(|of_drain| !is_listed(of_drain));
         blocked.append(&mut of_slots);
     }
     blocked
 }
 
-/// The wait of an operation in words. The copy of a state folder names its pass.
-fn describe_wait(operation: &Operation, cause: &WaitCause) -> String {
-    let text = messages::describe_cause(cause);
+/// Describes an operation's wait. For a copy of a state folder, the text names the pass.
+fn describe_wait(ctx: &ViewContext<'_>, operation: &Operation, cause: &WaitCause) -> String {
+    let text = cause.to_string();
     let (OperationKind::Migration(migration), WaitCause::Copying { .. }) = (&operation.kind, cause) else {
         return text;
     };
     match migration.active_copy().filter(|_| migration.live.is_none()) {
         Some((_, PASS_RUNNING)) => format!("pass 1 of 2: {text}"),
-        Some((_, PASS_STOPPED)) => format!("pass 2 of 2, while it is stopped: {text}"),
+        Some((_, PASS_STOPPED)) => {
+            format!("pass 2 of 2, while it is stopped: {text}{}", describe_downtime(ctx, operation))
+        }
         Some(_) => format!("copying back: {text}"),
         None => text,
     }
 }
 
+/// Says how long ago the instance of a migration was told to stop, such as `; down for 3 s`.
+fn describe_downtime(ctx: &ViewContext<'_>, operation: &Operation) -> String {
+    let stop = operation.history.iter().rfind(|note| note.step == OperationStep::Switchover);
+    let down = stop.map(|note| round_to_seconds(ctx.wall_age(note.at))).filter(|down| down.0 >= 1_000);
+    down.map(|down| format!("; down for {}", down.format_rounded())).unwrap_or_default()
+}
+
+/// Describes the copy that a migration is making, such as `copying, pass 1 of 2: 133 MiB of 300 MiB`. Each pass counts
+/// its own bytes, so they are never more than the size of the state.
+pub(super) fn describe_copy(ctx: &ViewContext<'_>, id: OperationId) -> Option<String> {
+    let operation = ctx.state.operations.get(&id)?;
+    let OperationKind::Migration(migration) = &operation.kind else { return None };
+    let copy = running_transfer(ctx, id, migration).filter(|copy| copy.bytes_total > 0)?;
+    let bytes = format!("{} of {}", format_bytes(copy.bytes_done), format_bytes(copy.bytes_total));
+    Some(match copy.pass {
+        _ if migration.live.is_some() || migration.moves_only_data() => format!("copying: {bytes}"),
+        PASS_RUNNING => format!("copying, pass 1 of 2: {bytes}"),
+        PASS_STOPPED => format!("copying, pass 2 of 2: {bytes}{}", describe_downtime(ctx, operation)),
+        _ => format!("copying back: {bytes}"),
+    })
+}
+
+/// Says what an operation is doing, as the next step of a subject that waits for it.
+pub(super) fn describe_progress(ctx: &ViewContext<'_>, id: OperationId) -> String {
+    match describe_copy(ctx, id) {
+        Some(copy) => format!("operation {id} is {copy}"),
+        None => format!("operation {id} continues"),
+    }
+}
+
 fn migration_row(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     id: OperationId,
     operation: &Operation,
     migration: &MigrationRecord,
     blank: OperationView,
 ) -> OperationView {
-    let copy = running_transfer(sight, id, migration);
+    let copy = running_transfer(ctx, id, migration);
     let (done, total) = copy.map_or((0, 0), |copy| (copy.bytes_done, copy.bytes_total));
     let since = operation.history.last().map_or(operation.begun_at, |note| note.at);
-    let elapsed = sight.wall_age(since).0;
+    let elapsed = ctx.wall_age(since).0;
     let rate = done.saturating_mul(1_000).checked_div(elapsed).unwrap_or(0);
     // The second pass skips what is unchanged, so its total is only an upper bound.
     let is_total_known = migration.phase != MigrationPhase::Switchover;
@@ -186,20 +218,20 @@ fn migration_row(
         bytes_total: migration.bytes.saturating_add(total),
         rate,
         eta_ms: eta,
-        worst_case_end: Some(WallMs(operation.begun_at.0.saturating_add(max_move_time(sight, migration).0))),
+        worst_case_end: Some(WallMs(operation.begun_at.0.saturating_add(max_move_time(ctx, migration).0))),
         ..blank
     }
 }
 
-/// The copy under way, as the node that fetches it reports. A complete one counts until State has its bytes, so that
-/// progress never falls back.
+/// Returns the current copy, as reported by the fetching node. A completed copy counts until State includes its bytes,
+/// so that the progress never decreases.
 fn running_transfer<'a>(
-    sight: &ViewContext<'a>,
+    ctx: &ViewContext<'a>,
     id: OperationId,
     migration: &MigrationRecord,
 ) -> Option<&'a TransferReport> {
     let (fetches, _) = migration.active_copy()?;
-    let heard = sight.last_report(fetches)?;
+    let heard = ctx.last_report(fetches)?;
     heard
         .report
         .transfers
@@ -209,12 +241,12 @@ fn running_transfer<'a>(
 }
 
 fn rollout_row(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     operation: &Operation,
     rollout: &RolloutRecord,
     blank: OperationView,
 ) -> OperationView {
-    let older = sight
+    let older = ctx
         .state
         .slots
         .range(slot_range(&rollout.service))
@@ -225,10 +257,10 @@ fn rollout_row(
     let done = match operation.ended.as_ref().map(|end| &end.result) {
         None => total - older,
         Some(OperationResult::Done) => total,
-        // What came later may have replaced the rest.
+        // The rollout did not succeed, so never show it as complete, even if a later one replaced the rest.
         Some(_) => (total - older).min(total.saturating_sub(1)),
     };
-    let progress = sight.state.rollouts.get(&rollout.service).filter(|it| it.stage != RolloutStage::Done);
+    let progress = ctx.state.rollouts.get(&rollout.service).filter(|it| it.stage != RolloutStage::Done);
     OperationView {
         phase: progress
             .map_or("running", |it| if it.is_paused { "paused" } else { it.stage.name() })
@@ -242,14 +274,14 @@ fn rollout_row(
 }
 
 fn fence_row(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     operation: &Operation,
     fence: &FenceRecord,
     blank: OperationView,
 ) -> OperationView {
-    let levels = sight.state.nodes.get(&fence.node).map_or(&[][..], |record| &record.facts.fencing);
+    let levels = ctx.state.nodes.get(&fence.node).map_or(&[][..], |record| &record.facts.fencing);
     let longest: u64 = levels.iter().flatten().map(|method| method.max_total_time().0).sum();
-    // All methods of one level have to prove it: those before the current one have.
+    // Every method of a level must succeed, and those before the current method already have.
     let total = levels.get(fence.level as usize).map_or(1, |level| level.len().max(1) as u64);
     let done = if fence.phase == FencePhase::Proven { total } else { u64::from(fence.method).min(total) };
     OperationView {
@@ -260,14 +292,14 @@ fn fence_row(
         done,
         total,
         worst_case_end: Some(WallMs(operation.begun_at.0.saturating_add(longest))),
-        fence: Some(super::fencing::fence_run_view(sight, operation, fence)),
+        fence: Some(super::fencing::fence_run_view(ctx, operation, fence)),
         ..blank
     }
 }
 
-/// Stop, start and judge at the target, then all of it once more on the way back.
-fn max_move_time(sight: &ViewContext<'_>, migration: &MigrationRecord) -> Millis {
-    let spec = sight.service_of(&migration.slot).map(|service| &service.spec);
+/// Returns the worst-case duration of a migration: stop, start and health check, and the same again to roll back.
+fn max_move_time(ctx: &ViewContext<'_>, migration: &MigrationRecord) -> Millis {
+    let spec = ctx.service_of(&migration.slot).map(|service| &service.spec);
     spec.map_or(Millis(0), |spec| Millis(max_one_way_time(spec).0.saturating_mul(2)))
 }
 
@@ -277,15 +309,17 @@ pub(super) fn max_one_way_time(spec: &ServiceSpec) -> Millis {
 }
 
 fn latest_drain_end(
-    sight: &ViewContext<'_>,
+    ctx: &ViewContext<'_>,
     operation: &Operation,
-    lanes: u32,
-    node: &crate::ids::NodeId,
+    max_in_flight: u32,
+    node: &quorate_model::ids::NodeId,
 ) -> WallMs {
-    let spans = sight.state.claims_on_node(node).filter_map(|(slot, _)| sight.service_of(slot));
+    let spans = ctx.state.claims_on_node(node).filter_map(|(slot, _)| ctx.service_of(slot));
     let spans: Vec<_> =
         spans.map(|service| (&service.spec.name, max_one_way_time(&service.spec).0 * 2)).collect();
-    let (mut serial, mut parallel, mut longest) = (0_u64, 0_u64, 0);
+    let mut serial = 0_u64;
+    let mut parallel = 0_u64;
+    let mut longest = 0;
     // The instances of one service move one after the other, however many moves are allowed.
     for of_service in spans.chunk_by(|one, next| one.0 == next.0) {
         match of_service {
@@ -293,6 +327,6 @@ fn latest_drain_end(
             _ => serial += of_service.iter().map(|(_, span)| span).sum::<u64>(),
         }
     }
-    let start = sight.input.at.max(operation.begun_at);
-    WallMs(start.0.saturating_add(serial + longest + (parallel - longest) / u64::from(lanes.max(1))))
+    let start = ctx.input.at.max(operation.begun_at);
+    WallMs(start.0.saturating_add(serial + longest + (parallel - longest) / u64::from(max_in_flight.max(1))))
 }

@@ -1,43 +1,43 @@
-//! Views of earlier moments: how one is asked for, which are worth a stop, and what differs between two.
+//! Recorded views: how to select one, which ones contain news, and how two views differ.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_model::sorted::join_sorted;
+use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
 use super::model::ClusterView;
-use crate::sorted::join_sorted;
-use crate::units::WallMs;
 
-/// Which recorded view is meant, beside a time.
+/// Selects a recorded view relative to a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HistoryStep {
-    /// The last one until that time; the oldest, if there is none.
+    /// The last view at or before the time, or else the oldest view.
     At,
-    /// The last one with news before it; else the oldest.
+    /// The last view with news before the time, or else the oldest view.
     Back,
-    /// The first one with news after it; else the newest.
+    /// The first view with news after the time, or else the newest view.
     Forward,
 }
 
 /// A recorded view. Programs rely on the field names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastView {
-    /// Its own time says when it was recorded.
+    /// The view. Its `at` field is the time of recording.
     pub view: Arc<ClusterView>,
     /// How far back the history goes.
     pub oldest: WallMs,
-    /// Was nothing recorded after it?
+    /// True if no later view was recorded.
     pub is_newest: bool,
 }
 
-/// Has something happened between two views, beyond ages and loads?
+/// True if two views differ in more than ages and loads.
 pub fn has_news(old: &ClusterView, new: &ClusterView) -> bool {
     fn summarize(view: &ClusterView) -> impl PartialEq {
         let nodes: Vec<_> = view.nodes.values().map(|node| node.state).collect();
         let services: Vec<_> = view.services.values().map(|service| service.replicas).collect();
-        let standing = (view.standing.quorum, &view.standing.leader, view.links.sides.len());
-        (&view.verdict.word, standing, view.events.last(), view.sightings.last(), nodes, services)
+        let quorum_status = (view.standing.quorum, &view.standing.leader, view.links.sides.len());
+        (&view.verdict.word, quorum_status, view.events.last(), view.sightings.last(), nodes, services)
     }
     summarize(old) != summarize(new)
 }
@@ -47,15 +47,16 @@ pub fn has_news(old: &ClusterView, new: &ClusterView) -> bool {
 pub struct ViewDifference {
     /// Such as `node n2`.
     pub subject: String,
-    /// `None` if it was not there.
+    /// The earlier state; `None` if the subject did not exist.
     pub before: Option<String>,
-    /// `None` if it is gone.
+    /// The later state; `None` if the subject no longer exists.
     pub after: Option<String>,
 }
 
-/// What differs in the cluster, its nodes, services and instances.
+/// Lists the differences in the cluster, its nodes, services and instances.
 pub fn compare_views(old: &ClusterView, new: &ClusterView) -> Vec<ViewDifference> {
-    let (old, new) = (list_facts(old), list_facts(new));
+    let old = list_facts(old);
+    let new = list_facts(new);
     let changed = join_sorted(&old, &new).filter(|(_, before, after)| before != after);
     changed
         .map(|((_, subject), before, after)| ViewDifference {
@@ -66,7 +67,7 @@ pub fn compare_views(old: &ClusterView, new: &ClusterView) -> Vec<ViewDifference
         .collect()
 }
 
-/// By rank and subject.
+/// Summarises each subject in a view, keyed by sort rank and subject.
 fn list_facts(view: &ClusterView) -> BTreeMap<(u8, String), String> {
     fn name_of(state: impl Serialize) -> String {
         serde_json::to_string(&state).unwrap_or_default().replace('"', "")

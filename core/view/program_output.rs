@@ -1,45 +1,45 @@
-//! What a program wrote for a terminal, made harmless for one: text, tabs and colours stay; what would move the cursor,
-//! set a title or do anything else is left out. The cockpit and the command line both use it.
+//! Sanitises a program's output for a terminal. Text, tabs and colours are kept; sequences that move the cursor, set a
+//! title or do anything else are removed. Used by both the cockpit and the command line.
 
-use crate::view::is_unsafe_in_terminal;
+use quorate_model::text::is_unsafe_in_terminal;
 
-/// No colour has longer parameters.
+/// No colour sequence has longer parameters.
 const MAX_PARAMETER_BYTES: usize = 64;
 
-/// Of colours chosen one after another without an end, so many count.
+/// The most colour sequences that are carried over when a line is overwritten.
 const MAX_KEPT_COLOURS: usize = 16;
 
-/// Where the next character stands in a control sequence.
+/// The parser's position within a control sequence.
 #[derive(Debug, Default, PartialEq, Eq)]
 enum EscapeState {
-    /// In none.
+    /// Outside any sequence.
     #[default]
     Text,
     /// After an escape character.
     Escape,
-    /// In the parameters of a control sequence; these came so far.
+    /// In the parameters of a control sequence; holds the parameters read so far.
     Parameters(String),
-    /// In a string for the terminal itself, such as its title.
+    /// In a string addressed to the terminal itself, such as a window title.
     Command,
 }
 
-/// What may be shown of a program's output.
+/// A part of a program's output that is safe to show.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OutputItem {
-    /// A character of its text.
+    /// A text character.
     Char(char),
     /// The parameters of a sequence that chooses colours, such as `1;31`.
     Colour(String),
 }
 
-/// Takes in a program's output and gives back what may be shown.
+/// Filters a program's output, character by character, down to what is safe to show.
 #[derive(Debug, Default)]
 pub struct EscapeFilter(EscapeState);
 
 impl EscapeFilter {
-    /// What the next character adds.
+    /// Consumes one character, and returns the item that it completes, if any.
     pub fn filter(&mut self, c: char) -> Option<OutputItem> {
-        // Every control sequence ends with its line, so that no output hides what follows.
+        // A newline ends any control sequence, so that an unterminated sequence cannot hide later output.
         if c == '\n' {
             self.0 = EscapeState::Text;
             return Some(OutputItem::Char(c));
@@ -73,25 +73,26 @@ impl EscapeFilter {
     }
 }
 
-/// Do these parameters of a sequence that ends with `m` choose colours? With a private mark they do something else.
+/// True if the parameters of a sequence ending in `m` select colours. A private marker gives them another meaning.
 fn is_colour(parameters: &str) -> bool {
     parameters.bytes().all(|byte| byte.is_ascii_digit() || byte == b';' || byte == b':')
 }
 
-/// One line of a program's output as a terminal would have it in the end: of what was written over, the last.
+/// One line of a program's output as a terminal would finally show it, with overwritten text removed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OutputLine {
-    /// What can be read, without any control character but tabs.
+    /// The visible text, without control characters other than tabs.
     pub text: String,
-    /// The parameters of the sequences that choose colours, each with the place in the text that it stands before.
+    /// The parameters of each colour sequence, with the byte offset in `text` at which it takes effect.
     pub colours: Vec<(usize, String)>,
 }
 
 impl OutputLine {
-    /// Reads a line without its end.
+    /// Parses a line without its line ending.
     pub fn parse(line: &str) -> Self {
-        let (mut filter, mut shown) = (EscapeFilter::default(), Self::default());
-        // A progress bar goes back to the start and writes its line anew.
+        let mut filter = EscapeFilter::default();
+        let mut shown = Self::default();
+        // A progress bar returns to the start of the line and overwrites it.
         let mut returned = false;
         for c in line.chars() {
             match c {
@@ -118,19 +119,20 @@ impl OutputLine {
         shown
     }
 
-    /// Begins the line anew. Colours that were chosen and not given up still hold.
+    /// Clears the line. Colours that were selected and not reset still apply.
     fn write_over(&mut self) {
         self.text.clear();
         let is_reset = |(_, parameters): &(usize, String)| matches!(parameters.as_str(), "" | "0");
-        let given_up = self.colours.iter().rposition(is_reset).map_or(0, |at| at + 1);
-        let given_up = given_up.max(self.colours.len().saturating_sub(MAX_KEPT_COLOURS));
-        self.colours.drain(..given_up);
+        let obsolete_count = self.colours.iter().rposition(is_reset).map_or(0, |at| at + 1);
+        let obsolete_count = obsolete_count.max(self.colours.len().saturating_sub(MAX_KEPT_COLOURS));
+        self.colours.drain(..obsolete_count);
         self.colours.iter_mut().for_each(|(at, _)| *at = 0);
     }
 
-    /// The line with its colours, for a terminal; none of them goes on after it.
+    /// Returns the line with its colour sequences, followed by a reset so that no colour leaks into later output.
     pub fn to_terminal(&self) -> String {
-        let (mut text, mut from) = (String::with_capacity(self.text.len()), 0);
+        let mut text = String::with_capacity(self.text.len());
+        let mut from = 0;
         for (at, parameters) in &self.colours {
             text.push_str(&self.text[from..*at]);
             text.push_str(&format!("\u{1b}[{parameters}m"));

@@ -1,32 +1,32 @@
-//! Which releases a cluster runs, and how an upgrade goes on: one node at a time, the leader last.
+//! The releases that a cluster runs, and the next step of an upgrade: one node at a time, the leader last.
 
 use std::collections::BTreeMap;
 
+use quorate_model::ids::NodeId;
+use quorate_model::level::{FeatureLevel, parse_version};
 use serde::{Deserialize, Serialize};
 
 use super::model::{ClusterView, NodeState, NodeView};
-use crate::ids::NodeId;
-use crate::level::{FeatureLevel, parse_version};
-use crate::view::messages::join_with_and;
+use crate::wording::join_with_and;
 
 /// The state of an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeStatus {
-    /// Do nodes run different releases?
+    /// True if nodes run different releases.
     pub mixed: bool,
     /// The newest release that any node runs.
     pub newest: String,
-    /// The first release that can still join: no older one reads what the cluster uses by now.
+    /// The oldest release that can still join. Older releases cannot read what the cluster already uses.
     pub oldest_allowed: String,
-    /// Nodes that run an older one than the newest, in the order in which to upgrade them.
+    /// The nodes that run an older release than the newest, in the order in which to upgrade them.
     pub behind: Vec<NodeId>,
-    /// Can the cluster use all that the newest release brings, without doing so yet?
+    /// True if all nodes run the newest release, but the cluster's feature level has not been raised yet.
     pub can_finish: bool,
     /// What to do next, in a sentence.
     pub next: String,
 }
 
-/// Reads it from a view.
+/// Derives the upgrade status from a view.
 pub fn upgrade_status(view: &ClusterView) -> UpgradeStatus {
     let newest = view.nodes.values().max_by_key(|node| parse_version(&node.release));
     let newest = newest.map(|node| node.release.clone()).unwrap_or_default();
@@ -67,7 +67,7 @@ pub fn upgrade_status(view: &ClusterView) -> UpgradeStatus {
     }
 }
 
-/// For the first line of the screen, as long as releases are mixed.
+/// Describes mixed releases for the headline. Returns `None` if all nodes run the same release.
 pub(super) fn describe_mixed_releases(view: &ClusterView) -> Option<String> {
     let mut nodes: BTreeMap<&str, Vec<&NodeId>> = BTreeMap::new();
     for node in view.nodes.values() {

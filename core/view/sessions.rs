@@ -1,23 +1,22 @@
-//! Groups of sessions as rows. They never hold a session's id. Scripts rely on the field names.
+//! The rows of session groups. They never contain a session's id. Scripts rely on the field names.
 
+use quorate_model::ids::ServiceName;
+use quorate_model::session::SessionRecord;
+use quorate_model::units::WallMs;
+use quorate_state::State;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::ids::ServiceName;
-use crate::session::SessionRecord;
-use crate::state::State;
-use crate::units::WallMs;
 
 /// The programs that have joined one group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SessionGroupView {
     /// The election, service or pool of workers.
     pub group: ServiceName,
-    /// In the order in which they came, and would lead.
+    /// The members in joining order, which is also the order of succession for leadership.
     pub members: Vec<MemberView>,
 }
 
-/// One of them.
+/// A member of a session group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberView {
     /// Its name.
@@ -26,13 +25,13 @@ pub struct MemberView {
     pub role: String,
     /// The fencing token of a leader.
     pub token: Option<String>,
-    /// Where it is reached.
+    /// The host at which the member is reached.
     pub host: String,
-    /// 0 if it has none.
+    /// The member's port; 0 if it has none.
     pub port: u16,
-    /// Its own text.
+    /// Free-form text supplied by the member.
     pub metadata: String,
-    /// How long a renewal holds.
+    /// How long the session lasts after each renewal.
     pub ttl_ms: u64,
     /// When it joined.
     pub since: WallMs,

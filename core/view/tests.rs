@@ -1,9 +1,11 @@
 //! What an operator reads in each situation, whole, as text.
 
 mod alone;
+mod changes;
 mod copy_progress;
 mod data;
 mod data_previews;
+mod disks;
 mod follow;
 mod incidents;
 mod planned;
@@ -15,23 +17,23 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-
-use super::{ClusterKind, ClusterView, Severity, ViewInput, explain_subject, has_left_cluster, view};
-use crate::command::{Actor, Command, NodeAdmission, NodeFacts, OperationStep, Proposal};
-use crate::ids::{
+use quorate_model::ids::{
     BootId, ClusterId, DiskId, InstanceId, LeaseEpoch, MachineId, NodeId, OperationId, RaftId, Revision,
     ServiceName, SlotId, Token,
 };
-use crate::lease::Lease;
-use crate::observation::{
+use quorate_model::lease::Lease;
+use quorate_model::observation::{
     ExitKind, ExitReason, GuardReport, Health, InstancePhase, InstanceReport, InstanceUsage, NodeReport,
     NodeUsage, NodeVerdict, Observed, RaftObserved, ReceivedReport, SlotReport, Verdicts,
 };
-use crate::plan_report::{EvidenceItem, Refusal, Subject, WaitCause, Waiting};
-use crate::reach::Reachability;
-use crate::spec::{Resources, SpecDefaults, parse_service};
-use crate::state::{ClusterSettings, Reply, State};
-use crate::units::{BootMs, CpuMillis, Millis, WallMs};
+use quorate_model::reach::Reachability;
+use quorate_model::spec::{Resources, SpecDefaults, parse_service};
+use quorate_model::units::{BootMs, CpuMillis, Millis, WallMs};
+use quorate_state::command::{Actor, Command, NodeAdmission, NodeFacts, OperationStep, Proposal};
+use quorate_state::plan_report::{EvidenceItem, Refusal, Subject, WaitCause, Waiting};
+use quorate_state::{ClusterSettings, Reply, State};
+
+use super::{ClusterKind, ClusterView, Severity, ViewInput, explain_subject, has_left_cluster, view};
 
 const NOW: BootMs = BootMs(100_000);
 const AT: WallMs = WallMs(1_000_000);
@@ -86,6 +88,7 @@ impl Scene {
             raft,
             state_hashes: BTreeMap::new(),
             deleted_data: BTreeMap::new(),
+            disks: BTreeMap::new(),
         };
         let lease = Lease {
             epoch: LeaseEpoch(1),
@@ -520,7 +523,7 @@ fn a_node_without_a_cluster_says_how_to_begin() {
 #[test]
 fn what_runs_under_a_void_token_is_shown_until_it_is_gone() {
     let mut s = three_with_services();
-    let void = Token { epoch: crate::ids::Epoch(1), revision: Revision(1) };
+    let void = Token { epoch: quorate_model::ids::Epoch(1), revision: Revision(1) };
     s.report("web/0", "n2", void, InstancePhase::Running, Health::Healthy);
     let view = s.view(None);
     assert!(view.instances.contains_key("web/0@1.1"));

@@ -1,14 +1,16 @@
-//! Sums that a view shows, kept from one to the next: what each node was granted, and how all services stand.
+//! Totals that are maintained incrementally from view to view: the grants of each node, and the health of all services.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::event::Severity;
-use crate::ids::{NodeId, ServiceName, SlotId};
-use crate::spec::Resources;
-use crate::state::State;
-use crate::view::model::ServiceView;
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::Resources;
+use quorate_state::State;
+use quorate_state::event::Severity;
 
-/// Exclusive slots of one node that are named.
+use crate::model::ServiceView;
+use crate::rollouts::describe_failed_deploy;
+
+/// The most exclusive slots that are listed for one node.
 const MAX_EXCLUSIVE: usize = 16;
 
 /// What is reserved on a node.
@@ -18,7 +20,7 @@ pub(super) struct GrantedTotals {
     pub reserved: Resources,
 }
 
-/// For each node with claims: their sums, and the first exclusive slots among them.
+/// For each node with claims: the totals of its claims, and its first exclusive slots.
 #[derive(Debug, Clone, Default)]
 pub(super) struct GrantedByNode(BTreeMap<NodeId, (GrantedTotals, Vec<SlotId>)>);
 
@@ -45,14 +47,16 @@ impl GrantedByNode {
     }
 }
 
-/// Over the rows of all services.
+/// Totals over the rows of all services.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ServiceTotals {
     pub wanted: u32,
-    /// Of the wanted instances.
+    /// The number of healthy instances, capped for each service at the wanted number.
     pub healthy: u32,
-    /// The services that need a look.
+    /// The services that need attention.
     pub troubled: BTreeSet<ServiceName>,
+    /// The services whose last deploy failed and was rolled back.
+    pub rolled_back: BTreeSet<ServiceName>,
 }
 
 impl ServiceTotals {
@@ -61,10 +65,12 @@ impl ServiceTotals {
             self.wanted -= old.replicas.wanted;
             self.healthy -= old.replicas.healthy.min(old.replicas.wanted);
             self.troubled.remove(&old.name);
+            self.rolled_back.remove(&old.name);
         }
         if let Some(new) = new {
             self.wanted += new.replicas.wanted;
             self.healthy += new.replicas.healthy.min(new.replicas.wanted);
+            self.rolled_back.extend(describe_failed_deploy(new).map(|_| new.name.clone()));
             if new.verdict.level >= Severity::Warning {
                 self.troubled.insert(new.name.clone());
             }

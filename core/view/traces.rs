@@ -1,21 +1,20 @@
-//! Operations as spans of a trace. Ids follow from the cluster and the operation's number, so every node finds the same
-//! trace without one being passed through the log.
+//! Converts operations to trace spans. Ids are derived from the cluster id and the operation's number, so every node
+//! computes the same trace without any trace context in the log.
 
+use quorate_model::effect::Effect;
+use quorate_model::ids::{OperationId, SlotId};
+use quorate_model::units::WallMs;
+use quorate_state::{Operation, OperationKind, OperationResult, State};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::effect::Effect;
-use crate::ids::{OperationId, SlotId};
-use crate::state::{Operation, OperationKind, OperationResult, State};
-use crate::units::WallMs;
-
-/// One piece of an operation.
+/// One span of an operation's trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceSpan {
-    /// That of the operation, or of the drain that it belongs to.
+    /// The trace id of the operation, or of its parent drain.
     pub trace: u128,
-    /// Unique within the trace.
+    /// The span id, unique within the trace.
     pub id: u64,
-    /// The span that it is a part of.
+    /// The id of the parent span.
     pub parent: Option<u64>,
     /// Such as `start web/0`.
     pub name: String,
@@ -23,7 +22,7 @@ pub struct TraceSpan {
     pub start: WallMs,
     /// When it ended.
     pub end: WallMs,
-    /// For searches.
+    /// Attributes by which the span can be searched.
     pub attributes: Vec<(&'static str, String)>,
     /// Why it failed, if it did.
     pub error: Option<String>,
@@ -33,7 +32,7 @@ fn operation_span_id(operation: OperationId) -> u64 {
     xxh3_64(&operation.0.to_be_bytes())
 }
 
-/// A part of an operation that has yet to be given its end.
+/// Creates a child span of an operation. The caller sets the end time.
 fn child_span(state: &State, operation: OperationId, name: String, start: WallMs) -> TraceSpan {
     let root = state.operations.get(&operation).and_then(|it| it.kind.parent_drain()).unwrap_or(operation);
     TraceSpan {
@@ -48,12 +47,12 @@ fn child_span(state: &State, operation: OperationId, name: String, start: WallMs
     }
 }
 
-/// The call that began an operation, until it was committed.
+/// Creates the span of the request that began an operation, which lasts until the request is committed.
 pub fn request_span(state: &State, operation: OperationId, start: WallMs) -> TraceSpan {
     child_span(state, operation, "request".to_owned(), start)
 }
 
-/// An effect that begins now, if it is part of an operation.
+/// Creates the span of an effect that begins now, if the effect is part of an operation.
 pub fn effect_span(state: &State, effect: &Effect, now: WallMs) -> Option<TraceSpan> {
     let find_operation = |slot: &SlotId| {
         let concerns_slot = |kind: &OperationKind| match kind {
@@ -82,7 +81,7 @@ pub fn effect_span(state: &State, effect: &Effect, now: WallMs) -> Option<TraceS
     Some(child_span(state, operation, name, now))
 }
 
-/// The operations that ended between two States, each with its steps.
+/// Returns the spans of the operations that ended between two States, including their steps.
 pub fn operation_spans(before: &State, state: &State) -> Vec<TraceSpan> {
     let was_over = |id: &&OperationId| before.operations.get(id).is_some_and(|it| it.ended.is_some());
     let changed = state.operations.changed_keys(&before.operations).filter(|id| !was_over(id));

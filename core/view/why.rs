@@ -1,27 +1,27 @@
-//! The answer to `why`: taken from the view, so that it never differs from what is on screen.
+//! Answers `why` from the view, so that the answer never differs from what is on screen.
 
 use std::sync::Arc;
 
-use super::model::{ClusterView, Explanation, NextStepView, OperationKindView, OperationView};
-use crate::ids::{NodeId, OperationId, ServiceName};
+use quorate_model::ids::{NodeId, OperationId, ServiceName};
 
-/// Steps of an operation that an answer repeats.
+use super::model::{ClusterView, Explanation, NextStepView, NoteView, OperationKindView, OperationView};
+
+/// The most steps of an operation that an answer lists.
 const MAX_HISTORY_STEPS: usize = 6;
 
-/// Why a node, service, slot, instance or operation is as it is; `cluster` asks about the whole. Of several that have
-/// the name, the first of [`explain_subjects`].
+/// Explains a node, service, slot, instance or operation; the subject `cluster` means the whole cluster. If several
+/// subjects have the name, returns the first of [`explain_subjects`].
 pub fn explain_subject(view: &ClusterView, subject: &str) -> Option<Arc<Explanation>> {
     explain_subjects(view, subject).into_iter().next()
 }
 
-/// Everything that has this name, each with why it is as it is. A kind before the name (`node/n2`, `operation 7`)
-/// settles what is meant.
+/// Explains every subject that has this name. A kind before the name (`node/n2`, `operation 7`) disambiguates.
 pub fn explain_subjects(view: &ClusterView, subject: &str) -> Vec<Arc<Explanation>> {
     let subject = subject.trim();
     if let Some((kind, name)) = subject.split_once(' ') {
         return explain_kind(view, kind, name).into_iter().collect();
     }
-    // A service may be called `node`, and `node/0` is then its first instance as well.
+    // A service may be called `node`, in which case `node/0` also names its first instance.
     let exact = subject.split_once('/').and_then(|(kind, name)| explain_kind(view, kind, name));
     let whole = (subject == "cluster" || subject.is_empty()).then(|| Arc::new(explain_cluster(view)));
     let found = [
@@ -55,13 +55,13 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
     view.services.get(&name.parse::<ServiceName>().ok()?).map(|service| service.why.clone())
 }
 
-/// By its full name, or the row of a slot that says most: of its newest claim, or that it waits.
+/// Explains an instance by its full id, or else a slot by its last row, or else the slot's idle data.
 fn find_instance_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>> {
     let whole = view.instances.get(name);
-    let of_slot = || view.instances.values().rev().find(|copy| copy.slot == name);
+    let of_slot = || view.instances.values().rev().find(|instance| instance.slot == name);
     let of_data =
         || view.data.get(name).map(|data| Arc::new(super::data_advice::explain_idle_data(data, view.at)));
-    whole.or_else(of_slot).map(|copy| copy.why.clone()).or_else(of_data)
+    whole.or_else(of_slot).map(|instance| instance.why.clone()).or_else(of_data)
 }
 
 fn explain_operation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>> {
@@ -72,8 +72,8 @@ fn explain_operation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>>
         None => format!("{title} is {}: {} of {}", operation.phase, operation.done, operation.total),
     };
     let blocked = operation.blocked.iter().map(|blocked| format!("{}: {}", blocked.what, blocked.why));
-    // What its steps said, the newest first: the reason of a failure is often in the one before.
-    let told = operation.history.iter().rev().take(MAX_HISTORY_STEPS).map(|note| note.text.clone());
+    // List the steps newest first: the reason for a failure is often in the preceding step.
+    let steps = operation.history.iter().rev().take(MAX_HISTORY_STEPS).map(NoteView::describe);
     let cancel = operation.cancellable.then(|| NextStepView {
         what: "it is undone".to_owned(),
         when_ms: None,
@@ -87,7 +87,7 @@ fn explain_operation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>>
     Some(Arc::new(Explanation {
         subject: format!("operation {}", operation.id),
         verdict,
-        because: std::iter::once(describe_request(operation)).chain(blocked).chain(told).collect(),
+        because: std::iter::once(describe_request(operation)).chain(blocked).chain(steps).collect(),
         evidence: Vec::new(),
         next: end.into_iter().chain(cancel).collect(),
     }))

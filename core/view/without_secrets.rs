@@ -1,12 +1,13 @@
-//! The view for those who may look and not know: service files without their secrets.
+//! Masks the secrets in a view's service files, for users who may view the cluster but not read secrets.
 
 use std::sync::Arc;
 
-use crate::spec::ServiceSpec;
-use crate::view::{ClusterView, JobView, ServiceView, VersionView};
+use quorate_model::spec::ServiceSpec;
+
+use crate::{ClusterView, JobView, ServiceView, VersionView};
 
 impl ClusterView {
-    /// The same, with what service files may hold of secrets hidden.
+    /// Returns a copy of the view in which the potential secrets of service files are masked.
     #[must_use]
     pub fn without_secrets(&self) -> Self {
         let services =

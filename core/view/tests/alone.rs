@@ -1,8 +1,9 @@
 //! What a side without quorum says of the others: what it last heard, nothing that nobody can know there, and the
 //! way out.
 
+use quorate_model::reach::PartitionSide;
+
 use super::*;
-use crate::reach::PartitionSide;
 
 /// n1 alone: the processes of n2 and n3 ended ten seconds ago.
 fn alone() -> Scene {
@@ -33,7 +34,7 @@ fn the_way_back_to_a_quorum_is_named() {
     let view = alone().view(None);
     let told = &view.verdict.sentence;
     assert!(told.contains("To get quorum back: start n2 or n3 (1 more voter needed)"), "{told}");
-    assert!(told.contains("quorate raft recover"), "a majority may be lost for good: {told}");
+    assert!(told.contains("quorate raft recover --survivors n1"), "a majority may be lost for good: {told}");
     for subject in ["worker/0", "worker", "n3"] {
         let why = why_text(&view, subject);
         assert!(why.contains("start n2 or n3 (1 more voter needed)"), "{why}");
@@ -42,7 +43,9 @@ fn the_way_back_to_a_quorum_is_named() {
 
 #[test]
 fn what_was_last_heard_reads_as_that() {
-    let view = alone().view(None);
+    let mut s = alone();
+    s.verdicts.sides = vec![split::side(&["n2", "n3"], true, false), split::side(&["n1"], false, true)];
+    let view = s.view(None);
     let why = why_text(&view, "worker/0");
     assert!(why.contains("last heard 10 s ago: worker/0 ran on n3 and was healthy"), "{why}");
     assert!(!why.contains("worker/0 runs on n3"), "{why}");
@@ -61,7 +64,7 @@ fn nobody_is_said_to_replace_anything_while_no_side_has_a_quorum() {
     };
     let rows = told(&s);
     assert!(rows.contains("batch/0") && !rows.contains("others") && !rows.contains("elsewhere"), "{rows}");
-    assert!(rows.contains("nobody replaces it: no side has a quorum"), "{rows}");
+    assert!(rows.contains("nobody replaces it: probably no side has a quorum"), "{rows}");
     // Both on one side would be enough.
     s.verdicts.sides = vec![
         PartitionSide { majority: true, ..split::side(&["n2", "n3"], true, false) },
@@ -92,4 +95,33 @@ fn a_node_that_has_left_says_so_and_not_that_all_is_well() {
     let told = &view.verdict.sentence;
     assert!(told.contains("n1 has left this cluster") && told.contains("quorate join"), "{told}");
     assert_eq!(view.standing.sentence, "n1 has left this cluster");
+}
+
+#[test]
+fn instances_whose_leases_have_ended_everywhere_are_not_counted_as_healthy() {
+    let mut s = alone();
+    s.deploy("vault", "priority: critical");
+    s.runs("vault/0", "n3", InstancePhase::Running, Health::Healthy);
+    let killed = ExitReason { kind: ExitKind::LeaseExpired, code: None, signal: Some(9) };
+    for at in ["web/0", "batch/0"] {
+        let token = s.state.slots.get(&slot(at)).unwrap().claims[0].token;
+        s.report(at, "n1", token, InstancePhase::Exited(killed.clone()), Health::Unchecked);
+    }
+    split::unreached(&mut s, &["n2", "n3"], 60_000);
+    let view = s.view(None);
+    assert!(view.services.values().all(|service| service.replicas.healthy == 0));
+    let verdict = |name: &str| {
+        let verdict = &view.services[&name.parse::<ServiceName>().unwrap()].verdict;
+        format!("{}: {}", verdict.word, verdict.sentence)
+    };
+    assert!(verdict("web").starts_with("down: 0 of 2 instances running: all leases have probably ended"));
+    assert!(verdict("batch").starts_with("down: 0 of 1 instance running: all leases have ended"));
+    assert!(verdict("vault").ends_with("probably still running: vault/0 on n3"), "{}", verdict("vault"));
+    let kept = view.countdowns.iter().find(|countdown| countdown.subject == "vault/0").unwrap();
+    assert_eq!((kept.action.as_str(), kept.here.as_str(), kept.observed), ("KEEPS RUNNING", "1 (n3)", false));
+    assert!(
+        view.verdict.sentence.contains("Everything but vault has probably stopped"),
+        "{:?}",
+        view.verdict
+    );
 }

@@ -1,7 +1,8 @@
 //! The progress of a state copy names its pass, and its bytes never fall back.
 
+use quorate_model::observation::{TransferOutcome, TransferReport};
+
 use super::*;
-use crate::observation::{TransferOutcome, TransferReport};
 
 /// Has n2 report a pass with so many bytes of 1,000, and returns the operation's bytes and its wait.
 fn report_pass(
@@ -42,4 +43,8 @@ fn each_pass_is_named_and_adds_to_the_bytes() {
         bytes == 1_010 && why.starts_with("pass 2 of 2, while it is stopped: copied 10"),
         "{bytes}, {why}"
     );
+    let view = s.view(None);
+    let progress = "(copying, pass 2 of 2: 10 B of 1000 B; down for 9 s)";
+    assert!(view.verdict.sentence.contains(progress), "{:?}", view.verdict);
+    assert_eq!(view.operations[&operation].history[1].describe(), "copied 1000 B in pass 1");
 }

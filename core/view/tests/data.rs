@@ -1,15 +1,16 @@
 //! What an operator reads about data: the wait, the mark, the ways out, and drains that tell the truth.
 
+use quorate_model::data::{DataFolder, DataMark, MaxLoss};
+use quorate_model::evidence::Evidence;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::ExecutorFact;
+use quorate_model::spec::ExecutorKind;
+use quorate_model::units::MemoryMib;
+use quorate_state::command::DataChange;
+
 use super::*;
-use crate::command::DataChange;
-use crate::data::{DataFolder, DataMark, MaxLoss};
-use crate::evidence::Evidence;
-use crate::level::FeatureLevel;
-use crate::observation::ExecutorFact;
-use crate::spec::ExecutorKind;
-use crate::units::MemoryMib;
-use crate::view::delta::{ViewAssembler, diff_views};
-use crate::view::{DataCopyKind, ViewBuilder, find_alerts};
+use crate::delta::{ViewAssembler, diff_views};
+use crate::{DataCopyKind, ViewBuilder, find_alerts};
 
 pub(super) const STATEFUL: &str = "state: {dir: data}";
 
@@ -77,7 +78,7 @@ impl Scene {
 
     /// The view with the real planner's report. The builder that has seen every earlier one must make the same.
     fn look(&mut self, builder: &mut ViewBuilder) -> ClusterView {
-        self.waiting = crate::plan::plan(&self.state, &self.observed, &self.verdicts).waiting;
+        self.waiting = quorate_plan::plan(&self.state, &self.observed, &self.verdicts).waiting;
         let kept = builder.next_view(&self.input(None));
         assert_eq!(kept, self.view(None));
         kept
@@ -215,7 +216,7 @@ fn a_drain_counts_no_instance_whose_data_are_still_on_the_node_and_no_failed_mov
     let view = s.look(builder);
     assert_has(&view.verdict.sentence, &["n2 is being drained: 0 of 1 instance moved"]);
     assert!(!view.nodes[&id("n2")].drained);
-    let loss = crate::plan::Planner::default().forecast_loss(&s.state, &s.observed, &s.verdicts, &id("n2"));
+    let loss = quorate_plan::Planner::default().forecast_loss(&s.state, &s.observed, &s.verdicts, &id("n2"));
     assert_eq!(loss.unwrap().describe_harm().unwrap(), "db/0 would wait for its data");
 
     advance(&mut s, migration, OperationStep::Fail { because: "the disk is full".to_owned() });

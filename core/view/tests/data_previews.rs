@@ -1,10 +1,11 @@
 //! Previews and forecasts name the data that would be taken, put aside or left, and are silent where there are none.
 
+use quorate_plan::{Planner, PreviewOptions, preview_commands};
+use quorate_state::command::DataChange;
+use quorate_state::plan_report::{DataFate, Preview};
+
 use super::data::{STATEFUL, older, recording_cluster};
 use super::*;
-use crate::command::DataChange;
-use crate::plan::{Planner, PreviewOptions, preview_commands};
-use crate::plan_report::{DataFate, Preview};
 
 fn preview(s: &Scene, command: Command) -> Preview {
     let options = PreviewOptions { at: AT, checks_losses: false };

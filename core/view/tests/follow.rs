@@ -1,10 +1,11 @@
 //! What `--wait` learns from one view after the other.
 
+use quorate_model::ids::Token;
+use quorate_model::observation::{ExitKind, ExitReason, Health, InstancePhase};
+use quorate_state::command::{Command, OperationStep};
+
 use super::{NOW, Scene, id, slot};
-use crate::command::{Command, OperationStep};
-use crate::ids::Token;
-use crate::observation::{ExitKind, ExitReason, Health, InstancePhase};
-use crate::view::{FollowedRun, ServiceFollower, ServiceProgress};
+use crate::{FollowedRun, ServiceFollower, ServiceProgress};
 
 fn exited(kind: ExitKind, code: Option<i32>) -> ExitReason {
     ExitReason { kind, code, signal: None }

@@ -1,9 +1,10 @@
 //! What people are told of an alert whose level goes to and fro.
 
+use quorate_model::config::NotifyConfig;
+use quorate_state::incident::IncidentStatus;
+
 use super::*;
-use crate::config::NotifyConfig;
-use crate::incident::IncidentStatus;
-use crate::view::{IncidentStep, IncidentTracker};
+use crate::{IncidentStep, IncidentTracker};
 
 /// The notifications for a service that has these levels, one a second, where an alert has to last for 10 s.
 fn list_notifications(levels: &[Severity]) -> Vec<(IncidentStatus, Severity)> {

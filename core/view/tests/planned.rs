@@ -1,7 +1,8 @@
 //! Planned work is calm as long as it goes as planned; what cannot go on is never called healthy.
 
+use quorate_model::evidence::Evidence;
+
 use super::*;
-use crate::evidence::Evidence;
 
 /// db, which is critical, moves from n1 to n2 and has just started there.
 fn moved() -> Scene {

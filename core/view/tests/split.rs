@@ -1,10 +1,13 @@
 //! What either side of a split reads, and what of fencing.
 
+use quorate_model::fencing::FenceMethod;
+use quorate_model::ids::Segment;
+use quorate_model::reach::{
+    KnownRow, LinkFault, LinkReport, LinkVerdict, LinkVerdictKind, PartitionSide, ReachRow,
+};
+
 use super::*;
-use crate::fencing::FenceMethod;
-use crate::ids::Segment;
-use crate::reach::{KnownRow, LinkFault, LinkReport, LinkVerdict, LinkVerdictKind, PartitionSide, ReachRow};
-use crate::view::fence_terms;
+use crate::fence_terms;
 
 pub(super) fn side(nodes: &[&str], majority: bool, mine: bool) -> PartitionSide {
     let nodes: Vec<NodeId> = nodes.iter().map(|name| id(name)).collect();
@@ -61,16 +64,16 @@ fn a_split_is_the_first_thing_said_on_either_side() {
     assert_eq!(large.verdict.level, Severity::Critical);
     assert!(
         large.verdict.sentence.starts_with(
-            "SPLIT-BRAIN for 7 s: side A {n1 n2 n3} 3/5 voters HAS QUORUM = the side of n1; side B {n4 n5} 2/5 \
-             voters no quorum. "
+            "SPLIT-BRAIN for 7 s: you are on the majority side, which has quorum: n1, n2, n3 (3 of 5 voters). Cut \
+             off without quorum: n4, n5 (2 of 5 voters). "
         ),
         "{}",
         large.verdict.sentence
     );
     let small = split("n4").view(None);
     assert_eq!((small.verdict.level, small.verdict.word.as_str()), (Severity::Critical, "no quorum"));
-    let told = "SPLIT-BRAIN for 7 s: side A {n1 n2 n3} 3/5 voters HAS QUORUM; side B {n4 n5} 2/5 voters no quorum = \
-                the side of n4. Writes are refused here: n4 hears ";
+    let told = "SPLIT-BRAIN for 7 s: you are on the minority side: n4, n5 (2 of 5 voters). The other side probably \
+                has quorum: n1, n2, n3 (3 of 5 voters). Writes are refused here: n4 hears ";
     assert!(small.verdict.sentence.starts_with(told), "{}", small.verdict.sentence);
     let theirs = &small.links.sides[0];
     assert_eq!(
@@ -200,7 +203,7 @@ fn a_leader_cut_off_from_all_others_says_so_within_its_lease() {
     unreached(&mut s, &["n2", "n3"], 900);
     let view = s.view(None);
     assert_eq!((view.verdict.word.as_str(), view.standing.voters_heard), ("no quorum", 1));
-    let told = "n1 led and stands alone: no quorum acknowledges it for 900 ms";
+    let told = "n1 hears 1 of 3 voters and needs 2";
     assert!(view.verdict.sentence.contains(told), "{}", view.verdict.sentence);
 }
 
@@ -264,7 +267,7 @@ fn a_delay_before_a_fencing_is_counted_down_and_blocks_nothing() {
     let fencing = &view.nodes[&id("n4")].fencing;
     assert_eq!((fencing.expected_ms, &fencing.waiting), (Some(9_000), &None));
     let line = view.countdowns.iter().find(|c| c.subject == "node n4").unwrap();
-    assert_eq!((line.in_ms, line.action.as_str()), (Some(9_000), "is fenced"));
+    assert_eq!((line.in_ms, line.action.as_str()), (Some(9_000), "will be fenced"));
 }
 
 #[test]
@@ -278,4 +281,55 @@ fn a_leader_without_quorum_counts_its_followers_leases_from_its_last_answers() {
     let view = s.view(None);
     let batch = view.countdowns.iter().find(|c| c.subject == "batch/1").unwrap();
     assert_eq!((batch.in_ms, batch.action.as_str(), batch.observed), (Some(1_000), "IS KILLED", false));
+}
+
+/// n1 leads five voters, and lost n2, n3 and n4 half a second ago. Its probes still reach n5.
+fn leader_in_a_fresh_minority(ack_age: u64) -> Scene {
+    let mut s = Scene::new(&["n1", "n2", "n3", "n4", "n5"]);
+    s.state.cluster.settings.raft.election_max = Millis(2_000);
+    s.observed.raft.quorum_ack_age = Some(Millis(ack_age));
+    unreached(&mut s, &["n2", "n3", "n4", "n5"], 500);
+    let own = s.observed.reach.rows.get_mut(&id("n1")).unwrap();
+    Arc::make_mut(&mut own.row).links[3].ok = true;
+    s.verdicts.sides = vec![side(&["n2", "n3", "n4"], true, false), side(&["n1", "n5"], false, true)];
+    s
+}
+
+#[test]
+fn fewer_than_a_majority_are_no_quorum_from_the_first_second() {
+    let mut s = leader_in_a_fresh_minority(2_500);
+    s.waits(Subject::Node(id("n3")), WaitCause::Suspect { node: id("n3"), because: Vec::new() }, Some(2_000));
+    let view = s.view(None);
+    assert_eq!((view.standing.quorum, view.standing.voters_heard), (false, 2));
+    assert!(view.links.sides.iter().all(|side| side.quorum != side.mine));
+    assert_eq!(view.countdowns, [], "a minority declares nobody lost");
+    assert!(!fence_terms(&view, &view.nodes[&id("n3")]).allowed);
+}
+
+#[test]
+fn an_acknowledgement_from_after_the_failed_probes_is_still_a_quorum() {
+    let standing = leader_in_a_fresh_minority(100).view(None).standing;
+    assert_eq!((standing.quorum, standing.voters_heard), (true, 3));
+}
+
+#[test]
+fn a_peer_that_answers_on_the_minority_side_is_not_suspect() {
+    let mut s = leader_in_a_fresh_minority(7_000);
+    s.silent("n5", 7_000);
+    s.verdicts.nodes.insert(id("n5"), NodeVerdict::Suspect { because: Vec::new(), lost_in: Millis(1_000) });
+    let view = s.view(None);
+    let peer = &view.nodes[&id("n5")];
+    assert_eq!((peer.state, peer.isolated), (crate::NodeState::Alive, true));
+    assert_eq!(peer.why.verdict, "n5 is reachable, but has no lease");
+}
+
+#[test]
+fn a_node_that_an_operator_declared_dead_is_not_called_proven() {
+    let mut s = three_with_services();
+    s.silent("n2", 60_000);
+    s.lose("n2");
+    s.ok(Command::AttestDead { node: id("n2"), reason: "unplugged".to_owned() });
+    let view = s.view(None);
+    assert!(view.verdict.sentence.starts_with("n2 was declared dead by alice"), "{:?}", view.verdict);
+    assert!(why_text(&view, "n2").contains("because when n2 was declared lost: no heartbeat for 5 s"));
 }

@@ -1,0 +1,146 @@
+//! Builds the view that people see, as plain data: everything a node knows, as rows with an explanation each. This
+//! crate decides nothing; what is waiting and what happens next come from the planner's report.
+
+mod alerts;
+mod assets;
+mod builder;
+mod change_log;
+mod context;
+mod countdowns;
+mod data;
+mod data_advice;
+mod data_model;
+mod deleted;
+pub mod delta;
+mod disks;
+mod drains;
+mod encryption;
+mod ended_runs;
+mod evidence;
+mod explanation;
+mod fence_terms;
+mod fencing;
+mod fencing_model;
+mod follow;
+mod gaps;
+mod headline;
+mod history;
+mod incident_tracker;
+mod instances;
+mod isolation_stops;
+mod job_model;
+mod job_runs;
+mod jobs;
+mod link_model;
+mod links;
+mod local_events;
+mod messages;
+mod model;
+mod nodes;
+mod operation_model;
+mod operations;
+mod outlook;
+mod past;
+mod program_output;
+mod quorum_status;
+mod releases;
+mod rollouts;
+mod services;
+mod sessions;
+mod shown_events;
+#[cfg(test)]
+mod tests;
+mod totals;
+mod traces;
+mod why;
+mod without_quorum;
+mod without_secrets;
+mod wording;
+mod work;
+
+use std::collections::BTreeMap;
+
+pub use alerts::{Alert, find_alerts};
+pub use assets::AssetView;
+pub use builder::ViewBuilder;
+pub use data_advice::{WayOut, describe_data, list_ways_out};
+pub use data_model::{DataChoiceView, DataCopyKind, DataCopyView, DataView, DisplacedView};
+pub use deleted::{describe_deletion, format_days, left_data};
+pub use disks::{disk_severity, name_disk_trouble};
+pub use drains::find_finished_drain;
+pub use encryption::{encrypts, unencrypted_nodes};
+pub use fencing_model::{FenceMethodView, FenceRunView, FenceTestView, FencingView, MissingToolView};
+pub use follow::{FollowedRun, ServiceFollower, ServiceProgress};
+pub use headline::has_left_cluster;
+pub use history::{ClusterHistory, SAMPLE_INTERVAL};
+use imbl::OrdMap;
+pub use incident_tracker::{IncidentStep, IncidentTracker};
+pub use job_model::JobView;
+pub use job_runs::{AttemptView, OPEN_RUN_STATES, RunFilter, RunView, list_runs};
+pub use link_model::{ArbiterRow, LinkRow, LinkVerdictView, LinksView, Rtt, SideView};
+pub use model::{
+    BlockedView, ChangeView, ClusterKind, ClusterSummary, ClusterView, Countdown, EventView, EvidenceView,
+    ExitView, Explanation, FinishedView, Headline, InstanceState, InstanceView, NextStepView, NodeResources,
+    NodeState, NodeView, NoteView, OperationKindView, OperationView, QuorumStatus, RecoveryView,
+    ReplicaCounts, ServiceView, WaitingView,
+};
+pub use outlook::{LoadSample, LogProgressView, Outlook, OutlookQuery};
+pub use past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};
+pub use program_output::{EscapeFilter, OutputItem, OutputLine};
+pub use quorate_model::disk::{DiskCondition, DiskTrouble};
+use quorate_model::ids::NodeId;
+pub use quorate_model::job::{RunOutcome, describe_next_times};
+pub use quorate_model::observation::{
+    ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable,
+};
+use quorate_model::observation::{Observed, RaftObserved, Verdicts};
+pub use quorate_model::reach::LinkFault;
+use quorate_model::reach::Reachability;
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::State;
+pub use quorate_state::event::Severity;
+pub use quorate_state::plan_report::{
+    DataFate, FailoverTrigger, LostInstance, NOT_FORESEEN, NodeLoss, WITHOUT_NEWEST_DATA,
+};
+pub use quorate_state::{RolloutStage, TIMELINE_STEP};
+pub use releases::{UpgradeStatus, upgrade_status};
+pub use rollouts::{RollbackView, RolloutView, VersionView};
+pub use sessions::{MemberView, SessionGroupView};
+pub use traces::{TraceSpan, effect_span, operation_spans, request_span};
+pub use why::{explain_subject, explain_subjects};
+pub use wording::{format_count, operator_name};
+
+pub use crate::context::ViewInput;
+pub use crate::fence_terms::{FenceTerms, fence_terms};
+
+/// Builds the complete view of the cluster from one node at one moment.
+pub fn view(input: &ViewInput<'_>) -> ClusterView {
+    ViewBuilder::default().next_view(input)
+}
+
+/// Returns the empty view of a node that knows nothing yet.
+pub fn initial_view(me: &NodeId, kind: ClusterKind, now: BootMs, at: WallMs) -> ClusterView {
+    let observed = Observed {
+        me: me.clone(),
+        now,
+        nodes: OrdMap::new(),
+        known_since: OrdMap::new(),
+        reach: Reachability::default(),
+        raft: RaftObserved::default(),
+        state_hashes: BTreeMap::new(),
+        deleted_data: BTreeMap::new(),
+        disks: BTreeMap::new(),
+    };
+    view(&ViewInput {
+        state: &State::empty(),
+        observed: &observed,
+        verdicts: &Verdicts::default(),
+        waiting: &BTreeMap::new(),
+        waiting_age: Millis(0),
+        removed: false,
+        lease: None,
+        at,
+        kind,
+        previous: None,
+    })
+}

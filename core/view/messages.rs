@@ -1,0 +1,106 @@
+//! Describes each cause of waiting, and what happens next, in sentences for an operator on call.
+
+use quorate_state::plan_report::{WaitCause, Waiting};
+
+use crate::context::ViewContext;
+use crate::model::{EvidenceView, NextStepView, WaitingView};
+use crate::operations;
+
+/// True if an instance waits for its data, in which case evidence alone does not let it start elsewhere.
+pub(super) fn waits_for_data(waiting: &[Waiting]) -> bool {
+    waiting.iter().any(|waiting| matches!(waiting.cause, WaitCause::Data { .. }))
+}
+
+/// Returns the next steps for a waiting subject. With too few voters, the only step is to regain a quorum.
+pub(super) fn next_steps(ctx: &ViewContext<'_>, waiting: &[Waiting]) -> Vec<NextStepView> {
+    match &ctx.quorum_advice {
+        // The steps for an instance that waits for its data are added by `data_advice`.
+        None if waits_for_data(waiting) => Vec::new(),
+        None => waiting.iter().filter_map(|waiting| step_after_wait(ctx, waiting)).collect(),
+        Some(way) => vec![NextStepView {
+            what: "this node is read-only, and will accept changes again".to_owned(),
+            when_ms: None,
+            condition: Some(format!("quorum returns: {way}")),
+        }],
+    }
+}
+
+/// Returns the step that follows a wait, with its time and condition.
+fn step_after_wait(ctx: &ViewContext<'_>, waiting: &Waiting) -> Option<NextStepView> {
+    let step = |what: String, condition: Option<&str>| {
+        Some(NextStepView {
+            what,
+            when_ms: waiting.left.map(|left| left.0),
+            condition: condition.map(str::to_owned),
+        })
+    };
+    match &waiting.cause {
+        WaitCause::Evidence { node, then, items, .. } => {
+            let what = match then {
+                Some(then) => format!("it starts on {then}"),
+                None => "it may start elsewhere, as soon as a node fits".to_owned(),
+            };
+            if items.iter().any(|item| item.holds) {
+                step(what, None)
+            } else if waiting.left.is_some() {
+                step(what, Some(&format!("{node} stays silent")))
+            } else {
+                step(what, Some(&format!("{node} comes back, is fenced, or is attested dead")))
+            }
+        }
+        WaitCause::NoNodeFits { .. } => step("it starts".to_owned(), Some("a node fits")),
+        WaitCause::Suspect { node, .. } => {
+            step(format!("{node} will be declared lost"), Some("it stays silent"))
+        }
+        WaitCause::Stopping { node, .. } => {
+            step(format!("it counts as stopped on {node}"), Some("the node confirms the stop"))
+        }
+        WaitCause::Starting { .. } => None,
+        WaitCause::Backoff { node, .. } => step(format!("{node} starts it again"), None),
+        WaitCause::Ended { .. } => Some(NextStepView {
+            what: "it stays ended".to_owned(),
+            when_ms: None,
+            condition: Some("nobody restarts or deploys it".to_owned()),
+        }),
+        WaitCause::Operation { operation, .. } => step(operations::describe_progress(ctx, *operation), None),
+        WaitCause::Throttled { .. } => step("it is its turn".to_owned(), Some("another move ends")),
+        WaitCause::Health { node, .. } if waiting.left.is_some() => {
+            step(format!("{node} will restart it"), Some("it stays unhealthy"))
+        }
+        WaitCause::Recovery { .. } => step(
+            "it starts".to_owned(),
+            Some("each of them is heard, or proven dead: quorate attest NODE --dead --reason WHY"),
+        ),
+        WaitCause::Health { .. }
+        | WaitCause::Copying { .. }
+        | WaitCause::Data { .. }
+        | WaitCause::Other { .. } => None,
+        WaitCause::Fencing { detail, .. } | WaitCause::Operator { detail } => step(detail.clone(), None),
+    }
+}
+
+/// The evidence checklist of a cause that waits for evidence.
+pub(super) fn evidence_checklist(waiting: &[Waiting]) -> Vec<EvidenceView> {
+    let items = waiting.iter().find_map(|waiting| {
+        if let WaitCause::Evidence { items, .. } = &waiting.cause { Some(items) } else { None }
+    });
+    items
+        .into_iter()
+        .flatten()
+        .map(|item| EvidenceView {
+            kind: item.kind.clone(),
+            holds: item.holds,
+            detail: item.detail.clone(),
+            left_ms: item.left.filter(|_| !item.holds).map(|left| left.0),
+        })
+        .collect()
+}
+
+/// Converts waits to the form used in rows.
+pub(super) fn waiting_views(waiting: &[Waiting]) -> Vec<WaitingView> {
+    let row = |waiting: &Waiting| WaitingView {
+        reason: waiting.cause.to_string(),
+        until_ms: waiting.left.map(|left| left.0),
+    };
+    waiting.iter().map(row).collect()
+}

@@ -1,0 +1,313 @@
+//! Builds the rows of nodes, each with the reasons for its state and what happens next.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_model::fencing::FenceMethod;
+use quorate_model::ids::NodeId;
+use quorate_model::observation::{NodeUsage, NodeVerdict};
+use quorate_model::units::{MemoryMib, Millis};
+use quorate_state::plan_report::Subject;
+use quorate_state::{InventoryStatus, NodeProof, NodeRecord, NodeStanding};
+
+use super::model::{Explanation, NextStepView, NodeResources, NodeState, NodeView, QuorumStatus};
+use super::{drains, fencing};
+use crate::context::ViewContext;
+use crate::wording::{format_count, operator_name};
+use crate::{messages, without_quorum, work};
+
+pub(super) fn node_view(
+    ctx: &ViewContext<'_>,
+    id: &NodeId,
+    record: &NodeRecord,
+    quorum_status: &QuorumStatus,
+) -> NodeView {
+    let heard = ctx.last_report(id);
+    let report = heard.map(|heard| &heard.report);
+    let state = node_state(ctx, id, record);
+    let granted = ctx.granted_to(id);
+    let leader = quorum_status.leader.as_ref() == Some(id);
+    let deleted_data = ctx.input.observed.deleted_data.get(id);
+    let drain_notes = if record.cordoned { drains::list_drain_notes(ctx, id) } else { Vec::new() };
+    let mut why = explain_node(ctx, id, record, state);
+    why.because.extend(drain_notes.iter().cloned());
+    let disk = ctx.input.observed.disks.get(id);
+    if let Some(trouble) = disk {
+        crate::disks::add_to_explanation(&mut why, id, trouble);
+    }
+    NodeView {
+        name: id.clone(),
+        raft_id: record.raft_id,
+        pid: report.map(|report| report.pid).filter(|_| !record.facts.is_cell()),
+        guard_pid: report.map(|report| report.guard.pid).filter(|pid| *pid > 0),
+        twin_pid: report.map(|report| report.guard.twin_pid).filter(|pid| *pid > 0),
+        armed: record.facts.armed,
+        unarmed: record.facts.unarmed.clone(),
+        lease_epoch: record.lease_epoch,
+        boot_id: record.boot.clone(),
+        state,
+        isolated: is_isolated(ctx, id),
+        voter: ctx.input.observed.raft.voters.contains(&record.raft_id),
+        witness: record.witness,
+        agent: record.facts.is_agent(),
+        cell: record.facts.is_cell(),
+        leader,
+        weight: record.weight,
+        // The leader knows this age itself; followers take it from the leader's report.
+        quorum_ack_age_ms: ctx.input.observed.raft.quorum_ack_age.filter(|_| leader).map(|age| age.0),
+        lease_left_ms: lease_left(ctx, id, record).0,
+        schedulable: is_schedulable(record) && state == NodeState::Alive && !is_isolated(ctx, id),
+        has_receivers: record.facts.has_receivers(),
+        parent_trouble: record.facts.parent_trouble().filter(|_| leader).map(str::to_owned),
+        disk: disk.cloned(),
+        plugins: record.facts.list_plugins(),
+        drained: record.cordoned && granted.claims == 0 && drains::is_drained(ctx.state, id),
+        drain_notes,
+        endpoints: BTreeMap::from([
+            ("grpc".to_owned(), record.facts.api_address.clone()),
+            ("http".to_owned(), record.facts.http_address.clone()),
+        ]),
+        segments: record.facts.endpoints.clone(),
+        executors: report.map_or_else(|| record.facts.executors.clone(), |report| report.executors.clone()),
+        resources: NodeResources {
+            capacity: record.facts.capacity,
+            reserved: granted.reserved,
+            usage: report.map_or_else(NodeUsage::default, |report| report.usage),
+        },
+        heard_ms: ctx.time_since_heard(id).map(|age| age.0),
+        instances: granted.claims,
+        labels: record.facts.user_labels().map(|(label, value)| (label.clone(), value.clone())).collect(),
+        fence_methods: record.facts.fencing.iter().map(|level| describe_level(level)).collect(),
+        fencing: fencing::fencing_view(ctx, id, record),
+        release: record.facts.release.clone(),
+        keeps_deleted_ms: deleted_data.map(|data| data.keep_for.0),
+        deleted_data: deleted_data.map(|data| data.folders.clone()).unwrap_or_default(),
+        observed: ctx.is_seen(id),
+        why: Arc::new(why),
+    }
+}
+
+fn is_schedulable(record: &NodeRecord) -> bool {
+    !record.cordoned && !record.witness && !record.leaving
+}
+
+/// Returns a node's state. State takes precedence: a node that only the detector calls lost is shown as suspect.
+fn node_state(ctx: &ViewContext<'_>, id: &NodeId, record: &NodeRecord) -> NodeState {
+    match (&record.standing, ctx.node_verdict(id)) {
+        (NodeStanding::Lost { proof: Some(_), .. }, _) => NodeState::Fenced,
+        (NodeStanding::Lost { proof: None, .. }, _) => NodeState::Lost,
+        (NodeStanding::Alive, _) if is_stranded(ctx, id) => NodeState::Alive,
+        (NodeStanding::Alive, Some(NodeVerdict::Suspect { .. } | NodeVerdict::Lost { .. })) => {
+            NodeState::Suspect
+        }
+        (NodeStanding::Alive, Some(NodeVerdict::Alive) | None) => NodeState::Alive,
+    }
+}
+
+/// True if another node answers probes on a side without a quorum. Its heartbeats fail for lack of a leader, which is
+/// no reason to suspect the node.
+fn is_stranded(ctx: &ViewContext<'_>, id: &NodeId) -> bool {
+    !ctx.can_decide() && id != ctx.me() && ctx.is_probe_answered(id)
+}
+
+fn is_isolated(ctx: &ViewContext<'_>, id: &NodeId) -> bool {
+    if id == ctx.me() {
+        return ctx.input.lease.is_none_or(|lease| !lease.is_live(ctx.input.observed.now));
+    }
+    (is_stranded(ctx, id) && without_quorum::has_lease_ended(ctx, id))
+        || ctx.last_report(id).is_some_and(|heard| heard.report.wants_rejoin)
+}
+
+/// Returns a lease's remaining time: exact for this node, and from the last answered heartbeat for other nodes.
+fn lease_left(ctx: &ViewContext<'_>, id: &NodeId, record: &NodeRecord) -> Millis {
+    let now = ctx.input.observed.now;
+    if id == ctx.me() {
+        return ctx.input.lease.map_or(Millis(0), |lease| lease.time_left(now));
+    }
+    let answered = ctx.last_report(id).filter(|_| !record.is_lost()).and_then(|heard| heard.answered_at);
+    answered.map_or(Millis(0), |answered| now.duration_until(answered + record.held.lease))
+}
+
+fn describe_level(level: &[FenceMethod]) -> String {
+    level.iter().map(FenceMethod::describe).collect::<Vec<_>>().join(" and ")
+}
+
+fn explain_node(ctx: &ViewContext<'_>, id: &NodeId, record: &NodeRecord, state: NodeState) -> Explanation {
+    let waiting = ctx.current_waits(&Subject::Node(id.clone()));
+    let mut because = list_reasons(ctx, id, record, state);
+    // Without a quorum, the last leader's suspicions lead to nothing.
+    because.extend(waiting.iter().filter(|_| !is_stranded(ctx, id)).map(|waiting| waiting.cause.to_string()));
+    because.extend(record.facts.list_plugins().into_values().filter_map(|plugin| plugin.trouble));
+    let mut next = messages::next_steps(ctx, &waiting);
+    next.extend(next_node_step(ctx, id, record, state).filter(|_| ctx.quorum_advice.is_none()));
+    Explanation {
+        subject: format!("node {id}"),
+        verdict: describe_node(ctx, id, record, state),
+        because,
+        evidence: super::evidence::node_evidence(ctx, id),
+        next,
+    }
+}
+
+/// Says how a lost node was settled. An operator's word is not a proof, and is never worded as one.
+pub(super) fn describe_proof(id: &NodeId, proof: &NodeProof) -> String {
+    match proof {
+        NodeProof::Fenced { .. } => format!("{id} is fenced"),
+        NodeProof::Attested { by, .. } => format!("{id} was declared dead by {}", operator_name(by)),
+    }
+}
+
+pub(super) fn describe_node(
+    ctx: &ViewContext<'_>,
+    id: &NodeId,
+    record: &NodeRecord,
+    state: NodeState,
+) -> String {
+    let silent = ctx
+        .time_since_heard(id)
+        .map(|age| format!(", silent for {}", age.format_rounded()))
+        .unwrap_or_default();
+    match (state, &record.standing) {
+        (NodeState::Fenced, NodeStanding::Lost { proof: Some(proof), .. }) => describe_proof(id, proof),
+        (_, _) if record.inventory == InventoryStatus::Taken => {
+            format!("{id} reported what it runs; it rejoins once it has stopped what is not its own")
+        }
+        (_, _) if record.inventory == InventoryStatus::Unheard => {
+            format!("{id} has not been heard since the cluster was recovered: what runs there is not known")
+        }
+        (_, NodeStanding::Lost { at, .. }) => {
+            format!("{id} has been lost for {}", ctx.wall_age(*at).format_rounded())
+        }
+        (_, NodeStanding::Alive) if is_stranded(ctx, id) && is_isolated(ctx, id) => {
+            format!("{id} is reachable, but has no lease")
+        }
+        (_, NodeStanding::Alive) if is_stranded(ctx, id) => {
+            format!("{id} is reachable, but cannot renew its lease")
+        }
+        (NodeState::Suspect, NodeStanding::Alive) if ctx.is_probe_answered(id) => {
+            format!("{id} is suspect: it answers probes, but its heartbeats are failing")
+        }
+        (NodeState::Suspect, NodeStanding::Alive) => format!("{id} is suspect{silent}"),
+        (_, NodeStanding::Alive) if !ctx.is_seen(id) => {
+            format!("{id} was alive when last heard from{silent}")
+        }
+        (_, NodeStanding::Alive) if is_isolated(ctx, id) && id == ctx.me() => {
+            format!("{id}, this node, holds no lease: it starts nothing until it is let back in")
+        }
+        (_, NodeStanding::Alive) if is_isolated(ctx, id) => {
+            format!("{id} is heard, but holds no lease: it starts nothing until it is let back in")
+        }
+        (_, NodeStanding::Alive) if record.leaving => format!("{id} is alive and leaving for good"),
+        (_, NodeStanding::Alive) if record.cordoned => format!("{id} is alive and cordoned"),
+        (_, NodeStanding::Alive) => format!("{id} is alive"),
+    }
+}
+
+fn list_reasons(ctx: &ViewContext<'_>, id: &NodeId, record: &NodeRecord, state: NodeState) -> Vec<String> {
+    let mut because = match (&record.standing, ctx.node_verdict(id)) {
+        // These reasons were stored when the node was declared lost, so their durations are not current.
+        (NodeStanding::Lost { because, .. }, _) if because.is_empty() => Vec::new(),
+        (NodeStanding::Lost { because, .. }, _) => {
+            vec![format!("when {id} was declared lost: {}", because.join("; "))]
+        }
+        (NodeStanding::Alive, _) if is_stranded(ctx, id) => {
+            vec![format!("{id} answers probes, but only a leader with a quorum can renew a lease")]
+        }
+        (NodeStanding::Alive, Some(NodeVerdict::Suspect { because, .. } | NodeVerdict::Lost { because })) => {
+            because.clone()
+        }
+        (NodeStanding::Alive, Some(NodeVerdict::Alive) | None) => Vec::new(),
+    };
+    because.extend(record.proof().map(|proof| match proof {
+        NodeProof::Fenced { operation, .. } => format!("operation {operation} powered {id} off"),
+        NodeProof::Attested { by, reason, .. } => format!("{by} attested it: {reason}"),
+    }));
+    if record.witness {
+        because.push("it is a witness: it votes and hosts nothing".to_owned());
+    } else if record.leaving {
+        because.push("it leaves once it holds nothing".to_owned());
+    } else if record.cordoned {
+        because.push("it is cordoned: nothing new is placed there".to_owned());
+    }
+    if record.facts.is_cell() {
+        because.push(
+            "it is a cell: a cluster of its own, which places what it is given on its nodes".to_owned(),
+        );
+    } else if record.facts.is_agent() {
+        because.push("it is an agent: it has no log and no vote".to_owned());
+    }
+    because.extend(work::describe_running_drain(ctx, id));
+    if !record.witness && !record.facts.armed {
+        if !ctx.state.are_deadlines_lifted(id) && !record.facts.is_cell() {
+            because
+                .push("guard and twin cannot both stop what it runs: its silence proves nothing".to_owned());
+        }
+        because.extend(record.facts.unarmed.as_ref().map(|it| format!("{}; {}", it.why, it.remedy)));
+    }
+    because.extend(fencing::explain_unusable_methods(ctx, id, record));
+    if !ctx.input.observed.disks.contains_key(id) {
+        because.extend(ctx.last_report(id).and_then(|heard| describe_full_disk(&heard.report.usage)));
+    }
+    if state == NodeState::Alive && ctx.is_seen(id) {
+        because.push(format!(
+            "{id} runs {}",
+            format_count(ctx.granted_to(id).claims as usize, "instance", "instances")
+        ));
+    }
+    because
+}
+
+/// Reports the full data disk of a node whose release does not report disk problems itself.
+fn describe_full_disk(usage: &NodeUsage) -> Option<String> {
+    let free = MemoryMib(usage.disk_total.0.saturating_sub(usage.disk_used.0));
+    let full = usage.disk_total.0 > 0 && free.0 < 256.min(usage.disk_total.0 / 50);
+    full.then(|| {
+        format!(
+            "its disk is full: {free} of {} are free where its data_dir lies, so nothing may start there; make room",
+            usage.disk_total
+        )
+    })
+}
+
+/// Returns the next step for a suspect, lost or leaving node.
+fn next_node_step(
+    ctx: &ViewContext<'_>,
+    id: &NodeId,
+    record: &NodeRecord,
+    state: NodeState,
+) -> Option<NextStepView> {
+    let claim_count = ctx.granted_to(id).claims as usize;
+    let step = |what: String, when_ms: Option<u64>, condition: Option<String>| {
+        Some(NextStepView { what, when_ms, condition })
+    };
+    match state {
+        NodeState::Suspect => {
+            let left = match ctx.node_verdict(id) {
+                Some(NodeVerdict::Suspect { lost_in, .. }) => Some(lost_in.0),
+                Some(NodeVerdict::Alive | NodeVerdict::Lost { .. }) | None => None,
+            };
+            step(
+                format!(
+                    "{id} will be declared lost, and instances that are not exclusive will start elsewhere"
+                ),
+                left,
+                Some("it stays silent".to_owned()),
+            )
+        }
+        NodeState::Lost if claim_count > 0 => step(
+            format!(
+                "{} for proof that {id} is off",
+                format_count(claim_count, "instance waits", "instances wait")
+            ),
+            None,
+            Some(format!("{id} does not come back")),
+        ),
+        NodeState::Lost | NodeState::Fenced => {
+            step(format!("{id} is let back in"), None, Some("it answers again".to_owned()))
+        }
+        NodeState::Alive if record.leaving => {
+            step(format!("{id} is forgotten"), None, Some("it holds nothing any more".to_owned()))
+        }
+        NodeState::Alive => None,
+    }
+}

@@ -1,0 +1,155 @@
+//! A service's versions: its deployments, the progress of the newest, and what its rollout is waiting for.
+
+use std::sync::Arc;
+
+use quorate_model::ids::{OperationId, Revision, ServiceName, Version};
+use quorate_model::spec::ServiceSpec;
+use quorate_model::units::WallMs;
+use quorate_state::event::Severity;
+use quorate_state::{RolloutStage, ServiceRecord, State};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Headline, InstanceView, ServiceView};
+use crate::wording::{format_count, join_some};
+
+/// The rollout to a service's newest version. Scripts rely on the field names.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct RolloutView {
+    /// The operation, while the rollout is in progress.
+    pub operation: Option<OperationId>,
+    /// The current stage.
+    pub stage: RolloutStage,
+    /// True if the rollout is paused, so that no further instance is replaced.
+    pub paused: bool,
+    /// The version that undoing the rollout would restore.
+    pub previous: Option<Version>,
+    /// Set if this rollout is itself a rollback.
+    pub rollback: Option<RollbackView>,
+}
+
+/// The rollback of a version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RollbackView {
+    /// The revision of the rollback.
+    pub revision: Revision,
+    /// Which version was rolled back, and why.
+    pub sentence: String,
+}
+
+impl RollbackView {
+    /// Why the rollout failed. `None` if an operator asked for the rollback.
+    fn failure(&self) -> Option<&str> {
+        let (_, because) = self.sentence.split_once(" was rolled back: ")?;
+        Some(because).filter(|because| !because.ends_with(" asked for it"))
+    }
+}
+
+/// Says that a service's last deploy failed and was rolled back, and why. This holds until the next deploy.
+pub(super) fn describe_failed_deploy(service: &ServiceView) -> Option<String> {
+    let because =
+        service.rollout.as_ref()?.rollback.as_ref()?.failure().filter(|_| service.replicas.wanted > 0)?;
+    Some(format!("The last deploy of {} failed and was rolled back: {because}", service.name))
+}
+
+/// Adds to a service's verdict which instances are its canaries and whether they crash, or that its last deploy was
+/// rolled back. The counts of healthy instances show neither.
+pub(super) fn add_rollout_trouble(
+    state: &State,
+    service: &ServiceRecord,
+    instances: &[Arc<InstanceView>],
+    verdict: &mut Headline,
+) {
+    let Some(rollout) = rollout_view(state, &service.spec.name) else { return };
+    if rollout.operation.is_some() && rollout.stage == RolloutStage::Canary {
+        let canaries = instances.iter().filter(|it| it.version == service.version && it.id.is_some());
+        let canaries: Vec<_> = canaries.collect();
+        let describe = |canary: &&Arc<InstanceView>| match (&canary.node, canary.restarts as usize) {
+            (None, _) => canary.slot.clone(),
+            (Some(node), 0) => format!("{} on {node}", canary.slot),
+            (Some(node), count) => {
+                format!("{} on {node} (restarted {})", canary.slot, format_count(count, "time", "times"))
+            }
+        };
+        if !canaries.is_empty() {
+            verdict.sentence += &format!("; canary: {}", join_some(canaries.iter().map(describe)));
+        }
+        if canaries.iter().any(|canary| canary.restarts > 0) {
+            verdict.level = verdict.level.max(Severity::Warning);
+        }
+    } else if let Some(because) = rollout.rollback.as_ref().and_then(RollbackView::failure)
+        && verdict.word == "healthy"
+    {
+        verdict.level = verdict.level.max(Severity::Notice);
+        verdict.sentence += &format!("; the last deploy failed and was rolled back: {because}");
+    }
+}
+
+pub(super) fn rollout_view(state: &State, name: &ServiceName) -> Option<RolloutView> {
+    let progress = state.rollouts.get(name)?;
+    Some(RolloutView {
+        operation: state.running_rollout(name),
+        stage: progress.stage,
+        paused: progress.is_paused,
+        previous: progress.previous,
+        rollback: progress.rollback.clone().map(|(revision, sentence)| RollbackView { revision, sentence }),
+    })
+}
+
+/// What the running rollout of a service does or waits for.
+pub(super) fn describe_rollout(state: &State, service: &ServiceRecord) -> Option<String> {
+    let name = &service.spec.name;
+    let version = service.version;
+    let id = state.running_rollout(name)?;
+    let rollout = rollout_view(state, name).unwrap_or_default();
+    Some(match rollout.stage {
+        _ if rollout.paused => {
+            format!("the rollout to version {version} is paused: quorate rollout resume {name}")
+        }
+        RolloutStage::Scheduled => {
+            let windows =
+                state.group_rules(&service.spec).map(|rules| rules.describe_windows()).unwrap_or_default();
+            format!("version {version} waits for its window, {windows}")
+        }
+        RolloutStage::Queued => format!("version {version} waits for its turn in the group"),
+        RolloutStage::Canary if service.spec.extras.update.is_some_and(|policy| policy.needs_approval) => {
+            format!("a canary tries version {version}; the others wait for quorate rollout promote {name}")
+        }
+        RolloutStage::Canary => format!("a canary tries version {version}"),
+        RolloutStage::Replacing | RolloutStage::Done => match rollout.rollback {
+            Some(rollback) => rollback.sentence,
+            None => format!("operation {id} replaces them with version {version}"),
+        },
+    })
+}
+
+/// One deployment of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VersionView {
+    /// The version of the service.
+    pub version: Version,
+    /// When the deployment was made.
+    pub at: WallMs,
+    /// Who made the deployment.
+    pub by: String,
+    /// `deploy`, `scale`, `restart`, `rollback`.
+    pub cause: String,
+    /// The deployed spec; absent if it equals the current spec.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "serde_json::Value")]
+    pub spec: Option<Arc<ServiceSpec>>,
+}
+
+pub(super) fn version_views(record: &ServiceRecord) -> Vec<VersionView> {
+    record
+        .versions
+        .iter()
+        .map(|version| VersionView {
+            version: version.version,
+            at: version.at,
+            by: version.by.clone(),
+            cause: version.cause.clone(),
+            spec: (version.spec != record.spec).then(|| version.spec.clone()),
+        })
+        .collect()
+}

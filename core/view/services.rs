@@ -1,0 +1,391 @@
+//! Builds the rows of services: instance counts, a verdict, and the reasons.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::Priority;
+use quorate_state::event::Severity;
+use quorate_state::{ServiceRecord, find_address, format_address};
+
+use super::gaps::{self, ServiceGaps, find_gaps};
+use super::model::{
+    Explanation, Headline, InstanceState, InstanceView, NextStepView, QuorumStatus, ReplicaCounts,
+    ServiceView,
+};
+use super::rollouts::{add_rollout_trouble, describe_rollout, rollout_view, version_views};
+use super::{DataView, data_advice, drains, ended_runs};
+use crate::context::ViewContext;
+use crate::instances::{is_healthy, is_in_order};
+use crate::wording::format_count;
+use crate::{messages, without_quorum};
+
+pub(super) fn service_view(
+    ctx: &ViewContext<'_>,
+    name: &ServiceName,
+    record: &ServiceRecord,
+    instances: &[Arc<InstanceView>],
+    data: &[Arc<DataView>],
+    quorum_status: &QuorumStatus,
+) -> ServiceView {
+    let replicas = count_replicas(record, instances);
+    let verdict = service_headline(ctx, name, record, instances, data, replicas, quorum_status);
+    let mut why = explain_service(ctx, name, record, instances, &verdict);
+    data_advice::add_to_service(ctx, &mut why, data);
+    let mut nodes: Vec<NodeId> = instances.iter().filter_map(|instance| instance.node.clone()).collect();
+    nodes.sort();
+    nodes.dedup();
+    let endpoints = instances.iter().filter(|instance| is_healthy(instance)).filter_map(|instance| {
+        let spec = record.spec_of(instance.version);
+        let node = instance
+            .node
+            .as_ref()
+            .filter(|node| spec.find_offered_port().is_some() && !ctx.is_silent(node))?;
+        let (host, port) = find_address(ctx.state, spec, node);
+        Some(format_address(&host, port))
+    });
+    ServiceView {
+        name: name.clone(),
+        executor: record.spec.workload.executor_kind(),
+        priority: record.spec.priority,
+        exclusive: record.exclusive,
+        replicas,
+        version: record.version,
+        why: Arc::new(why),
+        verdict,
+        deleting: record.deleting,
+        stopped: record.stopped,
+        nodes,
+        spec: record.spec.clone(),
+        runbook: record.spec.extras.runbook.clone(),
+        group: record.spec.extras.group.clone(),
+        endpoints: endpoints.collect(),
+        assets: super::assets::asset_views(ctx.state, &record.spec.extras.assets),
+        rollout: rollout_view(ctx.state, name),
+        versions: version_views(record),
+    }
+}
+
+fn is_running(instance: &InstanceView) -> bool {
+    matches!(instance.state, InstanceState::Running | InstanceState::RunningUnconfirmed)
+}
+
+/// Counts replicas by slot. An unconfirmed instance counts as running, but not as healthy.
+fn count_replicas(record: &ServiceRecord, instances: &[Arc<InstanceView>]) -> ReplicaCounts {
+    let slots = |wanted: fn(&InstanceView) -> bool| {
+        let mut slots: Vec<&str> = instances
+            .iter()
+            .filter(|instance| wanted(instance))
+            .map(|instance| instance.slot.as_str())
+            .collect();
+        slots.sort_unstable();
+        slots.dedup();
+        slots.len() as u32
+    };
+    ReplicaCounts { wanted: record.wanted_count(), running: slots(is_running), healthy: slots(is_in_order) }
+}
+
+/// Returns the instance whose state best explains the problem with these slots.
+fn worst_instance<'a>(instances: &'a [Arc<InstanceView>], slots: &[SlotId]) -> Option<&'a Arc<InstanceView>> {
+    let slots: BTreeSet<String> = slots.iter().map(ToString::to_string).collect();
+    let rank = |instance: &InstanceView| match instance.state {
+        InstanceState::RunningUnconfirmed => 0,
+        InstanceState::Waiting => 1,
+        InstanceState::Failed => 2,
+        InstanceState::Unknown => 3,
+        InstanceState::Running => 4,
+        InstanceState::Stopping => 5,
+        InstanceState::Stopped => 6,
+        InstanceState::Starting => 7,
+    };
+    instances.iter().filter(|instance| slots.contains(&instance.slot)).min_by_key(|instance| rank(instance))
+}
+
+fn service_headline(
+    ctx: &ViewContext<'_>,
+    name: &ServiceName,
+    record: &ServiceRecord,
+    instances: &[Arc<InstanceView>],
+    data: &[Arc<DataView>],
+    replicas: ReplicaCounts,
+    quorum_status: &QuorumStatus,
+) -> Headline {
+    let mut verdict = headline_with_quorum(ctx, name, record, instances, replicas);
+    // A drained node may reboot while one replica is stopped for the drain. That wait for data is planned.
+    let is_paused = |row: &DataView| {
+        row.waits
+            && replicas.healthy > 0
+            && row.instance.parse().is_ok_and(|slot| drains::find_pausing_node(ctx, &slot).is_some())
+    };
+    if !record.deleting {
+        data_advice::judge_data(&mut verdict, data, is_paused);
+    }
+    if !quorum_status.quorum {
+        return without_quorum::service_verdict(ctx, verdict, instances, replicas);
+    }
+    add_rollout_trouble(ctx.state, record, instances, &mut verdict);
+    verdict
+}
+
+fn headline_with_quorum(
+    ctx: &ViewContext<'_>,
+    name: &ServiceName,
+    record: &ServiceRecord,
+    instances: &[Arc<InstanceView>],
+    replicas: ReplicaCounts,
+) -> Headline {
+    let headline = |level, word: &str, sentence: String| Headline { level, word: word.to_owned(), sentence };
+    let ReplicaCounts { wanted, healthy, .. } = replicas;
+    let left = instances.iter().filter(|instance| instance.node.is_some()).count();
+    let ending = |word: &str, done: &str| match left {
+        0 => headline(Severity::Ok, word, done.to_owned()),
+        _ => headline(
+            Severity::Notice,
+            word,
+            format!("{} still to end", format_count(left, "instance", "instances")),
+        ),
+    };
+    if record.deleting {
+        return ending("deleting", "it is being forgotten");
+    }
+    if let Some((slot, _)) = ctx.state.find_delegation(name).filter(|_| record.stopped) {
+        return ending(
+            "stopped",
+            &format!("it is {slot} of the parent cluster, and runs here only by its word and lease"),
+        );
+    }
+    if record.stopped {
+        return ending("stopped", "stopped by an operator; nothing of it runs");
+    }
+    if wanted == 0 {
+        return ending("stopped", "scaled to 0; nothing of it runs");
+    }
+    let ready =
+        format!("{healthy} of {} healthy", format_count(wanted as usize, "instance is", "instances are"));
+    if let Some(verdict) = headline_of_ended_work(ctx, instances, wanted) {
+        return verdict;
+    }
+    let failed = ended_runs::failed_rollout(ctx, record);
+    if healthy >= wanted {
+        let failed = failed.filter(|_| instances.iter().any(|instance| instance.version < record.version));
+        return match (describe_rollout(ctx.state, record), failed) {
+            (Some(rollout), _) => headline(Severity::Notice, "rolling out", format!("{ready}; {rollout}")),
+            (None, Some(failed)) => headline(Severity::Warning, "degraded", format!("{ready}; {failed}")),
+            (None, None) => headline(Severity::Ok, "healthy", ready),
+        };
+    }
+    let gaps = find_gaps(ctx, name, record, instances);
+    let describe_gap = |slots: &[SlotId]| {
+        let trouble = worst_instance(instances, slots).map(|instance| instance.why.verdict.clone());
+        let trouble = failed.clone().or(trouble);
+        trouble.map_or_else(|| ready.clone(), |trouble| format!("{ready}; {trouble}"))
+    };
+    if !gaps.unexplained.is_empty() {
+        let worst = worst_instance(instances, &gaps.unexplained);
+        let is_unseen = worst.is_some_and(|instance| !instance.observed);
+        let (level, word) = match worst.map(|instance| instance.state) {
+            _ if healthy > 0 => (Severity::Warning, "degraded"),
+            Some(InstanceState::RunningUnconfirmed) => (Severity::Critical, "unconfirmed"),
+            Some(InstanceState::Waiting) => (Severity::Critical, "waiting"),
+            Some(InstanceState::Running) if is_unseen => (Severity::Critical, "unconfirmed"),
+            Some(InstanceState::Running) => (Severity::Critical, "unhealthy"),
+            Some(
+                InstanceState::Starting
+                | InstanceState::Stopping
+                | InstanceState::Stopped
+                | InstanceState::Failed
+                | InstanceState::Unknown,
+            )
+            | None => (Severity::Critical, "down"),
+        };
+        return headline(level, word, describe_gap(&gaps.unexplained));
+    }
+    if !gaps.unplaceable.is_empty() {
+        let level = if healthy == 0 { Severity::Critical } else { Severity::Warning };
+        return headline(level, "stuck", describe_unplaceable(ctx, name, replicas, &gaps));
+    }
+    if !gaps.being_replaced.is_empty() {
+        let word = if healthy > 0 { "degraded" } else { "starting" };
+        return headline(Severity::Warning, word, describe_gap(&gaps.being_replaced));
+    }
+    let moves = gaps.planned.iter().find_map(|slot| gaps::describe_move(ctx, slot));
+    match (moves, describe_rollout(ctx.state, record)) {
+        (Some(moves), _) => headline(Severity::Notice, "moving", format!("{ready} while {moves}")),
+        (None, Some(rollout)) => headline(Severity::Notice, "rolling out", format!("{ready}; {rollout}")),
+        (None, None) if gaps.planned.is_empty() && !gaps.paused.is_empty() => {
+            headline(Severity::Notice, "reduced", describe_gap(&gaps.paused))
+        }
+        (None, None) => headline(Severity::Notice, "starting", describe_gap(&gaps.planned)),
+    }
+}
+
+/// Returns the verdict if an instance has failed permanently, or if all instances have finished.
+fn headline_of_ended_work(
+    ctx: &ViewContext<'_>,
+    instances: &[Arc<InstanceView>],
+    wanted: u32,
+) -> Option<Headline> {
+    let ended: Vec<_> = instances.iter().filter(|instance| instance.finished.is_some()).collect();
+    let failed = ended.iter().find(|instance| !is_in_order(instance));
+    let (level, word) = match failed {
+        Some(_) => (Severity::Critical, "failed"),
+        None if !ended.is_empty() && ended.len() >= wanted as usize => (Severity::Ok, "finished"),
+        None => return None,
+    };
+    let example = failed.or(ended.last())?;
+    let slot = example.slot.parse().ok()?;
+    let sentence = ended_runs::describe_finished(ctx, &slot, ctx.state.finished_run(&slot)?);
+    let sentence = match ended.len() {
+        1 => sentence,
+        all if failed.is_none() => format!("all {all} have ended well; {sentence}"),
+        _ => sentence,
+    };
+    Some(Headline { level, word: word.to_owned(), sentence })
+}
+
+/// `api wants 4 instances: 2 run, 2 fit nowhere: n1 (memory: ...)`.
+fn describe_unplaceable(
+    ctx: &ViewContext<'_>,
+    name: &ServiceName,
+    replicas: ReplicaCounts,
+    gaps: &ServiceGaps,
+) -> String {
+    let number = |number: usize, one: &str, many: &str| match number {
+        0 => None,
+        1 => Some(format!("1 {one}")),
+        _ => Some(format!("{number} {many}")),
+    };
+    let starting = gaps.planned.len() + gaps.being_replaced.len();
+    // An instance that may still run on a lost node is not counted: its slot is among those that fit nowhere.
+    let running = (replicas.wanted as usize).saturating_sub(gaps.unplaceable.len() + starting);
+    let parts = [
+        number(running, "runs", "run"),
+        number(starting, "starts", "start"),
+        number(gaps.unplaceable.len(), "fits nowhere", "fit nowhere"),
+    ];
+    let parts = match replicas.wanted {
+        1 => "it fits nowhere".to_owned(),
+        _ => parts.into_iter().flatten().collect::<Vec<_>>().join(", "),
+    };
+    let cause = gaps.unplaceable.first().and_then(|slot| gaps::explain_refusals(ctx, slot));
+    let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+    let wanted = format_count(replicas.wanted as usize, "instance", "instances");
+    format!("{name} wants {wanted}: {parts}{cause}")
+}
+
+fn explain_service(
+    ctx: &ViewContext<'_>,
+    name: &ServiceName,
+    record: &ServiceRecord,
+    instances: &[Arc<InstanceView>],
+    verdict: &Headline,
+) -> Explanation {
+    let mut because = Vec::new();
+    let mut evidence = Vec::new();
+    let mut next = Vec::new();
+    for instance in instances.iter().filter(|instance| !is_healthy(instance)).take(5) {
+        // Avoid repetition: the service's verdict may quote an instance's verdict, which may quote a wait.
+        let own = &instance.why.verdict;
+        if !verdict.sentence.contains(own) {
+            because.push(own.clone());
+        }
+        let is_mentioned = |reason: &str| {
+            own.contains(reason)
+                || verdict.sentence.contains(&format!("{} waits for its data: {reason}", instance.slot))
+        };
+        let more = instance.waiting.iter().filter(|waiting| !is_mentioned(&waiting.reason));
+        because.extend(more.map(|waiting| format!("{}: {}", instance.slot, waiting.reason)));
+        because.extend(
+            ended_runs::describe_output(&instance.output).map(|line| format!("{}: {line}", instance.slot)),
+        );
+        let hints = instance.why.because.iter().filter(|line| line.starts_with(ended_runs::HINT));
+        because.extend(hints.map(|hint| format!("{}: {hint}", instance.slot)));
+        if evidence.is_empty() {
+            evidence = instance.why.evidence.clone();
+        }
+        for step in &instance.why.next {
+            let mut step = step.clone();
+            step.what = format!("{}: {}", instance.slot, step.what);
+            // Avoid duplicates: a non-exclusive instance has two rows while its node is lost.
+            if !next.contains(&step) {
+                next.push(step);
+            }
+        }
+    }
+    if let Some(failed) = ended_runs::failed_rollout(ctx, record) {
+        if !verdict.sentence.contains(&failed) {
+            because.insert(0, failed);
+        }
+        next.splice(0..0, ended_runs::steps_after_failed_rollout(record));
+    }
+    if ctx.quorum_advice.is_some() {
+        next = messages::next_steps(ctx, &[]);
+    }
+    if let Some((slot, _)) = ctx.state.find_delegation(name).filter(|_| !record.stopped) {
+        because.push(format!("it is {slot} of the parent cluster"));
+    }
+    if let Some(way) = describe_way_back(name, record).filter(|_| ctx.state.find_delegation(name).is_none()) {
+        next.push(way);
+    }
+    if let Some(runbook) = record.spec.extras.runbook.as_ref().filter(|_| verdict.level >= Severity::Warning)
+    {
+        let what = format!("its runbook says: {runbook}");
+        next.push(NextStepView { what, when_ms: None, condition: None });
+    }
+    // While versions are mixed, the instances of the newest one come first, because they are the ones on trial.
+    let mut healthy: Vec<_> = instances.iter().filter(|instance| is_healthy(instance)).collect();
+    healthy.sort_by_key(|instance| Reverse(instance.version));
+    let is_mixed = instances.iter().any(|instance| instance.version != record.version);
+    because.extend(healthy.into_iter().take(5).map(|instance| match is_mixed {
+        true => format!("{} (version {})", instance.why.verdict, instance.version),
+        false => instance.why.verdict.clone(),
+    }));
+    because.extend(
+        describe_rollout(ctx.state, record)
+            .or_else(|| Some(rollout_view(ctx.state, name)?.rollback?.sentence)),
+    );
+    because.push(describe_isolation(record));
+    because.push(format!(
+        "{name} is {}",
+        if record.exclusive {
+            "exclusive: a new instance starts only when the old one is proven stopped"
+        } else if record.spec.state_dir.is_some() && ctx.state.max_loss_of(name) == MaxLoss::Nothing {
+            "not exclusive: a lost instance needs no proof that it has stopped, but waits for its data"
+        } else {
+            "not exclusive: a lost instance is replaced at once"
+        }
+    ));
+    Explanation {
+        subject: format!("service {name}"),
+        verdict: match verdict.sentence.starts_with(&format!("{name} wants ")) {
+            true => verdict.sentence.clone(),
+            false => format!("{name}: {}", verdict.sentence),
+        },
+        because,
+        evidence,
+        next,
+    }
+}
+
+/// Returns the step that starts a service that was stopped or scaled to zero.
+fn describe_way_back(name: &ServiceName, record: &ServiceRecord) -> Option<NextStepView> {
+    let way = match (record.deleting, record.stopped, record.spec.replicas) {
+        (true, ..) => return None,
+        (false, true, 1..) => format!("you start it: quorate start {name}"),
+        (false, _, 0) => format!("you give it instances: quorate scale {name} 1"),
+        (false, false, _) => return None,
+    };
+    Some(NextStepView { what: "it runs again".to_owned(), when_ms: None, condition: Some(way) })
+}
+
+fn describe_isolation(record: &ServiceRecord) -> String {
+    let fate = match record.spec.priority {
+        Priority::Critical => "keeps its instances running",
+        _ if record.spec.keep_on_isolation => "keeps its instances running (on_isolation: keep)",
+        Priority::High | Priority::Normal => "stops its instances within their grace period",
+        Priority::Low => "kills its instances at once",
+    };
+    format!("{} has priority {}: a node that is cut off {fate}", record.spec.name, record.spec.priority)
+}

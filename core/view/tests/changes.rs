@@ -1,0 +1,52 @@
+//! What CHANGES, the events and the headline say of deploys: many at once, and one that fails.
+
+use super::*;
+use crate::find_alerts;
+
+#[test]
+fn many_deploys_are_one_change_and_leave_room_for_the_incident_before() {
+    let mut s = three_with_services();
+    s.lose("n2");
+    (0..150).for_each(|number| s.deploy(&format!("app{number}"), ""));
+    let view = s.view(None);
+    let whats: Vec<&str> = view.changes.iter().take(2).map(|change| change.what.as_str()).collect();
+    assert_eq!(whats, ["deployed 150 services", "n2 was lost"]);
+}
+
+#[test]
+fn a_failed_deploy_stays_in_the_headline_until_the_next_one() {
+    let mut s = Scene::new(&["n1", "n2", "n3"]);
+    for name in ["n1", "n2", "n3"] {
+        let facts = s.state.nodes.get(&id(name)).unwrap().facts.clone();
+        s.ok(Command::UpdateNode(NodeFacts { release: "0.6.0".to_owned(), ..facts }));
+    }
+    s.state.level = quorate_model::level::FeatureLevel::ROLLOUTS;
+    let name: ServiceName = "api".parse().unwrap();
+    s.deploy("api", "");
+    s.runs("api/0", "n1", InstancePhase::Running, Health::Healthy);
+    s.deploy("api", "resources: {cpu: 2}");
+    let step = OperationStep::RollBack { because: "FATAL: no DATABASE_URL".to_owned() };
+    let command = Command::Advance { operation: s.state.running_rollout(&name).unwrap(), from_step: 0, step };
+    let proposal = Proposal {
+        request_id: None,
+        actor: Actor::Planner,
+        proposed_at: AT,
+        expected_revision: None,
+        command,
+    };
+    s.state.apply(Revision(s.state.revision.0 + 1), &[proposal]).answers.remove(0).result.unwrap();
+
+    let view = s.view(None);
+    let failure = "The last deploy of api failed and was rolled back: FATAL: no DATABASE_URL";
+    assert!(view.verdict.sentence.contains(failure), "{:?}", view.verdict);
+    assert!(find_alerts(&view).iter().any(|alert| alert.text == failure));
+    let change = &view.changes[0];
+    assert_eq!((change.what.as_str(), change.level), ("rolled api back to version 1", Severity::Warning));
+    assert!(change.outcome.ends_with("FATAL: no DATABASE_URL"), "{change:?}");
+    assert!(view.events.iter().all(|event| !event.text.contains("updated its details")));
+
+    s.deploy("api", "resources: {cpu: 3}");
+    let next = s.view(Some(&view));
+    assert!(!next.verdict.sentence.contains("failed"), "{:?}", next.verdict);
+    assert_eq!(next.events, s.view(None).events);
+}

@@ -1,0 +1,46 @@
+//! What the view says about disks that are full or cannot be written.
+
+use super::*;
+use crate::{DiskCondition, DiskTrouble, find_alerts};
+
+fn scene_with(condition: DiskCondition, nodes: &[&str]) -> Scene {
+    let mut scene = Scene::new(&["n1", "n2", "n3"]);
+    let trouble =
+        DiskTrouble { condition, cause: "its disk is full".to_owned(), remedy: "free space".to_owned() };
+    scene.observed.disks = nodes.iter().map(|name| (id(name), trouble.clone())).collect();
+    scene
+}
+
+fn lose_leader(scene: &mut Scene) {
+    scene.observed.raft =
+        RaftObserved { voters: scene.observed.raft.voters.clone(), ..RaftObserved::default() };
+}
+
+#[test]
+fn a_voter_that_cannot_write_is_named_and_does_not_count_as_spare() {
+    let view = scene_with(DiskCondition::Unwritable, &["n2"]).view(None);
+    assert!(view.verdict.sentence.starts_with("n2 cannot write: its disk is full; free space. "));
+    assert_eq!((&*view.verdict.word, view.standing.voters_spare), ("degraded", 0));
+    assert!(view.standing.sentence.starts_with("3 of 3 voters heard (1 cannot write), quorum, 0 to spare"));
+    let alerts: Vec<_> = find_alerts(&view).into_iter().map(|alert| (alert.key, alert.level)).collect();
+    assert_eq!(alerts, [("node/n2/disk".to_owned(), Severity::Critical)]);
+}
+
+#[test]
+fn a_majority_that_cannot_write_is_not_called_an_election() {
+    let mut scene = scene_with(DiskCondition::Unwritable, &["n2", "n3"]);
+    lose_leader(&mut scene);
+    let view = scene.view(None);
+    assert_eq!(view.verdict.word, "cannot write");
+    assert!(!view.verdict.sentence.contains("election") && !view.standing.others_may_decide);
+    let keys: Vec<String> = find_alerts(&view).into_iter().map(|alert| alert.key).collect();
+    assert_eq!(keys, ["node/n2/disk", "node/n3/disk", "quorum"]);
+}
+
+#[test]
+fn a_node_that_alone_cannot_write_points_to_the_other_voters() {
+    let mut scene = scene_with(DiskCondition::Unwritable, &["n1"]);
+    lose_leader(&mut scene);
+    let sentence = scene.view(None).verdict.sentence;
+    assert!(sentence.contains("The other voters may have a quorum"), "{sentence}");
+}

@@ -1,0 +1,66 @@
+//! Words for counts, lists, ages and names.
+
+use quorate_model::units::Millis;
+
+/// More items than this are counted instead of named.
+pub(super) const MAX_NAMED: usize = 3;
+
+/// Rounds a duration of a second or more down to whole seconds, so that the display does not flicker.
+pub(super) fn round_to_seconds(length: Millis) -> Millis {
+    if length.0 < 1_000 { length } else { Millis(length.0 / 1_000 * 1_000) }
+}
+
+/// Rounds a duration down to whole seconds or, from one minute on, to whole minutes.
+pub(super) fn round_for_display(length: Millis) -> Millis {
+    if length.0 < 60_000 { round_to_seconds(length) } else { Millis(length.0 / 60_000 * 60_000) }
+}
+
+/// How long ago something was, in words that seldom change.
+pub(super) fn format_ago(age: Millis) -> String {
+    match age {
+        age if age.0 < 60_000 => "just now".to_owned(),
+        age => format!("{} ago", round_for_display(age).format_rounded()),
+    }
+}
+
+/// `1 instance`, `2 instances`.
+pub fn format_count(number: usize, one: &str, many: &str) -> String {
+    if number == 1 { format!("1 {one}") } else { format!("{number} {many}") }
+}
+
+/// `it is`, `all 3 are`.
+pub(super) fn format_all_are(number: usize) -> String {
+    if number == 1 { "it is".to_owned() } else { format!("all {number} are") }
+}
+
+/// `a, b or c`.
+pub(super) fn join_with_or<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    join_words(items, "or")
+}
+
+/// `a, b and c`.
+pub(super) fn join_with_and<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    join_words(items, "and")
+}
+
+/// `a, b and c`, or `a, b, c and 4 more`.
+pub(super) fn join_some<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    let mut items = items.into_iter();
+    let mut named: Vec<String> = items.by_ref().take(MAX_NAMED).map(|item| item.to_string()).collect();
+    named.extend(Some(items.count()).filter(|more| *more > 0).map(|more| format!("{more} more")));
+    join_with_and(named)
+}
+
+fn join_words<T: ToString>(items: impl IntoIterator<Item = T>, word: &str) -> String {
+    let mut items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    match items.pop() {
+        None => String::new(),
+        Some(last) if items.is_empty() => last,
+        Some(last) => format!("{} {word} {last}", items.join(", ")),
+    }
+}
+
+/// Returns an operator's name without the origin of the request, which follows in parentheses.
+pub fn operator_name(by: &str) -> &str {
+    by.split(" (").next().unwrap_or(by)
+}
