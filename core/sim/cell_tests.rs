@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
-use super::cells::{CELL_NAME, CellPair, ONE_OWNER};
-use super::faults::SimFault;
-use super::host::context::SimEvent;
-use super::planted_bugs::{BugKind, SafetyRule};
-use super::script::StepAction;
-use super::tests::{finds_in, without_disasters};
-use super::world::SimWorld;
-use super::{PlantedBugs, SimOptions, run_cell};
-use crate::command::Command;
-use crate::ids::SlotId;
-use crate::observation::RunEnd;
-use crate::settings::SettingChange;
-use crate::spec::{SpecDefaults, parse_service};
-use crate::state::{DelegatedEnd, PartScope, PartSource, PartUpdate, State, codec, delegated_name};
+use quorate_model::ids::SlotId;
+use quorate_model::observation::RunEnd;
+use quorate_model::settings::SettingChange;
+use quorate_model::spec::{SpecDefaults, parse_service};
+use quorate_state::command::Command;
+use quorate_state::{DelegatedEnd, PartScope, PartSource, PartUpdate, State, codec, delegated_name};
+
+use crate::cells::{CELL_NAME, CellPair, ONE_OWNER};
+use crate::faults::SimFault;
+use crate::host::messages::SimEvent;
+use crate::planted_bugs::{BugKind, SafetyRule};
+use crate::script::StepAction;
+use crate::tests::{finds_in, without_disasters};
+use crate::world::SimWorld;
+use crate::{PlantedBugs, SimOptions, run_cell};
 
 const SECOND_US: u64 = 1_000_000;
 

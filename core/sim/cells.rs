@@ -1,20 +1,23 @@
-//! Two worlds at once: a cell, its parent, and a link between them that is cut, slow and lossy. Each world has its own faults
-//! and checkers. Judged here is what only both together show: no instance runs in the cell without the parent's claim.
+//! Runs two worlds together: a cell and its parent, joined by a link that can be cut, slow or lossy.
+//!
+//! Each world has its own faults and checkers. This module checks the one invariant that spans both: no instance runs
+//! in the cell without a claim in the parent.
 
 use std::sync::Arc;
 
-use super::host::context::{SimEvent, SimMessage};
-use super::host::{SimHost, SimProcess};
-use super::random::SimRandom;
-use super::script::StepAction;
-use super::world::SimWorld;
-use super::world_setup::ServiceBehaviour;
-use super::{CoverageEvent, SimOptions, SimOutcome, releases};
-use crate::cell::CellSetup;
-use crate::command::Command;
-use crate::ids::{ClusterId, NodeId, SlotId, Token};
-use crate::spec::{Affinity, Constraint, ServiceSpec};
-use crate::state::{Claim, State, delegated_name};
+use quorate_model::ids::{ClusterId, NodeId, SlotId, Token};
+use quorate_model::spec::{Affinity, Constraint, ServiceSpec};
+use quorate_reconcile::cell::CellSetup;
+use quorate_state::command::Command;
+use quorate_state::{Claim, State, delegated_name};
+
+use crate::host::SimHost;
+use crate::host::messages::{SimEvent, SimMessage};
+use crate::host::process::{ServiceBehaviour, SimProcess};
+use crate::random::SimRandom;
+use crate::script::StepAction;
+use crate::world::SimWorld;
+use crate::{CoverageEvent, SimOptions, SimOutcome, releases};
 
 const STREAM: u64 = 0x6365_6c6c_5f6c_696e;
 pub(super) const CELL_NAME: &str = "site";
@@ -35,9 +38,9 @@ pub(super) struct CellPair {
     pub(super) parent: SimWorld,
     pub(super) cell: SimWorld,
     random: SimRandom,
-    /// From when until when nothing passes, and whether that is so towards the parent, and from it.
+    /// Link outages: start time, end time, and which directions are cut (to the parent, from the parent).
     pub(super) cuts: Vec<(u64, u64, [bool; 2])>,
-    /// The host of the cell that spoke last.
+    /// The cell host that sent the last message. The parent's replies go to this host.
     speaker: usize,
     checked_at_us: u64,
 }
@@ -62,8 +65,8 @@ impl CellPair {
         let of_cell = SimOptions { upgrades: false, ..options.clone() };
         let of_parent =
             SimOptions { recoveries: false, operators: false, faults: options.faults / 3, ..of_cell.clone() };
-        let (mut parent, mut cell) =
-            (SimWorld::new(seed, &of_parent), SimWorld::new(random.next_bits(), &of_cell));
+        let mut parent = SimWorld::new(seed, &of_parent);
+        let mut cell = SimWorld::new(random.next_bits(), &of_cell);
         (parent.is_paired, cell.is_paired) = (true, true);
         parent.ctx.has_cell = true;
         cell.ctx.cell_setup = NodeId::new(CELL_NAME).ok().map(|name| CellSetup {
@@ -72,7 +75,7 @@ impl CellPair {
             labels: Default::default(),
             release: releases::NEWEST.to_owned(),
         });
-        // One host that is not armed takes all evidence from the cell's silence.
+        // A single unarmed host is enough to stop the cell's silence from counting as evidence.
         if random.has_chance(80) {
             cell.arm_all_hosts();
         }
@@ -89,7 +92,7 @@ impl CellPair {
         Self { parent, cell, random, cuts: Vec::new(), speaker: 0, checked_at_us: 0 }
     }
 
-    /// Cuts of the link, and what the parent's operators do with the cell.
+    /// Draws the link outages and the requests of the parent's operators.
     fn draw_faults(&mut self, until_us: u64) {
         let random = &mut self.random;
         for _ in 0..random.draw_between(1, 4) {
@@ -156,7 +159,7 @@ impl CellPair {
     fn carry_messages(&mut self, now_us: u64) {
         for (from, message) in std::mem::take(&mut self.cell.ctx.outbox) {
             self.speaker = from;
-            // Any host that believes to lead, a deposed one too.
+            // Deliver to any host that believes it is the leader, even a deposed one.
             let leads = |host: &&SimHost| host.node.as_ref().is_some_and(|node| node.replica.is_leader());
             let leaders: Vec<usize> = self.parent.hosts.iter().filter(leads).map(|host| host.index).collect();
             let to = leaders.get(self.random.draw_index(leaders.len().max(1))).copied();
@@ -167,7 +170,8 @@ impl CellPair {
         }
         for (_, message) in std::mem::take(&mut self.parent.ctx.outbox) {
             if let Some(delay) = self.draw_delay(1, now_us) {
-                let (to, message) = (self.speaker, SimMessage::FromParent(Box::new(message)));
+                let to = self.speaker;
+                let message = SimMessage::FromParent(Box::new(message));
                 let history = self.cell.ctx.disk_histories[to];
                 self.cell.ctx.schedule_after(delay, SimEvent::Deliver { from: to, history, to, message });
             }
@@ -185,8 +189,10 @@ impl CellPair {
 
     fn check_one_owner(&mut self) -> Result<(), String> {
         let Some(state) = newest_state(&self.parent.hosts) else { return Ok(()) };
-        let (in_cell, in_parent) = (self.cell.excused_hosts(), self.parent.excused_hosts());
-        // A leader whose clock stood still believes in its lease for that much longer, and renews those of others.
+        let in_cell = self.cell.excused_hosts();
+        let in_parent = self.parent.excused_hosts();
+        // A leader whose clock was paused trusts its lease for that much longer, and keeps renewing other hosts'
+        // leases.
         let now_us = self.cell.ctx.now_us;
         let is_paused =
             self.cell.hosts.iter().any(|host| host.paused.is_some() || host.may_hold_paused_lease(now_us));
@@ -215,12 +221,12 @@ impl CellPair {
         Ok(())
     }
 
-    /// Is the cell back, and does each of the parent's claims there run once, where the cell has room for it?
+    /// Checks that the cell has rejoined, and that each claim of the parent runs exactly once if the cell has room.
     fn check_settled(&self) -> Result<(), String> {
         self.cell.check_liveness()?;
         let states = newest_state(&self.parent.hosts).zip(newest_state(&self.cell.hosts));
         let (parent, cell) = states.ok_or("no node runs")?;
-        // A cell that was restored is another cluster: it waits for a person to attest what the old one ran.
+        // A restored cell is a different cluster. Claims of the old cell remain until an operator attests it dead.
         let is_of_old_cell = |claim: &Claim| {
             claim.node.as_str() == CELL_NAME && claim.machine.0 != format!("cell-{}", cell.cluster.id)
         };
@@ -267,7 +273,8 @@ impl CellPair {
     }
 
     pub(super) fn into_outcome(self) -> SimOutcome {
-        let (mut outcome, of_cell) = (self.parent.into_outcome(), self.cell.into_outcome());
+        let mut outcome = self.parent.into_outcome();
+        let of_cell = self.cell.into_outcome();
         let seed = outcome.seed;
         outcome.steps += of_cell.steps;
         outcome

@@ -101,6 +101,8 @@ pub enum CoverageEvent {
     FoldersTakenBack,
     FoldersErased,
     DataMoved,
+    ViewsJudged,
+    ViewsJudgedWithoutQuorum,
 }
 
 impl fmt::Display for CoverageEvent {

@@ -3,16 +3,17 @@
 
 use std::sync::Arc;
 
-use super::host::SimHost;
-use super::host::context::SimContext;
-use super::inject_fault::find_leader;
-use super::random::SimRandom;
-use crate::command::{Command, DataChange};
-use crate::data::MaxLoss;
-use crate::ids::{NodeId, SlotId, Token};
-use crate::plan_report::{Plan, Subject, WaitCause};
-use crate::spec::ServiceSpec;
-use crate::state::{SlotData, State};
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::spec::ServiceSpec;
+use quorate_state::command::{Command, DataChange};
+use quorate_state::plan_report::{Plan, Subject, WaitCause};
+use quorate_state::{SlotData, State};
+
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::inject_fault::find_leader;
+use crate::random::SimRandom;
 
 const STREAM: u64 = 0x6461_7461_5f6c_6f73;
 
@@ -34,7 +35,8 @@ pub(super) fn draw_command(
     let mut displaced =
         state.data.iter().filter_map(|(slot, data)| Some((slot, &data.displaced.last()?.home)));
     if let Some((slot, home)) = displaced.next().filter(|_| random.has_chance(20)) {
-        let (node, generation) = (home.node.clone(), home.marked_generation());
+        let node = home.node.clone();
+        let generation = home.marked_generation();
         return Some(Command::ChangeData(slot.clone(), DataChange::UseCopy { node, generation }));
     }
     Some(match random.draw_below(30) {
@@ -42,8 +44,9 @@ pub(super) fn draw_command(
         0..8 if state.max_loss == MaxLoss::All => Command::SetMaxLoss(MaxLoss::Nothing),
         0 => Command::SetMaxLoss(MaxLoss::All),
         8 | 9 => {
-            let spec = services.iter().find(|spec| spec.name == slot.service)?;
-            Command::Deploy { spec: Arc::new(ServiceSpec { max_loss: Some(max_loss), ..(**spec).clone() }) }
+            let mut spec = ServiceSpec::clone(services.iter().find(|spec| spec.name == slot.service)?);
+            spec.extras.max_loss = Some(max_loss);
+            Command::Deploy { spec: Arc::new(spec) }
         }
         10 => change(DataChange::StartEmpty),
         11..14 => {

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use super::faults::SimFault;
-use super::planted_bugs::BugKind;
-use super::script::{ClusterShape, Script};
-use super::tests::{finds_in, without_disasters};
-use super::{CoverageEvent, PlantedBugs, SimOptions, run};
-use crate::command::{Command, DataChange};
+use quorate_state::command::{Command, DataChange};
+
+use crate::faults::SimFault;
+use crate::planted_bugs::BugKind;
+use crate::script::{ClusterShape, Script};
+use crate::tests::{finds_in, without_disasters};
+use crate::{CoverageEvent, PlantedBugs, SimOptions, run};
 
 const NEWEST_DATA: &str = "nothing_starts_without_its_newest_data";
 const KEPT_DATA: &str = "no_newest_data_are_erased";

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use super::faults::SimFault;
-use super::script::{ClusterShape, Script};
-use super::world::SimWorld;
-use super::{PlantedBugs, SimOptions};
-use crate::command::Command;
-use crate::ids::NodeId;
-use crate::plan::DIVERGED;
-use crate::plan_report::{Subject, WaitCause};
-use crate::sim::planted_bugs::BugKind;
+use quorate_model::ids::NodeId;
+use quorate_plan::DIVERGED;
+use quorate_state::command::Command;
+use quorate_state::plan_report::{Subject, WaitCause};
+
+use crate::faults::SimFault;
+use crate::planted_bugs::BugKind;
+use crate::script::{ClusterShape, Script};
+use crate::world::SimWorld;
+use crate::{PlantedBugs, SimOptions};
 
 /// The host with the planted bug.
 const HOST: usize = 1;

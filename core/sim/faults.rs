@@ -1,13 +1,14 @@
-//! The faults of the simulator, and how a seed draws them: every fault that the safety model names. Knows no host;
-//! `inject_fault` carries them out.
+//! The simulator's faults, and how they are drawn from a seed.
+//!
+//! Covers every fault that the safety model names. This module only describes faults; `inject_fault` applies them.
 
 use serde::{Deserialize, Serialize};
 
-use super::network::SEGMENT_COUNT;
-use super::random::SimRandom;
-use super::script::{ScriptStep, StepAction};
+use crate::network::SEGMENT_COUNT;
+use crate::random::SimRandom;
+use crate::script::{ScriptStep, StepAction};
 
-/// One thing that goes wrong. Hosts are counted from 0, lengths are in milliseconds of true time.
+/// One fault. Hosts are numbered from 0, and durations are in milliseconds of true time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[expect(missing_docs, reason = "host, from, to, ms and the like say what they are")]
@@ -16,7 +17,7 @@ pub enum SimFault {
     Crash { host: usize, ms: u64 },
     /// The node process is killed and started at once.
     Restart { host: usize },
-    /// The same, and it begins with an older State.
+    /// The node process is killed and restarts at once from an older snapshot of State.
     RestartOld { host: usize },
     /// The guard is killed; another adopts what runs.
     KillGuard { host: usize, ms: u64 },
@@ -26,19 +27,19 @@ pub enum SimFault {
     Reboot { host: usize, ms: u64 },
     /// All hosts lose power at once.
     PowerLoss { ms: u64 },
-    /// The node process is stopped and goes on later.
+    /// The node process is frozen and resumes later.
     FreezeNode { host: usize, ms: u64 },
     /// The guard is frozen and resumes later.
     FreezeGuard { host: usize, ms: u64 },
     /// The twin is frozen and resumes later.
     FreezeTwin { host: usize, ms: u64 },
-    /// Node and guard are frozen; the twin, where there is one, runs on.
+    /// Node and guard are frozen; the twin, if there is one, keeps running.
     FreezeBoth { host: usize, ms: u64 },
     /// Node, guard and twin are frozen: nobody enforces the deadlines.
     FreezeAll { host: usize, ms: u64 },
-    /// The whole host stands still and its clock with it, as of a paused guest.
+    /// The whole host is paused, including its clock, like a paused virtual machine.
     Pause { host: usize, ms: u64 },
-    /// The whole host stands still while its clock counts on.
+    /// The whole host is suspended, but its clock keeps counting.
     Suspend { host: usize, ms: u64 },
     /// The host's wall clock jumps by this much.
     WallJump { host: usize, by_ms: i64 },
@@ -48,55 +49,80 @@ pub enum SimFault {
     OneWay { from: usize, to: usize, ms: u64 },
     /// Both directions between two hosts are cut.
     Pair { from: usize, to: usize, ms: u64 },
-    /// Hosts below `first` and the others do not hear one another.
+    /// The network is partitioned between the hosts below `first` and the rest.
     Split { first: usize, ms: u64 },
-    /// Nobody hears this host, which hears all.
+    /// All messages from this host are dropped; it still receives messages.
     Mute { host: usize, ms: u64 },
-    /// It hears nobody, and all hear it.
+    /// All messages to this host are dropped; it can still send messages.
     Deaf { host: usize, ms: u64 },
     /// One segment of the network carries nothing.
     LoseSegment { segment: usize, ms: u64 },
-    /// Messages of one direction come late, by at most so much.
+    /// Messages in one direction are delayed by up to `most_ms`.
     Slow { from: usize, to: usize, most_ms: u64, ms: u64 },
     /// Many messages are lost.
     Lossy { percent: u64, ms: u64 },
-    /// The leader hands over.
+    /// The leader transfers leadership to this host.
     Transfer { to: usize },
-    /// Whoever leads crashes.
+    /// The current leader's node process crashes.
     CrashLeader { ms: u64 },
-    /// Whoever leads is frozen.
+    /// The current leader's node process is frozen.
     FreezeLeader { ms: u64 },
-    /// Whoever leads is cut off.
+    /// The current leader is cut off.
     IsolateLeader { ms: u64 },
     /// A node process crashes while it is cut off: two faults that matter together.
     IsolateAndCrash { host: usize, ms: u64 },
-    /// The same with node and guard frozen: only the twin can stop what the host runs.
+    /// A host is cut off while its node and guard are frozen, so only the twin can stop its instances.
     IsolateAndFreeze { host: usize, ms: u64 },
     /// The host is switched off and comes back with an empty disk.
     Wipe { host: usize, ms: u64 },
-    /// Its data directory is emptied under it; what runs goes on.
+    /// The host's data directory is wiped while its instances keep running.
     WipeRunning { host: usize },
     /// A host comes back with a copy of another's disk.
     CopyDisk { from: usize, to: usize, ms: u64 },
-    /// Nothing can be written to its disk.
+    /// Writes to the host's disk fail.
     DiskFull { host: usize, ms: u64 },
-    /// Its engine fails every start.
+    /// The host's engine fails every start.
     EngineFails { host: usize, ms: u64 },
-    /// Its engine hangs in every call: starts come late, stops do not arrive, nothing is told.
+    /// The host's engine hangs in every call: starts are late, stop signals are lost, and instance status is unknown.
     EngineHangs { host: usize, ms: u64 },
     /// A minority from `first` on is cut off for a while. Then all other hosts lose power or, with `crash`, only their
     /// node processes, and an operator forces a quorum of the minority. The others come back after `ms`, some of them
     /// with their old data.
     ForcedQuorum { first: usize, ms: u64, crash: bool },
-    /// All nodes are lost in the same way, and a saved State is restored on this host. The others come back as above.
+    /// All nodes are lost as in `ForcedQuorum`, and a saved State is restored on this host. The other hosts return
+    /// after `ms`, some of them with their old data.
     Restore { host: usize, ms: u64, crash: bool },
-    /// An operator installs this release on a host, and no node process runs there meanwhile.
+    /// An operator installs the newest release on a host. Its node process is down for `ms`.
     Upgrade { host: usize, ms: u64 },
-    /// The same with release 0.1.
+    /// An operator installs the world's older release on a host. Its node process is down for `ms`.
     Downgrade { host: usize, ms: u64 },
 }
 
-/// The faults of a seed, and when they come.
+/// What is wrong with a fence device.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FenceDeviceFault {
+    /// The device works.
+    #[default]
+    None,
+    /// The device reports a failure.
+    Fails,
+    /// The device reports success without acting.
+    Lies,
+    /// The device times out, and may still cut the power later.
+    TimesOut,
+}
+
+/// How the fence device of a host behaves.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct SimFenceDevice {
+    /// What is wrong with it until the heal.
+    pub(super) fault: FenceDeviceFault,
+    /// The longest time it takes before it switches the power.
+    pub(super) slow_ms: u64,
+}
+
+/// Draws `count` faults and their times.
 pub(super) fn draw_faults(
     random: &mut SimRandom,
     hosts: usize,
@@ -105,7 +131,7 @@ pub(super) fn draw_faults(
 ) -> Vec<ScriptStep> {
     let mut at = 0;
     let one = |_| {
-        // Faults often matter together: every third one follows soon after the one before.
+        // Many bugs need a combination of faults, so about one fault in three closely follows the previous one.
         at = if at > 0 && random.has_chance(33) {
             at + random.draw_below(1_500_000)
         } else {
@@ -116,14 +142,15 @@ pub(super) fn draw_faults(
     (0..count).map(one).collect()
 }
 
-/// In some worlds a part of the log itself is lost. Drawn from a separate random stream, so that all other worlds stay
-/// the same.
+/// Draws forced quorums and restores, which lose part of the log. Most worlds have none. Uses a separate random stream,
+/// so that the other worlds stay the same.
 pub(super) fn draw_recoveries(seed: u64, hosts: usize, until_us: u64) -> Vec<ScriptStep> {
     let mut random = SimRandom::new(!seed);
     let count = random.draw_below(6).saturating_sub(3);
     let one = |_| {
         let at_us = random.draw_between(3_000_000.min(until_us), until_us);
-        let (host, ms) = (random.draw_index(hosts), random.draw_between(300, 5_000));
+        let host = random.draw_index(hosts);
+        let ms = random.draw_between(300, 5_000);
         let crash = random.has_chance(50);
         let fault = if random.has_chance(60) {
             SimFault::ForcedQuorum { first: host, ms, crash }
@@ -138,7 +165,8 @@ pub(super) fn draw_recoveries(seed: u64, hosts: usize, until_us: u64) -> Vec<Scr
 fn draw_fault(random: &mut SimRandom, hosts: usize) -> SimFault {
     let host = random.draw_index(hosts);
     let other = (host + 1 + random.draw_index(hosts.saturating_sub(1).max(1))) % hosts;
-    let (from, to) = (host, other);
+    let from = host;
+    let to = other;
     let ms = match random.draw_below(3) {
         0 => random.draw_between(30, 600),
         1 => random.draw_between(600, 2_500),

@@ -1,12 +1,12 @@
-//! The hash of State on a node at each revision, and which of them it reports, as in the real node.
+//! Records a node's State hash at each revision, and selects the hashes to report as the real node does.
 
-use crate::ids::Revision;
-use crate::observation::StateHash;
-use crate::state::State;
+use quorate_model::ids::Revision;
+use quorate_model::observation::StateHash;
+use quorate_state::State;
 
-/// Busy nodes seldom report the same revision, but they all pass these.
+/// Busy nodes rarely report the same newest revision, so they also report revisions that are multiples of this.
 const MILESTONE_INTERVAL: u64 = 256;
-/// How many of those are reported.
+/// How many of the most recent milestones are reported.
 const REPORTED_MILESTONES: usize = 4;
 
 /// All hashes since the process began, or since its last snapshot.
@@ -18,7 +18,7 @@ impl SimStateHashes {
         self.0.push(StateHash { revision: state.revision, hash: state.hash() });
     }
 
-    /// After a snapshot nothing before it is known.
+    /// Drops all earlier hashes, as after loading a snapshot.
     pub(super) fn restart_from(&mut self, state: &State) {
         self.0.clear();
         self.push(state);
@@ -31,7 +31,7 @@ impl SimStateHashes {
         self.0.last().into_iter().chain(milestones.take(REPORTED_MILESTONES)).copied().collect()
     }
 
-    /// At these revisions, as far as it is remembered.
+    /// The hashes at these revisions. Revisions without a recorded hash are skipped.
     pub(super) fn hashes_at(&self, revisions: impl Iterator<Item = Revision>) -> Vec<StateHash> {
         let find =
             |revision| self.0.binary_search_by_key(&revision, |one| one.revision).ok().map(|at| self.0[at]);

@@ -1,12 +1,13 @@
-//! Carries faults out on hosts and network. What a fault hits was drawn before.
+//! Applies faults to the hosts and the network. The targets of each fault were drawn beforehand.
 
-use crate::sim::CoverageEvent;
-use crate::sim::faults::SimFault;
-use crate::sim::host::context::{SimContext, SimEvent};
-use crate::sim::host::{GuardProcess, SimHost};
-use crate::sim::planted_bugs::SafetyRule;
-use crate::sim::recovery::{is_current_member, lose_majority, restore_snapshot};
-use crate::sim::releases;
+use crate::faults::SimFault;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::messages::SimEvent;
+use crate::host::process::GuardProcess;
+use crate::planted_bugs::SafetyRule;
+use crate::recovery::{is_current_member, lose_majority, restore_snapshot};
+use crate::{CoverageEvent, releases};
 
 /// The leader of the newest term.
 pub(super) fn find_leader(hosts: &[SimHost], ctx: &SimContext) -> Option<usize> {
@@ -94,7 +95,8 @@ pub(super) fn inject_fault(hosts: &mut [SimHost], ctx: &mut SimContext, fault: S
             let own = hosts[from].disk.machine == hosts[to].machine_id();
             if from != to && !own && may_wipe(hosts, ctx, to) {
                 ctx.count_event(CoverageEvent::DisksCopied);
-                let (copy, history) = (hosts[from].disk.clone(), ctx.disk_histories[from]);
+                let copy = hosts[from].disk.clone();
+                let history = ctx.disk_histories[from];
                 hosts[to].power_off(ctx);
                 wipe_disk(&mut hosts[to], ctx);
                 hosts[to].disk = copy;
@@ -225,10 +227,10 @@ fn reboot_host(host: &mut SimHost, ctx: &mut SimContext, ms: u64) {
     ctx.schedule_after(ms * 1_000, SimEvent::PowerOn { host: host.index });
 }
 
-fn pause_host(host: &mut SimHost, ctx: &mut SimContext, ms: u64, counts: bool) {
+fn pause_host(host: &mut SimHost, ctx: &mut SimContext, ms: u64, clock_runs: bool) {
     if host.is_running() {
-        ctx.count_event(if counts { CoverageEvent::Suspends } else { CoverageEvent::Pauses });
-        host.pause(ctx, counts);
+        ctx.count_event(if clock_runs { CoverageEvent::Suspends } else { CoverageEvent::Pauses });
+        host.pause(ctx, clock_runs);
         ctx.schedule_after(ms * 1_000, SimEvent::ResumeHost { host: host.index });
     }
 }
@@ -257,27 +259,28 @@ fn freeze_twin(host: &mut SimHost, ctx: &mut SimContext, ms: u64) {
     }
 }
 
-/// May this disk be lost? Only while a majority of every set of voters keeps its own. If more were lost at once, the
-/// log itself would be gone, which is a matter for disaster recovery.
+/// True if this host's disk may be wiped, which requires that a majority of every voter set keeps its disks. Losing
+/// more disks at once would lose the log itself, which is a case for disaster recovery.
 fn may_wipe(hosts: &[SimHost], ctx: &SimContext, host: usize) -> bool {
     let members = || hosts.iter().filter(|host| is_current_member(host, ctx));
     let own = hosts[host].disk.raft_id.filter(|_| is_current_member(&hosts[host], ctx));
     let keeps = |id| Some(id) != own && members().any(|host| host.is_member(id));
-    let keeps_majority = |knowing: Option<&SimHost>| {
-        knowing.is_some_and(|host| host.disk.log.newest_membership().has_quorum(keeps))
+    let keeps_majority = |reference: Option<&SimHost>| {
+        reference.is_some_and(|host| host.disk.log.newest_membership().has_quorum(keeps))
     };
-    // A learner may know of a change that the voters have not written yet, and will never learn from it.
+    // A learner may know of a membership change that the voters have not stored, and that they will never learn from
+    // it.
     let votes =
         |host: &&SimHost| host.disk.raft_id.is_some_and(|id| host.disk.log.newest_membership().is_voter(id));
-    // Voters that only this disk knows of are forgotten with it: the others go on with those that they know.
+    // A membership that only this disk knows is lost with it; the other hosts continue with the one they know.
     let newest = |host: &&SimHost| (host.disk.log.last_term(), host.disk.log.last_index());
-    // While a node leaves, five voters may become any three of them at any moment, and those bear one loss.
+    // While a node leaves, five voters may shrink to any three at any moment, and three tolerate only one loss.
     let mut nodes = hosts.iter().filter_map(|host| host.node.as_deref());
     let may_shrink = nodes.any(|node| node.state.nodes.values().any(|record| record.leaving));
     let is_first_loss = members().max_by_key(newest).is_some_and(|host| {
         host.disk.log.newest_membership().voters.iter().all(|id| Some(*id) == own || keeps(*id))
     });
-    // From its answer to a roll call on, a node counts as a voter.
+    // A node counts as a voter as soon as it has answered a roll call.
     let mut called = hosts.iter().filter_map(|host| host.node.as_ref()?.replica.roll_call.as_ref());
     (is_first_loss || !may_shrink)
         && called.all(|(voters, _)| voters.iter().filter(|id| keeps(**id)).count() * 2 > voters.len())
@@ -299,7 +302,7 @@ fn wipe_disk(host: &mut SimHost, ctx: &mut SimContext) {
         let history = ctx.current_history;
         host.set_history(ctx, history);
     } else if let Some(old) = old.filter(|old| ctx.host_by_raft_id(*old) == Some(host.index)) {
-        // After a restore another disk may have its number.
+        // After a restore, another disk may have the same Raft id.
         ctx.hosts_by_raft_id.remove(&old);
     }
 }

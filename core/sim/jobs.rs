@@ -1,24 +1,27 @@
-//! Jobs in half of the worlds: what operators do with them, and faults aimed at them. Drawn from a separate random
-//! stream, so that the other worlds stay the same.
+//! Simulated jobs: operators' requests for them, and faults aimed at them.
+//!
+//! About half of the worlds have jobs. They use a separate random stream, so that the other worlds stay the same.
 
-use crate::command::{Command, JobAction, RunStep};
-use crate::ids::ServiceName;
-use crate::plan_report::Plan;
-use crate::sim::faults::SimFault;
-use crate::sim::host::SimHost;
-use crate::sim::host::context::{SimContext, SimEvent};
-use crate::sim::planted_bugs::BugKind;
-use crate::sim::random::SimRandom;
-use crate::sim::script::StepAction;
-use crate::sim::world_setup::ServiceBehaviour;
-use crate::sim::{CoverageEvent, SimOptions};
-use crate::spec::{SpecDefaults, parse_service};
-use crate::state::State;
-use crate::units::Millis;
+use quorate_model::ids::ServiceName;
+use quorate_model::spec::{SpecDefaults, parse_service};
+use quorate_model::units::Millis;
+use quorate_state::State;
+use quorate_state::command::{Command, JobAction, RunStep};
+use quorate_state::plan_report::Plan;
+
+use crate::faults::SimFault;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::messages::SimEvent;
+use crate::host::process::ServiceBehaviour;
+use crate::planted_bugs::BugKind;
+use crate::random::SimRandom;
+use crate::script::StepAction;
+use crate::{CoverageEvent, SimOptions};
 
 const STREAM: u64 = 0x6a6f_6273_5f63_726f;
 
-/// Each job with the runs that it may have at once, and the keys that no edit changes.
+/// Each job's name, its limit on concurrent runs, and the keys that no edit changes.
 pub(super) const JOBS: [(&str, usize, &str); 4] = [
     ("backup", 1, "group: nightly\nstate: {dir: data}"),
     ("report", 1, "group: nightly\nafter: backup"),
@@ -26,7 +29,7 @@ pub(super) const JOBS: [(&str, usize, &str); 4] = [
     ("scan", 2, "overlap: {allow: 2}"),
 ];
 
-/// Gives a world its jobs' stream, if it is to have jobs.
+/// Decides whether a world has jobs and, if so, sets up their behaviour and random stream.
 pub(super) fn set_up_jobs(seed: u64, options: &SimOptions, hosts: &mut [SimHost], ctx: &mut SimContext) {
     let mut random = SimRandom::new(seed.rotate_left(24) ^ STREAM);
     let is_drawn =
@@ -34,7 +37,7 @@ pub(super) fn set_up_jobs(seed: u64, options: &SimOptions, hosts: &mut [SimHost]
     if !is_drawn && !BugKind::OF_JOBS.iter().any(|bug| ctx.has_bug(*bug)) {
         return;
     }
-    // Only where clocks agree is it known to the millisecond what came before an edit.
+    // Only with synchronised clocks can the checker tell to the millisecond which ticks preceded an edit.
     if random.has_chance(50) {
         hosts.iter_mut().for_each(|host| host.wall_offset_ms = 0);
     }
@@ -71,7 +74,7 @@ fn draw_deploy(random: &mut SimRandom, name: &str, fixed_keys: &str) -> Option<C
     Some(Command::Deploy { spec: parse_service(&text, &SpecDefaults::default()).ok()?.into() })
 }
 
-/// An operator's turn. Some turns set a clock wrong instead.
+/// Draws an operator's request about a job. Sometimes makes wall clocks jump instead.
 pub(super) fn draw_command(ctx: &mut SimContext, hosts: usize, state: &State) -> Option<Command> {
     let random = ctx.job_random.as_mut()?;
     let (name, _, fixed_keys) = JOBS[random.draw_index(JOBS.len())];
@@ -99,7 +102,7 @@ pub(super) fn draw_command(ctx: &mut SimContext, hosts: usize, state: &State) ->
     })
 }
 
-/// Now and then a leader dies after it has proposed a tick, and before the grant.
+/// Occasionally crashes a leader after it has proposed a tick but before it proposes the grant.
 pub(super) fn cut_off_after_tick(ctx: &mut SimContext, host: usize, plan: &mut Plan) {
     let is_firing = |command: &Command| matches!(command, Command::AdvanceRun(RunStep::Tick(tick)) if !tick.due.is_empty());
     let Some(at) = plan.commands.iter().position(is_firing).filter(|_| ctx.may_fail_randomly()) else {
@@ -115,7 +118,7 @@ pub(super) fn cut_off_after_tick(ctx: &mut SimContext, host: usize, plan: &mut P
     ctx.schedule_after(delay_us, SimEvent::RunStep(StepAction::Fault(SimFault::Crash { host, ms: 500 })));
 }
 
-/// After the heal, a job whose schedule has caught up is paused and run once more, so that the world can come to rest.
+/// After the heal, pauses each job whose schedule has caught up and runs it once more, so that the world can settle.
 pub(super) fn list_last_requests(state: &State, hosts: &[SimHost], now_us: u64) -> Vec<Command> {
     let slowest = hosts.iter().map(|host| host.wall_clock_at(now_us) - Millis(1_000)).min();
     let caught_up = state.jobs.iter().filter(|(_, job)| job.paused_by.is_none() && job.next > slowest);
@@ -142,11 +145,12 @@ pub(super) fn corrupt_jobs(ctx: &SimContext, state: &mut State) {
         if ctx.has_bug(BugKind::IgnoreOverlap) {
             state.services.update(&name, |service| {
                 std::sync::Arc::make_mut(&mut service.spec)
+                    .extras
                     .job
                     .as_mut()
                     .map(|policy| std::sync::Arc::make_mut(policy).max_running = 3)
             });
-            let second = crate::ids::SlotId { service: name, ordinal: 1 };
+            let second = quorate_model::ids::SlotId { service: name, ordinal: 1 };
             if !state.slots.contains_key(&second) {
                 state.slots.insert(second, Default::default());
             }

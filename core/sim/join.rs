@@ -1,14 +1,18 @@
-//! Hosts that are in no cluster: one with an empty disk asks to be admitted as a new node; one with useless data, of
-//! another machine or of a node that left, first gets an empty disk from its operators.
+//! Rejoins hosts that belong to no cluster.
+//!
+//! A host with an empty disk asks to be admitted as a new node. If a disk holds the data of another machine or of a
+//! removed node, operators first replace it with an empty one.
 
-use super::CoverageEvent;
-use super::host::SimHost;
-use crate::command::{Actor, Command, NodeAdmission, Proposal};
-use crate::sim::host::context::{ProposalOrigin, SimContext, SimEvent, SimMessage};
-use crate::sim::recovery::{is_current_member, is_former_member};
-use crate::state::{Answer, Reply, State};
+use quorate_state::command::{Actor, Command, NodeAdmission, Proposal};
+use quorate_state::{Answer, Reply, State};
 
-/// How often operators look after such hosts, in microseconds of true time.
+use crate::CoverageEvent;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::messages::{ProposalOrigin, SimEvent, SimMessage};
+use crate::recovery::{is_current_member, is_former_member};
+
+/// How often operators check for such hosts, in microseconds of true time.
 pub(super) const REJOIN_INTERVAL_US: u64 = 900_000;
 
 pub(super) fn rejoin_hosts(hosts: &mut [SimHost], ctx: &mut SimContext) {
@@ -16,7 +20,7 @@ pub(super) fn rejoin_hosts(hosts: &mut [SimHost], ctx: &mut SimContext) {
     let members = hosts.iter().filter(|host| is_current_member(host, ctx) && !host.facts.is_agent());
     let newest = members.filter_map(|host| host.node.as_ref().map(|node| &node.state));
     let newest = newest.max_by_key(|state| state.revision);
-    // Nodes that have just started from their disks know less than was known.
+    // Nodes that have just restarted from their disks may have an outdated State.
     let Some(newest) = newest.filter(|state| state.revision >= ctx.newest_revision).cloned() else { return };
     for host in hosts.iter_mut().filter(|host| host.is_running()) {
         if is_former_member(host, ctx) {
@@ -36,7 +40,8 @@ pub(super) fn rejoin_hosts(hosts: &mut [SimHost], ctx: &mut SimContext) {
     }
 }
 
-/// Are its data useless by now? Only the newest State can tell: an older one may not know them yet.
+/// True if the disk belongs to another machine or to a removed node. Needs the newest State, because an older one may
+/// predate the node's admission.
 fn has_useless_data(host: &SimHost, newest: &State) -> bool {
     let left = host
         .disk
@@ -57,7 +62,7 @@ pub(super) fn build_admission(host: &SimHost) -> NodeAdmission {
     }
 }
 
-/// Asks some host of the cluster to be admitted.
+/// Sends an admission request to a random host.
 fn request_admission(host: &mut SimHost, ctx: &mut SimContext) {
     if !host.is_running() || host.disk.raft_id.is_some() || host.disk.is_full(ctx.now_us) {
         return;
@@ -75,7 +80,7 @@ fn request_admission(host: &mut SimHost, ctx: &mut SimContext) {
     ctx.send_message(host.index, to, SimMessage::Propose { proposal: Box::new(proposal), origin, hops: 0 });
 }
 
-/// Handles the cluster's answer: its number makes the host a node, if it still has the disk that was admitted.
+/// Handles the answer to an admission request. The host starts as a node if it still has the disk that was admitted.
 pub(super) fn complete_admission(host: &mut SimHost, ctx: &mut SimContext, disk: u64, answer: &Answer) {
     let Ok(Reply::Admitted(id)) = &answer.result else { return };
     if host.disk.number != disk || host.disk.raft_id.is_some() || !host.is_running() {

@@ -1,39 +1,45 @@
 //! The simulated network: two segments, on which each direction between two hosts can be cut separately. Messages are
 //! delayed, lost, doubled and reordered.
 
-use super::random::SimRandom;
+use crate::random::SimRandom;
 
 /// The network between all hosts.
 #[derive(Debug)]
 pub(super) struct SimNetwork {
-    /// Cut until, by (from, to), in true microseconds.
+    /// When the cut of each direction ends, in true microseconds, indexed by sender and receiver.
     cut_until: Vec<Vec<u64>>,
-    /// Slow until, and by how much at most.
+    /// When the slowdown of each direction ends, and its maximum delay in milliseconds.
     slow_until: Vec<Vec<(u64, u64)>>,
-    /// Lossy until, and how many percent.
+    /// When the message loss ends, and the percentage of messages lost.
     lossy_until: (u64, u64),
-    /// Each segment is lost until then.
+    /// When the outage of each segment ends.
     segments_lost_until: [u64; SEGMENT_COUNT],
     /// The segment that each direction uses, and since when it has been down.
     paths: Vec<Vec<(usize, Option<u64>)>>,
     /// Messages are not lost at random.
     no_random_faults: bool,
+    /// When the last slowdown ends or ended, and the longest delay of any slowdown in milliseconds. Kept by a heal.
+    slowest: (u64, u64),
 }
 
 /// How many segments there are.
 pub(super) const SEGMENT_COUNT: usize = 2;
-/// After this, in microseconds, a direction whose segment is down uses the other one.
+/// How long a direction stays on a failed segment before it switches to the other, in microseconds.
 const FAIL_OVER_US: u64 = 150_000;
+/// The longest usual delay of a message, and how much longer a straggler may take, in microseconds.
+const MAX_USUAL_US: u64 = 3_000;
+const MAX_STRAGGLE_US: u64 = 400_000;
 
 impl SimNetwork {
-    pub(super) fn new(hosts: usize, calm: bool) -> Self {
+    pub(super) fn new(hosts: usize, no_random_faults: bool) -> Self {
         Self {
             cut_until: vec![vec![0; hosts]; hosts],
             slow_until: vec![vec![(0, 0); hosts]; hosts],
             lossy_until: (0, 0),
             segments_lost_until: [0; SEGMENT_COUNT],
             paths: vec![vec![(0, None); hosts]; hosts],
-            no_random_faults: calm,
+            no_random_faults,
+            slowest: (0, 0),
         }
     }
 
@@ -42,7 +48,8 @@ impl SimNetwork {
         *lost = until.max(*lost);
     }
 
-    /// Does the segment that this direction uses carry anything now? If not, another is used soon.
+    /// True if the segment that this direction uses is up. If it is down, the direction fails over after
+    /// `FAIL_OVER_US`.
     fn can_carry(&mut self, from: usize, to: usize, now: u64) -> bool {
         let (segment, failing) = &mut self.paths[from][to];
         if self.segments_lost_until[*segment] <= now {
@@ -56,7 +63,7 @@ impl SimNetwork {
         false
     }
 
-    /// Could a message pass over this segment now?
+    /// True if a message could pass over this segment now.
     pub(super) fn is_open(&self, from: usize, to: usize, segment: usize, now: u64) -> bool {
         self.cut_until[from][to] <= now && self.segments_lost_until[segment % SEGMENT_COUNT] <= now
     }
@@ -67,6 +74,7 @@ impl SimNetwork {
 
     pub(super) fn slow_link(&mut self, from: usize, to: usize, until: u64, most_ms: u64) {
         self.slow_until[from][to] = (until, most_ms);
+        self.slowest = (self.slowest.0.max(until + most_ms * 1_000), self.slowest.1.max(most_ms));
     }
 
     pub(super) fn lose_messages(&mut self, until: u64, percent: u64) {
@@ -74,10 +82,16 @@ impl SimNetwork {
     }
 
     pub(super) fn heal(&mut self) {
-        *self = Self::new(self.cut_until.len(), true);
+        *self = Self { slowest: self.slowest, ..Self::new(self.cut_until.len(), true) };
     }
 
-    /// When each copy of a message arrives, as delays in microseconds: none if it is lost.
+    /// The longest that a message which arrived after this time can have been on its way, in microseconds.
+    pub(super) fn longest_delay_since(&self, since: u64) -> u64 {
+        let (until, most_ms) = self.slowest;
+        MAX_USUAL_US + MAX_STRAGGLE_US + if until >= since { most_ms * 1_000 } else { 0 }
+    }
+
+    /// Draws the delay of a message and of its duplicate, in microseconds. `None` means that the copy does not arrive.
     pub(super) fn draw_delays(
         &mut self,
         from: usize,
@@ -85,7 +99,7 @@ impl SimNetwork {
         now: u64,
         random: &mut SimRandom,
     ) -> [Option<u64>; 2] {
-        let usual = random.draw_between(200, 3_000);
+        let usual = random.draw_between(200, MAX_USUAL_US);
         if from == to {
             return [Some(usual / 4), None];
         }
@@ -100,7 +114,7 @@ impl SimNetwork {
         let (slow_until, most_ms) = self.slow_until[from][to];
         let slow = if slow_until > now { random.draw_below(most_ms * 1_000 + 1) } else { 0 };
         let straggles = !self.no_random_faults && random.has_chance(1);
-        let tail = if straggles { random.draw_below(400_000) } else { 0 };
+        let tail = if straggles { random.draw_below(MAX_STRAGGLE_US) } else { 0 };
         let double = (!self.no_random_faults && random.has_chance(2))
             .then(|| usual + slow + random.draw_below(80_000));
         [Some(usual + slow + tail), double]

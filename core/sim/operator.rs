@@ -3,24 +3,25 @@
 
 use std::sync::Arc;
 
-use super::CoverageEvent;
-use super::host::SimHost;
-use super::invariants::TrueEvent;
-use super::random::SimRandom;
-use super::scenario::describe_request;
-use crate::command::{Actor, Command, Proposal};
-use crate::ids::{ClientId, NodeId, RequestId, Revision, SlotId};
-use crate::level::FeatureLevel;
-use crate::settings::SettingChange;
-use crate::sim::host::context::{LogHistory, ProposalOrigin, SimContext, SimEvent, SimMessage};
-use crate::sim::{data_choices, recovery, rollouts};
-use crate::spec::ServiceSpec;
-use crate::state::{Answer, State};
-use crate::units::{Millis, WallMs};
+use quorate_model::ids::{ClientId, NodeId, RequestId, Revision, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::settings::SettingChange;
+use quorate_model::spec::ServiceSpec;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::{Answer, State};
+
+use crate::ground_truth::TrueEvent;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::messages::{LogHistory, ProposalOrigin, SimEvent, SimMessage};
+use crate::random::SimRandom;
+use crate::scenario::describe_request;
+use crate::{CoverageEvent, data_choices, recovery, rollouts};
 
 /// The wait before a request is repeated, in microseconds of true time.
 const RETRY_INTERVAL_US: u64 = 900_000;
-/// After so many tries a request is given up; only before the heal.
+/// A request is abandoned after this many attempts.
 const MAX_TRIES: u32 = 12;
 
 /// One request of an operator.
@@ -36,22 +37,22 @@ pub(super) struct SimOperator {
     services: Vec<Arc<ServiceSpec>>,
     requests: Vec<OperatorRequest>,
     has_deployed: bool,
-    /// Do they go on sending random requests?
+    /// True if operators keep sending random requests.
     keeps_asking: bool,
-    /// Requests that undo whatever would keep work from running.
+    /// True once operators have begun to lift the restrictions that could keep work from running.
     lifting_restrictions: bool,
-    /// Where the cluster is upgraded: draws the requests that need the new release.
+    /// Draws the requests that need the new release. Set only in worlds with an upgrade.
     upgrade_random: Option<SimRandom>,
-    /// Where they steer rollouts.
+    /// Draws the requests that steer rollouts. Set only in some worlds.
     rollout_random: Option<SimRandom>,
-    /// Where they decide about data without need.
+    /// Draws unprompted choices about data. Set only in some worlds.
     data_random: Option<SimRandom>,
 }
 
 impl SimOperator {
     pub(super) fn new(
         services: Vec<Arc<ServiceSpec>>,
-        busy: bool,
+        sends_requests: bool,
         upgrade: Option<SimRandom>,
         rollout_random: Option<SimRandom>,
         data_random: Option<SimRandom>,
@@ -60,7 +61,7 @@ impl SimOperator {
             services,
             requests: Vec::new(),
             has_deployed: false,
-            keeps_asking: busy,
+            keeps_asking: sends_requests,
             lifting_restrictions: false,
             upgrade_random: upgrade,
             rollout_random,
@@ -72,7 +73,7 @@ impl SimOperator {
         &self.services
     }
 
-    /// Only before they are deployed.
+    /// The services to deploy. Must be changed only before they are deployed.
     pub(super) fn services_mut(&mut self) -> &mut [Arc<ServiceSpec>] {
         &mut self.services
     }
@@ -81,16 +82,18 @@ impl SimOperator {
         &self.requests
     }
 
-    /// Is every request answered that has to be?
+    /// Checks that every request that needs an answer has one.
     pub(super) fn check_answered(&self) -> Result<(), String> {
-        let open = |ask: &&OperatorRequest| ask.answer.is_none() && ask.tries < MAX_TRIES;
+        let open = |request: &&OperatorRequest| request.answer.is_none() && request.tries < MAX_TRIES;
         match self.requests.iter().find(open) {
-            Some(ask) if self.lifting_restrictions => Err(format!("no answer to {:?}", ask.proposal.command)),
+            Some(request) if self.lifting_restrictions => {
+                Err(format!("no answer to {:?}", request.proposal.command))
+            }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Sends one more random request, and says when the next is due.
+    /// Sends the next random requests, and schedules the next turn.
     pub(super) fn take_turn(&mut self, hosts: &[SimHost], ctx: &mut SimContext) {
         if ctx.healed {
             return;
@@ -116,7 +119,7 @@ impl SimOperator {
         if let Some(command) = super::jobs::draw_command(ctx, hosts.len(), state) {
             self.add_request(ctx, command, None);
         }
-        let random = self.rollout_random.as_mut().filter(|_| state.level >= FeatureLevel(6));
+        let random = self.rollout_random.as_mut().filter(|_| state.level >= FeatureLevel::ROLLOUTS);
         if let Some(command) = random.and_then(|random| rollouts::draw_command(random, &self.services, state))
         {
             self.add_request(ctx, command, None);
@@ -129,13 +132,15 @@ impl SimOperator {
         }
     }
 
-    /// Lets the rollouts, jobs and slots go on that wait for an operator.
+    /// Unblocks the rollouts, jobs and slots that wait for an operator.
     pub(super) fn approve_rollouts(&mut self, hosts: &[SimHost], ctx: &mut SimContext) {
         let Some(state) = newest_state(hosts, ctx) else { return };
-        // Each run that is asked for again while there is no quorum would be one more to work off in the time that is left.
+        // Skip requests that are still pending. Without a quorum, repeated run requests would pile up and might not
+        // finish in the remaining time.
         let is_open = |command: &Command| {
-            let mut open = self.requests.iter().filter(|ask| ask.answer.is_none() && ask.tries < MAX_TRIES);
-            open.any(|ask| ask.proposal.command == *command)
+            let mut open =
+                self.requests.iter().filter(|request| request.answer.is_none() && request.tries < MAX_TRIES);
+            open.any(|request| request.proposal.command == *command)
         };
         let mut last_requests = super::jobs::list_last_requests(state, hosts, ctx.now_us);
         last_requests.extend(data_choices::list_last_requests(hosts, ctx));
@@ -165,33 +170,33 @@ impl SimOperator {
 
     /// Sends a request to some node, unless it is answered.
     pub(super) fn send_request(&mut self, at: usize, hosts: &mut [SimHost], ctx: &mut SimContext) {
-        let Some(ask) = self.requests.get_mut(at) else { return };
-        if ask.answer.is_some() || ask.tries >= MAX_TRIES {
+        let Some(request) = self.requests.get_mut(at) else { return };
+        if request.answer.is_some() || request.tries >= MAX_TRIES {
             return;
         }
         // An attestation must still be true when it is repeated.
-        if let Command::AttestDead { node, .. } = &ask.proposal.command
+        if let Command::AttestDead { node, .. } = &request.proposal.command
             && ctx.host_by_name(node).is_some_and(|host| hosts[host].powered_on)
         {
-            ask.tries = MAX_TRIES;
+            request.tries = MAX_TRIES;
             return;
         }
-        if ask.tries > 0 {
+        if request.tries > 0 {
             ctx.count_event(CoverageEvent::Retried);
         }
-        if ask.tries == 1 && !ctx.healed {
+        if request.tries == 1 && !ctx.healed {
             ctx.tell_story(
                 "operator",
                 format_args!(
                     "has no answer yet to {} and asks again",
-                    describe_request(&ask.proposal.command)
+                    describe_request(&request.proposal.command)
                 ),
             );
         }
-        ask.tries += 1;
+        request.tries += 1;
         let to = ctx.random.draw_index(hosts.len());
         let message = SimMessage::Propose {
-            proposal: Box::new(ask.proposal.clone()),
+            proposal: Box::new(request.proposal.clone()),
             origin: ProposalOrigin::Client(at),
             hops: 0,
         };
@@ -207,8 +212,8 @@ impl SimOperator {
         answer: Answer,
         ctx: &mut SimContext,
     ) -> Option<TrueEvent> {
-        let ask = self.requests.get_mut(at)?;
-        let first = ask.answer.clone();
+        let request = self.requests.get_mut(at)?;
+        let first = request.answer.clone();
         if first.is_none() {
             let ok = answer.result.is_ok();
             ctx.count_event(if ok { CoverageEvent::Acknowledged } else { CoverageEvent::Refused });
@@ -216,15 +221,15 @@ impl SimOperator {
             if let (false, Err(why)) = (ctx.healed, &answer.result) {
                 ctx.tell_story(
                     "operator",
-                    format_args!("is refused {}: {why}", describe_request(&ask.proposal.command)),
+                    format_args!("is refused {}: {why}", describe_request(&request.proposal.command)),
                 );
             }
-            ask.answer = Some(answer.clone());
+            request.answer = Some(answer.clone());
         }
         Some(TrueEvent::Answered { ask: at, first, answer })
     }
 
-    /// A request that needs the new release, at any moment of an upgrade, or the one that ends the upgrade.
+    /// Sometimes draws a request that needs the new release, or the request that finishes the upgrade.
     fn draw_upgrade_command(&mut self) -> Option<Command> {
         let random = self.upgrade_random.as_mut()?;
         match random.draw_below(100) {
@@ -232,7 +237,7 @@ impl SimOperator {
             drawn @ 6..18 => {
                 let at = random.draw_index(self.services.len());
                 let mut spec = (**self.services.get(at)?).clone();
-                spec.runbook = Some("restore the newest dump".to_owned());
+                spec.extras.runbook = Some("restore the newest dump".to_owned());
                 let spec = Arc::new(spec);
                 if drawn < 12 {
                     return Some(Command::Deploy { spec });
@@ -245,10 +250,11 @@ impl SimOperator {
         }
     }
 
-    /// Handles a refusal because some node cannot read the command yet. The request is not repeated until every node
-    /// must be able to.
+    /// Handles a refusal because some node cannot read the command yet. The request is retried only after the heal,
+    /// when every node runs the newest release.
     pub(super) fn receive_refusal(&mut self, at: usize, why: &str, ctx: &mut SimContext) {
-        let Some(ask) = self.requests.get_mut(at).filter(|ask| ask.answer.is_none() && ask.tries < MAX_TRIES)
+        let Some(request) =
+            self.requests.get_mut(at).filter(|request| request.answer.is_none() && request.tries < MAX_TRIES)
         else {
             return;
         };
@@ -256,15 +262,18 @@ impl SimOperator {
         if !ctx.healed {
             ctx.tell_story(
                 "operator",
-                format_args!("is refused {}: {why}", describe_request(&ask.proposal.command)),
+                format_args!("is refused {}: {why}", describe_request(&request.proposal.command)),
             );
         }
-        ask.tries = if self.lifting_restrictions { 1 } else { MAX_TRIES };
+        request.tries = if self.lifting_restrictions { 1 } else { MAX_TRIES };
     }
 
     /// Requests that were not answered before the heal are not repeated.
     pub(super) fn give_up_requests(&mut self) {
-        self.requests.iter_mut().filter(|ask| ask.answer.is_none()).for_each(|ask| ask.tries = MAX_TRIES);
+        self.requests
+            .iter_mut()
+            .filter(|request| request.answer.is_none())
+            .for_each(|request| request.tries = MAX_TRIES);
     }
 
     /// After the heal: lifts every restriction that could keep work from running.
@@ -339,7 +348,7 @@ impl SimOperator {
     }
 }
 
-/// Changes timings while other things are under way, or what the cluster may do without being asked.
+/// Draws a settings change: a timing, or whether the cluster may stop instances and fence nodes automatically.
 pub(super) fn draw_settings_change(random: &mut SimRandom) -> Command {
     let (name, value) = match random.draw_below(10) {
         0..=4 => ("heartbeat.timeout", ["750ms", "1s", "2s", "4s"][random.draw_index(4)]),
@@ -351,8 +360,8 @@ pub(super) fn draw_settings_change(random: &mut SimRandom) -> Command {
     Command::ChangeSettings(vec![SettingChange { name: name.to_owned(), value: value.to_owned() }])
 }
 
-/// Attests that a node is dead as somebody in front of the machine would: only if it is truly off, and only while State
-/// still says the same of it.
+/// Attests that a node is dead as an operator standing at the machine would: only if the host is really off. The
+/// request is bound to the revision of the node's record, so it fails if that record changes.
 fn draw_attestation(
     hosts: &[SimHost],
     state: &State,
@@ -365,7 +374,7 @@ fn draw_attestation(
     Some((command, Some(record.changed)))
 }
 
-/// The newest State of any node process in the history that continues.
+/// The newest State of any node process in the current history.
 fn newest_state<'a>(hosts: &'a [SimHost], ctx: &SimContext) -> Option<&'a State> {
     let states = hosts
         .iter()

@@ -1,11 +1,12 @@
-//! What tests may switch off or break, to prove that the simulator would notice: rules of the safety model, and planted
-//! bugs. They are in the simulated parts around the real decisions, never in shipped code, and exist in test builds
-//! only.
+//! Safety rules that tests can switch off and bugs that they can plant, to prove that the simulator would notice.
+//!
+//! The effects are implemented in the simulated code around the real decision functions, and can be enabled only in
+//! test builds.
 
 #[cfg(test)]
 use std::collections::BTreeSet;
 
-/// What is broken in a world; nothing outside tests of the simulator.
+/// The bugs and disabled rules of a world. Always empty outside the simulator's tests.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlantedBugs {
     #[cfg(test)]
@@ -18,15 +19,15 @@ pub struct PlantedBugs {
 
 #[cfg(test)]
 impl PlantedBugs {
-    pub(super) fn with_bug(plant: BugKind) -> Self {
-        Self { bugs: BTreeSet::from([plant]), ..Self::default() }
+    pub(super) fn with_bug(bug: BugKind) -> Self {
+        Self { bugs: BTreeSet::from([bug]), ..Self::default() }
     }
 
     pub(super) fn without_rules(rules: &[SafetyRule]) -> Self {
         Self { rules_off: rules.iter().copied().collect(), ..Self::default() }
     }
 
-    /// Judges only this invariant, because others would notice the bug earlier.
+    /// Checks only this invariant, because other checkers would notice the bug first.
     pub(super) fn judged_only_by(self, invariant: &'static str) -> Self {
         Self { only_invariant: Some(invariant), ..self }
     }
@@ -34,8 +35,8 @@ impl PlantedBugs {
 
 impl PlantedBugs {
     #[cfg(test)]
-    pub(super) fn has_bug(&self, plant: BugKind) -> bool {
-        self.bugs.contains(&plant)
+    pub(super) fn has_bug(&self, bug: BugKind) -> bool {
+        self.bugs.contains(&bug)
     }
 
     #[cfg(test)]
@@ -72,7 +73,7 @@ impl PlantedBugs {
 pub(super) enum SafetyRule {
     /// An expired or lost lease returns only by a committed rejoin.
     RejoinAfterExpiry,
-    /// A node starts only after it has applied the revision that its lease's answer names.
+    /// A node starts instances only after it has applied the revision named in its lease answer.
     AppliedRevision,
     /// A node starts an instance only if its token is not below the slot's highest, and in the lease epoch of its own
     /// State.
@@ -89,7 +90,7 @@ pub(super) enum SafetyRule {
     StricterTerms,
     /// New terms count once the guard holds them.
     TermsHeldByGuard,
-    /// New terms take force only with a renewal, never on an expired lease.
+    /// New terms take effect only with a renewal, never on an expired lease.
     TermsByRenewal,
     /// A wiped disk is a new voter.
     WipedIsNewVoter,
@@ -101,9 +102,9 @@ pub(super) enum SafetyRule {
     CountFromOwnElection,
     /// After a recovery nothing exclusive is granted until it is known what runs on every node.
     InventoriesFirst,
-    /// After a recovery a node tells what runs there only once its lease is no longer than the recovered terms give.
+    /// After a recovery, a node reports its instances only once its remaining lease fits the recovered terms.
     OldLeaseEndsFirst,
-    /// A node that a recovery left behind is no member until it has joined again as a new node.
+    /// A node that a recovery left out is not a member until it has rejoined as a new node.
     FormerMembersStayOut,
     /// Commands of a new release wait until every node can read them: before they are logged, and when they are
     /// applied.
@@ -112,9 +113,9 @@ pub(super) enum SafetyRule {
     OlderReleasesStayOut,
     /// Once a new feature level is in use, an older release refuses to start on the node's data.
     DataRefuseOlderReleases,
-    /// A release neither logs what it cannot read nor helps others to log it.
+    /// A node neither stores a command that its release cannot read nor forwards it to the leader.
     UnreadableIsNotLogged,
-    /// An agent concludes nothing from a row that its part was not cut for.
+    /// An agent draws no conclusion from the absence of a row that is outside its part's scope.
     PartSaysWhatItCovers,
     /// The leader of a cell renews no lease under which an instance could outlive the parent's claim.
     CellWithholdsLeases,
@@ -129,7 +130,7 @@ pub(super) enum BugKind {
     ForgetClaimsOfLost,
     /// The leader assumes that a lost node has been silent for long.
     ImpatientSilence,
-    /// Nobody kills at the deadline.
+    /// Neither guard nor twin kills instances at the deadline.
     ForgetDeadlines,
     /// A node believes that it has a lease, and its guard does not check.
     StartWithoutLease,
@@ -137,7 +138,7 @@ pub(super) enum BugKind {
     ForgetRegistry,
     /// Clients are answered before their entry is committed.
     AnswerBeforeCommit,
-    /// One replica applies something of its own.
+    /// One replica changes its State outside of `apply`.
     UnequalApply,
     /// A fence device reports off and does nothing.
     FenceByWord,
@@ -145,7 +146,7 @@ pub(super) enum BugKind {
     KeepOldCopy,
     /// State is never copied.
     DropFetches,
-    /// The plan does not say what slots wait for.
+    /// The plan gives no waiting reasons.
     SilentPlan,
     /// The plan grants in a lease epoch that is not the node's.
     GrantInWrongEpoch,
@@ -153,38 +154,52 @@ pub(super) enum BugKind {
     OversizedNodes,
     /// A stop is acknowledged while the instance still runs.
     FalseAcknowledgement,
-    /// A second fence operation is begun beside one that runs.
+    /// A second fence operation starts while one is running.
     SecondFence,
     /// The guard ends critical instances too when the lease runs out.
     KillCritical,
     /// A rollout replaces all instances of a service at once.
     HastyRollout,
-    /// The leader takes every instance for unhealthy, and believes that it may replace all of them.
+    /// The leader sees every instance as unhealthy, and concludes that it may replace all of them at once.
     BlindRollout,
-    /// Another attempt to fence a node is ordered while one is being made.
+    /// Another attempt to fence a node is ordered while one is in progress.
     RepeatedFence,
-    /// The plan asks again and again for what is refused, each time with another number in it.
+    /// The plan keeps proposing a command that is refused, with a different number in it each time.
     RestlessPlan,
-    /// A node starts what was granted to others.
+    /// A node starts instances that were granted to other nodes.
     StartForeignClaims,
     /// An instance is stopped for a more important one that does not need its room.
     IdlePreemption,
-    /// Nobody remembers which work has ended.
+    /// State forgets which work has finished.
     ForgetFinishedWork,
     /// A job's schedule falls back behind its last tick.
     ForgetTicks,
-    /// A changed schedule goes on where the old one stood.
+    /// A changed schedule continues from the old schedule's last tick.
     ResumeInThePast,
-    /// A run begins whatever is under way.
+    /// A run starts regardless of the runs in progress.
     IgnoreOverlap,
-    /// Times pass without a run or a record.
+    /// Scheduled times pass without a run or a record.
     DropTicks,
-    /// An agent is told of no operation.
+    /// An agent's part contains no operations.
     PartWithoutOperations,
-    /// A node that lacks the data of a generation prepares whatever it has.
+    /// A node that lacks the data of a generation prepares any folder that it has.
     PrepareAnyFolder,
-    /// A node erases what it has put aside without asking State.
+    /// A node erases folders that it has put aside without checking State.
     EraseKeptData,
+    /// A view takes the last acknowledgement of a quorum as current, however old it is.
+    ViewKeepsQuorum,
+    /// A view takes the last report of each node as current, however old it is.
+    ViewKeepsReports,
+    /// A view shows the instances of a lost node as stopped, without evidence.
+    ViewTakesLostForStopped,
+    /// A view shows a node as drained as soon as it is cordoned.
+    ViewTakesCordonedForDrained,
+    /// A view shows the newest data on the node where the previous instance ran.
+    ViewKeepsDataNode,
+    /// A view foretells that instances which need no lease stop too.
+    ViewForetellsEveryStop,
+    /// The catalogue marks no listing as stale.
+    CatalogueIsNeverStale,
 }
 
 impl BugKind {

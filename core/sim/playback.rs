@@ -1,11 +1,13 @@
-//! Plays a world for somebody who watches, in true time, as one of its nodes would show it. Equal options give the same
-//! world as without a watcher; to go back, it is played again from the start.
+//! Plays a world step by step for a viewer, and shows it as one of its nodes would.
+//!
+//! Watching does not change the world. Rewinding replays the world from the start.
 
-use crate::ids::NodeId;
-use crate::sim::host::node_view;
-use crate::sim::world::SimWorld;
-use crate::sim::{SimOptions, SimOutcome, StoryLine};
-use crate::view::ClusterView;
+use quorate_model::ids::NodeId;
+use quorate_view::ClusterView;
+
+use crate::host::node_view;
+use crate::world::SimWorld;
+use crate::{SimOptions, SimOutcome, StoryLine};
 
 /// A world that is being played.
 pub struct Playback {
@@ -25,7 +27,7 @@ impl std::fmt::Debug for Playback {
 }
 
 impl Playback {
-    /// A world at its beginning.
+    /// Creates the world of a seed at time zero.
     pub fn new(seed: u64, options: &SimOptions) -> Self {
         let options = SimOptions { story: true, builds_views: true, ..options.clone() };
         let world = SimWorld::new(seed, &options);
@@ -37,7 +39,7 @@ impl Playback {
         self.reached_us / 1_000
     }
 
-    /// Has the world come to its end?
+    /// True if the world has ended.
     pub fn has_ended(&self) -> bool {
         !self.world.is_running()
     }
@@ -60,10 +62,10 @@ impl Playback {
         self.world.ctx.now_us = self.world.ctx.now_us.max(self.reached_us);
     }
 
-    /// Plays until just after the next line of the story.
+    /// Plays until the story gains a line.
     pub fn play_to_next(&mut self) {
-        let told = self.story().len();
-        while self.world.is_running() && self.story().len() == told && self.world.run_next_event() {}
+        let line_count = self.story().len();
+        while self.world.is_running() && self.story().len() == line_count && self.world.run_next_event() {}
         self.reached_us = self.world.ctx.now_us;
     }
 
@@ -72,18 +74,18 @@ impl Playback {
         self.world.ctx.story.as_deref().unwrap_or_default()
     }
 
-    /// Its nodes, in their order.
+    /// The names of the nodes, in host order.
     pub fn node_names(&self) -> Vec<NodeId> {
         self.world.hosts.iter().map(|host| host.name.clone()).collect()
     }
 
-    /// What a node's screen shows now; nothing while its process does not run or stands still.
+    /// A node's current view; `None` while its process is down, frozen or paused.
     pub fn node_view(&self, node: usize, previous: Option<&ClusterView>) -> Option<ClusterView> {
         let host = self.world.hosts.get(node).filter(|host| host.is_running() && !host.node_frozen)?;
         node_view::build_view(host, &self.world.ctx, previous)
     }
 
-    /// The result, once it is over.
+    /// Returns the outcome of the run.
     pub fn into_outcome(self) -> SimOutcome {
         self.world.into_outcome()
     }
@@ -92,7 +94,7 @@ impl Playback {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::run;
+    use crate::run;
 
     #[test]
     fn a_watched_world_is_the_same_and_can_be_played_again_from_any_moment() {

@@ -1,24 +1,28 @@
-//! Pre-votes, as in the real engine: a replica that was cut off does not unseat a leader when it returns. Only written
-//! worlds have them; in drawn ones the log does the worst that Raft permits.
+//! Pre-votes, as in the real Raft engine: a replica that was cut off does not depose the leader when it returns.
+//!
+//! Only worlds without random faults use pre-votes. In the others, the log behaves as badly as Raft permits.
 
 use std::collections::BTreeSet;
 
-use crate::ids::RaftId;
-use crate::sim::raft_log::{SimLog, SimRaftMessage};
-use crate::sim::raft_model::{ReplicaRole, SimReplica};
-use crate::sim::random::SimRandom;
-use crate::units::BootMs;
+use quorate_model::ids::RaftId;
+use quorate_model::units::BootMs;
+
+use crate::raft_log::{SimLog, SimRaftMessage};
+use crate::raft_model::{ReplicaRole, SimReplica};
+use crate::random::SimRandom;
 
 impl SimReplica {
     /// Finds out whether a campaign could be won.
     pub(super) fn start_pre_vote(&mut self, disk: &mut SimLog, now: BootMs, random: &mut SimRandom) {
-        // A campaign that was not won is over: votes for it that still come count no more.
+        // Abandon any previous campaign, so that late votes for it are not counted.
         self.role = ReplicaRole::Follower;
         self.leader = None;
         self.votes = BTreeSet::from([self.id]);
         self.heard_leader_at = now;
         self.draw_timeout(random);
-        let (term, last, last_term) = (disk.term + 1, disk.last_index(), disk.last_term());
+        let term = disk.term + 1;
+        let last = disk.last_index();
+        let last_term = disk.last_term();
         for id in disk.newest_membership().all_members().into_iter().filter(|id| *id != self.id) {
             self.outbox.push((id, SimRaftMessage::PreVoteRequest { term, last, last_term }));
         }
@@ -31,7 +35,7 @@ impl SimReplica {
         }
     }
 
-    /// Does it hear a leader, or lead with a quorum?
+    /// True if this replica has recently heard from a leader, or is itself a leader with a quorum.
     pub(super) fn has_live_leader(&self, now: BootMs) -> bool {
         let heard =
             self.leader.is_some() && now.duration_since(self.heard_leader_at) < self.timing.election_min;
@@ -40,8 +44,14 @@ impl SimReplica {
     }
 
     /// Answers whether this replica would vote for another.
-    pub(super) fn answer_pre_vote(&mut self, disk: &SimLog, from: RaftId, ask: (u64, u64, u64), now: BootMs) {
-        let (term, last, last_term) = ask;
+    pub(super) fn answer_pre_vote(
+        &mut self,
+        disk: &SimLog,
+        from: RaftId,
+        request: (u64, u64, u64),
+        now: BootMs,
+    ) {
+        let (term, last, last_term) = request;
         let newer = (last_term, last) >= (disk.last_term(), disk.last_index());
         if term > disk.term && newer && !self.has_live_leader(now) {
             self.outbox.push((from, SimRaftMessage::PreVoteReply { term }));

@@ -1,32 +1,36 @@
-//! Holds previews to what then happens. In a world without faults, whose services take drawn times to start and stop,
-//! every kind of act is previewed, bound to its consequences and done. Now and then another act comes in between.
+//! Checks previews against what actually happens.
+//!
+//! The world has no faults, and its services take random times to start and stop. Every kind of command is previewed,
+//! bound to its previewed consequences, and executed. Sometimes another command intervenes.
 
 use std::sync::Arc;
 
-use super::faults::SimFault;
-use super::host::SimHost;
-use super::inject_fault::{find_leader, inject_fault};
-use super::random::SimRandom;
-use super::script::{ClusterShape, Script};
-use super::world::SimWorld;
-use super::{CoverageEvent, FenceDeviceFault, SimOptions, SimOutcome, rollouts};
-use crate::command::{Command, RolloutAction};
-use crate::detect::detect;
-use crate::observation::Observed;
-use crate::plan::{PreviewOptions, list_changed_slots, plan, preview_commands};
-use crate::plan_report::{Preview, WaitCause};
-use crate::settings::SettingChange;
-use crate::spec::{ServiceSpec, UpdatePolicy};
-use crate::state::{OperationKind, State};
-use crate::units::Millis;
+use quorate_detect::detect;
+use quorate_model::observation::Observed;
+use quorate_model::settings::SettingChange;
+use quorate_model::spec::{ServiceSpec, UpdatePolicy};
+use quorate_model::units::Millis;
+use quorate_plan::{PreviewOptions, list_changed_slots, plan, preview_commands};
+use quorate_state::command::{Command, RolloutAction};
+use quorate_state::plan_report::{Preview, WaitCause};
+use quorate_state::{OperationKind, State};
+
+use crate::faults::SimFault;
+use crate::host::SimHost;
+use crate::inject_fault::{find_leader, inject_fault};
+use crate::random::SimRandom;
+use crate::script::{ClusterShape, Script};
+use crate::world::SimWorld;
+use crate::{CoverageEvent, FenceDeviceFault, SimOptions, SimOutcome, rollouts};
 
 const SERVICES: [&str; 7] = ["db", "vital", "cache", "ledger", "web", "edge", "batch"];
 const LOOK_INTERVAL_US: u64 = 100_000;
 const MAX_LOOKS: u32 = 2_000;
-/// More than the heartbeats for which a leader listens before it goes on.
+/// How many consecutive polls must find the cluster idle. Covers the heartbeats that a new leader waits for before it
+/// acts.
 const CALM_LOOKS: u64 = 8;
 
-/// Tries the preview of every kind of act in the world of a seed.
+/// Tests the preview of every kind of command in the world of a seed.
 pub fn try_previews(seed: u64, keep_transcript: bool) -> SimOutcome {
     let mut random = SimRandom::new(seed.rotate_left(8));
     let shape = ClusterShape {
@@ -53,7 +57,7 @@ pub fn try_previews(seed: u64, keep_transcript: bool) -> SimOutcome {
 struct PreviewTrial {
     world: SimWorld,
     random: SimRandom,
-    /// When a request last had no answer: one that is sent to a dead node takes its time.
+    /// The last time a request was still unanswered. A request that goes to a dead node is delayed until its retry.
     asked_until_us: u64,
 }
 
@@ -61,11 +65,13 @@ impl PreviewTrial {
     fn try_all_acts(&mut self) -> Result<(), String> {
         self.run_for(2_000_000);
         self.wait_for_rest()?;
-        let (spec, node) = (self.draw_service(), self.draw_host().name.clone());
-        let (service, replicas) = (spec.name.clone(), 2 + self.random.draw_index(6) as u32);
+        let spec = self.draw_service();
+        let node = self.draw_host().name.clone();
+        let service = spec.name.clone();
+        let replicas = 2 + self.random.draw_index(6) as u32;
         self.try_act(Command::Scale { service: service.clone(), replicas })?;
         let to = self.random.has_chance(50).then(|| self.draw_host().name.clone());
-        let slot = crate::ids::SlotId { service: self.draw_service().name.clone(), ordinal: 0 };
+        let slot = quorate_model::ids::SlotId { service: self.draw_service().name.clone(), ordinal: 0 };
         self.try_act(Command::Migrate { slot, to, parent: None })?;
         self.try_act(Command::Cordon { node: node.clone(), on: true })?;
         let max_in_flight = 1 + self.random.draw_index(4) as u32;
@@ -86,7 +92,8 @@ impl PreviewTrial {
         let update =
             Some(UpdatePolicy { healthy_for: Millis(300), needs_approval: true, ..UpdatePolicy::default() });
         for round in 1..=3 {
-            let mut spec = ServiceSpec { replicas: 3, update, ..spec.clone() };
+            let mut spec = ServiceSpec { replicas: 3, ..spec.clone() };
+            spec.extras.update = update;
             spec.resources.cpu.0 += 10 * round;
             self.try_act(Command::Deploy { spec: Arc::new(spec) })?;
             let operation = self.observe_leader()?.0.running_rollout(&service).unwrap_or_default();
@@ -115,7 +122,8 @@ impl PreviewTrial {
         let change = SettingChange { name: "fencing.auto".to_owned(), value: "off".to_owned() };
         self.try_act(Command::ChangeSettings(vec![change]))?;
         let SimHost { index, name, .. } = self.draw_host();
-        let (host, node) = (*index, name.clone());
+        let host = *index;
+        let node = name.clone();
         inject_fault(&mut self.world.hosts, &mut self.world.ctx, SimFault::Reboot { host, ms: 86_400_000 });
         self.run_for(3_000_000);
         self.wait_for_rest()?;
@@ -147,13 +155,15 @@ impl PreviewTrial {
             let replicas = 1 + self.random.draw_index(4) as u32;
             self.carry_out(Command::Scale { service, replicas })?;
         }
-        // As the API checks a bound write. After a refusal the operator looks again.
+        // Check the preview again, as the API does for a bound write. After a refusal the operator reads the new
+        // preview.
         let checked = self.preview_act(&command)?;
         if checked.digest != shown.digest {
             self.world.ctx.count_event(CoverageEvent::PreviewsOutdated);
             shown = checked.clone();
         }
-        let (before, began_us) = (self.observe_leader()?.0, self.world.ctx.now_us);
+        let before = self.observe_leader()?.0;
+        let began_us = self.world.ctx.now_us;
         let is_accepted = self.carry_out(command.clone())?;
         let happened = list_changed_slots(&before, &before, &self.observe_leader()?.0);
         if happened != shown.slots || is_accepted != shown.rejected.is_none() {
@@ -185,7 +195,7 @@ impl PreviewTrial {
         ))
     }
 
-    /// True if it was accepted.
+    /// Submits a command and waits for the cluster to settle. Returns true if the command was accepted.
     fn carry_out(&mut self, command: Command) -> Result<bool, String> {
         self.world.operator.add_request(&mut self.world.ctx, command, None);
         self.wait_for_rest()?;
@@ -209,7 +219,7 @@ impl PreviewTrial {
     }
 
     fn wait_for_rest(&mut self) -> Result<(), String> {
-        let mut calm_looks = 0;
+        let mut idle_polls = 0;
         for _ in 0..MAX_LOOKS {
             self.run_for(LOOK_INTERVAL_US);
             let is_answered = self.world.operator.all_requests().iter().all(|it| it.answer.is_some());
@@ -218,8 +228,8 @@ impl PreviewTrial {
             }
             let is_calm = is_answered
                 && self.observe_leader().is_ok_and(|(state, observed)| is_at_rest(&state, &observed));
-            calm_looks = if is_calm { calm_looks + 1 } else { 0 };
-            if calm_looks == CALM_LOOKS {
+            idle_polls = if is_calm { idle_polls + 1 } else { 0 };
+            if idle_polls == CALM_LOOKS {
                 return Ok(());
             }
         }
@@ -231,7 +241,7 @@ impl PreviewTrial {
     }
 }
 
-/// Is nothing left that happens without an operator?
+/// True if nothing more will happen without an operator.
 fn is_at_rest(state: &State, observed: &Observed) -> bool {
     let next = plan(state, observed, &detect(observed, state));
     let is_fencing =

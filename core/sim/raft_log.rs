@@ -1,16 +1,26 @@
-//! The log of the Raft model: its entries, its members, what a crash leaves of it, and the messages about it.
+//! The log of the Raft model: entries, membership, what survives a crash, and the messages between replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::command::Proposal;
-use crate::ids::RaftId;
+use quorate_model::ids::RaftId;
+use quorate_state::command::Proposal;
 
 /// One entry of the log.
 #[derive(Debug, Clone)]
 pub(super) struct SimLogEntry {
     pub(super) term: u64,
     pub(super) payload: SimPayload,
+}
+
+impl SimLogEntry {
+    /// The proposals that applying this entry carries out.
+    pub(super) fn proposals(&self) -> &[Proposal] {
+        match &self.payload {
+            SimPayload::Proposals(proposals) | SimPayload::Recovery(_, proposals) => proposals,
+            SimPayload::Empty | SimPayload::Members(_) => &[],
+        }
+    }
 }
 
 /// What an entry carries.
@@ -24,7 +34,7 @@ pub(super) enum SimPayload {
     Recovery(Arc<SimMembership>, Arc<[Proposal]>),
 }
 
-/// Who votes and who only listens. While `old` is set, both sets of voters must agree.
+/// The voters and learners. While `old_voters` is not empty, a quorum needs a majority of both voter sets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct SimMembership {
     pub(super) voters: BTreeSet<RaftId>,
@@ -47,7 +57,7 @@ impl SimMembership {
     }
 }
 
-/// What survives a crash. Entries beyond `synced` do not.
+/// A replica's persistent state. Entries beyond `synced_index` are lost in a crash.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SimLog {
     pub(super) term: u64,
@@ -55,8 +65,8 @@ pub(super) struct SimLog {
     pub(super) entries: Vec<SimLogEntry>,
     /// Every membership in the log with its index.
     pub(super) memberships: Vec<(u64, Arc<SimMembership>)>,
-    /// Where the last recovery began the log again; 0 if none did. Everything before is sent and applied at once: in a
-    /// real cluster it is a snapshot.
+    /// The index of the last recovery entry; 0 if there is none. All earlier entries are sent and applied in one step,
+    /// because in a real cluster they are a snapshot.
     pub(super) recovery_index: u64,
     pub(super) synced_index: u64,
     /// Nothing can be written.
@@ -101,8 +111,8 @@ impl SimLog {
             .map(|(_, members)| members.clone())
     }
 
-    /// May it campaign? It must be a voter of the newest membership, or of the newest that is known to be committed.
-    /// While the change that removes it is not, its log may be needed to complete that change.
+    /// True if `me` may campaign: it is a voter in the newest membership, or in the newest one known to be committed.
+    /// Until the change that removes a voter is committed, that voter's log may be needed to complete the change.
     pub(super) fn may_campaign(&self, me: RaftId, commit: u64) -> bool {
         let committed = self.memberships.iter().rev().find(|(index, _)| *index <= commit);
         self.newest_membership().is_voter(me) || committed.is_some_and(|(_, members)| members.is_voter(me))
@@ -114,7 +124,7 @@ impl SimLog {
         self.write_failed = false;
     }
 
-    /// Continues from its first `length` entries as the log of these members alone, in a new term.
+    /// Truncates the log to `length` entries, and appends a recovery with these members in a new term.
     pub(super) fn restart_with(&mut self, length: u64, members: SimMembership, recovery: Proposal) {
         self.truncate(length);
         (self.term, self.vote) = (self.term + 1, None);
@@ -127,7 +137,7 @@ impl SimLog {
         (self.last_term(), self.last_index())
     }
 
-    /// Can it be written to? If not, the process has failed.
+    /// True if the log can be written. Otherwise records a failed write, which ends the process.
     pub(super) fn can_write(&mut self) -> bool {
         self.write_failed |= self.disk_full;
         !self.disk_full
@@ -208,7 +218,7 @@ pub(super) enum SimRaftMessage {
 }
 
 impl SimRaftMessage {
-    /// Does receiving it write to a disk in this term?
+    /// True if a replica in term `current` must write to disk to handle this message.
     pub(super) fn needs_write(&self, current: u64) -> bool {
         match self {
             SimRaftMessage::VoteRequest { term, .. } => *term >= current,

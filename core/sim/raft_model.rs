@@ -1,15 +1,18 @@
-//! A model of Raft that does the worst Raft permits: real terms, votes and quorums over the lossy network,
-//! unacknowledged entries that are lost or committed late, lagging followers, joint membership changes, read-index
-//! rounds, leadership transfers. It does not know what entries mean. Logs are never compacted: a run is short.
+//! A model of Raft that behaves as badly as Raft permits.
+//!
+//! It has real terms, votes and quorums over the lossy network, unacknowledged entries that are lost or committed late,
+//! lagging followers, joint membership changes, read-index rounds and leadership transfers. Entries are opaque to the
+//! model. Logs are never compacted, because runs are short.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::ids::RaftId;
-use crate::settings::RaftTiming;
-use crate::sim::raft_log::{SimLog, SimLogEntry, SimMembership, SimPayload, SimRaftMessage};
-use crate::sim::random::SimRandom;
-use crate::units::{BootMs, Millis};
+use quorate_model::ids::RaftId;
+use quorate_model::settings::RaftTiming;
+use quorate_model::units::{BootMs, Millis};
+
+use crate::raft_log::{SimLog, SimLogEntry, SimMembership, SimPayload, SimRaftMessage};
+use crate::random::SimRandom;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplicaRole {
@@ -25,17 +28,18 @@ struct PeerProgress {
     acknowledged_round: u64,
 }
 
-/// One node process's part in Raft, from its start. Lost with the process.
+/// The volatile Raft state of one node process. It is lost when the process ends.
 #[derive(Debug)]
 pub(super) struct SimReplica {
     pub(super) id: RaftId,
     pub(super) role: ReplicaRole,
     pub(super) leader: Option<RaftId>,
     pub(super) commit_index: u64,
-    /// When it became leader, or began to listen anew.
+    /// When the replica became leader, or restarted its silence timers after a pause.
     pub(super) leader_since: BootMs,
     pub(super) outbox: Vec<(RaftId, SimRaftMessage)>,
-    /// Does it ask for pre-votes before it campaigns, as the real engine does? Drawn worlds go without.
+    /// True if the replica asks for pre-votes before it campaigns, as the real engine does. False in worlds with random
+    /// faults.
     pub(super) uses_pre_vote: bool,
     pub(super) timing: RaftTiming,
     pub(super) heard_leader_at: BootMs,
@@ -47,13 +51,13 @@ pub(super) struct SimReplica {
     round_times: VecDeque<(u64, BootMs)>,
     next_round_at: BootMs,
     first_own_index: u64,
-    /// The voters to come, and the round that most of them have to answer first.
+    /// The proposed voters, and the round that a majority of them must acknowledge before the change.
     pub(super) roll_call: Option<(BTreeSet<RaftId>, u64)>,
 }
 
-/// Entries in one message.
+/// The maximum number of entries in one message.
 const MAX_APPEND_ENTRIES: usize = 64;
-/// How many rounds keep the time at which they were sent.
+/// The number of recent rounds whose send time is kept.
 const REMEMBERED_ROUNDS: usize = 256;
 
 impl SimReplica {
@@ -91,7 +95,7 @@ impl SimReplica {
         self.role == ReplicaRole::Leader
     }
 
-    /// Is the first entry of its own term committed? Only then does a leader know everything that is decided.
+    /// True if this leader has committed an entry in its own term. Only then does it know every committed entry.
     pub(super) fn has_committed_in_term(&self) -> bool {
         self.is_leader() && self.commit_index >= self.first_own_index
     }
@@ -140,7 +144,7 @@ impl SimReplica {
         }
     }
 
-    /// Takes no part in any quorum any more.
+    /// Steps down and drops unsent messages, because the node no longer takes part in any quorum.
     pub(super) fn stand_aside(&mut self) {
         (self.role, self.leader) = (ReplicaRole::Follower, None);
         self.outbox.clear();
@@ -182,7 +186,8 @@ impl SimReplica {
         }
     }
 
-    /// Asks these voters to answer once more, as the real adapter does. True once most of them have.
+    /// Asks the proposed voters to acknowledge one more round, as the real adapter does. Returns true once a majority
+    /// has.
     fn call_roll(&mut self, disk: &SimLog, voters: &BTreeSet<RaftId>, now: BootMs) -> bool {
         let round = self.roll_call.take().filter(|(called, _)| called == voters).map(|(_, round)| round);
         let round = round.unwrap_or_else(|| {
@@ -221,14 +226,14 @@ impl SimReplica {
         self.votes = BTreeSet::from([self.id]);
         self.heard_leader_at = now;
         self.draw_timeout(random);
-        let ask = SimRaftMessage::VoteRequest {
+        let request = SimRaftMessage::VoteRequest {
             term: disk.term,
             last: disk.last_index(),
             last_term: disk.term_at(disk.last_index()),
             forced,
         };
         for id in disk.newest_membership().all_members().into_iter().filter(|id| *id != self.id) {
-            self.outbox.push((id, ask.clone()));
+            self.outbox.push((id, request.clone()));
         }
         self.count_votes(disk, now);
     }
@@ -271,9 +276,9 @@ impl SimReplica {
             let fresh = PeerProgress { next_index: disk.last_index(), ..PeerProgress::default() };
             let next = self.peers.entry(id).or_insert(fresh).next_index.max(1);
             let from = usize::try_from(next - 1).unwrap_or(0).min(disk.entries.len());
-            let anew = usize::try_from(disk.recovery_index).unwrap_or(0).saturating_sub(from);
+            let recovery_entries = usize::try_from(disk.recovery_index).unwrap_or(0).saturating_sub(from);
             let entries: Vec<SimLogEntry> =
-                disk.entries[from..].iter().take(MAX_APPEND_ENTRIES.max(anew)).cloned().collect();
+                disk.entries[from..].iter().take(MAX_APPEND_ENTRIES.max(recovery_entries)).cloned().collect();
             let append = SimRaftMessage::AppendRequest {
                 term: disk.term,
                 before: next - 1,
@@ -401,10 +406,10 @@ impl SimReplica {
         &mut self,
         disk: &mut SimLog,
         from: RaftId,
-        ask: (u64, u64, u64, bool),
+        request: (u64, u64, u64, bool),
         now: BootMs,
     ) {
-        let (term, last, last_term, forced) = ask;
+        let (term, last, last_term, forced) = request;
         // A member that hears a leader does not vote for another, unless that leader handed over.
         if !forced && self.has_live_leader(now) {
             return;

@@ -1,34 +1,36 @@
-//! Recoveries: a forced quorum or a restore continues from a part of the log, and the former members come back. The
-//! operators here follow the rules of the real commands. Members of different histories refuse one another. `apply` and
-//! `plan` decide everything else.
+//! Recoveries: a forced quorum or a restore continues from a prefix of the log, and the former members return.
+//!
+//! The simulated operators follow the rules of the real commands, and members of different histories reject each other.
+//! `apply` and `plan` decide everything else.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::command::{Actor, Command, Proposal, Recovery, RecoveryCause};
-use crate::event::EventRecord;
-use crate::ids::{ClusterId, Epoch, RaftId, Revision};
-use crate::sim::CoverageEvent;
-use crate::sim::host::SimHost;
-use crate::sim::host::context::{LogHistory, SimContext, SimEvent, SimMessage};
-use crate::sim::host::disk::SimDisk;
-use crate::sim::inject_fault::cut_link;
-use crate::sim::join::build_admission;
-use crate::sim::planted_bugs::SafetyRule;
-use crate::sim::raft_log::{SimLog, SimLogEntry, SimMembership, SimPayload};
-use crate::sim::releases;
-use crate::state::{Reply, State};
-use crate::units::WallMs;
+use quorate_model::ids::{ClusterId, Epoch, RaftId, Revision};
+use quorate_model::units::WallMs;
+use quorate_state::command::{Actor, Command, Proposal, Recovery, RecoveryCause};
+use quorate_state::event::EventRecord;
+use quorate_state::{Reply, State};
+
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::disk::SimDisk;
+use crate::host::messages::{LogHistory, SimEvent, SimMessage};
+use crate::inject_fault::cut_link;
+use crate::join::build_admission;
+use crate::planted_bugs::SafetyRule;
+use crate::raft_log::{SimLog, SimLogEntry, SimMembership};
+use crate::{CoverageEvent, releases};
 
 /// How long, at most, a minority is cut off before the others are lost.
 const MAX_LAG_MS: u64 = 2_500;
 
-/// Does its disk belong to the history that continues?
+/// True if the host's disk belongs to the current history.
 pub(super) fn is_current_member(host: &SimHost, ctx: &SimContext) -> bool {
     ctx.disk_histories[host.index] == ctx.current_history
 }
 
-/// Does its disk belong to a history that is over?
+/// True if the host's disk belongs to a history that a recovery has replaced.
 pub(super) fn is_former_member(host: &SimHost, ctx: &SimContext) -> bool {
     let own = ctx.disk_histories[host.index];
     own != LogHistory::NONE
@@ -36,8 +38,8 @@ pub(super) fn is_former_member(host: &SimHost, ctx: &SimContext) -> bool {
         && !ctx.is_rule_off(SafetyRule::FormerMembersStayOut)
 }
 
-/// Does a node accept a message from a member of that history? Members of different histories only tell one another
-/// that the older one is over; the node that hears so stands aside.
+/// True if a node accepts a message, given the sender's history. Members of different histories exchange only the
+/// notice that the older history was replaced. The node with the older history then stands aside.
 pub(super) fn should_accept_message(
     host: &mut SimHost,
     ctx: &mut SimContext,
@@ -74,7 +76,8 @@ pub(super) fn should_accept_message(
     false
 }
 
-/// A minority of the voters falls behind; soon the others are lost, and it continues alone.
+/// Cuts off a minority of the voters, or the host without a vote of two, so that it falls behind. Then schedules a
+/// forced quorum of those hosts.
 pub(super) fn lose_majority(hosts: &mut [SimHost], ctx: &mut SimContext, first: usize, ms: u64, crash: bool) {
     let members = hosts.iter().filter(|host| is_current_member(host, ctx));
     let Some(newest) = members.max_by_key(|host| host.disk.log.last_position()) else { return };
@@ -83,6 +86,12 @@ pub(super) fn lose_majority(hosts: &mut [SimHost], ctx: &mut SimContext, first: 
     let mut able: Vec<usize> = hosts.iter().filter(votes).map(|host| host.index).collect();
     able.sort_by_key(|host| (*host + hosts.len() - first % hosts.len()) % hosts.len());
     able.truncate(voters.len().saturating_sub(1) / 2);
+    if let ([one, other], 1) = (&*hosts, voters.len()) {
+        // Of two hosts only one votes, and the other one survives.
+        let survives =
+            |host: &&SimHost| is_current_member(host, ctx) && !host.facts.is_agent() && !votes(host);
+        able.extend([one, other].into_iter().find(survives).map(|host| host.index));
+    }
     if able.is_empty() {
         return;
     }
@@ -96,7 +105,7 @@ pub(super) fn lose_majority(hosts: &mut [SimHost], ctx: &mut SimContext, first: 
     ctx.schedule_after(lag * 1_000, SimEvent::ForceQuorum { survivors: able, ms, crash });
 }
 
-/// All but the survivors are lost; these continue from the longest of their logs.
+/// Takes down all members except the survivors, which continue from the longest of their logs.
 pub(super) fn force_quorum(
     hosts: &mut [SimHost],
     ctx: &mut SimContext,
@@ -121,7 +130,7 @@ pub(super) fn force_quorum(
     let kept = Revision(known.max().unwrap_or_default());
     hosts[first].kill_node(ctx);
     let Some(fork) = LogFork::from_survivors(hosts, survivors, first, kept) else {
-        // The command refuses, so everybody comes back unchanged.
+        // The recovery command refuses, so all hosts return unchanged.
         hosts[first].start_node(ctx);
         lost.iter().for_each(|at| schedule_return(&hosts[*at], ctx, ms));
         return;
@@ -169,7 +178,8 @@ pub(super) fn restore_snapshot(
     if state.level > releases::release_level(host) {
         return;
     }
-    let (state, log) = (state.clone(), log.clone());
+    let state = state.clone();
+    let log = log.clone();
     let lost: Vec<usize> =
         (0..hosts.len()).filter(|at| *at != founder && is_current_member(&hosts[*at], ctx)).collect();
     lost.iter().for_each(|at| take_host_down(&mut hosts[*at], ctx, crash));
@@ -210,8 +220,15 @@ impl LogFork {
     /// What `quorate raft recover` would do; `None` where it refuses.
     fn from_survivors(hosts: &[SimHost], survivors: &[usize], first: usize, kept: Revision) -> Option<Self> {
         let disk = &hosts[first].disk;
-        let voters: Option<BTreeSet<RaftId>> = survivors.iter().map(|at| hosts[*at].disk.raft_id).collect();
-        let voters = voters.filter(|ids| ids.is_subset(&disk.log.newest_membership().voters))?;
+        let state = replay_log(disk, |_, _, _| {});
+        let mut voters = BTreeSet::new();
+        for at in survivors {
+            let known = state.nodes.get(&hosts[*at].name).map(|record| record.raft_id);
+            let id = known.filter(|id| hosts[*at].disk.raft_id == Some(*id))?;
+            if *at == first || disk.log.newest_membership().voters.contains(&id) {
+                voters.insert(id);
+            }
+        }
         let longest =
             survivors.iter().all(|at| hosts[*at].disk.log.last_position() <= disk.log.last_position());
         if !longest || disk.snapshot.revision.0 > disk.log.last_index() {
@@ -228,7 +245,7 @@ impl LogFork {
             founding_node: None,
             reason: "the others are gone".to_owned(),
         };
-        Self::from_recovery(&replay_log(disk, |_, _, _| {}), recovery, |_| Some(voters))
+        Self::from_recovery(&state, recovery, |_| Some(voters))
     }
 
     /// What `quorate snapshot restore` would do.
@@ -253,7 +270,8 @@ impl LogFork {
         recovery: Recovery,
         voters: impl FnOnce(&Reply) -> Option<BTreeSet<RaftId>>,
     ) -> Option<Self> {
-        let (kept, at) = (recovery.last_revision, state.revision.0 + 1);
+        let kept = recovery.last_revision;
+        let at = state.revision.0 + 1;
         let recovery = Proposal {
             request_id: None,
             actor: Actor::Operator { name: "op".to_owned(), from: "sim".to_owned() },
@@ -273,11 +291,13 @@ impl LogFork {
         })
     }
 
-    /// Writes the recovered log to a host. No node ever stops between the kept entries and the recovery.
+    /// Writes the recovered log to a host. The replayed entries and the recovery are applied in one step, so no node
+    /// acts on a State between them.
     fn write_to_host(&self, host: &mut SimHost, ctx: &mut SimContext) {
         let members = SimMembership { voters: self.voters.clone(), ..SimMembership::default() };
         host.disk.log.restart_with(self.recovery_revision - 1, members, self.recovery.clone());
-        let (index, kept) = (host.index, self.kept_revision);
+        let index = host.index;
+        let kept = self.kept_revision;
         let state = replay_log(&host.disk, |state, entry, events| {
             if state.revision > kept {
                 if state.revision <= ctx.newest_revision {
@@ -294,11 +314,7 @@ impl LogFork {
 fn replay_log(disk: &SimDisk, mut seen: impl FnMut(&State, &SimLogEntry, &[Arc<EventRecord>])) -> State {
     let mut state = disk.snapshot.clone();
     while let Some(entry) = disk.log.entry_at(state.revision.0 + 1) {
-        let proposals: &[Proposal] = match &entry.payload {
-            SimPayload::Proposals(proposals) | SimPayload::Recovery(_, proposals) => proposals,
-            SimPayload::Empty | SimPayload::Members(_) => &[],
-        };
-        let applied = state.apply(Revision(state.revision.0 + 1), proposals);
+        let applied = state.apply(Revision(state.revision.0 + 1), entry.proposals());
         seen(&state, entry, &applied.events);
     }
     state
@@ -329,10 +345,10 @@ fn schedule_return(host: &SimHost, ctx: &mut SimContext, ms: u64) {
 /// Drops clients that wait for answers from the lost history: their connection is gone.
 fn discard_after_fork(ctx: &mut SimContext, fork: &LogFork) {
     let kept = fork.kept_revision;
-    // The recovery itself raises it at once: only a State that knows of the recovery can tell who is a member. Entries
-    // that were never known to be committed do not count.
+    // Applying the recovery raises `newest_revision` immediately, so that only a State that includes the recovery is
+    // used to decide who is a member. Entries that were never known to be committed do not count.
     ctx.newest_revision = Revision(fork.recovery_revision.saturating_sub(1));
-    ctx.queue.retain(|_, happening| match happening {
+    ctx.queue.retain(|_, event| match event {
         SimEvent::RequestAnswered { answer, .. } | SimEvent::Admitted { answer, .. } => {
             answer.revision <= kept
         }
@@ -341,10 +357,10 @@ fn discard_after_fork(ctx: &mut SimContext, fork: &LogFork) {
     ctx.record_fork(kept, Revision(fork.recovery_revision));
 }
 
-/// Brings the other hosts back: some with their old data, until an operator notices, and never enough for a quorum of
-/// their own, as operators are told. The rest join again at once as new nodes.
+/// Brings the lost hosts back. Some keep their old data until an operator notices, but never enough of them to form a
+/// quorum, which operators are instructed to avoid. The rest rejoin immediately as new nodes.
 fn return_lost_hosts(hosts: &mut [SimHost], ctx: &mut SimContext, lost: &[usize], ms: u64) {
-    // Admissions under way are void.
+    // Admissions in progress are invalid after a recovery.
     for host in hosts.iter_mut().filter(|host| host.disk.raft_id.is_none()) {
         host.remove_identity(ctx);
     }

@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
-use super::faults::SimFault;
-use super::script::{ClusterShape, Script};
-use crate::command::Command;
-use crate::level::FeatureLevel;
-use crate::sim::planted_bugs::SafetyRule;
-use crate::sim::safety_rule_tests::{assert_breaks, assert_whole, assert_whole_without};
-use crate::spec::{SpecDefaults, parse_service};
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::{SpecDefaults, parse_service};
+use quorate_state::command::Command;
+
+use crate::faults::SimFault;
+use crate::planted_bugs::SafetyRule;
+use crate::safety_rule_tests::{assert_breaks, assert_whole, assert_whole_without};
+use crate::script::{ClusterShape, Script};
 
 const TWO_STATES: [&str; 1] = ["equal_revision_means_equal_state_hash"];
 

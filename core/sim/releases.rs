@@ -1,18 +1,22 @@
-//! The release that each host runs. Operators upgrade host by host, downgrade, and end the upgrade. What release 0.1
-//! does differently is here too. Drawn from a separate random stream, so that worlds without an upgrade stay the same.
+//! The release that each host runs, and the behaviour of older releases.
+//!
+//! Operators upgrade host by host, downgrade, and finish the upgrade. Upgrades use a separate random stream, so that
+//! worlds without one stay the same.
 
-use super::CoverageEvent;
-use super::faults::SimFault;
-use super::host::SimHost;
-use super::random::SimRandom;
-use super::script::{ScriptStep, StepAction};
-use crate::command::{Command, Proposal};
-use crate::ids::Revision;
-use crate::level::FeatureLevel;
-use crate::sim::host::context::{SimContext, SimEvent};
-use crate::sim::planted_bugs::SafetyRule;
-use crate::sim::raft_log::{SimLogEntry, SimPayload, SimRaftMessage};
-use crate::state::{Answer, AppliedEntry, Rejection, State};
+use quorate_model::ids::Revision;
+use quorate_model::level::FeatureLevel;
+use quorate_state::command::{Command, Proposal};
+use quorate_state::{Answer, AppliedEntry, Rejection, State};
+
+use crate::CoverageEvent;
+use crate::faults::SimFault;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::messages::SimEvent;
+use crate::planted_bugs::SafetyRule;
+use crate::raft_log::{SimLogEntry, SimPayload, SimRaftMessage};
+use crate::random::SimRandom;
+use crate::script::{ScriptStep, StepAction};
 
 /// The release without feature levels.
 pub(super) const FIRST: &str = "0.1.0";
@@ -54,7 +58,8 @@ impl UpgradePlan {
         let share = [100, 100, 50, 0][random.draw_index(4)];
         let older = (0..hosts).filter(|_| random.has_chance(share)).collect();
         let mut steps = Vec::new();
-        let (first, pace) = (random.draw_index(hosts), random.draw_between(300_000, until_us / 6));
+        let first = random.draw_index(hosts);
+        let pace = random.draw_between(300_000, until_us / 6);
         let mut at_us = random.draw_between(800_000, until_us / 6);
         for turn in 0..hosts {
             let host = (first + turn) % hosts;
@@ -73,7 +78,8 @@ impl UpgradePlan {
             return Self { older_hosts: older, steps, random: None };
         }
         for _ in 0..random.draw_below(3) {
-            let (host, from_us) = (random.draw_index(hosts), random.draw_between(until_us / 3, until_us));
+            let host = random.draw_index(hosts);
+            let from_us = random.draw_between(until_us / 3, until_us);
             add_downgrade(&mut random, &mut steps, host, from_us);
         }
         Self { older_hosts: older, steps, random: Some(random) }
@@ -95,7 +101,7 @@ fn add_downgrade(random: &mut SimRandom, steps: &mut Vec<ScriptStep>, host: usiz
     }
 }
 
-/// A host is cut off while the upgrade ends, and is then downgraded: nothing on its disk forbids that yet.
+/// Isolates a host while the upgrade is finished, and downgrades it. Nothing on its disk forbids the downgrade yet.
 fn add_isolated_downgrade(random: &mut SimRandom, steps: &mut Vec<ScriptStep>, host: usize, at_us: u64) {
     let apart = random.draw_between(1_500, 5_000);
     let ended_us = at_us + random.draw_between(200_000, 1_000_000);
@@ -113,12 +119,12 @@ fn add_isolated_downgrade(random: &mut SimRandom, steps: &mut Vec<ScriptStep>, h
     });
 }
 
-/// For how long no node process runs meanwhile.
+/// Draws how long the node process is down during an upgrade or downgrade, in milliseconds.
 fn draw_downtime(random: &mut SimRandom) -> u64 {
     if random.has_chance(70) { random.draw_between(30, 600) } else { random.draw_between(600, 4_000) }
 }
 
-/// Installs a release on a host and restarts its node process. The guard and the instances run on.
+/// Installs a release on a host and restarts its node process. The guard and the instances keep running.
 pub(super) fn install_release(host: &mut SimHost, ctx: &mut SimContext, release: &str, ms: u64) {
     if !host.is_running() || host.facts.release == release {
         return;
@@ -129,7 +135,7 @@ pub(super) fn install_release(host: &mut SimHost, ctx: &mut SimContext, release:
     ctx.schedule_after(ms * 1_000, SimEvent::StartNode { host: host.index });
 }
 
-/// Installs the newest release everywhere.
+/// Installs the newest release on a host, unless it already runs that release.
 pub(super) fn install_newest(host: &mut SimHost, ctx: &mut SimContext) {
     if host.facts.release != NEWEST {
         host.facts.release = NEWEST.to_owned();
@@ -151,9 +157,10 @@ fn can_read(level: FeatureLevel, entry: &SimLogEntry) -> bool {
     }
 }
 
-/// Why the release on a host does not start with the data there, if so.
+/// The reason why the host's release refuses to start on the host's data, if it does.
 pub(super) fn data_refusal(host: &SimHost, ctx: &SimContext) -> Option<&'static str> {
-    let (level, disk) = (release_level(host), &host.disk);
+    let level = release_level(host);
+    let disk = &host.disk;
     if disk.needed_level > level && !ctx.is_rule_off(SafetyRule::DataRefuseOlderReleases) {
         return Some("its data say that they are of a later release");
     }
@@ -167,7 +174,8 @@ pub(super) fn data_refusal(host: &SimHost, ctx: &SimContext) -> Option<&'static 
     (!readable).then_some("its log holds an entry of a later release")
 }
 
-/// The part of a message that a node accepts: it stores no entry that it cannot read. Heartbeats carry no entries.
+/// Removes all entries from an append request if the node's release cannot read one of them. The request still counts
+/// as a heartbeat.
 pub(super) fn drop_unreadable_entries(level: FeatureLevel, mut message: SimRaftMessage) -> SimRaftMessage {
     if let SimRaftMessage::AppendRequest { entries, .. } = &mut message
         && !entries.iter().all(|entry| can_read(level, entry))
@@ -200,7 +208,8 @@ pub(super) fn apply_as_release(
     applied
 }
 
-/// Is the answer to a proposal remembered? Not if some node cannot read the command: the next answer may differ.
+/// True if State stores the answer to a proposal. A refusal because some node cannot read the command is not stored, so
+/// a retry may get a different answer.
 pub(super) fn is_answer_remembered(state: &State, proposal: &Proposal) -> bool {
     let later = proposal.command.required_level() > FeatureLevel::FIRST;
     let Some(request) = proposal.request_id.as_ref().filter(|_| later) else { return true };
@@ -221,12 +230,13 @@ pub(super) fn effective_entry(state: &State, entry: &SimLogEntry) -> SimLogEntry
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::{ClientId, ClusterId, RequestId};
+    use quorate_model::settings::{ClusterSettings, TimingProfile};
+    use quorate_model::units::WallMs;
+    use quorate_state::codec;
+    use quorate_state::command::{Actor, Command};
+
     use super::*;
-    use crate::command::{Actor, Command};
-    use crate::ids::{ClientId, ClusterId, RequestId};
-    use crate::settings::{ClusterSettings, TimingProfile};
-    use crate::state::codec;
-    use crate::units::WallMs;
 
     #[test]
     fn release_0_1_makes_of_an_entry_what_the_codec_makes_of_one_that_it_cannot_read() {

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{CoverageEvent, SimOutcome, Violation};
+use crate::{CoverageEvent, SimOutcome, Violation};
 
 /// The sum of many outcomes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct SeedsReport {
     /// How many seeds ran.
     pub seeds: u64,
-    /// How much happened in all.
+    /// The total number of simulated events.
     pub steps: u64,
-    /// True time in all, in milliseconds.
+    /// The total true time, in milliseconds.
     pub virtual_ms: u64,
-    /// What was broken, by seed.
+    /// The violations of all seeds.
     pub violations: Vec<Violation>,
-    /// How often what happened, in all.
+    /// How often each rare event happened in total.
     pub counts: BTreeMap<CoverageEvent, u64>,
 }
 

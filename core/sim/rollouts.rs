@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
-use super::random::SimRandom;
-use crate::command::{Command, RolloutAction};
-use crate::spec::{OnFailure, ServiceSpec, UpdatePolicy};
-use crate::state::{RolloutStage, State};
-use crate::units::Millis;
+use quorate_model::spec::{OnFailure, ServiceSpec, UpdatePolicy};
+use quorate_model::units::Millis;
+use quorate_state::command::{Command, RolloutAction};
+use quorate_state::{RolloutStage, State};
+
+use crate::random::SimRandom;
 
 const STREAM: u64 = 0x726f_6c6c_6f75_7473;
 
-/// The stream, for a world that has such operators.
+/// The random stream for rollout requests; `None` in worlds without them.
 pub(super) fn draw_stream(seed: u64) -> Option<SimRandom> {
     let mut random = SimRandom::new(seed.rotate_left(16) ^ STREAM);
     random.has_chance(40).then_some(random)
@@ -22,8 +23,8 @@ pub(super) fn draw_version(random: &mut SimRandom, spec: &ServiceSpec) -> Arc<Se
     let mut spec = spec.clone();
     spec.resources.cpu.0 += 1 + random.draw_index(9) as u32;
     let canary = random.draw_index(3) as u32;
-    spec.group = "shop".parse().ok().filter(|_| random.has_chance(70));
-    spec.update = Some(UpdatePolicy {
+    spec.extras.group = "shop".parse().ok().filter(|_| random.has_chance(70));
+    spec.extras.update = Some(UpdatePolicy {
         parallel: 1 + u32::from(random.has_chance(30)),
         canary,
         healthy_for: Millis(random.draw_below(3) * 300),
@@ -62,12 +63,12 @@ pub(super) fn draw_command(
     })
 }
 
-/// After the heal: what lets the rollouts go on that wait for an operator, and no others.
+/// The requests, sent after the heal, that resume or promote exactly those rollouts that wait for an operator.
 pub(super) fn list_approvals(state: &State) -> Vec<Command> {
     let running = state.rollouts.iter().filter(|(name, _)| state.running_rollout(name).is_some());
     let approvals = running.filter_map(|(name, progress)| {
         let needs_approval =
-            state.services.get(name)?.spec.update.is_some_and(|policy| policy.needs_approval);
+            state.services.get(name)?.spec.extras.update.is_some_and(|policy| policy.needs_approval);
         let promotion =
             (needs_approval && progress.stage == RolloutStage::Canary).then_some(RolloutAction::Promote);
         let action = progress.is_paused.then_some(RolloutAction::Resume).or(promotion)?;

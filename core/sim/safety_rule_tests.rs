@@ -4,15 +4,15 @@
 
 use std::sync::Arc;
 
-use crate::command::Command;
-use crate::settings::{SettingChange, TimingProfile};
-use crate::sim::faults::SimFault;
-use crate::sim::planted_bugs::SafetyRule;
-use crate::sim::script::{ClusterShape, Script};
-use crate::sim::tests::without_disasters;
-use crate::sim::world_setup::FenceDeviceFault;
-use crate::sim::{PlantedBugs, SimOptions, Violation, run};
-use crate::spec::{MaxLoss, SpecDefaults, parse_service};
+use quorate_model::settings::{SettingChange, TimingProfile};
+use quorate_model::spec::{MaxLoss, SpecDefaults, parse_service};
+use quorate_state::command::Command;
+
+use crate::faults::{FenceDeviceFault, SimFault};
+use crate::planted_bugs::SafetyRule;
+use crate::script::{ClusterShape, Script};
+use crate::tests::without_disasters;
+use crate::{PlantedBugs, SimOptions, Violation, run};
 
 const DOUBLE_RUN: &str = "no_exclusive_slot_runs_twice";
 

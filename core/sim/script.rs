@@ -1,13 +1,14 @@
-//! A written world instead of a drawn one: the shape of the cluster, its services, and what happens when. Nothing else
-//! goes wrong.
+//! Scripted worlds: the shape of the cluster, its services, a timed list of steps, and what should be seen. A scripted
+//! world has no random faults.
 
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::SlotId;
+use quorate_model::settings::TimingProfile;
+use quorate_state::command::Command;
+use quorate_view::NodeState;
 use serde::{Deserialize, Serialize};
 
-use super::faults::SimFault;
-use crate::command::Command;
-use crate::data::MaxLoss;
-use crate::settings::TimingProfile;
-use crate::sim::world_setup::FenceDeviceFault;
+use crate::faults::{FenceDeviceFault, SimFault};
 
 /// A written world.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,21 +28,21 @@ pub struct ClusterShape {
     pub hosts: usize,
     /// Its timings.
     pub profile: TimingProfile,
-    /// Do all hosts have a twin?
+    /// True if all hosts have a twin.
     pub armed: bool,
-    /// Do nodes stop their instances by themselves, and does their silence count as evidence?
+    /// True if a node's silence counts as evidence that its instances have stopped.
     pub silence_counts: bool,
     /// How the fence devices behave; `None` without any.
     pub fencing: Option<FenceDeviceFault>,
-    /// What instances may lose, if the newest release founds the cluster.
+    /// The data loss that instances may accept. Applies only if the newest release creates the cluster.
     pub max_loss: MaxLoss,
-    /// Hosts that vote and host nothing.
+    /// Hosts that vote but run no instances.
     pub witnesses: Vec<usize>,
     /// Hosts that begin with release 0.1.
     pub older: Vec<usize>,
     /// Hosts that are containers: a restart keeps their boot.
     pub containers: Vec<usize>,
-    /// How fast each host's clock runs beyond true time, in parts per million; 0 where nothing is said.
+    /// How much faster than true time each host's clock runs, in parts per million. Missing entries are 0.
     pub drift_ppm: Vec<i64>,
 }
 
@@ -100,4 +101,48 @@ impl Script {
         self.steps.push(ScriptStep { at_us: at_ms * 1_000, deed: StepAction::Ask(Box::new(command)) });
         self
     }
+}
+
+/// A fact that should hold at a given time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expectation {
+    /// In microseconds of true time.
+    pub at_us: u64,
+    /// The fact that should hold.
+    pub fact: ExpectedFact,
+}
+
+/// A fact that a scenario can expect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ExpectedFact {
+    /// This host is the leader and has a quorum; `None` if there is no such leader.
+    Leads(Option<usize>),
+    /// Processes of this slot exist on these hosts and on no others.
+    Runs {
+        /// The slot.
+        slot: SlotId,
+        /// The host indices in ascending order. A host is listed twice if it runs two processes.
+        on: Vec<usize>,
+    },
+    /// The leader shows this node in this state.
+    NodeState {
+        /// The node.
+        node: usize,
+        /// The state.
+        state: NodeState,
+    },
+    /// The leader's answer to `why SUBJECT` contains these words.
+    WhySays {
+        /// The subject.
+        subject: String,
+        /// The words.
+        words: String,
+    },
+    /// The headline on this node's own screen contains these words.
+    ScreenSays {
+        /// The node.
+        node: usize,
+        /// The words.
+        words: String,
+    },
 }

@@ -1,16 +1,17 @@
-//! Shrinks a world that breaks: removes faults, halves first and then one by one, then random events and operators, and
-//! shortens what is left, as long as the same invariant still breaks. The result is a scenario that shows the failure
-//! again.
+//! Shrinks a failing world to a minimal scenario that reproduces the failure.
+//!
+//! The search removes faults (first in halves, then one by one), turns off random events and operators, and shortens
+//! the remaining faults. A change is kept only if the same invariant is still violated.
 
-use super::faults::SimFault;
-use super::scenario::{Scenario, WorldSource};
-use super::script::{ScriptStep, StepAction};
-use super::world::SimWorld;
-use super::{SimOptions, Violation, run};
+use crate::faults::SimFault;
+use crate::scenario::{Scenario, WorldSource};
+use crate::script::{ScriptStep, StepAction};
+use crate::world::SimWorld;
+use crate::{SimOptions, Violation, run};
 
 /// The limit on worlds that are tried.
 const MAX_RUNS: u32 = 400;
-/// How much later than the first a smaller world may break.
+/// How much later than the original violation a smaller world may fail.
 const EXTRA_TIME_MS: u64 = 4_000;
 /// Durations below this, in milliseconds, are not halved any more.
 const MIN_DURATION_MS: u64 = 60;
@@ -20,18 +21,18 @@ const MIN_DURATION_MS: u64 = 60;
 pub struct ShrunkWorld {
     /// The world as a scenario.
     pub scenario: Scenario,
-    /// How it breaks.
+    /// The violation that the scenario reproduces.
     pub violation: Violation,
-    /// Faults of the world as it was drawn.
+    /// The number of faults in the original world.
     pub drawn: usize,
-    /// Worlds that were tried.
+    /// The number of worlds that were tried.
     pub runs: u32,
 }
 
 struct ShrinkSearch<'a> {
     seed: u64,
     base: &'a SimOptions,
-    /// A world that has not broken by then counts as sound.
+    /// A world without a violation by this time counts as passing.
     until_us: u64,
     violation: Violation,
     runs: u32,
@@ -47,17 +48,17 @@ struct RandomCauses {
     upgrades: bool,
 }
 
-/// Shrinks the drawn world of a seed; nothing if no invariant breaks in it.
+/// Shrinks the drawn world of a seed. Returns `None` if the world violates no invariant.
 pub fn shrink_world(seed: u64, options: &SimOptions) -> Option<ShrunkWorld> {
     let base =
         SimOptions { keep_transcript: false, script: None, replacement_steps: None, ..options.clone() };
     let violation = run(seed, &base).violations.into_iter().next()?;
     let steps = SimWorld::new(seed, &base).steps().to_vec();
-    let beside = RandomCauses { operators: base.operators, chance: base.chance, upgrades: base.upgrades };
+    let causes = RandomCauses { operators: base.operators, chance: base.chance, upgrades: base.upgrades };
     let count = steps.len();
     let until_us = (violation.at_ms + EXTRA_TIME_MS) * 1_000;
     let mut search =
-        ShrinkSearch { seed, base: &base, until_us, violation, runs: 1, steps, random_causes: beside };
+        ShrinkSearch { seed, base: &base, until_us, violation, runs: 1, steps, random_causes: causes };
     // What comes after the violation cannot have caused it.
     let end_us = (search.violation.at_ms + 1) * 1_000;
     let early: Vec<ScriptStep> = search.steps.iter().filter(|step| step.at_us <= end_us).cloned().collect();
@@ -96,16 +97,16 @@ fn find_violation(seed: u64, options: &SimOptions, until_us: u64) -> Option<Viol
 }
 
 impl ShrinkSearch<'_> {
-    /// Does the same invariant still break?
-    fn does_break(&mut self, steps: &[ScriptStep], beside: RandomCauses) -> bool {
+    /// True if the same invariant is still violated with these steps and random causes.
+    fn does_break(&mut self, steps: &[ScriptStep], causes: RandomCauses) -> bool {
         if self.runs >= MAX_RUNS {
             return false;
         }
         self.runs += 1;
-        let RandomCauses { operators, chance, upgrades } = beside;
-        let instead = Some(steps.into());
+        let RandomCauses { operators, chance, upgrades } = causes;
+        let replacement = Some(steps.into());
         let options =
-            SimOptions { replacement_steps: instead, operators, chance, upgrades, ..self.base.clone() };
+            SimOptions { replacement_steps: replacement, operators, chance, upgrades, ..self.base.clone() };
         let found = find_violation(self.seed, &options, self.until_us);
         match found.filter(|found| found.invariant == self.violation.invariant) {
             Some(found) => {
@@ -136,7 +137,7 @@ impl ShrinkSearch<'_> {
             while from < self.steps.len() {
                 let to = (from + size).min(self.steps.len());
                 let rest = [&self.steps[..from], &self.steps[to..]].concat();
-                // The following part moves up when one is removed.
+                // If the chunk was removed, the next chunk now starts at `from`.
                 if !self.try_steps(rest) {
                     from = to;
                 }
@@ -201,7 +202,7 @@ fn halve_duration(step: &ScriptStep) -> Option<ScriptStep> {
 }
 
 impl SimFault {
-    /// How long it lasts, where it does.
+    /// The fault's duration, if it has one.
     fn duration_mut(&mut self) -> Option<&mut u64> {
         match self {
             SimFault::Restart { .. }
@@ -251,8 +252,8 @@ impl SimFault {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::PlantedBugs;
-    use crate::sim::planted_bugs::BugKind;
+    use crate::PlantedBugs;
+    use crate::planted_bugs::BugKind;
 
     /// The first world that a planted bug breaks, shrunk, and played again from the file it is written to.
     #[track_caller]

@@ -1,7 +1,7 @@
 //! The simulator itself: equal seeds give equal runs, and every planted bug is found by its checker.
 
-use super::{PlantedBugs, SimOptions, run};
-use crate::sim::planted_bugs::BugKind;
+use crate::planted_bugs::BugKind;
+use crate::{PlantedBugs, SimOptions, run};
 
 fn quick() -> SimOptions {
     SimOptions { faults_ms: 8_000, faults: 5, ..SimOptions::default() }

@@ -1,29 +1,28 @@
-//! The world: all hosts and everything that happens to them, in the order of true time. What truly happened goes to the
-//! checkers at once.
+//! The world: all hosts and their events, processed in the order of true time. Ground-truth events go to the checkers
+//! after each step.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::faults;
-use super::host::{GuardProcess, SimHost};
-use super::invariants::{InvariantCheckers, TrueEvent};
-use super::network::SimNetwork;
-use super::operator::SimOperator;
-use super::random::SimRandom;
-use super::releases;
-use super::scenario::describe_fault;
-use super::script::{ScriptStep, StepAction};
-use super::{CoverageEvent, SimOptions, SimOutcome, Violation, join, scenario};
-use crate::ids::Revision;
-use crate::observation::FenceOutcome;
-use crate::sim::host::context::{LogHistory, SimContext, SimEvent, SimFenceAttempt, SimMessage};
-use crate::sim::host::guard;
-use crate::sim::host::node_view;
-use crate::sim::host::story;
-use crate::sim::inject_fault::inject_fault;
-use crate::sim::planted_bugs::BugKind;
-use crate::sim::recovery;
-use crate::sim::world_setup;
-use crate::sim::world_setup::FenceDeviceFault;
+use quorate_model::ids::Revision;
+use quorate_model::observation::FenceOutcome;
+
+use crate::faults::FenceDeviceFault;
+use crate::ground_truth::TrueEvent;
+use crate::host::context::SimContext;
+use crate::host::messages::{LogHistory, SimEvent, SimFenceAttempt, SimMessage};
+use crate::host::process::GuardProcess;
+use crate::host::{SimHost, guard, node_view, story};
+use crate::inject_fault::inject_fault;
+use crate::invariants::InvariantCheckers;
+use crate::network::SimNetwork;
+use crate::operator::SimOperator;
+use crate::planted_bugs::BugKind;
+use crate::random::SimRandom;
+use crate::scenario::describe_fault;
+use crate::script::{ScriptStep, StepAction};
+use crate::{
+    CoverageEvent, SimOptions, SimOutcome, Violation, faults, join, recovery, releases, scenario, world_setup,
+};
 
 /// The shortest and longest time between two ticks of a host, in true microseconds.
 const TICK_INTERVAL_US: (u64, u64) = (12_000, 28_000);
@@ -41,9 +40,9 @@ pub(super) struct SimWorld {
     /// The steps, drawn or written.
     steps: Vec<ScriptStep>,
     upgrade_steps: Vec<ScriptStep>,
-    /// Nothing more can happen that matters.
+    /// True once the cluster has settled after the heal, or has run out of time to do so.
     has_ended: bool,
-    /// Is it one of a cell and its parent? Those end together.
+    /// True if this world is a cell or its parent. Paired worlds end together.
     pub(super) is_paired: bool,
     heal_us: u64,
     end_us: u64,
@@ -52,36 +51,36 @@ pub(super) struct SimWorld {
 impl SimWorld {
     pub(super) fn new(seed: u64, options: &SimOptions) -> Self {
         let mut random = SimRandom::new(seed);
-        let scene = world_setup::draw_world(seed, options, &mut random);
-        let names = scene.hosts.iter().map(|host| (host.name.clone(), host.index)).collect();
-        let routes = scene.hosts.iter().filter_map(|host| Some((host.disk.raft_id?, host.index))).collect();
-        let calm = options.script.is_some() || !options.chance;
+        let setup = world_setup::draw_world(seed, options, &mut random);
+        let names = setup.hosts.iter().map(|host| (host.name.clone(), host.index)).collect();
+        let routes = setup.hosts.iter().filter_map(|host| Some((host.disk.raft_id?, host.index))).collect();
+        let no_random_faults = options.script.is_some() || !options.chance;
         let ctx = SimContext {
             now_us: 0,
             random,
             step_count: 0,
             coverage: BTreeMap::new(),
-            network: SimNetwork::new(scene.hosts.len(), calm),
+            network: SimNetwork::new(setup.hosts.len(), no_random_faults),
             healed: false,
             queue: BTreeMap::new(),
             last_sequence: 0,
             last_serial: 0,
             hosts_by_name: names,
             hosts_by_raft_id: routes,
-            behaviours: scene.behaviours,
-            fence_devices: scene.devices,
+            behaviours: setup.behaviours,
+            fence_devices: setup.devices,
             newest_revision: Revision(0),
             current_history: LogHistory::FIRST,
-            disk_histories: vec![LogHistory::FIRST; scene.hosts.len()],
+            disk_histories: vec![LogHistory::FIRST; setup.hosts.len()],
             true_events: Vec::new(),
             planted_bugs: options.planted_bugs.clone(),
-            no_random_faults: calm,
+            no_random_faults,
             last_lines: VecDeque::new(),
             transcript: options.keep_transcript.then(Vec::new),
             story: options.story.then(Vec::new),
             builds_views: options.builds_views || !options.expect.is_empty(),
             transcript_hash: 0,
-            older_release: scene.older_release,
+            older_release: setup.older_release,
             job_random: None,
             cell_setup: None,
             has_cell: false,
@@ -89,18 +88,19 @@ impl SimWorld {
         };
         let heal_us = options.faults_ms * 1_000;
         let mut world = Self {
-            checkers: InvariantCheckers::new(&scene.hosts, options.planted_bugs.judging_invariant()),
+            checkers: InvariantCheckers::new(&setup.hosts, options.planted_bugs.judging_invariant()),
             operator: SimOperator::new(
-                scene.services,
+                setup.services,
                 options.script.is_none() && options.operators,
-                scene.upgrade.random,
-                // Some planted bugs show in few worlds, which their tests name.
+                setup.upgrade.random,
+                // Some planted bugs appear only under the few seeds that their tests name, so those worlds must not
+                // change.
                 super::rollouts::draw_stream(seed).filter(|_| options.planted_bugs == Default::default()),
                 super::data_choices::draw_stream(seed)
                     .filter(|_| !ctx.has_planted_bugs() || ctx.has_bug(BugKind::EraseKeptData)),
             ),
-            upgrade_steps: scene.upgrade.steps,
-            hosts: scene.hosts,
+            upgrade_steps: setup.upgrade.steps,
+            hosts: setup.hosts,
             ctx,
             seed,
             options: options.clone(),
@@ -127,8 +127,9 @@ impl SimWorld {
         let steps = match (&self.options.script, &self.options.replacement_steps) {
             (Some(script), _) => script.steps.clone(),
             (None, instead) => {
-                // Drawn even where others replace them, so that later random numbers stay the same.
-                let (hosts, until_us) = (self.hosts.len(), self.heal_us);
+                // Draw the faults even if they are replaced, so that later random numbers stay the same.
+                let hosts = self.hosts.len();
+                let until_us = self.heal_us;
                 let mut drawn =
                     faults::draw_faults(&mut self.ctx.random, hosts, until_us, self.options.faults);
                 if self.options.recoveries {
@@ -166,12 +167,12 @@ impl SimWorld {
         &self.steps
     }
 
-    /// Has it not come to its end?
+    /// True until the world has ended or an invariant is violated.
     pub(super) fn is_running(&self) -> bool {
         !self.has_ended && self.violations.is_empty()
     }
 
-    /// True time of what happens next, in microseconds.
+    /// The true time of the next event, in microseconds.
     pub(super) fn next_event_us(&self) -> Option<u64> {
         self.ctx.queue.first_key_value().map(|((at, _), _)| *at)
     }
@@ -193,15 +194,20 @@ impl SimWorld {
     }
 
     pub(super) fn run_next_event(&mut self) -> bool {
-        let Some(((at, _), happening)) = self.ctx.queue.pop_first() else { return false };
+        let Some(((at, _), event)) = self.ctx.queue.pop_first() else { return false };
         self.ctx.now_us = at;
         self.ctx.step_count += 1;
-        self.run_event(happening);
-        let truth = std::mem::take(&mut self.ctx.true_events);
-        for one in &truth {
-            if let Err((invariant, detail)) = self.checkers.check_event(one, &self.hosts, &mut self.ctx) {
+        self.run_event(event);
+        let true_events = std::mem::take(&mut self.ctx.true_events);
+        for true_event in &true_events {
+            if let Err((invariant, detail)) =
+                self.checkers.check_event(true_event, &self.hosts, &mut self.ctx)
+            {
                 self.record_violation(invariant, detail);
             }
+        }
+        if let Err((invariant, detail)) = self.checkers.check_views(&mut self.hosts, &mut self.ctx) {
+            self.record_violation(invariant, detail);
         }
         true
     }
@@ -223,9 +229,9 @@ impl SimWorld {
         });
     }
 
-    fn run_event(&mut self, happening: SimEvent) {
+    fn run_event(&mut self, event: SimEvent) {
         let ctx = &mut self.ctx;
-        match happening {
+        match event {
             SimEvent::TickHost { host } => {
                 let host = &mut self.hosts[host];
                 if host.paused.is_none() {
@@ -238,6 +244,7 @@ impl SimWorld {
                 }
             }
             SimEvent::Deliver { from, history, to, message } => {
+                self.checkers.observe_message(from, &self.hosts[to], &message, ctx.now_us);
                 deliver_message(&mut self.hosts[to], ctx, (from, history), message);
             }
             SimEvent::GuardCall { host, boots, call } => {
@@ -270,9 +277,9 @@ impl SimWorld {
             SimEvent::EndProcess { host, serial, kind } => {
                 guard::end_process(&mut self.hosts[host], ctx, serial, kind);
             }
-            SimEvent::StartFence(deed) => self.start_fence(deed),
-            SimEvent::CutPower(deed) => self.cut_power(deed),
-            SimEvent::ReadPowerState(deed) => self.read_power_state(deed),
+            SimEvent::StartFence(attempt) => self.start_fence(attempt),
+            SimEvent::CutPower(attempt) => self.cut_power(attempt),
+            SimEvent::ReadPowerState(attempt) => self.read_power_state(attempt),
             SimEvent::PowerOn { host } => self.hosts[host].power_on(ctx),
             SimEvent::StartNode { host } => self.hosts[host].start_node(ctx),
             SimEvent::StartGuard { host } => {
@@ -319,14 +326,14 @@ impl SimWorld {
             }
             SimEvent::RunStep(StepAction::Ask(command)) => self.operator.add_request(ctx, *command, None),
             SimEvent::OperatorTurn => self.operator.take_turn(&self.hosts, ctx),
-            SimEvent::SendRequest { request: ask } => self.operator.send_request(ask, &mut self.hosts, ctx),
-            SimEvent::RequestAnswered { request: ask, answer } => {
-                if let Some(answered) = self.operator.receive_answer(ask, answer, ctx) {
+            SimEvent::SendRequest { request } => self.operator.send_request(request, &mut self.hosts, ctx),
+            SimEvent::RequestAnswered { request, answer } => {
+                if let Some(answered) = self.operator.receive_answer(request, answer, ctx) {
                     ctx.true_events.push(answered);
                 }
             }
-            SimEvent::RequestUnreadable { request: ask, why } => {
-                self.operator.receive_refusal(ask, &why, ctx);
+            SimEvent::RequestUnreadable { request, why } => {
+                self.operator.receive_refusal(request, &why, ctx);
             }
             SimEvent::Heal => self.end_all_faults(),
             SimEvent::LiftRestrictions => self.operator.lift_restrictions(ctx),
@@ -335,55 +342,55 @@ impl SimWorld {
         }
     }
 
-    /// A program on a host begins a fencing attempt; it dies or is paused together with its host.
-    fn start_fence(&mut self, deed: SimFenceAttempt) {
+    /// Starts a fencing attempt. The fence program dies or is paused together with the host that runs it.
+    fn start_fence(&mut self, attempt: SimFenceAttempt) {
         let ctx = &mut self.ctx;
-        let by = &self.hosts[deed.by];
+        let by = &self.hosts[attempt.by];
         if !by.powered_on {
             return;
         }
         if by.paused.is_some() {
-            ctx.schedule_after(25_000, SimEvent::StartFence(deed));
+            ctx.schedule_after(25_000, SimEvent::StartFence(attempt));
             return;
         }
-        let device = ctx.fence_device(deed.target);
-        if !deed.quorate {
+        let device = ctx.fence_device(attempt.target);
+        if !attempt.quorate {
             return self
-                .report_fence_outcome(deed, FenceOutcome::Withheld { why: "no quorum round".to_owned() });
+                .report_fence_outcome(attempt, FenceOutcome::Withheld { why: "no quorum round".to_owned() });
         }
-        if let Some(why) = by.node.as_ref().and_then(|node| node.check_fence(by, ctx, &deed)) {
-            return self.report_fence_outcome(deed, FenceOutcome::Withheld { why });
+        if let Some(why) = by.node.as_ref().and_then(|node| node.check_fence(by, ctx, &attempt)) {
+            return self.report_fence_outcome(attempt, FenceOutcome::Withheld { why });
         }
         if ctx.has_bug(BugKind::FenceByWord) {
-            return self.report_fence_outcome(deed, FenceOutcome::ProvenOff { output: "off".to_owned() });
+            return self.report_fence_outcome(attempt, FenceOutcome::ProvenOff { output: "off".to_owned() });
         }
         if ctx.healed {
-            return self.cut_power(deed);
+            return self.cut_power(attempt);
         }
         match device.fault {
-            FenceDeviceFault::None => self.cut_power(deed),
+            FenceDeviceFault::None => self.cut_power(attempt),
             FenceDeviceFault::Fails => {
                 ctx.count_event(CoverageEvent::FencesFailed);
                 self.report_fence_outcome(
-                    deed,
+                    attempt,
                     FenceOutcome::Failed { output: "the device does not answer".to_owned() },
                 );
             }
             FenceDeviceFault::Lies => {
-                // The device reports success and did nothing; reading the power state back finds out.
+                // The device reports success without acting. Reading the power state back detects the lie.
                 ctx.count_event(CoverageEvent::FencesLied);
                 let read = ctx.random.draw_between(100, 800) * 1_000;
-                ctx.schedule_after(read, SimEvent::ReadPowerState(deed));
+                ctx.schedule_after(read, SimEvent::ReadPowerState(attempt));
             }
             FenceDeviceFault::TimesOut => {
-                // The attempt timed out; some devices switch the power later all the same.
+                // The attempt timed out, but some devices still cut the power later.
                 ctx.count_event(CoverageEvent::FencesFailed);
                 if ctx.random.has_chance(50) {
                     let late = ctx.random.draw_between(500, 6_000) * 1_000;
-                    ctx.schedule_after(late, SimEvent::CutPower(SimFenceAttempt { session: 0, ..deed }));
+                    ctx.schedule_after(late, SimEvent::CutPower(SimFenceAttempt { session: 0, ..attempt }));
                 }
                 self.report_fence_outcome(
-                    deed,
+                    attempt,
                     FenceOutcome::Failed { output: "no answer in time".to_owned() },
                 );
             }
@@ -391,36 +398,36 @@ impl SimWorld {
     }
 
     /// The target loses power, and boots again some time later.
-    fn cut_power(&mut self, deed: SimFenceAttempt) {
+    fn cut_power(&mut self, attempt: SimFenceAttempt) {
         let ctx = &mut self.ctx;
         ctx.count_event(CoverageEvent::Fences);
-        self.hosts[deed.target].power_off(ctx);
+        self.hosts[attempt.target].power_off(ctx);
         let back = ctx.random.draw_between(2_500, 9_000) * 1_000;
-        ctx.schedule_after(back, SimEvent::PowerOn { host: deed.target });
+        ctx.schedule_after(back, SimEvent::PowerOn { host: attempt.target });
         let read = ctx.random.draw_between(100, 800) * 1_000;
-        ctx.schedule_after(read, SimEvent::ReadPowerState(deed));
+        ctx.schedule_after(read, SimEvent::ReadPowerState(attempt));
     }
 
     /// Reads the power state back: off only if it truly is.
-    fn read_power_state(&mut self, deed: SimFenceAttempt) {
-        if self.hosts[deed.by].paused.is_some() {
-            self.ctx.schedule_after(25_000, SimEvent::ReadPowerState(deed));
+    fn read_power_state(&mut self, attempt: SimFenceAttempt) {
+        if self.hosts[attempt.by].paused.is_some() {
+            self.ctx.schedule_after(25_000, SimEvent::ReadPowerState(attempt));
             return;
         }
-        let off = !self.hosts[deed.target].powered_on;
+        let off = !self.hosts[attempt.target].powered_on;
         let outcome = if off {
             FenceOutcome::ProvenOff { output: "off".to_owned() }
         } else {
             FenceOutcome::Failed { output: "on".to_owned() }
         };
-        self.report_fence_outcome(deed, outcome);
+        self.report_fence_outcome(attempt, outcome);
     }
 
-    fn report_fence_outcome(&mut self, deed: SimFenceAttempt, outcome: FenceOutcome) {
-        let node = self.hosts[deed.by].node.as_mut();
-        if let Some(node) = node.filter(|node| node.session == deed.session) {
-            story::tell_fence_outcome(&mut self.ctx, deed.by, deed.target, &outcome);
-            node.record_fence_outcome(deed.operation, deed.attempt, outcome);
+    fn report_fence_outcome(&mut self, attempt: SimFenceAttempt, outcome: FenceOutcome) {
+        let node = self.hosts[attempt.by].node.as_mut();
+        if let Some(node) = node.filter(|node| node.session == attempt.session) {
+            story::tell_fence_outcome(&mut self.ctx, attempt.by, attempt.target, &outcome);
+            node.record_fence_outcome(attempt.operation, attempt.attempt, outcome);
         }
     }
 
@@ -453,7 +460,7 @@ impl SimWorld {
         self.operator.approve_rollouts(&self.hosts, &mut self.ctx);
     }
 
-    /// Is every request answered, and does all work run?
+    /// Checks that every request is answered and all work runs.
     pub(super) fn check_liveness(&self) -> Result<(), String> {
         self.operator.check_answered().and_then(|()| self.checkers.check_liveness(&self.hosts, &self.ctx))
     }
@@ -463,14 +470,14 @@ impl SimWorld {
         self.checkers.excused_hosts(&self.hosts, self.ctx.now_us)
     }
 
-    /// Gives every host a twin, and lets its silence count. Only before anything has happened.
+    /// Gives every host a twin and makes its silence count as evidence. Must be called before the first event.
     pub(super) fn arm_all_hosts(&mut self) {
         for host in &mut self.hosts {
             (host.twin, host.facts.silence_counts) = (Some(GuardProcess::RUNNING), true);
         }
     }
 
-    /// Ends the world once everything is as it should be.
+    /// Ends the world once the cluster has converged, or records a violation if the time for that has run out.
     fn check_settled(&mut self) {
         self.approve_rollouts();
         match self.check_liveness() {
@@ -505,7 +512,7 @@ fn tick_host(host: &mut SimHost, ctx: &mut SimContext) {
         host.node = Some(node);
     }
     if host.disk.log.write_failed {
-        // A node that cannot write ends, and is restarted again and again.
+        // A node that cannot write exits, and is restarted repeatedly.
         ctx.count_event(CoverageEvent::WritesRefused);
         host.kill_node(ctx);
         ctx.schedule_after(500_000, SimEvent::StartNode { host: host.index });

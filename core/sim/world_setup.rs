@@ -1,82 +1,33 @@
-//! What a seed's world is made of before anything happens: hosts and their clocks, services and how they behave, fence
-//! devices, and the first entries of the log.
+//! Draws the initial state of a seed's world: hosts and their clocks, services and their behaviour, fence devices, and
+//! the first log entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use crate::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
-use crate::data::MaxLoss;
-use crate::fencing::{FenceAction, FenceMethod};
-use crate::ids::{ClusterId, DiskId, Endpoint, NodeId, RaftId, Segment, ServiceName};
-use crate::level::FeatureLevel;
-use crate::observation::{ExecutorFact, LIVE_MIGRATION_PREFIX};
-use crate::settings::{ClusterSettings, TimingProfile};
-use crate::sim::SimOptions;
-use crate::sim::faults::SimFault;
-use crate::sim::host::disk::SimDisk;
-use crate::sim::host::node_view;
-use crate::sim::host::{SimHost, boot_id, machine_id};
-use crate::sim::planted_bugs::BugKind;
-use crate::sim::raft_log::{SimLog, SimMembership};
-use crate::sim::random::SimRandom;
-use crate::sim::releases;
-use crate::sim::releases::UpgradePlan;
-use crate::sim::script::{ClusterShape, ScriptStep, StepAction};
-use crate::spec::{
+use quorate_model::data::MaxLoss;
+use quorate_model::fencing::{FenceAction, FenceMethod};
+use quorate_model::ids::{ClusterId, DiskId, Endpoint, NodeId, RaftId, Segment, ServiceName};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{ExecutorFact, LIVE_MIGRATION_PREFIX};
+use quorate_model::settings::{ClusterSettings, TimingProfile};
+use quorate_model::spec::{
     ExecutorKind, HealthCheck, HealthProbe, HttpOptions, MachineGraphics, MachineNetwork, MachineWorkload,
     Placement, Priority, ProcessWorkload, ResourceLimits, Resources, RestartPolicy, RestartWhen, ServiceSpec,
     Spread, StopPolicy, Workload,
 };
-use crate::units::{CpuMillis, MemoryMib, Millis, WallMs};
+use quorate_model::units::{CpuMillis, MemoryMib, Millis, WallMs};
+use quorate_state::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
 
-/// How the processes of a service behave.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct ServiceBehaviour {
-    /// How long its health check fails after a start.
-    pub(super) ready_ms: u64,
-    /// The longest time it takes to stop when asked.
-    pub(super) stop_ms: u64,
-    /// Never stops when asked.
-    pub(super) ignores_stop: bool,
-    /// The longest time that a start takes.
-    pub(super) start_ms: u64,
-    /// Its processes are an engine's children, not the guard's.
-    pub(super) runs_under_engine: bool,
-    /// It crashes about this long after each start; 0 for never.
-    pub(super) crash_ms: u64,
-    /// It crashes on this host alone.
-    pub(super) crashes_on: Option<usize>,
-    /// Its work is done about this long after each start; 0 for never.
-    pub(super) work_ms: u64,
-    /// How long it has to run before it counts as healthy.
-    pub(super) min_uptime_ms: u64,
-}
-
-/// What is wrong with a fence device.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum FenceDeviceFault {
-    /// Nothing.
-    #[default]
-    None,
-    /// It refuses.
-    Fails,
-    /// It reports success and does nothing.
-    Lies,
-    /// It does not answer in time, and may switch the power later.
-    TimesOut,
-}
-
-/// How the fence device of a host behaves.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct SimFenceDevice {
-    /// What is wrong with it until the heal.
-    pub(super) fault: FenceDeviceFault,
-    /// The longest time it takes before it switches the power.
-    pub(super) slow_ms: u64,
-}
+use crate::faults::{FenceDeviceFault, SimFault, SimFenceDevice};
+use crate::host::disk::{SimDisk, machine_id};
+use crate::host::process::ServiceBehaviour;
+use crate::host::{SimHost, boot_id, node_view};
+use crate::planted_bugs::BugKind;
+use crate::raft_log::{SimLog, SimMembership};
+use crate::random::SimRandom;
+use crate::releases::UpgradePlan;
+use crate::script::{ClusterShape, ScriptStep, StepAction};
+use crate::{SimOptions, releases};
 
 /// A world at its beginning.
 pub(super) struct WorldSetup {
@@ -91,50 +42,53 @@ pub(super) struct WorldSetup {
 /// What placement may reserve on one host.
 pub(super) const HOST_CAPACITY: Resources = Resources { cpu: CpuMillis(4_000), memory: MemoryMib(4_096) };
 
-/// A name that is always valid.
+/// The node name of a host. The name is always valid, so this never returns `None`.
 fn node_id(index: usize) -> Option<NodeId> {
     NodeId::new(format!("n{}", index + 1)).ok()
 }
 
-/// Draws a world, or makes the written one.
+/// Draws a world, or builds the scripted one.
 pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom) -> WorldSetup {
     let shape = options.script.as_ref().map(|script| &script.shape);
     let drawn = options.hosts.unwrap_or_else(|| draw_host_count(random));
     let count = shape.map_or(drawn, |shape| shape.hosts).clamp(1, 7);
     let settings = draw_settings(random, shape);
-    let people: Vec<HostSetup> = (0..count).filter_map(|index| draw_host(index, options, random)).collect();
-    let mut people = if shape.is_none() { assign_special_roles(people, random) } else { people };
+    let host_setups: Vec<HostSetup> =
+        (0..count).filter_map(|index| draw_host(index, options, random)).collect();
+    let mut host_setups =
+        if shape.is_none() { assign_special_roles(host_setups, random) } else { host_setups };
     let upgrade = match shape {
         Some(shape) => UpgradePlan { older_hosts: shape.older.clone(), ..UpgradePlan::default() },
-        None if options.upgrades => UpgradePlan::draw(seed, people.len(), options.faults_ms * 1_000),
+        None if options.upgrades => UpgradePlan::draw(seed, host_setups.len(), options.faults_ms * 1_000),
         None => UpgradePlan::default(),
     };
     let is_drawn = shape.is_none() && options.upgrades;
     let older_release = if is_drawn { releases::draw_older_release(seed) } else { releases::FIRST };
     for older in &upgrade.older_hosts {
-        if let Some(person) = people.get_mut(*older) {
-            person.facts.release = older_release.to_owned();
+        if let Some(host_setup) = host_setups.get_mut(*older) {
+            host_setup.facts.release = older_release.to_owned();
         }
     }
     let is_new = is_new_cluster(&upgrade, options);
-    let agents = if shape.is_none() && is_new && options.agents { draw_agents(seed, &mut people) } else { 0 };
-    let voters = (1..=(people.len() - agents) as u64).map(RaftId).collect();
+    let agents =
+        if shape.is_none() && is_new && options.agents { draw_agents(seed, &mut host_setups) } else { 0 };
+    let voters = (1..=(host_setups.len() - agents) as u64).map(RaftId).collect();
     let log = SimLog::with_first_entries(
         SimMembership { voters, ..SimMembership::default() },
         bootstrap_proposals(
             &settings,
-            &people,
+            &host_setups,
             if is_new { releases::NEWEST } else { older_release },
             choose_max_loss(options),
         ),
     );
     let containers = containers(seed, count, shape);
-    let hosts = people.into_iter().enumerate().map(|(index, person)| {
-        let log = if person.facts.is_agent() { SimLog::default() } else { log.clone() };
+    let hosts = host_setups.into_iter().enumerate().map(|(index, host_setup)| {
+        let log = if host_setup.facts.is_agent() { SimLog::default() } else { log.clone() };
         let disk = SimDisk::new(index, 1, Some(RaftId(index as u64 + 1)), log);
-        let mut host = SimHost::new(index, person.drift_ppm, disk, person.facts);
-        (host.witness, host.weight) = (person.witness, person.weight);
-        host.wall_offset_ms = person.wall_offset_ms;
+        let mut host = SimHost::new(index, host_setup.drift_ppm, disk, host_setup.facts);
+        (host.witness, host.weight) = (host_setup.witness, host_setup.weight);
+        host.wall_offset_ms = host_setup.wall_offset_ms;
         host.keeps_boot = containers.contains(&index);
         host
     });
@@ -160,12 +114,12 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
 const AGENTS: u64 = 0x6167_656e_7473_5f5f;
 
 /// In half of the worlds the last hosts are agents; returns how many.
-fn draw_agents(seed: u64, people: &mut [HostSetup]) -> usize {
+fn draw_agents(seed: u64, host_setups: &mut [HostSetup]) -> usize {
     let mut random = SimRandom::new(seed.rotate_left(56) ^ AGENTS);
-    let with_log = if people.len() > 3 && random.has_chance(80) { 3 } else { 1 };
-    let count = people.iter().skip(with_log).rev().take_while(|person| !person.witness).count();
+    let with_log = if host_setups.len() > 3 && random.has_chance(80) { 3 } else { 1 };
+    let count = host_setups.iter().skip(with_log).rev().take_while(|host_setup| !host_setup.witness).count();
     let count = if random.has_chance(50) { count } else { 0 };
-    people.iter_mut().rev().take(count).for_each(|person| person.facts.mark_agent());
+    host_setups.iter_mut().rev().take(count).for_each(|host_setup| host_setup.facts.mark_agent());
     count
 }
 
@@ -193,7 +147,7 @@ pub(super) fn host_count_of(seed: u64) -> usize {
 
 /// The names of all services that may run in a world.
 pub(super) fn service_names() -> impl Iterator<Item = &'static str> {
-    SERVICES.iter().chain([&MACHINE_SERVICE]).map(|part| part.name)
+    SERVICES.iter().chain([&MACHINE_SERVICE]).map(|setup| setup.name)
 }
 
 /// How one host differs from the others.
@@ -206,17 +160,18 @@ struct HostSetup {
 }
 
 /// In some worlds one host is a witness; in some, one is preferred as leader.
-fn assign_special_roles(mut people: Vec<HostSetup>, random: &mut SimRandom) -> Vec<HostSetup> {
-    let (witness, heavy) = (random.draw_index(people.len()), random.draw_index(people.len()));
+fn assign_special_roles(mut host_setups: Vec<HostSetup>, random: &mut SimRandom) -> Vec<HostSetup> {
+    let witness = random.draw_index(host_setups.len());
+    let heavy = random.draw_index(host_setups.len());
     if random.has_chance(25) {
-        let person = &mut people[witness];
-        person.witness = true;
-        person.facts.executors.clear();
+        let host_setup = &mut host_setups[witness];
+        host_setup.witness = true;
+        host_setup.facts.executors.clear();
     }
     if random.has_chance(30) {
-        people[heavy].weight = 3;
+        host_setups[heavy].weight = 3;
     }
-    people
+    host_setups
 }
 
 fn draw_settings(random: &mut SimRandom, shape: Option<&ClusterShape>) -> ClusterSettings {
@@ -235,22 +190,23 @@ fn draw_settings(random: &mut SimRandom, shape: Option<&ClusterShape>) -> Cluste
 }
 
 fn draw_host(index: usize, options: &SimOptions, random: &mut SimRandom) -> Option<HostSetup> {
-    // Within what the waits allow for, and mostly near that limit.
+    // The drift stays within the 1 % that the waits for silence tolerate.
     let drift = i64::try_from(random.draw_below(19_001)).unwrap_or(0) - 9_500;
-    // Wall clocks are for people only, so here they differ widely.
+    // Safety never depends on wall clocks, so they differ widely here.
     let wall = i64::try_from(random.draw_below(60_000)).unwrap_or(0) - 30_000;
     let facts = draw_facts(index, options, random)?;
-    let mut person = HostSetup { facts, drift_ppm: drift, wall_offset_ms: wall, witness: false, weight: 1 };
+    let mut host_setup =
+        HostSetup { facts, drift_ppm: drift, wall_offset_ms: wall, witness: false, weight: 1 };
     if let Some(script) = &options.script {
         let shape = &script.shape;
-        person.wall_offset_ms = 0;
-        person.drift_ppm = shape.drift_ppm.get(index).copied().unwrap_or_default();
-        person.witness = shape.witnesses.contains(&index);
-        (person.facts.armed, person.facts.silence_counts) = (shape.armed, shape.silence_counts);
-        person.facts.fencing =
+        host_setup.wall_offset_ms = 0;
+        host_setup.drift_ppm = shape.drift_ppm.get(index).copied().unwrap_or_default();
+        host_setup.witness = shape.witnesses.contains(&index);
+        (host_setup.facts.armed, host_setup.facts.silence_counts) = (shape.armed, shape.silence_counts);
+        host_setup.facts.fencing =
             if shape.fencing.is_some() { fence_methods(FenceAction::Off) } else { Vec::new() };
     }
-    Some(person)
+    Some(host_setup)
 }
 
 fn fence_methods(action: FenceAction) -> Vec<Vec<FenceMethod>> {
@@ -291,7 +247,7 @@ fn draw_facts(index: usize, options: &SimOptions, random: &mut SimRandom) -> Opt
     })
 }
 
-/// Was the cluster made by the newest release? Then it uses all of that from the beginning.
+/// True if the newest release created the cluster, which then uses the newest feature level from the start.
 fn is_new_cluster(upgrade: &UpgradePlan, options: &SimOptions) -> bool {
     let of_releases = |step: &ScriptStep| match &step.deed {
         StepAction::Fault(fault) => matches!(fault, SimFault::Upgrade { .. } | SimFault::Downgrade { .. }),
@@ -304,7 +260,8 @@ fn is_new_cluster(upgrade: &UpgradePlan, options: &SimOptions) -> bool {
         && !written.iter().chain(replaced).any(of_releases)
 }
 
-/// What a new cluster may lose. Most planted bugs show only when an instance fails over, so their worlds allow that.
+/// The `max_loss` of a new cluster. Most planted bugs appear only when an instance fails over, so their worlds allow
+/// any loss.
 fn choose_max_loss(options: &SimOptions) -> MaxLoss {
     let bugs = &options.planted_bugs;
     if *bugs != Default::default() && !BugKind::OF_DATA.iter().any(|bug| bugs.has_bug(*bug)) {
@@ -313,10 +270,10 @@ fn choose_max_loss(options: &SimOptions) -> MaxLoss {
     options.script.as_ref().map_or(MaxLoss::Nothing, |script| script.shape.max_loss)
 }
 
-/// The commands that make the cluster as this release does, and admit all hosts.
+/// The proposals that bootstrap the cluster as the given release does, and admit all hosts.
 fn bootstrap_proposals(
     settings: &ClusterSettings,
-    people: &[HostSetup],
+    host_setups: &[HostSetup],
     release: &str,
     max_loss: MaxLoss,
 ) -> Vec<Proposal> {
@@ -325,21 +282,21 @@ fn bootstrap_proposals(
         name: "sim".to_owned(),
         settings: settings.clone(),
     };
-    let admit = |(index, person): (usize, &HostSetup)| {
+    let admit = |(index, host_setup): (usize, &HostSetup)| {
         Command::AdmitNode(NodeAdmission {
             machine: machine_id(index),
             disk: DiskId(format!("disk-{index}-1")),
             boot: boot_id(index, 1),
-            witness: person.witness,
-            weight: person.weight,
-            facts: person.facts.clone(),
+            witness: host_setup.witness,
+            weight: host_setup.weight,
+            facts: host_setup.facts.clone(),
         })
     };
     let level = FeatureLevel::of_release(release);
     let raise = (level > FeatureLevel::FIRST).then_some(Command::RaiseLevel { to: level });
     let keep_data = (level >= FeatureLevel::DATA).then_some(Command::SetMaxLoss(max_loss));
     let founding = std::iter::once(bootstrap).chain(raise).chain(keep_data);
-    let commands = founding.chain(people.iter().enumerate().map(admit));
+    let commands = founding.chain(host_setups.iter().enumerate().map(admit));
     let actor = Actor::Operator { name: "sim".to_owned(), from: "sim".to_owned() };
     let propose = |command| Proposal {
         request_id: None,
@@ -376,7 +333,7 @@ const SERVICES: [ServiceSetup; 7] = [
 /// A virtual machine, which some worlds have and which moves while it runs.
 const MACHINE_SERVICE: ServiceSetup = service_setup("vm", Priority::Normal, true, 1, false, 500);
 
-/// Work that ends.
+/// A service whose work finishes.
 const JOB_SERVICE: ServiceSetup = service_setup("job", Priority::Normal, true, 1, false, 200);
 
 /// A service that fails at once.
@@ -409,11 +366,11 @@ fn draw_services(
     let script = options.script.as_ref();
     let mut specs = Vec::new();
     let mut behaviours = BTreeMap::new();
-    // Drawn separately, so that the worlds without it stay the same.
+    // Drawn from a clone of the stream, so that worlds without the virtual machine stay the same.
     let machine = random.clone().has_chance(25) || script.is_some();
-    for part in SERVICES.iter().chain([&MACHINE_SERVICE].into_iter().filter(|_| machine)) {
-        let Ok(name) = ServiceName::new(part.name) else { continue };
-        if script.is_some_and(|script| !script.services.iter().any(|wanted| wanted == part.name)) {
+    for setup in SERVICES.iter().chain([&MACHINE_SERVICE].into_iter().filter(|_| machine)) {
+        let Ok(name) = ServiceName::new(setup.name) else { continue };
+        if script.is_some_and(|script| !script.services.iter().any(|wanted| wanted == setup.name)) {
             continue;
         }
         let drawn = ServiceBehaviour {
@@ -428,15 +385,15 @@ fn draw_services(
         let plain =
             ServiceBehaviour { ready_ms: 100, stop_ms: 100, start_ms: 40, ..ServiceBehaviour::default() };
         behaviours.insert(name.clone(), if script.is_some() { plain } else { drawn });
-        specs.push(Arc::new(build_spec(part, name, random)));
+        specs.push(Arc::new(build_spec(setup, name, random)));
     }
     (specs, behaviours)
 }
 
-/// Separates the random stream of work that ends or fails from the world's.
+/// Separates the random stream of finishing and failing services from the world's.
 const ENDING_SERVICES: u64 = 0x656e_6465_645f_776f;
 
-/// In some worlds there is work that ends, and a service that fails at once, everywhere or on one host.
+/// Adds, in some worlds, a service whose work finishes and a service that fails at once, everywhere or on one host.
 fn draw_ending_services(
     seed: u64,
     options: &SimOptions,
@@ -462,11 +419,11 @@ fn draw_ending_services(
         crashes_on: random.has_chance(60).then(|| random.draw_index(hosts)),
         ..usual
     };
-    for (part, behaviour) in [(&JOB_SERVICE, work), (&BROKEN_SERVICE, broken)] {
-        let Ok(name) = ServiceName::new(part.name) else { continue };
+    for (setup, behaviour) in [(&JOB_SERVICE, work), (&BROKEN_SERVICE, broken)] {
+        let Ok(name) = ServiceName::new(setup.name) else { continue };
         behaviours.insert(name.clone(), behaviour);
-        let mut spec = build_spec(part, name, &mut random);
-        if part.name == JOB_SERVICE.name {
+        let mut spec = build_spec(setup, name, &mut random);
+        if setup.name == JOB_SERVICE.name {
             spec.restart.when = [RestartWhen::OnFailure, RestartWhen::Never][random.draw_index(2)];
             spec.health = None;
         }
@@ -496,7 +453,7 @@ fn machine_workload() -> Workload {
     })
 }
 
-fn build_spec(part: &ServiceSetup, name: ServiceName, random: &mut SimRandom) -> ServiceSpec {
+fn build_spec(setup: &ServiceSetup, name: ServiceName, random: &mut SimRandom) -> ServiceSpec {
     let health = HealthCheck {
         probe: HealthProbe::Tcp { port: 80 },
         interval: Millis(200),
@@ -508,41 +465,31 @@ fn build_spec(part: &ServiceSetup, name: ServiceName, random: &mut SimRandom) ->
         http: HttpOptions::default(),
     };
     ServiceSpec {
-        assets: Default::default(),
-        linger: None,
-        max_loss: None,
-        data_generation: None,
         name,
-        priority: part.priority,
-        replicas: part.replicas,
-        exclusive: Some(part.exclusive),
+        priority: setup.priority,
+        replicas: setup.replicas,
+        exclusive: Some(setup.exclusive),
         labels: BTreeMap::new(),
-        workload: if part.name == MACHINE_SERVICE.name { machine_workload() } else { process_workload() },
-        state_dir: part.has_state_dir.then(|| "data".to_owned()),
-        resources: Resources { cpu: CpuMillis(part.cpu), memory: MemoryMib(64) },
+        workload: if setup.name == MACHINE_SERVICE.name { machine_workload() } else { process_workload() },
+        state_dir: setup.has_state_dir.then(|| "data".to_owned()),
+        resources: Resources { cpu: CpuMillis(setup.cpu), memory: MemoryMib(64) },
         placement: Placement {
             constraints: Vec::new(),
             affinity: Vec::new(),
-            spread: if random.has_chance(20) && part.replicas <= 2 {
+            spread: if random.has_chance(20) && setup.replicas <= 2 {
                 Spread::Require
             } else {
                 Spread::Prefer
             },
         },
         health: random.has_chance(60).then_some(health),
-        stop: StopPolicy { signal: 15, grace: Millis(part.grace_ms * random.draw_between(1, 3)) },
+        stop: StopPolicy { signal: 15, grace: Millis(setup.grace_ms * random.draw_between(1, 3)) },
         restart: RestartPolicy {
             when: RestartWhen::Always,
             backoff_min: Millis(100),
             backoff_max: Millis(2_000),
         },
-        keep_on_isolation: part.keep_on_isolation,
-        runbook: None,
-        min_uptime: None,
-        job: None,
-        source_digest: None,
-        names_sigterm: false,
-        update: None,
-        group: None,
+        keep_on_isolation: setup.keep_on_isolation,
+        extras: Default::default(),
     }
 }

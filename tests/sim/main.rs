@@ -1,148 +1,101 @@
-//! Hundreds of seeded worlds against the real decisions: no invariant is ever broken, and the rare cases
-//! were truly met. A failure names the seed that shows it again: `quorate sim --seed N`.
+//! Written worlds, each beside the log that it makes: compared byte for byte, so that whatever changes what a
+//! cluster does in one of them is seen and read. `QUORATE_WRITE_LOGS=1` writes the logs anew.
 
-mod scenarios;
+#![expect(clippy::disallowed_methods, reason = "the scenarios and their logs are files")]
 
-use std::ops::Range;
+use std::fs;
+use std::path::{Path, PathBuf};
 
-use quorate_core::sim::report::SeedsReport;
-use quorate_core::sim::{CoverageEvent, SimOptions, run};
+use quorate_sim::{Scenario, run};
 
-fn clean(seeds: Range<u64>) -> SeedsReport {
-    let mut report = SeedsReport::default();
-    for seed in seeds {
-        let outcome = run(seed, &SimOptions::default());
-        if let Some(violation) = outcome.violations.first() {
-            panic!(
-                "seed {seed}, step {}, {} ms: {}: {}\n{}",
-                violation.step,
-                violation.at_ms,
-                violation.invariant,
-                violation.detail,
-                violation.last.join("\n")
-            );
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/sim/scenarios")
+}
+
+#[track_caller]
+fn plays(name: &str) {
+    let folder = folder().join(name);
+    let text = fs::read_to_string(folder.join("scenario.yaml")).unwrap();
+    let scenario = Scenario::parse(&text).unwrap_or_else(|errors| panic!("{name}: {errors}"));
+    let outcome = run(scenario.seed, &scenario.to_options());
+    let log = scenario.format_log(&outcome);
+    let golden = folder.join("log");
+    if std::env::var_os("QUORATE_WRITE_LOGS").is_some() {
+        fs::write(&golden, &log).unwrap();
+    }
+    assert!(outcome.violations.is_empty() && outcome.unmet.is_empty(), "{log}");
+    assert!(!scenario.expect.is_empty(), "{name} expects nothing");
+    let known = fs::read_to_string(&golden).unwrap_or_default();
+    let differs = log.lines().zip(known.lines()).find(|(one, two)| one != two);
+    assert!(
+        log == known,
+        "{name} goes otherwise than its log says; the first line that differs is\n  now   {}\n  before {}\n{log}",
+        differs.map_or("(one is longer)", |(now, _)| now),
+        differs.map_or("", |(_, before)| before),
+    );
+}
+
+macro_rules! scenarios {
+    ($($name:ident)*) => {
+        $(#[test]
+        fn $name() {
+            plays(&stringify!($name).replace('_', "-"));
+        })*
+
+        #[test]
+        fn every_scenario_is_played() {
+            let mut played: Vec<String> = [$(stringify!($name)),*].map(|name| name.replace('_', "-")).into();
+            let mut there: Vec<String> = fs::read_dir(folder())
+                .unwrap()
+                .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+                .collect();
+            played.sort();
+            there.sort();
+            assert_eq!(played, there);
         }
-        report.add_outcome(outcome);
-    }
-    // Clean runs say nothing unless what could go wrong did come to pass.
-    let rare = [
-        CoverageEvent::Crashes,
-        CoverageEvent::Reboots,
-        CoverageEvent::PowerLosses,
-        CoverageEvent::ForcedQuorums,
-        CoverageEvent::Restores,
-        CoverageEvent::WritesLost,
-        CoverageEvent::InventoriesTaken,
-        CoverageEvent::FormerMembersRefused,
-        CoverageEvent::GuardKills,
-        CoverageEvent::TwinKills,
-        CoverageEvent::GuardFreezes,
-        CoverageEvent::TwinFreezes,
-        CoverageEvent::Pauses,
-        CoverageEvent::Suspends,
-        CoverageEvent::WallJumps,
-        CoverageEvent::Isolations,
-        CoverageEvent::OneWayCuts,
-        CoverageEvent::SegmentsLost,
-        CoverageEvent::OldStates,
-        CoverageEvent::Upgrades,
-        CoverageEvent::Downgrades,
-        CoverageEvent::StartsRefusedByData,
-        CoverageEvent::NewCommandsRefused,
-        CoverageEvent::LevelsRaised,
-        CoverageEvent::LogTailsLost,
-        CoverageEvent::DisksWiped,
-        CoverageEvent::CopiesRefused,
-        CoverageEvent::WritesRefused,
-        CoverageEvent::EnginesHung,
-        CoverageEvent::StartsFailed,
-        CoverageEvent::LateStartsRefused,
-        CoverageEvent::SettingsChanged,
-        CoverageEvent::Joins,
-        CoverageEvent::Departures,
-        CoverageEvent::Adoptions,
-        CoverageEvent::LeaderChanges,
-        CoverageEvent::LeaseStops,
-        CoverageEvent::Fences,
-        CoverageEvent::FencesFailed,
-        CoverageEvent::FencesLied,
-        CoverageEvent::Rejoins,
-        CoverageEvent::EndedByAcknowledgement,
-        CoverageEvent::EndedByFence,
-        CoverageEvent::EndedByReboot,
-        CoverageEvent::EndedBySilence,
-        CoverageEvent::EndedByAttestation,
-        CoverageEvent::MigrationsDone,
-        CoverageEvent::MigrationsRolledBack,
-        CoverageEvent::Retried,
-        CoverageEvent::RestartsWithoutLease,
-        CoverageEvent::PartsTaken,
-        CoverageEvent::StartsOnNewestData,
-        CoverageEvent::LossesAllowed,
-        CoverageEvent::PreparationsFailed,
-        CoverageEvent::FoldersTakenBack,
-        CoverageEvent::FoldersErased,
-        CoverageEvent::DataMoved,
-    ];
-    for what in rare {
-        let times = report.counts.get(&what).copied().unwrap_or(0);
-        assert!(times > 0, "{what} never happened in {} seeds", report.seeds);
-    }
-    report
+    };
 }
 
-#[test]
-fn seeds_0_to_49_break_no_invariant() {
-    clean(0..50);
-}
-
-#[test]
-fn seeds_50_to_99_break_no_invariant() {
-    let counts = clean(50..100).counts;
-    // Too rare to be asked of every range.
-    assert!(counts.contains_key(&CoverageEvent::MachinesMoved));
-    assert!(counts.contains_key(&CoverageEvent::OlderNodesRefused));
-}
-
-#[test]
-fn seeds_100_to_149_break_no_invariant() {
-    clean(100..150);
-}
-
-#[test]
-fn seeds_150_to_199_break_no_invariant() {
-    clean(150..200);
-}
-
-#[test]
-fn seeds_200_to_249_break_no_invariant() {
-    clean(200..250);
-}
-
-#[test]
-fn seeds_250_to_299_break_no_invariant() {
-    clean(250..300);
-}
-
-/// Worlds with a recovery that once broke something: by the decisions, by what the simulator made of a recovery, or
-/// by a wrong judgement of it. They are what they were only without upgrades and agents.
-#[test]
-fn what_a_recovery_once_broke_it_breaks_no_more() {
-    let options = SimOptions { upgrades: false, agents: false, ..SimOptions::default() };
-    for seed in [467, 2059, 2156, 2176, 2321, 3208, 3218, 4089, 4195, 4902, 8190, 8505, 9124, 9590] {
-        let violations = run(seed, &options).violations;
-        assert!(violations.is_empty(), "seed {seed}: {:?}", violations[0]);
-    }
-}
-
-#[test]
-fn an_edit_that_a_recovery_replays_is_not_taken_for_a_new_one() {
-    let violations = run(2_480_286_449, &SimOptions::default()).violations;
-    assert!(violations.is_empty(), "{:?}", violations[0]);
-}
-
-#[test]
-fn a_machine_starts_when_a_recovery_repeats_the_end_of_its_migration() {
-    let violations = run(2_737_776_432, &SimOptions::default()).violations;
-    assert!(violations.is_empty(), "{:?}", violations[0]);
+scenarios! {
+    attested_node_returns
+    copied_disk
+    critical_attested
+    cut_off_but_not_stopped
+    drain_during_a_partition
+    drain_moves_idle_data
+    empty_start_is_lost
+    engine_hangs_at_kill
+    engine_hangs_at_start
+    even_split_with_witness
+    even_split_without_witness
+    fence_device_down
+    fence_races_recovery
+    flapping_link
+    frozen_both
+    frozen_guard
+    frozen_node
+    heal_during_a_grant
+    leader_isolated
+    leave_during_a_recovery
+    lost_data_are_given_up
+    majority_lost
+    minority_of_two
+    node_fenced
+    one_way_cut
+    paused_guest
+    reboot_keeps_the_node
+    recovery_during_a_delete
+    recovery_during_a_live_migration
+    recovery_finds_unknown_work
+    recovery_replays_the_log
+    restore
+    rolling_reboot
+    rolling_restart
+    rolling_upgrade
+    segment_lost
+    suspended_host
+    terms_changed_while_cut_off
+    transfer_during_a_cut
+    two_nodes_apart
+    wiped_voter
 }

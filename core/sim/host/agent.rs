@@ -1,30 +1,25 @@
-//! Agents in the simulator: how they find the leader and take in their part of State, and how the leader sends it. Parts
-//! travel whole and by themselves here, so they come late, twice, out of order or never.
+//! Simulated agents: how they find the leader and receive their part of State, and how the leader sends that part.
+//!
+//! Each part is sent whole in its own message, so parts can be late, duplicated, reordered or lost.
 
 use std::sync::Arc;
 
-use crate::ids::{NodeId, RaftId};
-use crate::observation::NodeReport;
-use crate::sim::CoverageEvent;
-use crate::sim::host::SimHost;
-use crate::sim::host::context::{SimContext, SimMessage};
-use crate::sim::host::node::SimNode;
-use crate::sim::invariants::TrueEvent;
-use crate::sim::planted_bugs::{BugKind, SafetyRule};
-use crate::state::{PartScope, PartSource, State};
-use crate::units::BootMs;
+use quorate_model::ids::{NodeId, RaftId};
+use quorate_model::observation::NodeReport;
+use quorate_model::units::BootMs;
+use quorate_state::{PartScope, PartSource, State};
 
-/// What an agent knows of who leads.
-#[derive(Debug, Default)]
-pub(in crate::sim) struct SimLeaderSearch {
-    term: u64,
-    /// Has the leader sent anything since the last heartbeat?
-    is_heard: bool,
-}
+use crate::CoverageEvent;
+use crate::ground_truth::TrueEvent;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::messages::SimMessage;
+use crate::host::node_memory::SimNode;
+use crate::planted_bugs::{BugKind, SafetyRule};
 
 impl SimNode {
-    /// Before an agent's heartbeat: asks all hosts who leads, if the last one had no answer.
-    pub(in crate::sim) fn doubt_leader(&mut self, host: &SimHost, ctx: &mut SimContext) {
+    /// Called before each heartbeat. If the previous one got no answer, an agent asks all hosts who the leader is.
+    pub(crate) fn doubt_leader(&mut self, host: &SimHost, ctx: &mut SimContext) {
         if host.facts.is_agent() && !std::mem::take(&mut self.leader_search.is_heard) {
             for other in (0..ctx.disk_histories.len()).filter(|other| *other != host.index) {
                 ctx.send_message(host.index, other, SimMessage::FindLeader);
@@ -32,13 +27,13 @@ impl SimNode {
         }
     }
 
-    pub(in crate::sim) fn answer_leader_search(&self, host: &SimHost, ctx: &mut SimContext, asker: usize) {
+    pub(crate) fn answer_leader_search(&self, host: &SimHost, ctx: &mut SimContext, asker: usize) {
         if let Some(leader) = self.replica.leader.filter(|_| !host.facts.is_agent()) {
             ctx.send_message(host.index, asker, SimMessage::LeaderHint { term: host.disk.log.term, leader });
         }
     }
 
-    pub(in crate::sim) fn receive_leader_hint(&mut self, term: u64, leader: RaftId) {
+    pub(crate) fn receive_leader_hint(&mut self, term: u64, leader: RaftId) {
         if term >= self.leader_search.term {
             self.leader_search.term = term;
             if self.replica.leader.replace(leader) != Some(leader) {
@@ -47,7 +42,7 @@ impl SimNode {
         }
     }
 
-    pub(in crate::sim) fn receive_part(&mut self, ctx: &mut SimContext, session: u64, part: Arc<State>) {
+    pub(crate) fn receive_part(&mut self, ctx: &mut SimContext, session: u64, part: Arc<State>) {
         if session != self.session {
             return;
         }
@@ -59,17 +54,18 @@ impl SimNode {
         }
     }
 
-    pub(in crate::sim) fn receive_from_parent(&mut self, message: SimMessage, now: BootMs) {
-        if let Some(leading) = &mut self.leader_memory {
-            leading.receive_from_parent(message, now);
+    pub(crate) fn receive_from_parent(&mut self, message: SimMessage, now: BootMs) {
+        if let Some(memory) = &mut self.leader_memory {
+            memory.receive_from_parent(message, now);
         }
     }
 
-    /// As leader: sends an agent its part, for what it last reported. Does nothing for other nodes.
-    pub(in crate::sim) fn send_part(&self, host: &SimHost, ctx: &mut SimContext, node: &NodeId) {
-        let Some(leading) = self.leader_memory.as_ref() else { return };
+    /// On the leader, sends an agent the part of State that matches its last report. Does nothing if `node` is not an
+    /// agent.
+    pub(crate) fn send_part(&self, host: &SimHost, ctx: &mut SimContext, node: &NodeId) {
+        let Some(memory) = self.leader_memory.as_ref() else { return };
         let is_agent = self.state.nodes.get(node).is_some_and(|record| record.facts.is_agent());
-        let Some((session, report)) = leading.last_report(node).filter(|_| is_agent) else { return };
+        let Some((session, report)) = memory.last_report(node).filter(|_| is_agent) else { return };
         let whole = Arc::new(self.state.clone());
         let part = Arc::new(cut_part(ctx, &whole, report));
         ctx.true_events.push(TrueEvent::PartSent {

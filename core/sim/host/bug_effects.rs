@@ -1,27 +1,27 @@
 //! The effects of switched-off rules and planted bugs. Each function does the normal thing unless a test breaks it.
 
-use crate::ids::{LeaseEpoch, NodeId, OperationId, Revision, SlotId, Token};
-use crate::lease::{Lease, LeaseHolder, LeaseStanding};
-use crate::level::FeatureLevel;
-use crate::observation::{Health, NodeReport, Observed};
-use crate::plan_report::Plan;
-use crate::state::{
+use quorate_model::ids::{LeaseEpoch, NodeId, OperationId, Revision, SlotId, Token};
+use quorate_model::lease::{Lease, LeaseHolder, LeaseStanding};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{Health, NodeReport, Observed};
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::command::{Command, OperationStep, Proposal};
+use quorate_state::plan_report::Plan;
+use quorate_state::{
     AppliedEntry, Evidence, InventoryStatus, NodeRecord, NodeStanding, Operation, OperationKind, RecordTable,
     Rejection, SlotRecord, State,
 };
-use crate::units::{BootMs, Millis, WallMs};
 
-use crate::command::{Command, OperationStep, Proposal};
-use crate::sim::host::SimHost;
-use crate::sim::host::context::SimContext;
-use crate::sim::host::guard::GuardCall;
-use crate::sim::host::node::SimNode;
-use crate::sim::planted_bugs::{BugKind, SafetyRule};
-use crate::sim::raft_log::SimRaftMessage;
-use crate::sim::releases;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::messages::GuardCall;
+use crate::host::node_memory::SimNode;
+use crate::planted_bugs::{BugKind, SafetyRule};
+use crate::raft_log::SimRaftMessage;
+use crate::releases;
 
-/// Applies an entry as the release of a node does.
-pub(in crate::sim) fn apply_entry(
+/// Applies an entry as a release with this feature level would.
+pub(crate) fn apply_entry(
     ctx: &SimContext,
     level: FeatureLevel,
     state: &mut State,
@@ -43,8 +43,8 @@ pub(in crate::sim) fn apply_entry(
     applied
 }
 
-/// The entries of a message that a node accepts, by its release.
-pub(in crate::sim) fn drop_unreadable_entries(
+/// Removes the entries from a message if the node's release cannot read them.
+pub(crate) fn drop_unreadable_entries(
     ctx: &SimContext,
     level: FeatureLevel,
     message: SimRaftMessage,
@@ -56,23 +56,23 @@ pub(in crate::sim) fn drop_unreadable_entries(
     }
 }
 
-/// May a node pass on or propose a command?
-pub(in crate::sim) fn check_level(
+/// Checks that a node may forward or propose a command.
+pub(crate) fn check_level(
     ctx: &SimContext,
     node: &SimNode,
     command: &Command,
     hops: u32,
 ) -> Result<(), Rejection> {
     let can_read = node.level >= command.required_level();
-    let skips = !can_read && hops > 0 && ctx.is_rule_off(SafetyRule::UnreadableIsNotLogged);
-    let hurries = can_read && ctx.is_rule_off(SafetyRule::NewCommandsWait);
-    if skips || hurries { Ok(()) } else { node.check_level(command) }
+    let forwards_unreadable = !can_read && hops > 0 && ctx.is_rule_off(SafetyRule::UnreadableIsNotLogged);
+    let skips_wait = can_read && ctx.is_rule_off(SafetyRule::NewCommandsWait);
+    if forwards_unreadable || skips_wait { Ok(()) } else { node.check_level(command) }
 }
 
 /// Changes State without `apply`.
-pub(in crate::sim) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
-    crate::sim::jobs::corrupt_jobs(ctx, state);
-    crate::sim::host::cell::forget_stop_times(ctx, state);
+pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
+    crate::jobs::corrupt_jobs(ctx, state);
+    crate::host::cell::forget_stop_times(ctx, state);
     if ctx.has_bug(BugKind::UnequalApply) && host == 1 && state.revision.0 > 60 {
         state.cluster.kv_bytes += 1;
     }
@@ -92,8 +92,8 @@ pub(in crate::sim) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut S
         update_nodes(state, |record| record.inventory = InventoryStatus::Settled);
     }
     if ctx.is_rule_off(SafetyRule::FormerMembersStayOut) {
-        let era = state.recovery_epoch();
-        update_nodes(state, |record| record.recovery_epoch = era);
+        let epoch = state.recovery_epoch();
+        update_nodes(state, |record| record.recovery_epoch = epoch);
     }
     if ctx.is_rule_off(SafetyRule::StricterTerms) {
         let terms = state.cluster.settings.terms;
@@ -132,15 +132,15 @@ fn duplicate_fence(state: &mut State) {
     }
 }
 
-/// The observations that the leader uses.
-pub(in crate::sim) fn distort_observed(
+/// Returns the observations that the leader uses, distorted by any planted bug.
+pub(crate) fn distort_observed(
     ctx: &SimContext,
     state: &State,
     mut observed: Observed,
     wall: WallMs,
 ) -> Observed {
     if ctx.has_bug(BugKind::ImpatientSilence) {
-        // As if every node had been silent for long, as soon as it is lost.
+        // Pretend that every silent node has been silent for a minute longer.
         let long = Millis(60_000);
         observed.now = observed.now + long;
         let heard: Vec<(NodeId, BootMs)> = observed
@@ -168,7 +168,7 @@ pub(in crate::sim) fn distort_observed(
         }
     }
     if ctx.is_rule_off(SafetyRule::CountFromOwnElection) {
-        // The entry holds the wall clock of whoever proposed it.
+        // The `lost` entry holds the wall-clock time of the node that proposed it.
         let ages = state.nodes.values().filter_map(|record| match &record.standing {
             NodeStanding::Lost { at, .. } => Some(Millis(wall.0.saturating_sub(at.0))),
             NodeStanding::Alive => None,
@@ -180,8 +180,8 @@ pub(in crate::sim) fn distort_observed(
     observed
 }
 
-/// The plan that the leader uses.
-pub(in crate::sim) fn distort_plan(ctx: &SimContext, state: &State, plan: &mut Plan) {
+/// Applies planted bugs to the leader's plan.
+pub(crate) fn distort_plan(ctx: &SimContext, state: &State, plan: &mut Plan) {
     if ctx.has_bug(BugKind::HastyRollout) {
         stop_all_replicas(state, plan);
     }
@@ -219,24 +219,26 @@ pub(in crate::sim) fn distort_plan(ctx: &SimContext, state: &State, plan: &mut P
     }
 }
 
-/// The attempt after the one that is being made.
+/// The command that orders another fencing attempt while the current one is in progress.
 fn repeat_fence(id: OperationId, operation: &Operation) -> Option<Command> {
     let OperationKind::Fence(fence) = &operation.kind else { return None };
     let by = fence.by_node.clone().filter(|_| operation.ended.is_none())?;
-    let (attempt, level, method) = (fence.attempt + 1, fence.level, fence.method);
-    let step = OperationStep::FenceAttempt { by, attempt, level, method };
+    let attempt = fence.attempt + 1;
+    let step = OperationStep::FenceAttempt { by, attempt, level: fence.level, method: fence.method };
     Some(Command::Advance { operation: id, from_step: operation.step, step })
 }
 
-/// Where the plan replaces one instance, stops all others of its service too.
+/// If the plan stops one instance for an operation, also stops all other instances of its service.
 fn stop_all_replicas(state: &State, plan: &mut Plan) {
     let mut more = Vec::new();
     for command in &plan.commands {
         let Command::StopClaim { slot, because, operation: Some(operation), .. } = command else { continue };
         let others = state.slots.iter().filter(|(other, _)| other.service == slot.service && *other != slot);
         for (other, claim) in others.filter_map(|(other, record)| Some((other, record.claims.first()?))) {
-            let (slot, token) = (other.clone(), claim.token);
-            let (because, operation) = (because.clone(), Some(*operation));
+            let slot = other.clone();
+            let token = claim.token;
+            let because = because.clone();
+            let operation = Some(*operation);
             more.push(Command::StopClaim { slot, token, because, operation });
         }
     }
@@ -244,7 +246,7 @@ fn stop_all_replicas(state: &State, plan: &mut Plan) {
 }
 
 /// What State says about a node's lease, both for the node and for the leader that renews it.
-pub(in crate::sim) fn lease_standing<'a>(ctx: &SimContext, record: &'a NodeRecord) -> LeaseStanding<'a> {
+pub(crate) fn lease_standing<'a>(ctx: &SimContext, record: &'a NodeRecord) -> LeaseStanding<'a> {
     let standing = record.lease_standing();
     if ctx.is_rule_off(SafetyRule::RejoinAfterExpiry) {
         LeaseStanding { alive: true, ..standing }
@@ -253,8 +255,9 @@ pub(in crate::sim) fn lease_standing<'a>(ctx: &SimContext, record: &'a NodeRecor
     }
 }
 
-/// A heartbeat as it is sent: it holds back the inventory while the guard has a lease by terms that a recovery lost.
-pub(in crate::sim) fn mark_old_lease(
+/// Returns the report to send with a heartbeat. The inventory is withheld while the guard holds a lease under terms
+/// that were lost in a recovery.
+pub(crate) fn mark_old_lease(
     ctx: &SimContext,
     node: &SimNode,
     mut report: NodeReport,
@@ -268,21 +271,18 @@ pub(in crate::sim) fn mark_old_lease(
 }
 
 /// The lease that a node believes it has.
-pub(in crate::sim) fn believed_lease(
-    ctx: &SimContext,
-    node: &SimNode,
-    host: &SimHost,
-    now: BootMs,
-) -> Option<Lease> {
+pub(crate) fn believed_lease(ctx: &SimContext, node: &SimNode, host: &SimHost, now: BootMs) -> Option<Lease> {
     let terms = node.state.cluster.settings.terms;
     if ctx.is_rule_off(SafetyRule::CurrentToken) {
         // As if the guard's answer were enough to continue after a restart.
-        let (epoch, valid_until) = (host.disk.lease_epoch?, host.guard_state.valid_until?);
+        let epoch = host.disk.lease_epoch?;
+        let valid_until = host.guard_state.valid_until?;
         return Some(Lease { epoch, valid_until, revision: Revision(0), terms, expired: false });
     }
     if ctx.has_bug(BugKind::StartWithoutLease) {
         let record = node.state.nodes.get(&host.name)?;
-        let (epoch, valid_until) = (record.lease_epoch, now + terms.lease);
+        let epoch = record.lease_epoch;
+        let valid_until = now + terms.lease;
         return Some(Lease { epoch, valid_until, revision: Revision(0), terms, expired: false });
     }
     let mut lease = node.lease_holder.lease().copied();
@@ -302,7 +302,7 @@ pub(in crate::sim) fn believed_lease(
 }
 
 /// State and report as the node passes them to `reconcile`.
-pub(in crate::sim) fn reconcile_input(
+pub(crate) fn reconcile_input(
     ctx: &SimContext,
     node: &SimNode,
     host: &SimHost,
@@ -343,17 +343,12 @@ pub(in crate::sim) fn reconcile_input(
     state
 }
 
-/// What a node with a planted bug does wrong at the end of each tick.
-pub(in crate::sim) fn misuse_lease(
-    ctx: &mut SimContext,
-    node: &mut SimNode,
-    host: &mut SimHost,
-    now: BootMs,
-) {
+/// Makes a node mishandle its lease at the end of each tick, if a test switched a lease rule off.
+pub(crate) fn misuse_lease(ctx: &mut SimContext, node: &mut SimNode, host: &mut SimHost, now: BootMs) {
     if ctx.is_rule_off(SafetyRule::RejoinAfterExpiry)
         && node.lease_holder.lease().is_some_and(|lease| lease.expired)
     {
-        // The lease holder forgets everything. It gets a new session, so that its numbers count again.
+        // The lease holder forgets everything. It needs a new session, because its sequence numbers restart.
         node.session = ctx.next_serial();
         node.lease_holder = LeaseHolder::new(host.boot_id(), None, None, now);
     }
@@ -365,7 +360,8 @@ pub(in crate::sim) fn misuse_lease(
         {
             let sent = BootMs(lease.valid_until.0.saturating_sub(lease.terms.lease.0));
             let valid_until = sent + terms.lease;
-            let (session, number) = (node.session, host.guard_state.newest_renewal.1 + 1);
+            let session = node.session;
+            let number = host.guard_state.newest_renewal.1 + 1;
             let terms = terms.number;
             ctx.call_guard(host, GuardCall::Renew { session, number, valid_until, terms, lifted: false });
             node.stretched_lease = Some((terms, valid_until));

@@ -1,23 +1,25 @@
-//! What the leader of a simulated cell says to its parent, and takes from it. `ParentLink` makes the decisions.
+//! The messages between the leader of a simulated cell and its parent. `ParentLink` makes the decisions.
 
 use std::sync::Arc;
 
-use crate::cell::{CellSteps, ParentLink, WithheldLeases};
-use crate::command::{Actor, Command, Proposal};
-use crate::ids::Epoch;
-use crate::level::FeatureLevel;
-use crate::observation::Observed;
-use crate::sim::host::SimHost;
-use crate::sim::host::context::{ProposalOrigin, SimContext, SimHeartbeat, SimMessage};
-use crate::sim::planted_bugs::SafetyRule;
-use crate::state::{CellPromise, State};
-use crate::units::{BootMs, Millis};
+use quorate_model::ids::Epoch;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::Observed;
+use quorate_model::units::{BootMs, Millis};
+use quorate_reconcile::cell::{CellSteps, ParentLink, WithheldLeases};
+use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::{CellPromise, State};
 
-/// Between two attempts to tell the parent the cell's facts.
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::messages::{ProposalOrigin, SimHeartbeat, SimMessage};
+use crate::planted_bugs::SafetyRule;
+
+/// The time between two attempts to register the cell's facts with the parent.
 const ADMISSION_INTERVAL: Millis = Millis(60);
 
 /// A leader's link, with its timers.
-pub(in crate::sim) struct SimParentLink {
+pub(crate) struct SimParentLink {
     link: ParentLink,
     session: u64,
     next_heartbeat: BootMs,
@@ -25,7 +27,7 @@ pub(in crate::sim) struct SimParentLink {
 }
 
 impl SimParentLink {
-    pub(in crate::sim) fn new(cell: &State, term: u64, ctx: &SimContext) -> Self {
+    pub(crate) fn new(cell: &State, term: u64, ctx: &SimContext) -> Self {
         Self {
             link: ParentLink::new(&cell.cluster.id, term, ctx.cell_setup.clone()),
             session: cell.recovery_epoch().0 << 32 | term,
@@ -34,7 +36,7 @@ impl SimParentLink {
         }
     }
 
-    pub(in crate::sim) fn receive_message(&mut self, message: SimMessage, now: BootMs) {
+    pub(crate) fn receive_message(&mut self, message: SimMessage, now: BootMs) {
         match message {
             SimMessage::Part { session, part } if session == self.session => {
                 let is_first = self.link.part().nodes.is_empty();
@@ -50,12 +52,7 @@ impl SimParentLink {
         }
     }
 
-    pub(in crate::sim) fn withheld_leases(
-        &self,
-        cell: &State,
-        ctx: &SimContext,
-        now: BootMs,
-    ) -> WithheldLeases {
+    pub(crate) fn withheld_leases(&self, cell: &State, ctx: &SimContext, now: BootMs) -> WithheldLeases {
         match ctx.is_rule_off(SafetyRule::CellWithholdsLeases) {
             true => WithheldLeases::default(),
             false => self.link.withheld_leases(cell, now),
@@ -63,14 +60,15 @@ impl SimParentLink {
     }
 
     /// One pass: sends what is due, and returns what to propose.
-    pub(in crate::sim) fn take_steps(
+    pub(crate) fn take_steps(
         &mut self,
         cell: &State,
         observed: &Observed,
         host: &SimHost,
         ctx: &mut SimContext,
     ) -> CellSteps {
-        let (now, wall) = (observed.now, host.wall_clock_at(ctx.now_us));
+        let now = observed.now;
+        let wall = host.wall_clock_at(ctx.now_us);
         if now >= self.next_admission
             && let Some(admission) = self.link.due_admission(cell, Epoch(1))
         {
@@ -93,7 +91,8 @@ impl SimParentLink {
             let interval = self.link.part().cluster.settings.terms.heartbeat;
             self.next_heartbeat =
                 now + if self.link.lease().is_some() { interval } else { ADMISSION_INTERVAL };
-            let (session, report) = (self.session, Arc::new(report));
+            let session = self.session;
+            let report = Arc::new(report);
             let beat = SimHeartbeat {
                 session,
                 report,
@@ -108,8 +107,8 @@ impl SimParentLink {
     }
 }
 
-/// Has the parent's leader wait for a cell as for a node, where a test switched that rule off.
-pub(in crate::sim) fn forget_stop_times(ctx: &SimContext, state: &mut State) {
+/// Makes the parent's leader wait no longer for a cell than for a node, if a test switched that rule off.
+pub(crate) fn forget_stop_times(ctx: &SimContext, state: &mut State) {
     if !ctx.is_rule_off(SafetyRule::ParentWaitsForCell) {
         return;
     }

@@ -4,27 +4,30 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::data::{DataFailure, DataMark, DataReport, DataSource, Preparation, UNMARKED, choose_preparation};
-use crate::effect::{PrepareData, StopInstance};
-use crate::ids::{InstanceId, OperationId, Revision, SlotId, Token};
-use crate::level::FeatureLevel;
-use crate::observation::{DeletedData, TransferOutcome};
-use crate::sim::CoverageEvent;
-use crate::sim::host::SimHost;
-use crate::sim::host::context::{SimContext, SimMessage};
-use crate::sim::host::folders::{SimFolder, Writes};
-use crate::sim::host::guard::{self, GuardCall};
-use crate::sim::host::node::SimNode;
-use crate::sim::invariants::TrueEvent;
-use crate::sim::planted_bugs::BugKind;
-use crate::units::{BootMs, Millis};
+use quorate_model::data::{
+    DataFailure, DataMark, DataReport, DataSource, Preparation, UNMARKED, choose_preparation,
+};
+use quorate_model::effect::{PrepareData, StopInstance};
+use quorate_model::ids::{InstanceId, OperationId, Revision, SlotId, Token};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{DeletedData, TransferOutcome};
+use quorate_model::units::{BootMs, Millis};
+
+use crate::CoverageEvent;
+use crate::ground_truth::TrueEvent;
+use crate::host::context::SimContext;
+use crate::host::folders::{AsideFolder, SimFolder, Writes};
+use crate::host::messages::{GuardCall, SimMessage};
+use crate::host::node_memory::SimNode;
+use crate::host::{SimHost, guard};
+use crate::planted_bugs::BugKind;
 
 /// How long a folder stays aside unless State says that it must. Short, so that every world sees it run out.
 const KEEP_ASIDE_US: u64 = 1_500_000;
 
 impl SimNode {
     /// What goes to the leader beside a heartbeat. Releases before 0.6 report no folders.
-    pub(in crate::sim) fn report_folders(&self, host: &SimHost) -> Option<Arc<DeletedData>> {
+    pub(crate) fn report_folders(&self, host: &SimHost) -> Option<Arc<DeletedData>> {
         if self.level < FeatureLevel::DATA {
             return None;
         }
@@ -36,19 +39,15 @@ impl SimNode {
         Some(Arc::new(DeletedData { state_folders: Some(report), ..DeletedData::default() }))
     }
 
-    pub(in crate::sim) fn prepare_data(
-        &mut self,
-        host: &mut SimHost,
-        ctx: &mut SimContext,
-        order: &PrepareData,
-    ) {
+    pub(crate) fn prepare_data(&mut self, host: &mut SimHost, ctx: &mut SimContext, order: &PrepareData) {
         let PrepareData { slot, generation, .. } = order;
         if host.disk.folders.in_place.get(slot).is_some_and(|folder| folder.mark.generation == *generation) {
             return;
         }
         // The guard has to know of data that come without an instance, or they would outlast their service.
         if self.state.claims_on_node(&host.name).all(|(claimed, _)| claimed != slot) {
-            let (slot, because) = (slot.clone(), "its data are moved here".to_owned());
+            let slot = slot.clone();
+            let because = "its data are moved here".to_owned();
             let stop = StopInstance { slot, token: *generation, signal: 15, grace: Millis(0), because };
             guard::receive_call(host, ctx, GuardCall::Stop(stop));
         }
@@ -70,12 +69,7 @@ impl SimNode {
     }
 
     /// Erases what has been aside for long enough. Only a State that is as new as a live lease can tell what must stay.
-    pub(in crate::sim) fn erase_expired_folders(
-        &self,
-        host: &mut SimHost,
-        ctx: &mut SimContext,
-        now: BootMs,
-    ) {
+    pub(crate) fn erase_expired_folders(&self, host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
         let lease = self.lease_holder.lease();
         if !lease.is_some_and(|lease| lease.is_live(now) && self.state.revision >= lease.revision) {
             return;
@@ -87,8 +81,7 @@ impl SimNode {
                 && self.state.covers_slot(&aside.slot)
                 && (is_careless || !self.state.must_keep_data(&host.name, &aside.slot, aside.folder.mark))
         });
-        for aside in expired {
-            let (slot, folder) = (aside.slot, aside.folder);
+        for AsideFolder { slot, folder, .. } in expired {
             ctx.count_event(CoverageEvent::FoldersErased);
             ctx.write_transcript(format_args!("{} erases of {slot} {folder:?}", host.name));
             ctx.true_events.push(TrueEvent::FolderErased { host: host.index, slot, folder });
@@ -96,7 +89,7 @@ impl SimNode {
     }
 
     /// Answers the request for one pass of a migration.
-    pub(in crate::sim) fn serve_copy(
+    pub(crate) fn serve_copy(
         &self,
         host: &SimHost,
         ctx: &mut SimContext,
@@ -128,7 +121,7 @@ impl SimNode {
     }
 
     /// Stages the copy that one pass has brought.
-    pub(in crate::sim) fn receive_copy(
+    pub(crate) fn receive_copy(
         &mut self,
         host: &mut SimHost,
         ctx: &mut SimContext,

@@ -3,23 +3,24 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::data::{DataFolder, DataMark, find_generation};
-use crate::ids::{SlotId, Token};
-use crate::sim::host::SimProcess;
+use quorate_model::data::{DataFolder, DataMark, find_generation};
+use quorate_model::ids::{SlotId, Token};
+
+use crate::host::process::SimProcess;
 
 /// What a folder holds. Every instance makes one numbered write each ten milliseconds, and counts on from the last write
 /// that it found, so the last write stands for all before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(in crate::sim) struct Writes {
+pub(crate) struct Writes {
     /// The serial of the process that made the last write; 0 in an empty folder.
-    pub(in crate::sim) writer: u64,
+    pub(crate) writer: u64,
     /// The number of that write.
-    pub(in crate::sim) last: u64,
+    pub(crate) last: u64,
 }
 
 impl Writes {
     /// What the folder of a running process holds by now.
-    pub(in crate::sim) fn of_process(process: &SimProcess, now_us: u64) -> Self {
+    pub(crate) fn of_process(process: &SimProcess, now_us: u64) -> Self {
         let made = 1 + now_us.saturating_sub(process.started_us) / 10_000;
         Self { writer: process.serial, last: process.found_writes.last + made }
     }
@@ -36,44 +37,44 @@ impl fmt::Display for Writes {
 
 /// One folder.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::sim) struct SimFolder {
-    pub(in crate::sim) mark: DataMark,
-    pub(in crate::sim) writes: Writes,
+pub(crate) struct SimFolder {
+    pub(crate) mark: DataMark,
+    pub(crate) writes: Writes,
 }
 
 impl SimFolder {
-    pub(in crate::sim) fn unmarked(writes: Writes) -> Self {
+    pub(crate) fn unmarked(writes: Writes) -> Self {
         Self { mark: DataMark::NONE, writes }
     }
 }
 
 /// A folder that was put aside.
 #[derive(Debug, Clone)]
-pub(in crate::sim) struct AsideFolder {
-    pub(in crate::sim) slot: SlotId,
-    pub(in crate::sim) folder: SimFolder,
+pub(crate) struct AsideFolder {
+    pub(crate) slot: SlotId,
+    pub(crate) folder: SimFolder,
     /// Since which true time, in microseconds.
-    pub(in crate::sim) since_us: u64,
+    pub(crate) since_us: u64,
 }
 
 /// All folders of a disk.
 #[derive(Debug, Clone, Default)]
-pub(in crate::sim) struct SimFolders {
-    pub(in crate::sim) in_place: BTreeMap<SlotId, SimFolder>,
+pub(crate) struct SimFolders {
+    pub(crate) in_place: BTreeMap<SlotId, SimFolder>,
     /// The oldest first.
-    pub(in crate::sim) aside: Vec<AsideFolder>,
+    pub(crate) aside: Vec<AsideFolder>,
 }
 
 impl SimFolders {
     /// The folders of a slot, each with its index in `aside` if it is there: the one in place, then the newest first.
-    pub(in crate::sim) fn list_of_slot(&self, slot: &SlotId) -> Vec<(SimFolder, Option<usize>)> {
+    pub(crate) fn list_of_slot(&self, slot: &SlotId) -> Vec<(SimFolder, Option<usize>)> {
         let aside = self.aside.iter().enumerate().rev().filter(|(_, aside)| aside.slot == *slot);
         let in_place = self.in_place.get(slot).map(|folder| (*folder, None));
         in_place.into_iter().chain(aside.map(|(index, aside)| (aside.folder, Some(index)))).collect()
     }
 
     /// The same folders in the same order, as a node describes them.
-    pub(in crate::sim) fn describe_slot(&self, slot: &SlotId) -> Vec<DataFolder> {
+    pub(crate) fn describe_slot(&self, slot: &SlotId) -> Vec<DataFolder> {
         let describe = |(folder, index): (SimFolder, Option<usize>)| DataFolder {
             slot: slot.clone(),
             mark: folder.mark,
@@ -86,32 +87,32 @@ impl SimFolders {
     }
 
     /// The folder that a node takes for a generation of the slot.
-    pub(in crate::sim) fn find_generation(&self, slot: &SlotId, generation: Token) -> Option<SimFolder> {
+    pub(crate) fn find_generation(&self, slot: &SlotId, generation: Token) -> Option<SimFolder> {
         let index = find_generation(&self.describe_slot(slot), generation)?;
         Some(self.list_of_slot(slot)[index].0)
     }
 
     /// What an instance of the slot would find.
-    pub(in crate::sim) fn writes_in_place(&self, slot: &SlotId) -> Writes {
+    pub(crate) fn writes_in_place(&self, slot: &SlotId) -> Writes {
         self.in_place.get(slot).map(|folder| folder.writes).unwrap_or_default()
     }
 
     /// Puts aside the slot's folder that is in place, if there is one.
-    pub(in crate::sim) fn put_aside(&mut self, slot: &SlotId, now_us: u64) {
+    pub(crate) fn put_aside(&mut self, slot: &SlotId, now_us: u64) {
         if let Some(folder) = self.in_place.remove(slot) {
             self.aside.push(AsideFolder { slot: slot.clone(), folder, since_us: now_us });
         }
     }
 
     /// A process makes its first write, to a new folder if there is none.
-    pub(in crate::sim) fn begin_writing(&mut self, process: &SimProcess) {
+    pub(crate) fn begin_writing(&mut self, process: &SimProcess) {
         let writes = Writes::of_process(process, process.started_us);
         self.in_place.entry(process.slot.clone()).or_insert(SimFolder::unmarked(writes)).writes = writes;
     }
 
     /// Saves what a process has written by now. Its writes go to the folder that it opened, wherever that is, and are lost
     /// if that was wiped.
-    pub(in crate::sim) fn save_writes(&mut self, process: &SimProcess, now_us: u64) {
+    pub(crate) fn save_writes(&mut self, process: &SimProcess, now_us: u64) {
         let all = self.in_place.values_mut().chain(self.aside.iter_mut().map(|aside| &mut aside.folder));
         if let Some(folder) = all.into_iter().find(|folder| folder.writes.writer == process.serial) {
             folder.writes = Writes::of_process(process, now_us);

@@ -2,35 +2,30 @@
 //! running instances after a restart. The twin enforces deadlines while the guard cannot. An engine between them and
 //! the processes may fail or hang at any call.
 
-use crate::effect::{Isolation, StartInstance, StopInstance};
-use crate::guard::{
+use std::collections::BTreeMap;
+
+use quorate_model::effect::{Isolation, StartInstance, StopInstance};
+use quorate_model::guard::{
     Admission, EndedRun, GuardRules, GuardedRun, GuardedSlot, StartRefusal, admit_start, check_lease,
     kill_deadline,
 };
-use crate::ids::{InstanceId, OperationId, SlotId, Token};
-use crate::observation::{
+use quorate_model::ids::{InstanceId, OperationId, SlotId, Token};
+use quorate_model::observation::{
     ExitKind, ExitReason, Health, InstancePhase, InstanceReport, InstanceUsage, SlotReport,
 };
-use crate::sim::CoverageEvent;
-use crate::sim::host::context::{SimContext, SimEvent};
-use crate::sim::host::folders::SimFolder;
-use crate::sim::host::{RegisteredRun, SimHost, SimProcess};
-use crate::sim::planted_bugs::{BugKind, SafetyRule};
-use crate::spec::Workload;
-use crate::units::{BootMs, Millis, WallMs};
-use std::collections::BTreeMap;
+use quorate_model::spec::Workload;
+use quorate_model::units::{BootMs, Millis, WallMs};
 
-/// A node's call to its guard.
-#[derive(Debug, Clone)]
-pub(in crate::sim) enum GuardCall {
-    Renew { session: u64, number: u64, valid_until: BootMs, terms: u64, lifted: bool },
-    Start(StartInstance),
-    Stop(StopInstance),
-    Forget(SlotId),
-}
+use crate::CoverageEvent;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::folders::SimFolder;
+use crate::host::messages::{GuardCall, SimEvent};
+use crate::host::process::{RegisteredRun, SimProcess};
+use crate::planted_bugs::{BugKind, SafetyRule};
 
 /// Handles a call that reached the guard.
-pub(in crate::sim) fn receive_call(host: &mut SimHost, ctx: &mut SimContext, call: GuardCall) {
+pub(crate) fn receive_call(host: &mut SimHost, ctx: &mut SimContext, call: GuardCall) {
     match call {
         GuardCall::Renew { session, number, valid_until, terms, lifted } => {
             let order = (session, number);
@@ -61,11 +56,11 @@ pub(in crate::sim) fn receive_call(host: &mut SimHost, ctx: &mut SimContext, cal
 
 /// The rules of a real guard, except those that a test switched off.
 fn guard_rules(ctx: &SimContext) -> GuardRules {
-    let blind = ctx.has_bug(BugKind::StartWithoutLease) || ctx.is_rule_off(SafetyRule::StartGate);
-    GuardRules { current_token: !ctx.is_rule_off(SafetyRule::CurrentToken), live_lease: !blind }
+    let skips_lease_check = ctx.has_bug(BugKind::StartWithoutLease) || ctx.is_rule_off(SafetyRule::StartGate);
+    GuardRules { current_token: !ctx.is_rule_off(SafetyRule::CurrentToken), live_lease: !skips_lease_check }
 }
 
-/// A slot as [`GuardRules`] take it.
+/// A slot in the form that [`GuardRules`] expects.
 fn guarded_slot(host: &SimHost, slot: &SlotId) -> GuardedSlot {
     let known = host.guard_state.registry.get(slot);
     let run = known.filter(|known| known.phase.may_run()).map(|known| GuardedRun {
@@ -105,7 +100,8 @@ fn accept_start(host: &mut SimHost, ctx: &mut SimContext, start: &StartInstance)
     if token > known.highest_token && host.disk.is_full(ctx.now_us) {
         return ctx.count_event(CoverageEvent::WritesRefused);
     }
-    let (has_run, highest) = (known.has_run_before(start), known.highest_token);
+    let has_run = known.has_run_before(start);
+    let highest = known.highest_token;
     let before = host.guard_state.registry.get(&slot).cloned();
     host.disk.stopped_slots.remove(&slot);
     host.disk.highest_tokens.insert(slot.clone(), token.max(highest));
@@ -140,7 +136,7 @@ fn accept_start(host: &mut SimHost, ctx: &mut SimContext, start: &StartInstance)
     ctx.schedule_after(delay, SimEvent::SpawnProcess { host: host.index, boots: host.boots, slot, serial });
 }
 
-/// How long the engine takes for a start. While it hangs the start comes later, when nobody expects it.
+/// How long the engine takes to start an instance. If the engine hangs, the start completes after the hang.
 fn engine_delay(host: &SimHost, ctx: &mut SimContext, slot: &SlotId) -> u64 {
     let behaviour = ctx.service_behaviour(&slot.service);
     let most = if ctx.may_fail_randomly() { behaviour.start_ms.max(2) } else { 40 };
@@ -148,7 +144,7 @@ fn engine_delay(host: &SimHost, ctx: &mut SimContext, slot: &SlotId) -> u64 {
     if host.is_engine_hung(ctx.now_us) { host.engine_hangs_until - ctx.now_us + usual } else { usual }
 }
 
-/// Makes the staged copy the slot's state; done once, however often it is asked for.
+/// Installs the staged copy as the slot's state. Repeated calls have no effect.
 fn install_staged_state(host: &mut SimHost, ctx: &mut SimContext, operation: OperationId, id: &InstanceId) {
     if let Some(content) = host.disk.staged_copies.remove(&operation) {
         host.disk.folders.put_aside(&id.slot, ctx.now_us);
@@ -159,14 +155,14 @@ fn install_staged_state(host: &mut SimHost, ctx: &mut SimContext, operation: Ope
 }
 
 /// The engine has finished a start: the process exists unless the start was cancelled or is too late.
-pub(in crate::sim) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &SlotId, serial: u64) {
+pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &SlotId, serial: u64) {
     let now = host.clock_at(ctx.now_us);
     let Some(known) = host.guard_state.registry.get(slot) else { return };
     if known.serial != serial || known.phase != InstancePhase::Starting {
         return;
     }
-    let (token, restart, isolation, spec) = (known.token, known.restart, known.isolation, known.spec.clone());
-    let arrived_by = known.arrived_by;
+    let RegisteredRun { token, restart, isolation, arrived_by, .. } = *known;
+    let spec = known.spec.clone();
     let behaviour = ctx.service_behaviour(&slot.service);
     if !behaviour.runs_under_engine && !host.guard.can_act() {
         if host.guard.alive {
@@ -199,7 +195,7 @@ pub(in crate::sim) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, sl
         return;
     }
     if let Some(operation) = arrived_by {
-        // One that has ended since it came starts anew from the disk that came with it.
+        // A machine that has stopped since it arrived restarts from the disk that arrived with it.
         host.guard_state.arrived_machines.remove(&operation);
         let is_installed = host.disk.installed_copies.get(slot) == Some(&operation);
         if !is_installed && !host.disk.staged_copies.contains_key(&operation) {
@@ -208,7 +204,7 @@ pub(in crate::sim) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, sl
         install_staged_state(host, ctx, operation, &InstanceId { slot: slot.clone(), token });
     }
     let mark = host.disk.folders.in_place.get(slot).map(|folder| folder.mark.generation);
-    if spec.data_generation.is_some_and(|generation| mark != Some(generation)) {
+    if spec.extras.data_generation.is_some_and(|generation| mark != Some(generation)) {
         ctx.log_event(&host.name, format_args!("does not start {slot}: its folder has another mark"));
         return mark_start_failed(host, slot, now, "its state folder does not hold its data");
     }
@@ -258,8 +254,8 @@ fn mark_start_failed(host: &mut SimHost, slot: &SlotId, now: BootMs, why: &str) 
 fn accept_stop(host: &mut SimHost, ctx: &mut SimContext, stop: &StopInstance) {
     let now = host.clock_at(ctx.now_us);
     let highest = host.disk.highest_tokens.get(&stop.slot).copied().unwrap_or_default();
-    // Nothing is left of a slot that was forgotten, so any stop of it is accepted. Its token is kept here against late
-    // starts, which cannot happen with a real guard's single session.
+    // Nothing remains of a forgotten slot, so any stop is accepted. The simulator keeps the slot's token to refuse late
+    // starts; a real guard has a single ordered session, so it never receives any.
     let forgotten = host.disk.forgotten_slots.contains(&stop.slot);
     if stop.token < highest && !forgotten {
         ctx.count_event(CoverageEvent::StaleTokensRefused);
@@ -279,7 +275,7 @@ fn accept_stop(host: &mut SimHost, ctx: &mut SimContext, stop: &StopInstance) {
     stop_instance(host, ctx, &stop.slot, ExitKind::Stopped, now, stop.grace);
 }
 
-/// Asks an instance to end, and has it killed after the grace.
+/// Asks an instance to stop, and schedules a kill for the end of the grace period.
 fn stop_instance(
     host: &mut SimHost,
     ctx: &mut SimContext,
@@ -293,26 +289,26 @@ fn stop_instance(
         return;
     }
     known.end_reason = Some(kind);
-    let (serial, starting) = (known.serial, known.phase == InstancePhase::Starting);
+    let serial = known.serial;
+    let starting = known.phase == InstancePhase::Starting;
     if starting {
-        // The pending spawn sees it; nothing exists yet.
+        // No process exists yet. `spawn_process` will see `end_reason` and cancel the start.
         return;
     }
     known.phase = InstancePhase::Stopping;
     known.kill_at = Some((now + grace, kind));
-    let service = slot.service.clone();
     let ignores = host.find_process(serial).is_some_and(|process| process.ignores_stop);
-    // A stop that hangs in the engine never reaches the process; only the kill at the end of its grace does.
+    // If the engine hangs, the stop signal never reaches the process; only the kill after the grace period does.
     let ignores = ignores || host.is_engine_hung(ctx.now_us);
     if !ignores && grace > Millis(0) {
-        let term = ctx.service_behaviour(&service).stop_ms.max(1) * 1_000;
+        let term = ctx.service_behaviour(&slot.service).stop_ms.max(1) * 1_000;
         let after = ctx.random.draw_between(term / 2, term);
         ctx.schedule_after(after, SimEvent::EndProcess { host: host.index, serial, kind });
     }
 }
 
 /// A process has ended.
-pub(in crate::sim) fn end_process(host: &mut SimHost, ctx: &mut SimContext, serial: u64, kind: ExitKind) {
+pub(crate) fn end_process(host: &mut SimHost, ctx: &mut SimContext, serial: u64, kind: ExitKind) {
     let Some(at) = host.processes.iter().position(|process| process.serial == serial) else { return };
     if host.paused.is_some() {
         ctx.schedule_after(25_000, SimEvent::EndProcess { host: host.index, serial, kind });
@@ -321,14 +317,14 @@ pub(in crate::sim) fn end_process(host: &mut SimHost, ctx: &mut SimContext, seri
     let process = host.processes.remove(at);
     host.disk.folders.save_writes(&process, ctx.now_us);
     let now = host.clock_at(ctx.now_us);
-    // Only a guard that was there knows how it ended.
+    // The exit reason is known only if the guard was running to observe it.
     let kind = if host.can_guard_act() { kind } else { ExitKind::Lost };
     let ran = Millis(ctx.now_us.saturating_sub(process.started_us) / 1_000);
     let slot = process.slot.clone();
     let mut end = kind;
     if host.guard_state.registry.get(&slot).is_some_and(|known| known.serial == serial) {
-        let doomed = host.guard_state.registry.get(&slot).and_then(|known| known.end_reason);
-        end = doomed.unwrap_or(kind);
+        let end_reason = host.guard_state.registry.get(&slot).and_then(|known| known.end_reason);
+        end = end_reason.unwrap_or(kind);
         mark_exited(host, &slot, end, now, ran);
     }
     ctx.record_end(host.index, process, Some(end));
@@ -343,7 +339,7 @@ fn mark_exited(host: &mut SimHost, slot: &SlotId, kind: ExitKind, now: BootMs, r
 }
 
 /// Enforces stops and deadlines; called every few milliseconds.
-pub(in crate::sim) fn tick_guard(host: &mut SimHost, ctx: &mut SimContext) {
+pub(crate) fn tick_guard(host: &mut SimHost, ctx: &mut SimContext) {
     if !host.is_running() {
         return;
     }
@@ -351,13 +347,13 @@ pub(in crate::sim) fn tick_guard(host: &mut SimHost, ctx: &mut SimContext) {
     let acts = host.can_guard_act();
     let forgets = ctx.has_bug(BugKind::ForgetDeadlines);
     let held = host.are_deadlines_held(ctx);
-    // What is true, whatever a test switched off.
+    // Record the ground truth for the checkers, regardless of any rule that a test switched off.
     host.deadlines_held_since_us =
         if host.can_hold_deadlines() { host.deadlines_held_since_us.or(Some(ctx.now_us)) } else { None };
     if host.is_armed() && !host.guard_state.deadlines_lifted {
         host.last_armed_at = now;
     }
-    let spares = !ctx.has_bug(BugKind::KillCritical);
+    let spares_critical = !ctx.has_bug(BugKind::KillCritical);
     if held && !forgets {
         enforce_deadlines(host, ctx, now);
     }
@@ -368,10 +364,10 @@ pub(in crate::sim) fn tick_guard(host: &mut SimHost, ctx: &mut SimContext) {
         .filter(|(_, known)| known.phase.may_run() && !known.kill_sent)
         .filter_map(|(slot, known)| {
             let asked = known.kill_at.filter(|(at, _)| acts && now >= *at).map(|(_, kind)| kind);
-            // The twin kills whatever is past its lease, whatever the guard has done about it.
+            // The twin kills every instance that is past its deadline, regardless of what the guard has done.
             let over = held
                 && !forgets
-                && instance_deadline(host, known.isolation, spares).is_some_and(|end| now >= end);
+                && instance_deadline(host, known.isolation, spares_critical).is_some_and(|end| now >= end);
             let kind = asked.or_else(|| over.then_some(ExitKind::LeaseExpired))?;
             (known.phase != InstancePhase::Starting).then(|| (known.serial, kind, slot.clone()))
         })
@@ -386,10 +382,10 @@ pub(in crate::sim) fn tick_guard(host: &mut SimHost, ctx: &mut SimContext) {
     }
 }
 
-/// When an instance with this isolation is dead at the latest.
-fn instance_deadline(host: &SimHost, isolation: Isolation, spares: bool) -> Option<BootMs> {
+/// The time by which an instance with this isolation policy must be killed, if any.
+fn instance_deadline(host: &SimHost, isolation: Isolation, spares_critical: bool) -> Option<BootMs> {
     let end = host.guard_state.valid_until.filter(|_| !host.guard_state.deadlines_lifted)?;
-    kill_deadline(end, isolation).or_else(|| (!spares).then_some(end))
+    kill_deadline(end, isolation).or_else(|| (!spares_critical).then_some(end))
 }
 
 fn enforce_deadlines(host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
@@ -409,7 +405,8 @@ fn enforce_deadlines(host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
             Isolation::Stop { grace } => Some((slot.clone(), grace)),
         })
         .collect();
-    // An instance that does not run by then never starts, even if a new lease comes before its engine has finished.
+    // An instance that is still starting when the lease expires never runs, even if a new lease arrives before the
+    // engine completes the start.
     let gate = !ctx.is_rule_off(SafetyRule::StartGate) && !ctx.has_bug(BugKind::StartWithoutLease);
     let pending =
         host.guard_state.registry.values_mut().filter(|known| known.phase == InstancePhase::Starting);
@@ -420,7 +417,7 @@ fn enforce_deadlines(host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
         let Some(known) = host.guard_state.registry.get_mut(&slot) else { continue };
         let deadline = (end + grace, ExitKind::LeaseExpired);
         match known.kill_at {
-            // A stop under way may not outlast the deadline.
+            // A stop in progress must not outlast the deadline.
             Some((at, _)) if at <= deadline.0 => {}
             Some(_) => known.kill_at = Some(deadline),
             None => {
@@ -431,7 +428,7 @@ fn enforce_deadlines(host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
     }
 }
 
-/// Tells the story of what happens to the instances now that the lease is over.
+/// Adds a story line that says what happens to each instance now that the lease has expired.
 fn tell_lease_end(host: &SimHost, ctx: &mut SimContext, ago: Millis) {
     if ctx.story.is_none() {
         return;
@@ -451,7 +448,7 @@ fn tell_lease_end(host: &SimHost, ctx: &mut SimContext, ago: Millis) {
 }
 
 /// Every slot as the guard knows it.
-pub(in crate::sim) fn build_inventory(host: &SimHost, ctx: &SimContext) -> BTreeMap<SlotId, SlotReport> {
+pub(crate) fn build_inventory(host: &SimHost, ctx: &SimContext) -> BTreeMap<SlotId, SlotReport> {
     let now = host.clock_at(ctx.now_us);
     let hangs = host.is_engine_hung(ctx.now_us);
     let report = |(slot, highest): (&SlotId, &Token)| {
@@ -478,7 +475,7 @@ pub(in crate::sim) fn build_inventory(host: &SimHost, ctx: &SimContext) -> BTree
             unenforced: Vec::new(),
             armed: host.is_armed(),
         });
-        // A forgotten slot has only its token left, which nobody needs.
+        // Only the token of a forgotten slot remains, and the leader does not need it.
         (!host.disk.forgotten_slots.contains(slot))
             .then(|| (slot.clone(), SlotReport { highest_token: *highest, instance }))
     };

@@ -1,33 +1,23 @@
-//! Moves virtual machines between simulated hosts while they run, as two engines do: the target confirms that it has
-//! the whole machine before the source ends it. If a message is lost, the machine runs on at the source or stays paused
-//! at the target.
+//! Live migration of virtual machines between simulated hosts.
+//!
+//! As with real engines, the source ends its machine only after the target confirms that it has a complete, paused
+//! copy. If a message is lost, the machine keeps running on the source or stays paused on the target, so it never runs
+//! on both.
 
-use crate::ids::{OperationId, SlotId, Token};
-use crate::observation::{ExitKind, InstancePhase, TransferOutcome};
-use crate::sim::CoverageEvent;
-use crate::sim::host::SimHost;
-use crate::sim::host::context::{SimContext, SimEvent, SimMessage};
-use crate::sim::host::folders::Writes;
-use crate::sim::host::guard;
-use crate::sim::host::node::SimNode;
-use crate::state::OperationKind;
-use crate::units::BootMs;
+use quorate_model::ids::OperationId;
+use quorate_model::observation::{ExitKind, InstancePhase, TransferOutcome};
+use quorate_model::units::BootMs;
+use quorate_state::OperationKind;
 
-/// What the engines of two hosts send one another.
-#[derive(Debug, Clone)]
-pub(in crate::sim) enum MigrationMessage {
-    /// Asks for the machine.
-    Request { slot: SlotId, token: Token },
-    /// The whole machine, paused.
-    Sent { serial: u64 },
-    /// The machine has arrived and is paused.
-    Received { serial: u64 },
-    /// The source has ended the machine, whose disk held these writes.
-    Released { content: Writes },
-}
+use crate::CoverageEvent;
+use crate::host::context::SimContext;
+use crate::host::folders::Writes;
+use crate::host::messages::{MigrationMessage, SimEvent, SimMessage};
+use crate::host::node_memory::SimNode;
+use crate::host::{SimHost, guard};
 
 impl SimNode {
-    pub(in crate::sim) fn receive_migration_message(
+    pub(crate) fn receive_migration_message(
         &mut self,
         host: &mut SimHost,
         ctx: &mut SimContext,
@@ -40,15 +30,14 @@ impl SimNode {
             ctx.send_message(me, sender, SimMessage::LiveMigration { operation, message: talk });
         };
         match talk {
-            // A node that does not know of the migration yet would restart the machine after it has left.
+            // Delay the request: a node that does not know of the migration yet would restart the machine after it
+            // left.
             MigrationMessage::Request { slot, token } if !self.is_migrating_live(operation) => {
-                let (history, message) = (
-                    ctx.disk_histories[sender],
-                    SimMessage::LiveMigration {
-                        operation,
-                        message: MigrationMessage::Request { slot, token },
-                    },
-                );
+                let history = ctx.disk_histories[sender];
+                let message = SimMessage::LiveMigration {
+                    operation,
+                    message: MigrationMessage::Request { slot, token },
+                };
                 ctx.schedule_after(50_000, SimEvent::Deliver { from: sender, history, to: me, message });
             }
             MigrationMessage::Request { slot, token } => {
@@ -93,16 +82,18 @@ impl SimNode {
         }
     }
 
-    /// A machine that is paused here has left its source or is about to: the source tells which.
-    pub(in crate::sim) fn cancel_transfer(&mut self, host: &SimHost, operation: OperationId) {
-        let comes = self.transfers.iter_mut().find(|one| one.operation == operation && one.outcome.is_none());
-        if let Some(transfer) = comes.filter(|_| !host.guard_state.arrived_machines.contains(&operation)) {
+    /// Cancels a transfer, unless the machine has already arrived. An arrived machine has left its source or is about
+    /// to, so the source's reply decides the outcome.
+    pub(crate) fn cancel_transfer(&mut self, host: &SimHost, operation: OperationId) {
+        let pending =
+            self.transfers.iter_mut().find(|one| one.operation == operation && one.outcome.is_none());
+        if let Some(transfer) = pending.filter(|_| !host.guard_state.arrived_machines.contains(&operation)) {
             transfer.outcome = Some(TransferOutcome::Failed("called off".to_owned()));
             self.needs_reconcile = true;
         }
     }
 
-    /// Does its State say that a machine is being copied for that operation?
+    /// True if this node's State shows the operation as a live migration.
     fn is_migrating_live(&self, operation: OperationId) -> bool {
         let kind = self.state.operations.get(&operation).map(|operation| &operation.kind);
         matches!(kind, Some(OperationKind::Migration(migration)) if migration.live.is_some())

@@ -1,6 +1,7 @@
-//! One simulated host: its drifting clocks, its disk, what its guard keeps for this boot, the processes that truly run,
-//! guard and twin, and a node process that may be dead or frozen. Handles power, boots and pauses; decides nothing that
-//! a node decides.
+//! One simulated host: its drifting clocks, disk, guard, twin, running processes, and a node process that may be dead
+//! or frozen.
+//!
+//! This module handles power, boots and pauses. It makes none of a node's decisions.
 
 pub(super) mod agent;
 pub(super) mod bug_effects;
@@ -12,153 +13,64 @@ pub(super) mod folders;
 pub(super) mod guard;
 pub(super) mod leader;
 pub(super) mod live_migration;
+pub(super) mod messages;
 pub(super) mod node;
+pub(super) mod node_memory;
 pub(super) mod node_view;
+pub(super) mod process;
 pub(super) mod story;
+pub(super) mod view_bugs;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use quorate_model::ids::{BootId, MachineId, NodeId, RaftId};
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::command::NodeFacts;
 
-use super::CoverageEvent;
-use super::releases;
-use crate::command::NodeFacts;
-use crate::effect::Isolation;
-use crate::ids::{BootId, MachineId, NodeId, OperationId, RaftId, SlotId, Token};
-use crate::observation::{ExitKind, ExitReason, InstancePhase};
-use crate::sim::host::context::{LogHistory, SimContext, SimEvent, SimMessage};
-use crate::sim::host::disk::SimDisk;
-use crate::sim::host::folders::Writes;
-use crate::sim::host::node::SimNode;
-use crate::sim::planted_bugs::SafetyRule;
-use crate::sim::raft_log::SimLog;
-use crate::spec::ServiceSpec;
-use crate::units::{BootMs, Millis, WallMs};
-
-/// A process that truly exists on a host, whatever the nodes believe.
-#[derive(Debug, Clone)]
-pub(super) struct SimProcess {
-    pub(super) serial: u64,
-    pub(super) slot: SlotId,
-    pub(super) token: Token,
-    pub(super) restart: u32,
-    pub(super) isolation: Isolation,
-    pub(super) spec: Arc<ServiceSpec>,
-    /// True time of its beginning, in microseconds.
-    pub(super) started_us: u64,
-    /// True time from which its health check answers.
-    pub(super) ready_us: u64,
-    /// What its state folder held when it began.
-    pub(super) found_writes: Writes,
-    pub(super) ignores_stop: bool,
-}
-
-/// What the guard keeps about one slot for this boot.
-#[derive(Debug, Clone)]
-pub(super) struct RegisteredRun {
-    pub(super) token: Token,
-    pub(super) restart: u32,
-    pub(super) isolation: Isolation,
-    pub(super) phase: InstancePhase,
-    pub(super) serial: u64,
-    /// When it began or, once ended, when it ended.
-    pub(super) phase_since: BootMs,
-    pub(super) ran: Millis,
-    pub(super) spec: Arc<ServiceSpec>,
-    /// The digest of its spec, as it is reported.
-    pub(super) spec_digest: u64,
-    /// Has it run under this token before?
-    pub(super) has_run: bool,
-    /// When it is to be killed, and why.
-    pub(super) kill_at: Option<(BootMs, ExitKind)>,
-    /// Why it was asked to stop or killed.
-    pub(super) end_reason: Option<ExitKind>,
-    pub(super) kill_sent: bool,
-    /// The migration that brought the machine that it starts from.
-    pub(super) arrived_by: Option<OperationId>,
-    pub(super) last_exit: Option<ExitReason>,
-}
-
-/// What guard and twin share; it is lost with the boot.
-#[derive(Debug, Default)]
-pub(super) struct GuardBootState {
-    pub(super) registry: BTreeMap<SlotId, RegisteredRun>,
-    pub(super) valid_until: Option<BootMs>,
-    /// The number of the terms by which that lease was given.
-    pub(super) terms_number: u64,
-    /// Does everything run on when it ends?
-    pub(super) deadlines_lifted: bool,
-    /// Node session and number of the newest renewal.
-    pub(super) newest_renewal: (u64, u64),
-    /// The end of the lease that the story has told already.
-    pub(super) reported_lease_end: Option<BootMs>,
-    /// Machines that arrived from another host and are paused, by their migration.
-    pub(super) arrived_machines: BTreeSet<OperationId>,
-}
-
-impl GuardBootState {
-    /// Everything has ended, and nobody was there to see how.
-    fn all_are_gone(&mut self, now: BootMs) {
-        self.arrived_machines.clear();
-        for known in self.registry.values_mut().filter(|known| known.phase.may_run()) {
-            known.phase =
-                InstancePhase::Exited(ExitReason { kind: ExitKind::Lost, code: None, signal: None });
-            (known.phase_since, known.kill_at) = (now, None);
-        }
-    }
-}
-
-/// The process of the guard or its twin.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct GuardProcess {
-    pub(super) alive: bool,
-    pub(super) frozen: bool,
-}
-
-impl GuardProcess {
-    pub(super) const RUNNING: Self = Self { alive: true, frozen: false };
-
-    pub(super) fn can_act(self) -> bool {
-        self.alive && !self.frozen
-    }
-}
+use crate::host::context::SimContext;
+use crate::host::disk::{SimDisk, machine_id};
+use crate::host::messages::{LogHistory, SimEvent, SimMessage};
+use crate::host::node_memory::SimNode;
+use crate::host::process::{GuardBootState, GuardProcess, SimProcess};
+use crate::planted_bugs::SafetyRule;
+use crate::raft_log::SimLog;
+use crate::{CoverageEvent, releases};
 
 /// The whole host is paused.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HostPause {
     since_us: u64,
-    /// Does its clock run meanwhile, as in a suspend? It stops when a virtual machine is paused.
+    /// True if the clock keeps running, as in a suspend. The clock of a paused virtual machine stops.
     clock_runs: bool,
 }
 
-/// Longer than any lease of these worlds, with the longest grace and the time a kill takes.
+/// Longer than any simulated lease plus the longest grace period and the time a kill takes.
 const LONGEST_LEASE: Millis = Millis(6_000);
 
 pub(super) struct SimHost {
     pub(super) index: usize,
     pub(super) name: NodeId,
-    /// How fast its clock runs beyond true time, in parts per million.
+    /// How much faster than true time the host's clock runs, in parts per million.
     pub(super) drift_ppm: i64,
     /// How far its wall clock is off, in milliseconds.
     pub(super) wall_offset_ms: i64,
-    /// How often it was switched on.
+    /// How many times the host has booted.
     pub(super) boots: u64,
-    /// Is it a container? Restarting one keeps the kernel's boot, and with it what is stored for that boot.
+    /// True if the host is a container. Restarting a container keeps the kernel's boot id and the state stored for it.
     pub(super) keeps_boot: bool,
     booted_us: u64,
-    /// Time of this boot that its clock did not count.
+    /// The time during this boot that the host's clock did not count.
     uncounted_us: u64,
     pub(super) paused: Option<HostPause>,
-    /// When it last went on after a pause or a suspend, in true microseconds.
+    /// When the host last resumed from a pause or suspend, in true microseconds.
     pub(super) resumed_at_us: Option<u64>,
-    /// Until then, by its own clock, it may hold a lease that was paused together with it.
+    /// Until this time on its own clock, the host may hold a lease that a clock pause has prolonged.
     paused_lease_until: BootMs,
-    /// Since when, in true microseconds, its deadlines have been enforced without a break.
+    /// The true time, in microseconds, since which deadlines have been enforced without interruption.
     pub(super) deadlines_held_since_us: Option<u64>,
     /// When both guard and twin last held its deadlines, by the clock of this boot.
     pub(super) last_armed_at: BootMs,
-    /// When its guard last learnt that deadlines count again which an operator had lifted.
+    /// When the guard last learned that lifted deadlines apply again.
     pub(super) deadlines_back_at_us: u64,
-    /// When its guard last heard of other lease terms: they may end a lease that it held for longer until then.
+    /// When the guard last received new lease terms. New terms may shorten the lease that it held until then.
     pub(super) terms_taken_at_us: u64,
     pub(super) powered_on: bool,
     pub(super) disk: SimDisk,
@@ -173,17 +85,17 @@ pub(super) struct SimHost {
     pub(super) node_frozen: bool,
     /// When its node process last did anything.
     node_ran_at: BootMs,
-    /// All pauses of its node processes that were too short for a leader to listen anew.
+    /// The sum of the node process's pauses that were too short to make a leader restart its silence timers.
     pub(super) unnoticed_pauses: Millis,
     /// Messages that arrived while the node was frozen or its host paused.
     pub(super) held_messages: Vec<(usize, LogHistory, SimMessage)>,
-    /// Until this true time, in microseconds, no operator notices that its data belong to a history that is over.
+    /// The true time, in microseconds, at which operators notice that the host's data belong to a replaced history.
     pub(super) former_noticed_us: u64,
     /// The engine hangs until this true time, in microseconds.
     pub(super) engine_hangs_until: u64,
     /// The engine fails every start until this true time, in microseconds.
     pub(super) engine_fails_until: u64,
-    /// What it reports about itself.
+    /// The facts that the node reports about itself.
     pub(super) facts: NodeFacts,
     pub(super) witness: bool,
     pub(super) weight: u32,
@@ -238,46 +150,46 @@ impl SimHost {
 
     /// This host's own clock at a true time.
     pub(super) fn clock_at(&self, now_us: u64) -> BootMs {
-        let standing = match self.paused {
+        let paused_us = match self.paused {
             Some(HostPause { since_us, clock_runs: false }) => now_us.saturating_sub(since_us),
             _ => 0,
         };
-        let since = i128::from(now_us.saturating_sub(self.booted_us + self.uncounted_us + standing));
+        let since = i128::from(now_us.saturating_sub(self.booted_us + self.uncounted_us + paused_us));
         let own = since * i128::from(1_000_000 + self.drift_ppm) / 1_000_000_000;
         BootMs(5_000 + u64::try_from(own).unwrap_or(0))
     }
 
-    /// The wall clock's time there.
+    /// This host's wall clock at a true time.
     pub(super) fn wall_clock_at(&self, now_us: u64) -> WallMs {
         WallMs((3_600_000 + now_us / 1_000).saturating_add_signed(self.wall_offset_ms))
     }
 
-    /// May it hold a lease that was paused together with its clock?
+    /// True if the host may hold a lease that a clock pause has prolonged.
     pub(super) fn may_hold_paused_lease(&self, now_us: u64) -> bool {
         self.clock_at(now_us) < self.paused_lease_until
     }
 
-    /// Is it switched on and not paused?
+    /// True if the host is powered on and not paused.
     pub(super) fn is_running(&self) -> bool {
         self.powered_on && self.paused.is_none()
     }
 
-    /// Can its guard act now?
+    /// True if the guard can act now.
     pub(super) fn can_guard_act(&self) -> bool {
         self.is_running() && self.guard.can_act()
     }
 
-    /// Do both guard and twin answer?
+    /// True if both guard and twin can act now.
     pub(super) fn is_armed(&self) -> bool {
         self.can_guard_act() && self.twin.is_some_and(GuardProcess::can_act)
     }
 
-    /// Is there a guard or twin that could enforce the deadlines now?
+    /// True if the guard or the twin is able to enforce the deadlines now.
     pub(super) fn can_hold_deadlines(&self) -> bool {
         self.is_running() && (self.guard.can_act() || self.twin.is_some_and(GuardProcess::can_act))
     }
 
-    /// Does the guard or its twin enforce the deadlines now?
+    /// True if the guard or the twin enforces the deadlines now. A test may have switched the twin off.
     pub(super) fn are_deadlines_held(&self, ctx: &SimContext) -> bool {
         let twin = self.twin.is_some_and(GuardProcess::can_act) && !ctx.is_rule_off(SafetyRule::GuardTwin);
         self.is_running() && (twin || self.guard.can_act())
@@ -287,12 +199,12 @@ impl SimHost {
         self.processes.iter().find(|process| process.serial == serial)
     }
 
-    /// Does its disk belong to this machine and to that member?
+    /// True if the disk belongs to this machine and to the given Raft member.
     pub(super) fn is_member(&self, member: RaftId) -> bool {
         self.disk.machine == self.machine_id() && self.disk.raft_id == Some(member)
     }
 
-    /// Does its engine hang?
+    /// True if the engine is hanging.
     pub(super) fn is_engine_hung(&self, now_us: u64) -> bool {
         now_us < self.engine_hangs_until
     }
@@ -340,7 +252,7 @@ impl SimHost {
         self.start_node(ctx);
     }
 
-    /// An empty disk takes the place of the one it had.
+    /// Replaces the host's disk with an empty one.
     pub(super) fn install_empty_disk(&mut self, ctx: &mut SimContext) {
         ctx.write_transcript(format_args!("{} has an empty disk", self.name));
         self.kill_node(ctx);
@@ -352,13 +264,13 @@ impl SimHost {
         self.set_history(ctx, LogHistory::NONE);
     }
 
-    /// Notes that its disk belongs to this history from now on.
+    /// Records that the host's disk now belongs to this history.
     pub(super) fn set_history(&mut self, ctx: &mut SimContext, history: LogHistory) {
         ctx.disk_histories[self.index] = history;
     }
 
-    /// Removes identity and log from its disk, as operators do, so that it joins again as a new node. What runs there
-    /// runs on.
+    /// Removes identity and log from the disk, as operators do, so that the host rejoins as a new node. Its instances
+    /// keep running.
     pub(super) fn remove_identity(&mut self, ctx: &mut SimContext) {
         if self.disk.machine != self.machine_id() {
             return self.install_empty_disk(ctx);
@@ -371,14 +283,14 @@ impl SimHost {
     }
 
     /// Pauses everything on the host.
-    pub(super) fn pause(&mut self, ctx: &mut SimContext, counts: bool) {
+    pub(super) fn pause(&mut self, ctx: &mut SimContext, clock_runs: bool) {
         if self.is_running() {
             ctx.log_event(&self.name, format_args!("stands still"));
-            self.paused = Some(HostPause { since_us: ctx.now_us, clock_runs: counts });
+            self.paused = Some(HostPause { since_us: ctx.now_us, clock_runs });
         }
     }
 
-    /// Resumes it.
+    /// Resumes a paused host.
     pub(super) fn resume(&mut self, ctx: &mut SimContext) {
         let Some(pause) = self.paused.take() else { return };
         if !pause.clock_runs {
@@ -391,7 +303,7 @@ impl SimHost {
         self.deliver_held_messages(ctx);
     }
 
-    /// To be called before the node process does anything, so that it finds out that it stood still.
+    /// Detects that the node process was paused. Must be called before the process does anything else.
     pub(super) fn notice_pause(&mut self, now_us: u64) {
         /// Longer than the time between two ticks.
         const SHORTEST_PAUSE: Millis = Millis(100);
@@ -460,8 +372,4 @@ impl SimHost {
 
 pub(super) fn boot_id(host: usize, boots: u64) -> BootId {
     BootId(format!("boot-{host}-{boots}"))
-}
-
-pub(super) fn machine_id(host: usize) -> MachineId {
-    MachineId(format!("machine-{host}"))
 }

@@ -1,134 +1,40 @@
-//! The node process of a simulated host: its replica, its State, its lease and its reconcile loop. All decisions come
-//! from the functions that the real node uses; only carrying them out is simulated.
+//! Drives the node process of a simulated host: its replica, its lease and its reconcile loop. All decisions come from
+//! the functions that the real node uses; only carrying them out is simulated.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::command::{Actor, Command, Proposal};
-use crate::data::DataFailure;
-use crate::effect::{Effect, FenceNode, FetchState, MigratedState, PowerAction};
-use crate::ids::{LeaseEpoch, NodeId, RaftId, Revision, SlotId};
-use crate::lease::LeaseHolder;
-use crate::level::FeatureLevel;
-use crate::observation::{
+use quorate_model::effect::{Effect, FenceNode, FetchState, MigratedState, PowerAction};
+use quorate_model::ids::{RaftId, Revision, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{
     FenceAttemptReport, FenceOutcome, FencingReport, GuardReport, NodeReport, NodeUsage, SlotReport,
     TransferOutcome, TransferReport,
 };
-use crate::reconcile::reconcile;
-use crate::sim::CoverageEvent;
-use crate::sim::hashes::SimStateHashes;
-use crate::sim::host::SimHost;
-use crate::sim::host::agent::SimLeaderSearch;
-use crate::sim::host::bug_effects;
-use crate::sim::host::context::{
-    ProposalOrigin, SimContext, SimEvent, SimFenceAttempt, SimHeartbeat, SimMessage,
+use quorate_model::units::{BootMs, Millis};
+use quorate_reconcile::reconcile;
+use quorate_state::Answer;
+use quorate_state::command::{Actor, Command, Proposal};
+
+use crate::host::context::SimContext;
+use crate::host::messages::{
+    GuardCall, MigrationMessage, ProposalOrigin, SimEvent, SimFenceAttempt, SimHeartbeat, SimMessage,
 };
-use crate::sim::host::guard;
-use crate::sim::host::guard::GuardCall;
-use crate::sim::host::leader::LeaderMemory;
-use crate::sim::host::live_migration::MigrationMessage;
-use crate::sim::host::node_view::DisplayState;
-use crate::sim::planted_bugs::{BugKind, SafetyRule};
-use crate::sim::raft_log::{SimPayload, SimRaftMessage};
-use crate::sim::raft_model::SimReplica;
-use crate::sim::releases;
-use crate::state::{Answer, State};
-use crate::units::{BootMs, Millis};
+use crate::host::node_memory::SimNode;
+use crate::host::{SimHost, bug_effects, guard};
+use crate::planted_bugs::{BugKind, SafetyRule};
+use crate::raft_log::SimPayload;
+use crate::{CoverageEvent, releases};
 
 /// The longest time between two passes of `reconcile`.
 const RECONCILE_EVERY: Millis = Millis(200);
 /// A transfer without an answer by then has failed.
 const FETCH_TIMEOUT: Millis = Millis(2_000);
-/// How many entries lie between two snapshots.
+/// The number of entries between two snapshots.
 const SNAPSHOT_EVERY: u64 = 40;
 
-pub(in crate::sim) struct SimNode {
-    /// Unique among all processes of the run; also its pid.
-    pub(in crate::sim) session: u64,
-    /// The feature level that its release can read.
-    pub(in crate::sim) level: FeatureLevel,
-    pub(in crate::sim) replica: SimReplica,
-    pub(in crate::sim) state: State,
-    pub(in crate::sim) hashes: SimStateHashes,
-    pub(in crate::sim) lease_holder: LeaseHolder,
-    /// The guard's last report; nothing is reported before the first.
-    pub(in crate::sim) inventory: Option<BTreeMap<SlotId, SlotReport>>,
-    pub(in crate::sim) transfers: Vec<TransferReport>,
-    pub(in crate::sim) data_failures: Vec<DataFailure>,
-    pub(in crate::sim) fencing: Vec<FenceAttemptReport>,
-    pub(in crate::sim) leader_memory: Option<LeaderMemory>,
-    pub(in crate::sim) leader_search: SimLeaderSearch,
-    /// As leader: to be appended with the next entry.
-    pub(in crate::sim) pending_proposals: Vec<(Proposal, ProposalOrigin)>,
-    /// As leader: who waits for the answers of an entry, by index, with its term.
-    pub(in crate::sim) waiting_origins: BTreeMap<u64, (u64, Vec<ProposalOrigin>)>,
-    /// When each node was first seen with its disk and in its lease epoch.
-    pub(in crate::sim) known_since: BTreeMap<NodeId, ((RaftId, LeaseEpoch), BootMs)>,
-    fetches_begun: BTreeMap<(u64, u32), BootMs>,
-    pub(in crate::sim) next_heartbeat: BootMs,
-    last_heartbeat: BootMs,
-    pub(in crate::sim) needs_reconcile: bool,
-    last_reconcile: BootMs,
-    facts_sent_at: BootMs,
-    /// A member of a later history was heard: this node takes no part in any quorum any more.
-    pub(in crate::sim) stands_aside: bool,
-    /// The number of the lease terms that the guard has confirmed.
-    terms_held: u64,
-    /// The newest renewal by which the guard was let to lift its deadlines.
-    last_lift: Option<(u64, u64)>,
-    /// What it knows for its screen only.
-    pub(in crate::sim) display_state: DisplayState,
-    /// Where a test switched a rule off: the lease as new terms alone have extended it, with their number.
-    pub(in crate::sim) stretched_lease: Option<(u64, BootMs)>,
-}
-
 impl SimNode {
-    /// Starts a process from the data on the disk, if they belong to a cluster.
-    pub(in crate::sim) fn start_from_disk(host: &SimHost, ctx: &mut SimContext) -> Option<Self> {
-        let raft_id = host.disk.raft_id?;
-        let now = host.clock_at(ctx.now_us);
-        let state = host.disk.snapshot.clone();
-        let mut replica = SimReplica::new(raft_id, state.cluster.settings.raft, now, &mut ctx.random);
-        replica.uses_pre_vote = ctx.no_random_faults;
-        replica.commit_index = state.revision.0.max(host.disk.log.recovery_index);
-        let guarded = host.guard_state.valid_until;
-        let holder = LeaseHolder::new(host.boot_id(), host.disk.lease_epoch, guarded, now);
-        let session = ctx.next_serial();
-        if !host.processes.is_empty() {
-            ctx.count_event(CoverageEvent::Adoptions);
-        }
-        Some(Self {
-            session,
-            level: releases::release_level(host),
-            replica,
-            state,
-            hashes: SimStateHashes::default(),
-            lease_holder: holder,
-            inventory: None,
-            transfers: Vec::new(),
-            data_failures: Vec::new(),
-            fencing: Vec::new(),
-            leader_memory: None,
-            leader_search: SimLeaderSearch::default(),
-            pending_proposals: Vec::new(),
-            waiting_origins: BTreeMap::new(),
-            known_since: BTreeMap::new(),
-            fetches_begun: BTreeMap::new(),
-            next_heartbeat: now,
-            last_heartbeat: now,
-            needs_reconcile: true,
-            last_reconcile: now,
-            facts_sent_at: BootMs(0),
-            stands_aside: false,
-            terms_held: 0,
-            last_lift: None,
-            display_state: DisplayState::default(),
-            stretched_lease: None,
-        })
-    }
-
     /// One tick of the process.
-    pub(in crate::sim) fn tick(&mut self, host: &mut SimHost, ctx: &mut SimContext) {
+    pub(crate) fn tick(&mut self, host: &mut SimHost, ctx: &mut SimContext) {
         let now = host.clock_at(ctx.now_us);
         if !self.stands_aside {
             self.replica.tick(&mut host.disk.log, now, &mut ctx.random);
@@ -137,8 +43,8 @@ impl SimNode {
         self.apply_committed(host, ctx, now);
         self.expire_lease(now);
         self.expire_fetches(now);
-        // A new process learns its cluster's interval only with its State. In drawn worlds it is slow to use it, which
-        // sometimes costs it a lease.
+        // A new process learns the heartbeat interval only from State. In drawn worlds it adopts the interval late,
+        // which sometimes costs it a lease.
         let interval = self.state.cluster.settings.terms.heartbeat;
         let soon = if ctx.no_random_faults { self.last_heartbeat + interval } else { self.next_heartbeat };
         let due = now >= self.next_heartbeat.min(soon) || changed;
@@ -175,12 +81,13 @@ impl SimNode {
         };
         let fresh = guard::build_inventory(host, ctx);
         let same = |(one, two): ((&SlotId, &SlotReport), (&SlotId, &SlotReport))| {
-            let told = |report: &SlotReport| report.instance.as_ref().map(|i| (i.health, i.id.token));
+            let health_and_token =
+                |report: &SlotReport| report.instance.as_ref().map(|i| (i.health, i.id.token));
             let phase =
                 |report: &SlotReport| report.instance.as_ref().map(|i| std::mem::discriminant(&i.phase));
             one.0 == two.0
                 && one.1.highest_token == two.1.highest_token
-                && told(one.1) == told(two.1)
+                && health_and_token(one.1) == health_and_token(two.1)
                 && phase(one.1) == phase(two.1)
         };
         let changed = self
@@ -192,23 +99,20 @@ impl SimNode {
         changed
     }
 
-    /// Applies all decided entries.
-    pub(in crate::sim) fn apply_committed(&mut self, host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
+    /// Applies all committed entries.
+    pub(crate) fn apply_committed(&mut self, host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
         let before = self.state.revision;
         while self.state.revision.0 < self.replica.commit_index {
             let index = self.state.revision.0 + 1;
             let Some(entry) = host.disk.log.entry_at(index).cloned() else { return };
-            let proposals: &[Proposal] = match &entry.payload {
-                SimPayload::Proposals(proposals) | SimPayload::Recovery(_, proposals) => proposals,
-                SimPayload::Empty | SimPayload::Members(_) => &[],
-            };
+            let proposals = entry.proposals();
             let applied =
                 bug_effects::apply_entry(ctx, self.level, &mut self.state, Revision(index), proposals);
             bug_effects::corrupt_state(ctx, host.index, &mut self.state);
             ctx.record_applied(host.index, &self.state, &entry, &applied.events);
             self.hashes.push(&self.state);
             self.answer_proposals(ctx, (index, entry.term), proposals, &applied.answers);
-            if let Some(leading) = &mut self.leader_memory {
+            if let Some(memory) = &mut self.leader_memory {
                 for (proposal, answer) in proposals.iter().zip(&applied.answers) {
                     match &answer.result {
                         _ if proposal.actor != Actor::Planner => {}
@@ -216,7 +120,7 @@ impl SimNode {
                         Err(why) => ctx.record_refusal(proposal, why),
                     }
                 }
-                leading.observe_applied(index, proposals, &applied.answers);
+                memory.observe_applied(index, proposals, &applied.answers);
             }
             if matches!(entry.payload, SimPayload::Recovery(..)) {
                 host.disk.reset_snapshots(&self.state);
@@ -226,7 +130,7 @@ impl SimNode {
             }
             self.needs_reconcile = true;
         }
-        // A node that joined in a later epoch, or was told of it, has agreed to it.
+        // A node that joined in a later epoch, or has applied that recovery, has agreed to the epoch.
         host.disk.agreed_epoch = host.disk.agreed_epoch.max(self.state.recovery_epoch());
         if self.state.revision == before && !self.known_since.is_empty() {
             return;
@@ -260,17 +164,17 @@ impl SimNode {
         }
     }
 
-    /// Does the guard let everything run on when the lease ends, or was it told so and has not answered yet?
+    /// True if the guard has lifted its deadlines, or was asked to and has not confirmed yet.
     fn lifts_deadlines(&self, host: &SimHost) -> bool {
         host.guard_state.deadlines_lifted
             || self.last_lift.is_some_and(|lift| host.guard_state.newest_renewal < lift)
     }
 
     /// The report that goes with a heartbeat, and feeds this node's own reconcile.
-    pub(in crate::sim) fn build_report(
+    pub(crate) fn build_report(
         &self,
         host: &SimHost,
-        beat: crate::lease::LeaseHeartbeat,
+        beat: quorate_model::lease::LeaseHeartbeat,
     ) -> NodeReport {
         let acts = host.can_guard_act();
         NodeReport {
@@ -333,7 +237,7 @@ impl SimNode {
             host.disk.needed_level = host.disk.needed_level.max(self.state.level);
         }
         let own = self.state.nodes.get(&host.name).map(|record| bug_effects::lease_standing(ctx, record));
-        let beat = crate::lease::LeaseHeartbeat {
+        let beat = quorate_model::lease::LeaseHeartbeat {
             heartbeat: 0,
             last_answered: 0,
             lease_epoch: own.map_or_else(Default::default, |own| own.lease_epoch),
@@ -355,7 +259,8 @@ impl SimNode {
             Effect::RenewLease { .. } => {}
             Effect::PrepareData(order) => self.prepare_data(host, ctx, &order),
             Effect::DeleteFolder { slot } => {
-                // At once: a real guard takes its calls in order, so this never overtakes a later preparation.
+                // Done immediately: a real guard handles calls in order, so the deletion never follows a later
+                // preparation.
                 if host.can_guard_act() {
                     host.disk.folders.put_aside(&slot, ctx.now_us);
                 }
@@ -374,7 +279,7 @@ impl SimNode {
     }
 
     fn start_fetch(&mut self, host: &SimHost, ctx: &mut SimContext, fetch: &FetchState, now: BootMs) {
-        let FetchState { operation, pass, slot, from, state: what } = fetch;
+        let FetchState { operation, pass, slot, from, state: migrated_state } = fetch;
         if ctx.has_bug(BugKind::DropFetches) {
             return;
         }
@@ -388,15 +293,16 @@ impl SimNode {
         });
         self.fetches_begun.insert((operation.0, *pass), now);
         if let Some(from) = ctx.host_by_name(from) {
-            let (operation, slot) = (*operation, slot.clone());
-            let ask = match what {
+            let operation = *operation;
+            let slot = slot.clone();
+            let request = match migrated_state {
                 MigratedState::Folder(_) => SimMessage::StateRequest { operation, pass: *pass, slot },
                 MigratedState::Machine(token, _) => SimMessage::LiveMigration {
                     operation,
                     message: MigrationMessage::Request { slot, token: *token },
                 },
             };
-            ctx.send_message(host.index, from, ask);
+            ctx.send_message(host.index, from, request);
         }
     }
 
@@ -412,10 +318,10 @@ impl SimNode {
     }
 
     fn start_fence(&mut self, host: &SimHost, ctx: &mut SimContext, fence: &FenceNode) {
-        let FenceNode { operation, attempt, target, power: deed, .. } = fence;
+        let FenceNode { operation, attempt, target, power, .. } = fence;
         self.fencing.push(FenceAttemptReport { operation: *operation, attempt: *attempt, outcome: None });
         let Some(target) = ctx.host_by_name(target) else { return };
-        if *deed == PowerAction::On {
+        if *power == PowerAction::On {
             ctx.count_event(CoverageEvent::SwitchedOn);
             ctx.schedule_after(200_000, SimEvent::PowerOn { host: target });
             let outcome = FenceOutcome::SwitchedOn { output: "on".to_owned() };
@@ -423,16 +329,18 @@ impl SimNode {
         }
         ctx.count_event(CoverageEvent::FenceAttempts);
         let device = ctx.fence_device(target);
-        // A quorum must still stand behind this leader right before the attempt.
+        // The leader must still have a quorum immediately before the attempt.
         let now = host.clock_at(ctx.now_us);
         let quorate = self.has_quorum(now);
         let begins = ctx.random.draw_between(50, device.slow_ms.max(60)) * 1_000;
-        let (by, session) = (host.index, self.session);
-        let deed = SimFenceAttempt { by, session, target, operation: *operation, attempt: *attempt, quorate };
-        ctx.schedule_after(begins, SimEvent::StartFence(deed));
+        let by = host.index;
+        let session = self.session;
+        let fence_attempt =
+            SimFenceAttempt { by, session, target, operation: *operation, attempt: *attempt, quorate };
+        ctx.schedule_after(begins, SimEvent::StartFence(fence_attempt));
     }
 
-    /// Is a quorum behind the leader now? A follower asks the leader.
+    /// True if the leader has a quorum now. A follower relies on recent contact with the leader and a live lease.
     fn has_quorum(&self, now: BootMs) -> bool {
         let fresh = |age: Millis| age < Millis(300);
         let follows =
@@ -442,20 +350,22 @@ impl SimNode {
     }
 
     /// Records how the fencing attempt ended.
-    pub(in crate::sim) fn record_fence_outcome(
+    pub(crate) fn record_fence_outcome(
         &mut self,
-        operation: crate::ids::OperationId,
+        operation: quorate_model::ids::OperationId,
         attempt: u32,
         outcome: FenceOutcome,
     ) {
-        let mut deeds = self.fencing.iter_mut();
-        if let Some(deed) = deeds.find(|deed| deed.operation == operation && deed.attempt == attempt) {
-            deed.outcome = Some(outcome);
+        let mut attempts = self.fencing.iter_mut();
+        if let Some(report) =
+            attempts.find(|report| report.operation == operation && report.attempt == attempt)
+        {
+            report.outcome = Some(outcome);
             self.next_heartbeat = BootMs(0);
         }
     }
 
-    /// Corrects what State says about this node.
+    /// Proposes an update if this node's facts differ from those in State.
     fn report_facts(&mut self, host: &mut SimHost, ctx: &mut SimContext, now: BootMs) {
         host.facts.terms_number = self.terms_held;
         let guard =
@@ -487,7 +397,7 @@ impl SimNode {
     }
 
     /// Handles a message to this process.
-    pub(in crate::sim) fn receive_message(
+    pub(crate) fn receive_message(
         &mut self,
         host: &mut SimHost,
         ctx: &mut SimContext,
@@ -507,31 +417,32 @@ impl SimNode {
                 self.apply_committed(host, ctx, now);
                 self.send_raft_messages(host, ctx, Some((from, sender)));
             }
-            // Receiving it was all that matters.
+            // `should_accept_message` has already handled this message.
             SimMessage::HistoryOver => {}
             SimMessage::FindLeader => self.answer_leader_search(host, ctx, sender),
             SimMessage::LeaderHint { term, leader } => self.receive_leader_hint(term, leader),
             SimMessage::Part { session, part } => self.receive_part(ctx, session, part),
             SimMessage::FromParent(message) => self.receive_from_parent(*message, now),
             SimMessage::Heartbeat(beat) => self.receive_heartbeat(host, ctx, sender, beat, now),
-            SimMessage::LeaseAnswer { session, answer, leader_report: word } => {
+            SimMessage::LeaseAnswer { session, answer, leader_report } => {
                 if session != self.session {
                     return;
                 }
-                if let Some(word) = word {
-                    self.display_state.store_leader_report(word, now);
+                if let Some(leader_report) = leader_report {
+                    self.display_state.store_leader_report(leader_report, now);
                 }
                 let own =
                     self.state.nodes.get(&host.name).map(|record| bug_effects::lease_standing(ctx, record));
                 let taken = self.lease_holder.accept_answer(&answer, own, now);
                 if let Some(renewal) = taken {
-                    // The guard is not told of a lease whose epoch cannot be stored.
+                    // If the lease epoch cannot be stored, the renewal is not passed to the guard.
                     if host.disk.lease_epoch != Some(renewal.epoch) && host.disk.is_full(ctx.now_us) {
                         ctx.count_event(CoverageEvent::WritesRefused);
                         return;
                     }
                     host.disk.lease_epoch = Some(renewal.epoch);
-                    let (number, valid_until) = (renewal.number, renewal.valid_until);
+                    let number = renewal.number;
+                    let valid_until = renewal.valid_until;
                     let terms = answer.terms.number;
                     let lifted = self.state.may_lift_deadlines(&host.name, answer.revision);
                     if lifted {
@@ -544,8 +455,8 @@ impl SimNode {
             SimMessage::Propose { proposal, origin, hops } => {
                 self.receive_proposal(host, ctx, proposal, origin, hops);
             }
-            SimMessage::LiveMigration { operation, message: talk } => {
-                self.receive_migration_message(host, ctx, sender, operation, talk);
+            SimMessage::LiveMigration { operation, message } => {
+                self.receive_migration_message(host, ctx, sender, operation, message);
             }
             SimMessage::StateRequest { operation, pass, slot } => {
                 self.serve_copy(host, ctx, sender, (operation, pass), &slot);
@@ -575,16 +486,15 @@ impl SimNode {
         }
     }
 
-    pub(in crate::sim) fn flush_outbox(&mut self, host: &SimHost, ctx: &mut SimContext) {
+    pub(crate) fn flush_outbox(&mut self, host: &SimHost, ctx: &mut SimContext) {
         self.send_raft_messages(host, ctx, None);
     }
 
-    /// Sends the replica's messages. An answer goes back over the path its question took.
-    fn send_raft_messages(&mut self, host: &SimHost, ctx: &mut SimContext, asked: Option<(RaftId, usize)>) {
+    /// Sends the replica's messages. A reply goes to the host that sent the request.
+    fn send_raft_messages(&mut self, host: &SimHost, ctx: &mut SimContext, asker: Option<(RaftId, usize)>) {
         for (to, message) in std::mem::take(&mut self.replica.outbox) {
-            let back = asked.filter(|(id, _)| *id == to).map(|(_, at)| at);
+            let back = asker.filter(|(id, _)| *id == to).map(|(_, at)| at);
             if let Some(at) = back.or_else(|| ctx.host_by_raft_id(to)) {
-                let message: SimRaftMessage = message;
                 ctx.send_message(host.index, at, SimMessage::Log { from: self.replica.id, to, message });
             }
         }

@@ -1,20 +1,21 @@
-//! The story of a world, as an operator would tell it: faults, elections, decisions with their evidence, and what runs
-//! where. One line for each thing worth knowing.
+//! The story of a world: a human-readable log of faults, elections, decisions with their evidence, and where instances
+//! run. Each notable event is one line.
 
 use std::fmt::{self, Arguments};
 use std::sync::Arc;
 
+use quorate_model::ids::Revision;
+use quorate_model::observation::{ExitKind, ExitReason, FenceOutcome};
+use quorate_model::spec::ServiceSpec;
+use quorate_model::units::Millis;
+use quorate_state::event::{Event, EventRecord};
 use serde::Serialize;
 
-use crate::event::{Event, EventRecord};
-use crate::ids::Revision;
-use crate::observation::{ExitKind, ExitReason, FenceOutcome};
-use crate::sim::host::context::SimContext;
-use crate::sim::host::{SimHost, SimProcess};
-use crate::sim::releases;
-use crate::sim::scenario::node_name;
-use crate::spec::ServiceSpec;
-use crate::units::Millis;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::process::SimProcess;
+use crate::releases;
+use crate::scenario::node_name;
 
 /// The limit on lines; later ones are dropped.
 const MAX_LINES: usize = 20_000;
@@ -35,14 +36,15 @@ pub struct StoryLine {
 
 impl fmt::Display for StoryLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (s, ms) = (self.at_ms / 1_000, self.at_ms % 1_000);
+        let s = self.at_ms / 1_000;
+        let ms = self.at_ms % 1_000;
         write!(f, "{s:>4}.{ms:03}  {:<8}  {}", self.who, self.what)
     }
 }
 
 impl SimContext {
     /// Adds a line to the story, if one is wanted.
-    pub(in crate::sim) fn tell_story(&mut self, who: &str, what: Arguments<'_>) {
+    pub(crate) fn tell_story(&mut self, who: &str, what: Arguments<'_>) {
         let at_ms = self.now_us / 1_000;
         if let Some(story) = self.story.as_mut().filter(|story| story.len() < MAX_LINES) {
             story.push(StoryLine { at_ms, who: who.to_owned(), what: what.to_string() });
@@ -50,25 +52,25 @@ impl SimContext {
     }
 
     /// Adds a line about a node to transcript and story.
-    pub(in crate::sim) fn log_event(&mut self, who: &impl fmt::Display, what: Arguments<'_>) {
+    pub(crate) fn log_event(&mut self, who: &impl fmt::Display, what: Arguments<'_>) {
         self.write_transcript(format_args!("{who} {what}"));
-        // How a world starts is not worth a line.
+        // Initial startup is left out of the story.
         if self.now_us > 0 && self.story.is_some() {
             self.tell_story(&who.to_string(), what);
         }
     }
 }
 
-/// Tells of a decision once, when the first node applies it.
-pub(in crate::sim) fn tell_decision(ctx: &mut SimContext, record: &EventRecord) {
+/// Adds a decision to the story. Called once, when the first node applies the decision.
+pub(crate) fn tell_decision(ctx: &mut SimContext, record: &EventRecord) {
     if ctx.story.is_none() || record.revision <= SETUP_REVISION {
         return;
     }
     let text = record.describe();
     match &record.event {
-        // The first line has this already, or another line tells it.
+        // The setup lines or another story line already cover these events.
         Event::NodeUpdated(_) | Event::ServiceDeployed { .. } => {}
-        // A move shows in what starts and ends.
+        // A migration is already visible from the instances that start and stop.
         Event::OperationAdvanced { what, .. } if what.starts_with("move of ") => {}
         Event::OperationBegan { operation, .. }
         | Event::OperationAdvanced { operation, .. }
@@ -79,7 +81,7 @@ pub(in crate::sim) fn tell_decision(ctx: &mut SimContext, record: &EventRecord) 
     }
 }
 
-pub(in crate::sim) fn tell_start(ctx: &mut SimContext, host: usize, process: &SimProcess) {
+pub(crate) fn tell_start(ctx: &mut SimContext, host: usize, process: &SimProcess) {
     let SimProcess { slot, token, restart, .. } = process;
     match restart {
         0 => ctx.tell_story(&node_name(host), format_args!("{slot} runs under token {token}")),
@@ -92,12 +94,7 @@ pub(in crate::sim) fn tell_start(ctx: &mut SimContext, host: usize, process: &Si
     }
 }
 
-pub(in crate::sim) fn tell_end(
-    ctx: &mut SimContext,
-    host: usize,
-    process: &SimProcess,
-    end: Option<ExitKind>,
-) {
+pub(crate) fn tell_end(ctx: &mut SimContext, host: usize, process: &SimProcess, end: Option<ExitKind>) {
     let slot = &process.slot;
     match end {
         None => ctx.tell_story(&node_name(host), format_args!("{slot} is gone with its host")),
@@ -111,13 +108,8 @@ pub(in crate::sim) fn tell_end(
     }
 }
 
-/// Tells what the device answered.
-pub(in crate::sim) fn tell_fence_outcome(
-    ctx: &mut SimContext,
-    by: usize,
-    target: usize,
-    outcome: &FenceOutcome,
-) {
+/// Adds the result of a fencing attempt to the story.
+pub(crate) fn tell_fence_outcome(ctx: &mut SimContext, by: usize, target: usize, outcome: &FenceOutcome) {
     let said = match outcome {
         FenceOutcome::ProvenOff { .. } => "is read back as off".to_owned(),
         FenceOutcome::Failed { output } => format!("is not proven off: {output}"),
@@ -127,8 +119,8 @@ pub(in crate::sim) fn tell_fence_outcome(
     ctx.tell_story(&node_name(by), format_args!("fencing: {} {said}", node_name(target)));
 }
 
-/// Tells which hosts run what now.
-pub(in crate::sim) fn tell_running(ctx: &mut SimContext, hosts: &[SimHost]) {
+/// Adds a story line that lists the instances on each host.
+pub(crate) fn tell_running(ctx: &mut SimContext, hosts: &[SimHost]) {
     if ctx.story.is_none() {
         return;
     }
@@ -148,8 +140,8 @@ pub(in crate::sim) fn tell_running(ctx: &mut SimContext, hosts: &[SimHost]) {
     ctx.tell_story("runs", format_args!("{line}"));
 }
 
-/// Tells what the world is made of.
-pub(in crate::sim) fn tell_setup(ctx: &mut SimContext, hosts: &[SimHost], services: &[Arc<ServiceSpec>]) {
+/// Adds the world's hosts and services to the story.
+pub(crate) fn tell_setup(ctx: &mut SimContext, hosts: &[SimHost], services: &[Arc<ServiceSpec>]) {
     for host in hosts {
         let mut words = Vec::new();
         if host.witness {

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckResult, TrueEvent};
-use crate::ids::{RequestId, Revision};
-use crate::sim::host::SimHost;
-use crate::sim::operator::OperatorRequest;
-use crate::sim::raft_log::SimPayload;
+use quorate_model::ids::{RequestId, Revision};
+
+use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::host::SimHost;
+use crate::operator::OperatorRequest;
+use crate::raft_log::SimPayload;
 
 /// Remembers where each request was first committed.
 #[derive(Default)]
@@ -14,14 +15,15 @@ pub(super) struct AcknowledgedChecker {
     committed_at: BTreeMap<RequestId, Revision>,
     /// The revision of each request's first answer.
     answered_at: BTreeMap<usize, Revision>,
-    /// Requests that a recovery lost. A recovery reports them: everything after the revision it keeps.
+    /// Requests that a recovery lost. This is allowed: a recovery reports that entries after its kept revision may be
+    /// gone.
     lost_requests: BTreeSet<usize>,
 }
 
 impl AcknowledgedChecker {
     /// Called when a revision is applied for the first time anywhere.
-    pub(super) fn observe_commit(&mut self, truth: &TrueEvent) -> CheckResult {
-        let TrueEvent::Applied { revision, entry, .. } = truth else { return Ok(()) };
+    pub(super) fn observe_commit(&mut self, event: &TrueEvent) -> CheckResult {
+        let TrueEvent::Applied { revision, entry, .. } = event else { return Ok(()) };
         if let SimPayload::Proposals(proposals) = &entry.payload {
             for request in proposals.iter().filter_map(|proposal| proposal.request_id.clone()) {
                 self.committed_at.entry(request).or_insert(*revision);
@@ -30,7 +32,7 @@ impl AcknowledgedChecker {
         Ok(())
     }
 
-    /// Called when everything after this revision is lost. Returns how many acknowledged requests that concerns.
+    /// Called when all entries after `kept` are lost. Returns the number of acknowledged requests among them.
     pub(super) fn observe_fork(&mut self, kept: Revision) -> usize {
         self.committed_at.retain(|_, revision| *revision <= kept);
         let before = self.lost_requests.len();
@@ -40,8 +42,8 @@ impl AcknowledgedChecker {
         self.lost_requests.len() - before
     }
 
-    pub(super) fn check_event(&mut self, truth: &TrueEvent) -> CheckResult {
-        match truth {
+    pub(super) fn check_event(&mut self, event: &TrueEvent) -> CheckResult {
+        match event {
             TrueEvent::Answered { ask, first: None, answer } => {
                 self.answered_at.insert(*ask, answer.revision);
                 Ok(())
@@ -56,8 +58,8 @@ impl AcknowledgedChecker {
     }
 
     /// Checks that every answered request is in every host's log at the revision that its answer names.
-    pub(super) fn check_final_logs(&self, hosts: &[SimHost], asks: &[OperatorRequest]) -> CheckResult {
-        for (_, ask) in asks.iter().enumerate().filter(|(at, _)| !self.lost_requests.contains(at)) {
+    pub(super) fn check_final_logs(&self, hosts: &[SimHost], requests: &[OperatorRequest]) -> CheckResult {
+        for (_, ask) in requests.iter().enumerate().filter(|(at, _)| !self.lost_requests.contains(at)) {
             let (Some(answer), Some(request)) = (&ask.answer, &ask.proposal.request_id) else { continue };
             let Some(revision) = self.committed_at.get(request) else {
                 return Err(format!("{request} was answered and is in no committed entry"));

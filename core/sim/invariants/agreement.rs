@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{CheckResult, TrueEvent};
-use crate::ids::Revision;
-use crate::sim::host::context::LogHistory;
+use quorate_model::ids::Revision;
+
+use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::host::messages::LogHistory;
 
 /// Term and hash of every revision applied anywhere, for each history of the log.
 pub(super) struct AgreementChecker {
     hashes: BTreeMap<LogHistory, BTreeMap<Revision, (u64, u64)>>,
     newly_applied: Option<Revision>,
-    /// The history that continues.
+    /// The history that the last recovery started, or the first one.
     current_history: LogHistory,
 }
 
@@ -26,14 +27,14 @@ impl AgreementChecker {
         self.newly_applied
     }
 
-    pub(super) fn check_event(&mut self, truth: &TrueEvent) -> CheckResult {
+    pub(super) fn check_event(&mut self, event: &TrueEvent) -> CheckResult {
         self.newly_applied = None;
-        let (host, history, revision, hash, entry) = match truth {
+        let (host, history, revision, hash, entry) = match event {
             TrueEvent::Applied { host, history, revision, hash, entry, .. } => {
                 (host, history, revision, hash, entry)
             }
             TrueEvent::Forked { kept, history, .. } => {
-                // The entries that both histories share are judged in both.
+                // Entries that both histories share are checked in both.
                 let before = self.hashes.get(&self.current_history).cloned().unwrap_or_default();
                 let common = before.into_iter().filter(|(revision, _)| revision <= kept).collect();
                 self.hashes.insert(*history, common);

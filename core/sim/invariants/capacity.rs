@@ -1,12 +1,12 @@
 //! Checks that what truly runs on a host fits into its capacity.
 
-use super::CheckResult;
-use super::evidence::EvidenceChecker;
-use crate::sim::host::SimHost;
-use crate::sim::world_setup::HOST_CAPACITY;
+use crate::ground_truth::CheckResult;
+use crate::host::SimHost;
+use crate::invariants::evidence::EvidenceChecker;
+use crate::world_setup::HOST_CAPACITY;
 
-/// A process is not counted if silence ended its claim while its host's clock, or guard and twin, stood still: the
-/// cluster cannot know that it still runs.
+/// A process is not counted if its claim ended by silence while its host's clock, or both guard and twin, were frozen.
+/// The cluster cannot know that such a process still runs.
 pub(super) fn check_capacity(
     host: usize,
     hosts: &[SimHost],

@@ -1,26 +1,28 @@
-//! Checks that instances which may run without a lease do so: only a committed stop, a failed health check or a crash
-//! of their own ends them.
+//! Checks that instances that may run without a lease keep running. Only a committed stop, a failed health check or
+//! their own crash may end them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::CheckResult;
-use crate::effect::Isolation;
-use crate::event::{Event, EventRecord};
-use crate::ids::{NodeId, SlotId, Token};
-use crate::observation::ExitKind;
-use crate::sim::host::{SimHost, SimProcess};
-use crate::state::State;
+use quorate_model::effect::Isolation;
+use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_model::observation::ExitKind;
+use quorate_state::State;
+use quorate_state::event::{Event, EventRecord};
+
+use crate::ground_truth::CheckResult;
+use crate::host::SimHost;
+use crate::host::process::SimProcess;
 
 #[derive(Default)]
 pub(super) struct CriticalChecker {
-    /// When each slot was last told to stop somewhere, or a claim of it ended, as the token of a grant at that moment.
+    /// The log position, as a token, at which a stop was last ordered or a claim last ended for each slot.
     stop_ordered_at: BTreeMap<SlotId, Token>,
     /// When each node's inventory was taken since a recovery, and which of its instances are claimed again. The node
     /// stops the others, because the recovered cluster does not know them.
     inventories_taken: BTreeMap<NodeId, (Token, BTreeSet<(SlotId, Token)>)>,
-    /// What an inventory had left unclaimed and still ran at a later recovery. Its stop may be under way, or come from a
-    /// node that has yet to hear of that recovery.
+    /// Instances that an inventory left unclaimed and that still ran at a later recovery. Their stop may be in
+    /// progress, or may come from a node that has not learned of that recovery yet.
     unclaimed_at_fork: BTreeSet<(NodeId, SlotId, Token)>,
 }
 
@@ -28,7 +30,8 @@ impl CriticalChecker {
     pub(super) fn observe_commit(&mut self, at: Token, events: &[Arc<EventRecord>]) {
         for record in events {
             if let Event::StopOrdered { slot, .. } | Event::ClaimEnded { slot, .. } = &record.event {
-                // A recovery takes earlier entries up again, and what was ordered after them is carried out all the same.
+                // Keep the highest position: a recovery returns to earlier entries, but later stop orders still take
+                // effect.
                 let newest = self.stop_ordered_at.entry(slot.clone()).or_insert(at);
                 *newest = at.max(*newest);
             }
@@ -44,7 +47,7 @@ impl CriticalChecker {
         }
     }
 
-    /// After a recovery a node stops nothing for want of a claim until its inventory is taken.
+    /// After a recovery, a node stops no unclaimed instance until its inventory is taken.
     pub(super) fn observe_fork(&mut self, hosts: &[SimHost]) {
         for host in hosts {
             for process in &host.processes {
@@ -90,11 +93,12 @@ impl CriticalChecker {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::Revision;
+
     use super::*;
-    use crate::ids::Revision;
-    use crate::sim::SimOptions;
-    use crate::sim::script::{ClusterShape, Script};
-    use crate::sim::world::SimWorld;
+    use crate::SimOptions;
+    use crate::script::{ClusterShape, Script};
+    use crate::world::SimWorld;
 
     #[test]
     fn a_stop_that_an_inventory_called_for_may_end_after_the_next_recovery() {

@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::TrueEvent;
-use crate::command::{Command, DataChange};
-use crate::data::MaxLoss;
-use crate::event::Event;
-use crate::ids::{SlotId, Token};
-use crate::sim::host::folders::Writes;
-use crate::sim::host::{SimHost, SimProcess};
-use crate::sim::raft_log::SimPayload;
-use crate::state::State;
+use quorate_model::data::MaxLoss;
+use quorate_model::ids::{SlotId, Token};
+use quorate_state::State;
+use quorate_state::command::{Command, DataChange};
+use quorate_state::event::Event;
+
+use crate::ground_truth::TrueEvent;
+use crate::host::SimHost;
+use crate::host::folders::Writes;
+use crate::host::process::SimProcess;
 
 /// The writes of the instance with the highest token that ever ran.
 pub(super) struct NewestWrites {
@@ -23,7 +24,7 @@ pub(super) struct NewestWrites {
 
 /// What is known of one slot.
 #[derive(Default)]
-pub(super) struct SlotHistory {
+pub(super) struct SlotDataHistory {
     pub(super) newest: Option<NewestWrites>,
     /// Grants from before the cluster recorded data. Nothing is promised of them.
     pub(super) unrecorded: BTreeSet<Token>,
@@ -35,7 +36,7 @@ pub(super) struct SlotHistory {
     may_lose: BTreeMap<Token, bool>,
 }
 
-impl SlotHistory {
+impl SlotDataHistory {
     fn give_up(&mut self, at: Token) {
         self.losses_allowed.insert(at);
         self.given_up.insert(at);
@@ -44,7 +45,7 @@ impl SlotHistory {
 
 #[derive(Default)]
 pub(super) struct DataHistory {
-    pub(super) slots: BTreeMap<SlotId, SlotHistory>,
+    pub(super) slots: BTreeMap<SlotId, SlotDataHistory>,
     /// The newest State that was committed.
     pub(super) state: Option<State>,
 }
@@ -83,8 +84,7 @@ impl DataHistory {
                         _ => {}
                     }
                 }
-                let proposals = if let SimPayload::Proposals(all) = &entry.payload { &all[..] } else { &[] };
-                for proposal in proposals {
+                for proposal in entry.proposals() {
                     if let Command::ChangeData(slot, DataChange::KeepCurrent) = &proposal.command {
                         self.slots.entry(slot.clone()).or_default().given_up.insert(now);
                     }

@@ -1,13 +1,16 @@
-//! Checks that whatever may not run without a lease is dead by its deadline, on every host where the guard or its twin
-//! can act, even if the node process is frozen, dead or cut off. Judged by the host's own clock.
+//! Checks that every instance that needs a lease is dead by its deadline, measured on its host's clock.
+//!
+//! This must hold on every host where the guard or its twin can act, even if the node process is frozen, dead or cut
+//! off.
 
-use super::CheckResult;
-use crate::effect::Isolation;
-use crate::sim::host::SimHost;
-use crate::sim::host::context::SimContext;
-use crate::sim::invariants::excused_hosts::were_deadlines_held;
-use crate::sim::invariants::lease::KILL_MARGIN;
-use crate::units::{BootMs, Millis};
+use quorate_model::effect::Isolation;
+use quorate_model::units::{BootMs, Millis};
+
+use crate::ground_truth::CheckResult;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::invariants::excused_hosts::were_deadlines_held;
+use crate::invariants::lease::KILL_MARGIN;
 
 pub(super) fn check_deadlines(host: &SimHost, valid_until: Option<BootMs>, ctx: &SimContext) -> CheckResult {
     // Where an operator had the deadlines lifted, only the rules about evidence keep an instance from running twice.

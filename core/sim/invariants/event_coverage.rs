@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::event::{Event, EventRecord};
-use crate::evidence::Evidence;
-use crate::sim::CoverageEvent;
-use crate::sim::host::context::SimContext;
+use quorate_model::evidence::Evidence;
+use quorate_state::event::{Event, EventRecord};
+
+use crate::CoverageEvent;
+use crate::host::context::SimContext;
 
 pub(super) fn count_events(ctx: &mut SimContext, events: &[Arc<EventRecord>]) {
     for record in events {

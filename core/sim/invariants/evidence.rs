@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::CheckResult;
-use crate::event::{Event, EventRecord};
-use crate::evidence::Evidence;
-use crate::ids::{NodeId, Revision, SlotId, Token};
-use crate::sim::host::{SimHost, SimProcess};
-use crate::state::State;
+use quorate_model::evidence::Evidence;
+use quorate_model::ids::{NodeId, Revision, SlotId, Token};
+use quorate_state::State;
+use quorate_state::event::{Event, EventRecord};
+
+use crate::ground_truth::CheckResult;
+use crate::host::SimHost;
+use crate::host::process::SimProcess;
 
 /// Every claim ever granted, with its host, and how claims ended.
 #[derive(Default)]
@@ -17,11 +19,11 @@ pub(super) struct EvidenceChecker {
     granted: BTreeMap<(SlotId, Token), usize>,
     /// Ended claims, and what ended them.
     ended: BTreeMap<(SlotId, Token), ClaimEnd>,
-    /// Claims that silence ended in a history that is over, and claims granted there that are gone with it.
+    /// Claims that were ended by silence, and claims that were granted, in entries that a recovery lost.
     silenced_before_fork: BTreeSet<(SlotId, Token)>,
     lost_grants: BTreeSet<(SlotId, Token)>,
-    /// Claims that ended in entries which only a recovery made count, with their nodes. Those may have been told otherwise
-    /// by a later leader of the history that is over, until they are let back in.
+    /// Claims, with their nodes, that were ended by entries that only a recovery committed. A later leader of the old
+    /// history may have decided otherwise, so a node may still start such a claim until it rejoins.
     unknown_ends: BTreeMap<(SlotId, Token), NodeId>,
 }
 
@@ -32,7 +34,7 @@ struct ClaimEnd {
 }
 
 impl EvidenceChecker {
-    /// Called when a revision is committed: judges its events by what truly runs on the hosts at this moment.
+    /// Checks the events of a newly committed revision against the processes that run on the hosts at this moment.
     pub(super) fn check_commit(
         &mut self,
         revision: Revision,
@@ -58,7 +60,7 @@ impl EvidenceChecker {
         Ok(())
     }
 
-    /// Called when the log continued from an earlier entry: claims that ended later are open again, and may have
+    /// Called when a recovery drops the entries after `kept`. Claims that ended later are open again and may have
     /// instances.
     pub(super) fn observe_fork(&mut self, kept: Revision) {
         let lost = self.ended.iter().filter(|(_, end)| end.by_silence && end.revision > kept);
@@ -67,7 +69,8 @@ impl EvidenceChecker {
         self.ended.retain(|_, end| end.revision <= kept);
     }
 
-    /// Called for entries that a recovery keeps and that nobody knew to be committed: nothing can have relied on them.
+    /// Called for entries that a recovery keeps but that were not known to be committed. No node can have acted on
+    /// them.
     pub(super) fn observe_replay(&mut self, revision: Revision, events: &[Arc<EventRecord>]) {
         for record in events {
             if let Event::ClaimEnded { slot, token, evidence, node } = &record.event {
@@ -78,7 +81,7 @@ impl EvidenceChecker {
         }
     }
 
-    /// Called when inventories were taken after a recovery: what runs there is claimed again.
+    /// Called when inventories are taken after a recovery. The reported instances are claimed again.
     pub(super) fn observe_inventories(&mut self, events: &[Arc<EventRecord>], state: &State) {
         for record in events {
             let Event::InventoryTaken { node, .. } = &record.event else { continue };
@@ -88,14 +91,14 @@ impl EvidenceChecker {
         }
     }
 
-    /// Did silence end the claim of this instance, on a host where silence cannot be trusted?
+    /// True if this instance's claim ended by silence on a host whose silence cannot be trusted.
     pub(super) fn is_excused(&self, host: usize, process: &SimProcess, excused: &[usize]) -> bool {
         let ended = self.ended.get(&(process.slot.clone(), process.token));
         excused.contains(&host) && ended.is_some_and(|end| end.by_silence)
     }
 
-    /// The same beside another instance. That one may have been granted, like the end, in a history that is over: such
-    /// a pair was decided before the recovery.
+    /// True if `process` is excused for running at the same time as `other`. In addition to `is_excused`, this covers a
+    /// pair decided before a recovery: the end of the claim and the grant of `other` are both in lost entries.
     pub(super) fn is_excused_beside(
         &self,
         (host, process): (usize, &SimProcess),

@@ -1,10 +1,11 @@
-//! Checks that in every plan each wanted slot that is not healthy has a line that says what it waits for.
+//! Checks that every plan gives a waiting reason for each wanted slot that is not healthy.
 
-use super::CheckResult;
-use crate::ids::SlotId;
-use crate::observation::{InstancePhase, Observed};
-use crate::plan_report::{Plan, Subject};
-use crate::state::State;
+use quorate_model::ids::SlotId;
+use quorate_model::observation::{InstancePhase, Observed};
+use quorate_state::State;
+use quorate_state::plan_report::{Plan, Subject};
+
+use crate::ground_truth::CheckResult;
 
 pub(super) fn check_explanations(state: &State, observed: &Observed, plan: &Plan) -> CheckResult {
     for (name, service) in state.services.iter() {
@@ -13,8 +14,9 @@ pub(super) fn check_explanations(state: &State, observed: &Observed, plan: &Plan
             if !state.is_slot_wanted(&slot) {
                 continue;
             }
-            let said = plan.waiting.get(&Subject::Slot(slot.clone())).is_some_and(|lines| !lines.is_empty());
-            if !said && !is_reported_healthy(state, observed, &slot) {
+            let has_reason =
+                plan.waiting.get(&Subject::Slot(slot.clone())).is_some_and(|lines| !lines.is_empty());
+            if !has_reason && !is_reported_healthy(state, observed, &slot) {
                 return Err(format!(
                     "{slot} does not run well at revision {} and no reason is given",
                     state.revision
@@ -25,7 +27,7 @@ pub(super) fn check_explanations(state: &State, observed: &Observed, plan: &Plan
     Ok(())
 }
 
-/// Does the leader hear of a healthy instance under some claim of the slot?
+/// True if the leader has a report of a healthy instance under any claim of the slot.
 fn is_reported_healthy(state: &State, observed: &Observed, slot: &SlotId) -> bool {
     let claims = state.slots.get(slot).map_or(&[][..], |record| record.claims.as_slice());
     claims.iter().any(|claim| {

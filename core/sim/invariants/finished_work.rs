@@ -1,23 +1,25 @@
-//! Checks that work which the cluster knows to have ended never runs again, until somebody changes or restarts its
-//! service.
+//! Checks that work that the cluster has recorded as finished never runs again, unless its service is changed or
+//! restarted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::CheckResult;
-use crate::command::{Command, RunVerdict};
-use crate::event::{Event, EventRecord};
-use crate::ids::{Revision, ServiceName, SlotId, Token, Version};
-use crate::sim::host::SimProcess;
-use crate::sim::raft_log::{SimLogEntry, SimPayload};
-use crate::spec::ServiceSpec;
+use quorate_model::ids::{Revision, ServiceName, SlotId, Token, Version};
+use quorate_model::spec::ServiceSpec;
+use quorate_state::command::{Command, RunVerdict};
+use quorate_state::event::{Event, EventRecord};
+
+use crate::ground_truth::CheckResult;
+use crate::host::process::SimProcess;
+use crate::raft_log::SimLogEntry;
 
 #[derive(Default)]
 pub(super) struct FinishedWorkChecker {
-    /// With the spec that ran: until a version is promoted, the one before it is still started.
+    /// The finished slots, each with the spec that ran. The spec matters because the previous version is still started
+    /// until a new one is promoted.
     finished: BTreeMap<ServiceName, BTreeMap<SlotId, Arc<ServiceSpec>>>,
     started: BTreeMap<(SlotId, Token), Arc<ServiceSpec>>,
-    /// Since which revision each service has its version.
+    /// Each service's version, and the revision that deployed it.
     versions: BTreeMap<ServiceName, (Version, Revision)>,
 }
 
@@ -38,21 +40,20 @@ impl FinishedWorkChecker {
                 _ => {}
             }
         }
-        let SimPayload::Proposals(proposals) = &entry.payload else { return };
-        for proposal in proposals.iter() {
+        for proposal in entry.proposals() {
             self.forget_surplus(&proposal.command);
             let Command::RecordRunEnd { slot, token, verdict: RunVerdict::Finished, .. } = &proposal.command
             else {
                 continue;
             };
-            // The work of an older version says nothing of the one that replaces it, and since a recovery it may not be
-            // known which one that is.
+            // A finished run of an older version says nothing about the new version. After a recovery, the current
+            // version may be unknown.
             if self.versions.get(&slot.service).is_none_or(|(_, since)| token.revision < *since) {
                 continue;
             }
-            // A refused one tells of nothing.
-            let told = |record: &Arc<EventRecord>| matches!(&record.event, Event::RunEnded { slot: ended, .. } if ended == slot);
-            if events.iter().any(told)
+            // A refused command emits no event and does not count.
+            let is_run_end = |record: &Arc<EventRecord>| matches!(&record.event, Event::RunEnded { slot: ended, .. } if ended == slot);
+            if events.iter().any(is_run_end)
                 && let Some(spec) = self.started.get(&(slot.clone(), *token))
             {
                 self.finished.entry(slot.service.clone()).or_default().insert(slot.clone(), spec.clone());
@@ -60,7 +61,7 @@ impl FinishedWorkChecker {
         }
     }
 
-    /// Who has fewer instances and then more again asks for the later ones anew.
+    /// Forgets the slots that a scale-down removes. Scaling up again is a request to run them again.
     fn forget_surplus(&mut self, command: &Command) {
         let mut keep = |service: &ServiceName, replicas: u32| {
             if let Some(slots) = self.finished.get_mut(service) {
@@ -77,7 +78,7 @@ impl FinishedWorkChecker {
         }
     }
 
-    /// What a recovery has lost nobody can know.
+    /// Forgets everything, because the recovered cluster cannot know what the lost entries recorded.
     pub(super) fn observe_fork(&mut self) {
         self.finished.clear();
         self.versions.clear();

@@ -1,29 +1,34 @@
-//! Checks that planned work never takes a second instance away: when a healthy instance is told to stop for a drain, a
-//! migration or a rollout, no other instance of its service is missing. An instance that has just died cannot be known
-//! yet.
+//! Checks that planned work never takes down a second instance of a service.
+//!
+//! When a drain, migration or rollout stops a healthy instance, no other instance of the service may be missing. An
+//! instance that has only just died is excused, because the leader cannot know of it yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::{Command, OperationStep, RunVerdict};
-use crate::ids::{SlotId, Token};
-use crate::observation::{InstancePhase, Observed};
-use crate::plan_report::Plan;
-use crate::sim::host::{SimHost, SimProcess};
-use crate::sim::invariants::{CheckResult, TrueEvent};
-use crate::state::{OperationKind, ServiceRecord, State};
-use crate::units::{BootMs, Millis};
+use quorate_model::ids::{SlotId, Token};
+use quorate_model::observation::{InstancePhase, Observed};
+use quorate_model::units::{BootMs, Millis};
+use quorate_state::command::{Command, OperationStep, RunVerdict};
+use quorate_state::plan_report::Plan;
+use quorate_state::{OperationKind, ServiceRecord, State};
 
-/// How long the beginning or the end of a process may take to reach the leader and show in a decision.
+use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::host::SimHost;
+use crate::host::process::SimProcess;
+
+/// How long a process's start or exit may take to reach the leader and affect a decision.
 const REPORT_DELAY: Millis = Millis(1_500);
 
-/// When a process of each slot last ended, by the clock of every host, with its boot: a leader whose host stood still
-/// knows of nothing that happened meanwhile, and cannot tell. Nor does it after a short pause of its process.
+/// When a process of each slot last ended, as a boot count and clock reading of every host.
+///
+/// The report delay is measured on the leader's clock. A leader whose host was paused, or whose process was paused
+/// briefly, has missed events and cannot detect that.
 #[derive(Default)]
 pub(super) struct MinimumChecker(BTreeMap<SlotId, Vec<(u64, BootMs)>>);
 
 impl MinimumChecker {
-    pub(super) fn observe_event(&mut self, truth: &TrueEvent, hosts: &[SimHost], now_us: u64) {
-        if let TrueEvent::Ended { process, .. } = truth
+    pub(super) fn observe_event(&mut self, event: &TrueEvent, hosts: &[SimHost], now_us: u64) {
+        if let TrueEvent::Ended { process, .. } = event
             && now_us >= process.ready_us
         {
             let clocks = hosts.iter().map(|host| (host.boots, attentive_clock(host, now_us))).collect();
@@ -31,7 +36,7 @@ impl MinimumChecker {
         }
     }
 
-    /// Judges a leader's plan when it is made, by what truly runs then.
+    /// Checks a leader's plan against the processes that run when the plan is made.
     pub(super) fn check_plan(
         &self,
         state: &State,
@@ -59,8 +64,8 @@ impl MinimumChecker {
                 })
                 .map(|other| other.to_string())
                 .collect();
-            // Only a rollout may take more at a time, and only if its service says so.
-            let policy = state.services.get(&slot.service).and_then(|service| service.spec.update);
+            // Only a rollout may stop several instances at once, and only if the service's update policy allows it.
+            let policy = state.services.get(&slot.service).and_then(|service| service.spec.extras.update);
             let may_miss =
                 policy.filter(|_| state.running_rollout(&slot.service).is_some()).map_or(1, |it| it.parallel);
             if missing.len() >= may_miss as usize {
@@ -77,7 +82,8 @@ impl MinimumChecker {
         Ok(())
     }
 
-    /// Does it run, or did it until so recently that the report of its end may be on its way?
+    /// True if the slot has a ready process, or had one so recently that the report of its exit may still be in
+    /// transit.
     fn has_run_lately(&self, slot: &SlotId, leader: &SimHost, hosts: &[SimHost], now_us: u64) -> bool {
         let ended = self.0.get(slot).and_then(|clocks| clocks.get(leader.index));
         let lately = ended.is_some_and(|(boots, at)| {
@@ -92,14 +98,14 @@ fn attentive_clock(host: &SimHost, now_us: u64) -> BootMs {
     BootMs(host.clock_at(now_us).0.saturating_sub(host.unnoticed_pauses.0))
 }
 
-/// Does this plan write down that the work of a slot has ended?
+/// True if this plan records that the slot's work has finished.
 fn is_finished_by(plan: &Plan, slot: &SlotId) -> bool {
     plan.commands.iter().any(|command| {
         matches!(command, Command::RecordRunEnd { slot: ended, verdict: RunVerdict::Finished, .. } if ended == slot)
     })
 }
 
-/// What the leader has heard of the service's instances, for whoever looks for the cause.
+/// Describes the leader's reports of the service's instances, for the violation message.
 fn describe_reports(observed: &Observed, slot: &SlotId) -> String {
     let reports = observed.nodes.iter().flat_map(|(node, heard)| {
         let slots = heard.report.slots.iter().filter(|(other, _)| other.service == slot.service);
@@ -138,7 +144,7 @@ fn processes_of<'a>(
     all.filter(move |(_, process)| process.slot == *slot)
 }
 
-/// Has the claim's process answered its health check for so long that everybody could know, and is nothing ending it?
+/// True if the claim's process has been healthy long enough for the leader to know, and is not being stopped.
 fn has_long_been_healthy(slot: &SlotId, token: Token, hosts: &[SimHost], now_us: u64) -> bool {
     processes_of(slot, hosts).any(|(host, process)| {
         let run = host.guard_state.registry.get(slot).filter(|run| run.serial == process.serial);

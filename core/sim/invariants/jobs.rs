@@ -1,21 +1,25 @@
-//! Checks jobs by what their processes are told: a tick has one run and an attempt one process, runs overlap no more
-//! than their job allows, and nothing runs for a time before an edit. In the log, no time is passed over in silence.
+//! Checks the invariants of jobs, mostly from the environment variables that their processes receive.
+//!
+//! Each tick has one run and each attempt has one process. Runs overlap no more than the job allows, and nothing runs
+//! for a time before a schedule edit. In the log, every scheduled time is either run or recorded as missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::CheckResult;
-use super::evidence::EvidenceChecker;
-use crate::command::{Command, RunStep};
-use crate::event::{Event, EventRecord};
-use crate::ids::{Epoch, Revision, ServiceName, Token};
-use crate::sim::host::{SimHost, SimProcess};
-use crate::sim::jobs::JOBS;
-use crate::sim::raft_log::{SimLogEntry, SimPayload};
-use crate::state::State;
-use crate::units::{Millis, WallMs};
+use quorate_model::ids::{Epoch, Revision, ServiceName, Token};
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::State;
+use quorate_state::command::{Command, RunStep};
+use quorate_state::event::{Event, EventRecord};
 
-/// A job between two deletions or recoveries, which begin its numbers anew.
+use crate::ground_truth::CheckResult;
+use crate::host::SimHost;
+use crate::host::process::SimProcess;
+use crate::invariants::evidence::EvidenceChecker;
+use crate::jobs::JOBS;
+use crate::raft_log::SimLogEntry;
+
+/// One incarnation of a job. A deletion or a recovery starts a new one, in which run numbers restart.
 type JobLife = (ServiceName, Epoch, Option<Token>);
 
 #[derive(Default)]
@@ -23,14 +27,14 @@ pub(super) struct JobChecker {
     deletions: BTreeMap<ServiceName, BTreeSet<Token>>,
     /// Each change of a schedule, with its true time.
     edits: BTreeMap<ServiceName, BTreeMap<Token, WallMs>>,
-    /// The lowest and highest that any clock has had.
+    /// The lowest and highest offset that any wall clock has had.
     offsets_ms: (i64, i64),
     runs_by_tick: BTreeMap<(JobLife, String), String>,
     attempts: BTreeSet<(JobLife, [String; 3])>,
     next_times: BTreeMap<(ServiceName, Revision, WallMs), Option<WallMs>>,
 }
 
-/// Empty if it has none.
+/// The value of the process's `QUORATE_<name>` variable; empty if it is not set.
 fn read_variable(process: &SimProcess, name: &str) -> String {
     process
         .spec
@@ -41,7 +45,7 @@ fn read_variable(process: &SimProcess, name: &str) -> String {
 }
 
 pub(super) fn is_attempt(process: &SimProcess) -> bool {
-    process.spec.source_digest.is_some()
+    process.spec.extras.source_digest.is_some()
 }
 
 impl JobChecker {
@@ -69,8 +73,7 @@ impl JobChecker {
     }
 
     pub(super) fn check_ticks(&mut self, entry: &SimLogEntry) -> CheckResult {
-        let SimPayload::Proposals(proposals) = &entry.payload else { return Ok(()) };
-        for proposal in proposals.iter() {
+        for proposal in entry.proposals() {
             let Command::AdvanceRun(RunStep::Tick(tick)) = &proposal.command else { continue };
             let promised = tick
                 .from
@@ -107,14 +110,14 @@ impl JobChecker {
             ["TRIGGER", "ATTEMPT", "SHARDS", "SCHEDULED_AT"].map(|name| read_variable(process, name));
         let edit =
             self.edits.get(&process.slot.service).and_then(|all| all.range(..process.token).next_back());
-        // A run of which a part had started goes on.
+        // A run that had partly started before the edit may continue.
         let is_first_start = [trigger, attempt, shards] == ["schedule", "1", "1"];
         let Some((_, edited_at)) =
             edit.filter(|(token, _)| is_first_start && token.epoch == process.token.epoch)
         else {
             return Ok(());
         };
-        // A leader with a wrong clock has only readings, which may have been held up.
+        // A leader with a wrong clock relies on other nodes' clock readings, which may have been delayed.
         let slack =
             Millis(self.offsets_ms.0.unsigned_abs() + if self.offsets_ms == (0, 0) { 0 } else { 30_000 });
         let due =

@@ -1,11 +1,12 @@
 //! Checks that no node erases the last copy of a slot's newest writes, nor data that a slot has left behind, before an
 //! operator has given them up.
 
-use super::CheckResult;
-use super::data_history::DataHistory;
-use crate::ids::SlotId;
-use crate::sim::host::SimHost;
-use crate::sim::host::folders::SimFolder;
+use quorate_model::ids::SlotId;
+
+use crate::ground_truth::CheckResult;
+use crate::host::SimHost;
+use crate::host::folders::SimFolder;
+use crate::invariants::data_history::DataHistory;
 
 pub(super) fn check_erasure(
     history: &DataHistory,

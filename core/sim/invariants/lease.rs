@@ -1,15 +1,19 @@
-//! Checks that nothing starts without a live lease, except a crashed instance that may run without one, in place. Works
-//! the leases out a second time, from the heartbeats and answers that truly passed over the network.
+//! Checks that nothing starts without a live lease. The one exception is the in-place restart of a crashed instance
+//! that may run without a lease.
+//!
+//! The checker computes each lease independently, from the heartbeats and answers that crossed the network.
 
 use std::collections::BTreeMap;
 
-use super::{CheckResult, TrueEvent};
-use crate::effect::Isolation;
-use crate::ids::{LeaseEpoch, SlotId, Token};
-use crate::sim::CoverageEvent;
-use crate::sim::host::context::SimContext;
-use crate::sim::host::{SimHost, SimProcess};
-use crate::units::{BootMs, Millis};
+use quorate_model::effect::Isolation;
+use quorate_model::ids::{LeaseEpoch, SlotId, Token};
+use quorate_model::units::{BootMs, Millis};
+
+use crate::CoverageEvent;
+use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::process::SimProcess;
 
 /// How long a kill may take; the waits for silence allow for it.
 pub(super) const KILL_MARGIN: Millis = Millis(200);
@@ -20,11 +24,11 @@ struct TrackedLease {
     boots: u64,
     disk_number: u64,
     sent_heartbeats: BTreeMap<(u64, u64), (BootMs, bool)>,
-    /// Did both guard and twin answer when the heartbeat was sent that gave the lease?
+    /// True if guard and twin could both act when the heartbeat that earned the lease was sent.
     armed: bool,
-    /// When it would have ended at the latest by the terms before.
+    /// The latest time at which the lease would have expired under the previous terms.
     previous_valid_until: BootMs,
-    /// The terms by which it was last renewed.
+    /// The number of the terms of the last renewal.
     terms_number: u64,
     /// When the newest answered heartbeat was sent.
     newest_sent: BootMs,
@@ -35,8 +39,8 @@ struct TrackedLease {
 }
 
 impl TrackedLease {
-    /// When it ends as the guard has it. That may not have heard yet of the terms that end it sooner, or only just: what
-    /// it began by the older ones then takes its time to end.
+    /// The lease expiry that the guard enforces. The old expiry still applies if the guard has not received shorter
+    /// terms yet, or received them so recently that its kills are still in progress.
     fn held_until(&self, host: &SimHost, now_us: u64) -> BootMs {
         let is_behind = host.guard_state.terms_number < self.terms_number
             || now_us.saturating_sub(host.terms_taken_at_us) <= KILL_MARGIN.0 * 1_000;
@@ -45,6 +49,7 @@ impl TrackedLease {
 }
 
 /// The leases of all hosts.
+#[derive(Default)]
 pub(super) struct LeaseTracker(Vec<TrackedLease>);
 
 impl LeaseTracker {
@@ -58,8 +63,8 @@ impl LeaseTracker {
         Some(known.held_until(host, now_us)).filter(|until| *until > BootMs(0))
     }
 
-    /// Did both guard and twin answer when this boot's lease was asked for, or since? A node tells at once that it
-    /// is armed again, without waiting for its next heartbeat.
+    /// True if guard and twin could both act when this boot's lease was requested, or at any time since. A node reports
+    /// that it is armed again immediately, without waiting for its next heartbeat.
     pub(super) fn was_armed(&self, host: &SimHost) -> bool {
         let known = self.0.get(host.index).filter(|known| known.boots == host.boots);
         known.is_some_and(|known| known.armed || host.last_armed_at > known.newest_sent)
@@ -68,7 +73,7 @@ impl LeaseTracker {
     fn current_lease(&mut self, host: &SimHost) -> &mut TrackedLease {
         let known = &mut self.0[host.index];
         if known.disk_number != host.disk.number {
-            // With an empty disk it is another node, whose epochs start again.
+            // A host with an empty disk is a new node, so its lease epochs restart.
             (known.disk_number, known.epoch) = (host.disk.number, LeaseEpoch(0));
         }
         if known.boots != host.boots {
@@ -87,8 +92,8 @@ impl LeaseTracker {
         known
     }
 
-    pub(super) fn observe_event(&mut self, truth: &TrueEvent, hosts: &[SimHost], now_us: u64) {
-        match truth {
+    pub(super) fn observe_event(&mut self, event: &TrueEvent, hosts: &[SimHost], now_us: u64) {
+        match event {
             TrueEvent::HeartbeatSent { host, session, heartbeat, at, armed } => {
                 let known = self.current_lease(&hosts[*host]);
                 known.sent_heartbeats.insert((*session, *heartbeat), (*at, *armed));
@@ -98,7 +103,7 @@ impl LeaseTracker {
             }
             TrueEvent::LeaseAnswered { host, session, answer, .. } => {
                 let now = hosts[*host].clock_at(now_us);
-                // A lease whose epoch could not be stored never came into force: the guard was not told of it.
+                // A lease whose epoch could not be stored never took effect, because the guard did not receive it.
                 if hosts[*host].disk.lease_epoch != Some(answer.lease_epoch) {
                     return;
                 }
@@ -108,7 +113,7 @@ impl LeaseTracker {
                     return;
                 };
                 let until = sent + answer.terms.lease;
-                // The answer came after the end of the lease it would give, so it gives none.
+                // The answer arrived after its lease would have expired, so it grants no lease.
                 if until <= now {
                     return;
                 }
@@ -120,8 +125,8 @@ impl LeaseTracker {
                     }
                     let number = answer.terms.number;
                     if number > known.terms_number {
-                        // Newer terms may end the lease sooner, and more than one change may come before the guard
-                        // hears of any.
+                        // Newer terms may shorten the lease, and the terms may change several times before the guard
+                        // receives any of them.
                         known.previous_valid_until = known.previous_valid_until.max(known.valid_until);
                         (known.terms_number, known.valid_until) = (number, until);
                     }
@@ -146,7 +151,8 @@ impl LeaseTracker {
         let now = hosts[host].clock_at(ctx.now_us);
         self.current_lease(&hosts[host]);
         let until = self.valid_until(&hosts[host], ctx.now_us).unwrap_or_default();
-        // An engine may finish a start late. If no guard is there to stop it, the process runs until one is.
+        // An engine may complete a start late. If neither guard nor twin can act, the process runs until one of them
+        // can.
         if now < until || !hosts[host].can_hold_deadlines() {
             return Ok(());
         }

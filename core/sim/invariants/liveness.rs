@@ -1,21 +1,22 @@
 //! Checks that after the heal all placeable work runs and every operation ends. Compares the processes on the hosts
 //! with what the newest State wants.
 
-use crate::event::Event;
-use crate::ids::{NodeId, ServiceName, SlotId};
-use crate::level::FeatureLevel;
-use crate::plan_report::{Refusal, Subject, WaitCause};
-use crate::sim::host::SimHost;
-use crate::sim::host::context::SimContext;
-use crate::sim::host::node::SimNode;
-use crate::sim::world_setup::HOST_CAPACITY;
-use crate::spec::RestartWhen;
-use crate::state::{
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::RestartWhen;
+use quorate_state::event::Event;
+use quorate_state::plan_report::{Refusal, Subject, WaitCause};
+use quorate_state::{
     MigrationPhase, NodeRecord, OperationKind, OperationResult, RolloutStage, ServiceRecord, State,
     slot_range,
 };
 
-/// Is everything as it should be? If not, says what is missing.
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::node_memory::SimNode;
+use crate::world_setup::HOST_CAPACITY;
+
+/// Checks that the cluster has converged. The error says what is still missing.
 pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), String> {
     if let Some(down) = hosts.iter().find(|host| !host.powered_on || host.node.is_none() || host.node_frozen)
     {
@@ -29,7 +30,8 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
     let Some(leader) = leader else { return Err(format!("no leader: {}", describe_replicas(hosts))) };
     let state = &leader.state;
     if let Some(behind) = nodes.iter().find(|node| node.state.revision < state.revision) {
-        let (id, at) = (behind.replica.id, behind.state.revision);
+        let id = behind.replica.id;
+        let at = behind.state.revision;
         return Err(format!("replica {id} is at {at} of {}: {}", state.revision, describe_replicas(hosts)));
     }
     if let Some((node, _)) = state.nodes.iter().find(|(_, record)| record.is_lost()) {
@@ -39,7 +41,7 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
         operation.ended.is_none() && !is_waiting_for_room(state, leader, hosts, &operation.kind)
     });
     if let Some((id, operation)) = open {
-        let waits = leader.leader_memory.as_ref().map(|leading| leading.plan.waiting.clone());
+        let waits = leader.leader_memory.as_ref().map(|memory| memory.plan.waiting.clone());
         return Err(format!("operation {id} has not ended: {:?}; waiting: {waits:?}", operation.kind));
     }
     for (slot, record) in state.slots.iter() {
@@ -56,9 +58,9 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
     check_wanted_slots(state, leader, hosts, ctx)
 }
 
-/// How far every replica is, for whoever looks for the cause.
+/// Describes the progress of every replica, for the violation message.
 fn describe_replicas(hosts: &[SimHost]) -> String {
-    let stands = |host: &SimHost| {
+    let describe_host = |host: &SimHost| {
         let log = &host.disk.log;
         let node = host.node.as_ref().map(|node| {
             let replica = &node.replica;
@@ -75,7 +77,7 @@ fn describe_replicas(hosts: &[SimHost]) -> String {
             log.newest_membership()
         )
     };
-    hosts.iter().map(stands).collect::<Vec<_>>().join("; ")
+    hosts.iter().map(describe_host).collect::<Vec<_>>().join("; ")
 }
 
 fn check_wanted_slots(
@@ -97,12 +99,12 @@ fn check_wanted_slots(
             }
             let subject = Subject::Slot(slot.clone());
             let why = || {
-                leader.leader_memory.as_ref().and_then(|leading| leading.plan.waiting.get(&subject).cloned())
+                leader.leader_memory.as_ref().and_then(|memory| memory.plan.waiting.get(&subject).cloned())
             };
             let record = state.slots.get(&slot);
             let claims = record.map_or(&[][..], |record| record.claims.as_slice());
             let [claim] = claims else {
-                // A slot without room is not placeable, as its waiting line says.
+                // A slot that fits on no node is not placeable, and the planner reports that.
                 if claims.is_empty() && has_no_room(state, leader, hosts, &slot) {
                     continue;
                 }
@@ -113,10 +115,10 @@ fn check_wanted_slots(
                 let mut processes = host.processes.iter();
                 processes.any(|p| p.slot == slot && p.token == claim.token && ctx.now_us >= p.ready_us)
             });
-            // Work stays where it ended if the cluster cannot remember that it is done, or if the version that was to
-            // replace it is held back.
+            // Finished work keeps its claim if the feature level cannot record that it is done, or if the version that
+            // should replace it is held back.
             let policy = service.spec_of(claim.version).restart.when;
-            let has_ended = (state.level < FeatureLevel(4) || claim.version < service.version)
+            let has_ended = (state.level < FeatureLevel::RUN_ENDS || claim.version < service.version)
                 && policy != RestartWhen::Always
                 && why().is_some_and(|lines| {
                     lines.iter().any(|line| matches!(line.cause, WaitCause::Ended { .. }))
@@ -132,8 +134,8 @@ fn check_wanted_slots(
     Ok(())
 }
 
-/// Is an operation waiting for room that no node has? An instance may have to leave its node, or may not stop while
-/// another instance of its service has no place.
+/// True if an operation waits for capacity that no node has. Either an instance has to leave its node, or it may not
+/// stop while another instance of its service cannot be placed.
 fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind: &OperationKind) -> bool {
     let without_room = |service: &ServiceName| {
         let wanted = 0..state.services.get(service).map_or(0, ServiceRecord::wanted_count);
@@ -147,7 +149,7 @@ fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind:
     match kind {
         OperationKind::Drain(drain) => {
             let leaving = state.nodes.get(&drain.node).is_some_and(|record| record.leaving);
-            // What a broken version was to replace stays where it is until an operator acts.
+            // Instances that a broken version should have replaced stay in place until an operator acts.
             let held_back = |service: &ServiceName| {
                 has_failed_rollout(state, service) || has_lost_rollout(state, service)
             };
@@ -162,7 +164,7 @@ fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind:
                 .filter(|(_, it)| queued.is_some_and(|own| own.first_of_group == it.first_of_group));
             without_room(&rollout.service) || group.any(|(other, _)| without_room(other))
         }
-        // A drain has it wait; one that was asked for by itself ends.
+        // A migration that belongs to a drain waits for capacity; a standalone migration ends instead.
         OperationKind::Migration(migration) => {
             migration.parent.is_some()
                 && migration.phase == MigrationPhase::Planned
@@ -172,17 +174,18 @@ fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind:
     }
 }
 
-/// Before level 5, a service that was stopped in the middle of a rollout and started again kept what still ran of the
-/// older version.
+/// True if the service lost its rollout. Before level 5, a service that was stopped during a rollout and started again
+/// kept its remaining instances of the older version.
 fn has_lost_rollout(state: &State, service: &ServiceName) -> bool {
     let version = state.services.get(service).map(|service| service.version);
     // Raising the level afterwards does not bring that rollout back.
     let raised = state
         .events
         .iter()
-        .find(|record| matches!(record.event, Event::LevelRaised(level) if level >= FeatureLevel(5)));
-    let is_early =
-        |revision| state.level < FeatureLevel(5) || raised.is_some_and(|raised| revision <= raised.revision);
+        .find(|record| matches!(record.event, Event::LevelRaised(level) if level >= FeatureLevel::TOKENS));
+    let is_early = |revision| {
+        state.level < FeatureLevel::TOKENS || raised.is_some_and(|raised| revision <= raised.revision)
+    };
     let mut stops =
         state.events.iter().filter(|record| record.event == Event::ServiceStopped(service.clone()));
     let mut claims = state.slots.range(slot_range(service)).flat_map(|(_, record)| &record.claims);
@@ -190,7 +193,7 @@ fn has_lost_rollout(state: &State, service: &ServiceName) -> bool {
         && claims.any(|claim| Some(claim.version) < version && is_early(claim.since))
 }
 
-/// Did the newest version of a service turn out not to live?
+/// True if the rollout of the service's newest version failed.
 fn has_failed_rollout(state: &State, service: &ServiceName) -> bool {
     let version = state.services.get(service).map(|service| service.version);
     state.operations.values().any(|operation| {
@@ -202,9 +205,9 @@ fn has_failed_rollout(state: &State, service: &ServiceName) -> bool {
     })
 }
 
-/// Does the planner say that no node fits, and is it right? Each refusal is compared with what truly runs.
+/// True if the planner reports that no node fits the slot, and each refusal is confirmed by what runs on the hosts.
 fn has_no_room(state: &State, leader: &SimNode, hosts: &[SimHost], slot: &SlotId) -> bool {
-    let waiting = leader.leader_memory.as_ref().map(|leading| &leading.plan.waiting);
+    let waiting = leader.leader_memory.as_ref().map(|memory| &memory.plan.waiting);
     let lines = waiting.and_then(|waiting| waiting.get(&Subject::Slot(slot.clone())));
     let fits_nowhere = |cause: &WaitCause| match cause {
         WaitCause::NoNodeFits { refusals } => {
@@ -224,7 +227,8 @@ fn is_refusal_true(
 ) -> bool {
     let Some(record) = state.nodes.get(node) else { return false };
     let Some(host) = hosts.iter().find(|host| host.name == *node) else { return false };
-    // What waits for its next start needs its room too, and so does finished work at a level where it keeps its claim.
+    // An instance that waits to restart also reserves capacity, as does finished work at a level where it keeps its
+    // claim.
     let others = || {
         let running = host.processes.iter().map(|process| &process.slot);
         running.chain(state.claims_on_node(node).map(|(other, _)| other)).filter(|other| *other != slot)
@@ -279,9 +283,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::sim::SimOptions;
-    use crate::sim::script::{ClusterShape, Script};
-    use crate::sim::world::SimWorld;
+    use crate::SimOptions;
+    use crate::script::{ClusterShape, Script};
+    use crate::world::SimWorld;
 
     #[test]
     fn a_claim_without_a_process_keeps_its_siblings_off_that_node_alone() {

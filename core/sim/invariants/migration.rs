@@ -4,13 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::evidence::EvidenceChecker;
-use super::{CheckResult, TrueEvent};
-use crate::event::{Event, EventRecord};
-use crate::ids::{OperationId, SlotId, Token};
-use crate::sim::host::{SimHost, SimProcess};
-use crate::sim::invariants::one_instance;
-use crate::state::{MigrationPhase, MigrationRecord, OperationKind, State};
+use quorate_model::ids::{OperationId, SlotId, Token};
+use quorate_state::event::{Event, EventRecord};
+use quorate_state::{MigrationPhase, MigrationRecord, OperationKind, State};
+
+use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::host::SimHost;
+use crate::host::process::SimProcess;
+use crate::invariants::evidence::EvidenceChecker;
+use crate::invariants::one_instance;
 
 /// Where each host last fetched each operation's state from, and which copies it installed.
 #[derive(Default)]
@@ -19,7 +21,8 @@ pub(super) struct MigrationChecker {
     installed_state: BTreeMap<(usize, SlotId, Token), (OperationId, u64)>,
     /// Staged copies that were installed: from then on the slot's own folder is the newest.
     installed_copies: BTreeSet<(usize, OperationId)>,
-    /// After a recovery a start of the history before may still come, and its operation's number may be another's now.
+    /// True after a recovery. A start from the previous history may still arrive, and its operation id may have been
+    /// reused.
     has_forked: bool,
 }
 
@@ -28,8 +31,8 @@ impl MigrationChecker {
         Self { has_forked: true, ..Self::default() }
     }
 
-    pub(super) fn observe_event(&mut self, truth: &TrueEvent) {
-        match truth {
+    pub(super) fn observe_event(&mut self, event: &TrueEvent) {
+        match event {
             TrueEvent::StateFetched { from, to, operation } => {
                 self.fetched_from.insert((*to, *operation), *from);
             }
@@ -41,7 +44,7 @@ impl MigrationChecker {
         }
     }
 
-    /// Checks that a process which starts from moved state has all that its source had.
+    /// Checks that a process that starts from migrated state has all the writes that its source had.
     pub(super) fn check_start(
         &mut self,
         host: usize,
@@ -54,7 +57,7 @@ impl MigrationChecker {
         else {
             return Ok(());
         };
-        // A host that was paused with its clock begins what was granted long ago: only fencing from outside covers that.
+        // A host whose clock was paused may start a long-outdated grant. Only external fencing prevents that.
         if hosts[host].may_hold_paused_lease(now_us) {
             return Ok(());
         }
@@ -65,7 +68,8 @@ impl MigrationChecker {
             }
             return Err(format!("{} starts on host {host} from state that was never fetched", process.slot));
         };
-        // Its disk was overwritten since with a copy of another host's, which tells nothing of what it had.
+        // The source's disk has since been overwritten with a copy of another host's disk, so its former state is
+        // unknown.
         if source.disk.machine != source.machine_id() {
             return Ok(());
         }
@@ -92,11 +96,11 @@ pub(super) fn check_migration_end(
     excused: &[usize],
 ) -> CheckResult {
     for record in events {
-        let Event::OperationEnded { operation, well, .. } = &record.event else { continue };
+        let Event::OperationEnded { operation, well: succeeded, .. } = &record.event else { continue };
         let Some(OperationKind::Migration(moved)) = state.operations.get(operation).map(|it| &it.kind) else {
             continue;
         };
-        check_single_owner(state, moved, *well)?;
+        check_single_owner(state, moved, *succeeded)?;
         let all = hosts.iter().flat_map(|host| host.processes.iter().map(|process| (host.index, process)));
         for (host, process) in all.filter(|(_, process)| process.slot == moved.slot) {
             one_instance::check_single_instance(host, process, hosts, evidence, excused)
@@ -106,11 +110,12 @@ pub(super) fn check_migration_end(
     Ok(())
 }
 
-/// A successful migration leaves the slot to the target, under the token that it was granted, or else its data.
-fn check_single_owner(state: &State, moved: &MigrationRecord, well: bool) -> CheckResult {
+/// Checks that an exclusive slot has at most one claim, and that after a successful migration the target holds the
+/// claim (or the data, if only data were moved).
+fn check_single_owner(state: &State, moved: &MigrationRecord, succeeded: bool) -> CheckResult {
     let exclusive = state.services.get(&moved.slot.service).is_some_and(|service| service.exclusive);
     let claims = state.slots.get(&moved.slot).map_or(&[][..], |slot| slot.claims.as_slice());
-    // Several claims found after a recovery are not the migration's fault: they are told to stop, or wait for a report.
+    // Multiple claims found by a recovery are not the migration's fault. They are being stopped, or await a report.
     let recovered = state.cluster.recovery.as_ref().map(|recovery| recovery.epoch);
     let granted_since = claims.iter().any(|claim| recovered.is_none_or(|epoch| claim.token.epoch >= epoch));
     if exclusive && claims.len() > 1 && granted_since {
@@ -121,9 +126,10 @@ fn check_single_owner(state: &State, moved: &MigrationRecord, well: bool) -> Che
     } else {
         claims.iter().any(|claim| Some(&claim.node) == moved.target.as_ref())
     };
-    // An inventory may end the claim of a move that was about to end: the target has had later orders for the slot.
+    // An inventory may end the claim of a nearly finished migration, if the target has seen a higher token for the
+    // slot.
     let is_recovering = state.open_recovery().is_some();
-    if well && moved.phase == MigrationPhase::Done && !at_target && !is_recovering {
+    if succeeded && moved.phase == MigrationPhase::Done && !at_target && !is_recovering {
         return Err(format!("{} is not with {:?} as its move ends well", moved.slot, moved.target));
     }
     Ok(())

@@ -1,5 +1,6 @@
-//! What must never be broken, with one file for each invariant. Judged by what truly happens on the simulated hosts;
-//! State is used only where the invariant is about State.
+//! The simulator's invariants, one per file.
+//!
+//! Checkers examine what really happens on the simulated hosts. They use State only if the invariant is about State.
 
 mod acknowledged;
 mod agreement;
@@ -25,79 +26,30 @@ mod one_fence;
 mod one_instance;
 mod parts;
 mod preemption;
+mod recent_past;
+mod view_catalogue;
+mod view_countdowns;
+mod view_data;
+mod view_health;
+mod view_quorum;
+mod view_stops;
+mod views;
 
-use std::sync::Arc;
+use quorate_model::ids::{Revision, Token};
 
-use super::CoverageEvent;
-use super::host::{SimHost, SimProcess};
-use super::operator::OperatorRequest;
-use super::scenario::node_name;
-use crate::command::{Command, Proposal};
-use crate::event::EventRecord;
-use crate::ids::{Epoch, OperationId, Revision, SlotId, Token};
-use crate::lease::LeaseAnswer;
-use crate::observation::{ExitKind, NodeReport, Observed};
-use crate::plan_report::Plan;
-use crate::sim::host::context::{LogHistory, SimContext};
-use crate::sim::host::folders::SimFolder;
-use crate::sim::raft_log::SimLogEntry;
-use crate::state::{Answer, State};
-use crate::units::BootMs;
-
-/// What truly happened.
-#[derive(Debug)]
-pub(super) enum TrueEvent {
-    /// A process started.
-    Spawned { host: usize, process: SimProcess },
-    /// A staged copy became a slot's state.
-    StateInstalled { host: usize, slot: SlotId, token: Token, operation: OperationId, content: u64 },
-    /// A state folder was read for a migration.
-    StateFetched { from: usize, to: usize, operation: OperationId },
-    /// A node erased a folder that it had put aside.
-    FolderErased { host: usize, slot: SlotId, folder: SimFolder },
-    /// An entry became part of the history that goes on, and left this State.
-    Committed { state: Box<State>, entry: SimLogEntry, events: Vec<Arc<EventRecord>> },
-    /// A process ended; without a reason, together with its host.
-    Ended { host: usize, process: SimProcess, end: Option<ExitKind> },
-    /// A node process sent a heartbeat. `armed`: did both guard and twin answer then?
-    HeartbeatSent { host: usize, session: u64, heartbeat: u64, at: BootMs, armed: bool },
-    /// An answer reached the process that sent the heartbeat.
-    LeaseAnswered { host: usize, by: usize, session: u64, answer: LeaseAnswer },
-    /// A replica applied an entry.
-    Applied {
-        host: usize,
-        /// The history to which the replica belongs.
-        history: LogHistory,
-        /// The epoch of tokens after it.
-        epoch: Epoch,
-        revision: Revision,
-        hash: u64,
-        entry: SimLogEntry,
-        events: Vec<Arc<EventRecord>>,
-        /// State after it, if an operation ended or an inventory was taken.
-        state: Option<Box<State>>,
-    },
-    /// The log continued as another history from its entries up to `kept`; later ones are lost. The entries between
-    /// them and the recovery, at `at`, were never known to be committed: no node ever stops at one of them.
-    Forked { kept: Revision, at: Revision, history: LogHistory },
-    /// A leader made a plan.
-    Planned(Box<(State, Observed, Plan)>),
-    /// The planner's proposal was refused, and why.
-    Refused(Box<Proposal>, String),
-    /// The planner's proposal was accepted.
-    Accepted(Box<Command>),
-    /// A leader cut a part of its State for the agent that had sent this report.
-    PartSent { whole: Arc<State>, part: Arc<State>, report: Box<NodeReport> },
-    /// A client got an answer; `first` is its earlier answer to the same request.
-    Answered { ask: usize, first: Option<Answer>, answer: Answer },
-}
+use crate::CoverageEvent;
+use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::messages::SimMessage;
+use crate::host::process::SimProcess;
+use crate::operator::OperatorRequest;
+use crate::scenario::node_name;
 
 const SAME_AS_FULL_PASS: &str = "working_by_changes_equals_a_full_pass";
 
-/// Says what was broken, if anything was.
-type CheckResult = Result<(), String>;
-
 /// All checkers.
+#[derive(Default)]
 pub(super) struct InvariantCheckers {
     agreement: agreement::AgreementChecker,
     lease: lease::LeaseTracker,
@@ -112,9 +64,10 @@ pub(super) struct InvariantCheckers {
     jobs: jobs::JobChecker,
     data: data_history::DataHistory,
     full_pass: full_pass::FullPassChecker,
-    /// The revisions that the last recovery certainly keeps, and where the recovery itself is.
+    views: views::ViewJudge,
+    /// The last revision that the last recovery is certain to keep, and the revision of the recovery itself.
     last_fork: (Revision, Revision),
-    /// The only invariant that is judged, if a test says so.
+    /// If set by a test, the only invariant that is checked.
     only_invariant: Option<&'static str>,
 }
 
@@ -124,46 +77,35 @@ type InvariantBreach = (&'static str, String);
 impl InvariantCheckers {
     pub(super) fn new(hosts: &[SimHost], only: Option<&'static str>) -> Self {
         Self {
-            agreement: agreement::AgreementChecker::default(),
             lease: lease::LeaseTracker::new(hosts.len()),
-            evidence: evidence::EvidenceChecker::default(),
-            migration: migration::MigrationChecker::default(),
-            acknowledged: acknowledged::AcknowledgedChecker::default(),
-            no_livelock: no_livelock::LivelockChecker::default(),
-            minimum: healthy_minimum::MinimumChecker::default(),
-            fence_attempts: one_fence::FenceAttemptChecker::default(),
-            critical: critical::CriticalChecker::default(),
-            finished_work: finished_work::FinishedWorkChecker::default(),
-            full_pass: full_pass::FullPassChecker::default(),
-            jobs: jobs::JobChecker::default(),
-            data: data_history::DataHistory::default(),
-            last_fork: (Revision(0), Revision(0)),
+            views: views::ViewJudge::new(hosts.len()),
             only_invariant: only,
+            ..Self::default()
         }
     }
 
-    fn name_breach(&self, name: &'static str, judgement: CheckResult) -> Result<(), InvariantBreach> {
-        match judgement {
+    fn name_breach(&self, name: &'static str, result: CheckResult) -> Result<(), InvariantBreach> {
+        match result {
             Err(detail) if self.only_invariant.is_none_or(|only| only == name) => Err((name, detail)),
             Err(_) | Ok(()) => Ok(()),
         }
     }
 
-    /// Gives an event to all checkers.
+    /// Passes an event to all checkers.
     pub(super) fn check_event(
         &mut self,
-        truth: &TrueEvent,
+        event: &TrueEvent,
         hosts: &[SimHost],
         ctx: &mut SimContext,
     ) -> Result<(), InvariantBreach> {
-        let agreed = self.agreement.check_event(truth);
+        let agreed = self.agreement.check_event(event);
         self.name_breach("equal_revision_means_equal_state_hash", agreed)?;
-        match truth {
-            // Each commit is judged once, when the first replica applies it.
+        match event {
+            // Each commit is checked once, when the first replica applies it.
             TrueEvent::Applied { revision, history, .. }
                 if self.agreement.newly_applied() == Some(*revision) && *history == ctx.current_history =>
             {
-                self.check_commit(truth, hosts, ctx)?;
+                self.check_commit(event, hosts, ctx)?;
             }
             TrueEvent::Spawned { host, process } => self.check_start(*host, process, hosts, ctx)?,
             TrueEvent::Ended { host, process, end } => {
@@ -190,10 +132,10 @@ impl InvariantCheckers {
                     parts::check_part(whole, part, report),
                 )?;
             }
-            TrueEvent::Planned(seen) => {
-                let (state, observed, plan) = seen.as_ref();
-                let said = explained::check_explanations(state, observed, plan);
-                self.name_breach("everything_that_does_not_run_says_why", said)?;
+            TrueEvent::Planned(planned) => {
+                let (state, observed, plan) = planned.as_ref();
+                let explanations = explained::check_explanations(state, observed, plan);
+                self.name_breach("everything_that_does_not_run_says_why", explanations)?;
                 self.name_breach(
                     "one_fence_for_each_target_at_a_time",
                     one_fence::check_single_fence(state),
@@ -203,12 +145,12 @@ impl InvariantCheckers {
                 self.name_breach("one_fence_for_each_target_at_a_time", alone)?;
                 let downward = preemption::check_preemptions(state, observed, plan, ctx);
                 self.name_breach("preemption_is_only_downward", downward)?;
-                // What runs in a cell is on none of this world's hosts.
+                // Instances in a cell run on none of this world's hosts, so the checker would count them as missing.
                 if !ctx.has_cell {
                     let kept = self.minimum.check_plan(state, observed, plan, hosts, ctx.now_us);
                     self.name_breach("an_operation_never_breaks_a_minimum", kept)?;
                 }
-                // Planted bugs change plans, and each is there for a checker of its own to find.
+                // Planted bugs change plans, and each bug must be found by its own checker, not by this one.
                 if !ctx.has_planted_bugs() || self.only_invariant == Some(SAME_AS_FULL_PASS) {
                     let same = self.full_pass.check_plan(state, observed, plan);
                     self.name_breach(SAME_AS_FULL_PASS, same)?;
@@ -216,31 +158,37 @@ impl InvariantCheckers {
             }
             _ => {}
         }
-        let kept = self.acknowledged.check_event(truth);
+        let kept = self.acknowledged.check_event(event);
         self.name_breach("acknowledged_commands_are_never_lost", kept)?;
-        let possible = self.no_livelock.check_event(truth);
+        let possible = self.no_livelock.check_event(event);
         self.name_breach("the_plan_asks_for_what_is_possible", possible)?;
-        self.lease.observe_event(truth, hosts, ctx.now_us);
-        self.migration.observe_event(truth);
-        self.data.observe_event(truth, hosts, ctx.now_us);
-        self.minimum.observe_event(truth, hosts, ctx.now_us);
-        self.fence_attempts.observe_event(truth, ctx.now_us);
+        self.lease.observe_event(event, hosts, ctx.now_us);
+        self.migration.observe_event(event);
+        self.data.observe_event(event, hosts, ctx.now_us);
+        self.minimum.observe_event(event, hosts, ctx.now_us);
+        self.fence_attempts.observe_event(event, ctx.now_us);
+        self.views.past.observe_event(event, ctx.now_us);
         Ok(())
+    }
+
+    /// Notes a message that has crossed the network.
+    pub(super) fn observe_message(&mut self, from: usize, to: &SimHost, message: &SimMessage, now_us: u64) {
+        self.views.past.observe_message(from, to, message, now_us);
     }
 
     fn check_commit(
         &mut self,
-        truth: &TrueEvent,
+        event: &TrueEvent,
         hosts: &[SimHost],
         ctx: &mut SimContext,
     ) -> Result<(), InvariantBreach> {
-        let TrueEvent::Applied { events, revision, epoch, state, entry, .. } = truth else { return Ok(()) };
+        let TrueEvent::Applied { events, revision, epoch, state, entry, .. } = event else { return Ok(()) };
         event_coverage::count_events(ctx, events);
         self.finished_work.observe_commit(entry, events);
         let at = Token { epoch: *epoch, revision: *revision };
         self.critical.observe_commit(at, events);
-        // Entries that nobody knew to be committed come with the recovery after them. Nobody acts on them before all
-        // nodes are unheard again.
+        // Entries that were not known to be committed are applied together with the recovery that follows them. No node
+        // acts on them before the recovery has marked all nodes as lost.
         let (kept, begun) = self.last_fork;
         let is_replay = *revision > kept && *revision < begun;
         self.jobs.observe_deletions(at, events);
@@ -263,7 +211,7 @@ impl InvariantCheckers {
             let owned = migration::check_migration_end(events, state, hosts, &self.evidence, &excused);
             self.name_breach("a_migration_ends_with_one_owner", owned)?;
         }
-        let lost = self.acknowledged.observe_commit(truth);
+        let lost = self.acknowledged.observe_commit(event);
         self.name_breach("acknowledged_commands_are_never_lost", lost)
     }
 
@@ -278,7 +226,8 @@ impl InvariantCheckers {
         let alone = one_instance::check_single_instance(host, process, hosts, &self.evidence, &excused);
         if alone == Ok(true) {
             ctx.count_event(CoverageEvent::ResidualRuns);
-            let (slot, here) = (&process.slot, node_name(host));
+            let slot = &process.slot;
+            let here = node_name(host);
             for (other, _) in one_instance::duplicate_processes(host, process, hosts) {
                 let there = node_name(other);
                 ctx.tell_story(
@@ -318,6 +267,7 @@ impl InvariantCheckers {
     /// Checks one host; called at short intervals.
     pub(super) fn check_host(&mut self, host: &SimHost, ctx: &SimContext) -> Result<(), InvariantBreach> {
         self.jobs.observe_clock(host);
+        self.views.past.observe_host(host, ctx.now_us);
         let dead = deadline::check_deadlines(host, self.lease.valid_until(host, ctx.now_us), ctx);
         self.name_breach("what_lost_its_lease_is_dead_by_its_deadline", dead)
     }
@@ -326,20 +276,20 @@ impl InvariantCheckers {
         excused_hosts::excused_hosts(hosts, &self.lease, now_us)
     }
 
-    /// After the heal: does everything run that should?
+    /// Checks, after the heal, that all wanted work runs.
     pub(super) fn check_liveness(&self, hosts: &[SimHost], ctx: &SimContext) -> Result<(), String> {
         liveness::check_liveness(hosts, ctx)
     }
 
-    /// Checks what can only be judged at the end of a run.
+    /// Runs the checks that are possible only at the end of a run.
     pub(super) fn check_final_logs(
         &self,
         hosts: &[SimHost],
-        asks: &[OperatorRequest],
+        requests: &[OperatorRequest],
     ) -> Result<(), InvariantBreach> {
         self.name_breach(
             "acknowledged_commands_are_never_lost",
-            self.acknowledged.check_final_logs(hosts, asks),
+            self.acknowledged.check_final_logs(hosts, requests),
         )
     }
 }

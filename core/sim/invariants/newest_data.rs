@@ -1,11 +1,12 @@
 //! Checks that no instance starts without the newest writes of its slot, unless `state.max_loss` or an operator's entry
 //! in the log allowed that.
 
-use super::CheckResult;
-use super::data_history::DataHistory;
-use crate::sim::CoverageEvent;
-use crate::sim::host::context::SimContext;
-use crate::sim::host::{SimHost, SimProcess};
+use crate::CoverageEvent;
+use crate::ground_truth::CheckResult;
+use crate::host::SimHost;
+use crate::host::context::SimContext;
+use crate::host::process::SimProcess;
+use crate::invariants::data_history::DataHistory;
 
 pub(super) fn check_start(
     history: &DataHistory,

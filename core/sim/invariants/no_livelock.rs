@@ -2,20 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use super::{CheckResult, TrueEvent};
-use crate::command::Command;
+use quorate_state::command::Command;
 
-/// After so many refusals in a row, the planner and `apply` disagree on a rule; fewer are a race.
+use crate::ground_truth::{CheckResult, TrueEvent};
+
+/// This many consecutive refusals mean that the planner and `apply` disagree on a rule. Fewer can result from a race.
 const MAX_REFUSALS: u32 = 25;
 
-/// How often each command was refused since it was last accepted. What changes from one try to the next, such as a
-/// running time, does not make it another command.
+/// How often each command was refused since it was last accepted. Fields that change between retries, such as an
+/// elapsed time, are ignored when commands are compared.
 #[derive(Default)]
 pub(super) struct LivelockChecker(BTreeMap<String, u32>);
 
 impl LivelockChecker {
-    pub(super) fn check_event(&mut self, truth: &TrueEvent) -> CheckResult {
-        let (proposal, why) = match truth {
+    pub(super) fn check_event(&mut self, event: &TrueEvent) -> CheckResult {
+        let (proposal, why) = match event {
             TrueEvent::Refused(proposal, why) => (proposal, why),
             TrueEvent::Accepted(command) if !self.0.is_empty() => {
                 self.0.remove(&describe_request(command));
@@ -32,7 +33,7 @@ impl LivelockChecker {
     }
 }
 
-/// What a command of the planner asks for, and of whom.
+/// The action and subject of a planner command, used as its key.
 fn describe_request(command: &Command) -> String {
     match command {
         Command::Grant { slot, node, .. } => format!("grant {slot} to {node}"),

@@ -1,34 +1,35 @@
-//! Checks that at most one fencing runs against each target: one operation in State, and one attempt in truth, for as
-//! long as the node that makes it is heard.
+//! Checks that each target is fenced at most once at a time: one operation in State, and one real attempt for as long
+//! as the leader hears the node that makes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckResult, TrueEvent};
-use crate::command::{Command, OperationStep};
-use crate::plan_report::Plan;
-use crate::sim::host::SimHost;
-use crate::state::{OperationKind, State};
+use quorate_state::command::{Command, OperationStep};
+use quorate_state::plan_report::Plan;
+use quorate_state::{OperationKind, State};
+
+use crate::ground_truth::{CheckResult, TrueEvent};
+use crate::host::SimHost;
 
 /// A node is heard if an answered heartbeat of it was sent within this time: the shortest heartbeat interval, in true
 /// microseconds.
 const HEARD_US: u64 = 100_000;
 
-/// What tells whether the node that makes an attempt is heard.
+/// Tracks whether the leader hears the node that makes a fencing attempt.
 #[derive(Default)]
 pub(super) struct FenceAttemptChecker {
     /// The newest heartbeat of each host: its session and number, and when it was sent.
     sent: BTreeMap<usize, ((u64, u64), u64)>,
-    /// Which leader last answered each host, and when the answered heartbeat was sent. When the answer came says
-    /// nothing: a node that wakes up reads the answers to what it sent before it was frozen.
+    /// The leader that last answered each host, and when the answered heartbeat was sent. The answer's arrival time is
+    /// useless: a thawed node reads the answers to heartbeats that it sent before the freeze.
     answered: BTreeMap<usize, (usize, u64)>,
 }
 
 impl FenceAttemptChecker {
-    pub(super) fn observe_event(&mut self, truth: &TrueEvent, now_us: u64) {
-        if let TrueEvent::HeartbeatSent { host, session, heartbeat, .. } = truth {
+    pub(super) fn observe_event(&mut self, event: &TrueEvent, now_us: u64) {
+        if let TrueEvent::HeartbeatSent { host, session, heartbeat, .. } = event {
             self.sent.insert(*host, ((*session, *heartbeat), now_us));
         }
-        if let TrueEvent::LeaseAnswered { host, by, session, answer } = truth
+        if let TrueEvent::LeaseAnswered { host, by, session, answer } = event
             && let Some((newest, sent_us)) = self.sent.get(host)
             && *newest == (*session, answer.heartbeat)
         {
@@ -37,13 +38,13 @@ impl FenceAttemptChecker {
     }
 
     fn is_heard(&self, host: usize, leader: Option<usize>, now_us: u64) -> bool {
-        // One that wakes up may still take itself for the leader, and answer itself.
+        // A thawed node may still believe that it is the leader, and answer its own heartbeats.
         self.answered.get(&host).is_some_and(|(by, sent_us)| {
             now_us.saturating_sub(*sent_us) < HEARD_US && leader.is_none_or(|leader| leader == *by)
         })
     }
 
-    /// Checks that no plan orders another attempt while the last one is still being made.
+    /// Checks that no plan orders another attempt while the previous one is in progress.
     pub(super) fn check_plan(
         &self,
         (state, term): (&State, u64),
@@ -51,7 +52,7 @@ impl FenceAttemptChecker {
         hosts: &[SimHost],
         now_us: u64,
     ) -> CheckResult {
-        // What a leader plans that another has followed is never committed.
+        // The plan of a deposed leader is never committed.
         let leads = |host: &SimHost| host.node.as_ref().is_some_and(|node| node.replica.is_leader());
         if hosts.iter().any(|host| leads(host) && host.disk.log.term > term) {
             return Ok(());
@@ -68,13 +69,13 @@ impl FenceAttemptChecker {
             let Some((first, node)) = first.and_then(|host| Some((host, host.node.as_ref()?))) else {
                 continue;
             };
-            // Nothing is asked any more of a node that is committed lost.
-            let counts = state.nodes.get(&first.name).is_some_and(|record| !record.is_lost());
+            // An attempt by a node that has been declared lost no longer counts.
+            let is_alive = state.nodes.get(&first.name).is_some_and(|record| !record.is_lost());
             let heard = self.is_heard(first.index, leader.map(|leader| leader.index), now_us);
-            let is_made = node.fencing.iter().any(|made| {
+            let is_in_progress = node.fencing.iter().any(|made| {
                 made.operation == *operation && made.attempt == fence.attempt && made.outcome.is_none()
             });
-            if counts && heard && is_made && first.is_running() && !first.node_frozen {
+            if is_alive && heard && is_in_progress && first.is_running() && !first.node_frozen {
                 return Err(format!("{by} is to fence {} while {} still does", fence.node, first.name));
             }
         }
@@ -96,11 +97,12 @@ pub(super) fn check_single_fence(state: &State) -> CheckResult {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::{LeaseEpoch, NodeId, OperationId, Revision};
+    use quorate_model::lease::{LeaseAnswer, LeaseTerms};
+    use quorate_model::units::{BootMs, Millis, WallMs};
+    use quorate_state::{FencePhase, FenceRecord, Operation};
+
     use super::*;
-    use crate::ids::{LeaseEpoch, NodeId, OperationId, Revision};
-    use crate::lease::{LeaseAnswer, LeaseTerms};
-    use crate::state::{FencePhase, FenceRecord, Operation};
-    use crate::units::{BootMs, Millis, WallMs};
 
     fn fence(node: &str) -> Operation {
         let record = FenceRecord {

@@ -1,7 +1,8 @@
-//! Checks that no exclusive slot ever has two processes at the same true time, on whichever hosts.
+//! Checks that no exclusive slot ever has two processes at the same true time, on any hosts.
 
-use crate::sim::host::{SimHost, SimProcess};
-use crate::sim::invariants::evidence::EvidenceChecker;
+use crate::host::SimHost;
+use crate::host::process::SimProcess;
+use crate::invariants::evidence::EvidenceChecker;
 
 /// Checks a slot when a process of it starts. True if it runs twice and one of the two is excused. The spec of a
 /// simulated service says whether it is exclusive, so State is not needed.
@@ -13,16 +14,16 @@ pub(super) fn check_single_instance(
     excused: &[usize],
 ) -> Result<bool, String> {
     let mut residual = false;
-    for (twin_host, twin) in duplicate_processes(host, process, hosts) {
-        if evidence.is_excused_beside((twin_host, twin), process, excused)
-            || evidence.is_excused_beside((host, process), twin, excused)
+    for (twin_host, duplicate) in duplicate_processes(host, process, hosts) {
+        if evidence.is_excused_beside((twin_host, duplicate), process, excused)
+            || evidence.is_excused_beside((host, process), duplicate, excused)
         {
             residual = true;
             continue;
         }
         return Err(format!(
             "{}@{} runs on host {host} while @{} still runs on host {twin_host}",
-            process.slot, process.token, twin.token
+            process.slot, process.token, duplicate.token
         ));
     }
     Ok(residual)
@@ -34,10 +35,11 @@ pub(super) fn duplicate_processes<'a>(
     process: &SimProcess,
     hosts: &'a [SimHost],
 ) -> impl Iterator<Item = (usize, &'a SimProcess)> {
-    let (slot, serial) = (process.slot.clone(), process.serial);
+    let slot = process.slot.clone();
+    let serial = process.serial;
     let exclusive = process.spec.exclusive == Some(true);
     let all = hosts.iter().flat_map(|other| other.processes.iter().map(|process| (other.index, process)));
-    all.filter(move |(other, twin)| {
-        exclusive && twin.slot == slot && (twin.serial != serial || *other != host)
+    all.filter(move |(other, duplicate)| {
+        exclusive && duplicate.slot == slot && (duplicate.serial != serial || *other != host)
     })
 }

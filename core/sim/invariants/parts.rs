@@ -1,20 +1,25 @@
-//! Checks that an agent decides on its part as it would on the whole of State: exactly so for what it had reported, and
-//! with nothing else for what has come to its host since.
+//! Checks that an agent makes the same decisions from its part as it would from the whole State.
+//!
+//! For the slots and transfers that the agent had reported, the effects must be identical. For any that appeared on its
+//! host since, the part must produce no effect that the whole State would not.
 
-use super::CheckResult;
-use crate::ids::{OperationId, SlotId, Token};
-use crate::lease::Lease;
-use crate::observation::{NodeReport, SlotReport, TransferReport};
-use crate::reconcile::reconcile;
-use crate::state::State;
-use crate::units::BootMs;
+use quorate_model::ids::{OperationId, SlotId, Token};
+use quorate_model::lease::Lease;
+use quorate_model::observation::{NodeReport, SlotReport, TransferReport};
+use quorate_model::units::BootMs;
+use quorate_reconcile::reconcile;
+use quorate_state::State;
+
+use crate::ground_truth::CheckResult;
 
 pub(super) fn check_part(whole: &State, part: &State, report: &NodeReport) -> CheckResult {
     let Some(record) = whole.nodes.get(&report.node) else { return Ok(()) };
-    let (revision, terms) = (whole.revision, whole.cluster.settings.terms);
+    let revision = whole.revision;
+    let terms = whole.cluster.settings.terms;
     let lease = Lease { epoch: record.lease_epoch, valid_until: BootMs(1), revision, terms, expired: false };
     let decide = |state, report: &NodeReport| reconcile(state, report, Some(&lease), BootMs(0));
-    let (wanted, found) = (decide(whole, report), decide(part, report));
+    let wanted = decide(whole, report);
+    let found = decide(part, report);
     if wanted != found {
         return Err(format!("at revision {revision} {} would do {found:?}, and not {wanted:?}", report.node));
     }
@@ -28,7 +33,7 @@ pub(super) fn check_part(whole: &State, part: &State, report: &NodeReport) -> Ch
     }
 }
 
-/// As if every slot had left a folder on that host, and every operation a staging folder.
+/// Extends a report as if every slot had left a folder on the host, and every operation a staging folder.
 fn add_unreported_work(whole: &State, mut report: NodeReport) -> NodeReport {
     let idle = |slot: &SlotId| (slot.clone(), SlotReport { highest_token: Token::default(), instance: None });
     let slots: Vec<_> =

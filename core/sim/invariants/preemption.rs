@@ -1,17 +1,19 @@
-//! Checks that preemption only stops instances of lower priority, and only where that lets a more important one run:
-//! whatever is stopped although it is wanted makes room for a slot that then fits.
+//! Checks that preemption stops only instances of lower priority, and only if that lets a more important one run.
+//!
+//! Whenever a wanted instance is stopped without another reason, a slot of higher priority must fit afterwards.
 
 use std::collections::BTreeMap;
 
-use super::CheckResult;
-use crate::command::{Command, RunVerdict};
-use crate::ids::{NodeId, OperationId, SlotId, Token};
-use crate::observation::{Observed, SlotReport};
-use crate::plan_report::Plan;
-use crate::sim::CoverageEvent;
-use crate::sim::host::context::SimContext;
-use crate::spec::Resources;
-use crate::state::{Claim, DataReadiness, ServiceRecord, State};
+use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
+use quorate_model::observation::{InstancePhase, Observed, SlotReport};
+use quorate_model::spec::Resources;
+use quorate_state::command::{Command, RunVerdict};
+use quorate_state::plan_report::Plan;
+use quorate_state::{Claim, DataReadiness, ServiceRecord, State};
+
+use crate::CoverageEvent;
+use crate::ground_truth::CheckResult;
+use crate::host::context::SimContext;
 
 pub(super) fn check_preemptions(
     state: &State,
@@ -24,7 +26,7 @@ pub(super) fn check_preemptions(
         _ => None,
     });
     let stops: BTreeMap<(&SlotId, Token), Option<OperationId>> = stops.collect();
-    // What has finished, or fails on its node again and again, stops for a reason of its own.
+    // An instance that has finished, or keeps failing on its node, is stopped for that reason and not preempted.
     let leaves = |slot: &SlotId| {
         plan.commands.iter().any(|command| {
             matches!(command, Command::RecordRunEnd { slot: ended, verdict, .. }
@@ -35,7 +37,7 @@ pub(super) fn check_preemptions(
         stops.iter().filter(|((slot, _), operation)| operation.is_none() && !leaves(slot))
     {
         let Some((service, claim)) = preempted_claim(state, slot, *token) else { continue };
-        // Nothing starts under this claim any more, by orders of before a recovery or while one is open: it is made anew.
+        // Not a preemption: after a recovery nothing can start under this claim, so it is stopped to be granted again.
         let heard = observed.nodes.get(&claim.node).and_then(|heard| heard.report.slots.get(slot));
         let is_late = |known: &SlotReport| {
             known.instance.as_ref().is_some_and(|instance| state.may_run_elsewhere_after(&instance.phase))
@@ -43,7 +45,14 @@ pub(super) fn check_preemptions(
         if heard.is_some_and(|known| known.highest_token > *token || is_late(known)) {
             continue;
         }
-        // It stops for other data: an operator chose some, or withdrew the choice that it was granted for.
+        // Not a preemption: a node that was proven dead returns, and runs nothing under a claim from before a recovery.
+        let is_old = state.cluster.recovery.as_ref().is_some_and(|recovery| claim.since < recovery.begun);
+        let instance = heard.and_then(|known| known.instance.as_ref()).filter(|it| it.id.token == *token);
+        let is_idle = instance.is_none_or(|it| !it.phase.may_run() || it.phase == InstancePhase::Starting);
+        if is_old && is_idle && state.nodes.get(&claim.node).is_some_and(|node| node.proof().is_some()) {
+            continue;
+        }
+        // Not a preemption: an operator chose other data, or withdrew the choice that the claim was granted for.
         let choice = state.data.get(slot).and_then(|data| data.choice.as_ref());
         if choice.is_some_and(|choice| *token <= choice.token)
             || state.data_readiness(slot, claim) == DataReadiness::Superseded
@@ -54,22 +63,23 @@ pub(super) fn check_preemptions(
         let stays = |(other, claim): &(&SlotId, &Claim)| {
             claim.stop.is_none() && !stops.contains_key(&(*other, claim.token))
         };
-        let kept: Vec<Resources> = state
+        let remaining: Vec<Resources> = state
             .claims_on_node(&claim.node)
             .filter(stays)
             .filter_map(|(slot, claim)| {
                 Some(state.services.get(&slot.service)?.spec_of(claim.version).resources)
             })
             .collect();
-        if !has_beneficiary(state, service, &claim.node, &kept) {
-            let (priority, commands) = (service.spec.priority, &plan.commands);
+        if !has_beneficiary(state, service, &claim.node, &remaining) {
+            let priority = service.spec.priority;
+            let commands = &plan.commands;
             return Err(format!("{slot} ({priority}) stops on {} for nobody, by {commands:?}", claim.node));
         }
     }
     Ok(())
 }
 
-/// A claim that only another slot's need of room can have ended.
+/// The service and claim, if preemption is the only possible reason to stop the claim.
 fn preempted_claim<'a>(
     state: &'a State,
     slot: &SlotId,
@@ -82,23 +92,24 @@ fn preempted_claim<'a>(
     wanted.then_some((service, claim))
 }
 
-/// Is there a more important slot without a claim that fits beside what stays?
-fn has_beneficiary(state: &State, victim: &ServiceRecord, node: &NodeId, kept: &[Resources]) -> bool {
+/// True if a slot of higher priority needs a claim and fits on the node next to the remaining instances.
+fn has_beneficiary(state: &State, victim: &ServiceRecord, node: &NodeId, remaining: &[Resources]) -> bool {
     let Some(record) = state.nodes.get(node) else { return false };
-    let cpu: u32 = kept.iter().map(|resources| resources.cpu.0).sum();
-    let memory: u64 = kept.iter().map(|resources| resources.memory.0).sum();
+    let cpu: u32 = remaining.iter().map(|resources| resources.cpu.0).sum();
+    let memory: u64 = remaining.iter().map(|resources| resources.memory.0).sum();
     let capacity = record.facts.capacity;
     let lost = |claim: &Claim| state.nodes.get(&claim.node).is_none_or(|record| record.is_lost());
     state.services.iter().filter(|(_, service)| service.spec.priority > victim.spec.priority).any(
         |(name, s)| {
-            let mut wanted = state.slots.range(crate::state::slot_range(name)).map(|(slot, _)| slot.clone());
+            let mut wanted = state.slots.range(quorate_state::slot_range(name)).map(|(slot, _)| slot.clone());
             let fits = |service: &ServiceRecord| {
                 cpu + service.spec.resources.cpu.0 <= capacity.cpu.0
                     && memory + service.spec.resources.memory.0 <= capacity.memory.0
             };
             wanted.any(|slot| {
-                // Until a new version is promoted, a slot may start in the one before it.
-                let has_room = fits(s) || state.service_to_start(&slot).is_some_and(|kept| fits(&kept));
+                // Until a new version is promoted, a slot may start with the previous version.
+                let has_room =
+                    fits(s) || state.service_to_start(&slot).is_some_and(|previous| fits(&previous));
                 if !has_room || !state.is_slot_wanted(&slot) {
                     return false;
                 }

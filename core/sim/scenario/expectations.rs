@@ -1,14 +1,15 @@
-//! Compares what a scenario expects at a moment with what is so.
+//! Compares a scenario's expectations with the actual state of the world.
 
-use crate::sim::host::SimHost;
-use crate::sim::host::context::SimContext;
-use crate::sim::host::node_view;
-use crate::sim::scenario::parse::state_word;
-use crate::sim::scenario::{Expectation, ExpectedFact, node_name};
-use crate::view::{ClusterView, Explanation, explain_subject};
+use quorate_view::{ClusterView, Explanation, explain_subject};
 
-/// Everything expected at this moment and not so.
-pub(in crate::sim) fn check_expectations(
+use crate::host::context::SimContext;
+use crate::host::{SimHost, node_view};
+use crate::scenario::node_name;
+use crate::scenario::parse::state_word;
+use crate::script::{Expectation, ExpectedFact};
+
+/// Checks the expectations that are due now, and returns those that are not met.
+pub(crate) fn check_expectations(
     expect: &[Expectation],
     hosts: &[SimHost],
     ctx: &mut SimContext,
@@ -23,7 +24,7 @@ pub(in crate::sim) fn check_expectations(
             Ok(()) => ctx.tell_story("expect", format_args!("{wanted}: yes")),
             Err(found) => {
                 ctx.tell_story("expect", format_args!("{wanted}: NO, {found}"));
-                let at = crate::sim::scenario::write::format_moment(expectation.at_us);
+                let at = crate::scenario::write::format_moment(expectation.at_us);
                 unmet.push(format!("at {at}: {wanted}: {found}"));
             }
         }
@@ -44,7 +45,7 @@ fn find_quorate_leader(hosts: &[SimHost], ctx: &SimContext) -> Option<usize> {
     hosts.iter().filter(leads).max_by_key(|host| host.disk.log.term).map(|host| host.index)
 }
 
-/// The expectation in words, and what is so instead if it is not met.
+/// Returns a description of the expectation and, as an error, what was found instead if it is not met.
 fn check_expectation(
     expected: &ExpectedFact,
     leader: Option<usize>,
@@ -53,11 +54,11 @@ fn check_expectation(
     ctx: &mut SimContext,
 ) -> (String, Result<(), String>) {
     let who = |leader: Option<usize>| leader.map_or_else(|| "nobody".to_owned(), node_name);
-    let so = |holds: bool, found: String| if holds { Ok(()) } else { Err(found) };
+    let require = |holds: bool, found: String| if holds { Ok(()) } else { Err(found) };
     let nobody = || Err("nobody leads who could say".to_owned());
     match expected {
         ExpectedFact::Leads(wanted) => {
-            (format!("{} leads", who(*wanted)), so(*wanted == leader, format!("{} does", who(leader))))
+            (format!("{} leads", who(*wanted)), require(*wanted == leader, format!("{} does", who(leader))))
         }
         ExpectedFact::Runs { slot, on } => {
             let of = |host: &SimHost| {
@@ -71,14 +72,17 @@ fn check_expectation(
                     format!("on {}", on.iter().map(|host| node_name(*host)).collect::<Vec<_>>().join(" and "))
                 }
             };
-            (format!("{slot} runs {}", places(on)), so(found == *on, format!("it runs {}", places(&found))))
+            (
+                format!("{slot} runs {}", places(on)),
+                require(found == *on, format!("it runs {}", places(&found))),
+            )
         }
         ExpectedFact::NodeState { node, state } => {
             let found = view.and_then(|view| {
                 view.nodes.values().find(|row| row.name.as_str() == node_name(*node)).map(|row| row.state)
             });
             let found = match found {
-                Some(found) => so(found == *state, format!("it is {}", state_word(found))),
+                Some(found) => require(found == *state, format!("it is {}", state_word(found))),
                 None => nobody(),
             };
             (format!("{} is {}", node_name(*node), state_word(*state)), found)
@@ -89,7 +93,7 @@ fn check_expectation(
                 Some(Some(answer)) => {
                     let text = explanation_text(&answer);
                     ctx.tell_story("why", format_args!("{subject}: {text}"));
-                    so(text.contains(words.as_str()), format!("it says: {text}"))
+                    require(text.contains(words.as_str()), format!("it says: {text}"))
                 }
                 Some(None) => Err("there is no such subject".to_owned()),
                 None => nobody(),
@@ -101,7 +105,7 @@ fn check_expectation(
                 Some(view) => {
                     let text = format!("{}: {}", view.verdict.word, view.verdict.sentence);
                     ctx.tell_story("screen", format_args!("{}: {text}", node_name(*node)));
-                    so(text.contains(words.as_str()), format!("it says: {text}"))
+                    require(text.contains(words.as_str()), format!("it says: {text}"))
                 }
                 None => Err("its node process does not run".to_owned()),
             };
@@ -110,7 +114,7 @@ fn check_expectation(
     }
 }
 
-/// All of an answer.
+/// The full text of an explanation, on one line.
 fn explanation_text(answer: &Explanation) -> String {
     let evidence = answer.evidence.iter().map(|item| {
         let tick = if item.holds { "[x]" } else { "[ ]" };

@@ -1,5 +1,6 @@
-//! Scenarios: worlds in files that people can read, with what happens in them and what an operator should see. Written
-//! by hand for a case that must stay fixed, or by `shrink` for one that random worlds found.
+//! Scenarios: human-readable files that describe a world, its events, and what an operator should see.
+//!
+//! A scenario is written by hand as a regression test, or by `shrink` for a failure that a random world found.
 
 mod expectations;
 mod parse;
@@ -9,26 +10,23 @@ mod write;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use super::script::{ClusterShape, Script, ScriptStep, StepAction};
-use super::{SimOptions, SimOutcome};
-use crate::ids::SlotId;
-use crate::view::NodeState;
-
-pub(super) use crate::sim::scenario::expectations::check_expectations;
-pub(super) use crate::sim::scenario::step_text::{describe_fault, describe_request, node_name};
+pub(super) use crate::scenario::expectations::check_expectations;
+pub(super) use crate::scenario::step_text::{describe_fault, describe_request, node_name};
+use crate::script::{ClusterShape, Expectation, Script, ScriptStep, StepAction};
+use crate::{SimOptions, SimOutcome};
 
 /// A world in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scenario {
-    /// What it is about, in a sentence.
+    /// One sentence that says what the scenario shows.
     pub about: String,
-    /// The seed of all that is random.
+    /// The seed for all randomness.
     pub seed: u64,
     /// What the world is made of.
     pub world: WorldSource,
     /// When everything is healed, in milliseconds of true time.
     pub lasts_ms: u64,
-    /// What is done.
+    /// The faults and requests.
     pub steps: Vec<ScriptStep>,
     /// What should be seen.
     pub expect: Vec<Expectation>,
@@ -37,67 +35,23 @@ pub struct Scenario {
 /// What a scenario's world is made of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WorldSource {
-    /// All of it is written; nothing goes wrong by chance.
+    /// The world is fully specified and has no random faults.
     Written {
         /// The cluster.
         shape: ClusterShape,
-        /// The services of the cast that run in it.
+        /// The names of the predefined services to deploy.
         services: Vec<String>,
     },
     /// Everything but the faults is drawn from the seed.
     Drawn {
         /// How many faults the seed had: they are drawn, and then replaced by the steps.
         faults: u32,
-        /// Do operators send random requests?
+        /// True if operators send random requests.
         operators: bool,
-        /// Are messages lost, doubled and delayed at random?
+        /// True if messages are lost, duplicated and delayed at random.
         chance: bool,
-        /// Are nodes upgraded, as the seed draws it?
+        /// True if nodes are upgraded as drawn from the seed.
         upgrades: bool,
-    },
-}
-
-/// Something that should be so at a moment.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Expectation {
-    /// In microseconds of true time.
-    pub at_us: u64,
-    /// What should be so.
-    pub fact: ExpectedFact,
-}
-
-/// What may be expected.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ExpectedFact {
-    /// This host leads with a quorum behind it, or nobody does.
-    Leads(Option<usize>),
-    /// Processes of this slot exist on these hosts and on no others.
-    Runs {
-        /// The slot.
-        slot: SlotId,
-        /// The hosts in their order; one twice if two processes run there.
-        on: Vec<usize>,
-    },
-    /// The leader shows this node in this state.
-    NodeState {
-        /// The node.
-        node: usize,
-        /// The state.
-        state: NodeState,
-    },
-    /// The leader's answer to `why SUBJECT` contains these words.
-    WhySays {
-        /// The subject.
-        subject: String,
-        /// The words.
-        words: String,
-    },
-    /// The headline on this node's own screen contains these words.
-    ScreenSays {
-        /// The node.
-        node: usize,
-        /// The words.
-        words: String,
     },
 }
 
@@ -105,7 +59,7 @@ pub enum ExpectedFact {
 pub(super) const DEFAULT_LASTS_MS: u64 = 24_000;
 
 impl Scenario {
-    /// How the simulator plays it.
+    /// The simulator options that run this scenario.
     pub fn to_options(&self) -> SimOptions {
         let base = SimOptions {
             faults_ms: self.lasts_ms,
@@ -115,7 +69,9 @@ impl Scenario {
         };
         match &self.world {
             WorldSource::Written { shape, services } => {
-                let (shape, services, steps) = (shape.clone(), services.clone(), self.steps.clone());
+                let shape = shape.clone();
+                let services = services.clone();
+                let steps = self.steps.clone();
                 SimOptions { script: Some(Arc::new(Script { shape, services, steps })), ..base }
             }
             WorldSource::Drawn { faults, operators, chance, upgrades } => SimOptions {
@@ -128,10 +84,8 @@ impl Scenario {
             },
         }
     }
-}
 
-impl Scenario {
-    /// The result for people: the story and how it ended.
+    /// Formats the story and the result of a run for a human reader.
     pub fn format_log(&self, outcome: &SimOutcome) -> String {
         let mut log = format!("# {}\n", self.about);
         for line in &outcome.story {
@@ -153,7 +107,7 @@ impl Scenario {
 }
 
 impl ScriptStep {
-    /// The step as a scenario file has it.
+    /// The step as it is written in a scenario file.
     pub(super) fn to_text(&self) -> String {
         match &self.deed {
             StepAction::Fault(fault) => describe_fault(fault).0,

@@ -1,18 +1,18 @@
 //! Reads a scenario strictly: every error has line, column, field and remedy.
 
-use super::{DEFAULT_LASTS_MS, Expectation, ExpectedFact, Scenario, WorldSource};
-use crate::data::MaxLoss;
-use crate::document::{
+use quorate_model::data::MaxLoss;
+use quorate_model::document::{
     DocumentError, DocumentErrors, ErrorCollector, Field, Fields, parse_documents as parse_tree,
 };
-use crate::settings::TimingProfile;
-use crate::sim::scenario::step_text;
-use crate::sim::scenario::step_text::LineError;
-use crate::sim::script::{ClusterShape, ScriptStep, StepAction};
-use crate::sim::world_setup;
-use crate::sim::world_setup::FenceDeviceFault;
-use crate::units::Millis;
-use crate::view::NodeState;
+use quorate_model::settings::TimingProfile;
+use quorate_model::units::Millis;
+use quorate_view::NodeState;
+
+use crate::faults::FenceDeviceFault;
+use crate::scenario::step_text::LineError;
+use crate::scenario::{DEFAULT_LASTS_MS, Scenario, WorldSource, step_text};
+use crate::script::{ClusterShape, Expectation, ExpectedFact, ScriptStep, StepAction};
+use crate::world_setup;
 
 const SCENARIO_KEYS: [&str; 8] =
     ["about", "seed", "cluster", "services", "drawn", "lasts", "steps", "expect"];
@@ -32,7 +32,7 @@ const MAX_STEPS: usize = 200;
 const MAX_HOSTS: u64 = 7;
 /// The longest text of one line.
 const MAX_TEXT_BYTES: usize = 512;
-/// How far a clock may drift; the waits allow for 10,000.
+/// The largest clock drift that a scenario may set. The waits for silence tolerate only 10,000 ppm.
 const MAX_DRIFT_PPM: i64 = 50_000;
 const PROFILES: [(&str, TimingProfile); 4] = [
     ("default", TimingProfile::Default),
@@ -65,8 +65,8 @@ pub(super) fn device_word(device: Option<FenceDeviceFault>) -> &'static str {
     DEVICES.iter().find(|(_, known)| *known == device).map_or("none", |(word, _)| word)
 }
 
-/// The word for how a node stands.
-pub(in crate::sim) fn state_word(state: NodeState) -> &'static str {
+/// The word for a node's state.
+pub(crate) fn state_word(state: NodeState) -> &'static str {
     STATES.iter().find(|(_, known)| *known == state).map_or("alive", |(word, _)| word)
 }
 
@@ -145,7 +145,9 @@ fn parse_scenario(root: &Field<'_>) -> Option<Scenario> {
         },
         (None, cluster) => parse_written_world(cluster.as_ref(), &fields),
     };
-    let (seed, lasts, world) = (seed?, lasts?, world?);
+    let seed = seed?;
+    let lasts = lasts?;
+    let world = world?;
     let hosts = match &world {
         WorldSource::Written { shape, .. } => shape.hosts,
         WorldSource::Drawn { .. } => world_setup::host_count_of(seed),
@@ -178,11 +180,14 @@ fn parse_written_world(cluster: Option<&Field<'_>>, fields: &Fields<'_>) -> Opti
     if let Some(cluster) = cluster {
         shape = parse_shape(&cluster.parse_fields(&CLUSTER)?)?;
     }
-    let cast: Vec<(&str, &str)> = world_setup::service_names().map(|name| (name, name)).collect();
+    let choices: Vec<(&str, &str)> = world_setup::service_names().map(|name| (name, name)).collect();
     let services = match fields.get("services") {
         Some(services) => {
-            let names = services.parse_list(cast.len())?;
-            names.iter().map(|name| name.parse_choice(&cast).map(ToOwned::to_owned)).collect::<Option<_>>()?
+            let names = services.parse_list(choices.len())?;
+            names
+                .iter()
+                .map(|name| name.parse_choice(&choices).map(ToOwned::to_owned))
+                .collect::<Option<_>>()?
         }
         None => Vec::new(),
     };
@@ -242,7 +247,7 @@ fn parse_step_time(fields: &Fields<'_>, lasts: Millis) -> Option<u64> {
 fn parse_step(item: &Field<'_>, hosts: usize, lasts: Millis, world: &WorldSource) -> Option<ScriptStep> {
     let fields = item.parse_fields(&["at", "do", "ask"])?;
     let at_us = parse_step_time(&fields, lasts);
-    let deed = match (fields.get("do"), fields.get("ask")) {
+    let action = match (fields.get("do"), fields.get("ask")) {
         (Some(fault), None) => {
             parse_text(&fault, |text| step_text::parse_fault(text, hosts)).map(StepAction::Fault)
         }
@@ -255,7 +260,7 @@ fn parse_step(item: &Field<'_>, hosts: usize, lasts: Millis, world: &WorldSource
         (Some(_), Some(ask)) => ask.report_error("a step is one thing", "write two steps with the same at"),
         (None, None) => fields.report_missing("do", "write what goes wrong as do, or what is asked as ask"),
     };
-    Some(ScriptStep { at_us: at_us?, deed: deed? })
+    Some(ScriptStep { at_us: at_us?, deed: action? })
 }
 
 fn parse_expectations(item: &Field<'_>, hosts: usize, lasts: Millis) -> Option<Vec<Expectation>> {

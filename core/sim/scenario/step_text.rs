@@ -1,14 +1,15 @@
 //! Faults and requests as text: `isolate n1 for 6s`, `drain n2`. One table reads faults and one match writes them, so
 //! that a random fault can be written down and played again.
 
-use crate::command::{Command, DataChange};
-use crate::document::nearest_word;
-use crate::ids::{NodeId, OperationId, ServiceName, SlotId};
-use crate::level::FeatureLevel;
-use crate::settings::SettingChange;
-use crate::sim::faults::SimFault;
-use crate::sim::network::SEGMENT_COUNT;
-use crate::units::Millis;
+use quorate_model::document::nearest_word;
+use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::settings::SettingChange;
+use quorate_model::units::Millis;
+use quorate_state::command::{Command, DataChange};
+
+use crate::faults::SimFault;
+use crate::network::SEGMENT_COUNT;
 
 /// The longest duration of a fault.
 const MAX_DURATION: Millis = Millis(3_600_000);
@@ -133,7 +134,7 @@ fn to_index(number: u64) -> usize {
 }
 
 /// A host's name: `n1` is the first.
-pub(in crate::sim) fn node_name(host: usize) -> String {
+pub(crate) fn node_name(host: usize) -> String {
     format!("n{}", host + 1)
 }
 
@@ -161,7 +162,7 @@ fn parse_number(text: &str, least: u64, most: u64) -> Result<u64, LineError> {
     text.parse().ok().filter(|number| (least..=most).contains(number)).ok_or_else(wrong)
 }
 
-/// Forms that begin with the same word as the line, or else the nearest.
+/// Suggests the forms that begin with the line's first word, or else the closest verb.
 fn suggest_form(first: &str, forms: &[&str]) -> String {
     let verb = |form: &&str| form.split(' ').next().unwrap_or_default().to_owned();
     let same: Vec<&str> = forms.iter().filter(|form| verb(form) == first).copied().collect();
@@ -176,11 +177,11 @@ fn suggest_form(first: &str, forms: &[&str]) -> String {
     }
 }
 
-/// Reads a fault, in a world of so many hosts.
+/// Parses a fault for a world with `hosts` hosts.
 pub(super) fn parse_fault(text: &str, hosts: usize) -> Result<SimFault, LineError> {
-    let said: Vec<&str> = text.split_whitespace().collect();
+    let words: Vec<&str> = text.split_whitespace().collect();
     for (form, make) in FAULT_FORMS {
-        if let Some(values) = match_form(form, &said, hosts)? {
+        if let Some(values) = match_form(form, &words, hosts)? {
             let fault = make(&values);
             return match fault {
                 SimFault::OneWay { from, to, .. }
@@ -200,19 +201,19 @@ pub(super) fn parse_fault(text: &str, hosts: usize) -> Result<SimFault, LineErro
         }
     }
     let forms: Vec<&str> = FAULT_FORMS.iter().map(|(form, _)| *form).collect();
-    Err((format!("{text:?} is no fault"), suggest_form(said.first().copied().unwrap_or_default(), &forms)))
+    Err((format!("{text:?} is no fault"), suggest_form(words.first().copied().unwrap_or_default(), &forms)))
 }
 
 /// The values of the placeholders, if the text fits the form.
-fn match_form(form: &str, said: &[&str], hosts: usize) -> Result<Option<FormValues>, LineError> {
+fn match_form(form: &str, words: &[&str], hosts: usize) -> Result<Option<FormValues>, LineError> {
     let form: Vec<&str> = form.split(' ').collect();
     let literal = |word: &str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
-    let same = form.iter().zip(said).all(|(wanted, word)| !literal(wanted) || wanted == word);
-    if form.len() != said.len() || !same {
+    let same = form.iter().zip(words).all(|(wanted, word)| !literal(wanted) || wanted == word);
+    if form.len() != words.len() || !same {
         return Ok(None);
     }
     let mut values = FormValues::default();
-    for (wanted, word) in form.into_iter().zip(said) {
+    for (wanted, word) in form.into_iter().zip(words) {
         match wanted {
             "NODE" => values.nodes.push(parse_host(word, hosts)?),
             "TIME" => values.times.push(parse_duration_ms(word)?),
@@ -241,7 +242,7 @@ fn describe_outage(crash: bool) -> &'static str {
 }
 
 /// A fault as text for a file, and as a sentence for the story.
-pub(in crate::sim) fn describe_fault(fault: &SimFault) -> (String, String) {
+pub(crate) fn describe_fault(fault: &SimFault) -> (String, String) {
     let n = |host: &usize| node_name(*host);
     let t = |ms: &u64| Millis(*ms).to_string();
     match fault {
@@ -413,15 +414,16 @@ pub(in crate::sim) fn describe_fault(fault: &SimFault) -> (String, String) {
 }
 
 fn describe_freeze(verb: &str, who: &str, host: usize, ms: u64) -> (String, String) {
-    let (n, t) = (node_name(host), Millis(ms));
+    let n = node_name(host);
+    let t = Millis(ms);
     let goes = if who.contains(" and ") { "stand" } else { "stands" };
     (format!("{verb} {n} for {t}"), format!("{who} of {n} {goes} still for {t}"))
 }
 
-/// Reads a request, in a world of so many hosts.
+/// Parses a request for a world with `hosts` hosts.
 pub(super) fn parse_request(text: &str, hosts: usize) -> Result<Command, LineError> {
     const REASON: &str = "the scenario asks for it";
-    let said: Vec<&str> = text.split_whitespace().collect();
+    let words: Vec<&str> = text.split_whitespace().collect();
     let node = |word: &str| -> Result<NodeId, LineError> {
         let host = parse_host(word, hosts)?;
         node_name(host).parse().map_err(|error| (format!("{error}"), String::new()))
@@ -432,7 +434,7 @@ pub(super) fn parse_request(text: &str, hosts: usize) -> Result<Command, LineErr
     let slot = |word: &str| -> Result<SlotId, LineError> {
         word.parse().map_err(|error| (format!("{error}"), "write a slot such as db/0".to_owned()))
     };
-    Ok(match said[..] {
+    Ok(match words[..] {
         ["scale", name, copies] => {
             let replicas =
                 u32::try_from(parse_number(copies, 0, u64::from(MAX_REPLICAS))?).unwrap_or(MAX_REPLICAS);
@@ -471,24 +473,27 @@ pub(super) fn parse_request(text: &str, hosts: usize) -> Result<Command, LineErr
             Command::ChangeSettings(vec![change])
         }
         ["put", key, value] => {
-            let (key, value) = (key.as_bytes().to_vec(), value.as_bytes().to_vec());
+            let key = key.as_bytes().to_vec();
+            let value = value.as_bytes().to_vec();
             Command::KvPut { key, value, ttl: None, if_revision: None }
         }
         ["finish-upgrade"] => Command::RaiseLevel { to: FeatureLevel::NEWEST },
         _ => {
-            let first = said.first().copied().unwrap_or_default();
+            let first = words.first().copied().unwrap_or_default();
             return Err((format!("{text:?} is no request"), suggest_form(first, &REQUEST_FORMS)));
         }
     })
 }
 
 /// An operator's request in a few words.
-pub(in crate::sim) fn describe_request(command: &Command) -> String {
+pub(crate) fn describe_request(command: &Command) -> String {
     let text = |bytes: &[u8]| {
         std::str::from_utf8(bytes).map_or_else(|_| format!("{} bytes", bytes.len()), ToOwned::to_owned)
     };
     match command {
-        Command::Deploy { spec } if spec.runbook.is_some() => format!("deploy {} with a runbook", spec.name),
+        Command::Deploy { spec } if spec.extras.runbook.is_some() => {
+            format!("deploy {} with a runbook", spec.name)
+        }
         Command::Deploy { spec } => format!("deploy {}", spec.name),
         Command::DeployServices { specs } => {
             let names: Vec<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();

@@ -2,11 +2,12 @@
 
 use std::fmt::Write;
 
-use super::parse::{device_word, profile_word, state_word};
-use super::{DEFAULT_LASTS_MS, ExpectedFact, Scenario, WorldSource, node_name};
-use crate::document::{YamlValue, yaml_text};
-use crate::sim::script::{ClusterShape, StepAction};
-use crate::units::Millis;
+use quorate_model::document::{YamlValue, yaml_text};
+use quorate_model::units::Millis;
+
+use crate::scenario::parse::{device_word, profile_word, state_word};
+use crate::scenario::{DEFAULT_LASTS_MS, Scenario, WorldSource, node_name};
+use crate::script::{ClusterShape, ExpectedFact, StepAction};
 
 impl Scenario {
     /// The whole file.
@@ -102,7 +103,7 @@ fn quote_if_needed(words: &str) -> String {
 }
 
 /// A time, exact to the microsecond where needed.
-pub(in crate::sim) fn format_moment(at_us: u64) -> String {
+pub(crate) fn format_moment(at_us: u64) -> String {
     // Whole minutes are written in seconds too: times have no other unit.
     match (at_us / 1_000_000, at_us % 1_000_000) {
         (seconds, 0) => format!("{seconds}s"),

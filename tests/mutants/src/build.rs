@@ -8,18 +8,29 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-/// A test program of core.
+/// The crates in `core/`, whose tests are run.
+const CRATES: [&str; 7] = ["model", "state", "detect", "plan", "reconcile", "view", "sim"];
+
+/// A test program of one of these crates.
 #[derive(Debug)]
 pub struct TestProgram {
     pub name: String,
     pub path: PathBuf,
+    /// The folder of its crate, in which it runs.
+    pub folder: PathBuf,
+}
+
+/// Selects the crates in `core/` for cargo.
+pub fn package_arguments() -> [String; 7] {
+    CRATES.map(|name| format!("--package=quorate-{name}"))
 }
 
 /// Runs cargo for core in the copy; its messages.
 fn run_cargo(tree: &Path, work: &Path, arguments: &[&str]) -> anyhow::Result<(Vec<Value>, String)> {
     let output = Command::new("cargo")
         .args(arguments)
-        .args(["--package", "quorate-core", "--message-format", "json"])
+        .args(package_arguments())
+        .args(["--message-format", "json"])
         // Half of what is planted is odd.
         .env("RUSTFLAGS", "--cap-lints allow")
         .env("CARGO_TARGET_DIR", work.join("build"))
@@ -32,7 +43,7 @@ fn run_cargo(tree: &Path, work: &Path, arguments: &[&str]) -> anyhow::Result<(Ve
     Ok((messages, String::from_utf8_lossy(&output.stderr).into_owned()))
 }
 
-/// The faults that a compiler's error is about.
+/// The faults that a compiler's error is about. A crate is checked only once those that it depends on compile.
 pub fn find_broken_faults(tree: &Path, work: &Path) -> anyhow::Result<BTreeSet<usize>> {
     let (messages, _) = run_cargo(tree, work, &["check"])?;
     let errors: Vec<&Value> = messages
@@ -85,11 +96,11 @@ pub fn build_tests(tree: &Path, work: &Path) -> anyhow::Result<Vec<TestProgram>>
     let (messages, said) = run_cargo(tree, work, &["test", "--no-run"])?;
     let program = |message: &Value| {
         let path = PathBuf::from(message["executable"].as_str()?);
-        Some(TestProgram { name: message["target"]["name"].as_str()?.to_owned(), path })
+        let folder = Path::new(message["manifest_path"].as_str()?).parent()?.to_owned();
+        Some(TestProgram { name: message["target"]["name"].as_str()?.to_owned(), path, folder })
     };
-    let programs: Vec<TestProgram> = messages.iter().filter_map(program).collect();
-    if programs.is_empty() {
+    if !messages.iter().any(|message| message["reason"] == "build-finished" && message["success"] == true) {
         bail!("core's tests do not compile: {said}");
     }
-    Ok(programs)
+    Ok(messages.iter().filter_map(program).collect())
 }

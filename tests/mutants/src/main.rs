@@ -15,13 +15,12 @@ use anyhow::{Context, bail};
 
 use crate::plant::Fault;
 
-/// The rules, below `core/src`.
-const SCOPE: [&str; 6] = [
-    "evidence.rs",
-    "guard.rs",
-    "lease/*.rs",
+/// The rules, below `core/`.
+const SCOPE: [&str; 5] = [
+    "model/{evidence,guard}.rs",
+    "model/lease/*.rs",
     "plan/{evidence,nodes,recovery}.rs",
-    "reconcile/{mod,operations,slots}.rs",
+    "reconcile/{lib,operations,slots}.rs",
     "state/apply/{claims,nodes,recovery}.rs",
 ];
 
@@ -45,7 +44,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let mut drawn: Vec<&Fault> = faults.iter().filter(|fault| planted.contains(&fault.id)).collect();
     drawn.sort_by_key(|fault| mix(seed ^ fault.id as u64));
     drawn.truncate(count);
-    let unnoticed = trial::try_faults(&tree, &programs, &drawn)?;
+    let unnoticed = trial::try_faults(&programs, &drawn)?;
 
     println!("seed {seed}: {} of {} faults were noticed", drawn.len() - unnoticed.len(), drawn.len());
     unnoticed.iter().for_each(|fault| println!("not noticed: {}", fault.name));
@@ -90,9 +89,9 @@ fn copy_sources(root: &Path, tree: &Path) -> anyhow::Result<()> {
 
 fn list_faults(root: &Path) -> anyhow::Result<Vec<Fault>> {
     let mut list = Command::new("cargo");
-    list.args(["mutants", "--list", "--json", "--package", "quorate-core"]).current_dir(root);
+    list.args(["mutants", "--list", "--json"]).args(build::package_arguments()).current_dir(root);
     for file in SCOPE {
-        list.args(["--file", &format!("core/src/{file}")]);
+        list.args(["--file", &format!("core/{file}")]);
     }
     let output = list.output().context("cannot run cargo mutants")?;
     if !output.status.success() {

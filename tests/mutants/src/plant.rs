@@ -11,7 +11,7 @@ use serde::Deserialize;
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 
-/// What the switches are, at the end of core's `lib.rs`.
+/// What the switches are, at the end of the `lib.rs` of each crate with faults.
 const SWITCH: &str = "
 /// Is this fault switched on?
 pub fn is_planted(fault: usize) -> bool {
@@ -53,22 +53,24 @@ pub fn plant(
     faults: &[Fault],
     broken: &BTreeSet<usize>,
 ) -> anyhow::Result<BTreeSet<usize>> {
-    let mut files: BTreeMap<&str, Vec<&Fault>> = BTreeMap::new();
-    for fault in faults.iter().filter(|fault| !broken.contains(&fault.id)) {
-        files.entry(&fault.file).or_default().push(fault);
+    let mut files: BTreeMap<String, Vec<&Fault>> = BTreeMap::new();
+    for fault in faults {
+        // A file is written even if all its faults are broken, to take them out again.
+        files.entry(fault.file.clone()).or_default().extend((!broken.contains(&fault.id)).then_some(fault));
+        let name = fault.file.split('/').nth(1).context("a fault outside the crates")?;
+        files.entry(format!("core/{name}/lib.rs")).or_default();
     }
     let mut planted = BTreeSet::new();
     for (file, faults) in files {
-        let text = fs::read_to_string(root.join(file)).with_context(|| format!("cannot read {file}"))?;
+        let text = fs::read_to_string(root.join(&file)).with_context(|| format!("cannot read {file}"))?;
         let mut finder = PlaceFinder { source: Source::new(&text), faults, edits: Vec::new() };
         finder.visit_file(&syn::parse_file(&text).with_context(|| format!("cannot parse {file}"))?);
         let mut edits = finder.edits;
         edits.sort_by_key(|edit| (edit.range.start, std::cmp::Reverse(edit.range.end)));
         planted.extend(edits.iter().flat_map(|edit| edit.faults.iter().map(|(id, _)| *id)));
-        fs::write(tree.join(file), render(&text, 0..text.len(), &edits))?;
+        let switch = if file.ends_with("/lib.rs") { SWITCH } else { "" };
+        fs::write(tree.join(file), render(&text, 0..text.len(), &edits) + switch)?;
     }
-    let library = "core/src/lib.rs";
-    fs::write(tree.join(library), fs::read_to_string(root.join(library))? + SWITCH)?;
     Ok(planted)
 }
 

@@ -1,7 +1,6 @@
 //! Switches faults on, one after another, and runs core's tests with each until one notices it.
 
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,9 +14,10 @@ use crate::plant::Fault;
 
 /// Tests of random commands and worlds: they come last, since they take longer than all others.
 const SLOW_TESTS: [&str; 3] =
-    ["any_commands_in_any_order", "whatever_happens", "sim::tests::a_few_worlds_break_no_invariant"];
-/// The simulator's own tests look for planted bugs, which takes long and says nothing about these.
-const SIMULATOR: &str = "sim::";
+    ["any_commands_in_any_order", "whatever_happens", "a_few_worlds_break_no_invariant"];
+/// The simulator's other tests play seeds and scenarios and look for planted bugs, which takes too long for each fault.
+const SIMULATOR: &str = "quorate_sim";
+const SCENARIOS: &str = "scenarios";
 
 /// A fault may have a test go on for ever: so many times the usual processor time is enough. By the clock, a busy
 /// machine would count as a test that noticed.
@@ -33,20 +33,16 @@ struct Round<'a> {
 }
 
 /// The faults that no test notices.
-pub fn try_faults<'a>(
-    tree: &Path,
-    programs: &[TestProgram],
-    faults: &[&'a Fault],
-) -> anyhow::Result<Vec<&'a Fault>> {
-    let quick =
-        || ["--skip", SIMULATOR].into_iter().chain(SLOW_TESTS.into_iter().flat_map(|test| ["--skip", test]));
+pub fn try_faults<'a>(programs: &[TestProgram], faults: &[&'a Fault]) -> anyhow::Result<Vec<&'a Fault>> {
+    let skip_slow: Vec<&str> = SLOW_TESTS.into_iter().flat_map(|test| ["--skip", test]).collect();
+    let quick = programs.iter().filter(|program| ![SIMULATOR, SCENARIOS].contains(&program.name.as_str()));
     let mut rounds: Vec<(&TestProgram, Vec<&str>)> =
-        programs.iter().map(|program| (program, quick().collect())).collect();
+        quick.map(|program| (program, skip_slow.clone())).collect();
     rounds.extend(programs.iter().map(|program| (program, SLOW_TESTS.to_vec())));
     let mut timed = Vec::new();
     for (program, arguments) in rounds {
         let round = Round { program, arguments, longest: Duration::MAX };
-        let Some(took) = run_round(tree, &round, None)? else {
+        let Some(took) = run_round(&round, None)? else {
             bail!("{} fails without any fault: {:?}", program.name, round.arguments);
         };
         timed.push(Round { longest: (took * PATIENCE).max(LEAST_PATIENCE), ..round });
@@ -59,7 +55,7 @@ pub fn try_faults<'a>(
             while let Some(fault) = faults.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let mut noticed = false;
                 for round in &timed {
-                    noticed = noticed || run_round(tree, round, Some(fault.id))?.is_none();
+                    noticed = noticed || run_round(round, Some(fault.id))?.is_none();
                 }
                 if !noticed {
                     println!("not noticed: {}", fault.name);
@@ -78,14 +74,14 @@ pub fn try_faults<'a>(
 }
 
 /// The processor time that a round took, if all its tests pass, and in time.
-fn run_round(tree: &Path, round: &Round<'_>, fault: Option<usize>) -> anyhow::Result<Option<Duration>> {
+fn run_round(round: &Round<'_>, fault: Option<usize>) -> anyhow::Result<Option<Duration>> {
     let mut command = Command::new(&round.program.path);
     command
         .args(&round.arguments)
         .args(["--test-threads", "1"])
-        .env("CARGO_MANIFEST_DIR", tree.join("core"))
+        .env("CARGO_MANIFEST_DIR", &round.program.folder)
         .env("INSTA_UPDATE", "no")
-        .current_dir(tree.join("core"))
+        .current_dir(&round.program.folder)
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
     if let Some(fault) = fault {

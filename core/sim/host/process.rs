@@ -1,0 +1,123 @@
+//! The processes on a simulated host, how they behave, and what the guard keeps about them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_model::effect::Isolation;
+use quorate_model::ids::{OperationId, SlotId, Token};
+use quorate_model::observation::{ExitKind, ExitReason, InstancePhase};
+use quorate_model::spec::ServiceSpec;
+use quorate_model::units::{BootMs, Millis};
+
+use crate::host::folders::Writes;
+
+/// How the processes of a service behave.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ServiceBehaviour {
+    /// How long its health check fails after a start.
+    pub(crate) ready_ms: u64,
+    /// The longest time it takes to stop when asked.
+    pub(crate) stop_ms: u64,
+    /// Never stops when asked.
+    pub(crate) ignores_stop: bool,
+    /// The longest time that a start takes.
+    pub(crate) start_ms: u64,
+    /// Its processes are an engine's children, not the guard's.
+    pub(crate) runs_under_engine: bool,
+    /// It crashes about this long after each start; 0 for never.
+    pub(crate) crash_ms: u64,
+    /// If set, the service crashes only on this host.
+    pub(crate) crashes_on: Option<usize>,
+    /// Its work is done about this long after each start; 0 for never.
+    pub(crate) work_ms: u64,
+    /// How long it has to run before it counts as healthy.
+    pub(crate) min_uptime_ms: u64,
+}
+
+/// A process that truly exists on a host, whatever the nodes believe.
+#[derive(Debug, Clone)]
+pub(crate) struct SimProcess {
+    pub(crate) serial: u64,
+    pub(crate) slot: SlotId,
+    pub(crate) token: Token,
+    pub(crate) restart: u32,
+    pub(crate) isolation: Isolation,
+    pub(crate) spec: Arc<ServiceSpec>,
+    /// The true time at which the process started, in microseconds.
+    pub(crate) started_us: u64,
+    /// The true time from which the process passes its health check.
+    pub(crate) ready_us: u64,
+    /// The contents of its state folder when the process started.
+    pub(crate) found_writes: Writes,
+    pub(crate) ignores_stop: bool,
+}
+
+/// What the guard keeps about one slot for this boot.
+#[derive(Debug, Clone)]
+pub(crate) struct RegisteredRun {
+    pub(crate) token: Token,
+    pub(crate) restart: u32,
+    pub(crate) isolation: Isolation,
+    pub(crate) phase: InstancePhase,
+    pub(crate) serial: u64,
+    /// When the run started or, once it has ended, when it ended.
+    pub(crate) phase_since: BootMs,
+    pub(crate) ran: Millis,
+    pub(crate) spec: Arc<ServiceSpec>,
+    /// The digest of its spec, as it is reported.
+    pub(crate) spec_digest: u64,
+    /// True if the instance has run under this token before.
+    pub(crate) has_run: bool,
+    /// When to kill the instance, and why.
+    pub(crate) kill_at: Option<(BootMs, ExitKind)>,
+    /// Why the instance was asked to stop or was killed.
+    pub(crate) end_reason: Option<ExitKind>,
+    pub(crate) kill_sent: bool,
+    /// The live migration that delivered the virtual machine for this run.
+    pub(crate) arrived_by: Option<OperationId>,
+    pub(crate) last_exit: Option<ExitReason>,
+}
+
+/// The state that guard and twin share. It is lost on reboot.
+#[derive(Debug, Default)]
+pub(crate) struct GuardBootState {
+    pub(crate) registry: BTreeMap<SlotId, RegisteredRun>,
+    pub(crate) valid_until: Option<BootMs>,
+    /// The number of the terms under which the lease was issued.
+    pub(crate) terms_number: u64,
+    /// True if all instances keep running when the lease expires.
+    pub(crate) deadlines_lifted: bool,
+    /// Node session and number of the newest renewal.
+    pub(crate) newest_renewal: (u64, u64),
+    /// The lease expiry that the story has already reported.
+    pub(crate) reported_lease_end: Option<BootMs>,
+    /// Machines that arrived from another host and are paused, by their migration.
+    pub(crate) arrived_machines: BTreeSet<OperationId>,
+}
+
+impl GuardBootState {
+    /// Marks every running instance as exited for an unknown reason.
+    pub(super) fn all_are_gone(&mut self, now: BootMs) {
+        self.arrived_machines.clear();
+        for known in self.registry.values_mut().filter(|known| known.phase.may_run()) {
+            known.phase =
+                InstancePhase::Exited(ExitReason { kind: ExitKind::Lost, code: None, signal: None });
+            (known.phase_since, known.kill_at) = (now, None);
+        }
+    }
+}
+
+/// The process of the guard or its twin.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct GuardProcess {
+    pub(crate) alive: bool,
+    pub(crate) frozen: bool,
+}
+
+impl GuardProcess {
+    pub(crate) const RUNNING: Self = Self { alive: true, frozen: false };
+
+    pub(crate) fn can_act(self) -> bool {
+        self.alive && !self.frozen
+    }
+}

@@ -1,0 +1,158 @@
+//! Looks at one node's view and catalogue at a time, and has the checkers of views compare them with what truly runs.
+//!
+//! Looking changes nothing in the world: it schedules no event and draws no random number.
+
+use quorate_model::ids::NodeId;
+use quorate_model::observation::Observed;
+use quorate_state::State;
+use quorate_view::ClusterView;
+
+use super::recent_past::RecentPast;
+use super::view_countdowns::CountdownChecker;
+use super::{
+    InvariantBreach, InvariantCheckers, view_catalogue, view_data, view_health, view_quorum, view_stops,
+};
+use crate::CoverageEvent;
+use crate::host::context::SimContext;
+use crate::host::node_view::{self, NodeKnowledge, PROBE_INTERVAL_US};
+use crate::host::{SimHost, view_bugs};
+
+/// The names of the invariants, all of which begin alike.
+const VIEW_INVARIANT: &str = "a_view_";
+/// A view costs as much as many plans, so one is built for this many rounds of probes.
+const ROUNDS_PER_LOOK: u64 = 2;
+
+#[derive(Default)]
+pub(super) struct ViewJudge {
+    pub(super) past: RecentPast,
+    countdowns: CountdownChecker,
+    rounds: u64,
+    last_viewer: usize,
+}
+
+impl ViewJudge {
+    pub(super) fn new(hosts: usize) -> Self {
+        Self { past: RecentPast::new(hosts), ..Self::default() }
+    }
+}
+
+/// One node's view at one moment, beside the truth.
+pub(super) struct Look<'a> {
+    pub(super) view: &'a ClusterView,
+    /// The viewer's State and reports.
+    pub(super) state: &'a State,
+    pub(super) observed: &'a Observed,
+    pub(super) viewer: &'a SimHost,
+    pub(super) hosts: &'a [SimHost],
+    pub(super) ctx: &'a SimContext,
+    pub(super) past: &'a RecentPast,
+    /// See [`super::recent_past`].
+    pub(super) horizon_us: u64,
+    /// The hosts whose guards cannot be relied on at the moment.
+    pub(super) excused: &'a [usize],
+}
+
+impl Look<'_> {
+    /// The host of a node. `None` for a cell, whose instances run in another world.
+    pub(super) fn host_of(&self, node: &NodeId) -> Option<usize> {
+        self.ctx.host_by_name(node)
+    }
+
+    /// The hosts of the voters that the viewer knows.
+    pub(super) fn voter_hosts(&self) -> Vec<Option<usize>> {
+        // A voter whose disk was wiped is known by its name only.
+        let by_name = |voter| self.host_of(self.state.node_by_raft_id(voter)?.0);
+        let voters = self.observed.raft.voters.iter();
+        voters.map(|voter| self.ctx.host_by_raft_id(*voter).or_else(|| by_name(*voter))).collect()
+    }
+
+    /// True if the view presents its State as current. Without a quorum or during a recovery, it says above all tables
+    /// that it does not.
+    pub(super) fn is_state_current(&self) -> bool {
+        self.view.standing.quorum
+            && !self.view.cluster.recovery.as_ref().is_some_and(|recovery| recovery.open)
+    }
+}
+
+impl InvariantCheckers {
+    /// Judges the view of the next node, if that is due.
+    pub(crate) fn check_views(
+        &mut self,
+        hosts: &mut [SimHost],
+        ctx: &mut SimContext,
+    ) -> Result<(), InvariantBreach> {
+        // Other planted bugs make views false too, and each bug must be found by its own checker.
+        if ctx.now_us < (self.views.rounds + 1) * PROBE_INTERVAL_US
+            || (ctx.has_planted_bugs()
+                && !self.only_invariant.is_some_and(|it| it.starts_with(VIEW_INVARIANT)))
+        {
+            return Ok(());
+        }
+        self.views.rounds += 1;
+        if !ctx.builds_views {
+            node_view::probe_without_rows(hosts, ctx);
+        }
+        // An agent has no view of its own, and a member of a replaced history cannot know of the recovery.
+        let has_view = |index: &usize| {
+            node_view::can_answer(&hosts[*index])
+                && !hosts[*index].facts.is_agent()
+                && ctx.disk_histories[*index] == ctx.current_history
+        };
+        let mut in_turn = (1..=hosts.len()).map(|step| (self.views.last_viewer + step) % hosts.len());
+        let Some(viewer) =
+            in_turn.find(has_view).filter(|_| self.views.rounds.is_multiple_of(ROUNDS_PER_LOOK))
+        else {
+            return Ok(());
+        };
+        self.views.last_viewer = viewer;
+        if !ctx.builds_views {
+            node_view::gather_rows(hosts, ctx, viewer);
+        }
+        self.judge_view(&hosts[viewer], hosts, ctx)
+    }
+
+    fn judge_view(
+        &mut self,
+        viewer: &SimHost,
+        hosts: &[SimHost],
+        ctx: &mut SimContext,
+    ) -> Result<(), InvariantBreach> {
+        let Some(known) = NodeKnowledge::of_host(viewer, ctx) else { return Ok(()) };
+        // The lists of events and changes take a third of a view's time, and say nothing about the present.
+        let mut state = known.state.clone();
+        state.events.clear();
+        let mut known = known;
+        known.state = &state;
+        view_bugs::distort_knowledge(ctx, &mut known);
+        let mut view = known.build_view(None);
+        view_bugs::distort_view(ctx, known.state, &mut view);
+        hosts.iter().for_each(|host| self.views.past.observe_host(host, ctx.now_us));
+        let lease = known.state.cluster.settings.terms.lease;
+        let look = Look {
+            view: &view,
+            state: known.state,
+            observed: &known.observed,
+            viewer,
+            hosts,
+            ctx,
+            past: &self.views.past,
+            horizon_us: self.views.past.find_horizon(lease, &ctx.network, ctx.now_us),
+            excused: &self.excused_hosts(hosts, ctx.now_us),
+        };
+        let results = [
+            ("a_view_claims_no_quorum_that_it_lacks", view_quorum::check_quorum(&look)),
+            ("a_view_calls_healthy_only_what_runs", view_health::check_health(&look)),
+            ("a_view_calls_stopped_only_what_has_stopped", view_stops::check_stops(&look)),
+            ("a_view_says_where_the_newest_data_are", view_data::check_data(&look)),
+            ("a_view_foretells_only_what_happens", self.views.countdowns.check_countdowns(&look)),
+            ("a_view_of_the_catalogue_is_true_or_stale", view_catalogue::check_catalogue(&look)),
+        ];
+        ctx.count_event(CoverageEvent::ViewsJudged);
+        if !view.standing.quorum {
+            ctx.count_event(CoverageEvent::ViewsJudgedWithoutQuorum);
+        }
+        results.into_iter().try_for_each(|(name, result)| {
+            self.name_breach(name, result.map_err(|detail| format!("on {}: {detail}", viewer.name)))
+        })
+    }
+}

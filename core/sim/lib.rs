@@ -1,0 +1,75 @@
+//! The deterministic simulator: runs the real decision functions in a world drawn from a seed.
+//!
+//! A world has hosts with drifting clocks, guards, processes, disks, a network that loses and reorders messages, fence
+//! devices, operators, and a log that behaves as badly as Raft permits. Faults are injected first. Then everything
+//! heals, and all work must run.
+//!
+//! Invariants are checked against the hosts, not against State. Equal seeds produce equal worlds, byte for byte.
+
+#[cfg(test)]
+mod cell_tests;
+mod cells;
+mod coverage;
+mod data_choices;
+#[cfg(test)]
+mod data_tests;
+#[cfg(test)]
+mod divergence_tests;
+pub mod faults;
+mod ground_truth;
+mod hashes;
+mod host;
+mod inject_fault;
+mod invariants;
+mod jobs;
+mod join;
+mod network;
+mod operator;
+mod options;
+mod planted_bugs;
+mod playback;
+mod pre_vote;
+mod previews;
+mod raft_log;
+mod raft_model;
+mod random;
+mod recovery;
+#[cfg(test)]
+mod release_tests;
+mod releases;
+pub mod report;
+mod rollouts;
+#[cfg(test)]
+mod safety_rule_tests;
+pub mod scenario;
+pub mod script;
+#[cfg(test)]
+mod seed_tests;
+mod shrink;
+#[cfg(test)]
+mod tests;
+#[cfg(test)]
+mod two_host_tests;
+#[cfg(test)]
+mod view_tests;
+mod world;
+mod world_setup;
+
+pub use cells::run_cell;
+pub use previews::try_previews;
+pub use scenario::Scenario;
+pub use script::Script;
+pub use shrink::{ShrunkWorld, shrink_world};
+use world::SimWorld;
+
+pub use crate::coverage::CoverageEvent;
+pub use crate::faults::FenceDeviceFault;
+pub use crate::host::story::StoryLine;
+pub use crate::options::{SimOptions, SimOutcome, Violation};
+pub use crate::planted_bugs::PlantedBugs;
+pub use crate::playback::Playback;
+
+/// Draws the world of a seed and runs it to its end.
+pub fn run(seed: u64, options: &SimOptions) -> SimOutcome {
+    SimWorld::new(seed, options).run()
+}

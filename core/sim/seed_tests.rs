@@ -1,0 +1,125 @@
+//! Hundreds of seeded worlds against the real decisions: no invariant is ever broken, and the rare cases
+//! were truly met. A failure names the seed that shows it again: `quorate sim --seed N`.
+
+use std::ops::Range;
+
+use crate::report::SeedsReport;
+use crate::{CoverageEvent, SimOptions, run};
+
+fn clean(seeds: Range<u64>) -> SeedsReport {
+    let mut report = SeedsReport::default();
+    for seed in seeds {
+        let outcome = run(seed, &SimOptions::default());
+        if let Some(violation) = outcome.violations.first() {
+            panic!(
+                "seed {seed}, step {}, {} ms: {}: {}\n{}",
+                violation.step,
+                violation.at_ms,
+                violation.invariant,
+                violation.detail,
+                violation.last.join("\n")
+            );
+        }
+        report.add_outcome(outcome);
+    }
+    // Clean runs say nothing unless what could go wrong did come to pass.
+    let rare = [
+        CoverageEvent::Crashes,
+        CoverageEvent::Reboots,
+        CoverageEvent::PowerLosses,
+        CoverageEvent::ForcedQuorums,
+        CoverageEvent::Restores,
+        CoverageEvent::WritesLost,
+        CoverageEvent::InventoriesTaken,
+        CoverageEvent::FormerMembersRefused,
+        CoverageEvent::GuardKills,
+        CoverageEvent::TwinKills,
+        CoverageEvent::GuardFreezes,
+        CoverageEvent::TwinFreezes,
+        CoverageEvent::Pauses,
+        CoverageEvent::Suspends,
+        CoverageEvent::WallJumps,
+        CoverageEvent::Isolations,
+        CoverageEvent::OneWayCuts,
+        CoverageEvent::SegmentsLost,
+        CoverageEvent::OldStates,
+        CoverageEvent::Upgrades,
+        CoverageEvent::Downgrades,
+        CoverageEvent::StartsRefusedByData,
+        CoverageEvent::NewCommandsRefused,
+        CoverageEvent::LevelsRaised,
+        CoverageEvent::LogTailsLost,
+        CoverageEvent::DisksWiped,
+        CoverageEvent::CopiesRefused,
+        CoverageEvent::WritesRefused,
+        CoverageEvent::EnginesHung,
+        CoverageEvent::StartsFailed,
+        CoverageEvent::LateStartsRefused,
+        CoverageEvent::SettingsChanged,
+        CoverageEvent::Joins,
+        CoverageEvent::Departures,
+        CoverageEvent::Adoptions,
+        CoverageEvent::LeaderChanges,
+        CoverageEvent::LeaseStops,
+        CoverageEvent::Fences,
+        CoverageEvent::FencesFailed,
+        CoverageEvent::FencesLied,
+        CoverageEvent::Rejoins,
+        CoverageEvent::EndedByAcknowledgement,
+        CoverageEvent::EndedByFence,
+        CoverageEvent::EndedByReboot,
+        CoverageEvent::EndedBySilence,
+        CoverageEvent::EndedByAttestation,
+        CoverageEvent::MigrationsDone,
+        CoverageEvent::MigrationsRolledBack,
+        CoverageEvent::Retried,
+        CoverageEvent::RestartsWithoutLease,
+        CoverageEvent::PartsTaken,
+        CoverageEvent::StartsOnNewestData,
+        CoverageEvent::LossesAllowed,
+        CoverageEvent::PreparationsFailed,
+        CoverageEvent::FoldersTakenBack,
+        CoverageEvent::FoldersErased,
+        CoverageEvent::DataMoved,
+        CoverageEvent::ViewsJudged,
+        CoverageEvent::ViewsJudgedWithoutQuorum,
+    ];
+    for what in rare {
+        let times = report.counts.get(&what).copied().unwrap_or(0);
+        assert!(times > 0, "{what} never happened in {} seeds", report.seeds);
+    }
+    report
+}
+
+#[test]
+fn seeds_0_to_49_break_no_invariant() {
+    clean(0..50);
+}
+
+#[test]
+fn seeds_50_to_99_break_no_invariant() {
+    let counts = clean(50..100).counts;
+    // Too rare to be asked of every range.
+    assert!(counts.contains_key(&CoverageEvent::MachinesMoved));
+    assert!(counts.contains_key(&CoverageEvent::OlderNodesRefused));
+}
+
+#[test]
+fn seeds_100_to_149_break_no_invariant() {
+    clean(100..150);
+}
+
+#[test]
+fn seeds_150_to_199_break_no_invariant() {
+    clean(150..200);
+}
+
+#[test]
+fn seeds_200_to_249_break_no_invariant() {
+    clean(200..250);
+}
+
+#[test]
+fn seeds_250_to_299_break_no_invariant() {
+    clean(250..300);
+}
