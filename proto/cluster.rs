@@ -1,6 +1,7 @@
-//! The messages and services between nodes beside Raft, compiled from `proto/cluster.proto`.
+//! The messages and services between nodes other than Raft's, compiled from `proto/cluster.proto`.
 
 #![expect(
+    missing_docs,
     unused_qualifications,
     clippy::allow_attributes,
     clippy::allow_attributes_without_reason,

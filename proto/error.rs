@@ -1,41 +1,40 @@
-//! One error for the API and the CLI: a fixed code, a message, a remedy. Travels as a gRPC status with
-//! three headers, so that a script can tell `no_quorum` from `rejected` without reading sentences.
+//! The error type of the API and the CLI: a fixed code, a message and a remedy. It is sent as a gRPC status with three
+//! headers, so that a script can distinguish `no_quorum` from `rejected` without parsing the message.
 
 use std::fmt;
 
-use quorate_core::ids::Revision;
-use quorate_core::state::Rejection;
+use quorate_model::ids::NameError;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tonic::{Code, Status};
 
-use super::proto::Failure;
+use crate::Failure;
 
 const CODE_HEADER: &str = "quorate-code";
 const REMEDY_HEADER: &str = "quorate-remedy-bin";
 const REVISION_HEADER: &str = "quorate-revision";
 
-/// What went wrong, as scripts tell it apart.
+/// The kind of an error, for scripts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {
-    /// Something failed that has no code of its own.
+    /// A failure that has no more specific code.
     Failed,
     /// The request itself is invalid.
     Usage,
-    /// The node asked has no quorum.
+    /// The node that was called has no quorum.
     NoQuorum,
     /// The object does not exist.
     NotFound,
     /// The object changed since the caller read it.
     StaleRevision,
-    /// A rule forbids it.
+    /// A rule of the cluster forbids the request.
     Rejected,
     /// The node cannot be reached.
     Unreachable,
-    /// It may or may not have happened.
+    /// The request may or may not have been applied.
     Unknown,
-    /// The caller did not show the secret.
+    /// The caller's secret or token is missing or invalid, or its role does not allow the call.
     Denied,
 }
 
@@ -109,42 +108,33 @@ pub struct ApiError {
     pub message: String,
     /// The remedy; may be empty.
     pub remedy: String,
-    /// The revision it was decided at, if one was.
+    /// The revision at which the request was rejected, if any.
     pub revision: Option<u64>,
 }
 
+macro_rules! constructors {
+    ($($name:ident: $code:ident),*) => {$(
+        #[doc = concat!("An error with the code `", stringify!($name), "`.")]
+        pub fn $name(message: impl Into<String>, remedy: impl Into<String>) -> Self {
+            Self::new(ErrorCode::$code, message, remedy)
+        }
+    )*};
+}
+
 impl ApiError {
-    /// An error without a revision.
+    constructors!(usage: Usage, rejected: Rejected, not_found: NotFound, failed: Failed, denied: Denied);
+
+    /// Creates an error without a revision.
     pub fn new(code: ErrorCode, message: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { code, message: message.into(), remedy: remedy.into(), revision: None }
     }
 
-    /// Any other failure, with all its causes.
+    /// Converts any other error, including its chain of causes, to the code `failed`.
     pub fn from_error(error: &anyhow::Error) -> Self {
         Self::new(ErrorCode::Failed, format!("{error:#}"), "")
     }
 
-    /// A refusal by the cluster's own rules.
-    pub fn from_rejection(rejection: &Rejection, revision: Revision) -> Self {
-        let (code, message, remedy) = match rejection {
-            Rejection::NotFound { .. } => (ErrorCode::NotFound, rejection.to_string(), String::new()),
-            Rejection::Stale { .. } => (ErrorCode::StaleRevision, rejection.to_string(), String::new()),
-            Rejection::Refused { because, remedy } => {
-                (ErrorCode::Rejected, format!("rejected: {because}"), remedy.clone())
-            }
-            Rejection::Limit { what, limit, remedy } => (
-                ErrorCode::Rejected,
-                format!("rejected: {what} would exceed the limit of {limit}"),
-                remedy.clone(),
-            ),
-            Rejection::Settings(_) | Rejection::Unreadable { .. } => {
-                (ErrorCode::Rejected, format!("rejected: {rejection}"), String::new())
-            }
-        };
-        Self { code, message, remedy, revision: Some(revision.0) }
-    }
-
-    /// The error that a status carries; without our headers it follows from the gRPC code.
+    /// Extracts the error from a gRPC status. Without Quorate's headers, the code is derived from the gRPC code.
     pub fn from_status(status: &Status) -> Self {
         let header = |name: &str| status.metadata().get(name).and_then(|value| value.to_str().ok());
         let code = header(CODE_HEADER).and_then(ErrorCode::from_name).unwrap_or(match status.code() {
@@ -214,6 +204,12 @@ impl fmt::Display for ApiError {
 }
 
 impl std::error::Error for ApiError {}
+
+impl From<NameError> for ApiError {
+    fn from(error: NameError) -> Self {
+        Self::new(ErrorCode::Usage, error.to_string(), "")
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,19 +1,18 @@
-//! Cuts the answers to `Logs` into lines, each with its time, and finds where runs begin. For whoever prints or shows
-//! them; does not know how.
+//! Splits `Logs` responses into timestamped lines, and marks where each run starts.
 
-use super::proto::{LogsResponse, RunStart};
+use crate::{LogsResponse, RunStart};
 
-/// A run that begins.
+/// The start of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartMark {
-    /// When, in milliseconds since 1970.
+    /// The start time, in milliseconds since 1970.
     pub at_ms: u64,
     /// The run.
     pub run: RunStart,
 }
 
 impl StartMark {
-    /// Says so to people; `time` is the mark's own, as they read it.
+    /// Describes the start for people. `time` is the start time, already formatted.
     pub fn describe(&self, time: &str) -> String {
         match self.run.after.as_str() {
             "" => format!("started at {time}"),
@@ -25,17 +24,17 @@ impl StartMark {
 /// A line of output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRecord {
-    /// When it began, in milliseconds since 1970, as far as that is known.
+    /// The time at which the line started, in milliseconds since 1970, if known.
     pub at_ms: Option<u64>,
-    /// The run that begins with it.
+    /// The run that starts with this line, if any.
     pub start: Option<StartMark>,
-    /// Without its line end.
+    /// The line's bytes, without the line ending.
     pub bytes: Vec<u8>,
-    /// Did it have one?
+    /// False if the output stopped before the line ended.
     pub is_whole: bool,
 }
 
-/// Cuts answers into lines; the last, unfinished one is kept for the next answer.
+/// Splits responses into lines. An unfinished last line is kept until the next response.
 #[derive(Debug)]
 pub struct LineCutter {
     max_line_bytes: usize,
@@ -47,12 +46,12 @@ pub struct LineCutter {
 }
 
 impl LineCutter {
-    /// Cuts lines that are longer than this.
+    /// Creates a cutter that also splits lines longer than `max_line_bytes`.
     pub fn new(max_line_bytes: usize) -> Self {
         Self { max_line_bytes, node: String::new(), line: Vec::new(), line_at: None, now: None, start: None }
     }
 
-    /// The lines that end in this answer.
+    /// Returns the lines that end in this response.
     pub fn cut(&mut self, answer: &LogsResponse) -> Vec<LogRecord> {
         let mut records = Vec::new();
         if self.node != answer.node {
@@ -64,7 +63,7 @@ impl LineCutter {
         for (offset, byte) in (answer.offset..).zip(&answer.chunk) {
             while let Some(note) = notes.next_if(|note| note.offset <= offset) {
                 if let Some(run) = &note.start {
-                    // What the run before it wrote last may have had no line end.
+                    // The previous run's last output may have had no line ending.
                     records.extend(self.finish());
                     self.start = Some(StartMark { at_ms: note.at_ms, run: run.clone() });
                 }
@@ -79,7 +78,7 @@ impl LineCutter {
             }
             self.line.push(*byte);
             if self.line.len() >= self.max_line_bytes {
-                // A line that is written over and over, as progress is, never ends: only its last form counts.
+                // A line that is overwritten repeatedly, such as a progress bar, never ends. Keep only its latest form.
                 match self.line.iter().rposition(|byte| *byte == b'\r').filter(|at| *at > 0) {
                     Some(last) => drop(self.line.drain(..last)),
                     None => records.push(self.take_record(true)),
@@ -89,12 +88,12 @@ impl LineCutter {
         records
     }
 
-    /// The last line, if it had no end.
+    /// Takes the last line, if it is unfinished.
     pub fn finish(&mut self) -> Option<LogRecord> {
         (!self.line.is_empty()).then(|| self.take_record(false))
     }
 
-    /// What was written of a line that has no end yet.
+    /// The bytes of the current unfinished line.
     pub fn unfinished(&self) -> &[u8] {
         &self.line
     }
@@ -111,7 +110,7 @@ impl LineCutter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::proto::LogNote;
+    use crate::LogNote;
 
     fn answer(offset: u64, text: &str, notes: Vec<LogNote>) -> LogsResponse {
         LogsResponse { slot: "web/0".into(), node: "n1".into(), chunk: text.to_owned().into(), offset, notes }

@@ -1,5 +1,5 @@
-//! The client's end of many puts over one stream: each caller waits for its own put, and waiting puts are sent
-//! together. Does not know which node it speaks to, nor what follows when the stream ends: its user makes another.
+//! The client side of a stream of puts. Each caller waits for its own put, and queued puts are sent together. It does
+//! not reconnect: when the stream ends, the user must open a new client.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,18 +9,18 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Streaming;
 use tonic::codegen::{Body, Bytes, StdError};
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::kv_client::KvClient;
-use crate::api::proto::put_outcome::Outcome;
-use crate::api::proto::{NumberedPut, PutRequest, PutsRequest, PutsResponse};
+use crate::error::{ApiError, ErrorCode};
+use crate::kv_client::KvClient;
+use crate::put_outcome::Outcome;
+use crate::{NumberedPut, PutRequest, PutsRequest, PutsResponse};
 
-/// Callers that wait to be sent.
+/// The maximum number of puts queued for sending.
 const QUEUE_CAPACITY: usize = 4 * 1024;
-/// Puts of one message.
+/// The maximum number of puts in one message.
 const MAX_PUTS_PER_MESSAGE: usize = 256;
 
 type PutAnswer = oneshot::Sender<Result<u64, ApiError>>;
-/// Callers by the number of their put; `None` once the stream has ended.
+/// The waiting callers, keyed by the number of their put; `None` once the stream has ended.
 type WaitingPuts = Arc<Mutex<Option<BTreeMap<u64, PutAnswer>>>>;
 
 /// One stream of puts to one node. Clones share it.
@@ -38,16 +38,16 @@ impl PutClient {
         T::ResponseBody: Body<Data = Bytes> + Send + 'static,
         <T::ResponseBody as Body>::Error: Into<StdError> + Send,
     {
-        let (puts, asked) = mpsc::channel(QUEUE_CAPACITY);
+        let (puts, queue) = mpsc::channel(QUEUE_CAPACITY);
         let waiting: WaitingPuts = Arc::new(Mutex::new(Some(BTreeMap::new())));
-        let answers = client.puts(batch_requests(asked, waiting.clone())).await;
+        let answers = client.puts(batch_requests(queue, waiting.clone())).await;
         let answers = answers.map_err(|status| ApiError::from_status(&status))?.into_inner();
         tokio::spawn(deliver_answers(answers, waiting));
         Ok(Self { puts })
     }
 
-    /// Puts a key, and gives the revision. After `unknown` the put may have been made: a request id in its options
-    /// makes a repeat harmless.
+    /// Puts a key, and returns the revision. After an `unknown` error the put may have been applied; a request id in
+    /// its options makes a retry harmless.
     pub async fn put(&self, put: PutRequest) -> Result<u64, ApiError> {
         let (answer, answered) = oneshot::channel();
         self.puts.send((put, answer)).await.map_err(|_| stream_ended_error())?;
@@ -60,14 +60,14 @@ fn stream_ended_error() -> ApiError {
     ApiError::new(ErrorCode::Unknown, "outcome unknown: the stream to the node has ended", remedy)
 }
 
-/// The waiting puts, packed into messages.
+/// Numbers the queued puts and packs them into messages.
 fn batch_requests(
-    asked: mpsc::Receiver<(PutRequest, PutAnswer)>,
+    queue: mpsc::Receiver<(PutRequest, PutAnswer)>,
     waiting: WaitingPuts,
 ) -> impl futures::Stream<Item = PutsRequest> + Send + 'static {
-    stream::unfold((asked, 0_u64, waiting), async |(mut asked, mut number, waiting)| {
+    stream::unfold((queue, 0_u64, waiting), async |(mut queue, mut number, waiting)| {
         let mut taken = Vec::new();
-        if asked.recv_many(&mut taken, MAX_PUTS_PER_MESSAGE).await == 0 {
+        if queue.recv_many(&mut taken, MAX_PUTS_PER_MESSAGE).await == 0 {
             return None;
         }
         let puts = {
@@ -80,19 +80,20 @@ fn batch_requests(
             });
             numbered.collect()
         };
-        Some((PutsRequest { puts }, (asked, number, waiting)))
+        Some((PutsRequest { puts }, (queue, number, waiting)))
     })
 }
 
-/// Passes answers to their callers until the stream ends; those who still wait then get an error by a dropped sender.
+/// Delivers outcomes to their callers until the stream ends. Callers that are still waiting then get an error, because
+/// their senders are dropped.
 async fn deliver_answers(mut answers: Streaming<PutsResponse>, waiting: WaitingPuts) {
-    let hold = || waiting.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock_waiting = || waiting.lock().unwrap_or_else(PoisonError::into_inner);
     while let Ok(Some(PutsResponse { outcomes })) = answers.message().await {
-        let mut waiting = hold();
+        let mut waiting = lock_waiting();
         for outcome in outcomes {
             let answer = waiting.as_mut().and_then(|waiting| waiting.remove(&outcome.number));
             let Some(answer) = answer else { continue };
-            // Whoever no longer waits needs no answer.
+            // The caller may have stopped waiting.
             drop(answer.send(match outcome.outcome {
                 Some(Outcome::Done(done)) => Ok(done.revision),
                 Some(Outcome::Failed(failure)) => Err(failure.into()),
@@ -100,5 +101,5 @@ async fn deliver_answers(mut answers: Streaming<PutsResponse>, waiting: WaitingP
             }));
         }
     }
-    *hold() = None;
+    *lock_waiting() = None;
 }

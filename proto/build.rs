@@ -1,0 +1,93 @@
+//! Compiles the `.proto` files of this folder with a compiler written in Rust, so that building needs no protoc, and
+//! turns their options into the tables of `calls.rs`.
+
+use std::error::Error;
+use std::path::PathBuf;
+
+use protox::prost::Message;
+use protox::prost_reflect::{DescriptorPool, MethodDescriptor};
+
+/// The command line prints these messages as REST returns them.
+const PRINTED_MESSAGES: &str = "Listing ServiceEndpoint AbsentEndpoint ConfigVersion ArtifactVersion ArtifactCopies \
+                                ArtifactCopy PublishArtifactResponse MemberRow OwnMember KeyRow";
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let out = PathBuf::from(std::env::var("OUT_DIR")?);
+    let mut files: Vec<PathBuf> = std::fs::read_dir(".")?
+        .map(|entry| entry.map(|entry| entry.file_name().into()))
+        .collect::<Result<_, _>>()?;
+    files.retain(|path| path.extension().is_some_and(|extension| extension == "proto"));
+    files.sort();
+    files.iter().for_each(|file| println!("cargo:rerun-if-changed={}", file.display()));
+    let mut compiler = protox::Compiler::new(["."])?;
+    compiler.include_source_info(true).include_imports(true).open_files(&files)?;
+    std::fs::write(out.join("calls.rs"), generate_tables(&compiler.descriptor_pool())?)?;
+
+    let mut descriptors = compiler.file_descriptor_set();
+    // Every node keeps the descriptors in memory, and Google's comments are most of their size.
+    descriptors
+        .file
+        .iter_mut()
+        .filter(|file| file.package() == "google.protobuf")
+        .for_each(|file| file.source_code_info = None);
+    std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    let builder =
+        PRINTED_MESSAGES.split(' ').fold(tonic_prost_build::configure().bytes("."), |builder, name| {
+            builder.message_attribute(format!(".quorate.v1.{name}"), "#[derive(serde::Serialize)]")
+        });
+    Ok(builder.compile_fds(descriptors)?)
+}
+
+fn generate_tables(pool: &DescriptorPool) -> Result<String, String> {
+    let mut calls = String::new();
+    let mut changes = String::new();
+    let mut fields = String::new();
+    for service in pool.services().filter(|service| service.package_name() == "quorate.v1") {
+        for method in service.methods() {
+            let (row, change) = describe_call(&method).ok_or_else(|| {
+                format!(
+                    "{} needs `option (call)` with an act, and with either rest or no_rest",
+                    method.full_name()
+                )
+            })?;
+            calls += &row;
+            changes += &change;
+        }
+    }
+    let option = pool.get_extension_by_name("quorate.v1.rest_field").ok_or("rest_field is not defined")?;
+    for message in pool.all_messages() {
+        for field in message.fields().filter(|field| field.options().has_extension(&option)) {
+            let number = field.options().get_extension(&option).as_enum_number().unwrap_or_default();
+            fields += &format!("({:?}, {number}),\n", field.full_name());
+        }
+    }
+    Ok(format!("tables! {{ calls: [{calls}], changes: [{changes}], fields: [{fields}] }}"))
+}
+
+/// Returns the call's row, and its row among the changes if it has one.
+fn describe_call(method: &MethodDescriptor) -> Option<(String, String)> {
+    let options = method.options();
+    let rules = options.get_extension(&method.parent_pool().get_extension_by_name("quorate.v1.call")?);
+    let field = |name| rules.as_message()?.get_field_by_name(name);
+    let text = |name| field(name)?.as_str().map(str::to_owned);
+    let name = format!("{}/{}", method.parent_service().name(), method.name());
+    let rest: Vec<String> =
+        field("rest")?.as_list()?.iter().filter_map(|line| line.as_str().map(str::to_owned)).collect();
+    let (act, change) = text("act").filter(|act| !act.is_empty()).zip(text("change"))?;
+    if rest.is_empty() == text("no_rest")?.is_empty() {
+        return None;
+    }
+    let variant: String =
+        change.split_terminator('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect();
+    let change_row = if change.is_empty() { String::new() } else { format!("({variant}, {name:?}),\n") };
+    let dry_run = match text("dry_run")? {
+        _ if !change.is_empty() => format!("Some(DryRun::Change({change:?}))"),
+        call if !call.is_empty() => format!("Some(DryRun::Call({call:?}))"),
+        _ => "None".to_owned(),
+    };
+    let continues = field("continues")?.as_bool()?;
+    let row = format!(
+        "Call {{ name: {name:?}, act: Act::{act}, rest: &{rest:?}, dry_run: {dry_run}, continues: {continues} }},\n"
+    );
+    Some((row, change_row))
+}

@@ -1,0 +1,32 @@
+//! The messages and services compiled from the `.proto` files beside this one, and the helpers that both the server and
+//! its clients need. The public API, `quorate.v1`, is at the root of this crate.
+
+pub mod calls;
+pub mod cluster;
+pub mod error;
+pub mod etcd;
+pub mod internal;
+pub mod log_lines;
+pub mod put_client;
+mod text;
+
+#[expect(
+    missing_docs,
+    unused_qualifications,
+    clippy::allow_attributes,
+    clippy::allow_attributes_without_reason,
+    reason = "generated code"
+)]
+mod v1 {
+    tonic::include_proto!("quorate.v1");
+}
+pub use v1::*;
+
+/// The descriptors of all `.proto` files, for reflection and REST.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The response header that names the agent which forwarded the call to the leader.
+pub const AGENT_HEADER: &str = "quorate-agent";
+
+/// The result of a gRPC call.
+pub type CallResult<T> = Result<tonic::Response<T>, tonic::Status>;

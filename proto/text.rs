@@ -1,0 +1,37 @@
+//! Sentences for the parts of an answer that both the command line and the cockpit show.
+
+use quorate_model::units::Millis;
+
+use crate::{FieldChange, PlanResponse};
+
+impl FieldChange {
+    /// Describes the change briefly, without the service's name.
+    pub fn to_text(&self) -> String {
+        let value = |text: &String| (!text.is_empty()).then(|| text.clone());
+        let old = value(&self.old);
+        let new = value(&self.new);
+        quorate_model::spec::FieldChange { path: self.path.clone(), old, new }.to_string()
+    }
+}
+
+impl PlanResponse {
+    /// Describes the longest time that the plan takes if nothing fails.
+    pub fn describe_worst_case(&self) -> Option<String> {
+        let copying =
+            if self.slots.iter().any(|slot| slot.copies_state) { ", and the time to copy state" } else { "" };
+        let unit = if self.worst_case_ms? > 120_000 { 60_000 } else { 1_000 };
+        Some(format!(
+            "if nothing fails, it takes at most {}{copying}",
+            Millis(self.worst_case_ms?.next_multiple_of(unit))
+        ))
+    }
+}
+
+impl crate::ChooseDataRequest {
+    /// The `action` that starts the instance on an older copy.
+    pub const USE_COPY: &str = "use_copy";
+    /// The `action` that starts the instance without data.
+    pub const START_EMPTY: &str = "empty";
+    /// The `action` that accepts the data on which the instance runs.
+    pub const KEEP_CURRENT: &str = "keep";
+}
