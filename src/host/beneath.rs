@@ -1,30 +1,29 @@
-//! A folder that others may write to, held open. What is done in it goes by its descriptor and one name at a time, so
-//! that neither a link put there nor a folder swapped meanwhile leads out of it. Does not know whose it is.
+//! Safe access to a folder that other accounts may write to. Operations use the folder's descriptor and one name at a
+//! time, so that neither a planted symlink nor a swapped folder can lead outside it. Does not know who owns the folder.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
-use std::thread;
+use std::{io, thread};
 
 use anyhow::Context;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, Stat, Uid};
 use rustix::io::Errno;
 
-use crate::host::Account;
+use crate::system::Account;
 
-/// No program names anything by a longer path.
+/// The longest path that programs can use (`PATH_MAX`).
 const MAX_PATH_BYTES: usize = 4096;
 
 /// A folder with more entries than this is not listed: their names are held in memory.
 const MAX_ENTRIES: usize = 1_000_000;
 
-/// How often something new may turn up in a folder that is being removed.
+/// How often new entries may appear in a folder during its removal before the removal fails.
 const MAX_REFILLS: usize = 1000;
 
-/// A folder.
+/// An open folder descriptor.
 #[derive(Debug)]
 pub struct OpenFolder(OwnedFd);
 
@@ -34,7 +33,7 @@ impl AsFd for OpenFolder {
     }
 }
 
-/// A name that stands for an entry of the folder itself.
+/// Checks that `name` is a single path component, other than `.` and `..`.
 fn check_entry_name(name: &OsStr) -> io::Result<&OsStr> {
     let mut parts = Path::new(name).components();
     match (parts.next(), parts.next()) {
@@ -48,23 +47,23 @@ fn open_at(at: BorrowedFd<'_>, name: &OsStr, how: OFlags) -> io::Result<OwnedFd>
     Ok(rustix::fs::openat(at, name, how, Mode::RUSR | Mode::WUSR)?)
 }
 
-/// Of what kind an entry is.
+/// Returns the file type in a `stat` result.
 pub fn file_type(about: &Stat) -> FileType {
     FileType::from_raw_mode(about.st_mode)
 }
 
-/// Did it go, or become something else, since it was seen?
+/// True if the error means that the entry was removed, or replaced by another kind, since it was seen.
 pub fn is_gone(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     matches!(errno, Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP))
 }
 
-/// Removes an entry, unless it is a folder that holds something: then that one is opened.
+/// Removes an entry. If it is a non-empty folder, opens and returns it instead.
 fn remove_or_open(at: &OpenFolder, name: &OsStr) -> io::Result<Option<OpenFolder>> {
     match rustix::fs::unlinkat(at, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(None),
         Err(error) => match at.stat_entry(name) {
-            Ok(about) if file_type(&about) == FileType::Directory => {}
+            Ok(stat) if file_type(&stat) == FileType::Directory => {}
             _ => return Err(error.into()),
         },
     }
@@ -81,14 +80,14 @@ fn remove_empty(at: &OpenFolder, name: &OsStr) -> io::Result<()> {
     }
 }
 
-/// From here on this thread gets to files as that account does. Nothing else of it changes hands: the account can
-/// neither signal nor trace it.
+/// Makes this thread access files with the account's permissions. Only its groups and filesystem ids change, so the
+/// account can neither signal nor trace the thread.
 #[expect(unsafe_code, reason = "a thread's rights to files are set only through the C library")]
 fn access_files_as(account: &Account) -> io::Result<()> {
     let groups: Vec<Gid> = account.groups.iter().map(|gid| Gid::from_raw(*gid)).collect();
     rustix::thread::set_thread_groups(&groups)?;
-    // SAFETY: both take a number and concern this thread alone. They tell what was before, so that a second call tells
-    // whether the first had its way.
+    // SAFETY: both calls take a number and affect only this thread. They return the previous id, so a second call shows
+    // whether the first succeeded.
     let seen = unsafe {
         libc::setfsgid(account.gid);
         libc::setfsuid(account.uid);
@@ -102,8 +101,8 @@ fn access_files_as(account: &Account) -> io::Result<()> {
 }
 
 impl OpenFolder {
-    /// Opens a folder by its path. Links are followed: nobody but this node's account may be able to change the way to
-    /// it.
+    /// Opens a folder by its path. Symlinks are followed, so the caller must ensure that no other account can change
+    /// any part of the path.
     pub fn open(path: &Path) -> io::Result<Self> {
         open_at(CWD, path.as_os_str(), OFlags::RDONLY | OFlags::DIRECTORY).map(Self)
     }
@@ -119,11 +118,11 @@ impl OpenFolder {
         open_at(self.as_fd(), check_entry_name(name.as_ref())?, OFlags::RDONLY | OFlags::DIRECTORY).map(Self)
     }
 
-    /// Opens the folder that a link in this one leads to, if that account could go there itself: the system judges each
-    /// step.
+    /// Opens the folder that a symlink in this one points to, if the account could reach it. The kernel checks the
+    /// account's permissions at each step.
     pub fn open_link_as(&self, name: impl AsRef<OsStr>, account: &Account) -> io::Result<Self> {
         let name = check_entry_name(name.as_ref())?;
-        // These rights are a thread's own, and end with it.
+        // Filesystem ids are per thread, so a temporary thread confines the change.
         let follow = || {
             access_files_as(account)?;
             self.open_link(name)
@@ -142,7 +141,7 @@ impl OpenFolder {
         Ok(folder)
     }
 
-    /// Makes a folder in this one, with that mode whatever the umask says.
+    /// Creates a subfolder with exactly this mode, regardless of the umask.
     pub fn create_folder(&self, name: impl AsRef<OsStr>, mode: u32) -> io::Result<Self> {
         rustix::fs::mkdirat(self, check_entry_name(name.as_ref())?, Mode::RWXU)?;
         let made = self.open_folder(name)?;
@@ -150,19 +149,20 @@ impl OpenFolder {
         Ok(made)
     }
 
-    /// Opens a file in this folder for reading. It never waits, whatever is there instead.
+    /// Opens a file in this folder for reading. Never blocks, even if the entry is a FIFO or a device.
     pub fn open_file(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
         open_at(self.as_fd(), check_entry_name(name.as_ref())?, OFlags::RDONLY | OFlags::NOFOLLOW)
             .map(File::from)
     }
 
-    /// Makes a file in this folder, for this account alone; one that is there is an error.
+    /// Creates a file in this folder that only this account can access. Fails if the name exists.
     pub fn create_file(&self, name: impl AsRef<OsStr>) -> io::Result<File> {
         let how = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
         open_at(self.as_fd(), check_entry_name(name.as_ref())?, how).map(File::from)
     }
 
-    /// A socket in this folder, as it lies there: `/proc/self/fd` leads to it, whatever gets its name later.
+    /// Opens a socket in this folder as an `O_PATH` descriptor. `/proc/self/fd` then leads to that socket, even if its
+    /// name is reused.
     pub fn open_socket(&self, name: impl AsRef<OsStr>) -> io::Result<OwnedFd> {
         let found = open_at(self.as_fd(), check_entry_name(name.as_ref())?, OFlags::PATH | OFlags::NOFOLLOW)?;
         match file_type(&rustix::fs::fstat(&found)?) {
@@ -171,12 +171,12 @@ impl OpenFolder {
         }
     }
 
-    /// What is known of this folder.
+    /// Returns this folder's metadata.
     pub fn stat(&self) -> io::Result<Stat> {
         Ok(rustix::fs::fstat(self)?)
     }
 
-    /// What is known of an entry, also of a link itself.
+    /// Returns an entry's metadata, without following a symlink.
     pub fn stat_entry(&self, name: impl AsRef<OsStr>) -> io::Result<Stat> {
         Ok(rustix::fs::statat(self, check_entry_name(name.as_ref())?, AtFlags::SYMLINK_NOFOLLOW)?)
     }
@@ -196,39 +196,38 @@ impl OpenFolder {
         Ok(names)
     }
 
-    /// Shows each entry below this folder with its path from here; a folder comes before what is in it. What is gone
-    /// before it was looked at is left out.
+    /// Visits each entry below this folder with its relative path, parents before children. Entries that disappear
+    /// during the walk are skipped.
     pub fn visit_tree(
         &self,
-        mut see: impl FnMut(&OpenFolder, &Path, &Stat) -> anyhow::Result<()>,
+        mut visit: impl FnMut(&OpenFolder, &Path, &Stat) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let mut due = vec![PathBuf::new()];
-        while let Some(at) = due.pop() {
+        let mut pending = vec![PathBuf::new()];
+        while let Some(at) = pending.pop() {
             let read = self.open_below(&at).and_then(|folder| Ok((folder.read_names()?, folder)));
             let (names, folder) = match read {
                 Err(error) if is_gone(&error) && !at.as_os_str().is_empty() => continue,
                 read => read.with_context(|| format!("cannot list {}", at.display()))?,
             };
             for name in names {
-                let Ok(about) = folder.stat_entry(&name) else { continue };
+                let Ok(stat) = folder.stat_entry(&name) else { continue };
                 let path = at.join(name);
                 anyhow::ensure!(path.as_os_str().len() < MAX_PATH_BYTES, "{} lies too deep", at.display());
-                see(&folder, &path, &about)?;
-                if file_type(&about) == FileType::Directory {
-                    due.push(path);
+                visit(&folder, &path, &stat)?;
+                if file_type(&stat) == FileType::Directory {
+                    pending.push(path);
                 }
             }
         }
         Ok(())
     }
 
-    /// Moves an entry to a folder, which may be this one, in place of a file or an empty folder there.
+    /// Moves an entry to another folder or within this one, replacing a file or an empty folder at the destination.
     pub fn rename(&self, name: impl AsRef<OsStr>, to: &OpenFolder, new: impl AsRef<OsStr>) -> io::Result<()> {
         Ok(rustix::fs::renameat(self, check_entry_name(name.as_ref())?, to, check_entry_name(new.as_ref())?)?)
     }
 
-    /// Removes an entry with all that is below it, if it is there. Two folders are open at a time, however deep it
-    /// goes.
+    /// Removes an entry recursively, if it exists. The number of open descriptors does not grow with the depth.
     pub fn remove_all(&self, name: impl AsRef<OsStr>) -> io::Result<()> {
         let name = check_entry_name(name.as_ref())?;
         match remove_or_open(self, name)? {
@@ -242,28 +241,32 @@ impl OpenFolder {
 
     /// Removes everything in this folder.
     fn remove_contents(self) -> io::Result<()> {
-        // The way back up, by what each folder was: the one that is left may have been moved meanwhile.
-        let mut above: Vec<(u64, u64, OsString)> = Vec::new();
-        let (mut here, mut refills) = (self, 0);
+        // The device and inode of each ancestor. They are checked on the way back up, because the current folder may
+        // have been moved meanwhile.
+        let mut ancestors: Vec<(u64, u64, OsString)> = Vec::new();
+        let mut current = self;
+        let mut refills = 0;
         loop {
-            // Whoever it belongs to could go on filling it. Without root's rights it is this account's, which cannot
-            // remove anything from a folder that it may not write to.
-            let _ = here.set_owner(rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-            let _ = here.set_mode(0o700);
-            if let Some((inner, name)) = here.remove_until_folder()? {
-                let about = here.stat()?;
-                above.push((about.st_dev, about.st_ino, name));
-                here = inner;
+            // Take ownership, so that the previous owner cannot keep adding entries. Without root the folder already
+            // belongs to this account, but must be writable before its entries can be removed.
+            let _ =
+                current.set_owner(rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+            let _ = current.set_mode(0o700);
+            if let Some((inner, name)) = current.remove_until_folder()? {
+                let stat = current.stat()?;
+                ancestors.push((stat.st_dev, stat.st_ino, name));
+                current = inner;
                 continue;
             }
-            let Some((device, inode, name)) = above.pop() else { return Ok(()) };
-            let up = Self(open_at(here.as_fd(), OsStr::new(".."), OFlags::RDONLY | OFlags::DIRECTORY)?);
-            let about = up.stat()?;
-            if (about.st_dev, about.st_ino) != (device, inode) {
+            let Some((device, inode, name)) = ancestors.pop() else { return Ok(()) };
+            let parent =
+                Self(open_at(current.as_fd(), OsStr::new(".."), OFlags::RDONLY | OFlags::DIRECTORY)?);
+            let stat = parent.stat()?;
+            if (stat.st_dev, stat.st_ino) != (device, inode) {
                 return Err(io::Error::other("it is moved while it is removed"));
             }
-            here = up;
-            match remove_empty(&here, &name) {
+            current = parent;
+            match remove_empty(&current, &name) {
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty && refills < MAX_REFILLS => {
                     refills += 1;
                 }
@@ -272,7 +275,7 @@ impl OpenFolder {
         }
     }
 
-    /// Removes what can be removed at once, up to the first folder that holds something: that one.
+    /// Removes entries up to the first non-empty folder, and returns that folder.
     fn remove_until_folder(&self) -> io::Result<Option<(Self, OsString)>> {
         for entry in Dir::read_from(self)? {
             let name = OsString::from_vec(entry?.file_name().to_bytes().to_vec());
@@ -286,7 +289,7 @@ impl OpenFolder {
         Ok(None)
     }
 
-    /// Gives this folder to an account and a group.
+    /// Changes this folder's owner and group.
     pub fn set_owner(&self, uid: u32, gid: u32) -> io::Result<()> {
         Ok(rustix::fs::fchown(self, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?)
     }

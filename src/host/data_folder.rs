@@ -1,17 +1,17 @@
-//! State folders on this node's disk: the mark that names a folder's generation, and the moves that put a folder aside
-//! or in place. Nothing here erases data. What to do is decided by [`quorate_core::data::choose_preparation`].
+//! State folders on this node's disk: the mark that names a folder's generation, and the renames that move a folder
+//! aside or into place. Nothing here erases data. [`quorate_model::data::choose_preparation`] decides what to do.
 //!
-//! The mark lies beside the state folder, not in it, because programs such as `initdb` insist on an empty folder. A
-//! folder that is put aside has the same layout as an instance's folder. The service's account can write the mark, so
-//! it is read as untrusted input.
+//! The mark is stored beside the state folder, not in it, because programs such as `initdb` require an empty folder. A
+//! folder that was moved aside has the same layout as an instance's folder. The service's account can write the mark,
+//! so it is read as untrusted input.
 
 use std::io::{Read, Write};
 use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use quorate_core::data::{DataFolder, DataMark, Preparation, UNMARKED, choose_preparation};
-use quorate_core::effect::PrepareData;
-use quorate_core::ids::{OperationId, Revision, SlotId, Token};
+use quorate_model::data::{DataFolder, DataMark, Preparation, UNMARKED, choose_preparation};
+use quorate_model::effect::PrepareData;
+use quorate_model::ids::{OperationId, Revision, SlotId, Token};
 use serde::{Deserialize, Serialize};
 
 use crate::beneath::OpenFolder;
@@ -30,16 +30,27 @@ struct StoredMark {
     generation: String,
     base: Option<String>,
     dir: String,
+    /// Of the other fields. Without it, a flipped digit could make old data the newest.
+    #[serde(default)]
+    checksum: Option<String>,
+}
+
+impl StoredMark {
+    fn compute_checksum(&self) -> String {
+        let fields =
+            [self.generation.as_str(), self.base.as_deref().unwrap_or_default(), &self.dir].join("\n");
+        format!("{:016x}", xxhash_rust::xxh3::xxh3_64(fields.as_bytes()))
+    }
 }
 
 /// A state folder that exists.
 #[derive(Debug, Clone)]
 pub struct FoundFolder {
-    /// What the cluster is told of it.
+    /// The folder as reported to the cluster.
     pub report: DataFolder,
-    /// The instance's folder that it is in, or the one that was made when it was put aside.
+    /// The folder that contains it: the instance's folder, or the one created when it was moved aside.
     pub holder: PathBuf,
-    /// Its path within that folder.
+    /// Its path relative to `holder`.
     pub dir: String,
 }
 
@@ -47,6 +58,9 @@ fn read_mark(holder: &OpenFolder) -> Option<(DataMark, String)> {
     let mut text = String::new();
     holder.open_file(MARK_FILE).ok()?.take(MAX_MARK_BYTES).read_to_string(&mut text).ok()?;
     let stored: StoredMark = serde_json::from_str(&text).ok()?;
+    if stored.checksum.as_ref().is_some_and(|checksum| *checksum != stored.compute_checksum()) {
+        return None;
+    }
     let base = stored.base.map(|base| base.parse()).transpose().ok()?;
     let stays_inside = Path::new(&stored.dir).components().all(|part| matches!(part, Component::Normal(_)));
     let is_valid = stays_inside && !stored.dir.is_empty() && !stored.dir.contains(char::is_control);
@@ -55,7 +69,9 @@ fn read_mark(holder: &OpenFolder) -> Option<(DataMark, String)> {
 
 fn write_mark(holder: &OpenFolder, mark: DataMark, dir: &str) -> anyhow::Result<()> {
     let base = mark.base.map(|base| base.to_string());
-    let stored = StoredMark { generation: mark.generation.to_string(), base, dir: dir.to_owned() };
+    let mut stored =
+        StoredMark { generation: mark.generation.to_string(), base, dir: dir.to_owned(), checksum: None };
+    stored.checksum = Some(stored.compute_checksum());
     let write = || -> anyhow::Result<()> {
         holder.remove_all(MARK_DRAFT)?;
         let mut file = holder.create_file(MARK_DRAFT)?;
@@ -67,15 +83,29 @@ fn write_mark(holder: &OpenFolder, mark: DataMark, dir: &str) -> anyhow::Result<
     write().context("cannot write the generation of the state folder")
 }
 
-/// Is anything at this path? Links on the way are followed, which tells a service nothing but that.
+/// Fails if the slot's folder has a mark that cannot be read. Such a folder counts as unmarked.
+fn check_mark(layout: &DataLayout, slot: &SlotId) -> anyhow::Result<()> {
+    let holder = layout.instance_dir(slot);
+    ensure!(
+        !has_entry(&holder, MARK_FILE)
+            || OpenFolder::open(&holder).is_ok_and(|folder| read_mark(&folder).is_some()),
+        "{} is damaged, so the age of the state folder is unknown; quorate state {slot} lists its copies, and how to \
+         start on one",
+        holder.join(MARK_FILE).display()
+    );
+    Ok(())
+}
+
+/// True unless this path is known not to exist. Symlinks in the path are followed, which reveals only whether an entry
+/// exists.
 fn has_entry(holder: &Path, dir: &str) -> bool {
     !holder.join(dir).symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
 }
 
-/// The state folder in an instance's folder or in one that was put aside. Without a mark it is looked for at `dir`.
+/// Finds the state folder in an instance's folder or in one that was moved aside. Without a mark, looks at `dir`.
 pub fn inspect(holder: &Path, slot: &SlotId, aside: Option<Token>, dir: Option<&str>) -> Option<FoundFolder> {
     let folder = OpenFolder::open(holder).ok()?;
-    // The name of an unmarked folder that is aside tells it from the others.
+    // An unmarked folder that was moved aside is identified by the token in its name.
     let unmarked = DataMark { generation: aside.unwrap_or(UNMARKED), base: None };
     let candidates = read_mark(&folder).into_iter().chain(dir.map(|dir| (unmarked, dir.to_owned())));
     let (mark, dir) = candidates.into_iter().find(|(_, dir)| has_entry(holder, dir))?;
@@ -91,7 +121,7 @@ pub fn inspect(holder: &Path, slot: &SlotId, aside: Option<Token>, dir: Option<&
     Some(FoundFolder { report, holder: holder.to_owned(), dir })
 }
 
-/// The folders that were put aside on this node, with what their names say.
+/// Lists the folders that were moved aside on this node, with their parsed names.
 pub fn list_aside(layout: &DataLayout) -> impl Iterator<Item = (PathBuf, LeftData)> {
     let entries = std::fs::read_dir(layout.deleted_root()).into_iter().flatten().flatten();
     entries
@@ -114,7 +144,10 @@ pub fn check_generation(layout: &DataLayout, slot: &SlotId, generation: Token) -
             let other = found.report.mark.generation;
             bail!("its state folder is of generation {other}, not {generation}; {remedy}")
         }
-        None => bail!("its state folder of generation {generation} is gone; {remedy}"),
+        None => {
+            check_mark(layout, slot)?;
+            bail!("its state folder of generation {generation} is gone; {remedy}")
+        }
     }
 }
 
@@ -141,12 +174,17 @@ impl<'a> SlotFolders<'a> {
         Ok(Self { layout, slot, dir, own, owner })
     }
 
-    /// Carries out a preparation. The mark is written while the place is empty and the data are moved in last, so a crash
-    /// at any point leaves every folder with its own mark, and the same order can be carried out again.
+    /// Prepares the state folder for a start.
+    ///
+    /// A crash must never leave data under another generation's mark, or the cluster could mistake old data for the
+    /// newest. So data that are in the way are first moved aside with their own mark, the new mark is written while the
+    /// place is empty, and the new data are moved in last. After a crash at any point, the same order can be repeated.
+    /// If the expected data are missing, the preparation fails instead of starting empty.
     pub fn prepare(&self, order: &PrepareData) -> anyhow::Result<()> {
         let found = list_slot_folders(self.layout, self.slot, self.dir);
         let reports: Vec<DataFolder> = found.iter().map(|folder| folder.report.clone()).collect();
         let Some((step, mark)) = choose_preparation(&reports, order.generation, order.source) else {
+            check_mark(self.layout, self.slot)?;
             let path = self.layout.instance_dir(self.slot).join(self.dir);
             match reports.iter().any(|folder| !folder.is_aside) {
                 true => bail!("{} holds other data than it should", path.display()),
@@ -167,36 +205,38 @@ impl<'a> SlotFolders<'a> {
             Preparation::InstallCopy(operation) => self.install_copy(operation)?,
             Preparation::TakeBack(index) => self.take_back(&found[index])?,
         }
-        // Whatever is wrong with a folder that exists is reported by the start.
+        // The start reports any problem with an existing folder.
         if step == Preparation::CreateEmpty {
             self.own.open_or_create_state(self.dir)?;
         }
         Ok(rustix::fs::fsync(self.own.as_folder())?)
     }
 
-    /// Puts a migration's copy in place for a start that no generation is recorded for, and what was there aside.
+    /// Installs a migration's copy for a start that has no recorded generation. Existing data are moved aside.
     pub fn replace_with_copy(&self, operation: OperationId, token: Token) -> anyhow::Result<()> {
         self.put_aside(token, None)?;
         self.install_copy(operation)
     }
 
-    /// A new version may name another `state.dir`. The data follow, unless the service has moved them there itself or
-    /// one of the two folders lies in the other.
+    /// Moves the data when a new version changes `state.dir`, unless the new path already exists or one of the two
+    /// folders contains the other.
     fn follow_renamed_dir(&self, found: &FoundFolder, mark: DataMark) -> anyhow::Result<()> {
-        let (old, new) = (Path::new(&found.dir), Path::new(self.dir));
+        let old = Path::new(&found.dir);
+        let new = Path::new(self.dir);
         if old.starts_with(new) || new.starts_with(old) || has_entry(&found.holder, self.dir) {
             return Ok(());
         }
-        // By way of the folders that are aside, because the mark and the name cannot change in one step.
+        // Move the data aside first, because the mark and the folder's name cannot change atomically.
         let aside = self.move_aside(found, found.report.mark, mark.generation, Some(UNMARKED))?;
         write_mark(self.own.as_folder(), mark, self.dir)?;
         self.take_back(&aside)
     }
 
-    /// Puts aside whatever is in the way of the generation `next`. A folder without a mark gets one with this base.
+    /// Moves aside any data that are in the way of generation `next`. An unmarked folder gets a mark with
+    /// `unmarked_base`.
     fn put_aside(&self, next: Token, unmarked_base: Option<Token>) -> anyhow::Result<()> {
         let holder = self.layout.instance_dir(self.slot);
-        // The mark may name one folder while another one, without a mark, is at the place of the new one.
+        // There may be two folders: the one that the mark names, and an unmarked one at the new path.
         for offset in 0..2 {
             let Some(found) = inspect(&holder, self.slot, None, Some(self.dir)) else { break };
             let next = Token { revision: Revision(next.revision.0.saturating_sub(offset)), ..next };
@@ -220,8 +260,8 @@ impl<'a> SlotFolders<'a> {
         };
         let root = self.layout.deleted_root();
         make_folder(&root, OWNER_ONLY).with_context(|| format!("cannot make {}", root.display()))?;
-        // A purge goes by the token in the name, so a forged mark must not raise it.
-        // A name that is taken belongs to other data, for example if somebody has restored this folder from a backup.
+        // A purge selects folders by the token in the name, so a forged mark must not raise that token. A name that is
+        // already taken belongs to other data, for example after this folder was restored from a backup.
         let mut left =
             LeftData { slot: self.slot.clone(), token: mark.generation.min(just_before), superseded: true };
         while root.join(left.folder_name()).exists() {
@@ -233,7 +273,7 @@ impl<'a> SlotFolders<'a> {
         let moved = write_mark(aside.as_folder(), mark, &found.dir)
             .and_then(|()| self.own.move_state(&found.dir, &aside, &found.dir));
         if moved.is_err() && !has_entry(&holder, &found.dir) {
-            // A preparation is tried again every second, and would leave a folder each time.
+            // A failed preparation is retried every second, and would otherwise leave an empty folder each time.
             OpenFolder::open(&root)?.remove_all(left.folder_name())?;
         }
         moved?;
@@ -245,7 +285,7 @@ impl<'a> SlotFolders<'a> {
         let aside = InstanceFolder::open_if_exists(&found.holder, self.owner.clone())?;
         let aside = aside.with_context(|| format!("{} was erased just now", found.holder.display()))?;
         aside.move_state(&found.dir, &self.own, self.dir)?;
-        // The folder of a deleted service may hold more than its state. That stays until its time is over.
+        // A deleted service's folder may hold more than its state. The rest stays until its retention expires.
         aside.as_folder().remove_all(MARK_FILE)?;
         for parent in Path::new(&found.dir).ancestors().skip(1) {
             if let Ok(folder) = aside.as_folder().open_below(parent.parent().unwrap_or(Path::new("")))
@@ -268,7 +308,7 @@ impl<'a> SlotFolders<'a> {
 mod tests {
     use std::fs;
 
-    use quorate_core::data::DataSource;
+    use quorate_model::data::DataSource;
 
     use super::*;
 
@@ -360,6 +400,19 @@ mod tests {
         let rows = disk.prepare("1.8", "db", DataSource::Generation(token("1.5"))).unwrap();
         assert_eq!(fs::read_to_string(rows).unwrap(), "rows");
         assert_eq!(list_aside(&disk.layout()).count(), 0);
+    }
+
+    #[test]
+    fn a_damaged_mark_is_named_and_its_data_can_still_be_chosen() {
+        let disk = Disk::new();
+        let rows = disk.prepare("1.5", "data", DataSource::Empty).unwrap();
+        fs::write(&rows, "kept").unwrap();
+        let mark = disk.layout().instance_dir(&disk.slot).join(MARK_FILE);
+        fs::write(&mark, fs::read_to_string(&mark).unwrap().replace("1.5", "1.7")).unwrap();
+        let error = disk.prepare("1.8", "data", DataSource::Generation(token("1.7"))).unwrap_err();
+        assert!(error.to_string().starts_with(&format!("{} is damaged", mark.display())), "{error}");
+        disk.prepare("1.9", "data", DataSource::Generation(UNMARKED)).unwrap();
+        assert_eq!(fs::read_to_string(&rows).unwrap(), "kept");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The permissions of files and folders that are made here. Knows none of them by name.
+//! Helpers that create files and folders with the right permissions. Knows no specific paths.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -8,18 +8,18 @@ use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{Mode, fchmod, fstat};
 
-/// As many as the kernel follows in one path.
+/// The most symlinks that the kernel follows in one path.
 const MAX_LINKS: u32 = 40;
 
-/// A folder that its owner alone enters.
+/// The mode of a folder that only its owner can access.
 pub const OWNER_ONLY: u32 = 0o700;
-/// A folder that others pass through to what they know the name of; they cannot list it.
+/// The mode of a folder that others can traverse but not list.
 pub const PASS_THROUGH: u32 = 0o711;
-/// A file for its owner alone.
+/// The mode of a file that only its owner can access.
 pub const OWNER_FILE: u32 = 0o600;
 
-/// Makes a folder with this mode, whatever the umask says. One that is there keeps its own. Missing folders above it
-/// are made so that others can pass through them.
+/// Creates a folder with exactly this mode, regardless of the umask. An existing folder keeps its mode. Missing parents
+/// are created with [`PASS_THROUGH`].
 pub fn make_folder(folder: &Path, mode: u32) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
@@ -35,7 +35,7 @@ pub fn make_folder(folder: &Path, mode: u32) -> io::Result<()> {
     }
 }
 
-/// Makes a folder where it is missing, and lets others pass through it.
+/// Creates a folder if it is missing, and lets others traverse it.
 pub fn make_passable(folder: &Path) -> io::Result<()> {
     make_folder(folder, PASS_THROUGH)?;
     let mode = fs::metadata(folder)?.mode() & 0o7777;
@@ -45,8 +45,8 @@ pub fn make_passable(folder: &Path) -> io::Result<()> {
     fs::set_permissions(folder, PermissionsExt::from_mode(mode | PASS_THROUGH))
 }
 
-/// Opens a file for its owner alone. One that was there before is closed to others; a link is not followed, and whoever
-/// else may open the file keeps nobody waiting here.
+/// Opens a file that only its owner can access, and tightens the mode of an existing file. Does not follow a symlink,
+/// and does not block on a FIFO or a file lease.
 pub fn open_private(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     let file = options.mode(OWNER_FILE).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
     // If the file system has no modes, or the file belongs to another account, it can still be used.
@@ -54,10 +54,10 @@ pub fn open_private(path: &Path, options: &mut OpenOptions) -> io::Result<File> 
     Ok(file)
 }
 
-/// Takes away what a file or folder allows beyond `most`; the mode that it had, if that was more.
+/// Removes all permissions beyond `most`. Returns the previous mode if it changed.
 pub fn restrict_mode(file: impl AsFd, most: u32) -> io::Result<Option<u32>> {
     let mode = fstat(&file)?.st_mode & 0o7777;
-    // The bits above the permissions, such as the one for the group of new files, stay.
+    // Keep the setuid, setgid and sticky bits.
     let narrowed = mode & (most | 0o7000);
     if narrowed == mode {
         return Ok(None);
@@ -66,18 +66,21 @@ pub fn restrict_mode(file: impl AsFd, most: u32) -> io::Result<Option<u32>> {
     Ok(Some(mode))
 }
 
-/// Gives a file the owner of another one.
+/// Changes the owner and group of `file` to those of `model`.
 pub fn copy_owner(file: &File, model: &File) -> io::Result<()> {
-    let (own, wanted) = (file.metadata()?, model.metadata()?);
+    let own = file.metadata()?;
+    let wanted = model.metadata()?;
     if (own.uid(), own.gid()) == (wanted.uid(), wanted.gid()) {
         return Ok(());
     }
     fchown(file, Some(wanted.uid()), Some(wanted.gid()))
 }
 
-/// The first entry on the way to a file, through all links, that somebody but root can change.
+/// Returns the first entry along a path, following all symlinks, that an account other than root can change.
 pub fn find_entry_open_to_others(path: &Path) -> io::Result<Option<PathBuf>> {
-    let (mut reached, mut rest, mut links) = (PathBuf::new(), std::path::absolute(path)?, 0);
+    let mut reached = PathBuf::new();
+    let mut rest = std::path::absolute(path)?;
+    let mut links = 0;
     loop {
         let mut parts = rest.components();
         match parts.next() {
@@ -100,12 +103,12 @@ pub fn find_entry_open_to_others(path: &Path) -> io::Result<Option<PathBuf>> {
     }
 }
 
-/// Can nobody but root change this one entry? In a sticky folder others can only add their own.
+/// True if only root can change this entry. A sticky folder qualifies, because others can only add their own entries.
 fn is_changed_by_root_alone(path: &Path) -> io::Result<bool> {
-    let about = path.symlink_metadata()?;
-    let writers = if about.gid() == 0 { 0o002 } else { 0o022 };
-    let is_sticky = about.is_dir() && about.mode() & 0o1000 != 0;
-    Ok(about.uid() == 0 && (about.is_symlink() || is_sticky || about.mode() & writers == 0))
+    let metadata = path.symlink_metadata()?;
+    let writers = if metadata.gid() == 0 { 0o002 } else { 0o022 };
+    let is_sticky = metadata.is_dir() && metadata.mode() & 0o1000 != 0;
+    Ok(metadata.uid() == 0 && (metadata.is_symlink() || is_sticky || metadata.mode() & writers == 0))
 }
 
 #[cfg(test)]

@@ -1,20 +1,20 @@
-//! The owners that an account's files may have, described so that another host can find the same ones: there the
-//! account has another number, and so have the users of its containers. Touches no files.
+//! Maps the owners of an account's files to a form that is portable between hosts. On another host the account has a
+//! different id, and so do the users in its containers. Does not touch the files.
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::{Account, read_text};
+use crate::system::{Account, read_text};
 
-/// A user or a group, described for any host.
+/// A user or group in host-independent form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileOwner {
-    /// The account itself is 0, as in its containers; the other users of its containers have their numbers there.
+    /// An id as the account's containers see it: 0 is the account itself, and higher ids are its subordinate ids.
     Inside(u32),
     /// The same number on each host.
     Number(u32),
 }
 
-/// Ranges of numbers on this host, each with its first and its length; together they are what containers count from 0.
+/// Ranges of host ids, as first id and length. Concatenated, they map to container ids counted from 0.
 type IdRanges = Vec<(u32, u32)>;
 
 /// The users and groups that files of an account may belong to on this host.
@@ -25,7 +25,8 @@ pub struct FileOwners {
 }
 
 impl FileOwners {
-    /// The owners for that account: root has all, others themselves and the subordinate ids that this host gives them.
+    /// Loads the possible owners for an account: all ids for root; otherwise the account's own id and its subordinate
+    /// ids.
     pub fn load(account: &Account) -> Self {
         let read = |path| read_text(path).unwrap_or_default();
         Self::parse(account, &read("/etc/subuid"), &read("/etc/subgid"))
@@ -37,7 +38,7 @@ impl FileOwners {
         }
         let all = |own, text: &str| {
             let mut ranges: IdRanges = text.lines().filter_map(|line| parse_range(account, line)).collect();
-            // Engines take them in this order, whatever that of the lines is.
+            // Engines use the ranges in ascending order, regardless of the order of the lines.
             ranges.sort_unstable();
             ranges.insert(0, (own, 1));
             ranges
@@ -45,28 +46,29 @@ impl FileOwners {
         Self { users: all(account.uid, users), groups: all(account.gid, groups) }
     }
 
-    /// Describes a user of this host, if files of the account may belong to that one.
+    /// Converts a local user id to portable form. Returns `None` if the account's files cannot belong to that user.
     pub fn portable_user(&self, uid: u32) -> Option<FileOwner> {
         container_id(&self.users, uid).map(FileOwner::Inside)
     }
 
-    /// Describes a group of this host: an account may be in groups that are not its own.
+    /// Converts a local group id to portable form. Other groups keep their number, because the account may be a member
+    /// of them.
     pub fn portable_group(&self, gid: u32) -> FileOwner {
         container_id(&self.groups, gid).map_or(FileOwner::Number(gid), FileOwner::Inside)
     }
 
-    /// The user of this host that another host described.
+    /// Converts a portable user to this host's user id.
     pub fn local_user(&self, owner: FileOwner) -> Option<u32> {
         host_id(&self.users, owner)
     }
 
-    /// The group of this host that another host described.
+    /// Converts a portable group to this host's group id.
     pub fn local_group(&self, owner: FileOwner) -> Option<u32> {
         host_id(&self.groups, owner)
     }
 }
 
-/// `NAME:FIRST:COUNT`, with the number of the account in place of its name or not.
+/// Parses a `NAME:FIRST:COUNT` line if it belongs to the account. `NAME` may also be the account's numeric id.
 fn parse_range(account: &Account, line: &str) -> Option<(u32, u32)> {
     let mut parts = line.trim().split(':');
     let whose = parts.next()?;

@@ -1,5 +1,6 @@
 //! TLS to servers outside of the cluster, with the certificates that this host trusts.
 
+use std::fs::File;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,16 +13,21 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore, WantsVerifier};
 
-/// Where the distributions keep what they trust.
+use crate::bounded_read::read_at_most;
+
+/// The bundles of distributions have less than 1 MiB.
+const MAX_BUNDLE_BYTES: u64 = 16 * 1024 * 1024;
+/// The paths of the CA bundle in common distributions.
 const ROOT_FILES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
-/// How soon a certificate that was added to the host is known here.
+/// How often the host's CA bundle is reloaded.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Performs a TLS handshake on `stream` with the server called `name`.
 pub async fn connect_tls(
     stream: TcpStream,
     name: &str,
@@ -31,7 +37,7 @@ pub async fn connect_tls(
     TlsConnector::from(config).connect(name, stream).await
 }
 
-/// The configuration that trusts what the host trusts, read again from time to time.
+/// Returns a configuration that trusts the host's CA bundle, which is reloaded periodically.
 pub fn verifying_config() -> Result<Arc<ClientConfig>, Error> {
     static LOADED: Mutex<Option<(Instant, Arc<ClientConfig>)>> = Mutex::new(None);
     let mut loaded = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -46,13 +52,14 @@ pub fn verifying_config() -> Result<Arc<ClientConfig>, Error> {
         .as_deref()
         .into_iter()
         .chain(ROOT_FILES)
-        .find_map(|file| CertificateDer::pem_file_iter(file).ok());
-    roots.add_parsable_certificates(file.into_iter().flatten().flatten());
+        .find_map(|file| read_at_most(File::open(file).ok()?, MAX_BUNDLE_BYTES).ok());
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&file.unwrap_or_default()).flatten());
     let config = Arc::new(config_builder()?.with_root_certificates(roots).with_no_client_auth());
     *loaded = Some((Instant::now(), config.clone()));
     Ok(config)
 }
 
+/// Returns a client configuration builder with the `ring` provider. The caller chooses how servers are verified.
 pub fn config_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()

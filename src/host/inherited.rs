@@ -1,48 +1,48 @@
-//! What a process inherits from its parent and could pass on: secrets among its arguments and variables, which every
-//! account may read or every child inherits, and open files.
+//! Keeps a process from leaking what it inherited: secrets in its arguments and environment, which other accounts or
+//! children could read, and open descriptors.
 
 use std::ffi::OsString;
 use std::os::fd::{BorrowedFd, RawFd};
 
 use rustix::io::{FdFlags, fcntl_setfd};
 
-/// The first descriptor that is none of the three that every program has.
+/// The first descriptor after standard input, output and error.
 const FIRST_OWN_DESCRIPTOR: RawFd = 3;
 
-/// Takes a variable out of the environment, so that nothing which is started from here has it. To be called before
-/// there are threads.
+/// Removes a variable from the environment, so that no child inherits it, and returns its value. Must be called before
+/// any thread is started.
 #[expect(unsafe_code, reason = "the environment is changed through the C library")]
 pub fn take_variable(name: &str) -> Option<OsString> {
     let value = std::env::var_os(name)?;
-    // SAFETY: no other thread is there that could read the environment meanwhile.
+    // SAFETY: no other thread exists that could read the environment meanwhile.
     unsafe { std::env::remove_var(name) };
     hide_secret(value.as_encoded_bytes());
     Some(value)
 }
 
-/// Blanks a secret in this process's arguments and variables, as /proc and `ps` show them. To be called before there
-/// are threads.
+/// Overwrites a secret in this process's arguments and environment, so that /proc and `ps` do not show it. Must be
+/// called before any thread is started.
 #[expect(unsafe_code, reason = "they are changed where the kernel put them")]
 pub fn hide_secret(secret: &[u8]) {
-    let stat = crate::host::read_text("/proc/self/stat").unwrap_or_default();
+    let stat = crate::system::read_text("/proc/self/stat").unwrap_or_default();
     for (start, end) in argument_regions(&stat) {
         let first = std::ptr::with_exposed_provenance_mut::<u8>(start);
-        // SAFETY: the kernel says that its own copy of them lies there, in memory that this process may write and that
-        // stays until its end; whoever reads them here reads copies.
+        // SAFETY: the kernel reports that the arguments and environment are in this range, which is writable and stays
+        // mapped until the process exits. The rest of this program reads only copies of them.
         blank_secret(unsafe { std::slice::from_raw_parts_mut(first, end - start) }, secret);
     }
 }
 
-/// Where arguments and variables lie, from a line of /proc/PID/stat.
+/// Returns the address ranges of the arguments and the environment, from a line of /proc/PID/stat.
 fn argument_regions(stat: &str) -> Vec<(usize, usize)> {
-    // The name may hold spaces and parentheses. After it comes the third field; those asked for are 48 to 51.
+    // The process name may contain spaces and parentheses. Field 3 follows it, and the addresses are fields 48 to 51.
     let fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split_ascii_whitespace().skip(45);
     let bounds: Vec<usize> = fields.take(4).map_while(|field| field.parse().ok()).collect();
     let regions = bounds.chunks_exact(2).map(|pair| (pair[0], pair[1]));
     regions.filter(|(start, end)| 0 < *start && start < end).collect()
 }
 
-/// Blanks a secret where it is a whole word, or all that stands behind the `=` of one.
+/// Overwrites a secret where it is a whole argument, or the whole value after an `=`.
 fn blank_secret(region: &mut [u8], secret: &[u8]) {
     if secret.is_empty() {
         return;
@@ -55,8 +55,8 @@ fn blank_secret(region: &mut [u8], secret: &[u8]) {
     }
 }
 
-/// Keeps what is open here from everything that is started from here, whoever opened it. To be called before there are
-/// threads.
+/// Marks all open descriptors above standard error as close-on-exec, so that no child inherits them. Must be called
+/// before any thread is started.
 pub fn keep_descriptors_private() {
     if close_range_on_exec() {
         return;

@@ -1,25 +1,26 @@
-//! The folder of an instance and the state folder in it: made for the account that the instance runs as, and found
-//! again without trusting what that account has put there since. Starts and copies nothing.
+//! An instance's folder and the state folder in it. Both are created for the account that the instance runs as, and are
+//! reopened without trusting anything that the account has put there since. Does not start instances or copy state.
 
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use quorate_core::spec::Workload;
+use quorate_model::spec::Workload;
 use rustix::fs::{AtFlags, FileType, chownat};
 use rustix::process::{Gid, Uid};
 
 use crate::beneath::{OpenFolder, file_type};
 use crate::file_modes::{OWNER_ONLY, PASS_THROUGH, make_folder, restrict_mode};
-use crate::host::Account;
+use crate::system::Account;
 
 /// The owner of an instance's folder.
 #[derive(Debug, Clone)]
 pub enum InstanceOwner {
-    /// The node's own account, which may give the folder away.
+    /// The node's own account. An instance that runs as this account may change the folder's owner.
     Node,
-    /// An engine starts it, and goes by paths: nobody but the node may change the way to its state.
+    /// An engine runs the instance. Engines resolve paths by name, so only the node may be able to change the path to
+    /// the state folder.
     Engine,
     /// Another account.
     Account(Account),
@@ -46,50 +47,51 @@ pub struct InstanceFolder {
 
 impl InstanceFolder {
     /// Opens the folder at that path if there is one.
-    pub fn open_if_exists(path: &Path, runs_as: InstanceOwner) -> anyhow::Result<Option<Self>> {
+    pub fn open_if_exists(path: &Path, owner: InstanceOwner) -> anyhow::Result<Option<Self>> {
         match OpenFolder::open(path) {
-            Ok(folder) => Ok(Some(Self { folder, path: path.to_owned(), owner: runs_as })),
+            Ok(folder) => Ok(Some(Self { folder, path: path.to_owned(), owner })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot open {}", path.display())),
         }
     }
 
-    /// Opens the folder at that path, or makes one that is closed to others. It belongs to the account that the
-    /// instance runs as.
-    pub fn open_or_create(path: &Path, runs_as: InstanceOwner) -> anyhow::Result<Self> {
-        let made = || format!("cannot make {}", path.display());
-        let (above, name) = (path.parent().with_context(made)?, path.file_name().with_context(made)?);
-        make_folder(above, PASS_THROUGH).with_context(made)?;
-        match OpenFolder::open(above).and_then(|above| above.create_folder(name, OWNER_ONLY)) {
+    /// Opens the folder at `path`, or creates it with access for its owner only. Makes the instance's account the
+    /// owner.
+    pub fn open_or_create(path: &Path, owner: InstanceOwner) -> anyhow::Result<Self> {
+        let error_context = || format!("cannot make {}", path.display());
+        let parent = path.parent().with_context(error_context)?;
+        let name = path.file_name().with_context(error_context)?;
+        make_folder(parent, PASS_THROUGH).with_context(error_context)?;
+        match OpenFolder::open(parent).and_then(|parent| parent.create_folder(name, OWNER_ONLY)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(error).with_context(made);
+                return Err(error).with_context(error_context);
             }
             Ok(_) | Err(_) => {}
         }
-        let own = Self::open_if_exists(path, runs_as)?.with_context(made)?;
+        let own = Self::open_if_exists(path, owner)?.with_context(error_context)?;
         own.give_to_owner(&own.folder, path)?;
         Ok(own)
     }
 
-    /// Lets only its owner in.
+    /// Removes all access for accounts other than the owner.
     pub fn restrict_to_owner(&self) -> io::Result<()> {
         restrict_mode(&self.folder, OWNER_ONLY).map(drop)
     }
 
-    /// Lets others pass through to what they were given: everybody, or one group.
+    /// Lets one group, or everybody for `None`, traverse the folder to reach files that are meant for them.
     pub fn allow_traversal(&self, group: Option<u32>) -> io::Result<()> {
-        let about = self.folder.stat()?;
-        if about.st_mode & 0o001 != 0 {
+        let stat = self.folder.stat()?;
+        if stat.st_mode & 0o001 != 0 {
             return Ok(());
         }
-        let way = match group {
+        let traverse_bits = match group {
             Some(group) => {
-                self.folder.set_owner(about.st_uid, group)?;
+                self.folder.set_owner(stat.st_uid, group)?;
                 0o010
             }
             None => 0o011,
         };
-        self.folder.set_mode(about.st_mode & 0o7777 | way)
+        self.folder.set_mode(stat.st_mode & 0o7777 | traverse_bits)
     }
 
     /// The state folder, if there is one.
@@ -97,7 +99,7 @@ impl InstanceFolder {
         self.open_subfolder(Path::new(dir), false)
     }
 
-    /// The state folder, made if there is none. An engine's containers decide themselves who owns it.
+    /// Opens the state folder, creating it if needed. For an engine, the container decides who owns the folder.
     pub fn open_or_create_state(&self, dir: &str) -> anyhow::Result<OpenFolder> {
         let state = self.open_subfolder(Path::new(dir), true)?.context("it was not made")?;
         if matches!(self.owner, InstanceOwner::Account(_)) {
@@ -111,7 +113,7 @@ impl InstanceFolder {
         &self.folder
     }
 
-    /// Moves a copy from another folder to the place of the state folder, which has to be free.
+    /// Moves a staged copy into place as the state folder, which must not exist yet.
     pub fn install_state(&self, dir: &str, from: &OpenFolder, name: &OsStr) -> anyhow::Result<()> {
         if let InstanceOwner::Account(account) = &self.owner {
             let copy = from.open_folder(name).context("cannot open the state copy")?;
@@ -121,7 +123,7 @@ impl InstanceFolder {
         self.move_into_place(dir, from, name)
     }
 
-    /// Moves the state folder into another instance's folder, to a place that has to be free. A link is moved itself.
+    /// Moves the state folder to a free path in another instance's folder. A symlink is moved, not followed.
     pub fn move_state(&self, dir: &str, to: &InstanceFolder, new_dir: &str) -> anyhow::Result<()> {
         let (parent, name) = self.open_parent(dir, false)?;
         to.move_into_place(new_dir, &parent, name)
@@ -145,13 +147,14 @@ impl InstanceFolder {
 
     /// Opens a folder below this one step by step; `make` creates what is missing.
     fn open_subfolder(&self, dir: &Path, make: bool) -> anyhow::Result<Option<OpenFolder>> {
-        let (mut folder, mut path) = (self.folder.open_below(Path::new(""))?, self.path.clone());
+        let mut folder = self.folder.open_below(Path::new(""))?;
+        let mut path = self.path.clone();
         let mut parts = dir.iter().peekable();
         while let Some(name) = parts.next() {
             path.push(name);
             folder = match folder.open_folder(name) {
                 Ok(next) => {
-                    // A process that may change a folder on the way could lead an engine elsewhere.
+                    // A process that can change a parent folder could redirect the engine to another path.
                     if make && matches!(self.owner, InstanceOwner::Engine) && parts.peek().is_some() {
                         self.give_to_owner(&next, &path)?;
                     }
@@ -172,22 +175,22 @@ impl InstanceFolder {
         Ok(Some(folder))
     }
 
-    /// Follows a link in place of a folder, if that gives nothing away: an account's own folder may lie elsewhere, and
-    /// an instance with this node's rights may put its folders where it likes.
+    /// Follows a symlink that replaces a folder, if that grants no extra access. Another account may link only to a
+    /// folder that it owns and can reach. Otherwise the link must have been created by root or the node's account.
     fn open_linked(&self, folder: &OpenFolder, name: &OsStr, path: &Path) -> anyhow::Result<OpenFolder> {
         let shown = path.display();
         let link = folder.stat_entry(name).with_context(|| format!("state.dir: cannot open {shown}"))?;
         if file_type(&link) != FileType::Symlink {
-            // A folder that cannot be opened says why.
+            // Open the entry again to report why it cannot be opened.
             folder
                 .open_folder(name)
                 .with_context(|| format!("state.dir: {shown} is no folder; move it away"))?;
         }
-        let led = match &self.owner {
+        let target = match &self.owner {
             InstanceOwner::Account(account) => folder.open_link_as(name, account),
             InstanceOwner::Node | InstanceOwner::Engine => folder.open_link(name),
         };
-        let led = led.with_context(|| match &self.owner {
+        let target = target.with_context(|| match &self.owner {
             InstanceOwner::Account(account) => {
                 let name = &account.name;
                 format!("state.dir: {shown} is a link to no folder that {name} gets to; remove it")
@@ -197,7 +200,7 @@ impl InstanceFolder {
             }
         })?;
         match &self.owner {
-            InstanceOwner::Account(account) if led.stat()?.st_uid != account.uid => {
+            InstanceOwner::Account(account) if target.stat()?.st_uid != account.uid => {
                 let name = &account.name;
                 bail!(
                     "state.dir: {shown} is a link to a folder that does not belong to {name}; remove the link, or give \
@@ -207,35 +210,37 @@ impl InstanceFolder {
             InstanceOwner::Node | InstanceOwner::Engine if ![0, own_uid()].contains(&link.st_uid) => {
                 bail!("state.dir: {shown} is a link that was made by account {}; remove it", link.st_uid);
             }
-            InstanceOwner::Node | InstanceOwner::Engine | InstanceOwner::Account(_) => Ok(led),
+            InstanceOwner::Node | InstanceOwner::Engine | InstanceOwner::Account(_) => Ok(target),
         }
     }
 
-    /// Gives a folder to the account that the instance runs as. Others who could write to it no longer can.
+    /// Makes the instance's account the owner of a folder. If the owner changes, group and others lose write access.
     fn give_to_owner(&self, folder: &OpenFolder, path: &Path) -> anyhow::Result<()> {
         let (uid, gid) = match &self.owner {
             InstanceOwner::Node => return Ok(()),
             InstanceOwner::Engine => (own_uid(), rustix::process::getgid().as_raw()),
             InstanceOwner::Account(account) => (account.uid, account.gid),
         };
-        let about = folder.stat()?;
-        if about.st_uid == uid {
+        let stat = folder.stat()?;
+        if stat.st_uid == uid {
             return Ok(());
         }
-        let given = folder.set_owner(uid, gid).and_then(|()| folder.set_mode(about.st_mode & 0o7755));
-        given.with_context(|| format!("cannot give {} to account {uid}", path.display()))
+        let changed = folder.set_owner(uid, gid).and_then(|()| folder.set_mode(stat.st_mode & 0o7755));
+        changed.with_context(|| format!("cannot give {} to account {uid}", path.display()))
     }
 }
 
-/// Gives a copy to an account unless it came with its owners: one that an earlier release took in belongs to the node.
+/// Makes the account the owner of a state copy, unless it already is. A copy that an earlier release received is owned
+/// by the node.
 fn change_copy_owner(copy: &OpenFolder, account: &Account) -> anyhow::Result<()> {
-    let before = copy.stat()?.st_uid;
-    if before == account.uid {
+    let old_uid = copy.stat()?.st_uid;
+    if old_uid == account.uid {
         return Ok(());
     }
-    let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
-    copy.visit_tree(|folder, path, about| {
-        if about.st_uid == before
+    let uid = Uid::from_raw(account.uid);
+    let gid = Gid::from_raw(account.gid);
+    copy.visit_tree(|folder, path, stat| {
+        if stat.st_uid == old_uid
             && let Some(name) = path.file_name()
         {
             chownat(folder, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;

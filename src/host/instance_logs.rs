@@ -1,10 +1,10 @@
-//! An instance's output as it is kept: appended to a file, rotated, and read by offsets that count from the first byte
-//! written. Does not know whose output it is.
+//! The stored output of an instance: appended to a file, rotated, and read by offsets that count from the first byte
+//! ever written. Does not know which instance the output belongs to.
 //!
-//! In a folder: `current`, rotated parts named by the offset of their first byte, `index` with times and starts, and
-//! `lock`. Output may hold secrets: `current` is for the account whose output it is, and so are its rotated parts. What
-//! comes from a native process is taken in by the guard's log writer, that of engines by the node; a virtual machine, and
-//! a process that an earlier release started, write `current` themselves.
+//! A log folder contains `current`, rotated parts named by the offset of their first byte, an `index` of times and run
+//! starts, and `lock`. Output may contain secrets, so `current` and the rotated parts are private to the instance's
+//! account. The guard's log writer collects the output of native processes, and the node collects that of engines. A
+//! virtual machine, or a process that an earlier release started, writes to `current` directly.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use quorate_core::units::WallMs;
+use quorate_model::units::WallMs;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use rustix::io::Errno;
 use rustix::pipe::{SpliceFlags, splice};
@@ -25,17 +25,17 @@ use crate::rolled_output::list_rolled_files;
 /// How much output is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogRetention {
-    /// A file grown beyond this is rotated.
+    /// `current` is rotated when it exceeds this size.
     pub max_bytes: u64,
     /// Rotated files kept.
     pub kept_files: usize,
 }
 
-/// File systems remove whole blocks only; all common block sizes divide this.
+/// File systems can only cut whole blocks from a file. This is a multiple of all common block sizes.
 const BLOCK_BYTES: u64 = 64 * 1024;
 
-/// Opens the file that an instance writes to. The instance may open it again by its name, under an account of its own:
-/// others can pass through the folder.
+/// Opens the file that an instance writes to. Other accounts can traverse the folder, because the instance may reopen
+/// the file by name under its own account.
 pub fn open_instance_output(folder: &Path) -> io::Result<File> {
     make_passable(folder)?;
     open_collected_output(folder)
@@ -47,9 +47,9 @@ pub fn open_collected_output(folder: &Path) -> io::Result<File> {
     open_private(&folder.join("current"), OpenOptions::new().create(true).append(true))
 }
 
-/// Appends output that was taken in, and notes its time where `now` is given. No rotation comes between.
+/// Appends collected output, and records its time if `now` is given. The folder's lock keeps rotation out meanwhile.
 pub fn append_output(folder: &Path, bytes: &[u8], now: Option<WallMs>) -> io::Result<()> {
-    let _held = lock_folder(folder, FlockOperation::LockShared)?;
+    let _lock = lock_folder(folder, FlockOperation::LockShared)?;
     let mut current = open_private(&folder.join("current"), OpenOptions::new().create(true).append(true))?;
     if let Some(at) = now {
         let offset = current_offset(&list_parts(folder)?) + current.metadata()?.len();
@@ -58,17 +58,17 @@ pub fn append_output(folder: &Path, bytes: &[u8], now: Option<WallMs>) -> io::Re
     current.write_all(bytes)
 }
 
-/// Moves output that waits in a pipe to its log: at most so many bytes, and how many; 0 once nobody has the pipe open any
-/// more. The kernel takes from the pipe what it has written, so nothing is lost or written twice if this process is killed.
+/// Moves up to `most` bytes from a pipe to its log. Returns the count, which is 0 once the pipe has no writers left.
+/// `splice` consumes only what it has written, so nothing is lost or duplicated if this process is killed.
 pub fn append_from_pipe(folder: &Path, pipe: &File, most: usize, now: Option<WallMs>) -> io::Result<usize> {
-    let _held = lock_folder(folder, FlockOperation::LockShared)?;
-    // The kernel refuses to move anything to the end of a file that was opened for that.
+    let _lock = lock_folder(folder, FlockOperation::LockShared)?;
+    // `splice` rejects a file that was opened with `O_APPEND`.
     let mut options = OpenOptions::new();
     let current = open_private(&folder.join("current"), options.write(true).create(true).truncate(false))?;
     let length = current.metadata()?.len();
     let mut end = length;
     let count = match splice(pipe, None, &current, Some(&mut end), most, SpliceFlags::NONBLOCK) {
-        // Some file systems cannot.
+        // Some file systems do not support `splice`.
         Err(Errno::INVAL) => {
             let mut bytes = vec![0; (BLOCK_BYTES as usize).min(most)];
             let mut from = pipe;
@@ -85,9 +85,9 @@ pub fn append_from_pipe(folder: &Path, pipe: &File, most: usize, now: Option<Wal
     Ok(count)
 }
 
-/// Notes that a run begins, with what is written from here on.
+/// Records that a new run starts at the current end of the output.
 pub fn note_run_start(folder: &Path, now: WallMs, start: RunStart) -> io::Result<()> {
-    let _held = lock_folder(folder, FlockOperation::LockShared)?;
+    let _lock = lock_folder(folder, FlockOperation::LockShared)?;
     let written = fs::metadata(folder.join("current")).map_or(0, |meta| meta.len());
     let offset = current_offset(&list_parts(folder)?) + written;
     append_note(folder, &LogNote { offset, at: now, start: Some(start) })
@@ -126,14 +126,14 @@ fn lock_folder(folder: &Path, how: FlockOperation) -> io::Result<File> {
     Ok(file)
 }
 
-/// Makes parts of what somebody else has put aside, in the order it was written in.
+/// Renames files that libvirt has rotated to regular parts, oldest first.
 fn take_rolled_output(folder: &Path) -> io::Result<()> {
     const ATTEMPTS: usize = 100;
     for _ in 0..ATTEMPTS {
         if list_rolled_files(folder).is_empty() {
             return Ok(());
         }
-        let _held = lock_folder(folder, FlockOperation::LockExclusive)?;
+        let _lock = lock_folder(folder, FlockOperation::LockExclusive)?;
         if let Some(oldest) = list_rolled_files(folder).first() {
             oldest.rename(&folder.join(format!("{:020}.log", current_offset(&list_parts(folder)?))))?;
         }
@@ -141,19 +141,21 @@ fn take_rolled_output(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Drops the oldest parts beyond what is kept in all: those that somebody else made are of any size.
+/// Deletes the oldest parts beyond the total size limit. Counting files is not enough, because parts that libvirt
+/// rotated can have any size.
 fn drop_surplus_parts(folder: &Path, policy: LogRetention) -> io::Result<()> {
-    let most = policy.max_bytes.max(BLOCK_BYTES) * policy.kept_files.max(1) as u64;
+    let max_total = policy.max_bytes.max(BLOCK_BYTES) * policy.kept_files.max(1) as u64;
     let parts = list_parts(folder)?;
     let end = current_offset(&parts);
-    for part in parts.iter().filter(|part| end - part.start > most + BLOCK_BYTES) {
+    for part in parts.iter().filter(|part| end - part.start > max_total + BLOCK_BYTES) {
         fs::remove_file(&part.path)?;
     }
     Ok(())
 }
 
-/// Rotates the output in `folder` if it has grown beyond the policy. Nothing written is lost where the file
-/// system can cut off a file's front; elsewhere, what is written between copy and cut is.
+/// Rotates the output in `folder` if it exceeds the policy's size. No output is lost if the file system can cut off the
+/// front of a file. Otherwise, output that is written directly to `current` between the copy and the truncation is
+/// lost.
 pub fn rotate_output(folder: &Path, policy: LogRetention) -> anyhow::Result<()> {
     if !list_rolled_files(folder).is_empty() {
         take_rolled_output(folder)?;
@@ -162,67 +164,69 @@ pub fn rotate_output(folder: &Path, policy: LogRetention) -> anyhow::Result<()> 
     let path = folder.join("current");
     let Ok(meta) = fs::metadata(&path) else { return Ok(()) };
     if meta.len() <= policy.max_bytes {
-        // A job that writes nothing still has a note for each run.
+        // The index grows even without output: each run of a job adds a note.
         if is_index_overgrown(folder) {
-            let _held = lock_folder(folder, FlockOperation::LockExclusive)?;
+            let _lock = lock_folder(folder, FlockOperation::LockExclusive)?;
             prune_notes(folder, 0).context("cannot shorten the index")?;
         }
         return Ok(());
     }
-    let _held = lock_folder(folder, FlockOperation::LockExclusive)?;
+    let _lock = lock_folder(folder, FlockOperation::LockExclusive)?;
     let mut current = match open_private(&path, OpenOptions::new().read(true).write(true)) {
-        // A process that writes it holds a lease on it: the next round tries again.
+        // A writing process holds a file lease on the log. The next round tries again.
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
         opened => opened?,
     };
     resolve_pending(folder, &mut current)?;
     let all = list_parts(folder)?;
     let size = current.metadata()?.len();
-    // The front can be cut off only if something is left behind it.
+    // The kernel cuts off the front only if some data remain after it.
     let cut = size.saturating_sub(1) / BLOCK_BYTES * BLOCK_BYTES;
-    let most = policy.max_bytes.max(BLOCK_BYTES) * policy.kept_files.max(1) as u64;
-    let skip = cut.saturating_sub(most);
+    let max_total = policy.max_bytes.max(BLOCK_BYTES) * policy.kept_files.max(1) as u64;
+    let skip = cut.saturating_sub(max_total);
     let pending = folder.join("pending");
     copy_part(&mut current, skip, cut - skip, &pending)?;
     let collapsed = cut > 0 && fallocate(&current, FallocateFlags::COLLAPSE_RANGE, 0, cut).is_ok();
     if !collapsed {
-        // Includes what came meanwhile, but no more than is kept: the instance may have written any amount.
-        let length = current.metadata()?.len().saturating_sub(skip).min(most + BLOCK_BYTES);
+        // Copy again to include new output, but only up to the retention limit: the instance may have written any
+        // amount.
+        let length = current.metadata()?.len().saturating_sub(skip).min(max_total + BLOCK_BYTES);
         copy_part(&mut current, skip, length, &pending)?;
         current.set_len(0)?;
     }
     fs::rename(&pending, folder.join(format!("{:020}.log", current_offset(&all) + skip)))
         .with_context(|| format!("cannot name the rotated output in {}", folder.display()))?;
-    let kept = list_parts(folder)?;
-    let surplus = kept.len().saturating_sub(policy.kept_files.max(1));
-    for part in &kept[..surplus] {
+    let parts = list_parts(folder)?;
+    let surplus = parts.len().saturating_sub(policy.kept_files.max(1));
+    for part in &parts[..surplus] {
         fs::remove_file(&part.path)?;
     }
-    let oldest = kept.get(surplus).map_or(0, |part| part.start);
+    let oldest = parts.get(surplus).map_or(0, |part| part.start);
     prune_notes(folder, oldest).context("cannot shorten the index")
 }
 
-/// A rotation that was interrupted: finished if the front had been cut off already, else undone.
+/// Recovers from an interrupted rotation: completes it if the front was already cut off, and otherwise undoes it.
 fn resolve_pending(folder: &Path, current: &mut File) -> io::Result<()> {
     let pending = folder.join("pending");
     let Ok(mut copied) = open_part(&pending) else { return Ok(()) };
-    let (mut a, mut b) = (Vec::new(), Vec::new());
+    let mut current_head = Vec::new();
+    let mut pending_head = Vec::new();
     current.seek(SeekFrom::Start(0))?;
-    current.take(BLOCK_BYTES).read_to_end(&mut a)?;
-    (&mut copied).take(BLOCK_BYTES).read_to_end(&mut b)?;
-    if a.starts_with(&b) {
+    current.take(BLOCK_BYTES).read_to_end(&mut current_head)?;
+    (&mut copied).take(BLOCK_BYTES).read_to_end(&mut pending_head)?;
+    if current_head.starts_with(&pending_head) {
         return fs::remove_file(&pending);
     }
     let start = current_offset(&list_parts(folder)?);
     fs::rename(&pending, folder.join(format!("{start:020}.log")))
 }
 
-/// Opens a file of another account for reading. It never waits for that account's processes.
+/// Opens a part for reading. Never blocks, although another account owns the file.
 fn open_part(path: &Path) -> io::Result<File> {
     open_private(path, OpenOptions::new().read(true))
 }
 
-/// Copies a part of the output, for the same owner.
+/// Copies a range of the output to a new file with the same owner.
 fn copy_part(from: &mut File, start: u64, length: u64, to: &Path) -> io::Result<()> {
     from.seek(SeekFrom::Start(start))?;
     match fs::remove_file(to) {
@@ -241,7 +245,7 @@ pub fn read_output(folder: &Path, query: InstanceLogQuery) -> io::Result<Instanc
     for _ in 0..ATTEMPTS {
         take_rolled_output(folder)?;
         let chunk = read_parts(folder, query)?;
-        // Offsets are wrong if `current` was put aside while it was read.
+        // The offsets are wrong if libvirt rotated `current` during the read.
         if list_rolled_files(folder).is_empty() {
             return Ok(chunk);
         }
@@ -250,8 +254,8 @@ pub fn read_output(folder: &Path, query: InstanceLogQuery) -> io::Result<Instanc
 }
 
 fn read_parts(folder: &Path, query: InstanceLogQuery) -> io::Result<InstanceLogChunk> {
-    let held = lock_folder(folder, FlockOperation::LockShared);
-    let held = match held {
+    let lock = lock_folder(folder, FlockOperation::LockShared);
+    let lock = match lock {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(InstanceLogChunk::default()),
         other => other?,
     };
@@ -263,8 +267,8 @@ fn read_parts(folder: &Path, query: InstanceLogQuery) -> io::Result<InstanceLogC
     let oldest = all[0].start;
     let end = start + length;
     let notes = read_notes(folder);
-    let first_note = |is_meant: &dyn Fn(&LogNote) -> bool| {
-        notes.iter().find(|note| is_meant(note)).map_or(end, |note| note.offset.clamp(oldest, end))
+    let first_note = |is_match: &dyn Fn(&LogNote) -> bool| {
+        notes.iter().find(|note| is_match(note)).map_or(end, |note| note.offset.clamp(oldest, end))
     };
     let from = match query.from {
         InstanceLogStart::Oldest => oldest,
@@ -285,19 +289,20 @@ fn read_parts(folder: &Path, query: InstanceLogQuery) -> io::Result<InstanceLogC
             file.take(room.min(part.start + part.length - at)).read_to_end(&mut bytes)?;
         }
     }
-    drop(held);
+    drop(lock);
     let end = from + bytes.len() as u64;
     Ok(InstanceLogChunk { start: from, bytes, end, notes: select_notes(&notes, from, end) })
 }
 
-/// Where the last `lines` lines begin. The first line kept counts only if nothing of it was rotated away.
+/// Returns the offset of the last `lines` lines. The oldest stored line counts only if none of it was rotated away.
 fn find_tail_offset(parts: &[RotatedPart], lines: u32) -> io::Result<u64> {
     let end = parts.last().map_or(0, |part| part.start + part.length);
     let oldest = parts.first().map_or(0, |part| part.start);
     if lines == 0 {
         return Ok(end);
     }
-    let (mut wanted, mut first_whole) = (lines, end);
+    let mut wanted = lines;
+    let mut first_whole = end;
     for part in parts.iter().rev() {
         let mut file = open_part(&part.path)?;
         let mut before = part.length;
@@ -308,7 +313,7 @@ fn find_tail_offset(parts: &[RotatedPart], lines: u32) -> io::Result<u64> {
             (&mut file).take(before - begin).read_to_end(&mut bytes)?;
             for (at, _) in bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
                 let offset = part.start + begin + at as u64 + 1;
-                // The newline that ends the last line begins none.
+                // The final newline does not start another line.
                 if offset == end {
                     continue;
                 }

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use quorate_core::effect::StartInstance;
-use quorate_core::ids::{InstanceId, NodeId, OperationId, SlotId, Token};
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::{InstanceId, NodeId, OperationId, SlotId, Token};
 
-use crate::host::Account;
 use crate::ports::RunId;
+use crate::system::Account;
 
-/// The end of the names of virtual machines' disks in the folders of their slots.
+/// The file name suffix of a virtual machine's disk in its slot's folder.
 pub const DISK_SUFFIX: &str = ".overlay.qcow2";
 
-/// Where a process's program is looked for unless its environment says otherwise.
+/// The `PATH` of a process whose spec does not set one.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A node's data directory.
@@ -67,7 +67,7 @@ impl DataLayout {
         ["instances", "logs"].map(|name| self.root.join(name)).to_vec()
     }
 
-    /// The folder of what deleted services left, and of state folders that were put aside.
+    /// The folder for the data of deleted services, and for state folders that were moved aside.
     pub fn deleted_root(&self) -> PathBuf {
         self.root.join("deleted")
     }
@@ -88,13 +88,13 @@ impl DataLayout {
     }
 }
 
-/// The name of a data directory's guard among all guards of the host: its control groups lie below `quorate/NAME`, its
-/// records of a boot below `/run/quorate/NAME`.
+/// Returns a name that identifies a data directory's guard on this host. Its control groups are below `quorate/NAME`,
+/// and its run records below `/run/quorate/NAME`.
 pub fn guard_name(root: &Path) -> String {
     format!("{:016x}", xxhash_rust::xxh3::xxh3_64(root.as_os_str().as_encoded_bytes()))
 }
 
-/// A slot as a unit name: systemd takes a dash in the name of a slice for a step down.
+/// Escapes a slot's name for a systemd slice, in which a dash separates levels of the hierarchy.
 fn slice_slot_name(slot: &SlotId) -> String {
     slot_dir_name(slot).replace('-', "\\x2d")
 }
@@ -111,12 +111,12 @@ impl CgroupNames {
         Self { guard: guard.into() }
     }
 
-    /// The folder for what the guard starts itself, or an engine starts under a path.
+    /// The parent group of native processes, and of runs whose engine takes a control group path.
     pub fn cgroup_root(&self) -> String {
         format!("quorate/{}", self.guard)
     }
 
-    /// The folder for what an engine starts under a slice of systemd.
+    /// The parent group of runs whose engine takes a systemd slice.
     pub fn slice_root(&self) -> String {
         format!("quorate.slice/quorate-{}.slice", self.guard)
     }
@@ -147,18 +147,18 @@ pub fn slot_dir_name(slot: &SlotId) -> String {
     format!("{}.{}", slot.service, slot.ordinal)
 }
 
-/// What a slot left when its service was deleted, by the highest token that it had.
+/// Identifies a slot's data that were moved aside, because its service was deleted or the data were superseded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeftData {
     /// The slot.
     pub slot: SlotId,
-    /// The token.
+    /// The slot's highest token when its service was deleted, or the generation of superseded data.
     pub token: Token,
-    /// Has the slot run elsewhere since? Then no start takes them up.
+    /// True if newer data exist for the slot. Superseded data are not restored automatically by a start.
     pub superseded: bool,
 }
 
-/// Marks what is superseded.
+/// The folder name suffix of superseded data.
 const SUPERSEDED: &str = "@old";
 
 impl LeftData {
@@ -168,7 +168,7 @@ impl LeftData {
         format!("{}@{}{mark}", slot_dir_name(&self.slot), self.token)
     }
 
-    /// Reads such a name.
+    /// Parses a name made by [`LeftData::folder_name`].
     pub fn parse_folder_name(name: &str) -> Option<Self> {
         let (rest, superseded) = match name.strip_suffix(SUPERSEDED) {
             Some(rest) => (rest, true),
@@ -184,7 +184,7 @@ pub fn run_name_prefix(owner: &str) -> String {
     format!("quorate-{owner}-")
 }
 
-/// The name of a run in its engine. It says whose run it is, so that no other one is ever touched.
+/// Returns a run's name in its engine. The name includes the owner, so that a node never touches runs of others.
 pub fn run_name(owner: &str, run: &RunId) -> String {
     format!(
         "{}{}-{}-{}",
@@ -195,7 +195,7 @@ pub fn run_name(owner: &str, run: &RunId) -> String {
     )
 }
 
-/// The run that a name stands for, if it is this owner's.
+/// Parses a run's name. Returns `None` unless the run belongs to this owner.
 pub fn parse_run_name(owner: &str, name: &str) -> Option<RunId> {
     let rest = name.strip_prefix(&run_name_prefix(owner))?;
     let (rest, restart) = rest.rsplit_once('-')?;
@@ -204,14 +204,14 @@ pub fn parse_run_name(owner: &str, name: &str) -> Option<RunId> {
     Some(RunId { instance: id, restart: restart.parse().ok()? })
 }
 
-/// The slot that a file name stands for.
+/// Parses a name made by [`slot_dir_name`].
 pub fn parse_slot_dir_name(name: &str) -> Option<SlotId> {
     let (service, ordinal) = name.rsplit_once('.')?;
     Some(SlotId { service: service.parse().ok()?, ordinal: ordinal.parse().ok()? })
 }
 
-/// Everything in an instance's environment: a few plain variables, those of its spec, and those that identify it. The
-/// spec cannot override what Quorate sets.
+/// Returns the full environment of a process: basic variables such as `PATH`, those from its spec, and those that
+/// identify the instance. The spec cannot override the identifying variables.
 pub fn process_environment(
     layout: &DataLayout,
     node: &NodeId,
@@ -229,7 +229,7 @@ pub fn process_environment(
     all
 }
 
-/// The variables of an instance's description and those that identify it, without what a plain process needs besides.
+/// Returns the variables from an instance's spec and those that identify it, without basic ones such as `PATH`.
 pub fn instance_variables(
     layout: &DataLayout,
     node: &NodeId,
@@ -237,14 +237,14 @@ pub fn instance_variables(
 ) -> BTreeMap<String, String> {
     let mut all = start.spec.workload.environment().cloned().unwrap_or_default();
     let slot = &start.id.slot;
-    // Programs made for other platforms look for these two; values in the description take precedence.
+    // Programs written for other platforms expect `HOST` and `PORT`. Values in the spec take precedence.
     let port = start.spec.workload.listen_port().map(|port| port.to_string());
-    let told = [("HOST", Some(start.host.clone())), ("PORT", port.clone())];
-    for (name, value) in told.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+    let defaults = [("HOST", Some(start.host.clone())), ("PORT", port.clone())];
+    for (name, value) in defaults.into_iter().filter_map(|(name, value)| Some((name, value?))) {
         all.entry(name.to_owned()).or_insert(value);
     }
     all.extend(port.map(|port| ("QUORATE_PORT".to_owned(), port)));
-    let own = [
+    let identity = [
         ("QUORATE_HOST", start.host.clone()),
         ("QUORATE_LOGS_DIR", layout.logs_dir(slot).display().to_string()),
         ("QUORATE_FENCING_TOKEN", start.id.token.to_string()),
@@ -254,7 +254,7 @@ pub fn instance_variables(
         ("QUORATE_NODE", node.to_string()),
         ("QUORATE_INSTANCE_DIR", layout.instance_dir(slot).display().to_string()),
     ];
-    all.extend(own.map(|(name, value)| (name.to_owned(), value)));
+    all.extend(identity.map(|(name, value)| (name.to_owned(), value)));
     if let Some(state) = layout.state_dir(slot, start.spec.state_dir.as_deref()) {
         all.insert("QUORATE_STATE_DIR".to_owned(), state.display().to_string());
     }

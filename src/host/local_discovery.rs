@@ -3,14 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-
-use crate::api::error::{ApiError, ErrorCode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 /// A demo's description in `demo.json`, and on stdout when it is ready.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemoFile {
-    /// The form of this file.
+    /// The version of this file's format.
     pub schema: u32,
     /// The demo's directory.
     pub dir: PathBuf,
@@ -49,7 +48,7 @@ impl DemoFile {
     }
 }
 
-/// `node.lock` of a data directory: who holds it and where it is reached.
+/// The contents of a data directory's `node.lock`: which node holds the directory, and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NodeLockFile {
     /// Its process id.
@@ -71,21 +70,8 @@ impl NodeLockFile {
     }
 }
 
-/// Why a data directory could not be read: its files are open only to the account that its node runs as.
-pub fn unreadable_dir_error(error: &anyhow::Error) -> ApiError {
-    let is_denied = |cause: &(dyn std::error::Error + 'static)| {
-        let error = cause.downcast_ref::<std::io::Error>();
-        error.is_some_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
-    };
-    if error.chain().any(is_denied) {
-        let remedy = "run as the account the node runs as, or name --endpoint and --secret-file in its place";
-        return ApiError::new(ErrorCode::Denied, format!("{error:#}"), remedy);
-    }
-    ApiError::from_error(error)
-}
-
 fn read_json<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
-    match std::fs::read(path) {
+    match crate::bounded_read::read_small_file(path) {
         Ok(bytes) if bytes.is_empty() => Ok(None),
         Ok(bytes) => {
             serde_json::from_slice(&bytes).map(Some).with_context(|| format!("{} is damaged", path.display()))
@@ -108,12 +94,12 @@ pub fn config_home() -> Option<PathBuf> {
     directories::ProjectDirs::from("", "", "quorate").map(|dirs| dirs.config_dir().to_path_buf())
 }
 
-/// Where the cockpit keeps the operator's place, if this account has a home.
+/// The file in which the cockpit remembers where the operator left off, if this account has a home.
 pub fn cockpit_memory_file() -> Option<PathBuf> {
     config_home().map(|_| state_home().join("cockpit.json"))
 }
 
-/// Is this a node's data directory?
+/// True if this is a node's data directory.
 pub fn is_node_dir(dir: &Path) -> bool {
     dir.join("identity").exists()
 }

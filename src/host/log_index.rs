@@ -1,21 +1,21 @@
-//! When an instance's output was written, and where each run of it began: notes in a file beside the output, each with
-//! the offset that it holds from. Whoever takes the output in writes them; the output itself stays as the service wrote
-//! it. Does not know how output is kept.
+//! The index of an instance's output: notes that record when the output at an offset was written, and where each run
+//! started. The process that collects the output writes them to a separate file, so the output itself stays unchanged.
+//! Does not know how output is stored.
 
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use quorate_core::units::WallMs;
+use quorate_model::units::WallMs;
 
 use crate::file_modes::open_private;
 use crate::ports::{LogNote, RunStart};
 
-/// A fresh note is not needed before this: lines written in between count as written at the last one.
+/// The minimum interval between time notes. Lines written in between get the time of the previous note.
 pub const NOTE_INTERVAL_MS: u64 = 100;
 
-/// A longer index loses every second time; starts stay.
+/// An index above this size is thinned out: every second time note is dropped, and run starts are kept.
 const MAX_INDEX_BYTES: usize = 1 << 20;
 
 fn format_note(note: &LogNote) -> String {
@@ -27,7 +27,7 @@ fn format_note(note: &LogNote) -> String {
     line
 }
 
-/// A line that a crash has cut short is none.
+/// Parses one line of the index. Returns `None` for a malformed line, such as one truncated by a crash.
 fn parse_note(line: &str) -> Option<LogNote> {
     let mut fields = line.splitn(5, ' ');
     let offset = fields.next()?.parse().ok()?;
@@ -49,7 +49,7 @@ pub fn append_note(folder: &Path, note: &LogNote) -> io::Result<()> {
     file.write_all(format_note(note).as_bytes())
 }
 
-/// All notes, oldest first; none where nobody wrote any.
+/// Returns all notes, oldest first. A missing or unreadable index has none.
 pub fn read_notes(folder: &Path) -> Vec<LogNote> {
     let mut text = Vec::new();
     let read = open_private(&folder.join("index"), OpenOptions::new().read(true))
@@ -64,35 +64,35 @@ pub fn read_notes(folder: &Path) -> Vec<LogNote> {
     notes
 }
 
-/// Drops what is told of output before `oldest`, which is gone, and what makes the index too long.
+/// Drops the notes for deleted output before the offset `oldest`, and thins out an index that is too long.
 pub fn prune_notes(folder: &Path, oldest: u64) -> io::Result<()> {
     let notes = read_notes(folder);
-    // The last note before it still holds for the oldest byte.
+    // The last note at or before `oldest` still applies to the oldest byte.
     let first = notes.partition_point(|note| note.offset <= oldest).saturating_sub(1);
-    let mut kept: Vec<LogNote> = notes[first..].to_vec();
-    if first == 0 && !is_too_long(&kept) {
+    let mut retained: Vec<LogNote> = notes[first..].to_vec();
+    if first == 0 && !is_too_long(&retained) {
         return Ok(());
     }
-    while is_too_long(&kept) {
-        let before = kept.len();
+    while is_too_long(&retained) {
+        let before = retained.len();
         let mut number = 0_usize;
-        kept.retain(|note| {
+        retained.retain(|note| {
             number += 1;
             note.start.is_some() || number % 2 == 1
         });
-        if kept.len() == before {
-            // Starts alone: the newest ones say more.
-            kept.drain(..before / 2);
+        if retained.len() == before {
+            // Only run starts are left, so drop the older half.
+            retained.drain(..before / 2);
         }
     }
-    let text: String = kept.iter().map(format_note).collect();
-    let beside = folder.join("index.new");
+    let text: String = retained.iter().map(format_note).collect();
+    let temporary = folder.join("index.new");
     let mut options = OpenOptions::new();
-    open_private(&beside, options.write(true).create(true).truncate(true))?.write_all(text.as_bytes())?;
-    std::fs::rename(beside, folder.join("index"))
+    open_private(&temporary, options.write(true).create(true).truncate(true))?.write_all(text.as_bytes())?;
+    std::fs::rename(temporary, folder.join("index"))
 }
 
-/// Is it far enough past its limit to be worth shortening?
+/// True if the index exceeds its limit by enough to be worth rewriting.
 pub fn is_index_overgrown(folder: &Path) -> bool {
     std::fs::metadata(folder.join("index")).is_ok_and(|about| about.len() > MAX_INDEX_BYTES as u64 / 4 * 5)
 }
@@ -101,15 +101,14 @@ fn is_too_long(notes: &[LogNote]) -> bool {
     notes.iter().map(|note| format_note(note).len()).sum::<usize>() > MAX_INDEX_BYTES
 }
 
-/// The notes that say something of the bytes from `start` to `end`: the one that holds at its beginning, and those
-/// within.
+/// Returns the notes for the bytes from `start` to `end`: the one in effect at `start`, and those within the range.
 pub fn select_notes(notes: &[LogNote], start: u64, end: u64) -> Vec<LogNote> {
     let at_start = notes.partition_point(|note| note.offset < start);
-    let holds =
+    let preceding =
         notes[..at_start].last().filter(|_| notes.get(at_start).is_none_or(|note| note.offset > start));
-    let holding = holds.map(|note| LogNote { start: None, ..note.clone() });
+    let in_effect = preceding.map(|note| LogNote { start: None, ..note.clone() });
     let within = notes[at_start..].iter().take_while(|note| note.offset < end).cloned();
-    holding.into_iter().chain(within).collect()
+    in_effect.into_iter().chain(within).collect()
 }
 
 #[cfg(test)]

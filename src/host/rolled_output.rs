@@ -1,15 +1,14 @@
-//! Output files that somebody else has put aside. Libvirt's own daemon for logs rotates the console of a virtual machine
-//! by its own rules, usually at 2 MiB: `current` becomes `current.0`, that one `current.1`, and the last one goes. Finds
-//! them and gives them other names; does not know what is kept, nor for how long.
+//! Output files that libvirt has rotated. Its log daemon rotates a virtual machine's console by its own rules, usually
+//! at 2 MiB: `current` becomes `current.0`, `current.0` becomes `current.1`, and the oldest is deleted. This module
+//! finds and renames those files, and does not know the retention policy.
 
 use std::cmp::Reverse;
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{fs, io};
 
-/// One file that was put aside.
+/// One file that libvirt has rotated.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RolledFile {
     /// When it was written last.
@@ -20,15 +19,15 @@ pub struct RolledFile {
     inode: u64,
 }
 
-/// The files that were put aside in `folder`, oldest first.
+/// Lists the files that libvirt has rotated in `folder`, oldest first.
 pub fn list_rolled_files(folder: &Path) -> Vec<RolledFile> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut all: Vec<RolledFile> = entries
         .filter_map(|entry| {
             let number = entry.file_name().to_str()?.strip_prefix("current.")?.parse().ok()?;
-            let about = entry.metadata().ok().filter(fs::Metadata::is_file)?;
-            let written = about.modified().ok()?;
-            Some(RolledFile { written, number: Reverse(number), path: entry.path(), inode: about.ino() })
+            let metadata = entry.metadata().ok().filter(fs::Metadata::is_file)?;
+            let written = metadata.modified().ok()?;
+            Some(RolledFile { written, number: Reverse(number), path: entry.path(), inode: metadata.ino() })
         })
         .collect();
     all.sort();
@@ -36,7 +35,7 @@ pub fn list_rolled_files(folder: &Path) -> Vec<RolledFile> {
 }
 
 impl RolledFile {
-    /// Gives it another name. False if it had got a new number meanwhile: then it has to be looked for again.
+    /// Renames the file. Returns false if libvirt renumbered it meanwhile; the caller must then list the files again.
     pub fn rename(&self, to: &Path) -> io::Result<bool> {
         match fs::rename(&self.path, to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -45,7 +44,7 @@ impl RolledFile {
         if fs::metadata(to)?.ino() == self.inode {
             return Ok(true);
         }
-        // A newer one, which had just taken the number. It gets it back, unless the next one has it by now.
+        // A newer file had just taken the name. Move it back, unless yet another file has that name by now.
         if fs::hard_link(to, &self.path).is_ok() {
             fs::remove_file(to)?;
         }

@@ -1,5 +1,5 @@
-//! Running one program, such as that of a fence device: input on stdin, a time limit, bounded output. A program that
-//! overruns is killed with everything it started. Does not know what the program is for.
+//! Runs one program, such as a fence agent, with input on stdin, a timeout and bounded output. A program that times out,
+//! or whose call is cancelled, is killed with its whole process group. Does not know what the program is for.
 
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -10,78 +10,96 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-/// Where programs are looked for after the PATH, which an unprivileged shell cuts short.
+/// Folders searched after `PATH`, which often lacks them in an unprivileged shell.
 const EXTRA_PATH: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
 
-/// One call of a program. Nothing secret is among its arguments or variables: both are shown by `ps`.
-pub(crate) struct ProgramCall {
-    pub(crate) program: PathBuf,
-    pub(crate) arguments: Vec<String>,
-    pub(crate) variables: Vec<(&'static str, String)>,
-    pub(crate) input: String,
-    /// What it writes beyond this is dropped.
-    pub(crate) max_output_bytes: usize,
+/// One call of a program. Arguments and variables must not contain secrets, because `ps` shows them.
+pub struct ProgramCall {
+    /// The executable to run.
+    pub program: PathBuf,
+    /// The arguments, without the program's name.
+    pub arguments: Vec<String>,
+    /// Variables added to the inherited environment.
+    pub variables: Vec<(&'static str, String)>,
+    /// The text written to stdin.
+    pub input: String,
+    /// The limit for stdout and for stderr, each. Further output is dropped.
+    pub max_output_bytes: usize,
 }
 
 impl ProgramCall {
-    /// More output than this says nothing more to a person.
-    pub(crate) const MAX_MESSAGE_BYTES: usize = 4 * 1024;
+    /// The output limit for messages that people read.
+    pub const MAX_MESSAGE_BYTES: usize = 4 * 1024;
     /// The longest description of an agent that is read.
-    pub(crate) const MAX_METADATA_BYTES: usize = 1024 * 1024;
+    pub const MAX_METADATA_BYTES: usize = 1024 * 1024;
 }
 
 /// How a program ended.
-pub(crate) struct ProgramOutput {
-    pub(crate) status: ExitStatus,
-    /// What it wrote to stdout, from the beginning.
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
+pub struct ProgramOutput {
+    /// The exit status.
+    pub status: ExitStatus,
+    /// The beginning of stdout, up to the output limit.
+    pub stdout: String,
+    /// The beginning of stderr, up to the output limit.
+    pub stderr: String,
 }
 
 /// Why a program has no output to read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ProgramError {
+pub enum ProgramError {
+    /// The named program could not be started or waited for.
     #[error("{0} cannot be started: {1}")]
     NotStarted(String, std::io::Error),
+    /// The named program was killed after this many milliseconds.
     #[error("{0} did not end within {1} ms and was killed")]
     TimedOut(String, u128),
 }
 
 impl ProgramOutput {
-    /// Its output for people, errors first.
-    pub(crate) fn describe_output(&self) -> String {
+    /// Returns the output as one line for people, stderr first.
+    pub fn describe_output(&self) -> String {
         let lines = self.stderr.lines().chain(self.stdout.lines());
         let text = lines.map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("; ");
         if text.is_empty() { "no output".to_owned() } else { text }
     }
 
-    /// The last line of stdout that says something.
-    pub(crate) fn last_line(&self) -> &str {
+    /// Returns the last non-blank line of stdout.
+    pub fn last_line(&self) -> &str {
         self.stdout.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or_default()
     }
 }
 
-/// The file of a program: a whole path as it is, a bare name from the PATH.
-pub(crate) fn find_program(program: &str) -> Option<PathBuf> {
+/// Finds an executable. A name with a slash is used as is; a bare name is searched in `PATH` and the sbin folders.
+pub fn find_program(program: &str) -> Option<PathBuf> {
     use std::os::unix::fs::PermissionsExt;
-    let runs = |path: &Path| {
+    let is_executable = |path: &Path| {
         path.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
     };
     if program.contains('/') {
-        return Some(PathBuf::from(program)).filter(|path| runs(path));
+        return Some(PathBuf::from(program)).filter(|path| is_executable(path));
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(EXTRA_PATH.map(PathBuf::from));
-    folders.map(|folder| folder.join(program)).find(|path| runs(path))
+    folders.map(|folder| folder.join(program)).find(|path| is_executable(path))
+}
+
+/// Kills a process group when dropped. A cancelled call is only dropped, and a tool that a fence agent started must not
+/// power a host off after the fencing was called off.
+struct GroupKiller(Pid);
+
+impl Drop for GroupKiller {
+    fn drop(&mut self) {
+        let _ = kill_process_group(self.0, Signal::KILL);
+    }
 }
 
 /// Runs a program to its end, or kills it at the limit.
-pub(crate) async fn run_program(call: &ProgramCall, limit: Duration) -> Result<ProgramOutput, ProgramError> {
+pub async fn run_program(call: &ProgramCall, limit: Duration) -> Result<ProgramOutput, ProgramError> {
     let name = call.program.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut command = Command::new(&call.program);
     command
         .args(&call.arguments)
-        // What people read and programs compare is in one language.
+        // Fix the locale, so that output is the same on every host and can be parsed.
         .env("LC_ALL", "C")
         .env("PYTHONWARNINGS", "ignore")
         .envs(call.variables.iter().map(|(key, value)| (*key, value)))
@@ -90,16 +108,14 @@ pub(crate) async fn run_program(call: &ProgramCall, limit: Duration) -> Result<P
         .stderr(Stdio::piped())
         .process_group(0)
         .kill_on_drop(true);
-    crate::host::with_original_umask(command.as_std_mut());
+    crate::system::with_original_umask(command.as_std_mut());
     let mut child = command.spawn().map_err(|error| ProgramError::NotStarted(name.clone(), error))?;
-    let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+    let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw).map(GroupKiller);
     let finished = timeout(limit, collect_output(&mut child, call)).await;
-    // Whatever it left behind goes with it, on every way out.
-    if let Some(group) = group {
-        let _ = kill_process_group(group, Signal::KILL);
-    }
+    // Kill anything that the program left in its process group, whether it finished or timed out.
+    drop(group);
     match finished {
-        Ok(ran) => ran.map_err(|error| ProgramError::NotStarted(name, error)),
+        Ok(output) => output.map_err(|error| ProgramError::NotStarted(name, error)),
         Err(_) => {
             let _ = child.kill().await;
             Err(ProgramError::TimedOut(name, limit.as_millis()))
@@ -108,10 +124,12 @@ pub(crate) async fn run_program(call: &ProgramCall, limit: Duration) -> Result<P
 }
 
 async fn collect_output(child: &mut Child, call: &ProgramCall) -> std::io::Result<ProgramOutput> {
-    let (to, out, err) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let to = child.stdin.take();
+    let out = child.stdout.take();
+    let err = child.stderr.take();
     let write = async {
         if let Some(mut to) = to {
-            // A program that does not read is no failure.
+            // A program need not read its input, so write errors are ignored.
             let _ = to.write_all(call.input.as_bytes()).await;
         }
     };
@@ -124,15 +142,16 @@ async fn collect_output(child: &mut Child, call: &ProgramCall) -> std::io::Resul
     Ok(ProgramOutput { status: status?, stdout: out, stderr: err })
 }
 
-/// Reads to the end but keeps only the beginning, so that a talkative program is never blocked.
-async fn read_limited(from: Option<impl AsyncRead + Unpin>, most: usize) -> String {
+/// Reads to the end but keeps only the beginning, so that a verbose program never blocks on a full pipe.
+async fn read_limited(from: Option<impl AsyncRead + Unpin>, max_bytes: usize) -> String {
     let Some(mut from) = from else { return String::new() };
-    let (mut kept, mut piece) = (Vec::new(), [0_u8; 1_024]);
+    let mut head = Vec::new();
+    let mut piece = [0_u8; 1_024];
     while let Ok(count @ 1..) = from.read(&mut piece).await {
-        let room = most.saturating_sub(kept.len()).min(count);
-        kept.extend_from_slice(&piece[..room]);
+        let room = max_bytes.saturating_sub(head.len()).min(count);
+        head.extend_from_slice(&piece[..room]);
     }
-    String::from_utf8_lossy(&kept).into_owned()
+    String::from_utf8_lossy(&head).into_owned()
 }
 
 #[cfg(test)]
@@ -157,7 +176,30 @@ mod tests {
         let body = format!("sleep 300 & echo $! > {}; wait", file.display());
         let ended = run_program(&script(&body), Duration::from_millis(500)).await;
         assert!(ended.err().unwrap().to_string().contains("did not end within 500 ms"));
-        let child: i32 = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
+        assert_ends(std::fs::read_to_string(&file).unwrap().trim().parse().unwrap()).await;
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_call_kills_everything_that_the_program_started() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("child");
+        let call = script(&format!("sleep 300 & echo $! > {}; wait", file.display()));
+        let started = async {
+            loop {
+                if let Ok(child) = std::fs::read_to_string(&file).unwrap_or_default().trim().parse::<i32>() {
+                    return child;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let child = tokio::select! {
+            _ = run_program(&call, Duration::from_secs(60)) => panic!("the program started no child"),
+            child = started => child,
+        };
+        assert_ends(child).await;
+    }
+
+    async fn assert_ends(child: i32) {
         let pid = Pid::from_raw(child).unwrap();
         let deadline = std::time::Instant::now() + Duration::from_secs(5);
         let gone = || {

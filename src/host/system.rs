@@ -1,5 +1,4 @@
-//! Small functions about the host that several parts need: its clocks, its boot, its processes, its accounts. Does not
-//! know who calls them.
+//! Small shared helpers for the host: clocks, boot id, processes and accounts.
 
 use std::ffi::{CStr, CString};
 use std::io;
@@ -13,28 +12,28 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::OnceLock;
 
-use quorate_core::ids::BootId;
-use quorate_core::units::{BootMs, CpuMillis, Millis, WallMs};
+use quorate_model::ids::BootId;
+use quorate_model::units::{BootMs, CpuMillis, Millis, WallMs};
 use rand::RngExt;
 use rustix::fs::Mode;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Now on the boot-time clock, which counts suspend.
+/// Returns the time on the boot clock, which includes time in suspend.
 pub fn boot_now() -> BootMs {
     let now = clock_gettime(ClockId::Boottime);
     BootMs(now.tv_sec as u64 * 1_000 + now.tv_nsec as u64 / 1_000_000)
 }
 
-/// Now on the wall clock, for people.
+/// Returns the wall-clock time, for display.
 pub fn wall_now() -> WallMs {
     let now = clock_gettime(ClockId::Realtime);
     WallMs(u64::try_from(now.tv_sec).unwrap_or(0) * 1_000 + now.tv_nsec as u64 / 1_000_000)
 }
 
-/// The text of a file that the kernel or the host's administrator writes. Programs, mounts and accounts have names of any
-/// bytes, and the kernel cuts a long one in the middle of a letter: such a name is no reason to miss the rest.
+/// Reads a system file as text, replacing invalid UTF-8. Names of programs, mounts and accounts may contain any bytes,
+/// and the kernel may truncate one in the middle of a character. That must not make the rest unreadable.
 pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
@@ -44,7 +43,7 @@ pub fn name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Tells the service manager that started this process how it is, if one wants to know.
+/// Sends a state change to the service manager, if `NOTIFY_SOCKET` is set.
 pub fn notify_service_manager(state: &str) -> io::Result<()> {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let address = match name.as_bytes().strip_prefix(b"@") {
@@ -54,14 +53,14 @@ pub fn notify_service_manager(state: &str) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
 }
 
-/// The boot of this host, as its kernel names it.
+/// Returns the kernel's id of the current boot.
 pub fn boot_id() -> io::Result<BootId> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     Ok(BootId(text.trim().to_owned()))
 }
 
-/// Gives this thread, and those it starts, priority over other work of the host, as far as it may: a vote or a
-/// heartbeat that waits behind a compiler's threads costs a leader.
+/// Raises the scheduling priority of this thread and the threads it starts, if permitted. On a busy host, a delayed
+/// vote or heartbeat can cause a needless election.
 pub fn raise_priority() {
     let _ = rustix::process::setpriority_process(None, -10);
 }
@@ -73,28 +72,28 @@ pub fn reset_priority() {
     }
 }
 
-/// Heaps that the threads of a process share. With the usual eight for each processor, every one of a node's threads
-/// keeps free memory of its own.
+/// The most malloc arenas. With the default of eight per processor, each of a node's threads retains its own free
+/// memory.
 #[cfg(target_env = "gnu")]
 const MAX_HEAPS: libc::c_int = 2;
-/// A piece of at least this size is mapped by itself and goes back to the host with its end. Left alone, the C library
-/// raises this to the largest piece it ever saw freed, up to 32 MiB, and keeps all below in its heaps.
+/// Allocations of at least this size are mapped separately, and returned to the kernel when freed. By default glibc
+/// raises the threshold to the largest size freed so far, up to 32 MiB, and retains everything smaller.
 #[cfg(target_env = "gnu")]
 const MMAP_THRESHOLD: libc::c_int = 256 * 1024;
 
-/// Tells the allocator to keep little of what is freed. To be called before there are threads.
+/// Configures the allocator to retain little freed memory. Must be called before any thread is started.
 pub fn limit_allocator_memory() {
     #[cfg(target_env = "gnu")]
     for (setting, value) in [(libc::M_ARENA_MAX, MAX_HEAPS), (libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD)] {
         #[expect(unsafe_code, reason = "the C library has no other way to be told")]
-        // SAFETY: it takes two numbers; one that it does not know it refuses.
+        // SAFETY: `mallopt` takes two numbers and rejects unknown settings.
         unsafe {
             libc::mallopt(setting, value);
         }
     }
 }
 
-/// Gives memory that was freed between blocks in use back to the host. Takes some milliseconds.
+/// Returns freed heap memory to the kernel. Takes a few milliseconds.
 pub fn release_memory() {
     #[cfg(target_env = "gnu")]
     #[expect(unsafe_code, reason = "the C library has no other way to be told")]
@@ -104,17 +103,18 @@ pub fn release_memory() {
     }
 }
 
-/// The variable by which a child learns how many descriptors this process had before [`raise_descriptor_limit`].
+/// The variable that passes the descriptor limit from before [`raise_descriptor_limit`] to a child.
 pub const DESCRIPTORS_VARIABLE: &str = "QUORATE_DESCRIPTORS";
-/// No process needs more.
+/// The highest descriptor limit that this process asks for.
 const MAX_DESCRIPTORS: u64 = 65_536;
 static DESCRIPTORS_BEFORE: OnceLock<u64> = OnceLock::new();
 
-/// Lets this process have as many open descriptors as it may, and says how many that is: each connection
-/// takes one, and the usual limit is meant for smaller programs.
+/// Raises the limit on open descriptors as far as allowed, and returns the new limit. Each connection needs a
+/// descriptor, and the default limit is too low for a node.
 pub fn raise_descriptor_limit() -> usize {
     let limit = getrlimit(Resource::Nofile);
-    let (soft, hard) = (limit.current.unwrap_or(u64::MAX), limit.maximum.unwrap_or(u64::MAX));
+    let soft = limit.current.unwrap_or(u64::MAX);
+    let hard = limit.maximum.unwrap_or(u64::MAX);
     DESCRIPTORS_BEFORE.get_or_init(|| soft);
     let wanted = hard.min(MAX_DESCRIPTORS).max(soft);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum: limit.maximum });
@@ -129,6 +129,15 @@ pub fn original_descriptor_limit() -> Option<String> {
 /// Undoes a parent's [`raise_descriptor_limit`]: services get the limit that the node was started with.
 pub fn restore_descriptor_limit() {
     let before = std::env::var(DESCRIPTORS_VARIABLE).ok().and_then(|text| text.parse().ok());
+    limit_descriptors(before);
+}
+
+/// Undoes this process's own [`raise_descriptor_limit`].
+pub fn lower_descriptor_limit() {
+    limit_descriptors(DESCRIPTORS_BEFORE.get().copied());
+}
+
+fn limit_descriptors(before: Option<u64>) {
     let Some(before) = before.filter(|before| *before > 0) else { return };
     let limit = getrlimit(Resource::Nofile);
     let current = limit.current.map_or(before, |now| now.min(before));
@@ -139,18 +148,19 @@ pub fn restore_descriptor_limit() {
 const PRIVATE_UMASK: u32 = 0o077;
 static UMASK_BEFORE: OnceLock<u32> = OnceLock::new();
 
-/// From here on this process, with every library in it, makes files and folders for its own account alone. To be called
-/// before there are threads that make any.
+/// Makes this process, including its libraries, create files and folders that only its account can access. Must be
+/// called before any other thread creates files.
 pub fn set_private_umask() {
     let before = rustix::process::umask(Mode::from_raw_mode(PRIVATE_UMASK)).as_raw_mode();
     UMASK_BEFORE.get_or_init(|| before);
 }
 
-/// Gives a child the umask that this process was started with: a service decides by itself who may read its files.
+/// Makes a child use the umask that this process was started with, so that the node's private umask does not affect
+/// services.
 pub fn with_original_umask(command: &mut Command) -> &mut Command {
     let Some(before) = UMASK_BEFORE.get().copied() else { return command };
     #[expect(unsafe_code, reason = "a child's umask is set between fork and exec")]
-    // SAFETY: only one call of the system is made there, which needs no lock and no memory.
+    // SAFETY: the hook makes one system call, and neither locks nor allocates.
     unsafe {
         command.pre_exec(move || {
             rustix::process::umask(Mode::from_raw_mode(before));
@@ -159,7 +169,7 @@ pub fn with_original_umask(command: &mut Command) -> &mut Command {
     }
 }
 
-/// One process as /proc/PID/stat tells it.
+/// One process as described by /proc/PID/stat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProcessStat {
     /// Its state's letter; `Z` and `X` are dead.
@@ -176,7 +186,7 @@ pub struct ProcessStat {
     pub cpu_ticks: u64,
     /// Threads.
     pub threads: u32,
-    /// When it started, in clock ticks since the boot: with the boot id, the identity of a process.
+    /// The start time in clock ticks since boot. Together with the process id and boot id, it identifies a process.
     pub start_time: u64,
 }
 
@@ -186,11 +196,11 @@ impl ProcessStat {
         Self::try_read(pid).ok().flatten()
     }
 
-    /// Reads one process; `None` only if there surely is none.
+    /// Reads one process. Returns `None` only if the process certainly does not exist.
     fn try_read(pid: u32) -> io::Result<Option<Self>> {
         match read_text(format!("/proc/{pid}/stat")) {
             Ok(text) => Self::parse(&text).map(Some).ok_or_else(|| io::ErrorKind::InvalidData.into()),
-            // The second one, if it ended while it was read.
+            // `ESRCH` means that the process exited during the read.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
             Err(error) => Err(error),
@@ -214,7 +224,7 @@ impl ProcessStat {
         })
     }
 
-    /// When it started. The unit of it is fixed on every machine that Rust's standard library runs on with Linux.
+    /// Returns the start time. A clock tick is 10 ms on every Linux target that Rust's standard library supports.
     pub fn started_at(&self) -> BootMs {
         BootMs(self.start_time * 10)
     }
@@ -229,15 +239,16 @@ impl ProcessStat {
         matches!(self.state, b'Z' | b'X' | b'x')
     }
 
-    /// Has it begun to exit, or ended? It leaves its control group before it becomes a zombie, and the first process of
-    /// a container waits for all the others in between.
+    /// True if the process is exiting or dead. A process leaves its control group before it becomes a zombie. For a
+    /// container's first process that can take long, because it waits for all the others.
     pub fn is_exiting(&self) -> bool {
         self.is_dead() || self.flags & libc::PF_EXITING as u64 != 0
     }
 }
 
-/// Does a process with this id live that began then? A process id alone may be another's by now. One that cannot be
-/// read, as when this process has no descriptor left, counts as alive: nothing may start in its place.
+/// True if a process with this id and start time is alive. The start time guards against reuse of the id. A process
+/// that cannot be read, for example when descriptors run out, counts as alive, so that no second instance starts in its
+/// place.
 pub fn is_process_alive(pid: u32, start_time: u64) -> bool {
     match ProcessStat::try_read(pid) {
         Ok(stat) => stat.is_some_and(|stat| stat.start_time == start_time && !stat.is_dead()),
@@ -245,8 +256,7 @@ pub fn is_process_alive(pid: u32, start_time: u64) -> bool {
     }
 }
 
-/// The accounts that a process runs as: its real, effective, saved and file system user; none if there is no such
-/// process.
+/// Returns the real, effective, saved and filesystem user ids of a process, or `None` if there is no such process.
 pub fn process_users(pid: u32) -> Option<Vec<u32>> {
     let text = read_text(format!("/proc/{pid}/status")).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("Uid:"))?;
@@ -260,16 +270,16 @@ pub fn resident_kib(pid: u32) -> Option<u64> {
     line.trim().strip_suffix(" kB")?.parse().ok()
 }
 
-/// Told of an instance whose memory limit leaves out swap.
+/// The unenforced limit that is reported when an instance's memory limit does not cover swap.
 pub const SWAP_NOT_LIMITED: &str = "memory_limit, as far as swap goes";
 
-/// Does this host swap? Otherwise a limit on it is missed by nobody.
+/// True if this host has swap. Without swap, a missing swap limit does not matter.
 pub fn has_swap() -> bool {
-    // One line says what the columns are.
+    // The first line is the header.
     read_text("/proc/swaps").is_ok_and(|text| text.lines().count() > 1)
 }
 
-/// A number from a file of `KEY VALUE` lines, as control groups have them; 0 where there is none.
+/// Reads a counter from a control group file of `KEY VALUE` lines. Returns 0 if the file or key is missing.
 pub fn read_counter(folder: &Path, name: &str, key: &str) -> u64 {
     let text = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
     text.lines()
@@ -285,7 +295,7 @@ pub fn process_ids() -> Vec<u32> {
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// The disk that a path lies on, as `MAJOR:MINOR`; none for what lies in memory or on several.
+/// Returns the disk that holds a path, as `MAJOR:MINOR`; `None` for a file system in memory or on several disks.
 pub fn disk_of(path: &Path) -> Option<String> {
     // The folder itself may not be there yet.
     let found = path.ancestors().find_map(|path| rustix::fs::stat(path).ok())?;
@@ -296,16 +306,18 @@ pub fn disk_of(path: &Path) -> Option<String> {
     Some(std::fs::read_to_string(disk.join("dev")).ok()?.trim().to_owned())
 }
 
-/// Ports that nobody uses now. Below the range from which the kernel gives out ports, so that no outgoing
-/// connection takes one while its node is down.
+/// Finds ports that are currently free. They are below the kernel's ephemeral range, so that no outgoing connection
+/// takes one while its node is down.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let first = range.split_ascii_whitespace().next().and_then(|text| text.parse::<u16>().ok());
     let high = first.filter(|first| *first > 12_000).unwrap_or(32_768);
-    // Without SO_REUSEADDR: a port on which a connection of before still lingers is not free to everybody.
+    // Bind without SO_REUSEADDR, so that a port with a lingering connection does not count as free.
     let take = |port| -> io::Result<OwnedFd> {
         let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
         bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))?;
+        // Nodes probe their links by datagrams to the same port.
+        std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
         Ok(socket)
     };
     let mut found: Vec<(u16, OwnedFd)> = Vec::new();
@@ -370,17 +382,19 @@ fn find_account(query: AccountQuery<'_>) -> io::Result<Option<Account>> {
     let mut entry = std::mem::MaybeUninit::<libc::passwd>::uninit();
     let mut found: *mut libc::passwd = std::ptr::null_mut();
     // SAFETY: every pointer is to memory that lives through the call, with its true length.
-    let failed = unsafe {
-        let (entry, text, length) = (entry.as_mut_ptr(), buffer.as_mut_ptr(), buffer.len());
+    let status = unsafe {
+        let entry = entry.as_mut_ptr();
+        let text = buffer.as_mut_ptr();
+        let length = buffer.len();
         match query {
             AccountQuery::Name(name) => libc::getpwnam_r(name.as_ptr(), entry, text, length, &mut found),
             AccountQuery::Uid(uid) => libc::getpwuid_r(uid, entry, text, length, &mut found),
         }
     };
     if found.is_null() {
-        // Absence is told as 0 or as one of a few codes that differ between systems.
-        let absent = matches!(failed, 0 | libc::ENOENT | libc::ESRCH);
-        return if absent { Ok(None) } else { Err(io::Error::from_raw_os_error(failed)) };
+        // "Not found" is reported as 0 or as one of a few codes, depending on the system.
+        let absent = matches!(status, 0 | libc::ENOENT | libc::ESRCH);
+        return if absent { Ok(None) } else { Err(io::Error::from_raw_os_error(status)) };
     }
     // SAFETY: found is not null, so the call filled `entry`, whose pointers are into `buffer`.
     let account = unsafe {
@@ -402,11 +416,11 @@ fn find_account(query: AccountQuery<'_>) -> io::Result<Option<Account>> {
     Ok(Some(account))
 }
 
-/// The shortest time over which processor use is measured. The kernel counts it in ticks of 10 ms, and one tick between
-/// two close readings would read as several cores.
+/// The shortest interval over which processor use is measured. The kernel counts in ticks of 10 ms, so one tick between
+/// two close readings would look like several cores.
 pub const MIN_CPU_INTERVAL: Millis = Millis(500);
 
-/// Mean processor use, where `used_us` microseconds were used while `passed` went by.
+/// Returns the mean processor use, given `used_us` microseconds of processor time during `passed`.
 pub fn mean_cpu_use(used_us: u64, passed: Millis) -> CpuMillis {
     // Microseconds of use in a millisecond are thousandths of one core.
     CpuMillis(u32::try_from(used_us / passed.0.max(1)).unwrap_or(u32::MAX))

@@ -1,6 +1,6 @@
-//! Structured logs to a file, never to standard output: the terminal belongs to the cockpit and to answers that scripts
-//! read. The file is bounded: a full one is renamed, and the oldest is removed. Only its owner can read it; an operator
-//! may allow others, who may then read the files after it too.
+//! Writes structured logs to a file. Standard output is reserved for the cockpit and for results that scripts read. The
+//! file is rotated when full, and the oldest one is deleted. Only the owner can read it; if an operator changes its
+//! permissions, later files inherit them.
 
 use std::fs::{File, OpenOptions, rename};
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use tracing_subscriber::EnvFilter;
 
 use crate::file_modes::{OWNER_FILE, PASS_THROUGH, copy_owner, make_folder};
 
-/// A file that has grown beyond this is renamed.
+/// The file is rotated when it exceeds this size.
 const MAX_FILE_BYTES: u64 = 16 * 1024 * 1024;
 /// How many renamed files are kept.
 const KEPT_FILES: u32 = 4;
@@ -32,26 +32,27 @@ pub struct LogWriterGuard(#[expect(dead_code, reason = "held for its drop alone"
 
 /// Sends everything at `level` (such as `info` or `quorate=debug`) or above to `file`.
 /// `QUORATE_LOG` overrides the level.
-pub fn log_to_file(file: &Path, level: &str, form: LogFormat) -> anyhow::Result<LogWriterGuard> {
+pub fn log_to_file(file: &Path, level: &str, format: LogFormat) -> anyhow::Result<LogWriterGuard> {
     let rotating = RotatingFile::open(file, MAX_FILE_BYTES)?;
     let (writer, worker) = NonBlockingBuilder::default().buffered_lines_limit(4_096).finish(rotating);
-    // A bare level is meant for this program. The raft library calls every late answer an error; the errors that stop
-    // it are in its status, and its adapter logs them.
+    // A bare level applies to Quorate only. openraft is silenced because it logs every late answer as an error. Its
+    // fatal errors appear in its status, and the Raft adapter logs them.
     let own = if level.contains(['=', ',']) {
         level.to_owned()
     } else {
         format!("warn,openraft=off,quorate={level}")
     };
     let wanted = std::env::var("QUORATE_LOG").unwrap_or(own);
-    let filter = EnvFilter::try_new(&wanted)
+    // Each part of the program is a crate, and a filter may name it either way: `quorate::raft` or `quorate_raft`.
+    let filter = EnvFilter::try_new(format!("{wanted},{}", wanted.replace("quorate::", "quorate_")))
         .with_context(|| format!("log.level {wanted:?} is not a level such as info or quorate=debug"))?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(writer);
-    let done = match form {
+    let result = match format {
         LogFormat::Text => builder.try_init(),
         LogFormat::Json => builder.json().try_init(),
     };
-    // A second node in one process keeps the first one's logs.
-    if let Err(error) = done {
+    // A second node in the same process logs to the first node's file.
+    if let Err(error) = result {
         tracing::debug!(%error, "logs are set up already");
     }
     Ok(LogWriterGuard(worker))
@@ -88,7 +89,7 @@ impl RotatingFile {
         }
         rename(&self.path, self.rotated_path(1))?;
         let next = open_append(&self.path)?;
-        // If this process may not do that, the new file is for its own account.
+        // If copying the mode or owner is not permitted, the new file stays private to this account.
         let _ = self.file.metadata().and_then(|about| next.set_permissions(about.permissions()));
         let _ = copy_owner(&next, &self.file);
         self.file = next;

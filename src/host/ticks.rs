@@ -1,5 +1,5 @@
-//! Timers for what a node does again and again, all counted from one moment so that they fall together. On an idle node,
-//! waking up costs more than the work that follows.
+//! Periodic timers that share one origin, so that they fire together. On an idle node, waking up costs more than the
+//! work that follows.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -14,12 +14,12 @@ fn round_down(moment: Instant, period: Duration) -> Instant {
     moment - Duration::from_nanos(past as u64)
 }
 
-/// The next multiple of `period`: never further away than that.
+/// Returns the next multiple of `period` since the origin, which is at most one period away.
 pub fn next_tick(period: Duration) -> Instant {
     round_down(Instant::now() + period, period)
 }
 
-/// Ticks at once, then at each multiple of `period`. Ticks that were missed are left out.
+/// Ticks at once, then at each multiple of `period`. Missed ticks are skipped.
 pub fn aligned_interval(period: Duration) -> Interval {
     let mut ticks = interval_at(round_down(Instant::now(), period), period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -1,8 +1,7 @@
-//! Plugins: programs that read one call as JSON and write one answer. Each call is watched by a process of its own
-//! (`supervisor`), which holds it to its limits even if the node dies meanwhile.
+//! Plugins: programs that read one call as JSON and write one answer. Each call runs under a separate `supervisor`
+//! process, which enforces its limits even if the node dies meanwhile.
 
-mod command;
-mod supervisor;
+pub mod supervisor;
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -13,12 +12,11 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-pub use command::{PluginCommand, run_plugin_command};
-use quorate_core::config::PluginConfig;
-use quorate_core::ids::{NodeId, PluginName};
-use quorate_core::plugin::PluginStatus;
-use quorate_core::units::Millis;
-use quorate_core::view::clean_line;
+use quorate_model::config::PluginConfig;
+use quorate_model::ids::{NodeId, PluginName};
+use quorate_model::plugin::PluginStatus;
+use quorate_model::text::clean_line;
+use quorate_model::units::Millis;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -27,26 +25,30 @@ use tokio::task::AbortHandle;
 
 use crate::file_modes::open_private;
 
-/// This program, also after an upgrade has replaced its file.
+/// This executable. The path stays valid after an upgrade replaces the file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
-/// In the data directory, for the guard.
+/// The file in the data directory from which the guard reads the plugin list.
 const LIST_FILE: &str = "plugins.json";
-/// Tells the first process of an instance which plugin to ask.
-const START_VARIABLE: &str = "QUORATE_PLUGIN";
-/// For the supervisor to start, and to kill.
+/// The variable that passes the plugin's configuration to the first process of an instance.
+pub const START_VARIABLE: &str = "QUORATE_PLUGIN";
+/// Extra time for the supervisor to start, and to kill the plugin.
 const SUPERVISOR_MARGIN: Duration = Duration::from_secs(5);
 const PROTOCOL_VERSION: u32 = 1;
 
-/// A process is one node, and reads its file once.
+/// Global and set once, because a process runs one node and reads its file once.
 static INSTALLED: OnceLock<(NodeId, Vec<PluginConfig>)> = OnceLock::new();
 
 /// One call of a plugin.
 #[derive(Serialize, Deserialize)]
-struct PluginCall {
-    plugin: PluginConfig,
-    node: String,
-    call: String,
-    data: Value,
+pub struct PluginCall {
+    /// The plugin to call, with its limits.
+    pub plugin: PluginConfig,
+    /// The name of the calling node.
+    pub node: String,
+    /// The name of the call: one of [`CALLS`].
+    pub call: String,
+    /// The call's input.
+    pub data: Value,
 }
 
 /// The answer to `check` and `check_node`.
@@ -75,7 +77,7 @@ pub fn install_plugins(data_dir: &Path, node: &NodeId, plugins: &[PluginConfig])
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Why a plugin cannot be called here, as far as that is known without a call.
+/// Checks that the plugin is configured and its file exists, without calling it.
 pub fn check_installed(name: &str) -> Result<(), String> {
     let plugin = prepare_call(name, "", Value::Null)?.plugin;
     std::fs::metadata(&plugin.path)
@@ -90,7 +92,8 @@ fn prepare_call(name: &str, call: &str, data: Value) -> Result<PluginCall, Strin
     Ok(PluginCall { plugin: plugin.clone(), node: node.to_string(), call: call.to_owned(), data })
 }
 
-/// Makes a call, for at most `limit` or the plugin's own timeout. An error names the plugin and what it did.
+/// Calls a plugin, with `limit` or the plugin's own timeout, whichever is shorter. An error names the plugin and the
+/// failure.
 pub async fn call_plugin<T: DeserializeOwned>(
     name: &str,
     call: &str,
@@ -105,9 +108,11 @@ pub async fn call_plugin<T: DeserializeOwned>(
     call.parse_answer(answer)
 }
 
-/// The supervisor is never killed from here: it alone finds all that the plugin started.
+/// Runs the call under a supervisor process. The supervisor is never killed from here, because only it can find all
+/// processes that the plugin started.
 async fn ask_supervisor(call: &PluginCall) -> anyhow::Result<Result<Value, String>> {
-    /// Supervisors that cannot kill their plugin, as on a mount that hangs. They must not pile up.
+    /// Supervisors that cannot kill their plugin, for example on a hung mount. Further calls fail, so that they do not
+    /// pile up.
     static OVERDUE: Mutex<Vec<(PluginName, AbortHandle)>> = Mutex::new(Vec::new());
     let lock_overdue = || OVERDUE.lock().unwrap_or_else(PoisonError::into_inner);
     lock_overdue().retain(|(_, task)| !task.is_finished());
@@ -123,7 +128,7 @@ async fn ask_supervisor(call: &PluginCall) -> anyhow::Result<Result<Value, Strin
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
-    crate::host::with_original_umask(command.as_std_mut());
+    crate::system::with_original_umask(command.as_std_mut());
     let mut child = command.spawn()?;
     let input = serde_json::to_vec(call)?;
     let mut task = tokio::spawn(async move {
@@ -139,7 +144,8 @@ async fn ask_supervisor(call: &PluginCall) -> anyhow::Result<Result<Value, Strin
 }
 
 impl PluginCall {
-    fn parse_answer<T: DeserializeOwned>(&self, answer: Value) -> Result<T, String> {
+    /// Deserializes the plugin's answer. An error names the plugin and the call.
+    pub fn parse_answer<T: DeserializeOwned>(&self, answer: Value) -> Result<T, String> {
         serde_json::from_value(answer).map_err(|error| {
             format!(
                 "plugin {} gave no answer to {}: {}",
@@ -152,7 +158,7 @@ impl PluginCall {
 }
 
 impl CheckAnswer {
-    /// What it says, as an error unless all is well.
+    /// Returns the plugin's message: as `Ok` if healthy, and as `Err` otherwise.
     pub fn into_outcome(self, name: &str) -> Result<String, String> {
         let word = if self.healthy { "healthy" } else { "unhealthy" };
         let text = format!(
@@ -167,7 +173,7 @@ fn shorten_text(text: &str) -> String {
     format!("{:.200}", clean_line(text.trim()))
 }
 
-/// Asks a plugin which calls it answers, and has it check the node if it can.
+/// Asks a plugin which calls it supports, and runs its `check_node` if it has one.
 pub async fn survey_plugin(name: &str) -> PluginStatus {
     let known = match call_plugin(name, "version", json!({}), Duration::MAX).await {
         Ok(VersionAnswer { quorate: PROTOCOL_VERSION, calls }) => calls,
@@ -180,7 +186,7 @@ pub async fn survey_plugin(name: &str) -> PluginStatus {
         }
     };
     let calls: Vec<String> =
-        command::CALLS.map(str::to_owned).into_iter().filter(|call| known.contains(call)).collect();
+        CALLS.map(str::to_owned).into_iter().filter(|call| known.contains(call)).collect();
     let mut trouble = None;
     if calls.iter().any(|call| call == "check_node") {
         let answer = call_plugin::<CheckAnswer>(name, "check_node", json!({}), Duration::MAX).await;
@@ -189,13 +195,14 @@ pub async fn survey_plugin(name: &str) -> PluginStatus {
     PluginStatus { calls, trouble }
 }
 
-/// For the guard: the process that asks a plugin what to run, and then becomes that.
+/// Builds the guard's command for a plugin instance: a process that asks the plugin what to run, then executes that
+/// program.
 pub fn prepare_launcher(
     data_dir: &Path,
     name: &str,
     environment: &mut BTreeMap<String, String>,
 ) -> anyhow::Result<std::process::Command> {
-    // Not read into its type: the node that wrote it may be of a later release than the guard.
+    // Parsed as untyped JSON, because the node that wrote the file may be a later release than the guard.
     let all: Vec<Value> =
         serde_json::from_slice(&std::fs::read(data_dir.join(LIST_FILE)).unwrap_or_default())
             .unwrap_or_default();
@@ -208,3 +215,6 @@ pub fn prepare_launcher(
     command.args(["plugin", "start", "--"]);
     Ok(command)
 }
+
+/// Every call that a plugin may answer.
+pub const CALLS: [&str; 6] = ["version", "check_node", "check", "notify", "start", "fence"];

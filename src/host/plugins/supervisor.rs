@@ -1,5 +1,5 @@
-//! Holds one call of a plugin to its limits. This process adopts whatever the plugin leaves behind, so it finds all of
-//! it, with or without root and control groups.
+//! Enforces the limits of one plugin call. This process is a subreaper, so it finds every process that the plugin
+//! leaves behind, without needing root or control groups.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -11,7 +11,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use quorate_core::config::PluginConfig;
+use quorate_model::config::PluginConfig;
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper,
     setpriority_pgrp, wait,
@@ -19,18 +19,19 @@ use rustix::process::{
 use serde_json::{Value, json};
 
 use super::{PROTOCOL_VERSION, PluginCall, shorten_text};
-use crate::host::{Account, ProcessStat, process_ids, resident_kib};
 use crate::layout::DEFAULT_PATH;
+use crate::system::{Account, ProcessStat, process_ids, resident_kib};
 
-/// Of stdout, and of stderr.
+/// The limit for stdout and for stderr, each.
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 const MAX_PROCESSES: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Between two looks at all processes of the host.
+/// The interval between scans of the host's processes.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The answer, which is an object; or a sentence about the plugin. Nothing of it runs afterwards.
-pub(super) fn supervise_call(call: &PluginCall) -> Result<Value, String> {
+/// Runs the call. Returns the answer, a JSON object, or an error that names the plugin. No process of the plugin is
+/// left afterwards.
+pub fn supervise_call(call: &PluginCall) -> Result<Value, String> {
     run_call(call).map_err(|error| format!("plugin {} {error:#}", call.plugin.name))
 }
 
@@ -40,15 +41,15 @@ fn run_call(call: &PluginCall) -> anyhow::Result<Value> {
     set_child_subreaper(Some(getpid()))?;
     catch_interrupts();
     let mut child = spawn_plugin(plugin).with_context(|| format!("cannot be started: {}", plugin.path))?;
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let has_flooded = AtomicBool::new(false);
     let (ended, stdout, stderr) = scope(|threads| {
-        // One that does not read is no failure.
+        // A plugin need not read its input, so write errors are ignored.
         threads.spawn(|| stdin.map(|mut to| to.write_all(format!("{request}\n").as_bytes())));
-        let (stdout, stderr) = (
-            threads.spawn(|| read_output(stdout, &has_flooded)),
-            threads.spawn(|| read_output(stderr, &has_flooded)),
-        );
+        let stdout = threads.spawn(|| read_output(stdout, &has_flooded));
+        let stderr = threads.spawn(|| read_output(stderr, &has_flooded));
         let ended = wait_within_limits(&mut child, plugin, &has_flooded);
         kill_descendants();
         (ended, stdout.join().unwrap_or_default(), stderr.join().unwrap_or_default())
@@ -60,7 +61,7 @@ fn run_call(call: &PluginCall) -> anyhow::Result<Value> {
 
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-/// The plugin has a process group of its own, and would run on after ctrl-c.
+/// Catches termination signals. The plugin has its own process group, so it would otherwise survive Ctrl-C.
 #[expect(unsafe_code, reason = "this process has no runtime that would handle signals")]
 fn catch_interrupts() {
     extern "C" fn note_interrupt(_: libc::c_int) {
@@ -101,7 +102,7 @@ fn spawn_plugin(plugin: &PluginConfig) -> anyhow::Result<Child> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()?;
-    // It yields to this process, and goes first if the host runs out of memory between two looks.
+    // Lower the plugin's priority, and make it the first OOM victim in case memory runs out between two scans.
     let _ = setpriority_pgrp(Some(Pid::from_child(&child)), 5);
     let _ = std::fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
     Ok(child)
@@ -119,7 +120,8 @@ fn wait_within_limits(
     plugin: &PluginConfig,
     has_flooded: &AtomicBool,
 ) -> anyhow::Result<ExitStatus> {
-    let (began, mut surveyed) = (Instant::now(), Instant::now());
+    let began = Instant::now();
+    let mut surveyed = Instant::now();
     let excess = loop {
         if IS_INTERRUPTED.load(Ordering::Relaxed) {
             break "was interrupted".to_owned();
@@ -142,7 +144,7 @@ fn wait_within_limits(
         }
         sleep(POLL_INTERVAL);
     };
-    // At one stroke, which no number of forks outruns.
+    // Kill the whole group at once, so that no process escapes by forking.
     let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
     bail!("{excess} and was killed")
 }
@@ -152,7 +154,8 @@ fn list_descendants() -> Vec<u32> {
     for (pid, stat) in process_ids().into_iter().filter_map(|pid| Some((pid, ProcessStat::read(pid)?))) {
         children.entry(stat.parent).or_default().push(pid);
     }
-    let (mut found, mut open) = (Vec::new(), vec![std::process::id()]);
+    let mut found = Vec::new();
+    let mut open = vec![std::process::id()];
     while let Some(parent) = open.pop() {
         let next = children.remove(&parent).unwrap_or_default();
         found.extend(&next);
@@ -161,9 +164,10 @@ fn list_descendants() -> Vec<u32> {
     found
 }
 
-/// Until this process has no child: then it has no other descendant either.
+/// Kills descendants until this process has no child. As a subreaper, it then has no other descendants either.
 fn kill_descendants() {
-    let (own_group, began) = (rustix::process::getpgrp(), Instant::now());
+    let own_group = rustix::process::getpgrp();
+    let began = Instant::now();
     while let Ok(reaped) = wait(WaitOptions::NOHANG) {
         if reaped.is_some() {
             continue;
@@ -184,7 +188,7 @@ fn interpret_answer(
     stderr: &str,
     password: &Value,
 ) -> anyhow::Result<Value> {
-    // Before it is cut or quoted, after which nobody would find the password in it.
+    // Look for the password before the text is shortened or quoted, which could make it unrecognisable.
     let quote_text = |text: &str| match password.as_str() {
         Some(plain) if text.contains(plain) || text.contains("password") => {
             "(hidden: it may hold the password)".to_owned()
@@ -194,12 +198,12 @@ fn interpret_answer(
     let stdout = stdout.trim_start_matches('\u{feff}').trim();
     let answer = serde_json::from_str(stdout).ok().filter(Value::is_object);
     if !status.success() {
-        let said = answer
+        let message = answer
             .as_ref()
             .and_then(|it| it["msg"].as_str())
             .or(stderr.trim_end().lines().last())
             .unwrap_or(stdout);
-        bail!("failed ({status}): {}", quote_text(if said.is_empty() { "no output" } else { said }));
+        bail!("failed ({status}): {}", quote_text(if message.is_empty() { "no output" } else { message }));
     }
     answer.with_context(|| format!("answered with no JSON object: {:?}", quote_text(stdout)))
 }

@@ -1,12 +1,12 @@
-//! Who makes the call that is being served, where a token says so. Those who know the cluster's secret are not told
-//! apart.
+//! The identity behind the API call being served, if the call used a token. Callers that use the cluster's secret have
+//! no individual identity.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures::Stream;
-use quorate_core::access::{Role, TokenDigest, TokenPurpose};
-use quorate_core::ids::TokenName;
+use quorate_model::access::{Role, TokenDigest, TokenPurpose};
+use quorate_model::ids::TokenName;
 
 /// The holder of a token.
 #[derive(Debug, Clone)]
@@ -24,12 +24,17 @@ tokio::task_local! {
 }
 
 impl Caller {
-    /// Whose call is served here; `None` for those who know the secret.
+    /// Returns the caller of the current call, or `None` if it used the cluster's secret.
     pub fn current() -> Option<Self> {
         CURRENT.try_with(Clone::clone).ok()
     }
 
-    /// Is the present caller to see no secrets?
+    /// True if the token has the role admin.
+    pub fn is_admin(&self) -> bool {
+        self.purpose == TokenPurpose::Calls(Role::Admin)
+    }
+
+    /// True if secrets must be hidden from the current caller.
     pub fn is_viewer() -> bool {
         Self::current()
             .is_some_and(|caller| matches!(caller.purpose, TokenPurpose::Calls(Role::Viewer | Role::Program)))
@@ -41,7 +46,7 @@ impl Caller {
     }
 }
 
-/// A stream that is polled as the present caller's, also after the call that began it was answered.
+/// A stream that keeps the current caller's identity, even after the call that created it has returned.
 pub struct CallerStream<S> {
     stream: S,
     caller: Option<Caller>,

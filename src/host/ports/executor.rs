@@ -1,5 +1,5 @@
-//! The interfaces to engines ([`Executor`]) and to the process that holds native processes and all deadlines
-//! ([`Guard`]), with their answers. Does not know what is to run, nor how either does it.
+//! The interfaces to engines ([`Executor`]) and to the process that owns native processes and all deadlines
+//! ([`Guard`]), with their result types. Does not know what should run, or how either is implemented.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,16 +7,16 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use quorate_core::effect::{StartInstance, StopInstance};
-use quorate_core::ids::{InstanceId, OperationId, SlotId, Token};
-use quorate_core::observation::{ExecutorFact, Health, InstanceUsage, SlotReport, Unavailable};
-use quorate_core::spec::ExecutorKind;
+use quorate_model::effect::{StartInstance, StopInstance};
+use quorate_model::ids::{InstanceId, OperationId, SlotId, Token};
+use quorate_model::observation::{ExecutorFact, Health, InstanceUsage, SlotReport, Unavailable};
+use quorate_model::spec::ExecutorKind;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{InstanceLogChunk, InstanceLogQuery, LiveMigrator};
 
-/// Why an executor or the guard did not do as asked. No error is final: the same effect may be given again.
+/// Why an executor or the guard did not carry out a request. No error is final: the effect may be retried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum ExecutorError {
     /// The slot has seen a higher token, or this one belonged to a stop.
@@ -35,7 +35,8 @@ pub enum ExecutorError {
         /// The instance that still runs.
         running: InstanceId,
     },
-    /// The lease ran out or was never given; only a crashed instance that may stay starts again without one.
+    /// The lease has expired or was never granted. Without one, only a crashed instance that may outlive the lease
+    /// restarts.
     #[error("{slot}: no live lease; renew it first")]
     NoLease {
         /// The slot that was to start.
@@ -49,12 +50,12 @@ pub enum ExecutorError {
     GuardUnavailable(String),
 }
 
-/// One run of an instance: a restart in place is another.
+/// Identifies one run of an instance. Each restart in place is a new run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RunId {
     /// The instance.
     pub instance: InstanceId,
-    /// The restart that this run is.
+    /// The restart count; 0 for the first run.
     pub restart: u32,
 }
 
@@ -74,16 +75,16 @@ impl std::fmt::Display for RunId {
 /// How an engine places what it starts in control groups.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CgroupPlacement {
-    /// It takes a slice of systemd by name rather than the path of a control group.
+    /// True if the engine takes the name of a systemd slice instead of a control group path.
     pub uses_slice: bool,
-    /// Why what it starts cannot be in a control group of the guard. Its deadline is then never armed.
+    /// Why the engine's runs cannot be in one of the guard's control groups. The node is then not armed while one runs.
     pub no_cgroup_reason: Option<String>,
 }
 
 /// How an engine's run ended, as the engine reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EngineRunEnd {
-    /// It never began, and will not begin any more.
+    /// The run never started and can no longer start.
     NotStarted(String),
     /// It ran and is gone.
     Exited(EngineRunExit),
@@ -96,13 +97,13 @@ pub struct EngineRunExit {
     pub code: Option<i32>,
     /// The signal that ended it, if one did.
     pub signal: Option<i32>,
-    /// Did the kernel kill it over its memory limit?
+    /// True if the kernel killed the run for exceeding its memory limit.
     pub oom: bool,
-    /// Did it leave for another host while it ran?
+    /// True if the run was live-migrated to another host.
     pub moved: bool,
 }
 
-/// What an engine that can be used reports of itself.
+/// What an available engine reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EngineFact {
     /// Its version.
@@ -113,22 +114,22 @@ pub struct EngineFact {
     pub placement: CgroupPlacement,
 }
 
-/// What an instance of an engine finds around it.
+/// The environment in which an engine starts a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunEnvironment {
-    /// Tells this node's instances from those of all others that the engine knows.
+    /// Distinguishes this node's runs from all others in the engine.
     pub owner: String,
-    /// Its variables: those of its description, and those that identify it. Paths among them are the host's.
+    /// The variables from the spec and those that identify the instance. Paths in them are host paths.
     pub variables: BTreeMap<String, String>,
     /// Its own folder on the host.
     pub instance_folder: PathBuf,
-    /// Its state folder on the host, if its description names one.
+    /// The state folder on the host, if the spec names one.
     pub state_folder: Option<PathBuf>,
     /// The folder of its output on the host.
     pub log_folder: PathBuf,
-    /// The control group that it is to be in: a path from the root of the tree, or a slice by name.
+    /// The control group for the run: a path from the root of the tree, or the name of a slice.
     pub cgroup: Option<String>,
-    /// Set if it goes on from what a migration brought here for this operation.
+    /// The live migration whose transferred machine this run resumes, if any.
     pub migration: Option<OperationId>,
 }
 
@@ -141,9 +142,9 @@ pub struct EngineRun {
     pub stage: EngineRunStage,
     /// What the engine's own check says, if it has one.
     pub health: Option<(Health, String)>,
-    /// Its use, where the guard cannot see it.
+    /// Resource usage, if the guard cannot measure it.
     pub usage: Option<InstanceUsage>,
-    /// What the engine leaves out of what was asked for, such as a limit, for people.
+    /// Requested settings that the engine does not enforce, such as limits, for display.
     pub unenforced: Vec<String>,
 }
 
@@ -152,7 +153,7 @@ pub struct EngineRun {
 pub enum EngineRunStage {
     /// The run was made, and does not run yet.
     Created,
-    /// Its main process exists, and does nothing before the run is released.
+    /// The main process exists, but is paused until the run is released.
     AwaitingRelease(u32),
     /// Running, with this main process.
     Running(u32),
@@ -160,66 +161,66 @@ pub enum EngineRunStage {
     Exited(EngineRunExit),
 }
 
-/// A piece of output as an engine gives it.
+/// A piece of a run's output, as read from its engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EngineLogPiece {
     /// What was written.
     pub bytes: Bytes,
-    /// The cursor to go on from after it.
+    /// The cursor from which to continue after this piece.
     pub cursor: String,
 }
 
-/// Reports how far a preparation is, in words for people.
+/// Receives human-readable progress messages during a preparation.
 pub type PrepareProgress<'a> = &'a (dyn Fn(String) + Send + Sync);
 
-/// Drives one engine. The guard holds the deadline before `launch_run` is called, and decides who may run. Every call
-/// may be repeated, and may hang: the caller sets a time limit.
+/// Drives one engine. The guard decides whether a run may start, and holds its deadline before `launch_run` is called.
+/// Every call may be repeated and may hang, so the caller sets a timeout.
 pub trait Executor: Send + Sync + 'static {
     /// The kind of engine.
     fn kind(&self) -> ExecutorKind;
-    /// What the engine is now, or why it cannot be used.
+    /// Returns the engine's current facts, or why it is unavailable.
     fn survey_engine(&self) -> BoxFuture<'_, Result<EngineFact, Unavailable>>;
-    /// How the engine places what this start asks for.
+    /// Returns how the engine will place this start in control groups.
     fn cgroup_placement(&self, fact: &EngineFact, _start: &StartInstance) -> CgroupPlacement {
         fact.placement.clone()
     }
-    /// Fetches and checks what a start needs. An error names the field that is wrong; nothing has begun then.
+    /// Fetches and checks what a start needs. An error names the field at fault, and means that nothing was started.
     fn prepare_start<'a>(
         &'a self,
         start: &'a StartInstance,
         tell: PrepareProgress<'a>,
     ) -> BoxFuture<'a, Result<(), String>>;
-    /// Starts a run; gives its main process, or none if it was over at once. After an error it may have begun all the
-    /// same, until `remove_run` is done. Where a run starts paused, it does nothing before `release_run`.
+    /// Starts a run. Returns its main process, or `None` if it exited at once. After an error the run may still start,
+    /// until `remove_run` has succeeded. A run that starts paused does nothing before `release_run`.
     fn launch_run<'a>(
         &'a self,
         start: &'a StartInstance,
         place: &'a RunEnvironment,
     ) -> BoxFuture<'a, Result<Option<u32>, String>>;
-    /// Resumes a run that was started paused: called once the guard has its main process, again and again until the run
-    /// is released. Most engines start nothing paused.
+    /// Resumes a run that was started paused. Called once the guard knows the main process, and repeated until the run
+    /// is released. Most engines never start paused.
     fn release_run<'a>(&'a self, _owner: &'a str, _run: &'a RunId) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
     /// Every run of this owner that the engine knows.
     fn list_runs<'a>(&'a self, owner: &'a str) -> BoxFuture<'a, Result<Vec<EngineRun>, String>>;
-    /// Asks a run to end by the engine's own means, where a signal to its main process would not.
+    /// Asks a run to stop through the engine, for runs that a signal to the main process would not stop cleanly.
     fn ask_to_stop<'a>(&'a self, owner: &'a str, run: &'a RunId) -> BoxFuture<'a, Result<(), String>>;
-    /// The signal by which a run's own image asks to be stopped, if it says so.
+    /// Returns the stop signal that the run's image declares, if any.
     fn image_stop_signal<'a>(&'a self, _owner: &'a str, _run: &'a RunId) -> BoxFuture<'a, Option<i32>> {
         Box::pin(std::future::ready(None))
     }
-    /// Removes a run, whatever state it is in. Done when it can never begin any more.
+    /// Removes a run in any state. Success means that the run can no longer start.
     fn remove_run<'a>(&'a self, owner: &'a str, run: &'a RunId) -> BoxFuture<'a, Result<(), String>>;
-    /// Runs a program inside of a run; gives its output, as an error if it did not end with 0.
+    /// Runs a program inside a run and returns its output, as `Err` if the exit code is not 0.
     fn exec_command<'a>(
         &'a self,
         owner: &'a str,
         run: &'a RunId,
         command: &'a [String],
     ) -> BoxFuture<'a, Result<String, String>>;
-    /// The output of a run after a cursor, and new output as it comes; ends with the run. `None` where runs write to
-    /// their log folder themselves.
+    /// Streams a run's output from a cursor until the run ends. Returns `None` if runs write directly to their log
+    /// folder.
     fn stream_run_logs(
         &self,
         owner: &str,
@@ -228,11 +229,11 @@ pub trait Executor: Send + Sync + 'static {
     ) -> Option<BoxStream<'static, Result<EngineLogPiece, String>>>;
     /// Changes whenever a run began or ended, as far as the engine reports it.
     fn subscribe_changes(&self) -> watch::Receiver<u64>;
-    /// The account whose rights its runs have, if that is not the node's.
+    /// The account that the engine's runs use, if it is not the node's.
     fn run_account(&self) -> Option<u32> {
         None
     }
-    /// Moves runs of this engine to other hosts while they run, if the engine can.
+    /// Returns the engine's live migration interface, if it has one.
     fn live_migrator(&self) -> Option<&dyn LiveMigrator> {
         None
     }
@@ -242,8 +243,8 @@ pub trait Executor: Send + Sync + 'static {
 pub trait Guard: Send + Sync {
     /// Starts an instance that is a native process.
     fn start_process(&self, start: StartInstance) -> BoxFuture<'_, Result<(), ExecutorError>>;
-    /// Holds the deadline of an instance that an engine is to start. `None` if there is nothing to start: it runs, or
-    /// ran, already.
+    /// Holds the deadline of an instance that an engine is about to start. Returns `None` if this run was already
+    /// started.
     fn admit_run(
         &self,
         start: StartInstance,
@@ -263,7 +264,7 @@ pub trait Guard: Send + Sync {
     fn running_starts(&self) -> BoxFuture<'_, Result<Vec<StartInstance>, ExecutorError>>;
     /// What the guard can run on this host.
     fn executor_fact(&self) -> BoxFuture<'_, Result<ExecutorFact, ExecutorError>>;
-    /// Changes whenever an instance started, ended or failed, and when the guard itself came back.
+    /// Changes whenever an instance starts, ends or fails, and when the guard reconnects.
     fn subscribe_changes(&self) -> watch::Receiver<u64>;
     /// Reads a slot's output.
     fn read_logs(
@@ -276,6 +277,6 @@ pub trait Guard: Send + Sync {
 /// An instance whose deadline the guard holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmittedRun {
-    /// The control group that the instance is to be in, where there are any.
+    /// The control group for the instance, if the host has control groups.
     pub cgroup: Option<String>,
 }

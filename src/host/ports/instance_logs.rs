@@ -1,20 +1,16 @@
-//! An instance's output as parts of the node, and nodes, pass it on: where to begin, its pieces, and what is known of
-//! their time. Nodes send these types: they keep their fields and order.
+//! The types for reading an instance's output: queries, chunks and time notes. Nodes send them to one another, so their
+//! fields and field order must not change.
 
-use bytes::Bytes;
-use futures::stream::BoxStream;
-use quorate_core::ids::{NodeId, SlotId, Token};
-use quorate_core::units::WallMs;
+use quorate_model::ids::Token;
+use quorate_model::units::WallMs;
 use serde::{Deserialize, Serialize};
 
-use super::SubmitError;
-
-/// The part of an output that is wanted.
+/// A request for a part of an instance's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceLogQuery {
     /// Where it begins.
     pub from: InstanceLogStart,
-    /// At most so many bytes.
+    /// The maximum number of bytes to return.
     pub max_bytes: usize,
 }
 
@@ -23,11 +19,11 @@ pub struct InstanceLogQuery {
 pub enum InstanceLogStart {
     /// The oldest byte kept.
     Oldest,
-    /// A byte counted from the first ever written; an earlier chunk's `end` follows it across rotations.
+    /// An offset from the first byte ever written. An earlier chunk's `end` stays valid across rotations.
     Offset(u64),
     /// This many lines before the end.
     LastLines(u32),
-    /// What was written then or later, as far as times are known.
+    /// The first output written at or after this time, as far as times were recorded.
     Since(WallMs),
     /// The first run under this token or a later one; the end if there was none.
     Run(Token),
@@ -43,9 +39,9 @@ impl InstanceLogStart {
 /// A piece of output.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct InstanceLogChunk {
-    /// Where it begins; beyond the offset asked for if that is rotated away.
+    /// The offset of the first byte. It is beyond the requested offset if that output was rotated away.
     pub start: u64,
-    /// What was written; may break a line.
+    /// The output, which may begin or end in the middle of a line.
     pub bytes: Vec<u8>,
     /// Where the next one begins.
     pub end: u64,
@@ -64,42 +60,13 @@ pub struct RunStart {
     pub after: String,
 }
 
-/// What is known of an output from an offset on.
+/// A note on the output from an offset onwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogNote {
     /// Counted from the first byte ever written.
     pub offset: u64,
-    /// When that byte came.
+    /// When that byte was collected.
     pub at: WallMs,
     /// The run that begins there, if one does.
     pub start: Option<RunStart>,
 }
-
-/// A slot's output, as a reader asks for it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InstanceLogSelection {
-    /// The slot whose output is wanted.
-    pub slot: SlotId,
-    /// The node to begin at; none for the one where it runs or last ran.
-    pub node: Option<NodeId>,
-    /// Where to begin.
-    pub from: InstanceLogStart,
-    /// Go on with new output as it comes, wherever the slot moves?
-    pub follow: bool,
-}
-
-/// A piece of a slot's output with the node that has it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InstanceLogPart {
-    /// Where it was written.
-    pub node: NodeId,
-    /// The offset of its first byte there.
-    pub start: u64,
-    /// May break a line.
-    pub bytes: Bytes,
-    /// When it was written, and where runs begin in it.
-    pub notes: Vec<LogNote>,
-}
-
-/// A slot's output, piece by piece.
-pub type InstanceLogStream = BoxStream<'static, Result<InstanceLogPart, SubmitError>>;

@@ -1,5 +1,5 @@
-//! The interface for moving a run from one host to another while it runs. The run is paused on the other host, until
-//! the start that its claim allows resumes it. Does not know how the two hosts reach one another, nor who decides.
+//! The interface for live migration of a run between hosts. The run arrives paused, and resumes only when the target's
+//! claim allows its start. Does not know how the hosts reach each other, or who decides to migrate.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
@@ -7,20 +7,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use quorate_core::ids::OperationId;
-use quorate_core::spec::ServiceSpec;
+use quorate_model::ids::OperationId;
+use quorate_model::spec::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::ports::RunId;
 
-/// Where a run is to arrive, as its sender has to know it.
+/// What the source needs to know about the destination of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MigrationTarget {
     /// The name that the target's engine will give it.
     pub name: String,
     /// The path of its disk there.
     pub disk: PathBuf,
-    /// The hash of the image below the disk, which has to be there already: it is not sent.
+    /// The hash of the disk's backing image. The image is not sent, so the target must already have it.
     pub image_id: String,
     /// The folder for its output there.
     pub log_folder: PathBuf,
@@ -28,7 +28,7 @@ pub struct MigrationTarget {
     pub socket_folder: String,
 }
 
-/// A unix socket that one engine opens for the other. Between the hosts the nodes carry its connections.
+/// A unix socket that one engine opens for the other. The nodes tunnel its connections between the hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigrationSocket {
     /// The engine's own socket.
@@ -50,7 +50,7 @@ impl MigrationSocket {
     }
 }
 
-/// Sockets on the source host that stand for those of the target host, for as long as this lives.
+/// Sockets on the source host that are proxies for those of the target host. They are removed on drop.
 #[derive(Debug)]
 pub struct MigrationSockets {
     /// A connection to one of these is carried to the same socket on the target host.
@@ -70,7 +70,7 @@ pub type SendProgress<'a> = &'a (dyn Fn(u64, u64) + Send + Sync);
 
 /// Moves runs between hosts while they run.
 pub trait LiveMigrator: Send + Sync {
-    /// Prepares for a run that is to come here, with its disk in `folder`, and checks that it could run here.
+    /// Prepares to receive a run with its disk in `folder`, and checks that this host can run it.
     fn prepare_target<'a>(
         &'a self,
         owner: &'a str,
@@ -79,13 +79,13 @@ pub trait LiveMigrator: Send + Sync {
         folder: PathBuf,
         output: PathBuf,
     ) -> BoxFuture<'a, Result<MigrationTarget, String>>;
-    /// The target host's socket that a connection is carried to: opened as a file, not connected.
+    /// Returns the target host's socket for a tunnelled connection, opened as a file and not connected.
     fn find_target_socket(&self, landing: &MigrationTarget, door: MigrationSocket)
     -> Result<OwnedFd, String>;
     /// Makes the sockets on the source host.
     fn create_source_sockets(&self, landing: &MigrationTarget) -> Result<MigrationSockets, String>;
-    /// Sends a run that runs here; `tell` is called first as it begins. Dropping the future aborts it. After an error,
-    /// or after that, `may_be_leaving` says whether the run is still here.
+    /// Sends a local run to the target. `tell` is first called when the transfer begins. Dropping the future aborts the
+    /// transfer. After an error or an abort, `may_be_leaving` reports whether the run is certain to stay.
     fn send_run<'a>(
         &'a self,
         owner: &'a str,
@@ -94,16 +94,16 @@ pub trait LiveMigrator: Send + Sync {
         to: &'a MigrationTarget,
         tell: SendProgress<'a>,
     ) -> BoxFuture<'a, Result<(), String>>;
-    /// Is a run being sent, or is it not certain yet that it stays?
+    /// True if the run is being sent, or if it is not yet certain that it stays on this host.
     fn may_be_leaving<'a>(&'a self, owner: &'a str, run: &'a RunId) -> BoxFuture<'a, Result<bool, String>>;
-    /// Has a run arrived here whole for this operation? If so: how long it ran on after its sending had begun. Only the
-    /// source host can say whether it has left.
+    /// If the run of this operation has arrived completely, returns how long it kept running after the transfer began.
+    /// Only the source host can confirm that the run has left.
     fn find_arrival<'a>(
         &'a self,
         owner: &'a str,
         operation: OperationId,
     ) -> BoxFuture<'a, Result<Option<Duration>, String>>;
-    /// Removes from `folder` what came for this operation, unless it was resumed.
+    /// Discards what arrived for this operation and removes it from `folder`, unless the run was resumed.
     fn discard_arrival<'a>(
         &'a self,
         owner: &'a str,

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate_core::ids::{ClusterId, Endpoint};
+use quorate_model::ids::{ClusterId, Endpoint};
 
-/// Writes out a snapshot: cheap to make, slow to run; runs beside further applies.
+/// Serialises a snapshot. Cheap to create but slow to run, so it runs concurrently with later applies.
 pub type SnapshotJob = Box<dyn FnOnce() -> anyhow::Result<Vec<u8>> + Send>;
 
 /// What the log is applied to. Calls come one at a time, in log order, from one thread at a time.
@@ -25,7 +25,7 @@ pub trait StateMachine: Send + 'static {
     fn restore_snapshot(&mut self, revision: u64, bytes: &[u8]) -> anyhow::Result<()>;
 }
 
-/// Why a message to a peer has no answer. Whether the peer acted on it is unknown unless refused.
+/// Why a message to a peer was not answered. Unless the peer refused it, the peer may have acted on it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// No connection, or it broke before the answer came.
@@ -33,23 +33,23 @@ pub enum PeerError {
     Unreachable {
         /// The raft id dialled.
         peer: u64,
-        /// What the network said.
+        /// The network error.
         reason: String,
     },
-    /// The peer answered that it will not: wrong secret, wrong cluster, another node at that address.
+    /// The peer rejected the message: wrong secret, wrong cluster, or another node at that address.
     #[error("node {peer} refused: {reason}")]
     Refused {
         /// The raft id dialled.
         peer: u64,
-        /// What it said.
+        /// The peer's reason.
         reason: String,
     },
-    /// No answer in the time given.
+    /// No answer before the timeout.
     #[error("node {peer} did not answer within {within_ms} ms")]
     TimedOut {
         /// The raft id dialled.
         peer: u64,
-        /// The time given.
+        /// The timeout.
         within_ms: u64,
     },
 }
@@ -80,7 +80,7 @@ pub trait PeerSender: Send + Sync + 'static {
     /// answers may come in another order.
     fn send_append(&self, message: Bytes, within: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
-    /// Sends one request, beside the stream.
+    /// Sends one request outside the stream.
     fn send_call(
         &self,
         call: PeerCall,
@@ -88,7 +88,7 @@ pub trait PeerSender: Send + Sync + 'static {
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
-    /// Sends a snapshot in chunks on a connection of its own; gives up when nothing moves for `stall`.
+    /// Sends a snapshot in chunks on a separate connection. Fails if there is no progress for `stall`.
     fn send_snapshot(
         &self,
         head: Bytes,
@@ -108,7 +108,7 @@ pub enum InboxError {
     Stopped(String),
 }
 
-/// Takes in what peers send.
+/// Receives messages from peers.
 pub trait PeerInbox: Send + Sync + 'static {
     /// The raft id of this node: messages for another are refused before they get here.
     fn raft_id(&self) -> u64;
@@ -116,7 +116,7 @@ pub trait PeerInbox: Send + Sync + 'static {
     /// The cluster of this node: messages of another are refused before they get here.
     fn cluster_id(&self) -> &ClusterId;
 
-    /// Takes a message of a peer's stream. It is in order once the future was polled for the first time.
+    /// Receives a message from a peer's stream. Its place in the order is fixed when the future is first polled.
     fn receive_append(&self, message: Bytes) -> BoxFuture<'static, Result<Bytes, InboxError>>;
 
     /// Answers one request.

@@ -1,0 +1,30 @@
+//! Host facilities shared by the node, its guard and the command line: files, accounts, clocks and programs. Also holds
+//! the traits (`ports`) through which adapters call one another without direct dependencies.
+
+pub mod beneath;
+pub mod bounded_read;
+pub mod closed_folders;
+pub mod data_folder;
+pub mod file_modes;
+pub mod file_owners;
+pub mod host_tls;
+pub mod http_request;
+pub mod inherited;
+pub mod instance_folder;
+pub mod instance_logs;
+mod interface_addresses;
+pub mod layout;
+pub mod local_discovery;
+pub mod log_index;
+pub mod own_address;
+pub mod plugins;
+pub mod ports;
+pub mod progress;
+mod rolled_output;
+pub mod signal;
+pub mod standard_streams;
+pub mod subprocess;
+pub mod system;
+pub mod telemetry;
+pub mod ticks;
+pub mod token_file;

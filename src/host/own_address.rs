@@ -1,0 +1,139 @@
+//! Finds the address at which other hosts reach this one, from the kernel's routes and interfaces. Sends no packets.
+//!
+//! A node keeps its address, so it must not take a floating one, which may move to another host. The kernel does not
+//! mark those. They are recognised by how tools add them: after the host's own address, and as a secondary address, an
+//! alias, or an address without a subnet.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use anyhow::{Context, bail};
+
+use crate::interface_addresses::{InterfaceAddress, list_interface_addresses};
+
+/// An address reserved for documentation, used to look up the default route.
+const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
+
+/// Returns this host's own address on the route to `target`.
+pub fn address_towards(target: SocketAddr) -> Option<IpAddr> {
+    let any = if target.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    // Connecting a datagram socket selects a route and sends nothing.
+    socket.connect(target).ok()?;
+    let source = Some(socket.local_addr().ok()?.ip()).filter(|address| !address.is_unspecified())?;
+    Some(replace_floating(source, &list_addresses().unwrap_or_default()))
+}
+
+/// The address by which this host reaches others: that of its default route or, without one, of its first interface.
+pub fn find_own_address() -> anyhow::Result<IpAddr> {
+    if let Some(address) = address_towards(ELSEWHERE).filter(|address| !address.is_loopback()) {
+        return Ok(address);
+    }
+    // Load balancers put shared addresses on the loopback interface.
+    choose_address(list_addresses()?.iter().filter(|one| one.interface != "lo"))
+        .context("this host has no address but loopback; connect it to a network, or name one with --address")
+}
+
+/// The host's own address on the interface with this name, or the address of the alias with this name.
+pub fn interface_address(name: &str) -> anyhow::Result<IpAddr> {
+    let known = list_addresses()?;
+    let of_alias = known.iter().find(|one| one.alias.as_deref() == Some(name)).map(|one| one.address);
+    if let Some(address) =
+        of_alias.or_else(|| choose_address(known.iter().filter(|one| one.interface == name)))
+    {
+        return Ok(address);
+    }
+    let lasting = known.iter().filter(|one| !one.is_transient);
+    let lasting: Vec<String> = lasting.map(|one| format!("{} ({})", one.interface, one.address)).collect();
+    bail!("no interface {name} has an address here; there are: {}", lasting.join(", "))
+}
+
+/// Lists the interfaces' addresses, except for loopback and link-local ones.
+fn list_addresses() -> anyhow::Result<Vec<InterfaceAddress>> {
+    let mut all =
+        list_interface_addresses().context("cannot list this host's addresses; name one with --address")?;
+    all.retain(|one| match one.address {
+        IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
+        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
+    });
+    Ok(all)
+}
+
+/// Returns the candidate that is least likely to float, preferring IPv4.
+fn choose_address<'a>(candidates: impl Iterator<Item = &'a InterfaceAddress>) -> Option<IpAddr> {
+    let lasting = candidates.filter(|one| !one.is_transient);
+    let best = lasting.min_by_key(|&one| {
+        let has_no_subnet = one.prefix_length >= if one.address.is_ipv4() { 32 } else { 128 };
+        (one.address.is_ipv6(), has_no_subnet, one.alias.is_some(), &one.interface, one.added_at)
+    });
+    best.map(|one| one.address)
+}
+
+/// Replaces the source address that the kernel chose by the host's own address in the same subnet. The kernel takes a
+/// floating address if a route names it, if it is the target itself, or if it is the newest IPv6 address.
+fn replace_floating(source: IpAddr, all: &[InterfaceAddress]) -> IpAddr {
+    let Some(chosen) = all.iter().find(|one| one.address == source) else { return source };
+    let is_in_subnet = |one: &&InterfaceAddress| {
+        let differing_bits = match (one.address, source) {
+            (IpAddr::V4(own), IpAddr::V4(source)) => u128::from(own.to_bits() ^ source.to_bits()) << 96,
+            (IpAddr::V6(own), IpAddr::V6(source)) => own.to_bits() ^ source.to_bits(),
+            _ => return false,
+        };
+        differing_bits.leading_zeros() >= u32::from(one.prefix_length)
+    };
+    let on_interface = all.iter().filter(|one| one.interface == chosen.interface);
+    choose_address(on_interface.filter(is_in_subnet)).unwrap_or(source)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(interface: &str, text: &str, added_at: u32) -> InterfaceAddress {
+        let (address, prefix_length) = text.split_once('/').unwrap();
+        InterfaceAddress {
+            interface: interface.to_owned(),
+            alias: None,
+            address: address.parse().unwrap(),
+            prefix_length: prefix_length.parse().unwrap(),
+            is_transient: false,
+            added_at,
+        }
+    }
+
+    #[test]
+    fn loopback_is_reached_from_loopback_and_unknown_interfaces_are_named_with_those_there_are() {
+        let near = address_towards("127.0.0.1:9".parse().unwrap());
+        assert_eq!(near, Some(Ipv4Addr::LOCALHOST.into()));
+        let refused = interface_address("no-such-0").unwrap_err().to_string();
+        assert!(refused.contains("no-such-0") && refused.contains("there are"), "{refused}");
+    }
+
+    #[test]
+    fn no_kind_of_floating_address_is_chosen() {
+        let own = address("eth0", "10.0.0.9/24", 5);
+        for floating in [
+            InterfaceAddress { is_transient: true, ..address("eth0", "10.0.0.2/24", 1) },
+            InterfaceAddress { alias: Some("eth0:1".to_owned()), ..address("eth0", "10.0.0.2/25", 1) },
+            address("eth0", "10.0.0.2/32", 1),
+            address("dummy0", "10.0.0.2/32", 1),
+            address("eth0", "10.1.0.2/24", 9),
+        ] {
+            assert_eq!(choose_address([&floating, &own].into_iter()), Some(own.address), "{floating:?}");
+        }
+    }
+
+    #[test]
+    fn the_source_of_a_route_is_replaced_only_within_its_subnet() {
+        let all = [
+            address("eth0", "10.0.0.2/32", 9),
+            address("eth0", "10.0.0.9/24", 1),
+            address("eth0", "10.1.0.9/24", 2),
+            address("eth0", "203.0.113.9/32", 3),
+            address("eth0", "2001:db8::2/64", 9),
+            address("eth0", "2001:db8::9/64", 1),
+        ];
+        let replaced = |source: &str| replace_floating(source.parse().unwrap(), &all).to_string();
+        assert_eq!(["10.0.0.2", "2001:db8::2"].map(replaced), ["10.0.0.9", "2001:db8::9"]);
+        assert_eq!(["10.1.0.9", "203.0.113.9"].map(replaced), ["10.1.0.9", "203.0.113.9"]);
+    }
+}
