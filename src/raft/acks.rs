@@ -1,13 +1,15 @@
-//! Who acknowledged this leader when. Each append is one, a sign of life too, so a quorum round need not ask anybody
-//! whom an append asks anyway. openraft may take the ack of an older append for that of a newer one with the same last
-//! log id; here an answer counts for the message it answers.
+//! Records which voters acknowledged this leader's appends, and when. Every accepted append counts, including a
+//! heartbeat, so a quorum round can often use these acknowledgements instead of sending its own messages.
+//!
+//! openraft may mistake the acknowledgement of an older append for that of a newer one with the same last log id. Here
+//! a response counts only for the message that it answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::Notify;
 
-/// For each voter that answered: in which term, and when the newest append was sent that it accepted.
+/// For each voter that responded: the term and send time of the newest append that the voter accepted.
 #[derive(Debug, Default)]
 pub struct AppendAcks {
     by_voter: Mutex<BTreeMap<u64, (u64, u64)>>,
@@ -15,36 +17,36 @@ pub struct AppendAcks {
 }
 
 impl AppendAcks {
-    /// `peer` accepted an append that was sent at `sent` in `term`.
+    /// Records that `peer` accepted an append that was sent at `sent` in `term`.
     pub fn note_ack(&self, peer: u64, term: u64, sent: u64) {
         {
-            let mut by = self.by_voter.lock().unwrap_or_else(PoisonError::into_inner);
-            let known = by.entry(peer).or_default();
+            let mut by_voter = self.by_voter.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = by_voter.entry(peer).or_default();
             *known = (*known).max((term, sent));
         }
         self.changed.notify_waiters();
     }
 
-    /// The latest moment for which a majority of each set accepted an append of `term` that was sent then or later;
-    /// none where `me` needs nobody else, since then nobody is asked.
+    /// Returns the latest time at or after which a majority of each voter set accepted a newly sent append of `term`.
+    /// Returns `None` if there is no such majority, or if `me` is a quorum by itself and needs no acknowledgement.
     pub fn quorum_time<'a>(
         &self,
         term: u64,
         me: u64,
         sets: impl IntoIterator<Item = &'a BTreeSet<u64>>,
     ) -> Option<u64> {
-        let by = self.by_voter.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_voter = self.by_voter.lock().unwrap_or_else(PoisonError::into_inner);
         let of = |voters: &BTreeSet<u64>| {
-            let sent = |id: &u64| by.get(id).filter(|(of, _)| *of == term).map_or(0, |(_, sent)| *sent);
-            let mut all: Vec<u64> =
+            let sent = |id: &u64| by_voter.get(id).filter(|(of, _)| *of == term).map_or(0, |(_, sent)| *sent);
+            let mut send_times: Vec<u64> =
                 voters.iter().map(|id| if *id == me { u64::MAX } else { sent(id) }).collect();
-            all.sort_unstable_by(|a, b| b.cmp(a));
-            all.get(voters.len() / 2).copied().unwrap_or(0)
+            send_times.sort_unstable_by(|a, b| b.cmp(a));
+            send_times.get(voters.len() / 2).copied().unwrap_or(0)
         };
         sets.into_iter().map(of).min().filter(|at| (1..u64::MAX).contains(at))
     }
 
-    /// Told of every acknowledgement that comes after this call.
+    /// Returns a future that completes at the next acknowledgement after this call.
     pub fn wait_for_ack(&self) -> tokio::sync::futures::Notified<'_> {
         self.changed.notified()
     }

@@ -1,6 +1,6 @@
-//! Decides when a batch is ready to go. Each batch costs a sync on every node, however little it carries, and a caller
-//! that was just answered often asks again. So after a batch with many callers the next one waits a moment for as many.
-//! Does not know what is asked.
+//! Decides when a batch is ready to send. Each batch costs a sync on every node, however small the batch is, and a
+//! caller that just got its response often sends another request. So after a batch with many callers, the next batch
+//! waits briefly for the same number of callers. The items are opaque to this module.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,28 +9,28 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 
-/// How long a batch may wait for others to join it; timers round it up.
+/// How long a batch may wait for more items. Timers round this up.
 const BATCH_WAIT: Duration = Duration::from_millis(1);
 
-/// Batches on their way at once: deeper gains nothing and costs processor time.
+/// The maximum number of batches in flight. A deeper pipeline gains nothing and costs CPU time.
 pub const MAX_BATCHES_IN_FLIGHT: usize = 2;
-/// While a larger batch is on its way, no other is sent.
+/// While a batch with more items than this is in flight, no other batch is sent.
 const SMALL_BATCH: usize = 4;
 
-/// May another batch go while one of `count` items is on its way? After a large batch many callers ask again soon, and
-/// are better sent together.
+/// True if another batch may be sent while one of `count` items is in flight. After a large batch, many callers soon
+/// send their next request, and those requests are better sent together.
 pub fn may_overlap(count: usize) -> bool {
     count <= SMALL_BATCH
 }
 
 #[derive(Default)]
 struct BatchDemand {
-    /// How many callers have to wait before the next batch goes.
+    /// How many callers must be waiting before the next batch is sent.
     count: AtomicUsize,
     reached: Notify,
 }
 
-/// The end that callers send to.
+/// The sending end of a batch queue.
 pub struct BatchSender<T> {
     queue: mpsc::Sender<T>,
     demand: Arc<BatchDemand>,
@@ -42,7 +42,7 @@ impl<T> Clone for BatchSender<T> {
     }
 }
 
-/// The end that takes batches, of a [`BatchSender`].
+/// The receiving end of a batch queue; see [`BatchSender`].
 pub struct BatchReceiver<T> {
     queue: mpsc::Receiver<T>,
     demand: Arc<BatchDemand>,
@@ -51,17 +51,17 @@ pub struct BatchReceiver<T> {
     wait_until: Option<Instant>,
 }
 
-/// Both ends of a queue with room for so many items.
-pub fn batch_channel<T>(room: usize) -> (BatchSender<T>, BatchReceiver<T>) {
-    let ((queue, items), wanted) = (mpsc::channel(room), Arc::new(BatchDemand::default()));
+/// Creates a batch queue that holds at most `capacity` items.
+pub fn batch_channel<T>(capacity: usize) -> (BatchSender<T>, BatchReceiver<T>) {
+    let ((queue, items), demand) = (mpsc::channel(capacity), Arc::new(BatchDemand::default()));
     (
-        BatchSender { queue, demand: wanted.clone() },
-        BatchReceiver { queue: items, demand: wanted, expected: 0, wait_until: None },
+        BatchSender { queue, demand: demand.clone() },
+        BatchReceiver { queue: items, demand, expected: 0, wait_until: None },
     )
 }
 
 impl<T> BatchSender<T> {
-    /// Waits for room and queues the item; gives it back if the receiver is gone.
+    /// Waits for space and queues the item. Returns the item as the error if the receiver was dropped.
     pub async fn send(&self, item: T) -> Result<(), T> {
         self.queue.send(item).await.map_err(|gone| gone.0)?;
         let waiting = self.queue.max_capacity() - self.queue.capacity();
@@ -75,8 +75,8 @@ impl<T> BatchSender<T> {
 }
 
 impl<T> BatchReceiver<T> {
-    /// The first item of the next batch, once that is ready; `None` when every sender is gone. Dropping the future
-    /// loses no item.
+    /// Waits until the next batch is ready and returns its first item, or `None` once every sender was dropped.
+    /// Dropping the future loses no item.
     pub async fn receive_first(&mut self) -> Option<T> {
         if self.expected > 1 {
             let until = *self.wait_until.get_or_insert_with(|| Instant::now() + BATCH_WAIT);
@@ -91,12 +91,12 @@ impl<T> BatchReceiver<T> {
         self.queue.recv().await
     }
 
-    /// Another item, if one waits already.
+    /// Returns another item if one is already queued.
     pub fn try_receive(&mut self) -> Option<T> {
         self.queue.try_recv().ok()
     }
 
-    /// Notes that a batch of `count` items goes.
+    /// Records that a batch of `count` items is being sent.
     pub fn note_batch(&mut self, count: usize) {
         (self.expected, self.wait_until) = (count, None);
         self.demand.count.store(0, Ordering::Release);

@@ -1,5 +1,6 @@
-//! The bytes of raft on disk and between nodes: our own versioned shapes, converted here from and to
-//! the library's types. One version byte leads every message; unknown versions are refused by name.
+//! Raft's encoding on disk and between nodes: Quorate's own versioned types, and their conversions to and from
+//! openraft's types. Every message starts with a version byte. An unknown version is rejected with an error that names
+//! the version.
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -7,9 +8,8 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
-use quorate_core::ids::Endpoint;
-use quorate_core::level::FeatureLevel;
-use quorate_core::state::codec::later_level;
+use quorate_model::ids::Endpoint;
+use quorate_model::level::{FeatureLevel, later_level};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -18,13 +18,13 @@ use super::types::{
     StoredMembership, TypeConfig,
 };
 
-/// The version written. Each later one must go on reading this one.
+/// The version that this release writes. Every later release must still be able to read it.
 pub const VERSION: u8 = 1;
 
-/// Why bytes are not a message.
+/// Why bytes could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RaftCodecError {
-    /// Nothing there.
+    /// The input is empty.
     #[error("{what} is empty")]
     Empty {
         /// What was expected.
@@ -38,12 +38,12 @@ pub enum RaftCodecError {
         /// The version found.
         version: u8,
     },
-    /// Damaged, or something else altogether.
+    /// The input is corrupt, or is not this kind of message.
     #[error("{what} is damaged: {reason}")]
     Damaged {
         /// What was expected.
         what: &'static str,
-        /// What the decoder said.
+        /// The decoder's error message.
         reason: String,
     },
 }
@@ -53,7 +53,7 @@ pub trait WireFormat: Serialize + DeserializeOwned {
     /// The type's name in errors.
     const WHAT: &'static str;
 
-    /// The version byte and the value.
+    /// Encodes the version byte followed by the value.
     fn encode(&self) -> Bytes {
         let out = vec![VERSION];
         // Serialising into a growing vector fails only for types that these shapes do not contain.
@@ -107,7 +107,7 @@ pub struct VoteV1 {
     pub committed: bool,
 }
 
-/// Voters and learners; two sets of voters while one is exchanged for the other.
+/// Voters and learners. There are two voter sets during a joint membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipV1 {
     pub voters: Vec<Vec<u64>>,
@@ -120,8 +120,8 @@ pub enum PayloadV1 {
     Blank,
     Proposals(Vec<Bytes>),
     Membership(MembershipV1),
-    /// Proposals of which one at least is of this level. A release that does not know it can neither store nor skip
-    /// them: its State would part from that of the others.
+    /// Proposals of which at least one requires this feature level. A release that does not know the level must neither
+    /// store nor skip them, because its State would diverge from that of the other nodes.
     LaterProposals(FeatureLevel, Vec<Bytes>),
 }
 
@@ -134,8 +134,8 @@ impl PayloadV1 {
     }
 }
 
-/// Empties proposals of a later level than their entry names: a leader that could not read them let them in, so no node
-/// applies them.
+/// Empties each proposal that requires a higher feature level than its entry declares. Such a proposal was accepted by
+/// a leader that could not decode it, so no node may apply it.
 fn blank_later_proposals(level: FeatureLevel, mut proposals: Vec<Bytes>) -> Vec<Bytes> {
     for proposal in &mut proposals {
         if later_level(proposal).is_some_and(|own| own > level) {
@@ -152,7 +152,7 @@ pub struct EntryV1 {
     pub payload: PayloadV1,
 }
 
-/// A leader's message: entries, or none as its sign of life.
+/// A leader's append request. Without entries, it is a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppendRequestV1 {
     pub vote: VoteV1,
@@ -161,7 +161,7 @@ pub struct AppendRequestV1 {
     pub entries: Vec<EntryV1>,
 }
 
-/// The answer to it.
+/// The response to an append request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppendResponseV1 {
     Success,
@@ -170,7 +170,7 @@ pub enum AppendResponseV1 {
     HigherVote(VoteV1),
 }
 
-/// A candidate's question.
+/// A candidate's request for a vote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRequestV1 {
     pub vote: VoteV1,
@@ -178,7 +178,7 @@ pub struct VoteRequestV1 {
     pub transfer: bool,
 }
 
-/// The answer to it.
+/// The response to a vote request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteResponseV1 {
     pub vote: VoteV1,
@@ -194,7 +194,7 @@ pub struct TransferRequestV1 {
     pub last: Option<LogIdV1>,
 }
 
-/// The answer to it.
+/// The response to a leadership transfer request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransferResponseV1 {
     Accepted,
@@ -210,7 +210,7 @@ pub struct SnapshotMetaV1 {
     pub membership: MembershipV1,
 }
 
-/// What goes ahead of a snapshot's bytes.
+/// The header that precedes a snapshot's bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHeaderV1 {
     pub vote: VoteV1,
@@ -219,7 +219,7 @@ pub struct SnapshotHeaderV1 {
     pub hash: u64,
 }
 
-/// Whose data a folder holds.
+/// The cluster and node that own a Raft directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdentityV1 {
     pub cluster: String,
@@ -238,12 +238,12 @@ impl From<LogIdV1> for LogId {
     }
 }
 
-/// A position that may be missing, outward.
+/// Converts an optional log id to its stored form.
 pub fn to_log_id_v1(id: Option<&LogId>) -> Option<LogIdV1> {
     id.map(LogIdV1::from)
 }
 
-/// A position that may be missing, inward.
+/// Converts an optional log id from its stored form.
 pub fn from_log_id_v1(id: Option<LogIdV1>) -> Option<LogId> {
     id.map(LogId::from)
 }
@@ -295,7 +295,7 @@ impl From<&LogEntry> for EntryV1 {
 }
 
 impl EntryV1 {
-    /// The entry as raft takes it.
+    /// Converts the entry to openraft's type.
     pub fn into_entry(self) -> Result<LogEntry, RaftCodecError> {
         let payload = match self.payload {
             PayloadV1::Blank => RaftPayload::Blank,
@@ -461,8 +461,9 @@ impl TryFrom<SnapshotMetaV1> for SnapshotMeta {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::Segment;
+
     use super::*;
-    use quorate_core::ids::Segment;
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()

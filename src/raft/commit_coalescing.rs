@@ -1,5 +1,5 @@
-//! Holds back appends without entries for a moment. They tell a peer what was committed, and entries that follow tell
-//! it too: under load half of all messages are saved. Does not know how messages travel.
+//! Briefly delays appends that have no entries. Such an append only reports the commit index, which the next append
+//! with entries reports too. Under load this saves half of all messages. Independent of the transport.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,40 +9,42 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use crate::raft::types::TypeConfig;
+use crate::types::TypeConfig;
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
-/// Passes requests on, but leaves out an append without entries if a later one says the same. A held request goes out
-/// when `hurry` is notified or after `hold`. A plain heartbeat, which tells of no new commit, is not held: that would
-/// wake this thread once more.
-/// wake this thread once more.
+/// Forwards requests, but drops an append without entries if a later append supersedes it. A delayed request is sent
+/// when `flush_signal` is notified or after `hold`. A plain heartbeat, which reports no new commit, is not delayed,
+/// because that would cost this thread an extra wakeup.
 pub fn delay_empty_appends<S>(
     input: S,
-    hurry: Arc<Notify>,
+    flush_signal: Arc<Notify>,
     hold: Duration,
 ) -> impl Stream<Item = AppendRequest> + Send
 where
     S: Stream<Item = AppendRequest> + Send + Unpin,
 {
-    futures::stream::unfold((input.fuse(), hurry, None), move |(mut input, hurry, sent_commit)| async move {
-        let mut held = input.next().await?;
-        let until = Instant::now() + hold;
-        while held.entries.is_empty() && held.leader_commit != sent_commit {
-            let next = tokio::select! {
-                biased;
-                next = input.next() => next,
-                () = hurry.notified() => None,
-                () = sleep_until(until) => None,
-            };
-            match next {
-                Some(next) => held = next,
-                None => break,
+    futures::stream::unfold(
+        (input.fuse(), flush_signal, None),
+        move |(mut input, flush_signal, sent_commit)| async move {
+            let mut held = input.next().await?;
+            let until = Instant::now() + hold;
+            while held.entries.is_empty() && held.leader_commit != sent_commit {
+                let next = tokio::select! {
+                    biased;
+                    next = input.next() => next,
+                    () = flush_signal.notified() => None,
+                    () = sleep_until(until) => None,
+                };
+                match next {
+                    Some(next) => held = next,
+                    None => break,
+                }
             }
-        }
-        let sent_commit = held.leader_commit;
-        Some((held, (input, hurry, sent_commit)))
-    })
+            let sent_commit = held.leader_commit;
+            Some((held, (input, flush_signal, sent_commit)))
+        },
+    )
 }
 
 #[cfg(test)]
@@ -52,8 +54,8 @@ mod tests {
     use tokio_stream::wrappers::UnboundedReceiverStream;
 
     use super::*;
-    use crate::raft::codec::{LogIdV1, VoteV1};
-    use crate::raft::types::{LogEntry, LogId};
+    use crate::codec::{LogIdV1, VoteV1};
+    use crate::types::{LogEntry, LogId};
 
     /// An append of a leader that has committed `committed` entries, with `entries` more.
     fn request(committed: u64, entries: u64) -> AppendRequest {

@@ -1,4 +1,5 @@
-//! The handle by which the rest of the node uses raft. Usable from any runtime; every call does its work on raft's own.
+//! The handle through which the rest of the node uses Raft. It can be used from any runtime; the work itself happens on
+//! Raft's runtime.
 
 use std::sync::Arc;
 
@@ -10,20 +11,20 @@ use super::network::RaftPeers;
 use super::node::RaftIntervals;
 use super::status::{ContactTimes, RaftRole, RaftStanding, RaftStatus};
 use super::types::Raft;
-use crate::raft::proposal_queue::ProposalSender;
-use crate::raft::read_index;
-use crate::raft::read_index::ReadWaiter;
+use crate::proposal_queue::ProposalSender;
+use crate::read_index;
+use crate::read_index::ReadWaiter;
 
-/// Why this node's raft cannot be asked. Nothing was appended or changed.
+/// Why this node cannot serve a request that needs the leader. Nothing was appended or changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotLeading {
-    /// Another node leads, or none does yet.
+    /// Another node is the leader, or there is no leader yet.
     #[error("this node does not lead; ask {}", leader.map_or("again shortly".to_owned(), |id| format!("node {id}")))]
     NotLeader {
         /// The leader to ask, if one is known.
         leader: Option<u64>,
     },
-    /// No majority of the voters acknowledges this node, and no leader that has one is known here.
+    /// No majority of the voters acknowledges this node, and this node knows of no leader that has a majority.
     #[error("no quorum")]
     NoQuorum,
     /// Raft has stopped on this node.
@@ -31,21 +32,21 @@ pub enum NotLeading {
     Shutdown,
 }
 
-/// Why a proposal has no answer.
+/// Why a proposal returned no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// It was not appended.
+    /// The proposal was not appended.
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
-    /// It was appended, or may have been, but nobody can tell yet whether it will be committed.
+    /// The proposal may have been appended, and it is not yet known whether it will be committed.
     #[error("the outcome is unknown; ask again with the same request id")]
     Unknown,
-    /// Nothing was appended.
+    /// The proposal exceeds the size limit and was not appended.
     #[error("a proposal of {bytes} bytes is larger than {limit}; split it")]
     TooLarge {
-        /// Its size.
+        /// The size of the proposal.
         bytes: usize,
-        /// What is allowed.
+        /// The maximum size in bytes.
         limit: usize,
     },
 }
@@ -53,24 +54,24 @@ pub enum ProposeError {
 /// Why a change of membership or leadership was not made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// Nothing was changed.
+    /// This node cannot act as the leader. Nothing was changed.
     #[error(transparent)]
     NotLeading(#[from] NotLeading),
-    /// An earlier change is not through yet. Nothing was changed.
+    /// An earlier change is still in progress. Nothing was changed.
     #[error("another change of membership is under way; ask again when it is done")]
     Busy,
-    /// It cannot be done as things stand. Nothing was changed.
+    /// The change is not possible in the current state. Nothing was changed.
     #[error("{reason}")]
     Refused {
-        /// Why, and what to do.
+        /// The cause and the remedy.
         reason: String,
     },
-    /// It may still happen.
+    /// The outcome is unknown: the change may still take effect.
     #[error("the outcome is unknown; see raft's status")]
     Unknown,
 }
 
-/// What raft's tasks and handles share.
+/// State shared by Raft's tasks and handles.
 pub struct RaftShared {
     pub(super) id: u64,
     pub(super) raft: Raft,
@@ -86,7 +87,8 @@ pub struct RaftShared {
 }
 
 impl RaftShared {
-    /// Names the leader only if it was heard lately: an old belief is no help to the caller.
+    /// Builds the error for a node that is not the leader. The error names the leader only if one was heard from
+    /// recently, because a stale hint does not help the caller.
     pub fn not_leader_error(&self, leader: Option<u64>) -> NotLeading {
         if self.has_lost_contact() {
             return NotLeading::NoQuorum;
@@ -94,7 +96,8 @@ impl RaftShared {
         NotLeading::NotLeader { leader: leader.filter(|id| *id != self.id) }
     }
 
-    /// Has this node neither heard a leader nor had a quorum's acknowledgement for so long that none is to be expected?
+    /// True if this node has neither heard from a leader nor been acknowledged by a quorum for longer than
+    /// `leader_lost_after`.
     pub fn has_lost_contact(&self) -> bool {
         let silent_ms =
             boot_now_ms().saturating_sub(self.contact_times.leader_heard_at().max(self.started_at));
@@ -125,20 +128,20 @@ impl RaftHandle {
         self.shared.id
     }
 
-    /// Has `proposal` committed and applied, and gives the state machine's answer to it. Many callers
-    /// at once share log entries and syncs.
+    /// Commits and applies `proposal`, and returns the state machine's response. Concurrent callers share log entries
+    /// and syncs.
     pub async fn propose(&self, proposal: Bytes) -> Result<Bytes, ProposeError> {
         let answers = self.proposer.propose(vec![proposal]).await?;
         answers.into_iter().next().ok_or(ProposeError::Unknown)
     }
 
-    /// As [`RaftHandle::propose`] for several at once, which are decided together: all are committed, or
-    /// none is. Their answers come in the same order.
+    /// Like [`RaftHandle::propose`], but for several proposals, of which either all or none are committed. The
+    /// responses are in the same order as the proposals.
     pub async fn propose_all(&self, proposals: Vec<Bytes>) -> Result<Vec<Bytes>, ProposeError> {
         self.proposer.propose(proposals).await
     }
 
-    /// The other node that leads, if one is known and was heard lately.
+    /// Returns the leader if it is another node and was heard from recently.
     pub fn other_leader(&self) -> Option<u64> {
         let leader = {
             let status = self.shared.status.borrow();
@@ -150,31 +153,31 @@ impl RaftHandle {
         }
     }
 
-    /// Makes sure that this node leads, by a quorum round that begins after this call, and that everything committed
-    /// before it is applied here. Gives that revision.
+    /// Confirms that this node is the leader with a quorum round that starts after this call, and waits until
+    /// everything committed before the call is applied locally. Returns that revision.
     pub async fn read_index(&self) -> Result<u64, NotLeading> {
         let (waiter, outcome) = oneshot::channel();
         self.reads.send(waiter).await.map_err(|_| NotLeading::Shutdown)?;
         outcome.await.unwrap_or(Err(NotLeading::Shutdown))
     }
 
-    /// As [`RaftHandle::read_index`], but without a message of its own: it takes up to a few heartbeats.
+    /// Like [`RaftHandle::read_index`], but normally sends no extra messages. It can take a few heartbeat intervals.
     pub async fn read_index_lazily(&self) -> Result<u64, NotLeading> {
         read_index::read_index_lazily(&self.shared).await
     }
 
-    /// Raft as seen from here, and every change of it. Positions that move with every entry are
-    /// included: watchers get the latest, not each.
+    /// Subscribes to this node's Raft status. The status includes log positions that change with every entry, so a
+    /// subscriber sees the latest value and may miss intermediate ones.
     pub fn subscribe_status(&self) -> watch::Receiver<RaftStatus> {
         self.shared.status.clone()
     }
 
-    /// The part of the status that changes seldom, for those who wait for a change.
+    /// Subscribes to the part of the status that rarely changes.
     pub fn subscribe_standing(&self) -> watch::Receiver<RaftStanding> {
         self.shared.standing.clone()
     }
 
-    /// The runtime that raft runs on, for what must run beside it (heartbeats, the node-to-node server).
+    /// Raft's runtime, for tasks that must run next to Raft (heartbeats and the node-to-node server).
     pub fn runtime(&self) -> &tokio::runtime::Handle {
         &self.runtime
     }

@@ -1,34 +1,34 @@
-//! Pauses the library's clock while it has nothing to do. The clock ticks five times in each heartbeat and wakes a core
-//! each time, though a follower that has just heard its leader starts no election, and a leader only has its heartbeats
-//! to send. Delays no election: the clock runs again before the earliest moment at which one could begin.
+//! Pauses openraft's timer while the timer has nothing to do. The timer ticks five times per heartbeat interval and
+//! wakes a CPU each time, although a follower that just heard from its leader starts no election, and a leader only has
+//! heartbeats to send. No election is delayed: the timer resumes before the earliest time at which one could start.
 //!
-//! Sends a leader's heartbeats too. While a quorum answers them, every other one is left out: they travel over TCP, where
-//! a second one arrives only behind the first.
+//! This module also sends the leader's heartbeats. While a quorum responds, every other heartbeat is skipped:
+//! heartbeats travel over TCP, where a second one cannot arrive before the first.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::ticks::next_tick;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::raft::handle::RaftShared;
-use crate::raft::inbox::boot_now_ms;
-use crate::raft::node::RaftIntervals;
-use crate::raft::status::{RaftRole, RaftStanding};
-use crate::raft::types::Raft;
-use crate::ticks::next_tick;
+use crate::handle::RaftShared;
+use crate::inbox::boot_now_ms;
+use crate::node::RaftIntervals;
+use crate::status::{RaftRole, RaftStanding};
+use crate::types::Raft;
 
 /// Heartbeats renew leases, so they must not be far apart.
 const MAX_IDLE_INTERVAL_MS: u64 = 250;
 
-/// The time from one heartbeat to the next while a quorum answers. A leader that had no answer for the longest election
-/// time takes no writes and sends nothing, so there has to be time for three more before that.
+/// The interval between heartbeats while a quorum responds. A leader that got no response for the maximum election
+/// timeout stops accepting writes and sending, so the interval leaves time for three more heartbeats before then.
 pub fn idle_interval_ms(timing: &RaftIntervals) -> u64 {
     let spare = timing.election_max_ms.saturating_sub(timing.heartbeat_ms * 3);
     spare.min(MAX_IDLE_INTERVAL_MS).clamp(timing.heartbeat_ms, timing.heartbeat_ms * 2)
 }
 
-/// The library's clock, which runs again when this is dropped.
+/// openraft's timer. Dropping this value resumes the timer.
 struct LibraryClock(Raft);
 
 impl Drop for LibraryClock {
@@ -37,34 +37,43 @@ impl Drop for LibraryClock {
     }
 }
 
-/// For how long the clock of a node that does not lead may rest. `kept` is when the last accepted append came.
-fn time_to_rest(standing: &RaftStanding, kept: u64, now: u64, timing: &RaftIntervals) -> Option<Duration> {
-    if !matches!(standing.role, RaftRole::Follower | RaftRole::Learner)
-        || standing.leader.is_none()
-        || kept == 0
+/// Returns how long the timer of a follower or learner may stay paused. `accepted_at` is when the last accepted append
+/// arrived.
+fn time_to_rest(
+    status: &RaftStanding,
+    accepted_at: u64,
+    now: u64,
+    timing: &RaftIntervals,
+) -> Option<Duration> {
+    if !matches!(status.role, RaftRole::Follower | RaftRole::Learner)
+        || status.leader.is_none()
+        || accepted_at == 0
     {
         return None;
     }
-    // The library waits out the leader's lease, the longest election time, before its own begins. The clock takes up to
-    // one tick to run again, which is less than half of a heartbeat.
-    let until =
-        (kept + timing.election_max_ms + timing.election_min_ms).saturating_sub(timing.heartbeat_ms / 2);
+    // openraft waits for the leader's lease (the maximum election timeout) to expire before it starts its own election
+    // timeout. The timer needs up to one tick to resume, which is less than half a heartbeat interval.
+    let until = (accepted_at + timing.election_max_ms + timing.election_min_ms)
+        .saturating_sub(timing.heartbeat_ms / 2);
     (until > now).then(|| Duration::from_millis(until - now))
 }
 
-/// Sends heartbeats as leader and pauses the clock where it can, until raft ends.
-pub async fn send_heartbeats(shared: Arc<RaftShared>, mut standing: watch::Receiver<RaftStanding>) {
-    let (timing, marks) = (shared.timing, &shared.contact_times);
+/// Sends heartbeats while this node is the leader, and pauses the timer where possible, until Raft stops.
+pub async fn send_heartbeats(shared: Arc<RaftShared>, mut status: watch::Receiver<RaftStanding>) {
+    let timing = shared.timing;
+    let contact_times = &shared.contact_times;
     let clock = LibraryClock(shared.raft.clone());
-    let (mut sent_at, mut due) = (0, Instant::now());
+    let mut sent_at = 0;
+    let mut due = Instant::now();
     loop {
-        let (now, current) = (boot_now_ms(), standing.borrow_and_update().clone());
+        let now = boot_now_ms();
+        let current = status.borrow_and_update().clone();
         let is_leader = current.role == RaftRole::Leader;
-        let rest = time_to_rest(&current, marks.append_accepted_at(), now, &timing);
-        clock.0.runtime_config().tick(!is_leader && rest.is_none());
-        // The standing changes much more often than heartbeats are due.
+        let pause = time_to_rest(&current, contact_times.append_accepted_at(), now, &timing);
+        clock.0.runtime_config().tick(!is_leader && pause.is_none());
+        // The status changes much more often than heartbeats are due.
         if is_leader && due <= Instant::now() {
-            let acked = marks.acks.quorum_time(current.term, shared.id, &current.members.voter_sets);
+            let acked = contact_times.acks.quorum_time(current.term, shared.id, &current.members.voter_sets);
             let is_answered = current.members.voters.len() == 1 || acked.is_some_and(|at| at >= sent_at);
             if shared.raft.trigger().heartbeat().await.is_err() {
                 return;
@@ -75,9 +84,9 @@ pub async fn send_heartbeats(shared: Arc<RaftShared>, mut standing: watch::Recei
         let wake = if is_leader {
             due
         } else {
-            Instant::now() + rest.unwrap_or(Duration::from_millis(timing.heartbeat_ms))
+            Instant::now() + pause.unwrap_or(Duration::from_millis(timing.heartbeat_ms))
         };
-        if let Ok(Err(_)) = timeout_at(wake, standing.changed()).await {
+        if let Ok(Err(_)) = timeout_at(wake, status.changed()).await {
             return;
         }
     }

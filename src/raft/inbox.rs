@@ -1,11 +1,12 @@
-//! Takes in raft's messages from peers. Whether the sender may speak at all was checked before.
+//! Receives Raft messages from peers. The sender has already been authenticated.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderResponse};
-use quorate_core::ids::ClusterId;
+use quorate_host::ports::{InboxError, PeerCall, PeerInbox};
+use quorate_model::ids::ClusterId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::{
@@ -14,7 +15,6 @@ use super::codec::{
 };
 use super::status::ContactTimes;
 use super::types::{Raft, Snapshot, TypeConfig};
-use crate::ports::{InboxError, PeerCall, PeerInbox};
 
 /// The boot-time clock, in milliseconds.
 pub fn boot_now_ms() -> u64 {
@@ -22,26 +22,26 @@ pub fn boot_now_ms() -> u64 {
     u64::try_from(now.tv_sec).unwrap_or(0) * 1_000 + u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000
 }
 
-/// Hands messages to raft, and remembers when a leader was last heard.
+/// Passes messages to Raft, and records when a leader was last heard from.
 pub struct RaftInbox {
     id: u64,
     cluster: ClusterId,
     raft: Raft,
     contact_times: Arc<ContactTimes>,
-    /// For so long after a leader was heard, no other is voted for.
+    /// For this long after hearing from a leader, this node votes for no other.
     leader_lease_ms: u64,
 }
 
 impl RaftInbox {
-    /// The inbox of node `id`, which notes each accepted append in `marks`.
+    /// Creates the inbox of node `id`. Each accepted append is recorded in `contact_times`.
     pub fn new(
         id: u64,
         cluster: ClusterId,
         raft: Raft,
-        marks: Arc<ContactTimes>,
+        contact_times: Arc<ContactTimes>,
         leader_lease_ms: u64,
     ) -> Self {
-        Self { id, cluster, raft, contact_times: marks, leader_lease_ms }
+        Self { id, cluster, raft, contact_times, leader_lease_ms }
     }
 }
 
@@ -67,7 +67,8 @@ async fn answer_call(
                 PeerCall::Vote | PeerCall::TransferLeader | PeerCall::ConfirmTerm => raft.vote(request).await,
             };
             let mut answer = answer.map_err(stopped_error)?;
-            // The library never restores the lease of a leader that was given up by mistake (`early_election`).
+            // openraft never restores the lease of a leader that was given up by mistake (see `early_election`), so the
+            // pre-vote is refused here.
             answer.vote_granted &= !(call == PeerCall::PreVote && is_leader_back);
             Ok(VoteResponseV1::from(&answer).encode())
         }
@@ -95,13 +96,15 @@ impl PeerInbox for RaftInbox {
     }
 
     fn receive_append(&self, message: Bytes) -> BoxFuture<'static, Result<Bytes, InboxError>> {
-        let (raft, marks, arrived) = (self.raft.clone(), self.contact_times.clone(), boot_now_ms());
+        let raft = self.raft.clone();
+        let contact_times = self.contact_times.clone();
+        let arrived = boot_now_ms();
         Box::pin(async move {
             let append = AppendRequestV1::decode(&message).map_err(unreadable_error)?;
             let request = AppendEntriesRequest::try_from(append).map_err(unreadable_error)?;
             let answer = AppendResponseV1::from(&raft.append_entries(request).await.map_err(stopped_error)?);
             if !matches!(answer, AppendResponseV1::HigherVote(_)) {
-                marks.note_append(arrived, boot_now_ms());
+                contact_times.note_append(arrived, boot_now_ms());
             }
             Ok(answer.encode())
         })

@@ -1,15 +1,18 @@
-//! Replication: openraft behind an adapter that moves opaque bytes. Here live the log on disk, the
-//! batching of proposals, quorum rounds and the changes of membership. Does not know what a
-//! proposal means, nor how messages travel.
+//! Replication: openraft behind an adapter that handles opaque bytes. This crate contains the on-disk log, proposal
+//! batching, quorum rounds and membership changes. It neither interprets proposals nor implements the transport.
 
 mod acks;
 mod batch_queue;
 mod codec;
 mod commit_coalescing;
 mod early_election;
+#[cfg(test)]
+mod fault_tests;
 mod handle;
 mod heartbeats;
 mod inbox;
+pub mod log_folder;
+mod log_retention;
 mod membership;
 mod network;
 mod node;
@@ -24,11 +27,10 @@ mod storage;
 mod store_tests;
 mod types;
 
-pub use crate::raft::batch_queue::{
-    BatchReceiver, BatchSender, MAX_BATCHES_IN_FLIGHT, batch_channel, may_overlap,
-};
-pub use crate::raft::proposal_queue::MAX_PROPOSAL_BYTES;
-pub use crate::raft::storage::log_backend::RaftStorageError;
 pub use handle::{ChangeError, NotLeading, ProposeError, RaftHandle};
 pub use node::{RaftIntervals, RaftLimits, RaftNode, RaftOptions};
 pub use status::{RaftMembers, RaftRole, RaftStanding, RaftStatus};
+
+pub use crate::batch_queue::{BatchReceiver, BatchSender, MAX_BATCHES_IN_FLIGHT, batch_channel, may_overlap};
+pub use crate::proposal_queue::MAX_PROPOSAL_BYTES;
+pub use crate::storage::log_backend::RaftStorageError;

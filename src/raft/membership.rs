@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, ForwardReason, InitializeError, RaftError};
-use quorate_core::ids::Endpoint;
+use quorate_model::ids::Endpoint;
 
-use crate::raft::handle::{ChangeError, NotLeading, RaftHandle, RaftShared};
-use crate::raft::status::RaftRole;
-use crate::raft::types::{MemberEndpoints, TypeConfig};
+use crate::handle::{ChangeError, NotLeading, RaftHandle, RaftShared};
+use crate::status::RaftRole;
+use crate::types::{MemberEndpoints, TypeConfig};
 
-/// How long a change may take before its outcome is called unknown.
+/// How long a change may take before its outcome is reported as unknown.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the voters to come may take to answer.
+/// How long the proposed voters may take to respond.
 const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 type RaftWriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
@@ -42,7 +42,7 @@ fn to_change_error(shared: &RaftShared, error: RaftWriteError) -> ChangeError {
 }
 
 impl RaftHandle {
-    /// Runs on raft's runtime, where timers are, and gives up after a while.
+    /// Runs `work` with a timeout on Raft's runtime, which has timers enabled.
     async fn run_change<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, ChangeError>> + Send + 'static,
@@ -66,8 +66,8 @@ impl RaftHandle {
         .await
     }
 
-    /// Makes this node the one voter of a new cluster. On a node that is already a member of one it
-    /// changes nothing and succeeds.
+    /// Makes this node the only voter of a new cluster. If the node already belongs to a cluster, this succeeds and
+    /// changes nothing.
     pub async fn bootstrap(&self, endpoints: Vec<Endpoint>) -> Result<(), ChangeError> {
         let shared = self.shared.clone();
         self.run_change(async move {
@@ -81,8 +81,8 @@ impl RaftHandle {
         .await
     }
 
-    /// Adds a node that gets the log and has no vote. Does not wait until it has caught up: see
-    /// the status' `lag`.
+    /// Adds a node that receives the log but does not vote. Does not wait for the node to catch up; see
+    /// [`RaftStatus::lag`](crate::RaftStatus::lag).
     pub async fn add_learner(&self, id: u64, endpoints: Vec<Endpoint>) -> Result<(), ChangeError> {
         let shared = self.shared.clone();
         self.run_change(async move {
@@ -92,7 +92,7 @@ impl RaftHandle {
         .await
     }
 
-    /// Changes where a member is reached.
+    /// Changes the addresses of a member.
     pub async fn set_endpoints(&self, id: u64, endpoints: Vec<Endpoint>) -> Result<(), ChangeError> {
         if !self.shared.status.borrow().members.endpoints.contains_key(&id) {
             return Err(ChangeError::Refused { reason: format!("node {id} is not a member; add it first") });
@@ -104,10 +104,12 @@ impl RaftHandle {
         .await
     }
 
-    /// Has most of these members store one more entry. Once an exchange of voters has begun, nothing is decided without
-    /// them, and their last heartbeat may be older than their death.
+    /// Checks that a majority of `voters` is alive by having them store one more entry. Once a voter change has
+    /// started, nothing can be committed without that majority, and a recent heartbeat does not prove that a node is
+    /// still alive.
     async fn call_roll(&self, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
-        let (shared, mut status) = (self.shared.clone(), self.subscribe_status());
+        let shared = self.shared.clone();
+        let mut status = self.subscribe_status();
         self.run_change(async move {
             let entry = shared.raft.change_membership(ChangeMembers::AddNodes(BTreeMap::new()), true).await;
             let index = entry.map_err(|error| to_change_error(&shared, error))?.log_id.index();
@@ -126,14 +128,14 @@ impl RaftHandle {
         .await
     }
 
-    /// Makes exactly these members the voters; those that were become learners. Ends an exchange that an earlier leader
-    /// left half done.
+    /// Makes exactly these members the voters; former voters become learners. Also completes a voter change that an
+    /// earlier leader left unfinished.
     pub async fn change_voters(&self, voters: BTreeSet<u64>) -> Result<(), ChangeError> {
         if !self.shared.status.borrow().members.is_changing() {
             self.call_roll(voters.clone()).await?;
         }
         self.change_members(ChangeMembers::ReplaceAllVoters(voters), true).await?;
-        // Whoever looks at the status next is not to ask for it again.
+        // Wait until the status shows the change as complete, so that its next reader does not request it again.
         let mut status = self.subscribe_status();
         self.run_change(async move {
             drop(status.wait_for(|status| !status.members.is_changing()).await);
@@ -142,7 +144,7 @@ impl RaftHandle {
         .await
     }
 
-    /// Removes a member, its vote first.
+    /// Removes a member, whether it is a voter or a learner.
     pub async fn remove_member(&self, id: u64) -> Result<(), ChangeError> {
         let (voter, member) = {
             let status = self.shared.status.borrow();
@@ -157,26 +159,37 @@ impl RaftHandle {
         self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false).await
     }
 
-    /// Hands leadership to a voter; done when that one leads.
+    /// Checks that a member is reachable and has the whole log, by having it store one more entry. A leader stops
+    /// leading as soon as a transfer begins, so a transfer to a member that cannot take over stops all writes.
+    pub async fn check_caught_up(&self, id: u64) -> Result<(), ChangeError> {
+        self.call_roll(BTreeSet::from([id])).await
+    }
+
+    /// Transfers leadership to a voter, and returns once that voter is the leader. A transfer to the leader itself does
+    /// nothing.
     pub async fn transfer_leader(&self, id: u64) -> Result<(), ChangeError> {
         let shared = self.shared.clone();
         let mut status = self.subscribe_status();
         {
-            let now = status.borrow();
-            if now.role != RaftRole::Leader {
-                return Err(shared.not_leader_error(now.leader).into());
+            let current = status.borrow();
+            if current.role != RaftRole::Leader {
+                return Err(shared.not_leader_error(current.leader).into());
             }
-            if !now.members.voters.contains(&id) {
+            // openraft would stop leading and wait for an election, which the only voter never holds.
+            if id == shared.id {
+                return Ok(());
+            }
+            if !current.members.voters.contains(&id) {
                 return Err(ChangeError::Refused {
                     reason: format!("node {id} is no voter; make it one first"),
                 });
             }
         }
-        let within = shared.timing.leader_lost_after() * 2;
+        let timeout = shared.timing.leader_lost_after() * 2;
         self.run_change(async move {
             shared.raft.trigger().transfer_leader(id).await.map_err(|_| NotLeading::Shutdown)?;
             let led = status.wait_for(|status| status.leader == Some(id) && status.term > 0);
-            match tokio::time::timeout(within, led).await {
+            match tokio::time::timeout(timeout, led).await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(_)) => Err(NotLeading::Shutdown.into()),
                 Err(_) => Err(ChangeError::Unknown),

@@ -1,4 +1,4 @@
-//! Sends raft's messages over the links that it is given. Does not know what a link is made of.
+//! Sends Raft's messages over the links that the caller provides. Independent of how a link is implemented.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -15,6 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use quorate_host::ports::{PeerCall, PeerError, PeerNetwork, PeerSender};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -25,41 +26,40 @@ use super::codec::{
 use super::inbox::boot_now_ms;
 use super::status::ContactTimes;
 use super::types::{LogId, MemberEndpoints, RaftVote, Snapshot, TypeConfig};
-use crate::ports::{PeerCall, PeerError, PeerNetwork, PeerSender};
-use crate::raft::commit_coalescing;
+use crate::commit_coalescing;
 
-/// How many appends travel to one peer before the first of them is answered.
+/// The maximum number of unanswered appends to one peer.
 const MAX_APPENDS_IN_FLIGHT: usize = 8;
 
-/// How long an append without entries may wait for some; timers round it up.
+/// How long an append without entries may wait for entries. Timers round this up.
 const EMPTY_APPEND_DELAY: Duration = Duration::from_millis(1);
 
 /// How long each kind of message may take.
 #[derive(Debug, Clone, Copy)]
 pub struct PeerTimeouts {
-    /// An append, a slow disk at the other end included.
+    /// An append, allowing for a slow disk on the peer.
     pub append: Duration,
-    /// A vote, a transfer, a confirmation of the term.
+    /// A vote request, a leadership transfer or a term confirmation.
     pub call: Duration,
     /// A snapshot that makes no progress.
     pub snapshot: Duration,
 }
 
-/// Keeps a leader that no quorum acknowledges silent for a while, again and again: while it is heard,
-/// those who could elect another will not. The library does so for its heartbeats alone.
+/// Periodically silences a leader that no quorum acknowledges. While other nodes hear from that leader, they will not
+/// elect a new one, even if they could. openraft does the same, but only for its heartbeats.
 #[derive(Clone)]
 pub struct StaleLeaderBackoff {
     contact_times: Arc<ContactTimes>,
-    /// How long after the last acknowledgement of a quorum the silence begins.
+    /// How long after the last contact with a quorum the first silence starts.
     silent_after_ms: u64,
-    /// How long the silence lasts, and each pause between two.
+    /// The length of each silence, and of the gap between two silences.
     silence_ms: u64,
 }
 
 impl StaleLeaderBackoff {
-    /// For elections that take at most `election_max_ms` to begin.
-    pub fn new(marks: Arc<ContactTimes>, election_max_ms: u64) -> Self {
-        Self { contact_times: marks, silent_after_ms: election_max_ms * 3, silence_ms: election_max_ms * 4 }
+    /// Creates a backoff for elections that take at most `election_max_ms` to start.
+    pub fn new(contact_times: Arc<ContactTimes>, election_max_ms: u64) -> Self {
+        Self { contact_times, silent_after_ms: election_max_ms * 3, silence_ms: election_max_ms * 4 }
     }
 
     fn is_silent(&self) -> bool {
@@ -69,7 +69,7 @@ impl StaleLeaderBackoff {
     }
 }
 
-/// Makes a [`RaftPeer`] for each node that raft wants to talk to, and remembers the links.
+/// Creates a [`RaftPeer`] for each node that Raft contacts, and caches the links.
 #[derive(Clone)]
 pub struct RaftPeers {
     net: Arc<dyn PeerNetwork>,
@@ -81,23 +81,23 @@ pub struct RaftPeers {
 
 impl RaftPeers {
     /// Reaches peers through `net`.
-    pub fn new(net: Arc<dyn PeerNetwork>, waits: PeerTimeouts, gate: StaleLeaderBackoff) -> Self {
-        Self { net, timeouts: waits, backoff: gate, links: Arc::default(), flush_signal: Arc::default() }
+    pub fn new(net: Arc<dyn PeerNetwork>, timeouts: PeerTimeouts, backoff: StaleLeaderBackoff) -> Self {
+        Self { net, timeouts, backoff, links: Arc::default(), flush_signal: Arc::default() }
     }
 
-    /// Sends held appends at once: somebody waits to see the commit on another node.
+    /// Sends delayed appends immediately, because a caller is waiting to see the commit on another node.
     pub fn flush_held_appends(&self) {
         self.flush_signal.notify_waiters();
     }
 
-    /// The link to a peer that is reached at these endpoints.
+    /// Creates and caches a link to the peer at these endpoints.
     pub fn make_link(&self, peer: u64, member: &MemberEndpoints) -> Arc<dyn PeerSender> {
         let link = self.net.sender_to(peer, &member.endpoints);
         self.links.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, link.clone());
         link
     }
 
-    /// The link last made to a peer, or a new one.
+    /// Returns the cached link to a peer, or creates one.
     pub fn find_or_make_link(&self, peer: u64, member: &MemberEndpoints) -> Arc<dyn PeerSender> {
         let known = self.links.lock().unwrap_or_else(PoisonError::into_inner).get(&peer).cloned();
         known.unwrap_or_else(|| self.make_link(peer, member))
@@ -108,9 +108,10 @@ impl RaftNetworkFactory<TypeConfig> for RaftPeers {
     type Network = RaftPeer;
 
     async fn new_client(&mut self, target: u64, node: &MemberEndpoints) -> RaftPeer {
-        let (link, gate, hurry) =
-            (self.make_link(target, node), self.backoff.clone(), self.flush_signal.clone());
-        RaftPeer { target, link, timeouts: self.timeouts, backoff: gate, flush_signal: hurry }
+        let link = self.make_link(target, node);
+        let backoff = self.backoff.clone();
+        let flush_signal = self.flush_signal.clone();
+        RaftPeer { target, link, timeouts: self.timeouts, backoff, flush_signal }
     }
 }
 
@@ -131,7 +132,7 @@ fn unreadable_error(error: &RaftCodecError) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(error))
 }
 
-/// Sends appends; apart from [`RaftPeer`] so that a stream can own it.
+/// Sends appends. Separate from [`RaftPeer`] so that a stream can own it.
 struct AppendSender {
     target: u64,
     link: Arc<dyn PeerSender>,
@@ -140,14 +141,16 @@ struct AppendSender {
 }
 
 impl AppendSender {
-    /// A request on its way: sent when this returns, answered when the future is done.
+    /// Sends the request before returning. The returned future resolves to the response.
     fn send_append(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> impl Future<Output = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>> + Send + use<>
     {
-        let (target, marks) = (self.target, self.backoff.contact_times.clone());
-        let (term, sent) = (request.vote.leader_id.term, boot_now_ms());
+        let target = self.target;
+        let contact_times = self.backoff.contact_times.clone();
+        let term = request.vote.leader_id.term;
+        let sent = boot_now_ms();
         let reason = "this leader has no quorum and keeps silent, so that others may elect one";
         let answer = if self.backoff.is_silent() {
             let silent = PeerError::Unreachable { peer: self.target, reason: reason.to_owned() };
@@ -159,7 +162,7 @@ impl AppendSender {
             let bytes = answer.await.map_err(|error| unreachable_error(&error))?;
             let answer = AppendResponseV1::decode(&bytes).map_err(|error| unreadable_error(&error))?;
             if !matches!(answer, AppendResponseV1::HigherVote(_)) {
-                marks.acks.note_ack(target, term, sent);
+                contact_times.acks.note_ack(target, term, sent);
             }
             Ok(answer.into())
         }
@@ -175,8 +178,9 @@ type AppendItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 impl RaftPeer {
     fn append_sender(&self) -> AppendSender {
-        let (link, gate) = (self.link.clone(), self.backoff.clone());
-        AppendSender { target: self.target, link, timeout: self.timeouts.append, backoff: gate }
+        let link = self.link.clone();
+        let backoff = self.backoff.clone();
+        AppendSender { target: self.target, link, timeout: self.timeouts.append, backoff }
     }
 
     async fn call_peer<A: WireFormat>(
@@ -213,19 +217,20 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let sender = self.append_sender();
-        let hurry = self.flush_signal.clone();
-        let answers =
-            commit_coalescing::delay_empty_appends(input, hurry, EMPTY_APPEND_DELAY).map(move |request| {
+        let flush_signal = self.flush_signal.clone();
+        let answers = commit_coalescing::delay_empty_appends(input, flush_signal, EMPTY_APPEND_DELAY).map(
+            move |request| {
                 let (previous, last) = covered_range(&request);
                 let answer = sender.send_append(&request);
                 async move { answer.await.map(|answer| answer.into_stream_result(previous, last)) }
-            });
-        // Whatever follows a refusal was built on what was refused.
+            },
+        );
+        // End the stream after a rejection: every later append depends on the rejected one.
         let until_refused =
             answers.buffered(MAX_APPENDS_IN_FLIGHT).scan(false, |refused, item: AppendItem| {
-                let give = (!*refused).then_some(());
+                let proceed = (!*refused).then_some(());
                 *refused = !matches!(item, Ok(Ok(_)));
-                future::ready(give.map(|()| item))
+                future::ready(proceed.map(|()| item))
             });
         let stream: BoxStream<'s, AppendItem> = Box::pin(until_refused);
         Box::pin(future::ready(Ok(stream)))

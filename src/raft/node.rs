@@ -1,4 +1,4 @@
-//! Starts and ends raft: a thread with a small runtime of its own, and the log thread beside it.
+//! Starts and stops Raft, which runs on its own thread with a small runtime, next to the log thread.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use openraft::{Config, SnapshotPolicy};
-use quorate_core::ids::ClusterId;
+use quorate_host::ports::{PeerInbox, PeerNetwork, StateMachine};
+use quorate_host::ticks::next_tick;
+use quorate_model::ids::ClusterId;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::codec::IdentityV1;
@@ -19,23 +21,22 @@ use super::network::{PeerTimeouts, RaftPeers, StaleLeaderBackoff};
 use super::snapshots::SnapshotFiles;
 use super::status::{self, ContactTimes, RaftStanding};
 use super::types::Raft;
-use crate::ports::{PeerInbox, PeerNetwork, StateMachine};
-use crate::raft::state_machine::StateMachineAdapter;
-use crate::raft::storage::log_store;
-use crate::raft::storage::log_store::LogThread;
-use crate::raft::storage::sled_backend::SledBackend;
-use crate::raft::{heartbeats, proposal_queue, read_index};
-use crate::ticks::next_tick;
+use crate::log_retention::{MeteredMachine, purge_surplus};
+use crate::state_machine::StateMachineAdapter;
+use crate::storage::log_store;
+use crate::storage::log_store::LogThread;
+use crate::storage::sled_backend::SledBackend;
+use crate::{heartbeats, proposal_queue, read_index};
 
-/// How often the log's growth is looked at.
+/// How often the growth of the log is checked.
 const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Callers that may wait for quorum rounds at once.
+/// The maximum number of callers queued for a quorum round.
 const MAX_WAITING_READS: usize = 16 * 1024;
 
-/// Raft's timings. A follower that hears nothing for a random time between the two election times asks for votes.
+/// Raft's timings. A follower that hears nothing for a random time between the two election timeouts requests votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftIntervals {
-    /// From one heartbeat to the next.
+    /// The interval between heartbeats.
     pub heartbeat_ms: u64,
     /// The shortest silence that starts an election.
     pub election_min_ms: u64,
@@ -44,29 +45,36 @@ pub struct RaftIntervals {
 }
 
 impl RaftIntervals {
-    /// After this much silence there is no leader any more.
+    /// How long a silence must last before this node assumes that there is no leader.
     pub fn leader_lost_after(&self) -> Duration {
         Duration::from_millis(self.election_max_ms * 3)
     }
 
-    /// How long one question to a peer may take: less than the library waits, so that a dead
-    /// connection is noticed and left.
+    /// The timeout of one call to a peer. It is shorter than openraft's own, so that a dead connection is detected and
+    /// abandoned.
     pub fn call_timeout(&self) -> Duration {
         Duration::from_millis((self.election_min_ms * 3 / 4).max(20))
     }
 }
 
-/// How much raft keeps, and how long it waits.
+/// Limits on log size and on the time that a proposal may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftLimits {
     /// A snapshot is taken after this many entries.
     pub snapshot_entries: u64,
-    /// Or after this many bytes of proposals.
+    /// A snapshot is also taken after this many bytes of proposals.
     pub snapshot_bytes: u64,
-    /// How many entries before a snapshot stay, for members that are a little behind.
+    /// How many entries before a snapshot are retained for members that lag slightly.
     pub keep_entries: u64,
-    /// How long a proposal may take before it is called unknown.
+    /// How long a proposal may take before it times out.
     pub propose_timeout: Duration,
+}
+
+impl RaftLimits {
+    /// How many bytes of entries are retained at most, however few they are.
+    pub(crate) fn keep_bytes(&self) -> u64 {
+        self.snapshot_bytes / 4
+    }
 }
 
 impl Default for RaftLimits {
@@ -80,18 +88,18 @@ impl Default for RaftLimits {
     }
 }
 
-/// What raft is started with.
+/// The options for starting Raft.
 #[derive(Debug, Clone)]
 pub struct RaftOptions {
     /// This node's raft id: never reused, not even after its disk was wiped.
     pub id: u64,
-    /// The cluster it belongs to.
+    /// The cluster that this node belongs to.
     pub cluster: ClusterId,
-    /// A folder for raft alone.
+    /// A directory used only by Raft.
     pub dir: PathBuf,
-    /// Its timings.
+    /// Heartbeat and election timings.
     pub timing: RaftIntervals,
-    /// Its limits.
+    /// Snapshot and proposal limits.
     pub limits: RaftLimits,
 }
 
@@ -102,7 +110,7 @@ enum ShutdownMode {
     Abrupt,
 }
 
-/// Raft, running. Dropping it ends it abruptly and waits until its folder is free.
+/// A running Raft node. Dropping it stops Raft abruptly and waits until the directory is released.
 pub struct RaftNode {
     handle: RaftHandle,
     inbox: Arc<dyn PeerInbox>,
@@ -111,7 +119,7 @@ pub struct RaftNode {
 }
 
 impl RaftNode {
-    /// Opens the folder, brings the state machine to where it was, and starts.
+    /// Opens the directory, restores the state machine and starts Raft.
     pub fn start(
         options: RaftOptions,
         state: Box<dyn StateMachine>,
@@ -122,7 +130,7 @@ impl RaftNode {
         let thread = std::thread::Builder::new()
             .name("raft".to_owned())
             .spawn(move || {
-                crate::host::raise_priority();
+                quorate_host::system::raise_priority();
                 run_thread(options, state, net, &ready, ended);
             })
             .context("cannot start the raft thread")?;
@@ -135,25 +143,25 @@ impl RaftNode {
         self.handle.clone()
     }
 
-    /// Where the node-to-node server delivers what peers send.
+    /// The inbox to which the node-to-node server delivers messages from peers.
     pub fn inbox(&self) -> Arc<dyn PeerInbox> {
         self.inbox.clone()
     }
 
-    /// Ends raft in order. Blocks until its folder is free; not for async code.
+    /// Stops Raft gracefully. Blocks until the directory is released, so do not call it from async code.
     pub fn shutdown(mut self) {
         self.end_and_wait(ShutdownMode::Graceful);
     }
 
-    /// Ends raft as a crash would. Blocks until its folder is free; not for async code.
+    /// Stops Raft as a crash would. Blocks until the directory is released, so do not call it from async code.
     pub fn kill(mut self) {
         self.end_and_wait(ShutdownMode::Abrupt);
     }
 
-    fn end_and_wait(&mut self, how: ShutdownMode) {
+    fn end_and_wait(&mut self, mode: ShutdownMode) {
         if let Some(end) = self.end.take() {
-            // If it has ended by itself there is nobody to tell.
-            drop(end.send(how));
+            // The send fails only if Raft has already stopped.
+            drop(end.send(mode));
         }
         if let Some(thread) = self.thread.take() {
             drop(thread.join());
@@ -187,7 +195,7 @@ fn run_thread(
             let raft = handle.shared.raft.clone();
             drop(ready.send(Ok((handle, inbox))));
             if let Ok(ShutdownMode::Graceful) = runtime.block_on(ended) {
-                // A failure to end in order is no different from a crash, which it survives.
+                // A failed graceful shutdown is equivalent to a crash, which Raft tolerates.
                 drop(runtime.block_on(raft.shutdown()));
             }
             drop(raft);
@@ -209,48 +217,50 @@ async fn start_raft(
     let disk = Arc::new(SledBackend::open(&dir)?);
     let (store, log) = log_store::open(disk, &dir, &identity)?;
     let files = SnapshotFiles::open(&dir.join("snapshots"))?;
-    let grown = Arc::new(AtomicU64::new(0));
-    let machine = StateMachineAdapter::new(state, files, grown.clone());
-    let waits = PeerTimeouts {
+    files.check_covers(store.purged_index())?;
+    let bytes_since_snapshot = Arc::new(AtomicU64::new(0));
+    let (state, surplus_index) = MeteredMachine::wrap(state, limits);
+    let machine = StateMachineAdapter::new(state, files, bytes_since_snapshot.clone());
+    let timeouts = PeerTimeouts {
         append: timing.leader_lost_after().max(Duration::from_secs(5)),
         call: timing.call_timeout(),
         snapshot: Duration::from_secs(10),
     };
-    let marks = Arc::new(ContactTimes::default());
-    let peers = RaftPeers::new(net, waits, StaleLeaderBackoff::new(marks.clone(), timing.election_max_ms));
+    let contact_times = Arc::new(ContactTimes::default());
+    let peers =
+        RaftPeers::new(net, timeouts, StaleLeaderBackoff::new(contact_times.clone(), timing.election_max_ms));
     let raft = Raft::new(id, Arc::new(config), peers.clone(), store, machine).await;
     let raft = raft.map_err(|error| anyhow!("raft cannot start on {}: {error}", dir.display()))?;
 
-    let rounds = Arc::new(Notify::new());
-    let now = status::build_status(
+    let quorum_rounds = Arc::new(Notify::new());
+    let initial_status = status::build_status(
         &openraft::async_runtime::WatchReceiver::borrow_watched(&raft.metrics()),
-        &marks,
+        &contact_times,
         &mut status::MembersCache::default(),
     );
-    let (publish, status) = watch::channel(now);
-    let (tell, standing) = watch::channel(RaftStanding::default());
-    let started = boot_now_ms();
-    let shared = RaftShared {
-        id,
-        raft,
-        timing,
-        peers,
-        contact_times: marks,
-        status,
-        standing,
-        quorum_rounds: rounds,
-        started_at: started,
-    };
+    let (status_sender, status) = watch::channel(initial_status);
+    let (standing_sender, standing) = watch::channel(RaftStanding::default());
+    let started_at = boot_now_ms();
+    let shared =
+        RaftShared { id, raft, timing, peers, contact_times, status, standing, quorum_rounds, started_at };
     let shared = Arc::new(shared);
     let (proposer, queue) = proposal_queue::proposal_channel(limits.propose_timeout);
     let (reads, waiting) = mpsc::channel(MAX_WAITING_READS);
     let raft = shared.raft.clone();
-    let (marks, rounds) = (shared.contact_times.clone(), shared.quorum_rounds.clone());
-    runtime.spawn(status::publish_changes(raft.clone(), marks, publish, tell, rounds));
+    let contact_times = shared.contact_times.clone();
+    let quorum_rounds = shared.quorum_rounds.clone();
+    runtime.spawn(status::publish_changes(
+        raft.clone(),
+        contact_times,
+        status_sender,
+        standing_sender,
+        quorum_rounds,
+    ));
     runtime.spawn(proposal_queue::append_batches(shared.clone(), queue));
     runtime.spawn(read_index::serve_reads(shared.clone(), waiting));
     runtime.spawn(heartbeats::send_heartbeats(shared.clone(), shared.standing.clone()));
-    runtime.spawn(snapshot_on_growth(raft.clone(), grown, limits.snapshot_bytes));
+    runtime.spawn(purge_surplus(raft.clone(), surplus_index));
+    runtime.spawn(snapshot_on_growth(raft.clone(), bytes_since_snapshot, limits.snapshot_bytes));
     let inbox =
         Arc::new(RaftInbox::new(id, cluster, raft, shared.contact_times.clone(), timing.election_max_ms));
     Ok((RaftHandle { shared, proposer, reads, runtime }, inbox, log))
@@ -267,9 +277,9 @@ fn build_config(cluster: &ClusterId, timing: RaftIntervals, limits: RaftLimits) 
         snapshot_policy: SnapshotPolicy::LogsSinceLast(limits.snapshot_entries),
         max_in_snapshot_log_to_keep: limits.keep_entries,
         enable_pre_vote: Some(true),
-        // A leader without a quorum is silent now and then, so that the nodes that can elect another may vote.
+        // A leader without a quorum periodically goes silent, so that the other nodes can elect a new one.
         quorum_loss_probe_interval: Some(timing.election_max_ms * 2),
-        // What was committed is written lazily, so a restarted leader must be elected again.
+        // The commit index is persisted lazily, so a restarted leader must be elected again.
         enable_leader_restore: Some(false),
         backoff: "20ms 50ms 100ms ...300ms".to_owned(),
         ..Config::default()
@@ -277,12 +287,12 @@ fn build_config(cluster: &ClusterId, timing: RaftIntervals, limits: RaftLimits) 
     config.validate().map_err(|error| anyhow!("raft timings do not fit together: {error}"))
 }
 
-/// Takes snapshots by size; the library takes those by number of entries.
-async fn snapshot_on_growth(raft: Raft, grown: Arc<AtomicU64>, limit: u64) {
+/// Triggers snapshots by size. openraft itself triggers them by number of entries.
+async fn snapshot_on_growth(raft: Raft, bytes_since_snapshot: Arc<AtomicU64>, limit: u64) {
     loop {
         tokio::time::sleep_until(next_tick(GROWTH_CHECK_INTERVAL)).await;
-        if grown.load(Ordering::Relaxed) > limit {
-            grown.store(0, Ordering::Relaxed);
+        if bytes_since_snapshot.load(Ordering::Relaxed) > limit {
+            bytes_since_snapshot.store(0, Ordering::Relaxed);
             if raft.trigger().snapshot().await.is_err() {
                 return;
             }

@@ -1,6 +1,6 @@
-//! Works on a raft folder while no node runs: brings a state machine to the end of its log, and makes the folder anew
-//! from a state and a membership. The old folder is kept beside the new one. Knows neither what the state means nor who
-//! should be a member.
+//! Operates on a Raft directory while the node is stopped: replays the log into a state machine, and rebuilds the
+//! directory from a state and a membership. The old directory is kept next to the new one. This module neither
+//! interprets the state nor chooses the members.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -8,19 +8,20 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use quorate_core::ids::{ClusterId, Endpoint};
+use quorate_host::ports::StateMachine;
+use quorate_model::ids::{ClusterId, Endpoint};
 
-use crate::ports::StateMachine;
-use crate::raft::codec::{EntryV1, IdentityV1, LogIdV1, MembershipV1, SnapshotMetaV1, VoteV1, WireFormat};
-use crate::raft::snapshots::SnapshotFiles;
-use crate::raft::storage::log_backend::{LogBackend, LogChange, RaftStorageError, StoredValue};
-use crate::raft::storage::sled_backend::SledBackend;
-use crate::raft::types::{LogEntry, RaftPayload};
+use crate::codec::{EntryV1, IdentityV1, LogIdV1, MembershipV1, SnapshotMetaV1, VoteV1, WireFormat};
+use crate::log_folder::undo_interrupted_rebuild;
+use crate::snapshots::SnapshotFiles;
+use crate::storage::log_backend::{LogBackend, LogChange, RaftStorageError, StoredValue};
+use crate::storage::sled_backend::SledBackend;
+use crate::types::{LogEntry, RaftPayload};
 
 /// Bytes of the log read at a time.
 const READ_BYTES: usize = 4 * 1024 * 1024;
 
-/// A position in the log: the later term is further, then the higher index.
+/// A position in the log. Positions are ordered by term, then by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct LogPosition {
     /// The term of its entry.
@@ -29,54 +30,57 @@ pub struct LogPosition {
     pub index: u64,
 }
 
-/// What a raft folder holds.
+/// A summary of the contents of a Raft directory.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogContents {
     /// The last entry.
     pub last: LogPosition,
-    /// The last entry known here to be committed; more may be.
+    /// The last entry that this node knows to be committed. Later entries may be committed too.
     pub committed: u64,
     /// The newest term this node has taken part in.
     pub term: u64,
-    /// Who votes, by the last membership in the log.
+    /// The voters, according to the last membership in the log.
     pub voters: Vec<u64>,
-    /// Where each member is reached.
+    /// The addresses of each member.
     pub members: BTreeMap<u64, Vec<Endpoint>>,
 }
 
-/// Reads the folder and brings `state` to the end of its log, entries that were never known to be committed
-/// included: whether they were, nobody else is left to tell.
+/// Reads the directory and applies the whole log to `state`. This includes entries that are not known to be committed:
+/// they may have been acknowledged to a client, and no quorum is left to decide that.
 pub fn replay_log(
     dir: &Path,
     cluster: &ClusterId,
     id: u64,
     state: &mut dyn StateMachine,
 ) -> anyhow::Result<LogContents> {
+    undo_interrupted_rebuild(dir)?;
     let disk = SledBackend::open(dir)?;
     let stored = disk.read_stored()?;
     let corrupt = |what: String| RaftStorageError::Corrupt { dir: dir.to_owned(), what };
     let Some(identity) = stored.values.get(&StoredValue::Identity) else {
         bail!("{} holds no log", dir.display());
     };
-    let (found, wanted) =
-        (IdentityV1::decode(identity)?, IdentityV1 { cluster: cluster.0.clone(), node: id });
+    let found = IdentityV1::decode(identity)?;
+    let wanted = IdentityV1 { cluster: cluster.0.clone(), node: id };
     if found != wanted {
         bail!("{} holds the log of node {} of cluster {}", dir.display(), found.node, found.cluster);
     }
-    let place = |slot| match stored.values.get(&slot) {
+    let read_position = |key| match stored.values.get(&key) {
         None => Ok(None),
         Some(bytes) => <Option<LogIdV1>>::decode(bytes),
     };
     let vote = stored.values.get(&StoredValue::Vote).map(|bytes| VoteV1::decode(bytes)).transpose()?;
-    let mut held = LogContents { term: vote.map_or(0, |vote| vote.term), ..LogContents::default() };
-    let mut next = place(StoredValue::Purged)?.map_or(0, |purged| purged.index + 1);
-    if let Some((meta, body)) = SnapshotFiles::open(&dir.join("snapshots"))?.load_newest()? {
+    let mut contents = LogContents { term: vote.map_or(0, |vote| vote.term), ..LogContents::default() };
+    let mut next = read_position(StoredValue::Purged)?.map_or(0, |purged| purged.index + 1);
+    let snapshots = SnapshotFiles::open(&dir.join("snapshots"))?;
+    snapshots.check_covers(next.checked_sub(1))?;
+    if let Some((meta, body)) = snapshots.load_newest()? {
         let meta = SnapshotMetaV1::from(&meta);
         let last = meta.last.unwrap_or(LogIdV1 { term: 0, index: 0 });
         state.restore_snapshot(last.index, &body)?;
-        held.set_membership(&meta.membership);
-        held.last = LogPosition { term: last.term, index: last.index };
-        held.committed = last.index;
+        contents.set_membership(&meta.membership);
+        contents.last = LogPosition { term: last.term, index: last.index };
+        contents.committed = last.index;
         next = next.max(last.index + 1);
     }
     if let Some((first, last)) = stored.range {
@@ -89,14 +93,15 @@ pub fn replay_log(
                 return Err(corrupt(format!("log entry {next} is missing")).into());
             }
             for record in records {
-                held.apply_entry(EntryV1::decode(&record)?.into_entry()?, state);
-                next = held.last.index + 1;
+                contents.apply_entry(EntryV1::decode(&record)?.into_entry()?, state);
+                next = contents.last.index + 1;
             }
         }
     }
-    held.committed = place(StoredValue::Committed)?.map_or(held.committed, |id| id.index.max(held.committed));
-    held.term = held.term.max(held.last.term);
-    Ok(held)
+    contents.committed = read_position(StoredValue::Committed)?
+        .map_or(contents.committed, |id| id.index.max(contents.committed));
+    contents.term = contents.term.max(contents.last.term);
+    Ok(contents)
 }
 
 impl LogContents {
@@ -116,52 +121,53 @@ impl LogContents {
     }
 }
 
-/// What a raft folder is made from.
+/// The input from which a Raft directory is rebuilt.
 #[derive(Debug, Clone)]
 pub struct InitialRaftState {
-    /// Its cluster.
+    /// The cluster that owns the directory.
     pub cluster: ClusterId,
-    /// Its node.
+    /// The Raft id of the node that owns the directory.
     pub id: u64,
-    /// The log position that the state covers: the log goes on after it. Above everything the members may have in their
-    /// logs.
+    /// The log position that the state covers; the log continues after it. Must be higher than any position in the
+    /// members' logs.
     pub position: LogPosition,
-    /// Who votes, and where each is reached.
+    /// The voters and their addresses.
     pub voters: BTreeMap<u64, Vec<Endpoint>>,
     /// The state as of `position`.
     pub state: Vec<u8>,
 }
 
-/// Makes the folder anew; what was there is kept beside it, and its new name given back. All or nothing: until
-/// the last step the old folder is untouched.
-pub fn rebuild_folder(dir: &Path, begin: &InitialRaftState, epoch: u64) -> anyhow::Result<Option<PathBuf>> {
+/// Rebuilds the directory, and returns the path to which the old directory was moved, if there was one. The old
+/// directory is never deleted, and is not touched until the new one is completely written and synced.
+pub fn rebuild_folder(dir: &Path, initial: &InitialRaftState, epoch: u64) -> anyhow::Result<Option<PathBuf>> {
+    undo_interrupted_rebuild(dir)?;
     let draft = sibling_path(dir, "new");
     if draft.exists() {
         fs::remove_dir_all(&draft).with_context(|| format!("cannot remove {}", draft.display()))?;
     }
-    write_folder(&draft, begin)?;
     let old = sibling_path(dir, &format!("before-epoch-{epoch}"));
-    let kept = dir.exists();
-    if kept {
-        if old.exists() {
-            bail!("{} is there already; move it away first, nothing was changed", old.display());
-        }
+    let has_old = dir.exists();
+    if has_old && old.exists() {
+        bail!("{} is there already; move it away first, nothing was changed", old.display());
+    }
+    write_folder(&draft, initial)?;
+    if has_old {
         fs::rename(dir, &old).with_context(|| format!("cannot move {}", dir.display()))?;
     }
     fs::rename(&draft, dir).with_context(|| format!("cannot put {} in place", dir.display()))?;
-    if let Some(above) = dir.parent() {
-        File::open(above)?.sync_all()?;
+    if let Some(parent) = dir.parent() {
+        File::open(parent)?.sync_all()?;
     }
-    Ok(kept.then_some(old))
+    Ok(has_old.then_some(old))
 }
 
-fn sibling_path(dir: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn sibling_path(dir: &Path, suffix: &str) -> PathBuf {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     dir.with_file_name(format!("{name}.{suffix}"))
 }
 
-fn write_folder(dir: &Path, begin: &InitialRaftState) -> anyhow::Result<()> {
-    let InitialRaftState { cluster, id, position: at, voters, state } = begin;
+fn write_folder(dir: &Path, initial: &InitialRaftState) -> anyhow::Result<()> {
+    let InitialRaftState { cluster, id, position: at, voters, state } = initial;
     let disk = SledBackend::open(dir)?;
     let identity = IdentityV1 { cluster: cluster.0.clone(), node: *id };
     let vote = VoteV1 { term: at.term, node: *id, committed: false };

@@ -1,5 +1,5 @@
-//! Packs the proposals of many callers into few log entries: while one that carries many is on its way, everything
-//! that arrives waits and goes together in the next. Does not know what a proposal is.
+//! Packs the proposals of many callers into few log entries. While a large entry is in flight, new proposals wait and
+//! are sent together in the next entry. Proposals are opaque to this module.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -10,21 +10,19 @@ use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
-use crate::raft::batch_queue::{
-    BatchReceiver, BatchSender, MAX_BATCHES_IN_FLIGHT, batch_channel, may_overlap,
-};
-use crate::raft::handle::{NotLeading, ProposeError, RaftShared};
-use crate::raft::types::Proposals;
+use crate::batch_queue::{BatchReceiver, BatchSender, MAX_BATCHES_IN_FLIGHT, batch_channel, may_overlap};
+use crate::handle::{NotLeading, ProposeError, RaftShared};
+use crate::types::Proposals;
 
-/// The largest proposal, and the most that several proposed together may have.
+/// The maximum size of one proposal, and of a group of proposals that are proposed together.
 pub const MAX_PROPOSAL_BYTES: usize = 1024 * 1024;
-/// The largest log entry that several proposals are packed into.
+/// An entry takes no further proposals once it has reached this size.
 const MAX_ENTRY_BYTES: usize = 128 * 1024;
 const MAX_ENTRY_PROPOSALS: usize = 1024;
-/// Proposals waiting, in number and bytes.
+/// Limits on the queued proposals, by count and by size.
 const QUEUE_LENGTH: usize = 8 * 1024;
 const QUEUE_BYTES: usize = 32 * 1024 * 1024;
-/// How soon a leader that no quorum has acknowledged yet tries again.
+/// The retry interval of a leader that no quorum has acknowledged yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 const WAITING: u8 = 0;
@@ -34,7 +32,7 @@ const GIVEN_UP: u8 = 2;
 type ProposeResult = Result<Vec<Bytes>, ProposeError>;
 
 struct ProposalJob {
-    /// They go together in one entry.
+    /// These proposals are committed together, in one entry.
     proposals: Vec<Bytes>,
     bytes: usize,
     state: Arc<AtomicU8>,
@@ -43,7 +41,7 @@ struct ProposalJob {
     _room: OwnedSemaphorePermit,
 }
 
-/// The end that callers propose to.
+/// The sending end of the proposal queue.
 #[derive(Clone)]
 pub struct ProposalSender {
     jobs: BatchSender<ProposalJob>,
@@ -54,17 +52,17 @@ pub struct ProposalSender {
 /// The other end of a [`ProposalSender`].
 pub struct ProposalQueue(BatchReceiver<ProposalJob>);
 
-/// A queue for proposals that are given up after `within`.
-pub fn proposal_channel(within: Duration) -> (ProposalSender, ProposalQueue) {
+/// Creates a queue whose proposals expire after `timeout`.
+pub fn proposal_channel(timeout: Duration) -> (ProposalSender, ProposalQueue) {
     let (jobs, inbox) = batch_channel(QUEUE_LENGTH);
     (
-        ProposalSender { jobs, free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES)), timeout: within },
+        ProposalSender { jobs, free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES)), timeout },
         ProposalQueue(inbox),
     )
 }
 
 impl ProposalSender {
-    /// Has `proposals` appended in one entry and applied, and gives their answers in the same order.
+    /// Appends `proposals` in one entry, waits until they are applied, and returns their responses in the same order.
     pub async fn propose(&self, proposals: Vec<Bytes>) -> ProposeResult {
         let bytes = proposals.iter().map(Bytes::len).sum();
         if bytes > MAX_PROPOSAL_BYTES {
@@ -88,25 +86,25 @@ impl ProposalSender {
         state: Arc<AtomicU8>,
     ) -> ProposeResult {
         let cost = u32::try_from(bytes.max(64)).unwrap_or(u32::MAX);
-        let room = self.free_bytes.clone().acquire_many_owned(cost).await;
-        let room = room.map_err(|_| NotLeading::Shutdown)?;
+        let permit = self.free_bytes.clone().acquire_many_owned(cost).await;
+        let permit = permit.map_err(|_| NotLeading::Shutdown)?;
         let (answer, outcome) = oneshot::channel();
         let taken = state.clone();
-        let job = ProposalJob { proposals, bytes, state, answer, _room: room };
+        let job = ProposalJob { proposals, bytes, state, answer, _room: permit };
         self.jobs.send(job).await.map_err(|_| NotLeading::Shutdown)?;
         outcome.await.unwrap_or_else(|_| {
-            // Raft is gone: what was not taken up was not appended.
+            // Raft has stopped. A job that was never taken from the queue was not appended.
             let untouched = taken.load(Ordering::Acquire) != TAKEN;
             Err(if untouched { NotLeading::Shutdown.into() } else { ProposeError::Unknown })
         })
     }
 }
 
-/// Runs until every [`ProposalSender`] is gone.
+/// Appends batches of queued proposals until every [`ProposalSender`] is dropped.
 pub async fn append_batches(shared: Arc<RaftShared>, mut queue: ProposalQueue) {
-    let depth = Arc::new(Semaphore::new(MAX_BATCHES_IN_FLIGHT));
+    let in_flight = Arc::new(Semaphore::new(MAX_BATCHES_IN_FLIGHT));
     loop {
-        let Ok(slot) = wait_or_refuse(depth.clone().acquire_owned(), &shared, &mut queue).await else {
+        let Ok(permit) = wait_or_refuse(in_flight.clone().acquire_owned(), &shared, &mut queue).await else {
             return;
         };
         let Some(first) = queue.0.receive_first().await else { return };
@@ -119,7 +117,7 @@ pub async fn append_batches(shared: Arc<RaftShared>, mut queue: ProposalQueue) {
         let raft = shared.clone();
         let writing = async move {
             append_batch(&raft, batch).await;
-            drop(slot);
+            drop(permit);
         };
         if may_overlap(count) {
             tokio::spawn(writing);
@@ -129,13 +127,13 @@ pub async fn append_batches(shared: Arc<RaftShared>, mut queue: ProposalQueue) {
     }
 }
 
-/// Waits for `work`, which holds the queue up. The entries of a leader that is cut off stay on their way until it hears
-/// of another leader, so the callers behind them are refused as soon as there is no quorum.
+/// Waits for `work`, which blocks the queue. An isolated leader's entries stay in flight until it learns of another
+/// leader, so the callers queued behind them are refused as soon as the quorum is lost.
 async fn wait_or_refuse<F: Future>(work: F, shared: &RaftShared, queue: &mut ProposalQueue) -> F::Output {
     tokio::pin!(work);
-    let look_again = Duration::from_millis(shared.timing.heartbeat_ms);
+    let check_interval = Duration::from_millis(shared.timing.heartbeat_ms);
     loop {
-        match tokio::time::timeout(look_again, &mut work).await {
+        match tokio::time::timeout(check_interval, &mut work).await {
             Ok(done) => return done,
             Err(_) if shared.has_lost_contact() => queue.refuse_all(),
             Err(_) => {}
@@ -154,10 +152,11 @@ impl ProposalQueue {
     }
 }
 
-/// Everything that waits, up to one entry's size, without those that were given up.
+/// Takes queued jobs up to the size of one entry, skipping those whose caller has given up.
 fn collect_batch(first: ProposalJob, queue: &mut BatchReceiver<ProposalJob>) -> Vec<ProposalJob> {
     let mut batch = Vec::new();
-    let (mut bytes, mut count) = (0, 0);
+    let mut bytes = 0;
+    let mut count = 0;
     let mut next = Some(first);
     while let Some(job) = next {
         let wanted = !job.answer.is_closed()
@@ -166,8 +165,8 @@ fn collect_batch(first: ProposalJob, queue: &mut BatchReceiver<ProposalJob>) -> 
             (bytes, count) = (bytes + job.bytes, count + job.proposals.len());
             batch.push(job);
         }
-        let room = bytes < MAX_ENTRY_BYTES && count < MAX_ENTRY_PROPOSALS;
-        next = if room { queue.try_receive() } else { None };
+        let has_room = bytes < MAX_ENTRY_BYTES && count < MAX_ENTRY_PROPOSALS;
+        next = if has_room { queue.try_receive() } else { None };
     }
     batch
 }
@@ -181,7 +180,7 @@ async fn append_batch(shared: &RaftShared, mut batch: Vec<ProposalJob>) {
             let mut answers = answers.into_iter();
             for (job, count) in batch.into_iter().zip(counts) {
                 let own: Vec<Bytes> = answers.by_ref().take(count).collect();
-                // Whoever no longer waits needs no answer.
+                // The caller may have stopped waiting.
                 drop(job.answer.send(if own.len() == count { Ok(own) } else { Err(ProposeError::Unknown) }));
             }
         }
@@ -194,7 +193,7 @@ async fn append_batch(shared: &RaftShared, mut batch: Vec<ProposalJob>) {
 }
 
 async fn append_entry(shared: &RaftShared, proposals: Proposals) -> Result<Vec<Bytes>, ProposeError> {
-    let patience = Instant::now() + shared.timing.leader_lost_after();
+    let deadline = Instant::now() + shared.timing.leader_lost_after();
     loop {
         let error = match shared.raft.client_write(proposals.clone()).await {
             Ok(done) => return Ok(done.data.0),
@@ -204,8 +203,8 @@ async fn append_entry(shared: &RaftShared, proposals: Proposals) -> Result<Vec<B
             RaftError::Fatal(_) => return Err(ProposeError::Unknown),
             RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => return Err(ProposeError::Unknown),
             RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => match forward.reason {
-                // It leads, but no quorum has acknowledged it yet, or no longer does: not appended.
-                ForwardReason::LeaseExpired if Instant::now() < patience && !shared.has_lost_contact() => {
+                // This node is the leader, but no quorum currently acknowledges it. Nothing was appended.
+                ForwardReason::LeaseExpired if Instant::now() < deadline && !shared.has_lost_contact() => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 ForwardReason::LeaseExpired => return Err(NotLeading::NoQuorum.into()),

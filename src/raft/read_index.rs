@@ -1,6 +1,16 @@
-//! Quorum rounds: is this node still the leader, as of a moment after the call? openraft may
-//! take the ack of an older append for that of a newer one with the same last log id. So the voters are asked directly,
-//! with one round for all waiting callers.
+//! Quorum rounds, which confirm that this node was still the leader at some time after a call began. One round serves
+//! all waiting callers.
+//!
+//! Reads and node leases depend on these rounds. If a deposed leader renewed a lease, the node could keep running an
+//! instance that the new leader has already started elsewhere. A round prevents that as follows:
+//!
+//! - The leader may have been replaced without knowing it. A majority of each voter set must confirm, after the round
+//!   began, that it knows no newer term. Every election needs one of those voters.
+//! - openraft may mistake the acknowledgement of an older append for that of a newer one with the same last log id. So
+//!   a round does not use openraft's acknowledgements. It asks the voters directly, or counts only appends that were
+//!   sent after it began (see `acks`).
+//! - This node may itself vote for another during the round. Its vote is read again at the end.
+//! - The local State may lag behind the log. Callers get their result only once the read index is applied.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,28 +21,28 @@ use futures::stream::FuturesUnordered;
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::Linearizer;
+use quorate_host::ports::PeerCall;
+use quorate_host::ticks::next_tick;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ports::PeerCall;
-use crate::raft::codec::{VoteV1, WireFormat};
-use crate::raft::handle::{NotLeading, RaftShared};
-use crate::raft::heartbeats::idle_interval_ms;
-use crate::raft::inbox::boot_now_ms;
-use crate::raft::status::RaftRole;
-use crate::raft::types::{StoredMembership, TypeConfig};
-use crate::ticks::next_tick;
+use crate::codec::{VoteV1, WireFormat};
+use crate::handle::{NotLeading, RaftShared};
+use crate::heartbeats::idle_interval_ms;
+use crate::inbox::boot_now_ms;
+use crate::status::RaftRole;
+use crate::types::{StoredMembership, TypeConfig};
 
 type ReadResult = Result<u64, NotLeading>;
 /// A caller that waits for a round.
 pub type ReadWaiter = oneshot::Sender<ReadResult>;
 
-/// A leader's last acknowledgement by a quorum is never much older than this, so that its age means something. Appends
-/// bring it; where there are none, a round asks for it.
+/// Bounds the age of a leader's last quorum acknowledgement, so that the age is meaningful. Appends normally refresh
+/// the acknowledgement; without appends, a round is run at this interval.
 const IDLE_ROUND_INTERVAL: Duration = Duration::from_millis(250);
-/// How long applying may take once the round is through.
+/// How long applying may take after the round has completed.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Answers waiters in rounds until every sender is gone.
+/// Serves waiting callers in rounds until every sender is dropped.
 pub async fn serve_reads(shared: Arc<RaftShared>, mut waiting: mpsc::Receiver<ReadWaiter>) {
     let mut waiters = Vec::new();
     loop {
@@ -51,10 +61,11 @@ pub async fn serve_reads(shared: Arc<RaftShared>, mut waiting: mpsc::Receiver<Re
             Ok(read) => {
                 shared.quorum_rounds.notify_one();
                 if !waiters.is_empty() {
-                    // Those who read elsewhere wait until it is applied there.
+                    // A caller that reads on another node waits until the revision is applied there.
                     shared.peers.flush_held_appends();
                 }
-                let (shared, waiters) = (shared.clone(), std::mem::take(&mut waiters));
+                let shared = shared.clone();
+                let waiters = std::mem::take(&mut waiters);
                 tokio::spawn(async move { answer_waiters(waiters, &wait_for_applied(&shared, read).await) });
             }
             Err(error) => answer_waiters(std::mem::take(&mut waiters), &Err(error)),
@@ -62,23 +73,24 @@ pub async fn serve_reads(shared: Arc<RaftShared>, mut waiting: mpsc::Receiver<Re
     }
 }
 
-/// Does this node lead, without an acknowledgement from a quorum within `IDLE_ROUND_INTERVAL`? That is usual where
-/// nothing is written.
+/// True if this node is the leader and has had no quorum acknowledgement within `IDLE_ROUND_INTERVAL`. This is normal
+/// when nothing is being written.
 fn needs_idle_round(shared: &RaftShared) -> bool {
-    let (leads, term) = {
+    let (is_leader, term) = {
         let status = shared.status.borrow();
         (status.role == RaftRole::Leader, status.term)
     };
-    // Asked at ticks, and the last round began a moment after its own.
-    let within = IDLE_ROUND_INTERVAL.as_millis() as u64 * 9 / 10;
-    leads
+    // This check runs on a tick, and the previous round began slightly after its tick, so allow a margin.
+    let max_age = IDLE_ROUND_INTERVAL.as_millis() as u64 * 9 / 10;
+    is_leader
         && shared
             .contact_times
             .quorum_acked_at(term)
-            .is_none_or(|at| boot_now_ms().saturating_sub(at) > within)
+            .is_none_or(|at| boot_now_ms().saturating_sub(at) > max_age)
 }
 
-/// A round that counts answers to appends, which a leader sends anyway. It asks the voters only if none come in time.
+/// Runs a round that counts responses to the appends that the leader sends anyway. Asks the voters directly only if
+/// those responses do not arrive in time.
 pub async fn read_index_lazily(shared: &RaftShared) -> ReadResult {
     let read = run_quorum_round(shared, ConfirmBy::Appends).await?;
     wait_for_applied(shared, read).await
@@ -86,12 +98,12 @@ pub async fn read_index_lazily(shared: &RaftShared) -> ReadResult {
 
 fn answer_waiters(waiters: Vec<ReadWaiter>, outcome: &ReadResult) {
     for waiter in waiters {
-        // Whoever no longer waits needs no answer.
+        // The caller may have stopped waiting.
         drop(waiter.send(outcome.clone()));
     }
 }
 
-/// The revision read, once it is applied here.
+/// Waits until the read index is applied locally, and returns it.
 async fn wait_for_applied(shared: &RaftShared, read: Linearizer<TypeConfig>) -> ReadResult {
     let index = read.read_log_id().index();
     match read.try_await_ready(&shared.raft, Some(APPLY_TIMEOUT)).await {
@@ -106,14 +118,14 @@ async fn wait_for_applied(shared: &RaftShared, read: Linearizer<TypeConfig>) -> 
 /// How the voters confirm that they know of no newer term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ConfirmBy {
-    /// They are asked at once.
+    /// The voters are asked immediately.
     Question,
-    /// They accept an append that was sent after the round began; asked only if there is none.
+    /// The voters accept an append that was sent after the round began. They are asked only if that times out.
     Appends,
 }
 
-/// One round. The order matters: the vote first, then what is to be read, then the voters, then the
-/// vote again. A leader elected in between shows in one of the last two.
+/// Runs one round. The order matters: read this node's vote, get the read index, confirm with the voters, then read the
+/// vote again. One of the last two steps detects a leader that was elected in between.
 async fn run_quorum_round(shared: &RaftShared, by: ConfirmBy) -> Result<Linearizer<TypeConfig>, NotLeading> {
     let began = boot_now_ms();
     let (vote, membership) = read_vote_and_members(shared).await?;
@@ -146,34 +158,35 @@ async fn read_vote_and_members(shared: &RaftShared) -> Result<(VoteV1, Arc<Store
     state.await.map_err(|_| NotLeading::Shutdown)
 }
 
-/// Waits until a majority of each set accepted an append of `term` that was sent after `began`; false if that
-/// takes longer than it does in a healthy cluster.
+/// Waits until a majority of each voter set has accepted an append of `term` that was sent after `began`. Returns false
+/// if this takes longer than it would in a healthy cluster.
 async fn has_quorum_accepted(
     shared: &RaftShared,
     term: u64,
     membership: &StoredMembership,
     began: u64,
 ) -> bool {
-    let (acks, sets) = (&shared.contact_times.acks, membership.get_joint_config());
-    let within = Duration::from_millis(idle_interval_ms(&shared.timing) + shared.timing.heartbeat_ms * 2);
+    let acks = &shared.contact_times.acks;
+    let sets = membership.get_joint_config();
+    let timeout = Duration::from_millis(idle_interval_ms(&shared.timing) + shared.timing.heartbeat_ms * 2);
     let waiting = async {
         loop {
-            let news = acks.wait_for_ack();
-            tokio::pin!(news);
-            news.as_mut().enable();
-            // Of the same millisecond is not surely after it.
+            let next_ack = acks.wait_for_ack();
+            tokio::pin!(next_ack);
+            next_ack.as_mut().enable();
+            // An append from the same millisecond may have been sent before the round began.
             if acks.quorum_time(term, shared.id, sets).is_some_and(|at| at > began) {
                 return;
             }
-            news.await;
+            next_ack.await;
         }
     };
-    // A leader that needs nobody sends no appends.
+    // A leader that is a quorum by itself has no acknowledgements to wait for.
     !is_quorum(membership, &BTreeSet::from([shared.id]))
-        && tokio::time::timeout(within, waiting).await.is_ok()
+        && tokio::time::timeout(timeout, waiting).await.is_ok()
 }
 
-/// Asks the voters until a majority of each set says that it knows of no newer term.
+/// Asks the voters, and waits until a majority of each voter set confirms that it knows no newer term.
 async fn confirm_with_voters(
     shared: &RaftShared,
     vote: VoteV1,
@@ -181,7 +194,7 @@ async fn confirm_with_voters(
 ) -> Result<(), NotLeading> {
     let mut agreed = BTreeSet::from([shared.id]);
     let message = vote.encode();
-    let mut asked: FuturesUnordered<_> = membership
+    let mut responses: FuturesUnordered<_> = membership
         .voter_ids()
         .filter(|id| *id != shared.id)
         .filter_map(|id| {
@@ -196,10 +209,10 @@ async fn confirm_with_voters(
         if is_quorum(membership, &agreed) {
             return Ok(());
         }
-        match asked.next().await {
+        match responses.next().await {
             None => return Err(NotLeading::NoQuorum),
             Some((id, Ok(bytes))) => match VoteV1::decode(&bytes) {
-                Ok(theirs) if theirs.term > vote.term => return Err(shared.not_leader_error(None)),
+                Ok(peer_vote) if peer_vote.term > vote.term => return Err(shared.not_leader_error(None)),
                 Ok(_) => {
                     agreed.insert(id);
                 }
@@ -210,7 +223,7 @@ async fn confirm_with_voters(
     }
 }
 
-/// A majority of every set of voters.
+/// True if `agreed` contains a majority of every voter set.
 pub fn is_quorum(membership: &StoredMembership, agreed: &BTreeSet<u64>) -> bool {
     membership.get_joint_config().iter().all(|voters| voters.intersection(agreed).count() * 2 > voters.len())
 }

@@ -1,5 +1,4 @@
-//! Hands committed entries to the [`StateMachine`] and keeps its snapshots. Does not know what the
-//! proposals mean.
+//! Passes committed entries to the [`StateMachine`] and stores its snapshots. Does not interpret proposals.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,39 +6,43 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use openraft::storage::EntryResponder;
-use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use quorate_host::ports::{SnapshotJob, StateMachine};
 
-use crate::ports::{SnapshotJob, StateMachine};
-use crate::raft::snapshots::SnapshotFiles;
-use crate::raft::types::{LogId, ProposalAnswers, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::snapshots::SnapshotFiles;
+use crate::types::{LogId, ProposalAnswers, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 
 const STATE_LOST: &str = "the state was lost while it was restored";
 
-/// The state machine as raft drives it.
+/// Adapts a [`StateMachine`] to openraft's interface.
 pub struct StateMachineAdapter {
-    /// Away only while a snapshot is being restored; the lock is for the compiler, nobody shares it.
+    /// `None` while a snapshot is being restored, or after that failed. The mutex only satisfies the compiler; the
+    /// state is never shared.
     state: Option<Mutex<Box<dyn StateMachine>>>,
     files: SnapshotFiles,
     last_applied: Option<LogId>,
     membership: StoredMembership,
-    /// Bytes of proposals applied since the last snapshot, for those who decide on the next.
+    /// Bytes of proposals applied since the last snapshot, used to decide when to take the next one.
     bytes_since_snapshot: Arc<AtomicU64>,
-    /// What the newest file covers.
+    /// The last log id that the newest snapshot file covers.
     saved_snapshot: Option<LogId>,
 }
 
 impl StateMachineAdapter {
-    /// A machine at its beginning: raft itself brings it to its last snapshot and beyond.
-    pub fn new(state: Box<dyn StateMachine>, files: SnapshotFiles, grown: Arc<AtomicU64>) -> Self {
+    /// Wraps an empty state machine. openraft then restores the last snapshot and applies the later entries.
+    pub fn new(
+        state: Box<dyn StateMachine>,
+        files: SnapshotFiles,
+        bytes_since_snapshot: Arc<AtomicU64>,
+    ) -> Self {
         let membership = StoredMembership::default();
         Self {
             state: Some(Mutex::new(state)),
             files,
             last_applied: None,
             membership,
-            bytes_since_snapshot: grown,
+            bytes_since_snapshot,
             saved_snapshot: None,
         }
     }
@@ -64,7 +67,8 @@ impl RaftSnapshotBuilder<TypeConfig> for RaftSnapshotWriter {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let job = self.job.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         let job = job.ok_or_else(|| io::Error::other("this snapshot was already taken"))?;
-        let (meta, files) = (self.meta.clone(), self.files.clone());
+        let meta = self.meta.clone();
+        let files = self.files.clone();
         let body = tokio::task::spawn_blocking(move || {
             let body = Bytes::from(job().map_err(io::Error::other)?);
             files.save(&meta, &body)?;
@@ -128,14 +132,15 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> io::Result<()> {
         let revision = meta.last_log_id.map_or(0, |id| id.index);
         let on_disk = self.saved_snapshot.is_some() && self.saved_snapshot == meta.last_log_id;
-        let (files, about) = (self.files.clone(), meta.clone());
+        let files = self.files.clone();
+        let file_meta = meta.clone();
         let mut state =
             self.state.take().ok_or_else(|| io::Error::other("a snapshot is already being restored"))?;
         let work = tokio::task::spawn_blocking(move || {
             let machine = state.get_mut().unwrap_or_else(PoisonError::into_inner);
             machine.restore_snapshot(revision, &snapshot).map_err(io::Error::other)?;
             if !on_disk {
-                files.save(&about, &snapshot)?;
+                files.save(&file_meta, &snapshot)?;
             }
             Ok::<_, io::Error>(state)
         });

@@ -1,4 +1,4 @@
-//! Raft as this node sees it, published on every change.
+//! This node's Raft status, published on every change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::{LogIdOptionExt, ServerState};
-use quorate_core::ids::Endpoint;
-use quorate_core::units::{BootMs, Millis};
+use quorate_model::ids::Endpoint;
+use quorate_model::units::{BootMs, Millis};
 use tokio::sync::watch;
 
 use super::acks::AppendAcks;
@@ -17,16 +17,16 @@ use super::types::{Raft, StoredMembership, TypeConfig};
 /// A node's role in raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RaftRole {
-    /// Won the last election it knows of. Says nothing of a quorum: see [`RaftStatus::quorum_acked`].
+    /// Won the last election that it knows of. This does not imply a quorum; see [`RaftStatus::quorum_acked`].
     Leader,
     /// A voter that follows.
     Follower,
     /// A voter that asks for votes.
     Candidate,
-    /// Gets the log but has no vote.
+    /// Receives the log but does not vote.
     #[default]
     Learner,
-    /// Ended, on request or by an error that [`RaftStatus::stopped`] names.
+    /// Stopped on request, or by the error in [`RaftStatus::stopped`].
     Stopped,
 }
 
@@ -43,16 +43,16 @@ impl RaftRole {
     }
 }
 
-/// Who belongs to raft, by the newest membership in the log.
+/// Raft's members, according to the newest membership in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftMembers {
-    /// The voters, both sets while one is exchanged for the other.
+    /// The voters. During a voter change, this is the union of the old and the new set.
     pub voters: BTreeSet<u64>,
     /// Members without a vote.
     pub learners: BTreeSet<u64>,
-    /// Where each member is reached.
+    /// The addresses of each member.
     pub endpoints: BTreeMap<u64, Vec<Endpoint>>,
-    /// The sets of voters, each of which decides by a majority of its own; more than one while they are exchanged.
+    /// The voter sets. A decision needs a majority of each set. There is more than one only during a voter change.
     pub voter_sets: Vec<BTreeSet<u64>>,
 }
 
@@ -66,13 +66,13 @@ impl RaftMembers {
         }
     }
 
-    /// Those that decide already: while voters are exchanged, the set from before. The others' votes count only once that
-    /// is over, since nothing is decided without a majority of this set until then.
+    /// The established voters: during a voter change, the old set. Nothing is decided without a majority of this set
+    /// until the change completes, so the new voters count only from then on.
     pub fn deciding_voters(&self) -> &BTreeSet<u64> {
         self.voter_sets.first().unwrap_or(&self.voters)
     }
 
-    /// Is one set of voters being exchanged for another?
+    /// True if a voter change is in progress.
     pub fn is_changing(&self) -> bool {
         self.voter_sets.len() > 1
     }
@@ -81,25 +81,25 @@ impl RaftMembers {
 /// Raft as this node sees it. Log positions are 0 before the first entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftStatus {
-    /// This node.
+    /// This node's Raft id.
     pub id: u64,
-    /// What it is.
+    /// This node's role.
     pub role: RaftRole,
-    /// Its current term.
+    /// The current term.
     pub term: u64,
-    /// The leader it knows; out of date if nothing was heard for long.
+    /// The last known leader. May be stale after a long silence.
     pub leader: Option<u64>,
-    /// When a leader was last heard (as leader: when a quorum last acknowledged it).
+    /// When a leader was last heard from. On the leader: when a quorum last acknowledged it.
     pub leader_heard: Option<BootMs>,
-    /// As leader: when the last round began that a quorum acknowledged.
+    /// On the leader: the start time of the last round that a quorum acknowledged.
     pub quorum_acked: Option<BootMs>,
-    /// The last entry of its log.
+    /// The last entry in this node's log.
     pub last_log: u64,
     /// The last entry known to be committed.
     pub committed: u64,
     /// The last entry applied.
     pub applied: u64,
-    /// The term of that entry.
+    /// The term of the last applied entry.
     pub applied_term: u64,
     /// The last entry that a snapshot covers.
     pub snapshot: u64,
@@ -107,7 +107,8 @@ pub struct RaftStatus {
     pub purged: u64,
     /// The members of raft.
     pub members: Arc<RaftMembers>,
-    /// As leader: entries that each other member still lacks; nothing known reads as all of them.
+    /// On the leader: how many entries each other member is behind. A member whose progress is unknown counts as
+    /// missing all entries.
     pub lag: BTreeMap<u64, u64>,
     /// Why raft has stopped, if it has.
     pub stopped: Option<String>,
@@ -119,21 +120,21 @@ impl RaftStatus {
         self.quorum_acked.map(|at| now.duration_since(at))
     }
 
-    /// As leader: has a quorum acknowledged it, and is an entry of its own term applied here? Before that its State may
-    /// lack what was committed under earlier leaders.
+    /// True if this node is the leader, a quorum has acknowledged it, and it has applied an entry of its own term.
+    /// Until then its State may lack entries that were committed under earlier leaders.
     pub fn may_propose_plans(&self) -> bool {
         self.quorum_acked.is_some() && self.applied_term == self.term
     }
 }
 
-/// The part of the status that decides who does what: all but positions and times, which change all the time.
+/// The part of the status that rarely changes: role, term, leader and members, without log positions and times.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftStanding {
-    /// What this node is.
+    /// This node's role.
     pub role: RaftRole,
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// The leader it knows.
+    /// The last known leader.
     pub leader: Option<u64>,
     /// The members of raft.
     pub members: Arc<RaftMembers>,
@@ -146,7 +147,7 @@ impl RaftStanding {
     }
 }
 
-/// When this node last had contact with a leader or a quorum, as measured here beside the library's metrics. Zero means
+/// When this node last had contact with a leader or a quorum, tracked separately from openraft's metrics. Zero means
 /// never.
 #[derive(Debug, Default)]
 pub struct ContactTimes {
@@ -154,15 +155,15 @@ pub struct ContactTimes {
     gave_up_at: AtomicU64,
     /// When a leader was last heard.
     pub leader_heard: AtomicU64,
-    /// When the last append came that was accepted: its sender leads since then at least.
+    /// When the last accepted append arrived. Its sender has been the leader at least since then.
     pub append_accepted: AtomicU64,
-    /// When the last round began that a quorum acknowledged.
+    /// The start time of the last round that a quorum acknowledged.
     pub quorum_acked: AtomicU64,
     /// The term of that round.
     pub quorum_acked_term: AtomicU64,
     /// When this node last asked for votes.
     pub votes_requested: AtomicU64,
-    /// As leader: who accepted its appends.
+    /// On the leader: which voters accepted its appends.
     pub acks: AppendAcks,
 }
 
@@ -172,7 +173,7 @@ impl ContactTimes {
         self.gave_up_at.store(now, Ordering::Relaxed);
     }
 
-    /// Was a leader heard after one was given up, and not before `since`?
+    /// True if an append was accepted both after this node gave up on a leader and after `since`.
     pub fn is_leader_back(&self, since: u64) -> bool {
         let gave_up_at = self.gave_up_at.load(Ordering::Relaxed);
         gave_up_at > 0 && self.append_accepted_at() > gave_up_at.max(since)
@@ -183,13 +184,13 @@ impl ContactTimes {
         self.leader_heard.load(Ordering::Relaxed)
     }
 
-    /// An append that came at `arrived` was accepted.
+    /// Records that an append that arrived at `arrived` was accepted.
     pub fn note_append(&self, arrived: u64, now: u64) {
         self.append_accepted.store(arrived, Ordering::Relaxed);
         self.leader_heard.store(now, Ordering::Relaxed);
     }
 
-    /// When the last append came that was accepted.
+    /// When the last accepted append arrived.
     pub fn append_accepted_at(&self) -> u64 {
         self.append_accepted.load(Ordering::Relaxed)
     }
@@ -205,13 +206,13 @@ impl ContactTimes {
         self.votes_requested.fetch_max(at, Ordering::Relaxed);
     }
 
-    /// When this node last heard from a quorum or a leader, or may have by an election.
+    /// When this node last heard from a quorum or a leader, or requested votes that may have elected it.
     pub fn last_quorum_contact(&self) -> u64 {
         self.leader_heard_at().max(self.votes_requested.load(Ordering::Relaxed))
     }
 
-    /// Appends count as quorum rounds: moves the last round on, if there was one in this term already. The first round
-    /// of each term has to be asked for, since what was committed before has to be known.
+    /// Counts acknowledged appends as a quorum round, but only if this term has already had a round. The first round of
+    /// each term must be explicit, because the leader has to learn what was committed before its term.
     fn note_append_round(&self, term: u64, me: u64, members: &RaftMembers) {
         if self.quorum_acked_at(term).is_some()
             && let Some(at) = self.acks.quorum_time(term, me, &members.voter_sets)
@@ -246,44 +247,48 @@ fn raft_role(metrics: &RaftMetrics<TypeConfig>) -> RaftRole {
 pub struct MembersCache(Option<(Arc<StoredMembership>, Arc<RaftMembers>)>);
 
 impl MembersCache {
-    fn get_or_build(&mut self, now: &Arc<StoredMembership>) -> Arc<RaftMembers> {
+    fn get_or_build(&mut self, membership: &Arc<StoredMembership>) -> Arc<RaftMembers> {
         if let Some((from, members)) = &self.0
-            && Arc::ptr_eq(from, now)
+            && Arc::ptr_eq(from, membership)
         {
             return members.clone();
         }
-        let members = Arc::new(RaftMembers::from_membership(now));
-        self.0 = Some((now.clone(), members.clone()));
+        let members = Arc::new(RaftMembers::from_membership(membership));
+        self.0 = Some((membership.clone(), members.clone()));
         members
     }
 }
 
-/// The status, put together from the library's metrics and the contact times. Metrics change with every heartbeat,
-/// members seldom: the `known` members are shared while they are the same.
+/// Builds the status from openraft's metrics and the contact times. The metrics change with every heartbeat but the
+/// members rarely do, so `members_cache` shares them between statuses.
 pub fn build_status(
     metrics: &RaftMetrics<TypeConfig>,
-    marks: &ContactTimes,
-    known: &mut MembersCache,
+    contact_times: &ContactTimes,
+    members_cache: &mut MembersCache,
 ) -> RaftStatus {
     let role = raft_role(metrics);
     let leading = role == RaftRole::Leader;
-    let members = known.get_or_build(&metrics.membership_config);
+    let members = members_cache.get_or_build(&metrics.membership_config);
     if leading {
-        marks.note_append_round(metrics.current_term, metrics.id, &members);
+        contact_times.note_append_round(metrics.current_term, metrics.id, &members);
     }
     let last_log = metrics.last_log_index.unwrap_or(0);
     let lag = metrics.replication.iter().flatten().map(|(id, matched)| {
         let matched = matched.as_ref().map_or(0, |id| id.index);
         (*id, last_log.saturating_sub(matched))
     });
-    let heard = marks.leader_heard_at();
+    let heard = contact_times.leader_heard_at();
     RaftStatus {
         id: metrics.id,
         role,
         term: metrics.current_term,
-        leader: metrics.current_leader,
+        leader: metrics.current_leader.filter(|_| role != RaftRole::Stopped),
         leader_heard: (heard > 0).then_some(BootMs(heard)),
-        quorum_acked: if leading { marks.quorum_acked_at(metrics.current_term).map(BootMs) } else { None },
+        quorum_acked: if leading {
+            contact_times.quorum_acked_at(metrics.current_term).map(BootMs)
+        } else {
+            None
+        },
         last_log,
         committed: metrics.local_committed.index().unwrap_or(0),
         applied: metrics.last_applied.index().unwrap_or(0),
@@ -296,37 +301,38 @@ pub fn build_status(
     }
 }
 
-/// Publishes every change until raft has ended or nobody listens.
+/// Publishes every change of the status until Raft stops.
 pub async fn publish_changes(
     raft: Raft,
-    marks: Arc<ContactTimes>,
-    to: watch::Sender<RaftStatus>,
-    standing: watch::Sender<RaftStanding>,
-    round: Arc<tokio::sync::Notify>,
+    contact_times: Arc<ContactTimes>,
+    status_sender: watch::Sender<RaftStatus>,
+    standing_sender: watch::Sender<RaftStanding>,
+    quorum_rounds: Arc<tokio::sync::Notify>,
 ) {
     let mut metrics = raft.metrics();
-    let mut known = MembersCache::default();
+    let mut members_cache = MembersCache::default();
     loop {
-        let status = build_status(&metrics.borrow_watched(), &marks, &mut known);
+        let status = build_status(&metrics.borrow_watched(), &contact_times, &mut members_cache);
         let stopped = status.stopped.is_some();
-        let now = RaftStanding::from_status(&status);
-        to.send_if_modified(|last| {
+        let current = RaftStanding::from_status(&status);
+        status_sender.send_if_modified(|last| {
             let changed = *last != status;
             *last = status;
             changed
         });
-        // After the status: whoever is woken by the one reads the other.
-        standing.send_if_modified(|last| {
-            let changed = *last != now;
-            *last = now;
+        // Publish this after the full status, because a task woken by this channel then reads the full status.
+        standing_sender.send_if_modified(|last| {
+            let changed = *last != current;
+            *last = current;
             changed
         });
         if stopped {
-            return;
+            // Keep the channels open: the node runs on without Raft, and its loops would take their end for a shutdown.
+            return std::future::pending().await;
         }
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() { return },
-            () = round.notified() => {}
+            () = quorum_rounds.notified() => {}
         }
     }
 }

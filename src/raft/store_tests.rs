@@ -6,17 +6,18 @@ use std::sync::atomic::AtomicU64;
 use bytes::Bytes;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
+use quorate_host::ports::{SnapshotJob, StateMachine};
 
 use super::codec::IdentityV1;
 use super::snapshots::SnapshotFiles;
 use super::types::TypeConfig;
-use crate::ports::{SnapshotJob, StateMachine};
-use crate::raft::state_machine::StateMachineAdapter;
-use crate::raft::storage::log_backend::{LogBackend, LogChange, RaftStorageError, StoredValue};
-use crate::raft::storage::log_store;
-use crate::raft::storage::log_store::LogStore;
-use crate::raft::storage::sled_backend::SledBackend;
-use crate::raft::storage::sled_tree::{SledTree, open_when_unlocked};
+use crate::state_machine::StateMachineAdapter;
+use crate::storage::log_backend::{JournalPosition, LogBackend, LogChange, RaftStorageError, StoredValue};
+use crate::storage::log_store;
+use crate::storage::log_store::LogStore;
+use crate::storage::sled_backend::SledBackend;
+use crate::storage::sled_db::SledDb;
+use crate::storage::sled_tree::SledTree;
 
 /// Keeps every proposal.
 #[derive(Default)]
@@ -215,9 +216,12 @@ fn reads_are_whole_while_the_journal_is_moved_again_and_again() {
 
 /// Changes the tree without the store's knowledge.
 fn tamper(dir: &std::path::Path, change: impl FnOnce(&sled::Db)) {
-    let db = open_when_unlocked(dir).unwrap();
-    change(&db);
-    db.flush().unwrap();
+    let db = SledDb::open(&dir.join("log")).unwrap();
+    let changed = db.call("change the log", |db| {
+        change(db);
+        db.flush()
+    });
+    changed.unwrap();
 }
 
 fn key(index: u64) -> Vec<u8> {
@@ -333,7 +337,112 @@ fn a_damaged_snapshot_is_an_error_and_an_interrupted_one_is_removed() {
     bytes[last] ^= 1;
     std::fs::write(&path, bytes).unwrap();
     let error = files.load_newest().unwrap_err().to_string();
-    assert!(error.contains("00000000000000000017.snapshot is damaged"), "{error}");
+    assert!(error.contains("00000000000000000017.snapshot: the snapshot is damaged"), "{error}");
+}
+
+fn snapshot_at(index: u64) -> super::types::SnapshotMeta {
+    let last_log_id = Some(super::types::LogId::new_term_index(4, index));
+    super::types::SnapshotMeta { last_log_id, ..Default::default() }
+}
+
+#[test]
+fn a_slow_snapshot_does_not_remove_a_newer_one_and_a_missing_one_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = SnapshotFiles::open(dir.path()).unwrap();
+    files.save(&snapshot_at(508), b"from the leader").unwrap();
+    files.save(&snapshot_at(105), b"own").unwrap();
+    assert_eq!(files.load_newest().unwrap().unwrap().0, snapshot_at(508));
+    std::thread::scope(|scope| {
+        for first in [500, 500, 505] {
+            let files = &files;
+            scope.spawn(move || {
+                for index in first..first + 10 {
+                    files.save(&snapshot_at(index), b"state").unwrap();
+                    assert!(
+                        files.load_newest().unwrap().unwrap().0.last_log_id.unwrap().index >= index.max(508)
+                    );
+                }
+            });
+        }
+    });
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    files.check_covers(Some(514)).unwrap();
+    let error = files.check_covers(Some(515)).unwrap_err().to_string();
+    assert!(error.contains("up to entry 515 is missing") && error.contains("snapshot restore"), "{error}");
+}
+
+fn vote(term: &'static str) -> LogChange {
+    LogChange::Set(StoredValue::Vote, Bytes::from_static(term.as_bytes()))
+}
+
+/// A power loss can keep a later page of the first record in a reused file, and lose the first page.
+#[test]
+fn a_half_overwritten_journal_brings_back_no_vote_even_if_an_older_release_wrote_it() {
+    for is_older_release in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |dir: &std::path::Path| SledBackend::open_with_segments(dir, 16 * 1024).unwrap();
+        let disk = open(dir.path());
+        let put = |index| LogChange::Put(index, record(index, 9_000));
+        for change in [vote("term 1"), put(0), vote("term 3"), put(1), put(2), put(3)] {
+            disk.write_changes(&[change], true).unwrap();
+        }
+        disk.read_stored().unwrap();
+        let copy = crashed(dir.path());
+        for name in ["journal.0", "journal.1"] {
+            let mut bytes = std::fs::read(copy.path().join(name)).unwrap();
+            if bytes.windows(6).any(|window| window == b"term 1") {
+                bytes[4_096..8_192].fill(7);
+                std::fs::write(copy.path().join(name), bytes).unwrap();
+            }
+        }
+        if is_older_release {
+            tamper(copy.path(), |db| drop(db.remove("moved").unwrap().unwrap()));
+            let mark = std::fs::read(copy.path().join("mark")).unwrap();
+            std::fs::write(copy.path().join("mark"), &mark[..24]).unwrap();
+        }
+        let stored = open(copy.path()).read_stored().unwrap();
+        assert_eq!(
+            (stored.values[&StoredValue::Vote].as_ref(), stored.range),
+            (&b"term 3"[..], Some((0, 3)))
+        );
+    }
+}
+
+#[test]
+fn an_intact_record_that_was_replaced_and_came_back_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    fill(dir.path(), 0..5, 100);
+    let mut replaced = None;
+    tamper(dir.path(), |db| replaced = db.get(key(4)).unwrap());
+    let replacement = [LogChange::Truncate(4), LogChange::Put(4, record(44, 50))];
+    SledBackend::open(dir.path()).unwrap().write_changes(&replacement, true).unwrap();
+    tamper(dir.path(), |db| drop(db.insert(key(4), replaced.unwrap()).unwrap()));
+    for _ in 0..2 {
+        let error = SledBackend::open(dir.path()).err().unwrap().to_string();
+        assert!(error.contains("log/db: it holds other entries than were written"), "{error}");
+    }
+}
+
+#[test]
+fn a_rebuild_that_was_interrupted_between_its_renames_leaves_the_old_log_in_use() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("raft");
+    for (name, entries) in [("raft.before-epoch-9", 2), ("raft.before-epoch-10", 5), ("raft.new", 1)] {
+        fill(&root.path().join(name), 0..entries, 10);
+    }
+    let draft = SnapshotFiles::open(&root.path().join("raft.new/snapshots")).unwrap();
+    draft.save(&snapshot_at(5), b"state").unwrap();
+    crate::log_folder::check_log_exists(&dir).unwrap();
+    assert_eq!(SledBackend::open(&dir).unwrap().read_stored().unwrap().range, Some((0, 4)));
+    // This draft is of a rebuild that was interrupted before its renames.
+    fill(&root.path().join("raft.new"), 0..1, 10);
+    let draft = SnapshotFiles::open(&root.path().join("raft.new/snapshots")).unwrap();
+    draft.save(&snapshot_at(5), b"state").unwrap();
+    crate::log_folder::check_log_exists(&dir).unwrap();
+    // The draft is gone, so a log that is removed later is not replaced by an older one.
+    std::fs::remove_dir_all(&dir).unwrap();
+    let error = crate::log_folder::check_log_exists(&dir).unwrap_err().to_string();
+    assert!(error.contains("raft/log/db: the file is missing or empty"), "{error}");
 }
 
 /// sled frees a replaced page no sooner than with later batches: one that holds too much leaves all of it behind.
@@ -341,15 +450,16 @@ fn a_damaged_snapshot_is_an_error_and_an_interrupted_one_is_removed() {
 fn moving_small_records_into_the_tree_for_long_keeps_no_more_than_a_little_memory() {
     let dir = tempfile::tempdir().unwrap();
     let tree = SledTree::open(dir.path()).unwrap();
-    let resident = || crate::host::resident_kib(std::process::id()).unwrap() / 1024;
+    let resident = || quorate_host::system::resident_kib(std::process::id()).unwrap() / 1024;
     let part = |number: u64| -> Vec<LogChange> {
         (number * 4_000..(number + 1) * 4_000)
             .map(|index| LogChange::Put(index, record(index, 200)))
             .collect()
     };
-    tree.write_changes(&part(0)).unwrap();
+    let anywhere = JournalPosition::default();
+    tree.write_changes(&part(0), anywhere, anywhere).unwrap();
     let before = resident();
-    (1..6).for_each(|number| tree.write_changes(&part(number)).unwrap());
+    (1..6).for_each(|number| tree.write_changes(&part(number), anywhere, anywhere).unwrap());
     let after = resident();
     assert!(after < before + 32, "from {before} to {after} MiB");
 }

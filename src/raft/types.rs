@@ -1,10 +1,10 @@
-//! The types that the raft library works with. Nothing here is ever serialised: see `codec` for that.
+//! The types that openraft is instantiated with. They are never serialised directly; see `codec`.
 
 use std::fmt;
 
 use bytes::Bytes;
 use openraft::alias;
-use quorate_core::ids::Endpoint;
+use quorate_model::ids::Endpoint;
 
 /// One log entry's worth of proposals.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,7 +21,7 @@ impl fmt::Display for Proposals {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProposalAnswers(pub Vec<Bytes>);
 
-/// What membership knows of a node: where it is reached.
+/// The data that the membership stores for a node: its addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberEndpoints {
     /// Tried in this order.
@@ -48,10 +48,10 @@ pub type LogEntry = alias::EntryOf<TypeConfig>;
 pub type RaftPayload = openraft::EntryPayload<Proposals, u64, MemberEndpoints>;
 /// Voters and learners.
 pub type Membership = openraft::Membership<u64, MemberEndpoints>;
-/// Voters and learners, and the entry that made them so.
+/// Voters and learners, with the id of the log entry that set them.
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 /// What a snapshot covers.
 pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub type Snapshot = alias::SnapshotOf<TypeConfig, Bytes>;
-/// The library's handle.
-pub type Raft = openraft::Raft<TypeConfig, crate::raft::state_machine::StateMachineAdapter>;
+/// openraft's handle.
+pub type Raft = openraft::Raft<TypeConfig, crate::state_machine::StateMachineAdapter>;

@@ -1,5 +1,8 @@
-//! Raft's log over a [`LogBackend`]: one thread writes, taking everything that waits as one group with
-//! one sync; recent entries stay in memory, so that followers are served without reading the disk.
+//! Raft's log on top of a [`LogBackend`]. One thread writes all queued jobs as a group with a single sync. Recent
+//! entries stay in memory, so that followers are served without reading the disk.
+//!
+//! Raft loses committed entries if a node acknowledges data that a power loss can still erase. So appends, votes and
+//! truncations are reported as complete only after their group is synced, and a failed write fails the whole group.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -15,17 +18,17 @@ use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
 use tokio::sync::oneshot;
 
-use crate::raft::codec::{EntryV1, IdentityV1, LogIdV1, VoteV1, WireFormat, from_log_id_v1, to_log_id_v1};
-use crate::raft::storage::log_backend::{LogBackend, LogChange, RaftStorageError, StoredValue};
-use crate::raft::types::{LogEntry, LogId, RaftVote, TypeConfig};
+use crate::codec::{EntryV1, IdentityV1, LogIdV1, VoteV1, WireFormat, from_log_id_v1, to_log_id_v1};
+use crate::storage::log_backend::{LogBackend, LogChange, RaftStorageError, StoredValue};
+use crate::types::{LogEntry, LogId, RaftVote, TypeConfig};
 
-/// Entries kept in memory once they are on disk.
+/// How many bytes of entries stay cached in memory after they are on disk.
 const CACHE_BYTES: usize = 4 * 1024 * 1024;
-/// How much one read gives at most; more than one entry is never needed.
+/// The maximum size of one read. A read still returns at least one entry, however large.
 const READ_BYTES: usize = 512 * 1024;
-/// Records removed from the front between two groups.
+/// How many records are purged between two write groups.
 const PURGE_STEP: u64 = 8;
-/// How much one group takes at most.
+/// A write group takes no further jobs once it has reached this size.
 const GROUP_BYTES: usize = 1024 * 1024;
 
 type LogReply = oneshot::Sender<io::Result<()>>;
@@ -36,7 +39,7 @@ enum LogJob {
     Purge(PurgeBacklog),
 }
 
-/// Removals from the log's front that are made a little at a time, so that appends never wait for them.
+/// A purge that is carried out in small steps, so that it never holds up appends for long.
 struct PurgeBacklog {
     next: u64,
     upto: u64,
@@ -59,24 +62,24 @@ struct LogShared {
 struct LogMemory {
     recent: VecDeque<(LogEntry, usize)>,
     recent_bytes: usize,
-    /// Index after the last one on disk.
+    /// The index after the last entry on disk.
     flushed: u64,
     last: Option<LogId>,
     purged: Option<LogId>,
     vote: Option<RaftVote>,
     committed: Option<LogId>,
-    /// The committed position last given to the log thread.
+    /// The committed position last sent to the log thread.
     queued_committed: Option<LogId>,
 }
 
-/// Ends the log thread when the last [`LogStore`] is gone, and waits for it.
+/// A handle for joining the log thread, which exits when the last [`LogStore`] is dropped.
 pub struct LogThread(Option<JoinHandle<()>>);
 
 impl LogThread {
     /// Waits until everything is written and the folder is free again.
     pub fn join(mut self) {
         if let Some(thread) = self.0.take() {
-            // It ends by itself; a panic in it was already seen as failed writes.
+            // The thread exits by itself. A panic in it has already surfaced as failed writes.
             drop(thread.join());
         }
     }
@@ -88,10 +91,10 @@ pub fn open(
     dir: &std::path::Path,
     identity: &IdentityV1,
 ) -> Result<(LogStore, LogThread), RaftStorageError> {
-    let held = disk.read_stored()?;
+    let stored = disk.read_stored()?;
     let corrupt = |what: String| RaftStorageError::Corrupt { dir: dir.to_owned(), what };
-    match held.values.get(&StoredValue::Identity) {
-        None if held.range.is_none() && held.values.is_empty() => {
+    match stored.values.get(&StoredValue::Identity) {
+        None if stored.range.is_none() && stored.values.is_empty() => {
             disk.write_changes(&[LogChange::Set(StoredValue::Identity, identity.encode())], true)?;
         }
         None => return Err(corrupt("its identity is gone".to_owned())),
@@ -99,23 +102,25 @@ pub fn open(
             let found = IdentityV1::decode(bytes).map_err(|error| corrupt(error.to_string()))?;
             if &found != identity {
                 let name = |id: &IdentityV1| format!("node {} of cluster {}", id.node, id.cluster);
-                let (found, wanted) = (name(&found), name(identity));
+                let found = name(&found);
+                let wanted = name(identity);
                 return Err(RaftStorageError::Foreign { dir: dir.to_owned(), found, wanted });
             }
         }
     }
-    let place = |slot| match held.values.get(&slot) {
+    let read_position = |key| match stored.values.get(&key) {
         None => Ok(None),
         Some(bytes) => {
             <Option<LogIdV1>>::decode(bytes).map(from_log_id_v1).map_err(|e| corrupt(e.to_string()))
         }
     };
-    let (committed, purged) = (place(StoredValue::Committed)?, place(StoredValue::Purged)?);
-    let vote = held.values.get(&StoredValue::Vote).map(|bytes| VoteV1::decode(bytes)).transpose();
-    let last = held.last_record.as_ref().map(|bytes| EntryV1::decode(bytes)).transpose();
+    let committed = read_position(StoredValue::Committed)?;
+    let purged = read_position(StoredValue::Purged)?;
+    let vote = stored.values.get(&StoredValue::Vote).map(|bytes| VoteV1::decode(bytes)).transpose();
+    let last = stored.last_record.as_ref().map(|bytes| EntryV1::decode(bytes)).transpose();
     let last = last.map_err(|error| corrupt(error.to_string()))?.map(|entry| LogId::from(entry.id));
     let memory = LogMemory {
-        flushed: held.range.map_or(0, |(_, last)| last + 1),
+        flushed: stored.range.map_or(0, |(_, last)| last + 1),
         last: last.or(purged),
         purged,
         vote: vote.map_err(|error| corrupt(error.to_string()))?.map(RaftVote::from),
@@ -125,20 +130,16 @@ pub fn open(
     };
     let shared = Arc::new(LogShared { backend: disk, memory: Mutex::new(memory) });
     let (jobs, inbox) = channel();
-    let behind = shared.clone();
+    let thread_shared = shared.clone();
     let thread = std::thread::Builder::new()
         .name("raft-log".to_owned())
-        .spawn(move || run_log_thread(&behind, &inbox))
-        .map_err(|error| RaftStorageError::Failed {
-            dir: dir.to_owned(),
-            action: "start the log thread",
-            reason: error.to_string(),
-        })?;
+        .spawn(move || run_log_thread(&thread_shared, &inbox))
+        .map_err(|error| RaftStorageError::from_io(dir, "start the log thread", &error))?;
     Ok((LogStore { shared, jobs }, LogThread(Some(thread))))
 }
 
-/// The log thread: takes all that waits, writes it as one group, tells everyone; removes a little
-/// from the front whenever there is something to remove.
+/// The log thread. It takes all queued jobs, writes them as one group and notifies their callers. Between groups, it
+/// purges a few records if a purge is pending.
 fn run_log_thread(shared: &LogShared, inbox: &Receiver<LogJob>) {
     let mut backlog: Option<PurgeBacklog> = None;
     loop {
@@ -165,8 +166,8 @@ fn run_log_thread(shared: &LogShared, inbox: &Receiver<LogJob>) {
 }
 
 impl PurgeBacklog {
-    /// Removes the next few records; gives what is left to do. A failure is left to the next start,
-    /// which finds more records than it needs.
+    /// Purges the next few records and returns the remaining backlog. A failure abandons the purge, and fails the next
+    /// append too.
     fn purge_some(self, shared: &LogShared) -> Option<Self> {
         let upto = self.upto.min(self.next + PURGE_STEP - 1);
         let changes = [LogChange::Purge(upto), LogChange::Set(StoredValue::Purged, self.purged.clone())];
@@ -206,7 +207,7 @@ impl WriteGroup {
             LogJob::Change { changes, durable, done } => {
                 for change in &changes {
                     if matches!(change, LogChange::Purge(_)) {
-                        // The whole log goes, and with it whatever was still to be removed.
+                        // This purge removes the whole log, including the records in the backlog.
                         *backlog = None;
                     }
                     if let LogChange::Truncate(from) = change {
@@ -235,7 +236,7 @@ impl WriteGroup {
             done.io_completed(outcome());
         }
         for done in self.change_replies {
-            // Whoever no longer waits needs no answer.
+            // The caller may have stopped waiting.
             drop(done.send(outcome()));
         }
     }
@@ -351,6 +352,11 @@ impl LogShared {
 }
 
 impl LogStore {
+    /// The last index that was removed from the front of the log.
+    pub fn purged_index(&self) -> Option<u64> {
+        self.shared.lock_memory().purged.map(|id| id.index)
+    }
+
     fn send_job(&self, job: LogJob) -> io::Result<()> {
         self.jobs.send(job).map_err(|_| io::Error::other("the log thread has stopped"))
     }
@@ -362,7 +368,7 @@ impl LogStore {
     }
 }
 
-/// Reads the log of one node without being able to write it, nor keeping its thread alive.
+/// A read-only handle on the log. It does not keep the log thread alive.
 #[derive(Clone)]
 pub struct LogReader(Arc<LogShared>);
 
@@ -374,12 +380,12 @@ impl RaftLogReader<TypeConfig> for LogReader {
         let (mut first, end) = index_bounds(&range);
         let mut entries = Vec::new();
         loop {
-            let some = self.0.read_entries(first, end, READ_BYTES)?;
-            match some.last() {
+            let batch = self.0.read_entries(first, end, READ_BYTES)?;
+            match batch.last() {
                 None => return Ok(entries),
                 Some(last) => first = last.log_id.index + 1,
             }
-            entries.extend(some);
+            entries.extend(batch);
         }
     }
 
@@ -396,9 +402,9 @@ impl RaftLogReader<TypeConfig> for LogReader {
             if ready.is_empty() && first < end {
                 match log.read_entries(first, end, READ_BYTES) {
                     Err(error) => return Some((Err(error), (log, end, end, ready))),
-                    Ok(some) => {
-                        first = some.last().map_or(end, |last| last.log_id.index + 1);
-                        ready.extend(some);
+                    Ok(batch) => {
+                        first = batch.last().map_or(end, |last| last.log_id.index + 1);
+                        ready.extend(batch);
                     }
                 }
             }
@@ -449,7 +455,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Written with the next entries: an older value only means that more is applied again after a start.
+    /// The value is persisted with the next append. After a crash, an older value only means that fewer entries are
+    /// applied at startup, and the rest once the commit index is known again.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.shared.lock_memory().committed = committed;
         Ok(())
@@ -465,7 +472,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let mut changes = Vec::new();
-        let (mut total, mut upto) = (0, 0);
+        let mut total = 0;
+        let mut upto = 0;
         {
             let mut memory = self.shared.lock_memory();
             for entry in entries {
@@ -507,7 +515,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if upto.index + 1 < end {
             return self.send_job(LogJob::Purge(PurgeBacklog { next, upto: upto.index, purged }));
         }
-        // A snapshot has overtaken the log: what follows it must not follow a gap.
+        // A snapshot covers the whole log. Purge durably now, so that the next entries do not follow a gap.
         self.write_changes(
             vec![LogChange::Purge(upto.index), LogChange::Set(StoredValue::Purged, purged)],
             true,

@@ -1,17 +1,18 @@
-//! The newest part of the log in memory: what is in the write-ahead log but not yet in the tree. Knows neither.
+//! The newest part of the log, in memory: changes that are in the write-ahead log but not yet in the tree. This module
+//! accesses neither of them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use crate::raft::storage::log_backend::{LogChange, StoredValue};
+use crate::storage::log_backend::LogChange;
 
-/// Changes in their order, and the records that they leave.
+/// A sequence of changes, and the records that result from them.
 #[derive(Debug)]
 struct MemTablePart {
     changes: Vec<LogChange>,
-    /// The lowest index that was written or cut here: from it on, what is older does not count.
+    /// The lowest index that this part wrote or truncated. From this index on, the part overrides older data.
     floor: u64,
     records: BTreeMap<u64, Bytes>,
 }
@@ -38,7 +39,7 @@ impl MemTablePart {
     }
 }
 
-/// One part for each file of the write-ahead log: the last is being written, those before it are on their way to the
+/// One part for each file of the write-ahead log. The last part is being written; earlier parts are being moved to the
 /// tree.
 #[derive(Debug)]
 pub struct MemTable(VecDeque<MemTablePart>);
@@ -55,14 +56,13 @@ impl MemTable {
         changes.iter().for_each(|change| last.add_change(change));
     }
 
-    /// Begins a new part; gives the changes of the one before it for the tree, or nothing if it is empty.
+    /// Starts a new part and returns the previous part's changes, to be written to the tree. If the current part is
+    /// empty, does nothing and returns `None`.
     pub fn start_part(&mut self) -> Option<Vec<LogChange>> {
-        let changes = self.0.back().map(|part| &part.changes).filter(|changes| !changes.is_empty())?;
-        // Set with almost every entry: only the last value counts.
-        let committed = |change: &LogChange| matches!(change, LogChange::Set(StoredValue::Committed, _));
-        let last = changes.iter().rposition(committed);
-        let kept = changes.iter().enumerate().filter(|(at, change)| Some(*at) == last || !committed(change));
-        let changes = kept.map(|(_, change)| change.clone()).collect();
+        let changes = std::mem::take(&mut self.0.back_mut()?.changes);
+        if changes.is_empty() {
+            return None;
+        }
         self.0.push_back(MemTablePart::new());
         Some(changes)
     }
@@ -72,7 +72,7 @@ impl MemTable {
         self.0.pop_front();
     }
 
-    /// How many parts are not yet in the tree, beside the one being written.
+    /// The number of parts waiting to be moved to the tree, not counting the part being written.
     pub fn parts_to_move(&self) -> usize {
         self.0.len().saturating_sub(1)
     }
@@ -86,9 +86,10 @@ impl MemTable {
     pub fn records_in(&self, wanted: RangeInclusive<u64>) -> Vec<Bytes> {
         let mut found = Vec::new();
         let mut end = u64::MAX;
-        // From the newest part to the oldest; each covers what no newer one does.
+        // From the newest part to the oldest. Each part supplies only the indices that no newer part covers.
         for part in self.0.iter().rev() {
-            let (first, last) = (*wanted.start().max(&part.floor), *wanted.end().min(&end.saturating_sub(1)));
+            let first = *wanted.start().max(&part.floor);
+            let last = *wanted.end().min(&end.saturating_sub(1));
             if first <= last {
                 found.push(
                     part.records.range(first..=last).map(|(_, record)| record.clone()).collect::<Vec<_>>(),
@@ -106,23 +107,6 @@ mod tests {
 
     fn put(index: u64, text: &'static str) -> LogChange {
         LogChange::Put(index, Bytes::from_static(text.as_bytes()))
-    }
-
-    #[test]
-    fn of_what_is_committed_only_the_last_word_goes_to_the_tree() {
-        let mut tail = MemTable::new();
-        let set = |slot, text: &'static str| LogChange::Set(slot, Bytes::from_static(text.as_bytes()));
-        let (vote, other) = (set(StoredValue::Vote, "v"), set(StoredValue::Vote, "w"));
-        let committed = |text| set(StoredValue::Committed, text);
-        tail.add_changes(&[
-            committed("1"),
-            vote.clone(),
-            put(2, "b"),
-            committed("2"),
-            other.clone(),
-            put(3, "c"),
-        ]);
-        assert_eq!(tail.start_part(), Some(vec![vote, put(2, "b"), committed("2"), other, put(3, "c")]));
     }
 
     #[test]

@@ -1,5 +1,14 @@
-//! The log store: a group is one record of the write-ahead log and one sync of blocks that exist already. A thread of
-//! its own moves what has gathered into the tree, many groups with one sync. Does not know raft's types.
+//! The log store. Writing a group takes one write-ahead log record and one sync of preallocated blocks. A background
+//! thread moves the accumulated changes into the tree, many groups per sync. Independent of Raft's types.
+//!
+//! No acknowledged write is lost silently:
+//!
+//! - A write-ahead log file is reused only after the tree has durably stored its changes.
+//! - After a crash, `open` replays what the tree lacks of the write-ahead log, and clears the log only afterwards.
+//! - If the disk loses synced data, the log ends before the sync marker and `open` fails. The marker is raised without
+//!   its own sync, so after a power loss it may not cover the newest writes.
+//! - After a failed write, sync or move to the tree, all later writes fail too. A later sync could succeed without the
+//!   data of the failed one, and acknowledge records behind a hole.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,19 +18,14 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 
-use crate::raft::storage::log_backend::{LogBackend, LogChange, RaftStorageError, StoredLog};
-use crate::raft::storage::memtable::MemTable;
-use crate::raft::storage::sled_tree::SledTree;
-use crate::raft::storage::sync_marker::{SyncMarker, SyncMarkerFile};
-use crate::raft::storage::write_ahead_log::WriteAheadLog;
+use crate::storage::journal_replay::{encode_changes, replay_journal};
+use crate::storage::log_backend::{JournalPosition, LogBackend, LogChange, RaftStorageError, StoredLog};
+use crate::storage::memtable::MemTable;
+use crate::storage::sled_tree::SledTree;
+use crate::storage::sync_marker::{SyncMarker, SyncMarkerFile};
+use crate::storage::write_ahead_log::{SEGMENT_BYTES, WriteAheadLog};
 
-/// The version of the form in which changes are written to the write-ahead log.
-const RECORD_VERSION: u8 = 1;
-
-/// How much a start moves from the write-ahead log to the tree at once.
-const MOVE_BATCH_BYTES: usize = 512 * 1024;
-
-/// A [`LogBackend`] in a folder: the tree, the write-ahead log before it, and a marker of how far both were synced.
+/// A [`LogBackend`] in a directory: the tree, the write-ahead log in front of it, and the sync marker.
 pub struct SledBackend {
     shared: Arc<SledShared>,
     writer: Mutex<EntryWriter>,
@@ -38,83 +42,88 @@ struct SledShared {
 
 struct MoverState {
     mem_table: MemTable,
-    /// Why nothing is moved any more.
-    failed: Option<String>,
+    /// The first error of the writer or of the mover thread.
+    failed: Option<RaftStorageError>,
 }
 
 struct EntryWriter {
     wal: WriteAheadLog,
     marker_file: SyncMarkerFile,
-    /// The marker as the file has it.
+    /// The marker as stored in the file.
     synced: SyncMarker,
     /// The marker as it will be after the next sync.
     latest: SyncMarker,
-    /// Parts to be moved; dropped to end the thread that moves them.
-    mover_queue: Option<Sender<Vec<LogChange>>>,
+    /// Parts to be moved. Dropping this sender stops the mover thread.
+    mover_queue: Option<Sender<Part>>,
 }
 
+/// A generation of the write-ahead log, and all its changes.
+type Part = (u64, Vec<LogChange>);
+
 impl SledBackend {
-    /// Opens or makes the store in `dir`. Moves what the write-ahead log holds into the tree, cuts off an end that was
-    /// never acknowledged, and refuses any other damage.
+    /// Opens or creates the store in `dir`. Moves the contents of the write-ahead log into the tree, truncates a torn
+    /// tail that was never acknowledged, and fails on any other corruption.
     pub fn open(dir: &Path) -> Result<Self, RaftStorageError> {
-        let failed = |action: &'static str| {
-            move |error: io::Error| RaftStorageError::Failed {
-                dir: dir.to_owned(),
-                action,
-                reason: error.to_string(),
-            }
-        };
+        Self::open_with_segments(dir, SEGMENT_BYTES)
+    }
+
+    /// Like [`Self::open`], with write-ahead log files of this size. A store must always be opened with the same size.
+    pub fn open_with_segments(dir: &Path, segment_bytes: u64) -> Result<Self, RaftStorageError> {
+        let failed = |action| move |error: io::Error| RaftStorageError::from_io(dir, action, &error);
         let tree = SledTree::open(dir)?;
-        let (mark_file, mark) = SyncMarkerFile::open(&dir.join("mark")).map_err(failed("open the mark"))?;
-        let (mut journal, found) = WriteAheadLog::open(dir).map_err(failed("open the journal"))?;
-        if found.torn {
-            tracing::warn!(dir = %dir.display(), "cut off the torn end of the log; it was never acknowledged");
-        }
-        move_recovered(dir, &tree, found.records)?;
-        tree.check_log(mark)?;
-        journal.clear().map_err(failed("write the journal"))?;
-        let latest = SyncMarker { vote_count: tree.count_votes(), ..mark };
-        let tail = Mutex::new(MoverState { mem_table: MemTable::new(), failed: None });
-        let shared =
-            Arc::new(SledShared { dir: dir.to_owned(), tree, mover_state: tail, moved: Condvar::new() });
+        let (marker_file, marker) =
+            SyncMarkerFile::open(&dir.join("mark")).map_err(failed("open the mark"))?;
+        let (mut wal, segments) =
+            WriteAheadLog::open(dir, segment_bytes).map_err(failed("open the journal"))?;
+        let synced_end = replay_journal(dir, &tree, segments, &marker_file, marker)?;
+        wal.skip_past(tree.position().generation);
+        // Clearing takes two generations. The tree is written first, so that it never needs what was cleared.
+        let position = JournalPosition::start_of(wal.generation() + 2);
+        tree.write_changes(&[], position, position)?;
+        wal.clear(&encode_changes(&[])).map_err(failed("write the journal"))?;
+        let marker = SyncMarker { synced_end, vote_count: tree.count_votes(), position: Some(position) };
+        marker_file.write_marker(marker, true).map_err(failed("write the mark"))?;
+        let mover_state = Mutex::new(MoverState { mem_table: MemTable::new(), failed: None });
+        let shared = Arc::new(SledShared { dir: dir.to_owned(), tree, mover_state, moved: Condvar::new() });
         let (parts, inbox) = channel();
-        let behind = shared.clone();
+        let thread_shared = shared.clone();
         let mover = std::thread::Builder::new()
             .name("raft-move".to_owned())
-            .spawn(move || behind.move_parts(&inbox))
+            .spawn(move || thread_shared.move_parts(&inbox))
             .map_err(failed("start a thread"))?;
-        let writer = EntryWriter {
-            wal: journal,
-            marker_file: mark_file,
-            synced: mark,
-            latest,
-            mover_queue: Some(parts),
-        };
+        let writer =
+            EntryWriter { wal, marker_file, synced: marker, latest: marker, mover_queue: Some(parts) };
         Ok(Self { shared, writer: Mutex::new(writer), mover: Some(mover) })
     }
 
-    fn failed_error(&self, action: &'static str, error: impl ToString) -> RaftStorageError {
-        RaftStorageError::Failed { dir: self.shared.dir.clone(), action, reason: error.to_string() }
+    /// Records a failed write, so that no later one is acknowledged.
+    fn stop_writing(&self, action: &'static str, error: &io::Error) -> RaftStorageError {
+        let error = RaftStorageError::from_io(&self.shared.dir, action, error);
+        self.shared.lock_mover_state().failed.get_or_insert(error).clone()
     }
 
     fn lock_writer(&self) -> MutexGuard<'_, EntryWriter> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Goes on in the other file of the write-ahead log as soon as the tree has what that file holds.
+    /// Switches to the other write-ahead log file, once the tree contains everything in that file.
     fn switch_file(&self, writer: &mut EntryWriter) -> Result<(), RaftStorageError> {
-        // What is moved must be durable in the write-ahead log first: half of it in the tree alone would not be the
-        // log.
-        writer.wal.sync().map_err(|error| self.failed_error("sync the journal", error))?;
-        let mut moving = self.shared.wait_until_moved()?;
-        let Some(part) = moving.mem_table.start_part() else { return Ok(()) };
-        drop(moving);
+        // Sync the changes before moving them. A crash could otherwise leave only some of them in the tree, with no
+        // complete copy to replay.
+        writer.wal.sync().map_err(|error| self.stop_writing("sync the journal", &error))?;
+        let mut state = self.shared.wait_until_moved()?;
+        let Some(part) = state.mem_table.start_part() else { return Ok(()) };
+        drop(state);
+        let part = (writer.wal.generation(), part);
         writer.wal.switch_file();
-        let sent = writer.mover_queue.as_ref().is_some_and(|parts| parts.send(part).is_ok());
-        if sent { Ok(()) } else { Err(self.failed_error("write the log", "its thread has stopped")) }
+        writer.latest.position = Some(JournalPosition::start_of(writer.wal.generation()));
+        if writer.mover_queue.as_ref().is_some_and(|parts| parts.send(part).is_ok()) {
+            return Ok(());
+        }
+        Err(self.stop_writing("write the log", &io::Error::other("its thread has stopped")))
     }
 
-    /// Waits until the tree has everything.
+    /// Waits until every change is in the tree.
     fn flush_to_tree(&self) -> Result<(), RaftStorageError> {
         self.switch_file(&mut self.lock_writer())?;
         self.shared.wait_until_moved().map(drop)
@@ -126,35 +135,33 @@ impl SledShared {
         self.mover_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until only the part being written is not in the tree.
+    /// Waits until every part except the one being written is in the tree.
     fn wait_until_moved(&self) -> Result<MutexGuard<'_, MoverState>, RaftStorageError> {
-        let mut moving = self.lock_mover_state();
-        while moving.mem_table.parts_to_move() > 0 && moving.failed.is_none() {
-            moving = self.moved.wait(moving).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.lock_mover_state();
+        while state.mem_table.parts_to_move() > 0 && state.failed.is_none() {
+            state = self.moved.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        match &moving.failed {
-            None => Ok(moving),
-            Some(reason) => {
-                let (dir, reason) = (self.dir.clone(), reason.clone());
-                Err(RaftStorageError::Failed { dir, action: "write the log", reason })
-            }
+        match &state.failed {
+            None => Ok(state),
+            Some(error) => Err(error.clone()),
         }
     }
 
     /// Moves parts into the tree until there are no more, or one cannot be moved.
-    fn move_parts(&self, parts: &Receiver<Vec<LogChange>>) {
-        for part in parts {
-            let written = self.tree.write_changes(&part);
-            let mut moving = self.lock_mover_state();
+    fn move_parts(&self, parts: &Receiver<Part>) {
+        for (generation, changes) in parts {
+            let [from, to] = [generation, generation + 1].map(JournalPosition::start_of);
+            let written = self.tree.write_changes(&changes, from, to);
+            let mut state = self.lock_mover_state();
             match written {
-                Ok(()) => moving.mem_table.drop_oldest_part(),
+                Ok(()) => state.mem_table.drop_oldest_part(),
                 Err(error) => {
                     tracing::error!(%error, "the journal cannot be moved into the log");
-                    moving.failed = Some(error.to_string());
+                    state.failed.get_or_insert(error);
                 }
             }
-            let failed = moving.failed.is_some();
-            drop(moving);
+            let failed = state.failed.is_some();
+            drop(state);
             self.moved.notify_all();
             if failed {
                 return;
@@ -174,35 +181,35 @@ impl LogBackend for SledBackend {
         if writer.wal.is_full() {
             self.switch_file(&mut writer)?;
         }
-        if let Some(reason) = self.shared.lock_mover_state().failed.clone() {
-            return Err(self.failed_error("write the log", reason));
+        if let Some(error) = self.shared.lock_mover_state().failed.clone() {
+            return Err(error);
         }
         let writer = &mut *writer;
         let (latest, lowest) = writer.latest.after_changes(changes);
         if lowest < writer.synced.synced_end {
             writer.synced.synced_end = lowest;
             let set = writer.marker_file.write_marker(writer.synced, true);
-            set.map_err(|error| self.failed_error("write the mark", error))?;
+            set.map_err(|error| self.stop_writing("write the mark", &error))?;
         }
         writer
             .wal
             .append(&encode_changes(changes))
-            .map_err(|error| self.failed_error("write the journal", error))?;
+            .map_err(|error| self.stop_writing("write the journal", &error))?;
         self.shared.lock_mover_state().mem_table.add_changes(changes);
         writer.latest = latest;
         if durable {
-            writer.wal.sync().map_err(|error| self.failed_error("sync the journal", error))?;
+            writer.wal.sync().map_err(|error| self.stop_writing("sync the journal", &error))?;
             writer.synced = latest;
             let set = writer.marker_file.write_marker(latest, false);
-            set.map_err(|error| self.failed_error("write the mark", error))?;
+            set.map_err(|error| self.stop_writing("write the mark", &error))?;
         }
         Ok(())
     }
 
     fn read_records(&self, first: u64, last: u64, limit: usize) -> Result<Vec<Bytes>, RaftStorageError> {
         let (below, newest) = {
-            let moving = self.shared.lock_mover_state();
-            (moving.mem_table.lowest_index(), moving.mem_table.records_in(first..=last))
+            let state = self.shared.lock_mover_state();
+            (state.mem_table.lowest_index(), state.mem_table.records_in(first..=last))
         };
         let mut records = Vec::new();
         if first < below {
@@ -226,51 +233,19 @@ impl LogBackend for SledBackend {
 }
 
 impl Drop for SledBackend {
-    /// Leaves everything in the tree, so that the next start has nothing to move.
+    /// Flushes everything to the tree, so that the next startup has nothing to replay.
     fn drop(&mut self) {
-        let settled = self.flush_to_tree();
+        let flushed = self.flush_to_tree();
         let writer = self.writer.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if settled.is_ok()
-            && let Err(error) = writer.wal.clear()
+        if flushed.is_ok()
+            && let Err(error) = writer.wal.clear(&encode_changes(&[]))
         {
             tracing::debug!(%error, "the journal is moved again by the next start");
         }
         writer.mover_queue = None;
         if let Some(mover) = self.mover.take() {
-            // What it could not do was said already.
+            // The thread has already logged any failure.
             drop(mover.join());
         }
-    }
-}
-
-/// Moves what the write-ahead log held, a part at a time: all of it at once takes many times its size. A crash in
-/// between does no harm, since the next start begins anew.
-fn move_recovered(dir: &Path, tree: &SledTree, records: Vec<Vec<u8>>) -> Result<(), RaftStorageError> {
-    let (mut changes, mut bytes) = (Vec::new(), 0);
-    for record in records {
-        let what = || "a record of the journal cannot be read".to_owned();
-        let read = decode_changes(&record)
-            .ok_or_else(|| RaftStorageError::Corrupt { dir: dir.to_owned(), what: what() })?;
-        bytes += record.len();
-        changes.extend(read);
-        if bytes > MOVE_BATCH_BYTES {
-            tree.write_changes(&std::mem::take(&mut changes))?;
-            bytes = 0;
-        }
-    }
-    if changes.is_empty() { Ok(()) } else { tree.write_changes(&changes) }
-}
-
-fn encode_changes(changes: &[LogChange]) -> Vec<u8> {
-    // Plain data into memory: this cannot fail. An empty record would be refused as one that cannot be read.
-    postcard::to_extend(changes, vec![RECORD_VERSION]).unwrap_or_default()
-}
-
-/// The changes in a record; `None` if it cannot be read. A record without content has no changes.
-fn decode_changes(record: &[u8]) -> Option<Vec<LogChange>> {
-    match record.split_first() {
-        None => Some(Vec::new()),
-        Some((&RECORD_VERSION, body)) => postcard::from_bytes(body).ok(),
-        Some(_) => None,
     }
 }

@@ -1,122 +1,154 @@
-//! The log as a tree of sled: a record is cut into small pieces, and a write is one sync. Tells a torn end that was
-//! never acknowledged from data that the disk lost. Does not know raft's types, nor who waits for a write.
+//! Stores the log in a sled tree. Each record is split into small pieces, and each write takes one sync. Distinguishes
+//! a torn tail that was never acknowledged from data that the disk lost. Independent of Raft's types.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::file_modes::{OWNER_ONLY, make_folder};
-use crate::raft::storage::log_backend::{LogChange, RaftStorageError, StoredLog, StoredValue};
-use crate::raft::storage::sync_marker::SyncMarker;
+use crate::storage::log_backend::{JournalPosition, LogChange, RaftStorageError, StoredLog, StoredValue};
+use crate::storage::sled_db::SledDb;
+use crate::storage::sync_marker::SyncMarker;
 
-/// Pages hold up to about 18 items; with pieces of this size a page never grows past what sled keeps
-/// in its log file. Larger ones would go to files that it does not sync.
+/// A sled page holds up to about 18 items. With pieces of this size, a page always fits in sled's log file. Larger
+/// pages would go to separate files, which sled does not sync.
 const PIECE_BYTES: usize = 6 * 1024;
-/// Version byte and checksum before a record's bytes, and its length after them.
+/// The header before a record's bytes: version byte, checksum and length.
 const HEADER_BYTES: usize = 1 + 8 + 4;
 const RECORD_VERSION: u8 = 1;
-const CACHE_BYTES: u64 = 4 * 1024 * 1024;
-/// Items of one batch, beside its last record. sled frees no page that was replaced, ten times the size of what is
-/// written, before the batch in which that happened is through, and then a few pages with each further batch: few large
-/// batches leave more behind than they free, without end.
+/// The maximum number of items in a batch, not counting its last record. The pages that a write replaces take ten times
+/// the written size. sled frees none of them until the batch completes, and then only a few with each later batch. A
+/// few large batches would therefore leave more garbage than they free, without bound.
 const BATCH_ITEMS: usize = 64;
 
-/// How long a folder may still be locked that nobody uses any more.
-const UNLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The key of the position and the digest in [`TreeSummary`]. Releases up to 0.5 neither read nor update it.
+const SUMMARY_KEY: &[u8] = b"moved";
 
 /// The log in a folder.
 pub struct SledTree {
     dir: PathBuf,
-    db: sled::Db,
-    data_file: File,
-    /// How often the vote was set.
-    vote_count: AtomicU64,
+    db: SledDb,
+    summary: Mutex<TreeSummary>,
+}
+
+/// What the tree holds, as of its last batch.
+#[derive(Debug, Clone, Copy, Default)]
+struct TreeSummary {
+    /// The place in the write-ahead log up to which the tree has every change.
+    position: JournalPosition,
+    /// The XOR of the checksums of all records. sled skips a damaged part of its file without an error, which can bring
+    /// back a record that was replaced. Such a record is intact, so only the digest reveals it.
+    digest: u64,
+    /// How many times the vote was set.
+    vote_count: u64,
+    /// No record has this index or a higher one.
+    end: u64,
+}
+
+/// The result of [`SledTree::check_log`].
+pub struct CheckedLog {
+    /// The index after the last record.
+    pub end: u64,
+    /// False if the records are not those that this release wrote last.
+    pub matches_digest: bool,
 }
 
 impl SledTree {
-    /// Opens or makes it. Nothing is checked yet.
+    /// Opens or creates the tree. Does not check the log; see `check_log`.
     pub fn open(dir: &Path) -> Result<Self, RaftStorageError> {
-        let failed =
-            |action, reason: String| RaftStorageError::Failed { dir: dir.to_owned(), action, reason };
-        make_folder(dir, OWNER_ONLY).map_err(|error| failed("make the folder", error.to_string()))?;
-        let db = open_when_unlocked(dir)?;
-        let data =
-            File::open(dir.join("log/db")).map_err(|error| failed("open the log", error.to_string()))?;
-        let tree = Self { dir: dir.to_owned(), db, data_file: data, vote_count: AtomicU64::new(0) };
-        tree.vote_count
-            .store(tree.read_value(StoredValue::Vote)?.map_or(0, |vote| vote.number), Ordering::Relaxed);
+        let tree =
+            Self { dir: dir.to_owned(), db: SledDb::open(&dir.join("log"))?, summary: Mutex::default() };
+        let mut summary = TreeSummary {
+            vote_count: tree.read_value(value_key(StoredValue::Vote))?.map_or(0, |vote| vote.number),
+            end: tree.read_range()?.map_or(0, |(_, last)| last + 1),
+            ..TreeSummary::default()
+        };
+        if let Some(NumberedValue { number, bytes }) = tree.read_value(SUMMARY_KEY)? {
+            let word = |at: usize| read_u64_le(bytes.get(at..).unwrap_or_default());
+            summary.position = JournalPosition { generation: number, changes: word(0) };
+            summary.digest = word(8);
+        }
+        *tree.lock_summary() = summary;
         Ok(tree)
     }
 
-    /// How often the vote was set.
-    pub fn count_votes(&self) -> u64 {
-        self.vote_count.load(Ordering::Relaxed)
+    fn lock_summary(&self) -> MutexGuard<'_, TreeSummary> {
+        self.summary.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn failed_error(&self, action: &'static str, error: impl ToString) -> RaftStorageError {
-        RaftStorageError::Failed { dir: self.dir.clone(), action, reason: error.to_string() }
+    /// How many times the vote was set.
+    pub fn count_votes(&self) -> u64 {
+        self.lock_summary().vote_count
+    }
+
+    /// The place in the write-ahead log up to which the tree has every change.
+    pub fn position(&self) -> JournalPosition {
+        self.lock_summary().position
+    }
+
+    /// True if nothing was ever written to the tree, or if all of it was lost.
+    pub fn is_empty(&self) -> Result<bool, RaftStorageError> {
+        self.db.call("read the log", |db| Ok(db.first()?.is_none()))
     }
 
     fn corrupt_error(&self, what: String) -> RaftStorageError {
         RaftStorageError::Corrupt { dir: self.dir.clone(), what }
     }
 
-    /// Reads the whole log once: every record must be whole, none missing, none lost that was synced. Cuts off an end
-    /// that was never acknowledged, and refuses any other damage.
-    pub fn check_log(&self, mark: SyncMarker) -> Result<(), RaftStorageError> {
-        let mut expected = self.read_value(StoredValue::Purged)?.map_or(0, |purged| purged.number + 1);
+    /// Reads the whole log and checks that every record is intact, that there are no gaps, and that everything synced
+    /// is present. Truncates a torn tail that was never acknowledged, and fails on any other corruption. Later batches
+    /// store the digest of the records that were found.
+    pub fn check_log(&self, marker: SyncMarker) -> Result<CheckedLog, RaftStorageError> {
+        let purged = self.read_value(value_key(StoredValue::Purged))?;
+        let mut end = purged.map_or(0, |purged| purged.number + 1);
         let mut torn = None;
+        let mut digest = 0;
         for found in self.iter_records(0, u64::MAX) {
-            let (index, record) = found?;
-            if expected != index {
-                return Err(self.corrupt_error(format!("log entry {expected} is missing")));
+            let (index, whole) = found?;
+            if end != index {
+                return Err(self.corrupt_error(format!("log entry {end} is missing")));
             }
-            expected = index + 1;
-            match record {
+            end = index + 1;
+            digest ^= stored_checksum(&whole);
+            match parse_record(index, &whole) {
                 Ok(_) if torn.is_none() => {}
                 Ok(_) => {
                     return Err(self.corrupt_error(format!("log entry {} is damaged", torn.unwrap_or(index))));
                 }
-                Err(what) if index < mark.synced_end => {
+                Err(what) if index < marker.synced_end => {
                     return Err(self.corrupt_error(format!("log entry {index} is damaged: {what}")));
                 }
                 Err(_) => torn = torn.or(Some(index)),
             }
         }
+        let end = torn.unwrap_or(end);
+        self.check_marker(marker, end)?;
+        let matches_digest = std::mem::replace(&mut self.lock_summary().digest, digest) == digest;
         if let Some(from) = torn {
             tracing::warn!(dir = %self.dir.display(), from, "cut off the torn end of the log; it was never acknowledged");
-            self.write_changes(&[LogChange::Truncate(from)])?;
-            expected = from;
+            self.write_changes(&[LogChange::Truncate(from)], self.position(), self.position())?;
         }
-        self.check_marker(mark, expected)
+        Ok(CheckedLog { end, matches_digest: matches_digest || torn.is_some() })
     }
 
-    fn check_marker(&self, mark: SyncMarker, end: u64) -> Result<(), RaftStorageError> {
-        if end < mark.synced_end {
-            let last = mark.synced_end.saturating_sub(1);
+    fn check_marker(&self, marker: SyncMarker, end: u64) -> Result<(), RaftStorageError> {
+        if end < marker.synced_end {
+            let last = marker.synced_end.saturating_sub(1);
             return Err(
                 self.corrupt_error(format!("log entry {last} was synced but the log ends before {end}"))
             );
         }
         let votes = self.count_votes();
-        if votes < mark.vote_count {
-            return Err(
-                self.corrupt_error(format!("vote {} was synced but only {votes} are there", mark.vote_count))
-            );
+        if votes < marker.vote_count {
+            return Err(self
+                .corrupt_error(format!("vote {} was synced but only {votes} are there", marker.vote_count)));
         }
         Ok(())
     }
 
-    fn read_value(&self, slot: StoredValue) -> Result<Option<NumberedValue>, RaftStorageError> {
-        let Some(value) =
-            self.db.get(value_key(slot)).map_err(|error| self.failed_error("read the log", error))?
-        else {
-            return Ok(None);
-        };
+    fn read_value(&self, key: &[u8]) -> Result<Option<NumberedValue>, RaftStorageError> {
+        let Some(value) = self.db.call("read the log", |db| db.get(key))? else { return Ok(None) };
         match value.split_at_checked(8) {
             Some((sum, rest)) if rest.len() >= 8 && read_u64_le(sum) == xxh3_64(rest) => {
                 Ok(Some(NumberedValue {
@@ -124,105 +156,125 @@ impl SledTree {
                     bytes: Bytes::copy_from_slice(&rest[8..]),
                 }))
             }
-            _ => Err(self.corrupt_error(format!("its {slot:?} is damaged"))),
+            _ => Err(self.corrupt_error(format!("its value `{}` is damaged", key.escape_ascii()))),
         }
     }
 
-    /// Records by index, put together from their pieces; a damaged one is an error with its reason.
+    /// The first and the last index, if there is any record.
+    fn read_range(&self) -> Result<Option<(u64, u64)>, RaftStorageError> {
+        self.db.call("read the log", |db| {
+            let keys = || db.range(piece_key(0, 0)..=piece_key(u64::MAX, u16::MAX)).keys();
+            let ends = keys().next().transpose()?.zip(keys().next_back().transpose()?);
+            Ok(ends.map(|(first, last)| (piece_index(&first), piece_index(&last))))
+        })
+    }
+
+    /// Iterates over records by index, reassembled from their pieces and still with their headers.
     fn iter_records(&self, first: u64, last: u64) -> RecordIter<'_> {
-        let range = piece_key(first, 0)..=piece_key(last, u16::MAX);
-        RecordIter { tree: self, pieces: self.db.range(range), next: None }
+        RecordIter { tree: self, range: (first, last), pieces: None, next: None }
     }
 
-    fn stage_removal(
-        &self,
-        batch: &mut sled::Batch,
-        first: u64,
-        last: u64,
-    ) -> Result<usize, RaftStorageError> {
-        let mut items = 0;
-        for key in self.db.range(piece_key(first, 0)..=piece_key(last, u16::MAX)).keys() {
-            batch.remove(key.map_err(|error| self.failed_error("read the log", error))?);
-            items += 1;
-        }
-        Ok(items)
+    fn stage_removal(&self, batch: &mut TreeBatch, first: u64, last: u64) -> Result<(), RaftStorageError> {
+        self.db.call("read the log", |db| {
+            for piece in db.range(piece_key(first, 0)..=piece_key(last, u16::MAX)) {
+                let (key, value) = piece?;
+                if key.ends_with(&[0, 0]) {
+                    batch.summary.digest ^= stored_checksum(&value);
+                }
+                batch.writes.remove(key);
+                batch.items += 1;
+            }
+            Ok(())
+        })
     }
 
-    /// Adds a change to a batch; gives how many items that are. `purged` is what was purged up to, until it is set.
-    fn stage_change(
-        &self,
-        batch: &mut sled::Batch,
-        change: &LogChange,
-        purged: &mut u64,
-    ) -> Result<usize, RaftStorageError> {
+    fn stage_change(&self, batch: &mut TreeBatch, change: &LogChange) -> Result<(), RaftStorageError> {
         match change {
-            LogChange::Put(index, record) => Ok(stage_record(batch, *index, record)),
-            LogChange::Truncate(from) => self.stage_removal(batch, *from, u64::MAX),
+            LogChange::Put(index, record) => {
+                if *index < batch.summary.end {
+                    self.stage_removal(batch, *index, *index)?;
+                }
+                stage_record(batch, *index, record);
+            }
+            LogChange::Truncate(from) => {
+                self.stage_removal(batch, *from, u64::MAX)?;
+                batch.summary.end = batch.summary.end.min(*from);
+            }
             LogChange::Purge(upto) => {
-                *purged = *upto;
-                self.stage_removal(batch, 0, *upto)
+                batch.purged = *upto;
+                self.stage_removal(batch, 0, *upto)?;
             }
             LogChange::Set(slot, bytes) => {
+                batch.summary.vote_count += u64::from(*slot == StoredValue::Vote);
                 let number = match slot {
-                    StoredValue::Vote => self.vote_count.fetch_add(1, Ordering::Relaxed) + 1,
-                    StoredValue::Purged => *purged,
+                    StoredValue::Vote => batch.summary.vote_count,
+                    StoredValue::Purged => batch.purged,
                     StoredValue::Identity | StoredValue::Committed => 0,
                 };
-                let mut value = vec![0u8; 8];
-                value.extend_from_slice(&number.to_le_bytes());
-                value.extend_from_slice(bytes);
-                let sum = xxh3_64(&value[8..]);
-                value[..8].copy_from_slice(&sum.to_le_bytes());
-                batch.insert(value_key(*slot), value);
-                Ok(1)
+                batch.writes.insert(value_key(*slot), encode_value(number, bytes));
             }
         }
+        Ok(())
     }
 
-    fn apply_batch(&self, batch: sled::Batch) -> Result<(), RaftStorageError> {
-        self.db.apply_batch(batch).map_err(|error| self.failed_error("write the log", error))
+    /// Applies a batch atomically with the position that it reaches, so that no change is ever applied twice.
+    fn apply_batch(&self, batch: &mut TreeBatch, position: JournalPosition) -> Result<(), RaftStorageError> {
+        batch.summary.position = position;
+        let words = [position.changes.to_le_bytes(), batch.summary.digest.to_le_bytes()];
+        batch.writes.insert(SUMMARY_KEY, encode_value(position.generation, words.as_flattened()));
+        batch.items = 0;
+        let writes = std::mem::take(&mut batch.writes);
+        self.db.call("write the log", |db| db.apply_batch(writes))?;
+        *self.lock_summary() = batch.summary;
+        Ok(())
     }
 
     /// The range of the log, its last record, and the small values.
     pub fn read_stored(&self) -> Result<StoredLog, RaftStorageError> {
-        let mut held = StoredLog::default();
-        for slot in [StoredValue::Identity, StoredValue::Vote, StoredValue::Committed, StoredValue::Purged] {
-            held.values.extend(self.read_value(slot)?.map(|value| (slot, value.bytes)));
+        let mut stored = StoredLog::default();
+        for key in [StoredValue::Identity, StoredValue::Vote, StoredValue::Committed, StoredValue::Purged] {
+            stored.values.extend(self.read_value(value_key(key))?.map(|value| (key, value.bytes)));
         }
-        let read = |error| self.failed_error("read the log", error);
-        let log = piece_key(0, 0)..=piece_key(u64::MAX, u16::MAX);
-        let first = self.db.range(log.clone()).keys().next().transpose().map_err(read)?;
-        let last = self.db.range(log).keys().next_back().transpose().map_err(read)?;
-        if let (Some(first), Some(last)) = (first, last) {
-            let (first, last) = (piece_index(&first), piece_index(&last));
-            held.range = Some((first, last));
-            held.last_record = self.read_records(last, last, usize::MAX)?.pop();
+        stored.range = self.read_range()?;
+        if let Some((_, last)) = stored.range {
+            stored.last_record = self.read_records(last, last, usize::MAX)?.pop();
         }
-        Ok(held)
+        Ok(stored)
     }
 
-    /// Makes the changes in their order, durably; a crash keeps a first part of them.
-    pub fn write_changes(&self, changes: &[LogChange]) -> Result<(), RaftStorageError> {
-        let (mut batch, mut items, mut purged) = (sled::Batch::default(), 0, 0);
-        for change in changes {
-            let ends = match change {
-                // A batch sees the tree as it was before it, so each removal begins a batch of its own.
-                LogChange::Truncate(_) | LogChange::Purge(_) => items > 0,
-                LogChange::Put(..) => items >= BATCH_ITEMS,
+    /// Durably applies the changes that lie between two places of the write-ahead log. A crash preserves a prefix of
+    /// them.
+    pub fn write_changes(
+        &self,
+        changes: &[LogChange],
+        from: JournalPosition,
+        to: JournalPosition,
+    ) -> Result<(), RaftStorageError> {
+        // All trees of a process share one lock in sled. A batch of another tree that waits for that lock would block
+        // the call that wakes a failed flush of this one.
+        static WRITE_TURN: Mutex<()> = Mutex::new(());
+        let _turn = WRITE_TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batch = TreeBatch { summary: *self.lock_summary(), ..TreeBatch::default() };
+        // The commit index is set with almost every entry, and only its last value matters.
+        let sets_committed = |change: &LogChange| matches!(change, LogChange::Set(StoredValue::Committed, _));
+        let last_committed = changes.iter().rposition(sets_committed);
+        for (at, change) in changes.iter().enumerate() {
+            let ends_batch = match change {
+                // A removal lists its keys from the tree, which lacks the staged changes, so it starts a new batch.
+                LogChange::Truncate(_) | LogChange::Purge(_) => batch.items > 0,
+                LogChange::Put(index, _) if *index < batch.summary.end => batch.items > 0,
+                LogChange::Put(..) => batch.items >= BATCH_ITEMS,
                 LogChange::Set(..) => false,
             };
-            if ends {
-                self.apply_batch(std::mem::take(&mut batch))?;
-                items = 0;
+            if ends_batch {
+                self.apply_batch(&mut batch, from.after(at))?;
             }
-            items += self.stage_change(&mut batch, change, &mut purged)?;
+            if !sets_committed(change) || Some(at) == last_committed {
+                self.stage_change(&mut batch, change)?;
+            }
         }
-        if items > 0 {
-            self.apply_batch(batch)?;
-        }
-        self.db.flush().map_err(|error| self.failed_error("write the log", error))?;
-        // sled's flush starts the writing but does not wait for the device.
-        self.data_file.sync_data().map_err(|error| self.failed_error("sync the log", error))
+        self.apply_batch(&mut batch, to)?;
+        self.db.sync()
     }
 
     /// The records from `first` to `last`, both included, up to `limit` bytes but at least one.
@@ -230,9 +282,9 @@ impl SledTree {
         let mut records = Vec::new();
         let mut size = 0;
         for found in self.iter_records(first, last) {
-            let (index, record) = found?;
-            let record =
-                record.map_err(|what| self.corrupt_error(format!("log entry {index} is damaged: {what}")))?;
+            let (index, whole) = found?;
+            let record = parse_record(index, &whole)
+                .map_err(|what| self.corrupt_error(format!("log entry {index} is damaged: {what}")))?;
             size += record.len();
             if !records.is_empty() && size > limit {
                 break;
@@ -243,60 +295,87 @@ impl SledTree {
     }
 }
 
+/// Changes that are applied atomically, and the summary that results from them.
+#[derive(Default)]
+struct TreeBatch {
+    writes: sled::Batch,
+    /// How many pieces of records are written or removed.
+    items: usize,
+    /// Carries the index of a `Purge` to the `Set` of `StoredValue::Purged` that follows it.
+    purged: u64,
+    summary: TreeSummary,
+}
+
 struct NumberedValue {
-    /// How often the vote was set; the index purged up to.
+    /// For the vote: how many times it was set. For the purge position: the last purged index. For the summary: the
+    /// generation.
     number: u64,
     bytes: Bytes,
 }
 
 struct RecordIter<'a> {
     tree: &'a SledTree,
-    pieces: sled::Iter,
+    range: (u64, u64),
+    pieces: Option<sled::Iter>,
     next: Option<(u64, sled::IVec)>,
 }
 
-type RecordResult = Result<Bytes, &'static str>;
-
 impl Iterator for RecordIter<'_> {
-    type Item = Result<(u64, RecordResult), RaftStorageError>;
+    type Item = Result<(u64, Bytes), RaftStorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut pull = || match self.pieces.next() {
-            None => Ok(None),
-            Some(Ok((key, value))) => Ok(Some((piece_index(&key), value))),
-            Some(Err(error)) => Err(self.tree.failed_error("read the log", error)),
+        let mut pull = || {
+            self.tree.db.call("read the log", |db| {
+                let keys = piece_key(self.range.0, 0)..=piece_key(self.range.1, u16::MAX);
+                let piece = self.pieces.get_or_insert_with(|| db.range(keys)).next().transpose()?;
+                Ok(piece.map(|(key, value)| (piece_index(&key), value)))
+            })
         };
         let first = match self.next.take().map_or_else(&mut pull, |piece| Ok(Some(piece))) {
             Ok(first) => first?,
             Err(error) => return Some(Err(error)),
         };
-        let (index, mut whole) = (first.0, BytesMut::from(first.1.as_ref()));
+        let index = first.0;
+        let mut whole = BytesMut::from(first.1.as_ref());
         loop {
             match pull() {
                 Err(error) => return Some(Err(error)),
                 Ok(Some((at, piece))) if at == index => whole.extend_from_slice(&piece),
                 Ok(other) => {
                     self.next = other;
-                    return Some(Ok((index, parse_record(index, &whole.freeze()))));
+                    return Some(Ok((index, whole.freeze())));
                 }
             }
         }
     }
 }
 
-fn stage_record(batch: &mut sled::Batch, index: u64, record: &Bytes) -> usize {
+fn encode_value(number: u64, bytes: &[u8]) -> Vec<u8> {
+    let body = [&number.to_le_bytes()[..], bytes].concat();
+    [&xxh3_64(&body).to_le_bytes()[..], &body].concat()
+}
+
+fn stage_record(batch: &mut TreeBatch, index: u64, record: &Bytes) {
+    let checksum = record_checksum(index, record);
     let mut whole = Vec::with_capacity(HEADER_BYTES + record.len());
     whole.push(RECORD_VERSION);
-    whole.extend_from_slice(&record_checksum(index, record).to_le_bytes());
+    whole.extend_from_slice(&checksum.to_le_bytes());
     whole.extend_from_slice(&u32::try_from(record.len()).unwrap_or(u32::MAX).to_le_bytes());
     whole.extend_from_slice(record);
     for (at, piece) in whole.chunks(PIECE_BYTES).enumerate() {
-        batch.insert(&piece_key(index, u16::try_from(at).unwrap_or(u16::MAX)), piece);
+        batch.writes.insert(&piece_key(index, u16::try_from(at).unwrap_or(u16::MAX)), piece);
+        batch.items += 1;
     }
-    whole.len().div_ceil(PIECE_BYTES)
+    batch.summary.digest ^= checksum;
+    batch.summary.end = batch.summary.end.max(index + 1);
 }
 
-fn parse_record(index: u64, whole: &Bytes) -> RecordResult {
+/// The checksum in the header of a record, or of its first piece.
+fn stored_checksum(whole: &[u8]) -> u64 {
+    read_u64_le(whole.get(1..).unwrap_or_default())
+}
+
+fn parse_record(index: u64, whole: &Bytes) -> Result<Bytes, &'static str> {
     if whole.len() < HEADER_BYTES {
         return Err("it is cut short");
     }
@@ -308,14 +387,14 @@ fn parse_record(index: u64, whole: &Bytes) -> RecordResult {
     if record.len() != length {
         return Err("it is cut short");
     }
-    if read_u64_le(&whole[1..9]) == record_checksum(index, &record) {
+    if stored_checksum(whole) == record_checksum(index, &record) {
         Ok(record)
     } else {
         Err("its checksum does not fit")
     }
 }
 
-/// Bound to its index, so that a record in another's place is noticed too.
+/// The checksum is seeded with the index, so that a record stored under the wrong index is detected too.
 fn record_checksum(index: u64, record: &[u8]) -> u64 {
     xxh3_64_with_seed(record, index)
 }
@@ -347,34 +426,5 @@ fn value_key(slot: StoredValue) -> &'static [u8] {
         StoredValue::Vote => b"vote",
         StoredValue::Committed => b"committed",
         StoredValue::Purged => b"purged",
-    }
-}
-
-/// Opens sled's folder. Its threads may hold the lock for a moment after the last user is gone.
-pub(in crate::raft) fn open_when_unlocked(dir: &Path) -> Result<sled::Db, RaftStorageError> {
-    let until = Instant::now() + UNLOCK_TIMEOUT;
-    loop {
-        let config = sled::Config::new()
-            .path(dir.join("log"))
-            .cache_capacity(CACHE_BYTES)
-            .flush_every_ms(None)
-            .mode(sled::Mode::LowSpace);
-        match config.open().map_err(|error| to_storage_error(dir, &error)) {
-            Err(RaftStorageError::Locked { .. }) if Instant::now() < until => {
-                std::thread::sleep(UNLOCK_TIMEOUT / 100);
-            }
-            outcome => return outcome,
-        }
-    }
-}
-
-fn to_storage_error(dir: &Path, error: &sled::Error) -> RaftStorageError {
-    let (dir, reason) = (dir.to_owned(), error.to_string());
-    match error {
-        sled::Error::Io(io) if io.to_string().contains("acquire lock") => RaftStorageError::Locked { dir },
-        sled::Error::Corruption { .. } => {
-            RaftStorageError::Corrupt { dir, what: format!("the log cannot be read: {reason}") }
-        }
-        _ => RaftStorageError::Failed { dir, action: "open the log", reason },
     }
 }

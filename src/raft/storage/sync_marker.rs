@@ -1,38 +1,47 @@
-//! A small file that says how far the log was synced, so that data lost by the disk is noticed. Never says more than
-//! what is durable: lowered before a removal, raised after a sync.
+//! A small file that records how far the log was synced, so that data lost by the disk is detected. The marker never
+//! claims more than is durable: it is lowered before a truncation and raised after a sync.
 
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::raft::storage::log_backend::{LogChange, StoredValue};
+use crate::storage::log_backend::{JournalPosition, LogChange, StoredValue};
 
-/// How far the log was synced and how many votes were.
+/// The end of the log, the number of votes, and their checksum. Releases up to 0.5 read and write only these bytes.
+const SHORT_BYTES: usize = 24;
+/// With the position and a checksum of all that precedes it, so that a write by an older release voids the position.
+const LONG_BYTES: usize = 48;
+
+/// How much of the log, and how many votes, have been synced.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SyncMarker {
-    /// Index after the last one synced.
+    /// The index after the last synced entry.
     pub synced_end: u64,
-    /// How often the vote was changed, up to the last one synced.
+    /// The number of vote changes that have been synced.
     pub vote_count: u64,
+    /// The place after the last synced change. `None` if an older release wrote the marker.
+    pub position: Option<JournalPosition>,
 }
 
 impl SyncMarker {
-    /// As it is after `changes`, and the lowest end on the way there.
+    /// Returns the marker after `changes`, and the lowest `synced_end` reached while applying them.
     pub fn after_changes(self, changes: &[LogChange]) -> (Self, u64) {
-        let (mut mark, mut lowest) = (self, self.synced_end);
+        let mut marker = self;
+        let mut lowest = self.synced_end;
         for change in changes {
             match change {
-                LogChange::Put(index, _) => mark.synced_end = index + 1,
-                LogChange::Truncate(from) => mark.synced_end = mark.synced_end.min(*from),
-                LogChange::Set(StoredValue::Vote, _) => mark.vote_count += 1,
+                LogChange::Put(index, _) => marker.synced_end = index + 1,
+                LogChange::Truncate(from) => marker.synced_end = marker.synced_end.min(*from),
+                LogChange::Set(StoredValue::Vote, _) => marker.vote_count += 1,
                 LogChange::Purge(_) | LogChange::Set(..) => {}
             }
-            lowest = lowest.min(mark.synced_end);
+            lowest = lowest.min(marker.synced_end);
         }
-        (mark, lowest)
+        marker.position = self.position.map(|position| position.after(changes.len()));
+        (marker, lowest)
     }
 }
 
@@ -40,27 +49,32 @@ impl SyncMarker {
 pub struct SyncMarkerFile(File);
 
 impl SyncMarkerFile {
-    /// Opens or makes the file. One that cannot be read gives an empty marker.
-    pub fn open(path: &Path) -> io::Result<(Self, SyncMarker)> {
+    /// Opens or creates the file. An empty file yields an empty marker, and a damaged one `None`.
+    pub fn open(path: &Path) -> io::Result<(Self, Option<SyncMarker>)> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        let mut bytes = [0u8; 24];
-        let whole = file.read_exact_at(&mut bytes, 0).is_ok();
-        let (body, sum) = bytes.split_at(16);
-        let mark = if whole && parse_number(sum) == xxh3_64(body) {
-            SyncMarker { synced_end: parse_number(&body[..8]), vote_count: parse_number(&body[8..]) }
-        } else {
-            SyncMarker::default()
-        };
-        Ok((Self(file), mark))
+        let mut bytes = Vec::new();
+        (&file).take(LONG_BYTES as u64).read_to_end(&mut bytes)?;
+        let number = |at: usize| parse_number(&bytes[at..at + 8]);
+        let is_intact = |end: usize| bytes.len() >= end && number(end - 8) == xxh3_64(&bytes[..end - 8]);
+        let marker = is_intact(SHORT_BYTES).then(|| SyncMarker {
+            synced_end: number(0),
+            vote_count: number(8),
+            position: is_intact(LONG_BYTES)
+                .then(|| JournalPosition { generation: number(24), changes: number(32) }),
+        });
+        Ok((Self(file), marker.or_else(|| bytes.is_empty().then(SyncMarker::default))))
     }
 
-    /// Writes the marker; with `durable` it is synced before anything else happens.
-    pub fn write_marker(&self, mark: SyncMarker, durable: bool) -> io::Result<()> {
-        let mut bytes = [0u8; 24];
-        bytes[..8].copy_from_slice(&mark.synced_end.to_le_bytes());
-        bytes[8..16].copy_from_slice(&mark.vote_count.to_le_bytes());
-        let sum = xxh3_64(&bytes[..16]);
-        bytes[16..].copy_from_slice(&sum.to_le_bytes());
+    /// Writes the marker. If `durable` is set, syncs it before returning.
+    pub fn write_marker(&self, marker: SyncMarker, durable: bool) -> io::Result<()> {
+        let mut bytes = Vec::with_capacity(LONG_BYTES);
+        let position = marker.position.map(|position| [position.generation, position.changes]);
+        for [first, second] in [[marker.synced_end, marker.vote_count]].into_iter().chain(position) {
+            bytes.extend_from_slice(&first.to_le_bytes());
+            bytes.extend_from_slice(&second.to_le_bytes());
+            bytes.extend_from_slice(&xxh3_64(&bytes).to_le_bytes());
+        }
+        bytes.resize(LONG_BYTES, 0);
         self.0.write_all_at(&bytes, 0)?;
         if durable { self.0.sync_data() } else { Ok(()) }
     }

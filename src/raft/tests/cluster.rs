@@ -7,16 +7,16 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate::ports::{SnapshotJob, StateMachine};
-use quorate::raft::{
+use quorate_host::ports::{SnapshotJob, StateMachine};
+use quorate_model::ids::{ClusterId, Endpoint, Segment};
+use quorate_raft::{
     NotLeading, ProposeError, RaftHandle, RaftIntervals, RaftLimits, RaftNode, RaftOptions, RaftRole,
     RaftStatus,
 };
-use quorate::transport::{
+use quorate_transport::{
     ClusterSecret, ConnectionLimits, Dialer, LocalEpoch, SecretLayer, ServerOptions, bind, peer_service,
     serve,
 };
-use quorate_core::ids::{ClusterId, Endpoint, Segment};
 use tokio::runtime::Runtime;
 use tonic::service::Routes;
 
@@ -131,7 +131,7 @@ impl Cluster {
 
     /// Starts a node with an empty folder, which is a member of nothing yet.
     pub fn add(&mut self, id: u64) {
-        let address = ([127, 0, 0, 1], crate::ports::free_port()).into();
+        let address = ([127, 0, 0, 1], quorate_rig::ports::free_port()).into();
         let dir = match &self.root {
             Some(root) => tempfile::tempdir_in(root).unwrap(),
             None => tempfile::tempdir().unwrap(),

@@ -1,7 +1,7 @@
 //! Nodes that die, and what they find on their disk when they come back.
 
 use bytes::Bytes;
-use quorate::raft::{RaftLimits, RaftRole};
+use quorate_raft::{RaftLimits, RaftRole};
 
 use super::cluster::{Cluster, texts};
 

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate::raft::RaftRole;
+use quorate_raft::RaftRole;
 
 use super::cluster::{Cluster, TIMING};
 
@@ -101,7 +101,7 @@ fn a_follower_that_gives_up_a_living_leader_does_not_depose_it() {
         let node = &cluster.nodes[&mistaken];
         cluster.runtime.block_on(node.handle().give_up_leader(leader));
         // Nothing is written: a log that is behind would lose the vote anyway.
-        let asked = quorate::host::boot_now();
+        let asked = quorate_host::system::boot_now();
         cluster.wait("the leader is heard again", |_| {
             node.status().leader_heard.filter(|heard| heard.0 > asked.0 + TIMING.heartbeat_ms)
         });

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate::ports::{PeerCall, PeerError, PeerNetwork, PeerSender};
-use quorate::transport::Dialer;
-use quorate_core::ids::Endpoint;
+use quorate_host::ports::{PeerCall, PeerError, PeerNetwork, PeerSender};
+use quorate_model::ids::Endpoint;
+use quorate_transport::Dialer;
 
 type Answer = BoxFuture<'static, Result<Bytes, PeerError>>;
 

@@ -6,8 +6,6 @@ mod crash;
 mod elections;
 mod faults;
 mod membership;
-#[path = "../common/ports.rs"]
-mod ports;
 mod power;
 mod reads;
 mod transport;

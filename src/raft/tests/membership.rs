@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate::raft::{ChangeError, NotLeading, RaftRole};
+use quorate_raft::{ChangeError, NotLeading, RaftRole};
 
 use super::cluster::Cluster;
 

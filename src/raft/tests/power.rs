@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_rig::parts::require;
+
 use super::cluster::{Cluster, texts};
 
 /// A file system of its own, in a file.
@@ -13,23 +15,16 @@ struct Drive {
 }
 
 impl Drive {
-    /// Needs root and a loop device; says so where they are missing, and fails where they are required.
-    fn new() -> Option<Self> {
+    /// Needs root and a loop device.
+    fn new() -> Self {
         let drive = Self { folder: tempfile::tempdir().unwrap(), cuts: 0 };
         std::fs::create_dir(drive.root()).unwrap();
         let image = drive.image();
         let made = run("truncate", &["-s".as_ref(), "64M".as_ref(), &image])
             .and_then(|()| run("mkfs.ext4", &["-q".as_ref(), "-F".as_ref(), &image]))
             .and_then(|()| drive.mount());
-        match made {
-            Ok(()) => Some(drive),
-            Err(why) => {
-                let required = std::env::var("QUORATE_REQUIRE").unwrap_or_default();
-                assert!(!required.split(',').any(|part| part.trim() == "loop"), "no loop device: {why}");
-                eprintln!("not tested here: a file system in a file needs root and a loop device: {why}");
-                None
-            }
-        }
+        require("loop", made.inspect_err(|why| eprintln!("{why}")).is_ok());
+        drive
     }
 
     fn image(&self) -> PathBuf {
@@ -74,7 +69,7 @@ fn run(program: &str, arguments: &[&Path]) -> Result<(), String> {
 
 #[test]
 fn every_acknowledged_write_is_there_after_power_is_lost_at_all_nodes_at_once() {
-    let Some(mut drive) = Drive::new() else { return };
+    let mut drive = Drive::new();
     let mut cluster = Cluster::on(&drive.root(), 3);
     let all = texts(0..60);
     for (round, some) in all.chunks(20).enumerate() {

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate::raft::{MAX_PROPOSAL_BYTES, NotLeading, ProposeError, RaftRole};
+use quorate_raft::{MAX_PROPOSAL_BYTES, NotLeading, ProposeError, RaftRole};
 
 use super::cluster::{Cluster, PATIENCE};
 
@@ -12,7 +12,7 @@ fn others(leader: u64) -> Vec<u64> {
 }
 
 #[test]
-fn an_isolated_leader_fails_reads_and_refuses_writes_while_the_others_elect() {
+fn timed_an_isolated_leader_fails_reads_and_refuses_writes_while_the_others_elect() {
     let cluster = Cluster::of(3);
     cluster.write("before");
     let old = cluster.leader();
@@ -42,7 +42,7 @@ fn an_isolated_leader_fails_reads_and_refuses_writes_while_the_others_elect() {
 }
 
 #[test]
-fn who_waits_behind_writes_of_a_leader_that_is_cut_off_is_refused_as_soon_as_it_is_lost() {
+fn timed_who_waits_behind_writes_of_a_leader_that_is_cut_off_is_refused_as_soon_as_it_is_lost() {
     let cluster = Cluster::of(3);
     let old = cluster.leader();
     let handle = cluster.nodes[&old].handle();
@@ -105,7 +105,7 @@ fn a_read_sees_every_write_acknowledged_before_it() {
 }
 
 #[test]
-fn many_readers_share_rounds() {
+fn timed_many_readers_share_rounds() {
     let cluster = Cluster::of(3);
     let handle = cluster.nodes[&cluster.leader()].handle();
     let began = Instant::now();

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::ports::{PeerCall, PeerError, PeerNetwork};
-use quorate::transport::{ClusterSecret, Dialer};
-use quorate_core::ids::ClusterId;
+use quorate_host::ports::{PeerCall, PeerError, PeerNetwork};
+use quorate_model::ids::ClusterId;
+use quorate_transport::{ClusterSecret, Dialer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
