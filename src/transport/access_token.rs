@@ -1,57 +1,57 @@
-//! Tokens that callers show in place of the cluster's secret. The text of one names the cluster's CA, so that whoever has
-//! it needs nothing else, and shows it to no other cluster's nodes.
+//! Access tokens, which callers present instead of the cluster secret. A token contains a pin of the cluster's CA, so
+//! its holder needs no other credentials and can verify a node before sending it the token.
 
 use std::sync::Arc;
 
 use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use quorate_core::access::TokenDigest;
+use quorate_model::access::TokenDigest;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::{self, CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use crate::transport::cluster_secret::ClusterSecret;
-use crate::transport::hmac::sha256;
-use crate::transport::tls::ClusterCa;
+use crate::cluster_ca::ClusterCa;
+use crate::cluster_secret::ClusterSecret;
+use crate::hmac::sha256;
 
-/// What the text of every token begins with. No cluster's secret has a dot.
+/// The prefix of every token, which distinguishes a token from a cluster secret.
 const PREFIX: &str = "qt1.";
 const PIN_BYTES: usize = 16;
 
-/// The hash by which State knows a token.
+/// Returns the hash under which State stores a token.
 pub fn token_digest(text: &str) -> TokenDigest {
     sha256(text.as_bytes())
 }
 
-/// Is this a token, and no cluster's secret?
+/// True if `text` is a token rather than a cluster secret.
 pub fn is_token(text: &str) -> bool {
     CaPin::of_token(text).is_some()
 }
 
-/// The token that belongs to a request. The same request gets the same one again, and only who knows the cluster's secret
-/// could work it out.
+/// Derives the token for a request. A repeated request gets the same token, and deriving it requires the cluster
+/// secret.
 pub fn derive_token(secret: &ClusterSecret, request: &str) -> anyhow::Result<String> {
     let key = secret.current().derive_key(&[b"quorate token ", request.as_bytes()].concat());
     let pin = CaPin::of_certificate(&ClusterCa::from_secret(secret)?.to_der())?;
     Ok(format!("{PREFIX}{}.{}", BASE64.encode(pin.0), BASE64.encode(&key[..24])))
 }
 
-/// Tells the CA of one cluster from all others.
+/// A fingerprint that identifies one cluster's CA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CaPin([u8; PIN_BYTES]);
 
 impl CaPin {
-    /// The CA that a token names; `None` for a cluster's secret.
+    /// Returns the CA pin in a token, or `None` if `text` is not a token.
     pub(super) fn of_token(text: &str) -> Option<Self> {
         let (pin, _) = text.strip_prefix(PREFIX)?.split_once('.')?;
         Some(Self(BASE64.decode(pin).ok()?.try_into().ok()?))
     }
 
-    /// Over the public key: each node signs the certificate of the CA for itself.
-    fn of_certificate(certificate: &CertificateDer<'_>) -> anyhow::Result<Self> {
+    /// Hashes only the public key, because each node signs its own copy of the CA certificate.
+    pub(super) fn of_certificate(certificate: &CertificateDer<'_>) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add(certificate.clone())?;
         let key = &roots.roots.first().context("a certificate without a key")?.subject_public_key_info;
@@ -61,7 +61,7 @@ impl CaPin {
     }
 }
 
-/// Trusts nodes whose certificate comes from the CA with this pin, which they send along.
+/// Trusts a node whose certificate was issued by the pinned CA. The node sends the CA certificate in its chain.
 #[derive(Debug)]
 pub(super) struct PinnedCa {
     pin: CaPin,
@@ -101,8 +101,8 @@ impl ServerCertVerifier for PinnedCa {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        crypto::verify_tls12_signature(message, certificate, signed, known)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        crypto::verify_tls12_signature(message, certificate, signed, algorithms)
     }
 
     fn verify_tls13_signature(
@@ -111,8 +111,8 @@ impl ServerCertVerifier for PinnedCa {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        crypto::verify_tls13_signature(message, certificate, signed, known)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        crypto::verify_tls13_signature(message, certificate, signed, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

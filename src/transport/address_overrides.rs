@@ -1,5 +1,5 @@
-//! Addresses to dial instead of the published ones. A demo or a test puts a relay between nodes this way, so that links
-//! can be cut without root; in production the table is empty. Does not know who is dialled.
+//! Addresses to dial instead of the published ones. Demos and tests use this to put a relay between nodes, so that
+//! links can be cut without root. In production the table is empty.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use quorate_core::ids::Endpoint;
+use quorate_model::ids::Endpoint;
 
-/// The largest file of overrides.
+/// The maximum size of an overrides file.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 /// For each published address, the one to dial instead. Clones share the table.
@@ -55,7 +55,7 @@ fn is_dialable(address: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::ids::Segment;
+    use quorate_model::ids::Segment;
 
     use super::*;
 

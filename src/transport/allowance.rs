@@ -1,30 +1,29 @@
-//! Limits what is read of a connection that has not shown the secret: as much as it takes to show it. Whatever a server
-//! holds for a caller (headers, messages, calls) the caller has to have sent, so this bounds the memory that such
-//! callers take.
+//! Limits how much is read from an unauthenticated connection to what authentication needs. A server only holds data
+//! that the caller has sent (headers, messages, calls), so this bounds the memory that unauthenticated callers can use.
 
-/// The bytes that are read: what opens HTTP/2, and headers of the largest size.
-const MAX_BYTES: usize = 20 * 1024;
-/// Calls at once. Each takes a hundred times more memory than its bytes.
+/// The maximum number of bytes to read: enough for the HTTP/2 preface and the largest allowed headers.
+pub const MAX_UNAUTHENTICATED_BYTES: usize = 20 * 1024;
+/// The maximum number of concurrent calls. A call takes about a hundred times its wire size in memory.
 const MAX_PENDING_CALLS: usize = 8;
 
-/// What every client of HTTP/2 begins with.
+/// The length of the HTTP/2 client preface.
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
-/// The kind of a frame that begins a call.
+/// The type of the frame that starts a call.
 const HEADERS_FRAME: u8 = 1;
 
-/// What may still be read of one connection.
+/// How much may still be read from one connection.
 #[derive(Debug)]
 pub(super) struct ReadAllowance {
     bytes: usize,
     calls: Option<CallCounter>,
 }
 
-/// The frames of HTTP/2, followed to count calls.
+/// Tracks HTTP/2 frame boundaries in order to count calls.
 #[derive(Debug)]
 struct CallCounter {
     begun_calls: usize,
-    /// Bytes to come of the frame, or of the preface, that is being read.
+    /// The bytes remaining in the current frame payload or preface.
     payload_left: usize,
     header: Vec<u8>,
 }
@@ -32,17 +31,17 @@ struct CallCounter {
 impl ReadAllowance {
     /// For a server that handles one request of a connection at a time.
     pub(super) fn for_one_request() -> Self {
-        Self { bytes: MAX_BYTES, calls: None }
+        Self { bytes: MAX_UNAUTHENTICATED_BYTES, calls: None }
     }
 
     /// For a server that handles many calls of a connection at once.
     pub(super) fn for_many_calls() -> Self {
         let calls = CallCounter { begun_calls: 0, payload_left: PREFACE_BYTES, header: Vec::new() };
-        Self { bytes: MAX_BYTES, calls: Some(calls) }
+        Self { bytes: MAX_UNAUTHENTICATED_BYTES, calls: Some(calls) }
     }
 
-    /// How many bytes may be read next, after so many calls were answered. None: nothing until more are, or the secret
-    /// was shown.
+    /// Returns how many bytes may be read next, given the number of calls answered so far. Zero means that reading must
+    /// wait until more calls are answered or the connection authenticates.
     pub(super) fn readable_bytes(&self, answered: usize) -> usize {
         let part = self.calls.as_ref().map_or(usize::MAX, |calls| match calls.payload_left {
             _ if calls.begun_calls > answered + MAX_PENDING_CALLS => 0,
@@ -108,7 +107,7 @@ mod tests {
     #[test]
     fn nothing_is_read_beyond_all_that_is_allowed() {
         let endless = [vec![b'P'; PREFACE_BYTES], frame(9, 16_000).repeat(10)].concat();
-        assert_eq!(read_of(ReadAllowance::for_many_calls(), 0, &endless, 4_096), MAX_BYTES);
-        assert_eq!(read_of(ReadAllowance::for_one_request(), 0, &endless, 4_096), MAX_BYTES);
+        assert_eq!(read_of(ReadAllowance::for_many_calls(), 0, &endless, 4_096), MAX_UNAUTHENTICATED_BYTES);
+        assert_eq!(read_of(ReadAllowance::for_one_request(), 0, &endless, 4_096), MAX_UNAUTHENTICATED_BYTES);
     }
 }

@@ -1,13 +1,13 @@
-//! Connections of clients to the API of a node.
+//! Client connections to a node's API.
 
 use anyhow::Context;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::transport::secret::SecretInterceptor;
-use crate::transport::tls::TlsDialer;
+use crate::secret::SecretInterceptor;
+use crate::tls::TlsDialer;
 
-/// Connects to `HOST:PORT`, with TLS where the secret is known, so that only who knows it too is told it. `http://` before
-/// the address leaves TLS out.
+/// Connects to `HOST:PORT`. If the client has a secret or token, it uses TLS, so that the credential is sent only to a
+/// node of the same cluster. An `http://` prefix disables TLS.
 pub async fn connect_client(
     address: &str,
     secret: &SecretInterceptor,

@@ -1,7 +1,9 @@
-//! Limits the connections to a port. One that has not shown the secret is unauthenticated: it has a short time to do
-//! so, there are few of them, and the oldest is closed for the next, so that no number of them keeps a member out.
-//! Little is read of it until then, so that no number of them fills the memory either. A connection that reads nothing
-//! is closed. Does not know what is sent on one.
+//! Limits the connections to a port, without interpreting their traffic.
+//!
+//! A connection is unauthenticated until it presents the secret or a token, and has a short time to do so. Only a few
+//! unauthenticated connections are allowed, and the oldest is closed to admit a new one, so a flood of them cannot lock
+//! out a member. Little is read from them, so a flood cannot exhaust memory either. A connection whose peer stops
+//! reading is closed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,29 +22,29 @@ use tokio::time::{Sleep, sleep};
 use tokio_rustls::rustls::ServerConfig;
 use tonic::transport::server::Connected;
 
-use crate::transport::allowance::ReadAllowance;
-use crate::transport::plain_callers::PLAIN_CALLERS;
-use crate::transport::tls::is_loopback;
-use crate::transport::tls_accept::AcceptedStream;
+use crate::allowance::ReadAllowance;
+use crate::plain_callers::PLAIN_CALLERS;
+use crate::tls::is_loopback;
+use crate::tls_accept::AcceptedStream;
 
 /// How long a connection may stay unauthenticated.
 pub const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may read nothing of what is written to it.
+/// How long a write may stay blocked because the peer does not read.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait when the host has no more descriptors.
+/// How long to wait after a failed accept, typically because the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// How many connections may be open at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectionLimits {
-    /// Connections that have not shown the secret.
+    /// The maximum number of unauthenticated connections.
     pub unauthenticated: usize,
-    /// Connections that have.
+    /// The maximum number of authenticated connections.
     pub authenticated: usize,
 }
 
 impl ConnectionLimits {
-    /// A fair part of the descriptors that this process may have open.
+    /// Derives the limits as a share of this process's file descriptor limit.
     pub fn from_descriptors(descriptors: usize) -> Self {
         Self {
             unauthenticated: (descriptors / 16).clamp(16, 256),
@@ -51,31 +53,31 @@ impl ConnectionLimits {
     }
 }
 
-/// Whether a connection has shown the secret. Goes with each of its requests.
+/// The authentication state of a connection, attached to each of its requests.
 #[derive(Debug, Clone)]
 pub struct ConnectionAuth(Arc<ConnectionAuthState>);
 
 #[derive(Debug)]
 struct ConnectionAuthState {
     authenticated: AtomicBool,
-    /// Wakes the task that reads the connection, which may wait for the secret to be checked.
+    /// Wakes the task that reads the connection, which may be waiting for authentication.
     reader_waker: AtomicWaker,
-    /// Answered calls, of those that came before the secret was shown.
+    /// How many of the calls that arrived before authentication have been answered.
     answered_calls: AtomicUsize,
     authenticated_count: Arc<AtomicUsize>,
     max_authenticated: usize,
-    /// It was let in by a token, which may end.
+    /// True if the connection was authenticated by a token, which may expire or be revoked.
     is_closable: AtomicBool,
     is_closed: AtomicBool,
     is_exposed: AtomicBool,
 }
 
-/// A connection that may be gone.
+/// A handle to a connection that does not keep the connection alive.
 #[derive(Debug, Clone)]
 pub struct WeakConnection(Weak<ConnectionAuthState>);
 
 impl WeakConnection {
-    /// Closes it, with all its calls.
+    /// Closes the connection and all its calls.
     pub fn close(&self) {
         if let Some(connection) = self.0.upgrade() {
             connection.is_closed.store(true, Ordering::Release);
@@ -83,71 +85,77 @@ impl WeakConnection {
         }
     }
 
-    /// Is it gone by itself?
+    /// True if the connection no longer exists.
     pub fn is_gone(&self) -> bool {
         self.0.strong_count() == 0
     }
 }
 
 impl ConnectionAuth {
-    /// A way to close the connection later. To be asked for before it is noted as authenticated.
+    /// Returns a handle for closing the connection later. Call this before marking the connection as authenticated.
     pub fn make_closable(&self) -> WeakConnection {
         self.0.is_closable.store(true, Ordering::Release);
         WeakConnection(Arc::downgrade(&self.0))
     }
 
-    fn new(count: &Arc<AtomicUsize>, most: usize) -> Self {
+    fn new(count: &Arc<AtomicUsize>, max_authenticated: usize) -> Self {
         Self(Arc::new(ConnectionAuthState {
             authenticated: AtomicBool::new(false),
             reader_waker: AtomicWaker::new(),
             answered_calls: AtomicUsize::new(0),
             authenticated_count: count.clone(),
-            max_authenticated: most,
+            max_authenticated,
             is_closable: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             is_exposed: AtomicBool::new(false),
         }))
     }
 
-    /// Notes that the secret was shown. False when so many members are connected that this one has to wait.
+    /// Marks the connection as authenticated. Returns false if the limit on authenticated connections has been reached.
     pub fn try_authenticate(&self) -> bool {
         let ConnectionAuthState {
-            authenticated: known,
-            reader_waker: reader,
+            authenticated,
+            reader_waker,
             authenticated_count: count,
-            max_authenticated: most,
+            max_authenticated,
             ..
         } = &*self.0;
-        if known.swap(true, Ordering::AcqRel) {
+        if authenticated.swap(true, Ordering::AcqRel) {
             return true;
         }
-        let more = |now: usize| (now < *most).then_some(now + 1);
-        let admitted = count.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).is_ok();
+        let increment = |current: usize| (current < *max_authenticated).then_some(current + 1);
+        let admitted = count.fetch_update(Ordering::AcqRel, Ordering::Acquire, increment).is_ok();
         if !admitted {
-            known.store(false, Ordering::Release);
+            authenticated.store(false, Ordering::Release);
         }
-        reader.wake();
+        reader_waker.wake();
         admitted
     }
 
-    /// Begins a call of an unauthenticated connection. It is over once this is dropped: only then is another one read.
-    /// `None` for a member's.
+    /// True if only the last eighth of the authenticated connections is left, which is kept for admins and nodes.
+    pub fn is_only_reserve_left(&self) -> bool {
+        let max = self.0.max_authenticated;
+        self.0.authenticated_count.load(Ordering::Acquire) >= max - max / 8
+    }
+
+    /// Starts a call on an unauthenticated connection. The call counts against the read allowance until the returned
+    /// value is dropped. Returns `None` if the connection is authenticated.
     pub fn begin_call(&self) -> Option<UnauthenticatedCall> {
         (!self.is_authenticated()).then(|| UnauthenticatedCall(self.clone()))
     }
 
-    /// Does it come from another host, without TLS?
+    /// True if the connection comes from another host without TLS.
     pub fn is_exposed(&self) -> bool {
         self.0.is_exposed.load(Ordering::Acquire)
     }
 
-    /// Was the connection let in?
+    /// True if the connection has authenticated.
     pub fn is_authenticated(&self) -> bool {
         self.0.authenticated.load(Ordering::Acquire)
     }
 }
 
-/// A call that came before the secret was shown.
+/// A call that arrived before its connection authenticated.
 #[derive(Debug)]
 pub struct UnauthenticatedCall(ConnectionAuth);
 
@@ -189,44 +197,44 @@ struct ConnectionTimeouts {
 impl LimitedListener {
     /// For connections with one request at a time.
     pub fn new(listener: TcpListener, limits: ConnectionLimits) -> Self {
-        let patience = ConnectionTimeouts { auth: AUTH_TIMEOUT, write_stall: WRITE_STALL_TIMEOUT };
+        let timeouts = ConnectionTimeouts { auth: AUTH_TIMEOUT, write_stall: WRITE_STALL_TIMEOUT };
         let allowance = ReadAllowance::for_one_request;
         Self {
             listener,
             limits,
             authenticated_count: Arc::default(),
             unauthenticated: VecDeque::new(),
-            timeouts: patience,
+            timeouts,
             new_allowance: allowance,
             tls: None,
             requires_tls: Arc::default(),
         }
     }
 
-    /// For clients that encrypt, beside those that do not.
+    /// Accepts TLS clients in addition to plaintext ones.
     #[must_use]
     pub fn accept_tls(self, tls: Arc<ServerConfig>) -> Self {
         Self { tls: Some(tls), ..self }
     }
 
-    /// Turns hosts away that do not encrypt, while this is set.
+    /// Rejects plaintext connections from other hosts while `requires_tls` is true.
     #[must_use]
     pub fn require_tls_while(self, requires_tls: Arc<AtomicBool>) -> Self {
         Self { requires_tls, ..self }
     }
 
-    /// For connections with many calls at once, as HTTP/2 has them.
+    /// Allows concurrent calls on one connection, as in HTTP/2.
     #[must_use]
     pub fn allow_many_calls(self) -> Self {
         Self { new_allowance: ReadAllowance::for_many_calls, ..self }
     }
 
-    /// Where it listens.
+    /// The address that the listener is bound to.
     pub fn local_addr(&self) -> io::Result<std::net::SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// The next connection. If the host is short of descriptors, waits for them. Dropping the future loses no
+    /// Accepts the next connection, retrying while the process is out of file descriptors. Dropping the future loses no
     /// connection.
     pub async fn accept(&mut self) -> LimitedConnection {
         loop {
@@ -234,7 +242,7 @@ impl LimitedListener {
                 Ok((stream, from)) => return self.limit_connection(stream, from.ip()),
                 Err(error) => {
                     tracing::debug!(%error, "a connection could not be taken");
-                    // A caller that hung up again says nothing of the next one.
+                    // A caller that hung up does not affect the next accept, so that error needs no delay.
                     if error.kind() != io::ErrorKind::ConnectionAborted {
                         sleep(ACCEPT_RETRY_DELAY).await;
                     }
@@ -244,33 +252,35 @@ impl LimitedListener {
     }
 
     fn limit_connection(&mut self, stream: TcpStream, from: IpAddr) -> LimitedConnection {
-        // Answers are small and somebody waits for each; a broken stream shows when it is read.
+        // Responses are small and latency-sensitive. A broken stream fails on its first read instead.
         let _ = stream.set_nodelay(true);
-        let pass = ConnectionAuth::new(&self.authenticated_count, self.limits.authenticated);
-        let (send_away, sent_away) = oneshot::channel();
-        self.unauthenticated
-            .retain(|(one, _)| one.upgrade().is_some_and(|one| !one.authenticated.load(Ordering::Acquire)));
+        let auth = ConnectionAuth::new(&self.authenticated_count, self.limits.authenticated);
+        let (evict, evicted) = oneshot::channel();
+        self.unauthenticated.retain(|(state, _)| {
+            state.upgrade().is_some_and(|state| !state.authenticated.load(Ordering::Acquire))
+        });
         while self.unauthenticated.len() >= self.limits.unauthenticated {
-            // The dropped sender closes its stream.
+            // Dropping the sender closes the oldest connection.
             self.unauthenticated.pop_front();
             tracing::debug!("a connection without the secret makes room for another");
         }
-        self.unauthenticated.push_back((Arc::downgrade(&pass.0), send_away));
+        self.unauthenticated.push_back((Arc::downgrade(&auth.0), evict));
         let until = Box::pin(sleep(self.timeouts.auth));
-        let probation = Some(UnauthenticatedState { until, sent_away, allowance: (self.new_allowance)() });
+        let unauthenticated =
+            Some(UnauthenticatedState { until, sent_away: evicted, allowance: (self.new_allowance)() });
         LimitedConnection {
             stream: AcceptedStream::new(stream, self.tls.clone()),
             from,
             requires_tls: self.requires_tls.clone(),
-            auth: pass,
-            unauthenticated: probation,
+            auth,
+            unauthenticated,
             write_stall: None,
             stall_timeout: self.timeouts.write_stall,
         }
     }
 }
 
-/// Says once a day for each host that its traffic can be read on the way.
+/// Warns that a host's traffic is unencrypted, unless that host already called without TLS within the last day.
 fn warn_of_plain_caller(from: IpAddr) {
     if !is_loopback(from) && PLAIN_CALLERS.note(from) {
         tracing::warn!(
@@ -306,7 +316,7 @@ impl Connected for LimitedConnection {
 }
 
 impl LimitedConnection {
-    /// May the connection stay open? Wakes it when the answer changes.
+    /// Returns an error if the connection must be closed. Registers the task to be woken on eviction or timeout.
     fn check_may_stay(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if self.auth.0.is_closed.load(Ordering::Acquire) {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "its token has ended"));
@@ -314,7 +324,7 @@ impl LimitedConnection {
         if self.stream.is_plain() && !is_loopback(self.from) && self.requires_tls.load(Ordering::Relaxed) {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it does not encrypt"));
         }
-        let Some(probation) = &mut self.unauthenticated else { return Ok(()) };
+        let Some(unauthenticated) = &mut self.unauthenticated else { return Ok(()) };
         if self.auth.is_authenticated() {
             self.unauthenticated = None;
             if self.stream.is_plain() {
@@ -322,17 +332,17 @@ impl LimitedConnection {
             }
             return Ok(());
         }
-        // The sender is dropped for members too, but those were handled above.
-        if Pin::new(&mut probation.sent_away).poll(context).is_ready() {
+        // The sender is also dropped for authenticated connections, but those returned above.
+        if Pin::new(&mut unauthenticated.sent_away).poll(context).is_ready() {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "others wait"));
         }
-        if probation.until.as_mut().poll(context).is_ready() {
+        if unauthenticated.until.as_mut().poll(context).is_ready() {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the secret was not shown in time"));
         }
         Ok(())
     }
 
-    /// Passes on the result of a write, unless nothing was read at the other end for too long.
+    /// Passes on the result of a write, or fails if the peer has not read anything for too long.
     fn check_write_stall<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -342,8 +352,8 @@ impl LimitedConnection {
             self.write_stall = None;
             return outcome;
         }
-        let patience = self.stall_timeout;
-        let stall = self.write_stall.get_or_insert_with(|| Box::pin(sleep(patience)));
+        let stall_timeout = self.stall_timeout;
+        let stall = self.write_stall.get_or_insert_with(|| Box::pin(sleep(stall_timeout)));
         ready!(stall.as_mut().poll(context));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the other end takes in nothing")))
     }
@@ -356,27 +366,27 @@ impl AsyncRead for LimitedConnection {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.auth.0.is_closable.load(Ordering::Acquire) {
-            // A closing after the check below wakes the reader.
+            // Register first, so that a close after the check below wakes the reader.
             self.auth.0.reader_waker.register(context.waker());
         }
         self.check_may_stay(context)?;
-        let Self { stream, from, auth: pass, unauthenticated: probation, .. } = &mut *self;
-        let Some(UnauthenticatedState { allowance, .. }) = probation else {
+        let Self { stream, from, auth, unauthenticated, .. } = &mut *self;
+        let Some(UnauthenticatedState { allowance, .. }) = unauthenticated else {
             return Pin::new(stream).poll_read(context, into);
         };
         // A change after this check wakes the reader.
-        pass.0.reader_waker.register(context.waker());
-        let most = allowance.readable_bytes(pass.0.answered_calls.load(Ordering::Acquire));
-        if most == 0 {
-            if pass.is_authenticated() {
+        auth.0.reader_waker.register(context.waker());
+        let max_bytes = allowance.readable_bytes(auth.0.answered_calls.load(Ordering::Acquire));
+        if max_bytes == 0 {
+            if auth.is_authenticated() {
                 context.waker().wake_by_ref();
             }
             return Poll::Pending;
         }
-        let most = most.min(into.remaining());
-        let mut part = ReadBuf::new(into.initialize_unfilled_to(most));
+        let max_bytes = max_bytes.min(into.remaining());
+        let mut part = ReadBuf::new(into.initialize_unfilled_to(max_bytes));
         ready!(Pin::new(&mut *stream).poll_read(context, &mut part))?;
-        pass.0.is_exposed.store(stream.is_plain() && !is_loopback(*from), Ordering::Release);
+        auth.0.is_exposed.store(stream.is_plain() && !is_loopback(*from), Ordering::Release);
         allowance.record_read(part.filled());
         let count = part.filled().len();
         into.advance(count);

@@ -1,18 +1,20 @@
-//! Datagrams between nodes, sealed with the cluster's secret. They need no answer, so they show in which direction a
-//! link works, where a connection shows only that it does not. Lost ones are not repeated. Does not know their content.
+//! Datagrams between nodes, authenticated with the cluster secret. A datagram needs no response, so it shows in which
+//! direction a link works, whereas a connection only shows that the link is broken. Lost datagrams are not resent. The
+//! content is opaque to this module.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_core::ids::Endpoint;
+use quorate_model::ids::Endpoint;
 use tokio::net::UdpSocket;
 
 use super::cluster_secret::ClusterSecret;
-use crate::transport::address_overrides::AddressOverrides;
-use crate::transport::hmac::SEAL_BYTES;
+use crate::address_overrides::AddressOverrides;
+use crate::hmac::SEAL_BYTES;
 
-/// Larger datagrams are not sent, and are cut off when they arrive: this size fits every network unbroken.
+/// The maximum datagram size, chosen to avoid fragmentation. Larger datagrams are not sent, and are truncated on
+/// receipt.
 pub const MAX_DATAGRAM_BYTES: usize = 1_200;
 
 /// A socket for datagrams. Clones share it.
@@ -25,15 +27,19 @@ pub struct DatagramSocket {
 
 impl DatagramSocket {
     /// Listens on this address. Must be called on the runtime that will use it.
-    pub fn bind(address: SocketAddr, secret: ClusterSecret, detours: AddressOverrides) -> io::Result<Self> {
+    pub fn bind(
+        address: SocketAddr,
+        secret: ClusterSecret,
+        address_overrides: AddressOverrides,
+    ) -> io::Result<Self> {
         let socket = std::net::UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
-        Ok(Self { socket: Arc::new(UdpSocket::from_std(socket)?), secret, address_overrides: detours })
+        Ok(Self { socket: Arc::new(UdpSocket::from_std(socket)?), secret, address_overrides })
     }
 
     /// The address that datagrams to an endpoint go to; resolves its name if it has one.
     pub async fn resolve(&self, endpoint: &Endpoint) -> io::Result<SocketAddr> {
-        // A new socket does not know yet that it can be written to.
+        // `send` does not wait, and tokio treats a new socket as unwritable until it has been polled.
         self.socket.writable().await?;
         let mut found = tokio::net::lookup_host(self.address_overrides.dial_endpoint(endpoint)).await?;
         let own = self.socket.local_addr()?;
@@ -42,7 +48,7 @@ impl DatagramSocket {
         })
     }
 
-    /// Sends a datagram, unless the host has no room for it just now.
+    /// Sends a datagram without waiting. Fails if the socket's send buffer is full.
     pub fn send(&self, to: SocketAddr, body: &[u8]) -> io::Result<()> {
         let mut sealed = self.secret.seal(body).to_vec();
         sealed.extend_from_slice(body);
@@ -70,7 +76,7 @@ impl DatagramSocket {
 mod tests {
     use std::time::Duration;
 
-    use quorate_core::ids::Segment;
+    use quorate_model::ids::Segment;
 
     use super::*;
 

@@ -1,5 +1,6 @@
-//! The addresses of all nodes, and the connections to them: one for each traffic class, so that bulk never delays raft.
-//! The segments are tried in order, broken ones last; while one hangs, the next is tried beside it.
+//! The addresses of all nodes and the connections to them. Each traffic class has its own connection, so that bulk
+//! transfers never delay Raft. Segments are tried in order, broken ones last. While one attempt hangs, the next segment
+//! is tried in parallel.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,7 +12,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use quorate_core::ids::{ClusterId, Endpoint, Segment};
+use quorate_model::ids::{ClusterId, Endpoint, Segment};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tonic::service::interceptor::InterceptedService;
@@ -21,16 +22,16 @@ use tower::service_fn;
 use super::cluster_secret::ClusterSecret;
 use super::epoch::LocalEpoch;
 use super::secret::SecretInterceptor;
-use crate::transport::address_overrides::AddressOverrides;
-use crate::transport::peer_stream::PeerStream;
-use crate::transport::segment_routing::{CancellableSocket, SegmentRoutes};
-use crate::transport::tls::{MaybeTlsStream, TlsDialer};
+use crate::address_overrides::AddressOverrides;
+use crate::peer_stream::PeerStream;
+use crate::segment_routing::{CancellableSocket, SegmentRoutes};
+use crate::tls::{MaybeTlsStream, TlsDialer};
 
 /// A connection to a peer; calls on it carry the cluster secret.
 pub type PeerChannel = InterceptedService<Channel, SecretInterceptor>;
 
-/// What a connection is for. Each has its own, used from one runtime only: a connection's work is
-/// done by the runtime that asked for it first.
+/// The purpose of a connection. Each class has its own connection and must be used from only one runtime, because a
+/// connection is driven by the runtime that first requested it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TrafficClass {
     /// Raft's messages.
@@ -39,17 +40,17 @@ pub enum TrafficClass {
     Snapshot,
     /// Heartbeats and reachability between nodes.
     Heartbeat,
-    /// Requests to the leader for callers of one node: on the runtime that serves them.
+    /// Requests forwarded to the leader for this node's callers, on the runtime that serves those callers.
     LeaderRequests,
     /// State copies, logs, artifacts.
     Bulk,
 }
 
-/// How long a segment may hang before the next is tried beside it. Shorter than the time limit of raft's requests: else
-/// a dead first segment would never be given up in time.
+/// How long an attempt may hang before the next segment is tried in parallel. Must be shorter than the timeout of
+/// Raft's requests, or a dead first segment would never be abandoned in time.
 const NEXT_SEGMENT_DELAY: Duration = Duration::from_millis(25);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A connection is closed after so many unanswered calls in a row, over twice the allowed silence.
+/// A connection is closed after this many consecutive unanswered calls that span at least twice `max_silence`.
 const MAX_UNANSWERED: u32 = 3;
 
 /// The dial table of a node, and its connections. Clones share both.
@@ -59,26 +60,27 @@ pub struct Dialer(Arc<DialerState>);
 pub(super) struct DialerState {
     pub cluster: ClusterId,
     pub me: u64,
-    /// A connection that answers no ping for so long is closed.
+    /// A connection that answers no ping for this long is closed.
     pub max_silence: Duration,
     pub local_epoch: LocalEpoch,
     secret: ClusterSecret,
     tls: TlsDialer,
     address_overrides: AddressOverrides,
     endpoints: Mutex<BTreeMap<u64, Arc<[Endpoint]>>>,
-    /// Peers that said themselves that they are reached elsewhere than was set: at which addresses that was, and where now.
+    /// Peers that reported addresses other than those set for them, as `[outdated, current]`.
     moved_peers: Mutex<BTreeMap<u64, [Arc<[Endpoint]>; 2]>>,
     channels: Mutex<BTreeMap<(u64, TrafficClass), PeerChannel>>,
     streams: Mutex<BTreeMap<u64, Arc<PeerStream>>>,
     segment_routes: Mutex<SegmentRoutes>,
-    /// Calls in a row that were not answered in time, and since when.
+    /// The number of consecutive calls that timed out, and when the first of them did.
     unanswered_calls: Mutex<BTreeMap<(u64, TrafficClass), (u32, Instant)>>,
 }
 
 impl DialerState {
-    /// Encrypts a new connection. The other end may fall silent after it was made.
+    /// Encrypts a new connection, with a timeout because the peer may go silent after accepting it.
     async fn encrypt(&self, stream: TcpStream, endpoint: &Endpoint) -> io::Result<MaybeTlsStream> {
-        let (address, target) = (endpoint.address(), self.address_overrides.dial_endpoint(endpoint));
+        let address = endpoint.address();
+        let target = self.address_overrides.dial_endpoint(endpoint);
         let encrypted = self.tls.encrypt(stream, &address, &target);
         match tokio::time::timeout(CONNECT_TIMEOUT, encrypted).await {
             Ok(encrypted) => encrypted,
@@ -88,42 +90,52 @@ impl DialerState {
 }
 
 impl Dialer {
-    /// A table without entries, for node `me` of `cluster`. A connection on which an answer is due and that answers
-    /// nothing, not even a ping, for `silence` is closed and made anew, perhaps over another segment. About four of
-    /// raft's longest elections, and a second at least, is good.
-    pub fn new(cluster: ClusterId, me: u64, secret: ClusterSecret, silence: Duration) -> Self {
-        Self::with_overrides(cluster, me, secret, silence, AddressOverrides::default(), LocalEpoch::default())
+    /// Creates an empty dial table for node `me` of `cluster`. If a response is due and the connection answers nothing,
+    /// not even a ping, for `max_silence`, the connection is closed and reopened, possibly over another segment. A good
+    /// value is about four times Raft's maximum election timeout, and at least one second.
+    pub fn new(cluster: ClusterId, me: u64, secret: ClusterSecret, max_silence: Duration) -> Self {
+        Self::with_overrides(
+            cluster,
+            me,
+            secret,
+            max_silence,
+            AddressOverrides::default(),
+            LocalEpoch::default(),
+        )
     }
 
-    /// The same with overrides for some addresses, and with a recovery epoch.
+    /// Like [`Dialer::new`], with address overrides and a recovery epoch.
     pub fn with_overrides(
         cluster: ClusterId,
         me: u64,
         secret: ClusterSecret,
-        silence: Duration,
-        detours: AddressOverrides,
-        epochs: LocalEpoch,
+        max_silence: Duration,
+        address_overrides: AddressOverrides,
+        local_epoch: LocalEpoch,
     ) -> Self {
-        let (table, channels, links) = (Mutex::default(), Mutex::default(), Mutex::default());
-        let (roads, strikes) = (Mutex::default(), Mutex::default());
+        let endpoints = Mutex::default();
+        let channels = Mutex::default();
+        let streams = Mutex::default();
+        let segment_routes = Mutex::default();
+        let unanswered_calls = Mutex::default();
         Self(Arc::new(DialerState {
             cluster,
             me,
-            max_silence: silence,
-            local_epoch: epochs,
+            max_silence,
+            local_epoch,
             tls: TlsDialer::new(secret.clone()),
             secret,
-            address_overrides: detours,
-            endpoints: table,
+            address_overrides,
+            endpoints,
             moved_peers: Mutex::default(),
             channels,
-            streams: links,
-            segment_routes: roads,
-            unanswered_calls: strikes,
+            streams,
+            segment_routes,
+            unanswered_calls,
         }))
     }
 
-    /// How it encrypts, for connections of others to the same nodes.
+    /// The TLS dialer, for other components that connect to the same nodes.
     pub fn tls(&self) -> &TlsDialer {
         &self.0.tls
     }
@@ -132,7 +144,7 @@ impl Dialer {
         &self.0
     }
 
-    /// Dials `peer` at the addresses that it gives, for as long as no others are set than the outdated ones.
+    /// Dials `peer` at the `current` addresses that it reported, until addresses other than `outdated` are set.
     pub fn redirect_peer(&self, peer: u64, outdated: &[Endpoint], current: &[Endpoint]) {
         lock(&self.0.moved_peers).insert(peer, [outdated.into(), current.into()]);
         self.set_endpoints(peer, outdated);
@@ -176,60 +188,62 @@ impl Dialer {
         lock(&self.0.endpoints).get(&peer).map(|known| known.to_vec()).unwrap_or_default()
     }
 
-    /// The connection to `peer` for a traffic class; made with its first call, and again after it broke. Must be called
-    /// on the runtime that uses this class.
-    pub fn peer_channel(&self, peer: u64, lane: TrafficClass) -> PeerChannel {
+    /// Returns the channel to `peer` for a traffic class. The channel connects on its first call and reconnects after a
+    /// failure. Must be called on the runtime that uses this class.
+    pub fn peer_channel(&self, peer: u64, class: TrafficClass) -> PeerChannel {
         let mut channels = lock(&self.0.channels);
-        let made = channels.entry((peer, lane)).or_insert_with(|| {
+        let peer_channel = channels.entry((peer, class)).or_insert_with(|| {
             let weak = Arc::downgrade(&self.0);
             let connector = service_fn(move |_: Uri| {
                 let inner = weak.upgrade();
                 async move {
                     let inner = inner.ok_or(io::ErrorKind::NotConnected)?;
                     let known = lock(&inner.endpoints).get(&peer).cloned().unwrap_or_default();
-                    let endpoints = lock(&inner.segment_routes).order_endpoints(peer, Some(lane), &known);
+                    let endpoints = lock(&inner.segment_routes).order_endpoints(peer, Some(class), &known);
                     let (stream, endpoint) = connect_first(&endpoints, &inner.address_overrides).await?;
                     let stream = inner.encrypt(stream, &endpoint).await?;
-                    let end = lock(&inner.segment_routes).register_connection(peer, lane, endpoint.segment);
-                    io::Result::Ok(TokioIo::new(CancellableSocket::new(stream, end)))
+                    let cancellation =
+                        lock(&inner.segment_routes).register_connection(peer, class, endpoint.segment);
+                    io::Result::Ok(TokioIo::new(CancellableSocket::new(stream, cancellation)))
                 }
             });
-            let about = TonicEndpoint::from_static("http://peer.invalid")
+            let settings = TonicEndpoint::from_static("http://peer.invalid")
                 .initial_stream_window_size(4 * 1024 * 1024)
                 .initial_connection_window_size(8 * 1024 * 1024)
                 .http2_keep_alive_interval(self.0.max_silence / 2)
                 .keep_alive_timeout(self.0.max_silence / 2);
-            let channel = about.connect_with_connector_lazy(connector);
+            let channel = settings.connect_with_connector_lazy(connector);
             InterceptedService::new(
                 channel,
                 SecretInterceptor::new(self.0.secret.clone()).with_epoch(self.0.local_epoch.clone()),
             )
         });
-        made.clone()
+        peer_channel.clone()
     }
 
-    /// Closes the connection of a traffic class; the next takes another segment if there is one.
-    pub fn reset_connection(&self, peer: u64, lane: TrafficClass) {
-        lock(&self.0.segment_routes).mark_doubted(peer, lane);
-        lock(&self.0.channels).remove(&(peer, lane));
-        lock(&self.0.unanswered_calls).remove(&(peer, lane));
+    /// Closes the connection of a traffic class. The next connection prefers another segment, if there is one.
+    pub fn reset_connection(&self, peer: u64, class: TrafficClass) {
+        lock(&self.0.segment_routes).mark_doubted(peer, class);
+        lock(&self.0.channels).remove(&(peer, class));
+        lock(&self.0.unanswered_calls).remove(&(peer, class));
     }
 
-    /// Notes that a call was not answered in time. After several in a row, and not before a new connection had the time
-    /// to be made, the connection is closed. If each late answer closed one, none would last where hosts are busy.
-    pub(super) fn record_unanswered(&self, peer: u64, lane: TrafficClass) {
+    /// Records that a call timed out. The connection is closed after several consecutive timeouts, but not before a new
+    /// connection has had time to be established. If every late response closed the connection, none would last on busy
+    /// hosts.
+    pub(super) fn record_unanswered(&self, peer: u64, class: TrafficClass) {
         let stuck = {
-            let mut strikes = lock(&self.0.unanswered_calls);
-            let (count, since) = strikes.entry((peer, lane)).or_insert((0, Instant::now()));
+            let mut unanswered_calls = lock(&self.0.unanswered_calls);
+            let (count, since) = unanswered_calls.entry((peer, class)).or_insert((0, Instant::now()));
             *count += 1;
             *count >= MAX_UNANSWERED && since.elapsed() >= self.0.max_silence * 2
         };
         if stuck {
-            self.reset_connection(peer, lane);
+            self.reset_connection(peer, class);
         }
     }
 
-    /// Does the host of `peer` say at each of its addresses that nothing listens there?
+    /// True if every address of `peer` refuses connections, which means that nothing listens there.
     pub async fn is_refusing(&self, peer: u64) -> bool {
         let attempts =
             self.endpoints(peer).into_iter().map(|at| dial_endpoint(at, self.0.address_overrides.clone()));
@@ -239,12 +253,12 @@ impl Dialer {
     }
 
     /// Notes that a call was answered.
-    pub(super) fn record_answered(&self, peer: u64, lane: TrafficClass) {
-        lock(&self.0.unanswered_calls).remove(&(peer, lane));
+    pub(super) fn record_answered(&self, peer: u64, class: TrafficClass) {
+        lock(&self.0.unanswered_calls).remove(&(peer, class));
     }
 
-    /// Notes that a segment to a peer does not work any more: it is tried last. If `leave` says that another works,
-    /// connections on it are closed at once.
+    /// Marks a segment to a peer as broken, so that it is tried last. The caller sets `leave` if another segment works;
+    /// connections on broken segments are then closed immediately.
     pub fn mark_broken(&self, peer: u64, segment: &Segment, leave: bool) {
         lock(&self.0.segment_routes).mark_broken(peer, segment, leave);
     }
@@ -254,16 +268,23 @@ impl Dialer {
         lock(&self.0.segment_routes).mark_working(peer, segment);
     }
 
-    /// The segment that a traffic class to a peer uses, if it is connected.
-    pub fn current_segment(&self, peer: u64, lane: TrafficClass) -> Option<Segment> {
-        lock(&self.0.segment_routes).current_segment(peer, lane)
+    /// Notes that a probe was answered over a segment; connections that stayed on a broken one are closed.
+    pub fn mark_answered(&self, peer: u64, segment: &Segment) {
+        lock(&self.0.segment_routes).mark_answered(peer, segment);
     }
 
-    /// A connection of its own to exactly this address, for probes. Must be called on the runtime that will use it.
+    /// The segment that a traffic class to a peer uses, if it is connected.
+    pub fn current_segment(&self, peer: u64, class: TrafficClass) -> Option<Segment> {
+        lock(&self.0.segment_routes).current_segment(peer, class)
+    }
+
+    /// Returns a dedicated channel to exactly this address, for probes. Must be called on the runtime that will use it.
     pub fn probe_channel(&self, endpoint: &Endpoint) -> PeerChannel {
-        let (endpoint, weak) = (endpoint.clone(), Arc::downgrade(&self.0));
+        let endpoint = endpoint.clone();
+        let weak = Arc::downgrade(&self.0);
         let connector = service_fn(move |_: Uri| {
-            let (endpoint, inner) = (endpoint.clone(), weak.upgrade());
+            let endpoint = endpoint.clone();
+            let inner = weak.upgrade();
             async move {
                 let inner = inner.ok_or(io::ErrorKind::NotConnected)?;
                 let (stream, endpoint) = dial_endpoint(endpoint, inner.address_overrides.clone()).await?;
@@ -284,25 +305,25 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The first endpoint that answers, those earlier in the list given a head start.
+/// Connects to the first endpoint that accepts. Earlier endpoints in the list get a head start.
 async fn connect_first(
     endpoints: &[Endpoint],
-    detours: &AddressOverrides,
+    address_overrides: &AddressOverrides,
 ) -> io::Result<(TcpStream, Endpoint)> {
-    let mut waiting = endpoints.iter().cloned();
-    let mut trying: FuturesUnordered<BoxFuture<'static, _>> = FuturesUnordered::new();
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "no address is known");
+    let mut remaining = endpoints.iter().cloned();
+    let mut attempts: FuturesUnordered<BoxFuture<'static, _>> = FuturesUnordered::new();
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "no address is known");
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     loop {
-        match waiting.next() {
-            Some(endpoint) => trying.push(Box::pin(dial_endpoint(endpoint, detours.clone()))),
-            None if trying.is_empty() => return Err(last),
+        match remaining.next() {
+            Some(endpoint) => attempts.push(Box::pin(dial_endpoint(endpoint, address_overrides.clone()))),
+            None if attempts.is_empty() => return Err(last_error),
             None => {}
         }
-        let until = if waiting.len() == 0 { deadline } else { Instant::now() + NEXT_SEGMENT_DELAY };
-        match tokio::time::timeout_at(until.min(deadline), trying.next()).await {
+        let until = if remaining.len() == 0 { deadline } else { Instant::now() + NEXT_SEGMENT_DELAY };
+        match tokio::time::timeout_at(until.min(deadline), attempts.next()).await {
             Ok(Some(Ok(stream))) => return Ok(stream),
-            Ok(Some(Err(error))) => last = error,
+            Ok(Some(Err(error))) => last_error = error,
             Ok(None) => {}
             Err(_) if Instant::now() >= deadline => {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "no address answered"));
@@ -312,8 +333,11 @@ async fn connect_first(
     }
 }
 
-async fn dial_endpoint(endpoint: Endpoint, detours: AddressOverrides) -> io::Result<(TcpStream, Endpoint)> {
-    let stream = TcpStream::connect(detours.dial_endpoint(&endpoint)).await;
+async fn dial_endpoint(
+    endpoint: Endpoint,
+    address_overrides: AddressOverrides,
+) -> io::Result<(TcpStream, Endpoint)> {
+    let stream = TcpStream::connect(address_overrides.dial_endpoint(&endpoint)).await;
     let stream = stream.map_err(|error| io::Error::new(error.kind(), format!("{endpoint}: {error}")))?;
     Ok((stream, endpoint))
 }

@@ -1,29 +1,37 @@
-//! The recovery epoch that calls come from: only members of the same epoch speak to one another. A node enters a later
-//! one only when its own operator or its own State says so; if a peer reports one, the node only stops taking part.
-//! Does not know what begins an epoch.
+//! The recovery epoch of calls between nodes. Only members of the same epoch talk to each other.
+//!
+//! A restore or a forced quorum starts a new epoch with a different log. If members that missed the recovery still
+//! formed a quorum, two clusters could each start the same exclusive service. So:
+//!
+//! - A member's call carries its epoch, and a node refuses a call from any other epoch.
+//! - A node that learns of a later epoch, from a call or a refusal, stops sending and accepting member traffic, also on
+//!   open streams. It then counts towards no quorum.
+//! - A peer's report never moves a node into the later epoch, because the node still has the old log. Only its operator
+//!   or its own State does that, and the epoch is stored durably first.
+//!
+//! Old members that cannot reach any node of the new epoch cannot detect the recovery.
 
-use std::fmt;
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::{fmt, io};
 
-use quorate_core::ids::Epoch;
-use quorate_core::state::REJOIN_REMEDY;
+use quorate_model::ids::Epoch;
+use quorate_model::level::REJOIN_REMEDY;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-/// Metadata with the recovery epoch that a call, or a refusal, comes from.
+/// The metadata key for the recovery epoch of a call or a refusal.
 const EPOCH_KEY: &str = "quorate-epoch";
 
 type SaveEpoch = Box<dyn Fn(Epoch) -> io::Result<()> + Send + Sync>;
 
-/// The recovery epoch of a node, shared by all who send and receive for it.
+/// A node's recovery epoch, shared by all its senders and receivers.
 #[derive(Clone)]
 pub struct LocalEpoch(Arc<LocalEpochState>);
 
 struct LocalEpochState {
     current: AtomicU64,
-    /// The latest epoch that a member reported: the cluster went on without this node.
+    /// The highest epoch that a member reported. If it exceeds `current`, the cluster was recovered without this node.
     newer: AtomicU64,
     save: SaveEpoch,
     enter_lock: Mutex<()>,
@@ -36,22 +44,18 @@ impl fmt::Debug for LocalEpoch {
 }
 
 impl Default for LocalEpoch {
-    /// The first epoch, stored nowhere.
+    /// The first epoch, without persistence.
     fn default() -> Self {
         Self::new(Epoch(1), Box::new(|_| Ok(())))
     }
 }
 
 impl LocalEpoch {
-    /// Begins in `now`; a later epoch is stored durably before it counts.
-    pub fn new(now: Epoch, keep: SaveEpoch) -> Self {
-        let (now, ahead) = (AtomicU64::new(now.0), AtomicU64::new(0));
-        Self(Arc::new(LocalEpochState {
-            current: now,
-            newer: ahead,
-            save: keep,
-            enter_lock: Mutex::default(),
-        }))
+    /// Starts in epoch `current`. `save` must store a later epoch durably; it is called before that epoch takes effect.
+    pub fn new(current: Epoch, save: SaveEpoch) -> Self {
+        let current = AtomicU64::new(current.0);
+        let newer = AtomicU64::new(0);
+        Self(Arc::new(LocalEpochState { current, newer, save, enter_lock: Mutex::default() }))
     }
 
     /// The recovery epoch this node is in.
@@ -59,21 +63,21 @@ impl LocalEpoch {
         Epoch(self.0.current.load(Ordering::Acquire))
     }
 
-    /// A later epoch that the cluster is in, if there is one. This node takes no part then: it neither accepts nor
-    /// sends what members say to one another, so that it belongs to no quorum.
+    /// Returns the cluster's epoch if it is known to be later than this node's. In that case the node neither sends nor
+    /// accepts member traffic, so that it belongs to no quorum.
     pub fn newer_epoch(&self) -> Option<Epoch> {
         Some(Epoch(self.0.newer.load(Ordering::Acquire))).filter(|ahead| *ahead > self.current())
     }
 
-    /// Is this node still in that epoch? A stream that was opened in another is over.
+    /// True if this node is still in `epoch` and knows of no later one. Otherwise, a stream opened in `epoch` must end.
     pub(super) fn is_current(&self, epoch: Epoch) -> bool {
         self.current() == epoch && self.newer_epoch().is_none()
     }
 
-    /// Enters a later epoch, when an operator or this node's own State says so; does nothing for one that is not later.
-    /// Never because a peer says so.
+    /// Enters a later epoch; does nothing if `to` is not later. Call this only on the authority of an operator or of
+    /// this node's own State, never of a peer.
     pub fn enter(&self, to: Epoch) -> io::Result<()> {
-        let _one = self.0.enter_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = self.0.enter_lock.lock().unwrap_or_else(PoisonError::into_inner);
         if to > self.current() {
             (self.0.save)(to)?;
             tracing::warn!(epoch = to.0, "this node enters a later epoch of its cluster");
@@ -88,7 +92,7 @@ impl LocalEpoch {
     }
 
     /// Refuses a call from a member of another epoch, with the remedy for the node that was left behind. A caller that
-    /// names no epoch is not a member yet.
+    /// sends no epoch is not a member yet, and passes this check.
     pub fn check_caller(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let Some(theirs) = read_epoch(metadata) else { return Ok(()) };
         let mine = self.current();
@@ -106,7 +110,8 @@ impl LocalEpoch {
         )))
     }
 
-    /// For probes: a node in a later epoch is answered, so that it does not take this node for dead.
+    /// Like `check_caller`, but for probes: a node in a later epoch gets a response, so that it does not consider this
+    /// node dead.
     pub fn check_probe(&self, metadata: &MetadataMap) -> Result<(), Status> {
         match (self.check_caller(metadata), read_epoch(metadata)) {
             (Err(_), Some(theirs)) if theirs >= self.current() => Ok(()),
@@ -114,27 +119,29 @@ impl LocalEpoch {
         }
     }
 
-    /// May this node send to members? An error says why not.
+    /// Checks that this node may send to members. The error explains why not.
     pub(super) fn check_may_send(&self) -> Result<(), String> {
         self.newer_epoch().map_or(Ok(()), |ahead| Err(describe_left_behind(self.current(), ahead)))
     }
 
-    fn refusal_status(&self, words: String) -> Status {
-        let mut refusal = Status::failed_precondition(words);
+    fn refusal_status(&self, message: String) -> Status {
+        let mut refusal = Status::failed_precondition(message);
         self.add_to_metadata(refusal.metadata_mut());
         refusal
     }
 
     /// Notes that a node in a later epoch refused a call.
-    pub(super) fn learn_from_refusal(&self, refusal: &Status) {
+    pub fn learn_from_refusal(&self, refusal: &Status) {
         if let Some(theirs) = read_epoch(refusal.metadata()).filter(|theirs| *theirs > self.current()) {
             self.note_newer_epoch(theirs);
         }
     }
 
-    fn note_newer_epoch(&self, theirs: Epoch) {
-        if self.0.newer.fetch_max(theirs.0, Ordering::AcqRel) < theirs.0 {
-            let (mine, theirs) = (self.current().0, theirs.0);
+    /// Notes that the cluster continues in this epoch. An epoch that is not later than the current one changes nothing.
+    pub fn note_newer_epoch(&self, theirs: Epoch) {
+        if theirs > self.current() && self.0.newer.fetch_max(theirs.0, Ordering::AcqRel) < theirs.0 {
+            let mine = self.current().0;
+            let theirs = theirs.0;
             tracing::warn!(mine, theirs, "the cluster went on without this node, which stands aside");
         }
     }

@@ -1,5 +1,5 @@
-//! A seal over a message: HMAC (RFC 2104) with SHA-256, cut to half its length. Shows that whoever made it knows the
-//! key; hides nothing, and does not know what is sealed.
+//! Message authentication tags (seals): HMAC-SHA-256 (RFC 2104), truncated to half its length. A seal proves that its
+//! creator knows the key. It does not encrypt the message.
 
 use sha2::{Digest, Sha256};
 
@@ -15,18 +15,18 @@ pub fn make_seal(key: &[u8; 32], message: &[u8]) -> [u8; SEAL_BYTES] {
     short
 }
 
-/// Compares without stopping at the first difference, so that the time it takes tells nothing.
+/// True if `offered` is the seal of `message`. Compares in constant time, so that timing reveals nothing.
 pub fn is_valid_seal(key: &[u8; 32], message: &[u8], offered: &[u8]) -> bool {
-    let right = make_seal(key, message);
-    offered.len() == right.len() && right.iter().zip(offered).fold(0, |all, (a, b)| all | (a ^ b)) == 0
+    let expected = make_seal(key, message);
+    offered.len() == expected.len() && expected.iter().zip(offered).fold(0, |all, (a, b)| all | (a ^ b)) == 0
 }
 
-/// The hash by which a secret text is known to those who do not have it.
+/// Returns the SHA-256 digest, which identifies a secret without revealing it.
 pub fn sha256(text: &[u8]) -> [u8; 32] {
     Sha256::digest(text).into()
 }
 
-/// The whole code.
+/// Returns the untruncated HMAC. The key must be at most 64 bytes long.
 pub fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
     let padded = |with: u8| {
         let mut block = [with; BLOCK_BYTES];

@@ -1,17 +1,17 @@
 //! The join token: everything a new node needs in one line that survives copy and paste.
 
-use quorate_core::ids::ClusterId;
-use quorate_core::view::is_beyond_loopback;
+use quorate_model::ids::ClusterId;
+use quorate_model::reach::is_beyond_loopback;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::transport::is_token;
+use crate::is_token;
 
 /// What a join token holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// The cluster's id.
     pub cluster: ClusterId,
-    /// The cluster's secret, or a token by which a new node is told it.
+    /// The cluster secret, or a token with which a new node obtains the secret.
     pub secret: String,
     /// Node-to-node addresses of some of its nodes, `host:port`.
     pub addresses: Vec<String>,
@@ -20,12 +20,12 @@ pub struct JoinToken {
 /// Why a text is not a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It has another form.
+    /// The text does not have the format of a join token.
     #[error(
         "the join token is not of the form q1/CLUSTER/SECRET/ADDRESSES/CHECK; copy it whole from `quorate join-token`"
     )]
     WrongForm,
-    /// It was cut or changed on the way.
+    /// The checksum does not match: the token was truncated or altered.
     #[error("the join token is damaged; copy it whole from `quorate join-token`")]
     Damaged,
 }
@@ -33,18 +33,18 @@ pub enum TokenError {
 impl JoinToken {
     /// The token as one line.
     pub fn to_text(&self) -> String {
-        // Releases before 0.3 refuse one that they could not use.
+        // A separate prefix makes releases before 0.3 reject a limited token, which they cannot use.
         let form = if self.is_limited() { "q2" } else { "q1" };
         let body = format!("{form}/{}/{}/{}", self.cluster, self.secret, self.addresses.join(","));
         format!("{body}/{:08x}", token_checksum(&body))
     }
 
-    /// Does it end, or serve a limited number of nodes? Then it does not hold the cluster's secret.
+    /// True if the token expires or admits a limited number of nodes. Such a token does not contain the cluster secret.
     pub fn is_limited(&self) -> bool {
         is_token(&self.secret)
     }
 
-    /// Do all its nodes listen on loopback alone, so that no other host can join them?
+    /// True if all addresses in the token are loopback addresses, so that no other host can join.
     pub fn is_for_one_host(&self) -> bool {
         let is_open = |address: &String| {
             is_beyond_loopback(address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host))

@@ -1,20 +1,21 @@
-//! How bytes travel between nodes: the addresses of nodes, the cluster secret on every call, the persistent stream of
-//! raft's messages, the server of the node-to-node port, and TLS for all of them. Does not know what the bytes mean.
+//! Transport between nodes: node addresses, the cluster secret on every call, the persistent stream for Raft messages,
+//! the node-to-node server, and TLS for all of these. Payloads are opaque to this crate.
 
 mod access_token;
 mod address_overrides;
 mod allowance;
 mod client_channel;
+mod cluster_ca;
 mod cluster_secret;
 mod connection_limits;
 mod datagram;
 mod dial;
 mod epoch;
 mod hmac;
+pub mod join_token;
 mod peer_service;
 mod peer_stream;
 mod plain_callers;
-mod proto;
 mod sealed_secret;
 mod secret;
 mod segment_routing;
@@ -23,12 +24,10 @@ mod tls;
 mod tls_accept;
 mod token_check;
 
-pub use crate::transport::address_overrides::AddressOverrides;
-pub use crate::transport::connection_limits::{
-    AUTH_TIMEOUT, ConnectionAuth, ConnectionLimits, LimitedConnection, LimitedListener, WeakConnection,
-};
 pub use access_token::{derive_token, is_token, token_digest};
+pub use allowance::MAX_UNAUTHENTICATED_BYTES;
 pub use client_channel::connect_client;
+pub use cluster_ca::{export_ca_keys, inherit_ca_keys, resume_rotation, update_ca_file};
 pub use cluster_secret::{ClusterSecret, SecretError};
 pub use datagram::DatagramSocket;
 pub use dial::{Dialer, PeerChannel, TrafficClass};
@@ -38,5 +37,10 @@ pub use plain_callers::plain_callers;
 pub use sealed_secret::{open_secret, seal_secret, secret_digest};
 pub use secret::{SecretInterceptor, SecretLayer};
 pub use serve::{ServerOptions, bind, serve};
-pub use tls::{ClusterCa, MaybeTlsStream, TlsDialer, WrongSecret, make_server_config};
+pub use tls::{MaybeTlsStream, TlsDialer, WrongSecret, make_server_config};
 pub use token_check::TokenCheck;
+
+pub use crate::address_overrides::AddressOverrides;
+pub use crate::connection_limits::{
+    AUTH_TIMEOUT, ConnectionAuth, ConnectionLimits, LimitedConnection, LimitedListener, WeakConnection,
+};

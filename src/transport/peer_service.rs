@@ -1,5 +1,5 @@
-//! The server's end of raft's messages: refuses what is meant for another cluster or node, and
-//! delivers the rest in order.
+//! The server side of Raft's transport. It rejects messages meant for another cluster or node, and delivers the rest in
+//! order.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,6 +9,10 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use quorate_host::ports::{InboxError, PeerCall, PeerInbox};
+use quorate_proto::CallResult;
+use quorate_proto::internal::peer_server::{Peer, PeerServer};
+use quorate_proto::internal::{CallAnswer, CallKind, CallRequest, Chunk, Frame};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,19 +20,16 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::epoch::LocalEpoch;
-use super::proto::peer_server::{Peer, PeerServer};
-use super::proto::{CallAnswer, CallKind, CallRequest, Chunk, Frame};
-use crate::ports::{InboxError, PeerCall, PeerInbox};
-use crate::transport::peer_stream::{CLUSTER_KEY, MAX_MESSAGE_BYTES, TO_KEY};
+use crate::peer_stream::{CLUSTER_KEY, MAX_MESSAGE_BYTES, TO_KEY};
 
-/// Messages of one stream that wait for their answer.
+/// The maximum number of unanswered messages on one stream.
 const MAX_PENDING: usize = 256;
-/// The largest snapshot taken in.
+/// The maximum size of a received snapshot.
 const MAX_SNAPSHOT_BYTES: usize = 1024 * 1024 * 1024;
 
 /// The service that delivers to `inbox`, for [`super::serve`].
-pub fn peer_service(inbox: Arc<dyn PeerInbox>, epochs: LocalEpoch) -> PeerServer<impl Peer> {
-    PeerServer::new(PeerService { inbox, local_epoch: epochs, snapshots: Semaphore::new(1) })
+pub fn peer_service(inbox: Arc<dyn PeerInbox>, local_epoch: LocalEpoch) -> PeerServer<impl Peer> {
+    PeerServer::new(PeerService { inbox, local_epoch, snapshots: Semaphore::new(1) })
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
@@ -58,10 +59,12 @@ fn to_status(error: InboxError) -> Status {
 }
 
 impl PeerService {
-    /// Is this node the recipient? An address may have passed to another node since the sender learnt it.
+    /// Checks that this node is the intended recipient and is in the caller's epoch. An address may have passed to
+    /// another node since the sender learned it.
     fn check_recipient(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let named = |key| metadata.get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let (cluster, to) = (named(CLUSTER_KEY), named(TO_KEY));
+        let cluster = named(CLUSTER_KEY);
+        let to = named(TO_KEY);
         if cluster != self.inbox.cluster_id().0 {
             let mine = self.inbox.cluster_id();
             return Err(Status::failed_precondition(format!("this is cluster {mine}, not {cluster:?}")));
@@ -78,19 +81,17 @@ impl PeerService {
 impl Peer for PeerService {
     type StreamStream = ReceiverStream<Result<Frame, Status>>;
 
-    async fn stream(
-        &self,
-        request: Request<Streaming<Frame>>,
-    ) -> Result<Response<Self::StreamStream>, Status> {
+    async fn stream(&self, request: Request<Streaming<Frame>>) -> CallResult<Self::StreamStream> {
         self.check_recipient(request.metadata())?;
         let (out, outbound) = mpsc::channel(MAX_PENDING);
-        let (epochs, opened) = (self.local_epoch.clone(), self.local_epoch.current());
-        let holds = move || epochs.is_current(opened);
-        tokio::spawn(deliver_frames(self.inbox.clone(), holds, request.into_inner(), out));
+        let local_epoch = self.local_epoch.clone();
+        let opened_in = self.local_epoch.current();
+        let is_epoch_current = move || local_epoch.is_current(opened_in);
+        tokio::spawn(deliver_frames(self.inbox.clone(), is_epoch_current, request.into_inner(), out));
         Ok(Response::new(ReceiverStream::new(outbound)))
     }
 
-    async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallAnswer>, Status> {
+    async fn call(&self, request: Request<CallRequest>) -> CallResult<CallAnswer> {
         self.check_recipient(request.metadata())?;
         let request = request.into_inner();
         let call = match CallKind::try_from(request.kind) {
@@ -106,11 +107,12 @@ impl Peer for PeerService {
         Ok(Response::new(CallAnswer { body }))
     }
 
-    async fn snapshot(&self, request: Request<Streaming<Chunk>>) -> Result<Response<CallAnswer>, Status> {
+    async fn snapshot(&self, request: Request<Streaming<Chunk>>) -> CallResult<CallAnswer> {
         self.check_recipient(request.metadata())?;
         let mut chunks = request.into_inner();
-        // Each may take much memory, and one that is not the newest is of no use.
-        let _only = self.snapshots.acquire().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        // Receive one snapshot at a time: each may take a lot of memory, and only the newest is useful.
+        let _permit =
+            self.snapshots.acquire().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let first = next_chunk(&mut chunks)
             .await?
             .ok_or_else(|| Status::invalid_argument("the snapshot is empty"))?;
@@ -135,7 +137,7 @@ type PendingAnswer = Pin<Box<dyn Future<Output = Option<(u64, Result<Bytes, Inbo
 /// recovery epoch.
 async fn deliver_frames(
     inbox: Arc<dyn PeerInbox>,
-    holds: impl Fn() -> bool,
+    is_epoch_current: impl Fn() -> bool,
     mut inbound: Streaming<Frame>,
     out: mpsc::Sender<Result<Frame, Status>>,
 ) {
@@ -145,7 +147,7 @@ async fn deliver_frames(
             Some(done) = pending.next(), if !pending.is_empty() => done,
             frame = inbound.message(), if pending.len() < MAX_PENDING => {
                 let Ok(Some(Frame { id, body, error: _, kind })) = frame else { return };
-                if !holds() {
+                if !is_epoch_current() {
                     return;
                 }
                 let kind = CallKind::try_from(kind);

@@ -1,5 +1,5 @@
-//! The one persistent stream to a peer, and the requests and snapshots beside it. A stream that breaks or is stuck is
-//! closed, so that the next message finds another segment.
+//! The single persistent stream to a peer, and the calls and snapshots that are sent outside it. A broken or stuck
+//! stream is closed, so that the next message tries another segment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,34 +8,34 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate_core::ids::{Endpoint, Epoch};
+use quorate_host::ports::{PeerCall, PeerError, PeerNetwork, PeerSender};
+use quorate_host::ticks::aligned_interval;
+use quorate_model::ids::{Endpoint, Epoch};
+use quorate_proto::internal::peer_client::PeerClient;
+use quorate_proto::internal::{CallKind, CallRequest, Chunk, Frame};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::ports::{PeerCall, PeerError, PeerNetwork, PeerSender};
-use crate::ticks::aligned_interval;
-use crate::transport::dial::{Dialer, TrafficClass};
-use crate::transport::proto::peer_client::PeerClient;
-use crate::transport::proto::{CallKind, CallRequest, Chunk, Frame};
-use crate::transport::tls::WrongSecret;
+use crate::dial::{Dialer, TrafficClass};
+use crate::tls::WrongSecret;
 
-/// Messages that wait for the stream, and those on it that wait for an answer.
+/// The limit on messages queued for the stream, and on sent messages that await a response.
 const MAX_QUEUED: usize = 256;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
-/// After a failure everything fails at once for so long, instead of dialling for each message.
+/// After a failure, messages fail immediately for this long instead of each dialling again.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// A peer that answers pings and nothing else for so many times the allowed silence is stuck.
+/// A peer that answers only pings for this multiple of `max_silence` is considered stuck.
 const STUCK_FACTOR: u32 = 5;
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Messages are at most a little larger than one log read.
 pub const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
-/// Metadata with the cluster that a call is meant for.
+/// The metadata key for the recipient's cluster id.
 pub const CLUSTER_KEY: &str = "quorate-cluster";
-/// Metadata with the raft id that a call is meant for.
+/// The metadata key for the recipient's Raft id.
 pub const TO_KEY: &str = "quorate-to";
-/// Metadata with the raft id that a call comes from.
+/// The metadata key for the sender's Raft id.
 pub const FROM_KEY: &str = "quorate-from";
 
 type PeerAnswer = oneshot::Sender<Result<Bytes, PeerError>>;
@@ -57,7 +57,7 @@ pub struct PeerStream {
     peer: u64,
     dialer: Dialer,
     jobs: mpsc::Sender<StreamJob>,
-    /// Set when a request on the stream was not answered, until anything is.
+    /// Set when a term confirmation on the stream times out, and cleared by the next response of any kind.
     stuck: Arc<AtomicBool>,
 }
 
@@ -98,7 +98,7 @@ fn build_request<T>(dialer: &Dialer, peer: u64, message: T) -> Result<Request<T>
 }
 
 impl PeerStream {
-    /// Starts the stream's task, which connects with the first message and ends with the link.
+    /// Starts the stream's task, which connects on the first message and exits when the `PeerStream` is dropped.
     pub(super) fn start(dialer: Dialer, peer: u64) -> Arc<Self> {
         let (jobs, inbox) = mpsc::channel(MAX_QUEUED);
         let stuck = Arc::new(AtomicBool::new(false));
@@ -106,8 +106,8 @@ impl PeerStream {
         Arc::new(Self { peer, dialer, jobs, stuck })
     }
 
-    fn peer_client(&self, lane: TrafficClass) -> PeerClient<crate::transport::PeerChannel> {
-        PeerClient::new(self.dialer.peer_channel(self.peer, lane))
+    fn peer_client(&self, class: TrafficClass) -> PeerClient<crate::PeerChannel> {
+        PeerClient::new(self.dialer.peer_channel(self.peer, class))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
@@ -116,7 +116,7 @@ impl PeerStream {
         &self,
         kind: CallKind,
         message: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Bytes, PeerError>> + Send + use<> {
         let (answer, outcome) = oneshot::channel();
         let sent = self.jobs.try_send(StreamJob { kind, message, answer });
@@ -125,38 +125,39 @@ impl PeerStream {
             if let Err(error) = sent {
                 return Err(PeerError::Unreachable { peer, reason: format!("its stream has {error}") });
             }
-            match tokio::time::timeout(within, outcome).await {
+            match tokio::time::timeout(timeout, outcome).await {
                 Ok(Ok(outcome)) => outcome,
                 Ok(Err(_)) => Err(PeerError::Unreachable { peer, reason: "its stream has ended".to_owned() }),
-                Err(_) => Err(timeout_error(peer, within)),
+                Err(_) => Err(timeout_error(peer, timeout)),
             }
         }
     }
 }
 
 impl PeerSender for PeerStream {
-    fn send_append(&self, message: Bytes, within: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        Box::pin(self.send_on_stream(CallKind::Unspecified, message, within))
+    fn send_append(&self, message: Bytes, timeout: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        Box::pin(self.send_on_stream(CallKind::Unspecified, message, timeout))
     }
 
     fn send_call(
         &self,
         call: PeerCall,
         message: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        // The most frequent request goes with the appends, and beside them only where those are stuck.
+        // Term confirmations are the most frequent call, so they share the append stream unless it is stuck.
         if call == PeerCall::ConfirmTerm && !self.stuck.load(Ordering::Relaxed) {
-            let (answer, stuck) =
-                (self.send_on_stream(CallKind::Confirm, message, within), self.stuck.clone());
+            let answer = self.send_on_stream(CallKind::Confirm, message, timeout);
+            let stuck = self.stuck.clone();
             return Box::pin(async move {
                 let answer = answer.await;
                 stuck.fetch_or(matches!(answer, Err(PeerError::TimedOut { .. })), Ordering::Relaxed);
                 answer
             });
         }
-        let (peer, dialer, mut client) =
-            (self.peer, self.dialer.clone(), self.peer_client(TrafficClass::Raft));
+        let peer = self.peer;
+        let dialer = self.dialer.clone();
+        let mut client = self.peer_client(TrafficClass::Raft);
         let kind = match call {
             PeerCall::Vote => CallKind::Vote,
             PeerCall::PreVote => CallKind::PreVote,
@@ -165,7 +166,7 @@ impl PeerSender for PeerStream {
         };
         Box::pin(async move {
             let request = build_request(&dialer, peer, CallRequest { kind: kind.into(), body: message })?;
-            match tokio::time::timeout(within, client.call(request)).await {
+            match tokio::time::timeout(timeout, client.call(request)).await {
                 Ok(Ok(answer)) => {
                     dialer.record_answered(peer, TrafficClass::Raft);
                     Ok(answer.into_inner().body)
@@ -173,7 +174,7 @@ impl PeerSender for PeerStream {
                 Ok(Err(status)) => Err(to_peer_error(&dialer, peer, &status)),
                 Err(_) => {
                     dialer.record_unanswered(peer, TrafficClass::Raft);
-                    Err(timeout_error(peer, within))
+                    Err(timeout_error(peer, timeout))
                 }
             }
         })
@@ -185,8 +186,9 @@ impl PeerSender for PeerStream {
         body: Bytes,
         stall: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let (peer, dialer, mut client) =
-            (self.peer, self.dialer.clone(), self.peer_client(TrafficClass::Snapshot));
+        let peer = self.peer;
+        let dialer = self.dialer.clone();
+        let mut client = self.peer_client(TrafficClass::Snapshot);
         Box::pin(async move {
             let (chunks, outbound) = mpsc::channel(4);
             let feed = send_chunks(head, body, chunks, stall);
@@ -200,7 +202,7 @@ impl PeerSender for PeerStream {
                         dialer.reset_connection(peer, TrafficClass::Snapshot);
                         return Err(timeout_error(peer, stall));
                     }
-                    // All is sent: what remains is that the peer installs it.
+                    // All chunks are sent. Wait for the peer to install the snapshot.
                     match tokio::time::timeout(stall * 6, &mut answer).await {
                         Ok(answer) => answer,
                         Err(_) => return Err(timeout_error(peer, stall * 6)),
@@ -214,15 +216,16 @@ impl PeerSender for PeerStream {
     }
 }
 
-/// Sends the chunks as fast as they are taken; false when none was for `stall`.
+/// Sends the chunks as fast as the peer accepts them. Returns false if no chunk was accepted for `stall`.
 async fn send_chunks(head: Bytes, body: Bytes, chunks: mpsc::Sender<Chunk>, stall: Duration) -> bool {
-    let (mut head, mut rest) = (Some(head), body);
+    let mut head = Some(head);
+    let mut rest = body;
     while head.is_some() || !rest.is_empty() {
         let body = rest.split_to(rest.len().min(CHUNK_BYTES));
         let chunk = Chunk { head: head.take().unwrap_or_default(), body };
         match tokio::time::timeout(stall, chunks.send(chunk)).await {
             Ok(Ok(())) => {}
-            // The call has ended, and says why itself.
+            // The call has ended, and its own result reports why.
             Ok(Err(_)) => return true,
             Err(_) => return false,
         }
@@ -230,18 +233,17 @@ async fn send_chunks(head: Bytes, body: Bytes, chunks: mpsc::Sender<Chunk>, stal
     true
 }
 
-fn timeout_error(peer: u64, within: Duration) -> PeerError {
-    PeerError::TimedOut { peer, within_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX) }
+fn timeout_error(peer: u64, timeout: Duration) -> PeerError {
+    PeerError::TimedOut { peer, within_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX) }
 }
 
 async fn run_stream(dialer: Dialer, peer: u64, mut jobs: mpsc::Receiver<StreamJob>, stuck: Arc<AtomicBool>) {
     while let Some(first) = jobs.recv().await {
-        let opened = dialer.state().local_epoch.current();
+        let opened_in = dialer.state().local_epoch.current();
         let failed = match open_stream(&dialer, peer).await {
             Ok((out, inbound)) => {
                 let pending = BTreeMap::new();
-                let mut session =
-                    StreamSession { peer, opened_in: opened, out, pending, next_id: 0, stuck: &stuck };
+                let mut session = StreamSession { peer, opened_in, out, pending, next_id: 0, stuck: &stuck };
                 session.send_job(first);
                 let ended = session.run(inbound, &mut jobs, &dialer).await;
                 session.fail_pending(&ended);
@@ -254,11 +256,11 @@ async fn run_stream(dialer: Dialer, peer: u64, mut jobs: mpsc::Receiver<StreamJo
         };
         dialer.reset_connection(peer, TrafficClass::Raft);
         tracing::debug!(peer, error = %failed, "the stream to a peer has ended");
-        let rest = tokio::time::sleep(RETRY_DELAY);
-        tokio::pin!(rest);
+        let retry_delay = tokio::time::sleep(RETRY_DELAY);
+        tokio::pin!(retry_delay);
         loop {
             tokio::select! {
-                () = &mut rest => break,
+                () = &mut retry_delay => break,
                 job = jobs.recv() => match job {
                     Some(job) => job.fail(failed.clone()),
                     None => return,
@@ -285,10 +287,10 @@ async fn open_stream(dialer: &Dialer, peer: u64) -> Result<OpenPeerStream, PeerE
 
 struct StreamSession<'a> {
     peer: u64,
-    /// The recovery epoch it was opened in; it ends with that.
+    /// The recovery epoch in which the stream was opened. The stream ends when that epoch does.
     opened_in: Epoch,
     out: mpsc::Sender<Frame>,
-    /// Sent and not answered, with when they were sent.
+    /// Messages that await a response, with their send times.
     pending: BTreeMap<u64, (PeerAnswer, Instant)>,
     next_id: u64,
     stuck: &'a AtomicBool,
@@ -324,7 +326,7 @@ impl StreamSession<'_> {
         } else {
             Err(PeerError::Refused { peer: self.peer, reason: frame.error })
         };
-        // Whoever no longer waits needs no answer.
+        // The caller may have stopped waiting.
         drop(answer.send(outcome));
     }
 
@@ -334,22 +336,24 @@ impl StreamSession<'_> {
         }
     }
 
-    /// Runs until the stream breaks, is silent for too long while an answer is due, or nobody needs it.
+    /// Runs until the stream breaks, a response is overdue, the epoch changes, or the `PeerStream` is dropped.
     async fn run(
         &mut self,
         mut inbound: Streaming<Frame>,
         jobs: &mut mpsc::Receiver<StreamJob>,
         dialer: &Dialer,
     ) -> PeerError {
-        let (peer, silence) = (self.peer, dialer.state().max_silence * STUCK_FACTOR);
-        let (epochs, opened) = (&dialer.state().local_epoch, self.opened_in);
-        let mut heard = Instant::now();
+        let peer = self.peer;
+        let silence = dialer.state().max_silence * STUCK_FACTOR;
+        let local_epoch = &dialer.state().local_epoch;
+        let opened_in = self.opened_in;
+        let mut last_heard = Instant::now();
         let mut check = aligned_interval(silence / 4);
         loop {
             tokio::select! {
                 frame = inbound.message() => match frame {
                     Ok(Some(frame)) => {
-                        heard = Instant::now();
+                        last_heard = Instant::now();
                         self.stuck.store(false, Ordering::Relaxed);
                         self.deliver_answer(frame);
                     }
@@ -359,7 +363,7 @@ impl StreamSession<'_> {
                     Err(status) => return to_peer_error(dialer, peer, &status),
                 },
                 job = jobs.recv() => match job {
-                    Some(job) if epochs.is_current(opened) => self.send_job(job),
+                    Some(job) if local_epoch.is_current(opened_in) => self.send_job(job),
                     Some(_) => {
                         let reason = "this node is in another epoch now".to_owned();
                         return PeerError::Unreachable { peer, reason };
@@ -370,7 +374,7 @@ impl StreamSession<'_> {
                 },
                 now = check.tick() => {
                     let oldest = self.pending.values().next().map(|(_, sent)| *sent);
-                    if oldest.is_some_and(|sent| now.duration_since(sent.max(heard)) > silence) {
+                    if oldest.is_some_and(|sent| now.duration_since(sent.max(last_heard)) > silence) {
                         return timeout_error(peer, silence);
                     }
                 }

@@ -1,4 +1,4 @@
-//! The hosts that called this process without TLS not long ago.
+//! Tracks the hosts that recently called this process without TLS.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 
 /// For how long a caller is remembered.
 const REMEMBERED: Duration = Duration::from_secs(24 * 3_600);
-/// How many of them are told.
+/// The maximum number of callers that are listed.
 const MAX_TOLD: usize = 8;
 
-/// Those of this process.
+/// The plaintext callers of this process.
 pub(super) static PLAIN_CALLERS: PlainCallers = PlainCallers(Mutex::new(BTreeMap::new()));
 
-/// When each host last called so.
+/// When each host last called without TLS.
 pub(super) struct PlainCallers(Mutex<BTreeMap<IpAddr, Instant>>);
 
 impl PlainCallers {
-    /// Notes a call. Is it the first of its host for a day?
+    /// Records a call. Returns true if it is the first from this host within a day.
     pub(super) fn note(&self, from: IpAddr) -> bool {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, at| at.elapsed() < REMEMBERED);

@@ -1,12 +1,12 @@
-//! A new secret, hidden from all who do not know the old one.
+//! Encrypts a new cluster secret so that only holders of the old secret can read it.
 
 use anyhow::anyhow;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
-use crate::transport::cluster_secret::ClusterSecret;
-use crate::transport::hmac::sha256;
+use crate::cluster_secret::ClusterSecret;
+use crate::hmac::sha256;
 
-/// The hash by which State knows a new secret.
+/// Returns the hash under which State stores a new secret.
 pub fn secret_digest(text: &str) -> [u8; 32] {
     sha256(text.as_bytes())
 }
@@ -18,7 +18,7 @@ fn sealing_key(old: &ClusterSecret) -> anyhow::Result<LessSafeKey> {
         .map_err(|_| anyhow!("no key to seal with"))
 }
 
-/// Seals a new secret by the one in use.
+/// Encrypts a new secret with a key derived from the current one.
 pub fn seal_secret(old: &ClusterSecret, new: &str) -> anyhow::Result<Vec<u8>> {
     let nonce: [u8; NONCE_LEN] = rand::random();
     let mut sealed = new.as_bytes().to_vec();
@@ -28,7 +28,7 @@ pub fn seal_secret(old: &ClusterSecret, new: &str) -> anyhow::Result<Vec<u8>> {
     Ok([&nonce[..], &sealed].concat())
 }
 
-/// The new secret, for a node that uses the old one.
+/// Decrypts the new secret on a node that still uses the old one.
 pub fn open_secret(old: &ClusterSecret, sealed: &[u8]) -> anyhow::Result<String> {
     let damaged = || anyhow!("the new secret was not sealed by the one in use here");
     let (nonce, sealed) = sealed.split_first_chunk::<NONCE_LEN>().ok_or_else(damaged)?;

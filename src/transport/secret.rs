@@ -1,4 +1,4 @@
-//! The cluster secret on every call, checked before anything else reads the call; or a token in its place.
+//! Sends the cluster secret, or a token, with every call, and checks it before anything else reads the call.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -7,21 +7,21 @@ use futures::future::{self, BoxFuture, Either};
 use futures::{FutureExt, TryFutureExt};
 use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt;
+use quorate_host::ports::Caller;
 use tonic::body::Body;
 use tonic::service::Interceptor;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::access_token::is_token;
-use super::cluster_secret::{ClusterSecret, SCHEME};
+use super::cluster_secret::{ClusterSecret, strip_scheme};
 use super::epoch::LocalEpoch;
-use crate::ports::Caller;
-use crate::transport::connection_limits::ConnectionAuth;
-use crate::transport::token_check::TokenCheck;
+use crate::connection_limits::ConnectionAuth;
+use crate::token_check::TokenCheck;
 
 const AUTH_HEADER: &str = "authorization";
 
-/// Puts the secret on each call of a client and, between members, the epoch.
+/// Adds the secret to each outgoing call and, between members, the recovery epoch.
 #[derive(Debug, Clone)]
 pub struct SecretInterceptor {
     secret: Option<ClusterSecret>,
@@ -29,12 +29,13 @@ pub struct SecretInterceptor {
 }
 
 impl SecretInterceptor {
-    /// Calls made through it carry `secret`.
+    /// Creates an interceptor whose calls carry `secret`.
     pub fn new(secret: ClusterSecret) -> Self {
         Self::with_optional(Some(secret))
     }
 
-    /// For a client that may not know the secret: without it, every call but health is refused.
+    /// Creates an interceptor for a client that may not have the secret. Without it, the server refuses every call
+    /// except health checks.
     pub fn with_optional(secret: Option<ClusterSecret>) -> Self {
         Self { secret, local_epoch: None }
     }
@@ -46,8 +47,8 @@ impl SecretInterceptor {
 
     /// Adds the recovery epoch to its calls.
     #[must_use]
-    pub fn with_epoch(self, epochs: LocalEpoch) -> Self {
-        Self { local_epoch: Some(epochs), ..self }
+    pub fn with_epoch(self, local_epoch: LocalEpoch) -> Self {
+        Self { local_epoch: Some(local_epoch), ..self }
     }
 }
 
@@ -56,14 +57,14 @@ impl Interceptor for SecretInterceptor {
         if let Some(secret) = &self.secret {
             request.metadata_mut().insert(AUTH_HEADER, secret.header());
         }
-        if let Some(epochs) = &self.local_epoch {
-            epochs.add_to_metadata(request.metadata_mut());
+        if let Some(local_epoch) = &self.local_epoch {
+            local_epoch.add_to_metadata(request.metadata_mut());
         }
         Ok(request)
     }
 }
 
-/// Lets calls in that carry the secret, and answers all others with `unauthenticated`.
+/// Admits calls that carry the secret or an accepted token, and rejects the others.
 #[derive(Clone)]
 pub struct SecretLayer {
     secret: ClusterSecret,
@@ -72,7 +73,7 @@ pub struct SecretLayer {
 }
 
 impl SecretLayer {
-    /// Every call needs the secret.
+    /// Creates a layer that requires the secret for every call.
     pub fn new(secret: ClusterSecret) -> Self {
         Self { secret, open_paths: Arc::default(), tokens: None }
     }
@@ -84,7 +85,8 @@ impl SecretLayer {
         self
     }
 
-    /// Whom the headers of a call show, if that one may make it. `None` for those who know the secret.
+    /// Authenticates a call by its headers, and checks that the caller may make it. Returns `None` for a caller that
+    /// presents the cluster secret.
     pub fn identify_caller(
         &self,
         path: &str,
@@ -93,7 +95,7 @@ impl SecretLayer {
     ) -> Result<Option<Caller>, Status> {
         let offered = headers.get(AUTH_HEADER);
         if offered.is_some_and(|offered| self.secret.is_match(offered.as_bytes())) {
-            let crowded = || {
+            let too_many_connections = || {
                 Status::resource_exhausted(
                     "too many connections are open here; close some, or ask another node",
                 )
@@ -101,9 +103,9 @@ impl SecretLayer {
             return connection
                 .is_none_or(ConnectionAuth::try_authenticate)
                 .then_some(None)
-                .ok_or_else(crowded);
+                .ok_or_else(too_many_connections);
         }
-        let token = offered.and_then(|offered| offered.to_str().ok()?.strip_prefix(SCHEME));
+        let token = offered.and_then(|offered| str::from_utf8(strip_scheme(offered.as_bytes())?).ok());
         if let Some((tokens, token)) = self.tokens.as_ref().zip(token)
             && is_token(token)
         {
@@ -114,7 +116,7 @@ impl SecretLayer {
         Err(Status::new(Code::Unauthenticated, format!("denied: {why}; use this cluster's")))
     }
 
-    /// Lets holders of tokens in too, as far as this permits.
+    /// Also admits token holders, as far as `tokens` permits.
     #[must_use]
     pub fn with_tokens(self, tokens: Arc<dyn TokenCheck>) -> Self {
         Self { tokens: Some(tokens), ..self }
@@ -154,10 +156,10 @@ where
         let path = request.uri().path();
         let open = self.layer.open_paths.iter().any(|prefix| path.starts_with(prefix.as_str()));
         let offered = request.headers().get(AUTH_HEADER);
-        let pass = request.extensions().get::<ConnectionAuth>();
-        let call = pass.and_then(ConnectionAuth::begin_call);
+        let connection = request.extensions().get::<ConnectionAuth>();
+        let call = connection.and_then(ConnectionAuth::begin_call);
         if open && !offered.is_some_and(|offered| self.layer.secret.is_match(offered.as_bytes())) {
-            // The call is over once its answer was sent whole.
+            // The call counts as pending until its whole response has been sent.
             let hold = move |answer: Response<Body>| {
                 answer.map(|body| {
                     Body::new(body.map_frame(move |frame| {
@@ -168,7 +170,7 @@ where
             };
             return Either::Right(self.inner.call(request).map_ok(hold).boxed());
         }
-        match self.layer.identify_caller(path, request.headers(), pass) {
+        match self.layer.identify_caller(path, request.headers(), connection) {
             Ok(None) => Either::Left(self.inner.call(request)),
             Ok(Some(caller)) => {
                 request.extensions_mut().insert(caller.clone());

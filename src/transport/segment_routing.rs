@@ -1,30 +1,32 @@
-//! The segments between this node and its peers: which are known to be broken, and which connections use them. A
-//! connection on a segment that breaks is closed at once instead of being waited for.
+//! Tracks which network segments to each peer are broken, and which segment each connection uses. A connection on a
+//! segment that breaks is closed immediately instead of being left to time out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use quorate_core::ids::{Endpoint, Segment};
+use quorate_model::ids::{Endpoint, Segment};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::transport::dial::TrafficClass;
-use crate::transport::tls::MaybeTlsStream;
+use crate::dial::TrafficClass;
+use crate::tls::MaybeTlsStream;
 
 /// Which segments are broken, and the open connections.
 #[derive(Default)]
 pub(super) struct SegmentRoutes {
     broken_segments: BTreeSet<(u64, Segment)>,
     connections: BTreeMap<(u64, TrafficClass), RoutedConnection>,
+    /// Peers whose connections stayed on a broken segment, because no other segment was known to work when it broke.
+    stranded_peers: BTreeSet<u64>,
 }
 
 /// The connection of a traffic class.
 struct RoutedConnection {
     segment: Segment,
     end: CancellationToken,
-    /// A caller waited in vain on it: next time other segments are tried first.
+    /// True if a call on this connection got no response. The next connection tries other segments first.
     doubted: bool,
 }
 
@@ -33,14 +35,15 @@ impl SegmentRoutes {
     pub fn order_endpoints(
         &self,
         peer: u64,
-        lane: Option<TrafficClass>,
+        class: Option<TrafficClass>,
         endpoints: &[Endpoint],
     ) -> Vec<Endpoint> {
-        let travel = lane.and_then(|lane| self.connections.get(&(peer, lane)));
+        let connection = class.and_then(|class| self.connections.get(&(peer, class)));
         let mut ordered = endpoints.to_vec();
         ordered.sort_by_key(|endpoint| {
             let broken = self.broken_segments.contains(&(peer, endpoint.segment.clone()));
-            let doubted = travel.is_some_and(|travel| travel.doubted && travel.segment == endpoint.segment);
+            let doubted = connection
+                .is_some_and(|connection| connection.doubted && connection.segment == endpoint.segment);
             (broken, doubted)
         });
         ordered
@@ -50,25 +53,37 @@ impl SegmentRoutes {
     pub fn register_connection(
         &mut self,
         peer: u64,
-        lane: TrafficClass,
+        class: TrafficClass,
         segment: Segment,
     ) -> CancellationToken {
-        let end = CancellationToken::new();
-        self.connections.insert((peer, lane), RoutedConnection { segment, end: end.clone(), doubted: false });
-        end
+        let cancellation = CancellationToken::new();
+        self.connections
+            .insert((peer, class), RoutedConnection { segment, end: cancellation.clone(), doubted: false });
+        cancellation
     }
 
     /// Notes that a connection was closed because no answer came on it.
-    pub fn mark_doubted(&mut self, peer: u64, lane: TrafficClass) {
-        if let Some(travel) = self.connections.get_mut(&(peer, lane)) {
-            travel.doubted = true;
+    pub fn mark_doubted(&mut self, peer: u64, class: TrafficClass) {
+        if let Some(connection) = self.connections.get_mut(&(peer, class)) {
+            connection.doubted = true;
         }
     }
 
-    /// Notes that a segment does not work any more. If `leave` says that another does, its connections are closed.
+    /// Marks a segment as broken. The caller sets `leave` if another segment works; the peer's connections on broken
+    /// segments are then closed.
     pub fn mark_broken(&mut self, peer: u64, segment: &Segment, leave: bool) {
         self.broken_segments.insert((peer, segment.clone()));
         if leave {
+            self.close_broken(peer);
+        } else {
+            self.stranded_peers.insert(peer);
+        }
+    }
+
+    /// Notes that a probe was answered over a segment. On a busy host, answers over a good segment can be late at the
+    /// moment when another segment breaks. The connections that stayed on the broken one are closed now.
+    pub fn mark_answered(&mut self, peer: u64, segment: &Segment) {
+        if self.stranded_peers.contains(&peer) && !self.broken_segments.contains(&(peer, segment.clone())) {
             self.close_broken(peer);
         }
     }
@@ -79,7 +94,8 @@ impl SegmentRoutes {
         self.close_broken(peer);
     }
 
-    fn close_broken(&self, peer: u64) {
+    fn close_broken(&mut self, peer: u64) {
+        self.stranded_peers.remove(&peer);
         for ((id, lane), RoutedConnection { segment, end, .. }) in &self.connections {
             if *id == peer && self.broken_segments.contains(&(peer, segment.clone())) && !end.is_cancelled() {
                 tracing::info!(peer, %segment, ?lane, "the segment is broken: another is taken");
@@ -89,17 +105,18 @@ impl SegmentRoutes {
     }
 
     /// The segment that a traffic class uses.
-    pub fn current_segment(&self, peer: u64, lane: TrafficClass) -> Option<Segment> {
-        self.connections.get(&(peer, lane)).map(|travel| travel.segment.clone())
+    pub fn current_segment(&self, peer: u64, class: TrafficClass) -> Option<Segment> {
+        self.connections.get(&(peer, class)).map(|connection| connection.segment.clone())
     }
 
     pub fn forget_peer(&mut self, peer: u64) {
         self.broken_segments.retain(|(id, _)| *id != peer);
         self.connections.retain(|(id, _), _| *id != peer);
+        self.stranded_peers.remove(&peer);
     }
 }
 
-/// A connection that can be closed from elsewhere.
+/// A connection that another task can close.
 pub(super) struct CancellableSocket {
     stream: MaybeTlsStream,
     cancellation: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -107,11 +124,11 @@ pub(super) struct CancellableSocket {
 }
 
 impl CancellableSocket {
-    pub fn new(stream: MaybeTlsStream, end: CancellationToken) -> Self {
-        Self { stream, cancellation: Box::pin(end.cancelled_owned()), is_cancelled: false }
+    pub fn new(stream: MaybeTlsStream, cancellation: CancellationToken) -> Self {
+        Self { stream, cancellation: Box::pin(cancellation.cancelled_owned()), is_cancelled: false }
     }
 
-    /// Is it still open? Also wakes the reader when it is closed.
+    /// Returns an error if the connection was cancelled. Otherwise registers the reader to be woken on cancellation.
     fn check_open(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         self.is_cancelled = self.is_cancelled || self.cancellation.as_mut().poll(context).is_ready();
         if self.is_cancelled {
@@ -218,6 +235,23 @@ mod tests {
         assert!(!b.is_cancelled(), "there is no other way left");
         roads.mark_working(7, &segment("c"));
         assert!(b.is_cancelled());
+    }
+
+    #[test]
+    fn a_late_answer_over_a_good_segment_ends_what_stayed_on_the_broken_one() {
+        let mut routes = SegmentRoutes::default();
+        let stranded = routes.register_connection(7, TrafficClass::Heartbeat, segment("a"));
+        routes.mark_broken(7, &segment("a"), false);
+        routes.mark_answered(7, &segment("a"));
+        routes.mark_answered(8, &segment("b"));
+        assert!(!stranded.is_cancelled(), "neither answer shows another way to this peer");
+        routes.mark_answered(7, &segment("b"));
+        assert!(stranded.is_cancelled());
+
+        // A new connection takes a broken segment only if the others accept none, so it is left alone.
+        let last_resort = routes.register_connection(7, TrafficClass::Heartbeat, segment("a"));
+        routes.mark_answered(7, &segment("b"));
+        assert!(!last_resort.is_cancelled());
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! A gRPC server on one port, where every call needs the cluster secret. The caller gives it the services.
+//! A gRPC server on one port that requires the cluster secret on every call. The caller supplies the services.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -14,55 +14,55 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use super::secret::SecretLayer;
-use crate::transport::connection_limits::{ConnectionLimits, LimitedConnection, LimitedListener};
+use crate::connection_limits::{ConnectionLimits, LimitedConnection, LimitedListener};
 
 /// Concurrent calls on one connection.
 const MAX_CALLS: u32 = 1024;
 /// The size of all headers of one call.
 const MAX_HEADER_BYTES: u32 = 16 * 1024;
 
-/// How a port is served.
+/// The options for serving a port.
 #[derive(Debug, Clone)]
 pub struct ServerOptions {
-    /// Connections at once.
+    /// The limits on concurrent connections.
     pub connections: ConnectionLimits,
-    /// How long a call may take to be answered, from its headers; an answer that is a stream may go on.
+    /// The time allowed from a call's headers to the start of its response. A streaming response may continue longer.
     pub answer_timeout: Duration,
-    /// For those who encrypt; without it nobody can.
+    /// The TLS configuration. Without it, the port accepts only plaintext.
     pub tls: Option<Arc<ServerConfig>>,
-    /// While it is set, other hosts have to encrypt.
+    /// While true, connections from other hosts must use TLS.
     pub requires_tls: Arc<AtomicBool>,
 }
 
-/// Listens on `address`; an error names it.
+/// Listens on `address`. The error message includes the address.
 pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}; is another node running there?"))
 }
 
-/// Serves `routes` on `listener` to those who carry the secret, until `end`. Streams that are open
-/// then are not waited for: let the runtime it runs on end, or drop this future.
+/// Serves `routes` on `listener` to authenticated callers until `shutdown` completes. Does not wait for open streams;
+/// to end those, shut down the runtime.
 pub async fn serve(
     listener: TcpListener,
     routes: Routes,
     secret: SecretLayer,
-    serving: ServerOptions,
-    end: impl Future<Output = ()> + Send,
+    options: ServerOptions,
+    shutdown: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
-    let mut guests = LimitedListener::new(listener, serving.connections)
+    let mut limited_listener = LimitedListener::new(listener, options.connections)
         .allow_many_calls()
-        .require_tls_while(serving.requires_tls);
-    if let Some(tls) = serving.tls {
-        guests = guests.accept_tls(tls);
+        .require_tls_while(options.requires_tls);
+    if let Some(tls) = options.tls {
+        limited_listener = limited_listener.accept_tls(tls);
     }
-    let incoming = futures::stream::unfold(guests, |mut guests| async {
-        let guest = guests.accept().await;
-        Some((Ok::<LimitedConnection, Infallible>(guest), guests))
+    let incoming = futures::stream::unfold(limited_listener, |mut limited_listener| async {
+        let connection = limited_listener.accept().await;
+        Some((Ok::<LimitedConnection, Infallible>(connection), limited_listener))
     });
     let server = Server::builder()
         .layer(secret)
-        .timeout(serving.answer_timeout)
+        .timeout(options.answer_timeout)
         .http2_max_header_list_size(MAX_HEADER_BYTES)
         .max_concurrent_streams(MAX_CALLS)
         .initial_stream_window_size(4 * 1024 * 1024)
@@ -73,7 +73,7 @@ pub async fn serve(
         .serve_with_incoming(incoming);
     tokio::select! {
         served = server => served.context("the server failed"),
-        () = end => Ok(()),
+        () = shutdown => Ok(()),
     }
 }
 

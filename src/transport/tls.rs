@@ -1,6 +1,6 @@
-//! TLS for every connection of a cluster, with nothing to set up. The key of the cluster's CA is worked out from the
-//! cluster's secret, which each member and client has: so every node makes its own certificate, and whoever serves shows
-//! that it knows the secret before anybody sends it. Certificates have no dates that matter, so none runs out.
+//! TLS for every connection of a cluster, with no setup. The key of the cluster's CA is derived from the cluster
+//! secret, so every node issues its own certificate, and a server proves that it knows the secret before a client sends
+//! it. Certificates effectively never expire.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,16 +13,12 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use p256::pkcs8::EncodePrivateKey;
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
-};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::crypto::ring::sign::any_supported_type;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
+use tokio_rustls::rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
@@ -32,12 +28,14 @@ use tower::service_fn;
 use tower::util::ServiceFn;
 
 use super::access_token::{CaPin, PinnedCa};
-use super::cluster_secret::{ClusterSecret, SecretKey};
+use super::cluster_ca::{ClusterCa, named};
+use super::cluster_secret::ClusterSecret;
 
-/// A name in every node's certificate: nodes are dialled by whatever address leads to them.
+/// A name that every node certificate contains. Clients verify this name, because a node may be dialled at any address
+/// that reaches it.
 const NODE_NAME: &str = "node.quorate";
 
-/// What the gRPC libraries of other languages insist on, and what health checks speak.
+/// The ALPN protocols: gRPC libraries in other languages require h2, and health checks use HTTP/1.1.
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// A connection, encrypted or not.
@@ -48,44 +46,11 @@ type Connecting = BoxFuture<'static, io::Result<TokioIo<MaybeTlsStream>>>;
 /// Makes the connections of a gRPC channel.
 pub type TlsChannelConnector = ServiceFn<Box<dyn FnMut(Uri) -> Connecting + Send>>;
 
-/// A cluster's CA. Everybody who knows the secret has the same.
-pub struct ClusterCa(CertifiedIssuer<'static, KeyPair>);
-
-impl ClusterCa {
-    /// The CA of the cluster with this secret.
-    pub fn from_secret(secret: &ClusterSecret) -> anyhow::Result<Self> {
-        Self::from_key(&secret.current())
-    }
-
-    fn from_key(secret: &SecretKey) -> anyhow::Result<Self> {
-        CertifiedIssuer::self_signed(describe_ca(), ca_key(secret)?)
-            .map(Self)
-            .context("cannot make the cluster's CA")
-    }
-
-    pub(super) fn to_der(&self) -> CertificateDer<'static> {
-        self.0.der().clone()
-    }
-
-    /// Its certificate, for clients of other makers.
-    pub fn to_pem(&self) -> String {
-        self.0.pem()
-    }
-}
-
-fn describe_ca() -> CertificateParams {
-    let mut about = CertificateParams::default();
-    about.distinguished_name = named("Quorate cluster");
-    about.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    about.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    about
-}
-
-/// What a node serves with that is reached by these names and addresses.
+/// Builds the server TLS configuration for a node that is reachable at these names and addresses.
 pub fn make_server_config(secret: &ClusterSecret, hosts: &[String]) -> anyhow::Result<Arc<ServerConfig>> {
     let mut names: Vec<String> = [NODE_NAME, "localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
     names.extend(hosts.iter().cloned());
-    // A host may have a name that no certificate can hold; it is still reached by the others.
+    // Skip names that are not valid in a certificate. The node remains reachable by the others.
     names.retain(|name| CertificateParams::new([name.clone()]).is_ok());
     let certificate = NodeCertificate { secret: secret.clone(), names, made: Mutex::default() };
     certificate.current()?;
@@ -97,7 +62,7 @@ pub fn make_server_config(secret: &ClusterSecret, hosts: &[String]) -> anyhow::R
     Ok(Arc::new(config))
 }
 
-/// A node's certificate, made anew when the cluster's secret changes. Its key never leaves the process.
+/// A node's certificate, reissued when the cluster secret changes. Its private key never leaves the process.
 #[derive(Debug)]
 struct NodeCertificate {
     secret: ClusterSecret,
@@ -108,30 +73,34 @@ struct NodeCertificate {
 impl NodeCertificate {
     fn current(&self) -> anyhow::Result<Arc<CertifiedKey>> {
         let version = self.secret.version();
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, certificate)) = made.as_ref().filter(|(of, _)| *of == version) {
+        let mut cached = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, certificate)) =
+            cached.as_ref().filter(|(cached_version, _)| *cached_version == version)
+        {
             return Ok(certificate.clone());
         }
         let certificate = Arc::new(self.make()?);
-        *made = Some((version, certificate.clone()));
+        *cached = Some((version, certificate.clone()));
         Ok(certificate)
     }
 
-    /// Whoever trusts the CA of the secret before this one finds the way from there.
+    /// Issues the certificate. During a rotation the old CA signs it, because curl, Python, Node and Go do not follow a
+    /// cross-signature between two CAs of the same name. The chain also has that CA cross-signed by every other one,
+    /// for Quorate's own clients, which may know only the new secret or a new token.
     fn make(&self) -> anyhow::Result<CertifiedKey> {
-        // The library's default, P-384, makes a handshake several times as dear, and a new leader has one with every agent.
-        let (key, secret) = (KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?, self.secret.current());
-        let ca = ClusterCa::from_key(&secret)?;
-        let mut about = CertificateParams::new(self.names.clone())?;
-        about.distinguished_name = named("Quorate node");
-        about.use_authority_key_identifier_extension = true;
-        about.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        about.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let mut chain = vec![about.signed_by(&key, &ca.0)?.der().clone(), ca.to_der()];
-        if let Some(other) = self.secret.other() {
-            let other = ClusterCa::from_key(&other)?;
-            chain.push(describe_ca().signed_by(&ca_key(&secret)?, &other.0)?.der().clone());
-            chain.push(other.to_der());
+        // The library's default, P-384, makes a handshake several times as expensive, and a new leader does a handshake
+        // with every agent.
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let authorities = ClusterCa::list_accepted(&self.secret)?;
+        let (ca, others) = authorities.split_first().context("the cluster has no CA")?;
+        let mut params = CertificateParams::new(self.names.clone())?;
+        params.distinguished_name = named("Quorate node");
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let mut chain = vec![params.signed_by(&key, ca.issuer())?.der().clone(), ca.to_der()];
+        for other in others {
+            chain.extend([ca.cross_signed_by(other)?, other.to_der()]);
         }
         let key = PrivatePkcs8KeyDer::from(key.serialize_der());
         Ok(CertifiedKey::new(chain, any_supported_type(&key.into())?))
@@ -144,11 +113,11 @@ impl ResolvesServerCert for NodeCertificate {
     }
 }
 
-/// For a client that knows the secret: it trusts the CA of whichever is taken.
+/// The configuration for a client that has the secret. It trusts the CA of each accepted secret.
 fn secret_client_config(secret: &ClusterSecret) -> anyhow::Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
-    for key in [Some(secret.current()), secret.other()].into_iter().flatten() {
-        roots.add(ClusterCa::from_key(&key)?.to_der())?;
+    for ca in ClusterCa::list_accepted(secret)? {
+        roots.add(ca.to_der())?;
     }
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
@@ -157,7 +126,7 @@ fn secret_client_config(secret: &ClusterSecret) -> anyhow::Result<ClientConfig> 
     Ok(complete_client_config(config))
 }
 
-/// For a client that knows a token in place of the secret: the token says which CA to trust.
+/// The configuration for a client that has a token instead of the secret. It trusts the CA that the token pins.
 fn pinned_client_config(pin: CaPin) -> Result<ClientConfig, rustls::Error> {
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
@@ -169,37 +138,18 @@ fn pinned_client_config(pin: CaPin) -> Result<ClientConfig, rustls::Error> {
 
 fn complete_client_config(mut config: ClientConfig) -> ClientConfig {
     config.alpn_protocols = vec![PROTOCOLS[0].to_vec()];
-    // Connections last: what would be kept for the next is never used.
+    // Connections are long-lived, so session resumption would never be used.
     config.resumption = Resumption::disabled();
     config
-}
-
-fn named(name: &str) -> DistinguishedName {
-    let mut full = DistinguishedName::new();
-    full.push(DnType::CommonName, name);
-    full
-}
-
-/// The private key is a number below the order of the curve: nearly every one is, and the next is taken where not.
-fn ca_key(secret: &SecretKey) -> anyhow::Result<KeyPair> {
-    let tries =
-        (0_u8..=u8::MAX).map(|attempt| secret.derive_key(&[b"quorate ca key ", &[attempt][..]].concat()));
-    let key = tries.filter_map(|bytes| p256::SecretKey::from_slice(&bytes).ok()).next();
-    let key = key.context("no key can be worked out from the secret")?;
-    let key = key.to_pkcs8_der().map_err(|error| anyhow::anyhow!("{error}"))?;
-    Ok(KeyPair::from_pkcs8_der_and_sign_algo(
-        &PrivatePkcs8KeyDer::from(key.as_bytes()),
-        &PKCS_ECDSA_P256_SHA256,
-    )?)
 }
 
 /// Dials the nodes of a cluster. Clones share what is known of their addresses.
 #[derive(Clone)]
 pub struct TlsDialer {
     secret: ClusterSecret,
-    /// With the version of the secret that it was made for.
+    /// The cached connector, with the version of the secret that it was built for.
     connector: Arc<Mutex<Option<(u64, TlsConnector)>>>,
-    /// The addresses of nodes that encrypt: they are spoken to in no other way.
+    /// The addresses of nodes that are known to support TLS. They are never dialled in plaintext.
     encrypting: Arc<Mutex<BTreeSet<String>>>,
     skips_loopback: Arc<AtomicBool>,
 }
@@ -217,8 +167,9 @@ impl TlsDialer {
 
     fn connector(&self) -> io::Result<TlsConnector> {
         let version = self.secret.version();
-        let mut made = self.connector.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, connector)) = made.as_ref().filter(|(of, _)| *of == version) {
+        let mut cached = self.connector.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, connector)) = cached.as_ref().filter(|(cached_version, _)| *cached_version == version)
+        {
             return Ok(connector.clone());
         }
         let config = match self.secret.ca_pin() {
@@ -226,11 +177,11 @@ impl TlsDialer {
             None => secret_client_config(&self.secret).map_err(io::Error::other)?,
         };
         let connector = TlsConnector::from(Arc::new(config));
-        *made = Some((version, connector.clone()));
+        *cached = Some((version, connector.clone()));
         Ok(connector)
     }
 
-    /// Replaces the addresses, `HOST:PORT` as published, of which it is known that a node encrypts there.
+    /// Replaces the set of published addresses (`HOST:PORT`) whose nodes are known to support TLS.
     pub fn set_encrypting(&self, addresses: BTreeSet<String>) {
         *self.encrypting.lock().unwrap_or_else(PoisonError::into_inner) = addresses;
     }
@@ -239,22 +190,26 @@ impl TlsDialer {
         self.encrypting.lock().unwrap_or_else(PoisonError::into_inner).contains(address)
     }
 
-    /// The same as a connector, for a channel that is made anew when it breaks.
+    /// Wraps [`TlsDialer::connect`] in a connector, for a channel that reconnects after a failure.
     pub fn connector_to(&self, address: &str, target: &str) -> TlsChannelConnector {
-        let (dialer, address, target) = (self.clone(), Arc::<str>::from(address), Arc::<str>::from(target));
+        let dialer = self.clone();
+        let address = Arc::<str>::from(address);
+        let target = Arc::<str>::from(target);
         service_fn(Box::new(move |_: Uri| {
-            let (dialer, address, target) = (dialer.clone(), address.clone(), target.clone());
+            let dialer = dialer.clone();
+            let address = address.clone();
+            let target = target.clone();
             async move { dialer.connect(&address, &target).await.map(TokioIo::new) }.boxed()
         }))
     }
 
-    /// Connects to `target`, by which the node is reached that publishes `address`.
+    /// Connects to the node that publishes `address`, by dialling `target`.
     pub async fn connect(&self, address: &str, target: &str) -> io::Result<MaybeTlsStream> {
         self.encrypt(TcpStream::connect(target).await?, address, target).await
     }
 
-    /// Encrypts a new connection. Release 0.1 knows no TLS: such a node is dialled again without, unless it is known to
-    /// encrypt.
+    /// Encrypts a new connection. Release 0.1 has no TLS, so a node that responds in plaintext is dialled again without
+    /// TLS, unless that node is known to support TLS.
     pub async fn encrypt(
         &self,
         stream: TcpStream,
@@ -268,7 +223,7 @@ impl TlsDialer {
         let name = ServerName::try_from(NODE_NAME).map_err(io::Error::other)?;
         match self.connector()?.connect(name, stream).await {
             Ok(stream) => Ok(Either::Right(Box::new(stream.into()))),
-            // Release 0.1 knows no tokens either.
+            // Release 0.1 has no tokens either, so a token is never sent in this fallback.
             Err(error)
                 if is_plain_answer(&error)
                     && !self.is_encrypting(address)
@@ -288,23 +243,23 @@ fn find_tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Does whoever answered speak something else than TLS?
+/// True if the peer responded with something other than TLS.
 fn is_plain_answer(error: &io::Error) -> bool {
     matches!(find_tls_error(error), Some(rustls::Error::InvalidMessage(_)))
 }
 
-/// Whoever answers has another secret: this side's is wrong, or that is no node of its cluster.
+/// The peer has a different secret: either this side's secret is wrong, or the peer is not a node of this cluster.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the {shown} is wrong: {address} has another")]
 pub struct WrongSecret {
-    /// What this side would have shown.
+    /// The kind of credential that this side would have presented.
     pub shown: &'static str,
     /// The address that was dialled.
     pub address: String,
 }
 
 impl WrongSecret {
-    /// Is this why a call failed?
+    /// Returns the `WrongSecret` in an error's source chain, if there is one.
     pub fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         let chain = std::iter::successors(Some(error), |error| error.source());
         chain.filter_map(|error| error.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref()).next()
@@ -325,7 +280,7 @@ fn explain_failure(address: &str, shown: &'static str, error: io::Error) -> io::
     }
 }
 
-/// Says once for each address that what goes there can be read on the way.
+/// Warns once per address that the traffic to it is unencrypted.
 fn warn_of_plain_peer(address: &str, stream: &TcpStream) {
     static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let is_local = stream.peer_addr().is_ok_and(|peer| is_loopback(peer.ip()));
@@ -337,7 +292,7 @@ fn warn_of_plain_peer(address: &str, stream: &TcpStream) {
     }
 }
 
-/// Does the address belong to this host's loopback? An IPv4 address may come in the form of IPv6.
+/// True if the address is a loopback address, including an IPv4-mapped IPv6 one.
 pub(super) fn is_loopback(address: IpAddr) -> bool {
     address.to_canonical().is_loopback()
 }
@@ -349,7 +304,7 @@ mod tests {
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
-    use crate::transport::derive_token;
+    use crate::derive_token;
 
     fn secret(text: &str) -> ClusterSecret {
         ClusterSecret::new(text).unwrap()
@@ -408,6 +363,18 @@ mod tests {
         served.change(new, None).unwrap();
         assert!(gets_in(new).await && gets_in(&tokens[1]).await);
         assert!(!gets_in(old).await && !gets_in(&tokens[0]).await);
+    }
+
+    #[tokio::test]
+    async fn a_restored_cluster_is_trusted_by_old_tokens_and_by_whoever_has_its_new_secret() {
+        let old = secret("the-old-secret-of-all");
+        let token = derive_token(&old, "me/1").unwrap();
+        let new = crate::inherit_ca_keys("the-new-secret-of-all", &crate::export_ca_keys(&old).unwrap());
+        let address = echo(secret(&new)).await;
+        for text in [&token, &new, &derive_token(&secret(&new), "me/2").unwrap()] {
+            assert!(TlsDialer::new(secret(text)).connect(&address, &address).await.is_ok(), "{text}");
+        }
+        assert!(!secret(&new).is_match(b"Bearer the-old-secret-of-all"));
     }
 
     #[tokio::test]

@@ -1,5 +1,5 @@
-//! The server's end of a connection, which may be encrypted: whoever sends TLS's first byte is answered in TLS. So
-//! clients of release 0.1 come in by the same port.
+//! The server side of a connection that may be encrypted. The first byte shows whether the client speaks TLS, so
+//! clients of release 0.1, which has no TLS, can use the same port.
 
 use std::future::Future;
 use std::io;
@@ -13,16 +13,16 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::{Accept, TlsAcceptor};
 use tokio_util::either::Either;
 
-use crate::transport::tls::MaybeTlsStream;
+use crate::tls::MaybeTlsStream;
 
-/// What every connection in TLS begins with.
+/// The first byte of every TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 /// A connection that a client has opened.
 pub(super) struct AcceptedStream(Phase);
 
 enum Phase {
-    /// Nothing has come yet that tells how it goes on.
+    /// No byte has arrived yet, so it is unknown whether the client uses TLS.
     Undecided(TcpStream, Arc<ServerConfig>),
     Handshake(Box<Accept<TcpStream>>),
     Open(MaybeTlsStream),
@@ -37,12 +37,13 @@ impl AcceptedStream {
         })
     }
 
-    /// Is it known that the client does not encrypt?
+    /// True if the client is known not to use TLS.
     pub(super) fn is_plain(&self) -> bool {
         matches!(self.0, Phase::Open(Either::Left(_)))
     }
 
-    /// The connection once it is known how it goes on. Until then it waits for what the client sends, whoever asks.
+    /// Returns the stream once the protocol is known and any handshake is complete. Until then, both reads and writes
+    /// wait for data from the client.
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut MaybeTlsStream>>> {
         loop {
             self.0 = match &mut self.0 {

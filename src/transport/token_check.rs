@@ -1,13 +1,14 @@
-//! What the layer that lets callers in asks about those who show a token. Does not know where tokens are kept.
+//! The interface through which the authentication layer checks tokens, without knowing where they are stored.
 
+use quorate_host::ports::Caller;
 use tonic::Status;
 
-use crate::ports::Caller;
-use crate::transport::connection_limits::ConnectionAuth;
+use crate::connection_limits::ConnectionAuth;
 
-/// Knows the cluster's tokens.
+/// Validates the cluster's tokens.
 pub trait TokenCheck: Send + Sync + 'static {
-    /// May the holder of this token make this call? The connection that it came by is closed once the token ends.
+    /// Checks that the holder of `token` may make this call. The call's connection is closed when the token expires or
+    /// is revoked.
     fn check_call(
         &self,
         path: &str,
