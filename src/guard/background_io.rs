@@ -1,5 +1,5 @@
-//! Whatever may hang, kept off the guard's loop so that it never delays a deadline: one thread that waits for
-//! the disk and does its jobs in order, and one for each launch. Says which are done; decides nothing.
+//! Runs work that may block outside the guard's loop, so that it never delays a deadline. One thread does disk jobs in
+//! order, and each launch has its own thread. Reports results and makes no decisions.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
@@ -9,75 +9,75 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 use anyhow::Context;
-use quorate_core::effect::StartInstance;
-use quorate_core::ids::{NodeId, OperationId, SlotId, Token};
-use quorate_core::observation::ExitReason;
+use quorate_host::instance_logs::{LogRetention, rotate_output};
+use quorate_host::layout::DataLayout;
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
+use quorate_model::observation::ExitReason;
 use rustix::event::{EventfdFlags, eventfd};
 
-use crate::guard::guard_log::GuardLog;
-use crate::guard::instance_cgroup::InstanceCgroup;
-use crate::guard::launch::{PreparedLaunch, launch_process, prepare_launch};
-use crate::guard::left_data::{put_aside, take_up};
-use crate::guard::records::{SlotHistory, SlotStore};
-use crate::guard::removal::FolderRemover;
-use crate::instance_logs::{LogRetention, rotate_output};
-use crate::layout::DataLayout;
+use crate::guard_log::GuardLog;
+use crate::instance_cgroup::InstanceCgroup;
+use crate::launch::{PreparedLaunch, launch_process, prepare_launch};
+use crate::left_data::{put_aside, take_up};
+use crate::records::{SlotHistory, SlotStore};
+use crate::removal::FolderRemover;
 
 /// Work for the disk thread.
 #[derive(Debug)]
 pub enum DiskJob {
     /// Write a slot's record.
     Save(SlotId, Box<SlotHistory>),
-    /// Do what a start or stop needs first.
+    /// Do the disk work that must precede a start or stop.
     Prepare(Box<ActionPreparation>),
-    /// Drop the record and the output of a slot that had this token, and put aside what it stored.
+    /// Delete the record and logs of a slot, and move its data aside under this token.
     Forget(SlotId, Token),
-    /// Rotate the output in these folders where it has grown.
+    /// Rotate the logs in these folders if they exceed the size limit.
     Rotate(Vec<PathBuf>, LogRetention),
 }
 
-/// What a start or stop needs before it goes on.
+/// The disk work that must finish before a start or stop continues.
 #[derive(Debug)]
 pub struct ActionPreparation {
-    /// Comes back with the outcome.
+    /// Identifies the job in its result.
     pub ticket: u64,
     pub slot: SlotId,
     /// The record to write, if it changed.
     pub record: Option<SlotHistory>,
-    /// The start whose folders are to be made. The state copy of that operation is moved into place with them.
+    /// The start whose folders to create, and the operation whose state copy to move into place.
     pub folders: Option<(StartInstance, Option<OperationId>)>,
 }
 
 /// The outcome of a job.
 #[derive(Debug)]
 pub enum JobResult {
-    /// Everything was written and made.
+    /// The record was written and the folders were created.
     Done(Option<PreparedLaunch>),
     /// The record could not be written.
     NotSaved(String),
-    /// The record was written, but the folders could not be made.
+    /// The record was written, but the folders could not be created.
     NotPrepared(String),
-    /// A launch has ended: the id of the main process, or why there is none.
+    /// A launch finished, with the id of the main process or the reason for the failure.
     Launched(Result<u32, String>),
 }
 
 /// A process to be started.
 #[derive(Debug)]
 pub struct ProcessLaunch {
-    /// Comes back with the outcome.
+    /// Identifies the launch in its result.
     pub ticket: u64,
-    /// The node that asked for it.
+    /// The node that requested the start.
     pub node: NodeId,
     pub start: StartInstance,
     /// The control group it is started in.
     pub group: Option<InstanceCgroup>,
-    /// Its account and folders, looked up before.
+    /// The account, looked up in advance.
     pub prepared: Box<PreparedLaunch>,
     /// How the slot's last run here ended.
     pub previous_exit: Option<ExitReason>,
 }
 
-/// The disk thread, as the guard's loop uses it.
+/// The guard loop's handle to the background threads.
 pub struct BackgroundIo {
     jobs: Sender<DiskJob>,
     layout: DataLayout,
@@ -85,33 +85,35 @@ pub struct BackgroundIo {
     result_sender: Sender<(u64, JobResult)>,
     results: Receiver<(u64, JobResult)>,
     wake_event: OwnedFd,
-    /// Is output still being rotated?
+    /// True while a log rotation is queued or in progress.
     rotating: Arc<AtomicBool>,
 }
 
 impl BackgroundIo {
     /// Starts the thread.
-    pub fn spawn(slots: SlotStore, layout: DataLayout, journal: GuardLog) -> anyhow::Result<Self> {
+    pub fn spawn(slots: SlotStore, layout: DataLayout, log: GuardLog) -> anyhow::Result<Self> {
         let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let waker = wake.try_clone()?;
-        let (jobs, todo) = channel();
-        let (tell, done) = channel();
-        let (own_tell, own_layout, own_log) = (tell.clone(), layout.clone(), journal.clone());
+        let (jobs, job_receiver) = channel();
+        let (result_sender, results) = channel();
+        let own_sender = result_sender.clone();
+        let own_layout = layout.clone();
+        let own_log = log.clone();
         let rotating = Arc::new(AtomicBool::new(false));
-        let over = rotating.clone();
-        let mut removal = FolderRemover::spawn(journal.clone(), layout.slot_parent_dirs())?;
+        let rotating_flag = rotating.clone();
+        let mut remover = FolderRemover::spawn(log.clone(), layout.slot_parent_dirs())?;
         thread::Builder::new()
             .name("guard-disk".to_owned())
             .stack_size(256 * 1024)
             .spawn(move || {
-                for job in todo {
+                for job in job_receiver {
                     let rotates = matches!(job, DiskJob::Rotate(..));
-                    let outcome = run_job(&slots, &layout, &journal, &mut removal, job);
+                    let outcome = run_job(&slots, &layout, &log, &mut remover, job);
                     if rotates {
-                        over.store(false, Ordering::Relaxed);
+                        rotating_flag.store(false, Ordering::Relaxed);
                     }
                     if let Some(outcome) = outcome
-                        && tell.send(outcome).is_ok()
+                        && result_sender.send(outcome).is_ok()
                     {
                         let _ = rustix::io::write(&waker, &1_u64.to_ne_bytes());
                     }
@@ -122,25 +124,27 @@ impl BackgroundIo {
             jobs,
             layout: own_layout,
             log: own_log,
-            result_sender: own_tell,
-            results: done,
+            result_sender: own_sender,
+            results,
             wake_event: wake,
             rotating,
         })
     }
 
-    /// Starts a process in a thread of its own: a program on a disk that does not answer holds up nobody else.
+    /// Starts a process on its own thread, so that a program on a hung disk blocks no other work.
     pub fn start_launch(&self, job: ProcessLaunch) -> anyhow::Result<()> {
-        let (layout, log, tell) = (self.layout.clone(), self.log.clone(), self.result_sender.clone());
+        let layout = self.layout.clone();
+        let log = self.log.clone();
+        let result_sender = self.result_sender.clone();
         let waker = self.wake_event.try_clone()?;
         let work = move || {
             let (launched, pipe) = launch_process(&layout, &log, &job)
                 .map_or_else(|error| (Err(format!("{error:#}")), None), |(pid, pipe)| (Ok(pid), pipe));
             let outcome = JobResult::Launched(launched);
-            if tell.send((job.ticket, outcome)).is_ok() {
+            if result_sender.send((job.ticket, outcome)).is_ok() {
                 let _ = rustix::io::write(&waker, &1_u64.to_ne_bytes());
             }
-            drop((tell, job));
+            drop((result_sender, job));
             if let Some(pipe) = pipe {
                 pipe.keep_until_read(&log);
             }
@@ -151,23 +155,24 @@ impl BackgroundIo {
 
     /// Queues a job for the disk thread.
     pub fn queue_job(&self, job: DiskJob) {
-        // The thread ends only with this sender.
+        // The send cannot fail: the thread exits only when this sender is dropped.
         let _ = self.jobs.send(job);
     }
 
-    /// Has the thread rotate output, unless it still does: starts and stops wait for the same thread.
+    /// Queues a log rotation unless one is pending. Rotations must not pile up, because starts and stops use the same
+    /// thread.
     pub fn rotate_logs(&self, folders: Vec<PathBuf>, policy: LogRetention) {
         if !self.rotating.swap(true, Ordering::Relaxed) {
             self.queue_job(DiskJob::Rotate(folders, policy));
         }
     }
 
-    /// Readable when jobs with a ticket are done.
+    /// A descriptor that becomes readable when results are available.
     pub fn wake_fd(&self) -> BorrowedFd<'_> {
         self.wake_event.as_fd()
     }
 
-    /// The tickets of jobs that are done, and how they went.
+    /// Returns the tickets and results of finished jobs.
     pub fn take_results(&self) -> Vec<(u64, JobResult)> {
         let mut count = [0_u8; 8];
         let _ = rustix::io::read(&self.wake_event, &mut count);
@@ -178,35 +183,34 @@ impl BackgroundIo {
 fn run_job(
     slots: &SlotStore,
     layout: &DataLayout,
-    journal: &GuardLog,
-    removal: &mut FolderRemover,
+    log: &GuardLog,
+    remover: &mut FolderRemover,
     job: DiskJob,
 ) -> Option<(u64, JobResult)> {
     match job {
         DiskJob::Save(slot, record) => {
             if let Err(error) = slots.save(&slot, &record) {
-                journal.write_line(&format!("{slot}: {error:#}"));
+                log.write_line(&format!("{slot}: {error:#}"));
             }
         }
-        DiskJob::Prepare(errand) => {
-            let ticket = errand.ticket;
-            return Some((ticket, run_preparation(slots, layout, journal, *errand)));
+        DiskJob::Prepare(preparation) => {
+            let ticket = preparation.ticket;
+            return Some((ticket, run_preparation(slots, layout, log, *preparation)));
         }
         DiskJob::Forget(slot, token) => {
             slots.remove(&slot);
-            removal.remove(&layout.logs_dir(&slot));
+            remover.remove(&layout.logs_dir(&slot));
             match put_aside(layout, &slot, token) {
-                Ok(true) => journal.write_line(&format!("{slot}: its service is deleted, its data are kept")),
-                Ok(false) => removal.remove(&layout.instance_dir(&slot)),
-                // It stays where it is, and the next start of the slot finds it there.
-                Err(error) => journal.write_line(&format!("{slot}: {error:#}")),
+                Ok(true) => log.write_line(&format!("{slot}: its service is deleted, its data are kept")),
+                Ok(false) => remover.remove(&layout.instance_dir(&slot)),
+                // The folder stays in place, where the next start of the slot finds it.
+                Err(error) => log.write_line(&format!("{slot}: {error:#}")),
             }
         }
         DiskJob::Rotate(folders, policy) => {
             for folder in folders {
                 if let Err(error) = rotate_output(&folder, policy) {
-                    journal
-                        .write_line(&format!("cannot rotate the output in {}: {error:#}", folder.display()));
+                    log.write_line(&format!("cannot rotate the output in {}: {error:#}", folder.display()));
                 }
             }
         }
@@ -217,25 +221,25 @@ fn run_job(
 fn run_preparation(
     slots: &SlotStore,
     layout: &DataLayout,
-    journal: &GuardLog,
-    errand: ActionPreparation,
+    log: &GuardLog,
+    preparation: ActionPreparation,
 ) -> JobResult {
-    if let Some(record) = &errand.record
-        && let Err(error) = slots.save(&errand.slot, record)
+    if let Some(record) = &preparation.record
+        && let Err(error) = slots.save(&preparation.slot, record)
     {
-        journal.write_line(&format!("{}: {error:#}", errand.slot));
+        log.write_line(&format!("{}: {error:#}", preparation.slot));
         return JobResult::NotSaved(format!("{error:#}"));
     }
-    let prepare = |(start, copied): (StartInstance, Option<OperationId>)| {
-        // A state that is copied here is newer than any that was left.
+    let prepare = |(start, copy_operation): (StartInstance, Option<OperationId>)| {
+        // State that is being copied to this node is newer than any data that a deleted service left.
         if start.state_from.is_none()
             && let Some(left) = take_up(layout, &start.id.slot)?
         {
-            journal.write_line(&format!("{}: goes on with the data in {}", start.id, left.display()));
+            log.write_line(&format!("{}: goes on with the data in {}", start.id, left.display()));
         }
-        prepare_launch(layout, &start, copied)
+        prepare_launch(layout, &start, copy_operation)
     };
-    let prepared = errand.folders.map(prepare).transpose();
+    let prepared = preparation.folders.map(prepare).transpose();
     match prepared {
         Ok(prepared) => JobResult::Done(prepared),
         Err(error) => JobResult::NotPrepared(format!("{error:#}")),

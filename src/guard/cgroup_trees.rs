@@ -1,5 +1,5 @@
-//! Control groups of this host, in whichever version it has them: which trees there are, and one group
-//! per instance in each of them. Does not know what runs in a group, nor why it is killed.
+//! The host's control group trees, version 1 or 2, with one group per instance in each tree. Does not know what runs in
+//! a group or why it is killed.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -7,25 +7,25 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_core::ids::SlotId;
-use quorate_core::spec::ResourceLimits;
+use quorate_host::layout::{CgroupNames, parse_slot_dir_name};
+use quorate_host::system::{ProcessStat, SWAP_NOT_LIMITED, has_swap, read_text};
+use quorate_model::ids::SlotId;
+use quorate_model::spec::ResourceLimits;
 
-use crate::guard::instance_cgroup::{InstanceCgroup, SWAP_LIMIT_V1, SWAP_LIMIT_V2};
-use crate::host::{ProcessStat, SWAP_NOT_LIMITED, has_swap, read_text};
-use crate::layout::{CgroupNames, parse_slot_dir_name};
+use crate::instance_cgroup::{InstanceCgroup, SWAP_LIMIT_V1, SWAP_LIMIT_V2};
 
-/// How long the last threads of a killed process may take.
+/// How long to wait for the last threads of a killed process to exit.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Which kind of tree is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum ProcessTracking {
-    /// The best the host has.
+    /// Use the best kind that the host supports.
     #[default]
     Auto,
-    /// Version 1 even where version 2 is mounted.
+    /// Use version 1 even if version 2 is mounted.
     Cgroup1,
-    /// No control groups: process groups only.
+    /// Use process groups only, without control groups.
     Processes,
 }
 
@@ -34,7 +34,7 @@ pub enum ProcessTracking {
 pub enum CgroupController {
     /// Processor time.
     Cpu,
-    /// Processor time used, a controller of its own in version 1.
+    /// Processor time accounting, a separate controller in version 1.
     CpuAccount,
     Memory,
     /// Tasks.
@@ -44,7 +44,7 @@ pub enum CgroupController {
 }
 
 impl CgroupController {
-    /// By their names in version 2; of them `io` is called `blkio` in version 1.
+    /// All controllers with their names. Version 1 calls `io` `blkio`.
     const ALL: [(CgroupController, &'static str); 5] = [
         (CgroupController::Cpu, "cpu"),
         (CgroupController::CpuAccount, "cpuacct"),
@@ -54,7 +54,7 @@ impl CgroupController {
     ];
 }
 
-/// One version's folder for a purpose: where all groups of this guard lie.
+/// The folder that holds all groups of this guard in one tree.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CgroupTree {
     /// Version 2.
@@ -75,20 +75,20 @@ impl CgroupTree {
 #[derive(Debug, Clone)]
 pub struct CgroupTrees {
     names: CgroupNames,
-    /// Where membership is read and groups are killed; without one there are only process groups.
+    /// The tree used to list and kill processes. Without one, only process groups are available.
     pub tracking: Option<CgroupTree>,
-    /// Where each resource is limited.
+    /// The tree that limits each resource.
     pub controllers: BTreeMap<CgroupController, CgroupTree>,
     /// Every version 1 tree in use. A process has to leave them all to be out of the node's unit.
     v1_trees: Vec<CgroupTree>,
-    /// Version 1 trees in which nothing is put here, but where engines make groups beside those they are given.
+    /// Version 1 trees that the guard does not use, but in which engines create groups under the same path.
     unused: Vec<CgroupTree>,
-    /// The disk that the data directory lies on, as `MAJOR:MINOR`.
+    /// The disk that holds the data directory, as `MAJOR:MINOR`.
     disk: Option<String>,
 }
 
 impl CgroupTrees {
-    /// Looks for the trees of this host and makes this guard's folder in each it may write to.
+    /// Finds this host's trees and creates this guard's folder in each writable one.
     pub fn detect(names: CgroupNames, disk: Option<String>, track: ProcessTracking) -> Self {
         let folder = names.cgroup_root();
         let mut found = Self {
@@ -184,7 +184,7 @@ impl CgroupTrees {
         seen
     }
 
-    /// Moves this process out of the node's groups, so that ending the node's unit does not end it.
+    /// Moves this process out of the node's groups, so that stopping the node's unit does not kill it.
     pub fn enter_group(&self, name: &str) {
         for tree in self.trees_in_use() {
             let folder = tree.path().join(name);
@@ -194,8 +194,8 @@ impl CgroupTrees {
         }
     }
 
-    /// Moves a process out of all groups of this data directory, so that they can be removed while it runs; 0 is this
-    /// one.
+    /// Moves a process out of all groups of this data directory, so that they can be removed while it runs. A `pid` of
+    /// 0 means the calling process.
     pub fn move_out(&self, pid: u32) {
         for tree in self.trees_in_use() {
             if let Some(above) = tree.path().ancestors().nth(2) {
@@ -204,8 +204,8 @@ impl CgroupTrees {
         }
     }
 
-    /// Leaves these groups and removes them with the folder they lie in. Groups that still hold a process stay until
-    /// the last process leaves.
+    /// Moves this process out of the named groups, then removes them and their parent folder. A group that still
+    /// contains a process is left in place.
     pub fn remove_groups(&self, names: &[&str]) {
         self.move_out(0);
         for tree in self.trees_in_use() {
@@ -224,7 +224,7 @@ impl CgroupTrees {
         }
     }
 
-    /// The slots whose groups exist where membership is read, and whether each is a slice.
+    /// Returns the slots that have a group in the tracking tree, and whether each group is a slice.
     pub fn slots_with_groups(&self) -> Vec<(SlotId, bool)> {
         let Some(tree) = &self.tracking else { return Vec::new() };
         let below = |tree: &CgroupTree, slot: &dyn Fn(&str) -> Option<SlotId>| -> Vec<SlotId> {
@@ -238,7 +238,7 @@ impl CgroupTrees {
         own.into_iter().map(|slot| (slot, false)).chain(slices.into_iter().map(|slot| (slot, true))).collect()
     }
 
-    /// A slot's group, made or found; `None` where only process groups exist.
+    /// Returns a slot's group, creating it if needed; `None` if only process groups are available.
     pub fn make_group(&self, slot: &SlotId, slice: bool) -> io::Result<Option<InstanceCgroup>> {
         let Some(group) = self.locate_group(slot, slice) else { return Ok(None) };
         for path in &group.folders {
@@ -250,7 +250,7 @@ impl CgroupTrees {
         Ok(Some(group))
     }
 
-    /// A slot's group, whether it is there or not; `None` where only process groups exist.
+    /// Returns a slot's group without checking that it exists; `None` if only process groups are available.
     pub fn locate_group(&self, slot: &SlotId, slice: bool) -> Option<InstanceCgroup> {
         let tracking = self.tracking.as_ref()?;
         let name = self.names.cgroup_path(slot, slice);
@@ -268,12 +268,12 @@ impl CgroupTrees {
         })
     }
 
-    /// A slot's group as an engine is given it: its path from the root of the tree.
+    /// Returns the path of a slot's group from the root of the tree, which is the form that engines take.
     pub fn engine_group_path(&self, slot: &SlotId, slice: bool) -> Option<String> {
         self.tracking.as_ref().map(|_| format!("/{}", self.names.cgroup_path(slot, slice)))
     }
 
-    /// Another place in the tree that the guard's own folder is in.
+    /// Resolves `name` from the root of the hierarchy that contains `tree`.
     fn tree_at(&self, tree: &CgroupTree, name: &str) -> CgroupTree {
         let depth = self.names.cgroup_root().split('/').count();
         let root = tree.path().ancestors().nth(depth).unwrap_or(tree.path());
@@ -283,7 +283,7 @@ impl CgroupTrees {
         }
     }
 
-    /// Limits that are asked for and this host cannot enforce, by their keys.
+    /// Returns the keys of the requested limits that this host cannot enforce.
     pub fn unenforced_limits(&self, limits: &ResourceLimits) -> Vec<String> {
         let mut all: Vec<String> =
             limits.limit_keys().filter(|key| !self.enforces(key)).map(str::to_owned).collect();
@@ -293,10 +293,10 @@ impl CgroupTrees {
         all
     }
 
-    /// The same of a unit that the service manager makes in a group of this guard's.
+    /// Like `unenforced_limits`, for a unit that systemd creates in one of this guard's groups.
     pub fn unenforced_unit_limits(&self, limits: &ResourceLimits) -> Vec<String> {
         let mut all = self.unenforced_limits(limits);
-        // By systemd.resource-control(5) it limits swap, as it slows down for memory, in version 2 alone.
+        // According to systemd.resource-control(5), systemd limits swap only in version 2.
         let version1 = matches!(self.controllers.get(&CgroupController::Memory), Some(CgroupTree::V1(_)));
         if version1 && limits.memory.is_some() && self.limits_swap() && has_swap() {
             all.push(SWAP_NOT_LIMITED.to_owned());
@@ -304,12 +304,12 @@ impl CgroupTrees {
         all
     }
 
-    /// Can the limit of this key be set here? Some files are there only with certain options of the kernel.
+    /// True if this host can enforce the limit named by `key`. Some control files depend on kernel options.
     fn enforces(&self, key: &str) -> bool {
         let (controller, v2, v1) = match key {
             "cpu_limit" => (CgroupController::Cpu, "cpu.max", "cpu.cfs_quota_us"),
             "memory_limit" => (CgroupController::Memory, "memory.max", "memory.limit_in_bytes"),
-            // Version 1's soft limit is looked at only when the whole host is short of memory.
+            // Version 1's soft limit applies only when the whole host is short of memory.
             "memory_high" => (CgroupController::Memory, "memory.high", ""),
             "pids_limit" => (CgroupController::Pids, "pids.max", "pids.max"),
             "io_read_limit" => (CgroupController::Io, "io.max", "blkio.throttle.read_bps_device"),
@@ -323,7 +323,8 @@ impl CgroupTrees {
         self.has_file(CgroupController::Memory, SWAP_LIMIT_V2, SWAP_LIMIT_V1)
     }
 
-    /// Has this guard's own group the file that its version calls so? Then the groups below have it too.
+    /// True if this guard's group has the control file, under its name for the tree's version. Child groups then have
+    /// the file too.
     fn has_file(&self, controller: CgroupController, v2: &str, v1: &str) -> bool {
         match self.controllers.get(&controller) {
             Some(CgroupTree::V2(folder)) => folder.join(v2).is_file(),
@@ -332,7 +333,7 @@ impl CgroupTrees {
         }
     }
 
-    /// What the host can do, for the node's facts.
+    /// Lists the host's capabilities, for the node's facts.
     pub fn list_capabilities(&self) -> Vec<String> {
         let mut all = vec!["adopt".to_owned(), "logs".to_owned()];
         all.push(match &self.tracking {
@@ -358,7 +359,7 @@ impl CgroupTrees {
     }
 }
 
-/// Makes a folder with those above it, which systemd may be removing: it clears away slices that became empty.
+/// Creates a folder and its parents. Retries because systemd removes empty slices and may remove a parent meanwhile.
 fn make_group_folder(path: &Path) -> io::Result<()> {
     const ATTEMPTS: usize = 50;
     let mut made = fs::create_dir_all(path);
@@ -386,7 +387,7 @@ fn remove_once_dead(group: &Path) {
     }
 }
 
-/// Switches on what is there; a kernel without a controller refuses that one only.
+/// Enables controllers one at a time, so that a controller that the kernel lacks does not block the others.
 fn enable_controllers(group: &Path) {
     for name in ["cpu", "memory", "pids", "io"] {
         let _ = fs::write(group.join("cgroup.subtree_control"), format!("+{name}"));
@@ -425,7 +426,7 @@ impl CgroupMount {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::units::{CpuMillis, MemoryMib};
+    use quorate_model::units::{CpuMillis, MemoryMib};
 
     use super::*;
 

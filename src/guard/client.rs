@@ -1,5 +1,5 @@
-//! The node's side of the guard: finds or starts it, keeps one session, sends requests, and starts it again when it
-//! dies. A request without an answer is an error with a remedy; none is repeated by itself.
+//! The node's client for the guard: finds or starts the guard, keeps one session, sends requests, and restarts the
+//! guard when it dies. An unanswered request returns an error with a remedy and is never retried automatically.
 
 use std::collections::{BTreeMap, HashMap};
 use std::os::fd::OwnedFd;
@@ -11,10 +11,17 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_core::effect::{StartInstance, StopInstance};
-use quorate_core::ids::{NodeId, SlotId};
-use quorate_core::observation::{ExecutorFact, GuardReport, SlotReport, Unavailable};
-use quorate_core::units::{BootMs, Millis};
+use quorate_host::instance_logs;
+use quorate_host::layout::DataLayout;
+use quorate_host::ports::{
+    AdmittedRun, CgroupPlacement, EngineRunEnd, ExecutorError, Guard, InstanceLogChunk, InstanceLogQuery,
+    RunId,
+};
+use quorate_host::ticks::aligned_interval;
+use quorate_model::effect::{StartInstance, StopInstance};
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::observation::{ExecutorFact, GuardReport, SlotReport, Unavailable};
+use quorate_model::units::{BootMs, Millis};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -26,33 +33,26 @@ use super::protocol::{
     decode_body, encode_frame, take_frame_body,
 };
 use super::{HELLO_TIMEOUT, READY};
-use crate::instance_logs;
-use crate::layout::DataLayout;
-use crate::ports::{
-    AdmittedRun, CgroupPlacement, EngineRunEnd, ExecutorError, Guard, InstanceLogChunk, InstanceLogQuery,
-    RunId,
-};
-use crate::ticks::aligned_interval;
 
-/// Between two pings.
+/// The interval between pings.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A guard that was silent for so long counts as not answering.
+/// A guard that is silent for this long counts as not answering.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// How long one answer may take: a slow disk is waited for, a frozen guard is not.
+/// The timeout for one reply: long enough for a slow disk, but bounded in case the guard is frozen.
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How to find or start the guard.
 #[derive(Debug)]
 pub struct GuardOptions {
-    /// The program to start it from: this node's own.
+    /// The executable to start the guard from, which is the node's own.
     pub program: PathBuf,
     /// The data directory, absolute.
     pub layout: DataLayout,
-    /// The node it serves.
+    /// The node that the guard serves.
     pub node: NodeId,
-    /// A pipe: once its other end is closed, the guard ends with all it runs.
+    /// A pipe whose closing at the other end makes the guard kill all instances and exit.
     pub hold_pipe: Option<OwnedFd>,
     /// Further arguments of `quorate guard`.
     pub arguments: Vec<String>,
@@ -61,22 +61,24 @@ pub struct GuardOptions {
 /// The guard's state as the node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GuardStatus {
-    /// Its process; 0 while there is none.
+    /// The guard's process id; 0 while there is no guard.
     pub pid: u32,
-    /// Does it answer?
+    /// True if the guard answers.
     pub answering: bool,
     /// How many sessions were lost.
     pub lost_sessions: u64,
     /// Why there is no session now.
     pub problem: Option<String>,
-    /// The process of the guard's twin; 0 while there is none.
+    /// The process id of the guard's twin; 0 while there is no twin.
     pub twin_pid: u32,
-    /// Why guard and twin do not both hold the deadlines, while they do not.
+    /// The reason why the node is not armed; `None` while guard and twin both hold the deadlines.
     pub unarmed: Option<Unavailable>,
-    /// When the lease ends that the guard held as the session began. A node that was away goes on if it has not ended
-    /// yet.
+    /// How long after a deadline the watchdog may take to reset the host, as of the last time that the node was armed.
+    pub watchdog_delay: Millis,
+    /// The expiry of the lease that the guard held when the session began. A restarted node continues with this lease
+    /// if it has not expired.
     pub lease_held_until: BootMs,
-    /// Did everything run on then?
+    /// True if that lease had its deadlines lifted, so that instances keep running after it expires.
     pub deadlines_lifted: bool,
 }
 
@@ -91,23 +93,23 @@ pub struct GuardClient {
 }
 
 impl GuardClient {
-    /// Begins to find or start the guard. Dropping the client ends the session; the guard goes on.
+    /// Finds or starts the guard in the background. Dropping the client ends the session, but the guard keeps running.
     pub fn connect(options: GuardOptions) -> Self {
-        let (questions, asked) = mpsc::channel(256);
+        let (request_sender, request_receiver) = mpsc::channel(256);
         let (status_tx, status) = watch::channel(GuardStatus::default());
         let (changes_tx, changes) = watch::channel(0);
         let (renewed_tx, renewed) = watch::channel(0);
         let layout = options.layout.clone();
-        let line = GuardClientTask {
+        let task = GuardClientTask {
             options,
-            requests: asked,
+            requests: request_receiver,
             status: status_tx,
             changes: changes_tx,
             guard_renewal: renewed_tx,
         };
-        tokio::spawn(line.keep_session());
+        tokio::spawn(task.keep_session());
         Self {
-            requests: questions,
+            requests: request_sender,
             status,
             changes,
             last_renewal: AtomicU64::new(0),
@@ -116,12 +118,13 @@ impl GuardClient {
         }
     }
 
-    /// The guard's state, and every change of it.
+    /// Subscribes to the guard's status.
     pub fn subscribe_status(&self) -> watch::Receiver<GuardStatus> {
         self.status.clone()
     }
 
-    /// The guard's state as an observation. A guard that does not answer is not known to hold anything.
+    /// Returns the guard's status as an observation. A guard that does not answer is reported as not armed, because
+    /// nothing shows that it holds the deadlines.
     pub fn guard_report(&self) -> GuardReport {
         let status = self.status.borrow();
         let unarmed = if status.answering {
@@ -141,23 +144,27 @@ impl GuardClient {
         }
     }
 
+    /// Returns how long after a deadline the watchdog may take to reset the host; zero without a watchdog.
+    pub fn watchdog_delay(&self) -> Millis {
+        self.status.borrow().watchdog_delay
+    }
+
     /// Waits until the guard answers.
-    pub async fn wait_for_guard(&self, patience: Duration) -> anyhow::Result<()> {
+    pub async fn wait_for_guard(&self, limit: Duration) -> anyhow::Result<()> {
         let mut status = self.status.clone();
         let up = status.wait_for(|status| status.answering);
-        if let Ok(Ok(_)) = timeout(patience, up).await {
+        if let Ok(Ok(_)) = timeout(limit, up).await {
             return Ok(());
         }
         let problem = self.status.borrow().problem.clone();
         bail!(
-            "the guard did not come up within {patience:?}: {}",
+            "the guard did not come up within {limit:?}: {}",
             problem.unwrap_or_else(|| "no answer".to_owned())
         )
     }
 
-    /// Tells the guard until when the lease lasts and how long a kill may take, and returns once the guard holds that.
-    /// Without a margin everything runs on when the lease ends. Calls must come in the order of the heartbeats they
-    /// rest on.
+    /// Sends the guard the lease's expiry and the kill margin, and returns once the guard has stored them. Without a
+    /// margin, instances keep running when the lease expires. Calls must be made in the order of their heartbeats.
     pub async fn renew_lease(
         &self,
         valid_until: BootMs,
@@ -165,23 +172,25 @@ impl GuardClient {
     ) -> Result<(), ExecutorError> {
         let kill_margin = kill_margin.unwrap_or(DEADLINES_LIFTED);
         let held = *self.guard_renewal.borrow();
-        // Numbered here, above all that the guard ever held: a node that restarts counts on.
+        // The guard ignores old numbers, so a restarted node must continue above the highest one that the guard holds.
         let number = self.last_renewal.fetch_max(held, Ordering::SeqCst).max(held) + 1;
         self.last_renewal.fetch_max(number, Ordering::SeqCst);
         self.expect_done(GuardRequest::Renew { number, valid_until, kill_margin }).await
     }
 
     async fn send_request(&self, request: GuardRequest) -> Result<GuardReply, ExecutorError> {
-        let away = |why: &str| ExecutorError::GuardUnavailable(why.to_owned());
+        let unavailable = |why: &str| ExecutorError::GuardUnavailable(why.to_owned());
         if !self.status.borrow().answering {
             let problem = self.status.borrow().problem.clone();
             return Err(ExecutorError::GuardUnavailable(problem.unwrap_or_else(|| "no session".to_owned())));
         }
-        let (tell, answer) = oneshot::channel();
-        self.requests.try_send((request, tell)).map_err(|_| away("too many questions wait for it"))?;
+        let (reply_sender, answer) = oneshot::channel();
+        self.requests
+            .try_send((request, reply_sender))
+            .map_err(|_| unavailable("too many questions wait for it"))?;
         match timeout(REPLY_TIMEOUT, answer).await {
-            Err(_) => Err(away("no answer in time; whether it was done is unknown")),
-            Ok(Err(_)) => Err(away("it went away; whether it was done is unknown")),
+            Err(_) => Err(unavailable("no answer in time; whether it was done is unknown")),
+            Ok(Err(_)) => Err(unavailable("it went away; whether it was done is unknown")),
             Ok(Ok(GuardReply::Refused(error))) => Err(error),
             Ok(Ok(answer)) => Ok(answer),
         }
@@ -200,15 +209,15 @@ fn unexpected_reply(answer: &GuardReply) -> ExecutorError {
 }
 
 impl GuardClient {
-    /// Leaves idle slots out of reports until they are used again.
+    /// Omits idle slots from reports until they are used again.
     pub async fn hide_slots(
         &self,
-        slots: Vec<(SlotId, quorate_core::ids::Token)>,
+        slots: Vec<(SlotId, quorate_model::ids::Token)>,
     ) -> Result<(), ExecutorError> {
         self.expect_done(GuardRequest::Hide(slots)).await
     }
 
-    /// Reports all of them again.
+    /// Includes all hidden slots in reports again.
     pub async fn reveal_slots(&self) -> Result<(), ExecutorError> {
         self.expect_done(GuardRequest::Reveal).await
     }
@@ -300,7 +309,7 @@ impl Guard for GuardClient {
     }
 }
 
-/// The task that speaks with the guard.
+/// The task that owns the session with the guard.
 struct GuardClientTask {
     options: GuardOptions,
     requests: mpsc::Receiver<(GuardRequest, oneshot::Sender<GuardReply>)>,
@@ -331,12 +340,12 @@ impl GuardClientTask {
                     pause = (pause * 2).min(Duration::from_secs(1));
                 }
             }
-            // Whoever waits for an answer gets an error at once, not after its time-out.
+            // Drop queued requests, so that their callers fail at once instead of timing out.
             while self.requests.try_recv().is_ok() {}
         }
     }
 
-    /// Opens a session with the guard that runs, or with a new one.
+    /// Opens a session with the running guard, or starts a guard first.
     async fn connect_or_start(&self) -> anyhow::Result<(UnixStream, Welcome)> {
         let path = self.options.layout.guard_socket();
         let mut stream = match connect_guard(&path).await {
@@ -366,14 +375,14 @@ impl GuardClientTask {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        if let Some(before) = crate::host::original_descriptor_limit() {
-            command.env(crate::host::DESCRIPTORS_VARIABLE, before);
+        if let Some(before) = quorate_host::system::original_descriptor_limit() {
+            command.env(quorate_host::system::DESCRIPTORS_VARIABLE, before);
         }
         if let Some(hold) = &self.options.hold_pipe {
             command.args(["--hold", "0"]).stdin(Stdio::from(hold.try_clone()?));
         }
-        // Services get it from the guard.
-        crate::host::with_original_umask(command.as_std_mut());
+        // Services inherit their umask from the guard.
+        quorate_host::system::with_original_umask(command.as_std_mut());
         let program = self.options.program.display();
         let child = command.spawn().with_context(|| format!("cannot start the guard from {program}"))?;
         let output = timeout(Duration::from_secs(10), child.wait_with_output()).await;
@@ -394,11 +403,12 @@ impl GuardClientTask {
                 problem: None,
                 lost_sessions: status.lost_sessions,
                 twin_pid: 0,
-                // The guard says so itself in its next message.
+                // The guard's next message reports whether it is armed.
                 unarmed: Some(Unavailable {
                     why: "the guard has not said yet who holds the deadlines".to_owned(),
                     remedy: "wait a moment".to_owned(),
                 }),
+                watchdog_delay: status.watchdog_delay,
                 lease_held_until: welcome.valid_until,
                 deadlines_lifted: welcome.deadlines_lifted,
             };
@@ -406,15 +416,16 @@ impl GuardClientTask {
         self.changes.send_modify(|count| *count += 1);
         let (mut reader, mut writer) = stream.into_split();
         let mut waiting: HashMap<u64, oneshot::Sender<GuardReply>> = HashMap::new();
-        let (mut number, mut heard) = (0_u64, Instant::now());
+        let mut number = 0_u64;
+        let mut last_heard = Instant::now();
         let mut buffer = Vec::new();
         let mut chunk = vec![0_u8; 64 * 1024];
         let mut ping = aligned_interval(PING_INTERVAL);
         loop {
             let request = tokio::select! {
-                asked = self.requests.recv() => {
-                    let Some((request, tell)) = asked else { return Ok(()) };
-                    waiting.insert(number + 1, tell);
+                received = self.requests.recv() => {
+                    let Some((request, reply_sender)) = received else { return Ok(()) };
+                    waiting.insert(number + 1, reply_sender);
                     Some(request)
                 }
                 read = reader.read(&mut chunk) => {
@@ -423,22 +434,22 @@ impl GuardClientTask {
                         bail!("the guard is gone");
                     }
                     buffer.extend_from_slice(&chunk[..count]);
-                    heard = Instant::now();
+                    last_heard = Instant::now();
                     self.read_messages(&mut buffer, &mut waiting)?;
                     None
                 }
                 _ = ping.tick() => {
-                    waiting.retain(|_, tell| !tell.is_closed());
+                    waiting.retain(|_, reply_sender| !reply_sender.is_closed());
                     Some(GuardRequest::Ping)
                 }
             };
-            let answering = heard.elapsed() < SILENCE_TIMEOUT;
+            let answering = last_heard.elapsed() < SILENCE_TIMEOUT;
             self.status
                 .send_if_modified(|status| std::mem::replace(&mut status.answering, answering) != answering);
             if let Some(request) = request {
                 number += 1;
                 let frame = encode_frame(&NumberedRequest { number, request })?;
-                // A frozen guard takes nothing in; the wait for it must not be for ever.
+                // A frozen guard reads nothing, so the write needs a timeout.
                 match timeout(REPLY_TIMEOUT, writer.write_all(&frame)).await {
                     Ok(written) => written.context("the session with the guard broke")?,
                     Err(_) => bail!("the guard takes no questions; it may be frozen"),
@@ -455,12 +466,19 @@ impl GuardClientTask {
         while let Some(frame) = take_frame_body(buffer)? {
             match decode_body::<GuardMessage>(&frame)? {
                 GuardMessage::Reply { number, reply: answer } => {
-                    if let Some(tell) = waiting.remove(&number) {
-                        let _ = tell.send(*answer);
+                    if let Some(reply_sender) = waiting.remove(&number) {
+                        let _ = reply_sender.send(*answer);
                     }
                 }
-                GuardMessage::Holders(DeadlineHolders { twin_pid: twin, unarmed }) => {
-                    self.status.send_modify(|status| (status.twin_pid, status.unarmed) = (twin, unarmed));
+                GuardMessage::Holders(DeadlineHolders { twin_pid: twin, unarmed, watchdog_delay }) => {
+                    self.status.send_modify(|status| {
+                        // The node reads the delay a moment after it found itself armed, so a twin that is lost in
+                        // between must not reset it.
+                        if unarmed.is_none() {
+                            status.watchdog_delay = watchdog_delay;
+                        }
+                        (status.twin_pid, status.unarmed) = (twin, unarmed);
+                    });
                     self.changes.send_modify(|count| *count += 1);
                 }
                 GuardMessage::Changed => self.changes.send_modify(|count| *count += 1),

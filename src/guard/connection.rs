@@ -1,12 +1,12 @@
-//! One connection to the guard: reads and writes without ever blocking. Does not know what is asked.
+//! One non-blocking connection to the guard's socket. Handles frames and does not interpret them.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 
 use anyhow::bail;
-use quorate_core::ids::NodeId;
-use quorate_core::units::BootMs;
+use quorate_model::ids::NodeId;
+use quorate_model::units::BootMs;
 use rustix::event::PollFlags;
 
 use super::protocol::{MAX_FRAME, take_frame_body};
@@ -16,19 +16,19 @@ use super::protocol::{MAX_FRAME, take_frame_body};
 pub enum PeerKind {
     /// Has not said hello yet.
     Unauthenticated {
-        /// When the connection is closed unless it has.
+        /// The connection is closed if no hello has arrived by this time.
         hello_deadline: BootMs,
     },
     Node(NodeId),
     /// The guard's twin.
     Twin,
-    /// Was refused; closed once the refusal is sent.
+    /// The peer was refused. The connection closes once the refusal is sent.
     Closing,
 }
 
 #[derive(Debug)]
 pub struct GuardConnection {
-    /// Never used twice.
+    /// A unique id that is never reused.
     pub id: u64,
     /// Who is at the other end.
     pub peer: PeerKind,
@@ -61,7 +61,7 @@ impl GuardConnection {
         if self.outgoing.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT }
     }
 
-    /// Reads what came and gives the bodies of whole frames. An error ends the connection.
+    /// Reads available data and returns the bodies of complete frames. After an error the connection must be closed.
     pub fn receive_frames(&mut self) -> anyhow::Result<Vec<Vec<u8>>> {
         let mut chunk = [0_u8; 16 * 1024];
         let mut frames = Vec::new();
@@ -94,7 +94,7 @@ impl GuardConnection {
         self.flush()
     }
 
-    /// Writes what fits now.
+    /// Writes as much queued data as the socket accepts without blocking.
     pub fn flush(&mut self) -> anyhow::Result<()> {
         while !self.outgoing.is_empty() {
             match self.stream.write(&self.outgoing) {

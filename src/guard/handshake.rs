@@ -1,9 +1,9 @@
-//! Beginning a session with a guard: its socket, the greeting, and the end of a guard with another protocol version.
+//! Opens a session with a guard: connects, exchanges hellos, and kills a guard that speaks another protocol version.
 
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use quorate_core::ids::NodeId;
+use quorate_model::ids::NodeId;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use rustix::time::Timespec;
@@ -14,7 +14,7 @@ use super::client::REPLY_TIMEOUT;
 use super::protocol::{
     GuardMessage, PROTOCOL_VERSION, Welcome, decode_body, encode_hello, parse_other_version,
 };
-use crate::guard::socket_path::SocketPath;
+use crate::socket_path::SocketPath;
 
 /// Connects to the socket of a guard.
 pub(super) async fn connect_guard(path: &Path) -> anyhow::Result<UnixStream> {
@@ -22,7 +22,7 @@ pub(super) async fn connect_guard(path: &Path) -> anyhow::Result<UnixStream> {
     UnixStream::connect(address.as_path()).await.with_context(|| format!("cannot reach {}", path.display()))
 }
 
-/// Introduces the node. None if the guard speaks another version.
+/// Sends the node's hello and reads the reply. Returns `None` if the guard speaks another protocol version.
 pub(super) async fn introduce_node(
     stream: &mut UnixStream,
     node: &NodeId,
@@ -49,8 +49,8 @@ pub(super) async fn introduce_node(
     }
 }
 
-/// Ends the guard at the other end as a crash would: its twin holds all deadlines until the next guard, which this
-/// node starts, has taken over what runs.
+/// Kills the guard at the other end of the connection. This is as safe as a crash: the twin holds all deadlines until
+/// the node has started a new guard, which adopts the running instances.
 pub(super) async fn kill_other_version(stream: &UnixStream) -> anyhow::Result<()> {
     let pid =
         stream.peer_cred()?.pid().and_then(Pid::from_raw).context("the guard's process is not known")?;

@@ -1,5 +1,5 @@
-//! One instance's control group, in every tree that has it: which processes are in it, what they may use and do use,
-//! and how to end them all, late arrivals too. Does not know which instance it belongs to.
+//! One instance's control group across all trees: lists its processes, limits and measures their resources, and kills
+//! them, including processes that arrive late. Does not know which instance it belongs to.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -7,21 +7,21 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quorate_core::observation::InstanceUsage;
-use quorate_core::spec::ResourceLimits;
-use quorate_core::units::{BootMs, CpuMillis, MemoryMib};
+use quorate_host::signal;
+use quorate_host::system::{mean_cpu_use, read_counter, read_text};
+use quorate_model::observation::InstanceUsage;
+use quorate_model::spec::ResourceLimits;
+use quorate_model::units::{BootMs, CpuMillis, MemoryMib};
 
-use crate::guard::cgroup_trees::{CgroupController, CgroupTree};
-use crate::guard::signal;
-use crate::host::{mean_cpu_use, read_counter, read_text};
+use crate::cgroup_trees::{CgroupController, CgroupTree};
 
-/// Where swap is limited in version 2, and in version 1 the sum of memory and swap. Kernels without swap, or that do not
-/// count it for each group, lack the file.
+/// The files that limit swap (version 2) and memory plus swap (version 1). Kernels without swap, or without swap
+/// accounting per group, lack them.
 pub(super) const SWAP_LIMIT_V2: &str = "memory.swap.max";
 pub(super) const SWAP_LIMIT_V1: &str = "memory.memsw.limit_in_bytes";
 
-/// Stands in a list of processes for those that cannot be named, as the kernel has it for a process outside of the
-/// reader's namespace. No signal is ever sent to it.
+/// A placeholder in a process list for processes whose ids are unknown. The kernel uses the same value for a process
+/// outside the reader's namespace. No signal is ever sent to it.
 const UNNAMED_PROCESS: u32 = 0;
 
 /// One instance's control group.
@@ -32,11 +32,11 @@ pub struct InstanceCgroup {
     pub(super) folders: Vec<PathBuf>,
     /// Where an engine may leave folders of its own.
     pub(super) leftovers: Vec<PathBuf>,
-    /// The disk that reading and writing is limited on, as `MAJOR:MINOR`.
+    /// The disk that I/O limits apply to, as `MAJOR:MINOR`.
     pub(super) disk: Option<String>,
 }
 
-/// What was used so far, to tell use from one reading to the next.
+/// Cumulative usage counters. Rates are computed from two readings.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct UsageReading {
     /// When it was taken.
@@ -64,13 +64,14 @@ impl UsageReading {
         let Some(before) = before else { return Traffic::default() };
         let passed_ms = self.at.duration_since(before.at).0.max(1);
         let rate = |now: u64, before: u64| now.saturating_sub(before).saturating_mul(1_000) / passed_ms;
-        let (now, before) = (of(self), of(&before));
+        let now = of(self);
+        let before = of(&before);
         Traffic { read: rate(now.read, before.read), written: rate(now.written, before.written) }
     }
 }
 
 impl InstanceCgroup {
-    /// Files a process writes `0` to in order to enter the group.
+    /// Opens the `cgroup.procs` files. A process joins the group by writing `0` to each.
     pub fn open_procs_files(&self) -> io::Result<Vec<File>> {
         self.folders
             .iter()
@@ -78,8 +79,8 @@ impl InstanceCgroup {
             .collect()
     }
 
-    /// Sets the limits of a spec, lifting those it has none for. What this kernel has no file for is left out: see
-    /// [`CgroupTrees::unenforced_limits`](crate::guard::cgroup_trees::CgroupTrees::unenforced_limits).
+    /// Applies a spec's limits and clears the ones that it does not set. Limits that this kernel does not support are
+    /// skipped: see [`CgroupTrees::unenforced_limits`](crate::cgroup_trees::CgroupTrees::unenforced_limits).
     pub fn set_limits(&self, limits: &ResourceLimits) -> io::Result<()> {
         const PERIOD_US: u64 = 100_000;
         let quota = limits.cpu.map(|cpu| (u64::from(cpu.0) * PERIOD_US / 1_000).max(1_000));
@@ -97,24 +98,27 @@ impl InstanceCgroup {
         }
         self.set_memory_limits(limits)?;
         match self.set_io_limits(limits) {
-            // Some disks take no limit, which is nobody's loss where none is asked for.
+            // Some disks reject I/O limits, which is harmless if none was requested.
             Err(_) if limits.io_read.is_none() && limits.io_write.is_none() => {}
             set => set?,
         }
-        let most = limits.pids.map_or_else(|| "max".to_owned(), |most| most.to_string());
+        let max_pids = limits.pids.map_or_else(|| "max".to_owned(), |max_pids| max_pids.to_string());
         match self.controllers.get(&CgroupController::Pids) {
-            Some(CgroupTree::V1(folder) | CgroupTree::V2(folder)) => write_limit(folder, "pids.max", &most),
+            Some(CgroupTree::V1(folder) | CgroupTree::V2(folder)) => {
+                write_limit(folder, "pids.max", &max_pids)
+            }
             None => Ok(()),
         }
     }
 
-    /// On the data directory's disk alone: what an instance does elsewhere is not the node's to know.
+    /// Limits I/O on the data directory's disk only. The node does not know which other disks an instance uses.
     fn set_io_limits(&self, limits: &ResourceLimits) -> io::Result<()> {
         let Some(disk) = &self.disk else { return Ok(()) };
         match self.controllers.get(&CgroupController::Io) {
             Some(CgroupTree::V2(folder)) => {
                 let rate = |rate: Option<u64>| rate.map_or_else(|| "max".to_owned(), |rate| rate.to_string());
-                let (read, write) = (rate(limits.io_read), rate(limits.io_write));
+                let read = rate(limits.io_read);
+                let write = rate(limits.io_write);
                 write_limit(folder, "io.max", &format!("{disk} rbps={read} wbps={write}"))
             }
             Some(CgroupTree::V1(folder)) => {
@@ -127,20 +131,25 @@ impl InstanceCgroup {
     }
 
     fn set_memory_limits(&self, limits: &ResourceLimits) -> io::Result<()> {
-        let written =
+        let format_bytes =
             |limit: Option<MemoryMib>| limit.map(|limit| limit.0.saturating_mul(1 << 20).to_string());
-        let (limit, bytes) = (limits.memory, written(limits.memory));
+        let limit = limits.memory;
+        let bytes = format_bytes(limits.memory);
         match self.controllers.get(&CgroupController::Memory) {
             Some(CgroupTree::V2(folder)) => {
                 write_limit(folder, "memory.max", bytes.as_deref().unwrap_or("max"))?;
-                write_limit(folder, "memory.high", written(limits.memory_high).as_deref().unwrap_or("max"))?;
-                // Memory that swaps is not limited memory.
+                write_limit(
+                    folder,
+                    "memory.high",
+                    format_bytes(limits.memory_high).as_deref().unwrap_or("max"),
+                )?;
+                // Forbid swap, or the instance could use it to exceed its memory limit.
                 let _ = write_limit(folder, SWAP_LIMIT_V2, if limit.is_some() { "0" } else { "max" });
                 Ok(())
             }
             Some(CgroupTree::V1(folder)) => {
                 let bytes = bytes.as_deref().unwrap_or("-1");
-                // The sum with swap may never be below the memory limit, so it goes up first.
+                // The memory-plus-swap limit must never be below the memory limit, so it is raised first.
                 let _ = write_limit(folder, SWAP_LIMIT_V1, "-1");
                 write_limit(folder, "memory.limit_in_bytes", bytes)?;
                 let _ = write_limit(folder, SWAP_LIMIT_V1, bytes);
@@ -150,14 +159,14 @@ impl InstanceCgroup {
         }
     }
 
-    /// Processes in it and in the groups below, which engines make; zombies are not listed by the kernel.
+    /// Lists the processes in this group and in the child groups that engines create. The kernel omits zombies.
     pub fn list_processes(&self) -> Vec<u32> {
         let (CgroupTree::V1(folder) | CgroupTree::V2(folder)) = &self.tracking;
         list_group_processes(folder)
     }
 
-    /// Moves a process that was started elsewhere into the group, with all its threads, in each tree where it is
-    /// neither here nor below. If the group is frozen, this stops the process.
+    /// Moves a process that was started elsewhere into the group, with all its threads. Skips trees in which the
+    /// process is already in this group or a child group. If the group is frozen, the process freezes too.
     pub fn add_process(&self, pid: u32) -> io::Result<()> {
         for folder in &self.folders {
             if !list_group_processes(folder).contains(&pid) {
@@ -167,7 +176,7 @@ impl InstanceCgroup {
         Ok(())
     }
 
-    /// Kills everything in it, forks in flight included. May need repeating until it is empty.
+    /// Kills every process in the group, including forks in progress. Callers repeat this until the group is empty.
     pub fn kill(&self) {
         match &self.tracking {
             CgroupTree::V2(folder) => {
@@ -181,16 +190,16 @@ impl InstanceCgroup {
         }
     }
 
-    /// Kills everything in the group and leaves it frozen: a process that still arrives does not run, and the next
-    /// round kills it.
+    /// Kills every process in the group and leaves it frozen, so that a process that arrives late cannot run. The next
+    /// call kills that process.
     pub fn kill_and_freeze(&self) {
         self.set_frozen(true);
         self.kill();
-        // A version 1 kill takes effect with the thaw.
+        // The fallback kill thaws the group, because in version 1 signals take effect only then. Freeze it again.
         self.set_frozen(true);
     }
 
-    /// Freezes everything in the group and whatever enters it, or thaws it.
+    /// Freezes or thaws the group. A process that enters a frozen group freezes too.
     pub fn set_frozen(&self, on: bool) {
         let _ = match &self.tracking {
             CgroupTree::V2(folder) => fs::write(folder.join("cgroup.freeze"), if on { "1" } else { "0" }),
@@ -200,33 +209,34 @@ impl InstanceCgroup {
         };
     }
 
-    /// Can everything of an instance be killed through this group, without asking an engine? `main` is its main
-    /// process, if one runs.
+    /// Checks that the whole instance can be killed through this group, without help from an engine. `main` is the
+    /// instance's main process, if it is running.
     pub fn check_killable(&self, main: Option<u32>) -> Result<(), String> {
         let (CgroupTree::V1(folder) | CgroupTree::V2(folder)) = &self.tracking;
         let names: &[&str] = match &self.tracking {
             CgroupTree::V2(_) => &["cgroup.kill", "cgroup.freeze"],
             CgroupTree::V1(_) => &["freezer.state"],
         };
-        let wrong = |why: String| Err(format!("{}: {why}", folder.display()));
+        let fail = |why: String| Err(format!("{}: {why}", folder.display()));
         let owner = match fs::metadata(folder) {
             Ok(found) => found.uid(),
-            Err(error) => return wrong(error.to_string()),
+            Err(error) => return fail(error.to_string()),
         };
         if owner != rustix::process::geteuid().as_raw() {
-            return wrong(format!("belongs to account {owner}"));
+            return fail(format!("belongs to account {owner}"));
         }
-        let opens = |name: &&str| OpenOptions::new().write(true).open(folder.join(name)).is_ok();
-        if !names.iter().any(opens) {
-            return wrong(format!("{} cannot be written", names[0]));
+        let can_write = |name: &&str| OpenOptions::new().write(true).open(folder.join(name)).is_ok();
+        if !names.iter().any(can_write) {
+            return fail(format!("{} cannot be written", names[0]));
         }
         match main.filter(|main| !self.list_processes().contains(main)) {
-            Some(main) => wrong(format!("process {main} has left it")),
+            Some(main) => fail(format!("process {main} has left it")),
             None => Ok(()),
         }
     }
 
-    /// Frozen, nothing can fork away from the signals, which take effect with the thaw.
+    /// Freezes the group first, so that no process can escape the signals by forking. The thaw lets the signals take
+    /// effect.
     fn kill_while_frozen(&self, switch: &Path, freeze: &str, thaw: &str) {
         let _ = fs::write(switch, freeze);
         for pid in self.list_processes() {
@@ -235,7 +245,7 @@ impl InstanceCgroup {
         let _ = fs::write(switch, thaw);
     }
 
-    /// Kills by the kernel for memory so far. Version 1 leaves out the groups below: see
+    /// Returns the number of OOM kills so far. Version 1 does not count child groups: see
     /// [`InstanceCgroup::track_memory_hits`].
     pub fn memory_kills(&self) -> u64 {
         match self.controllers.get(&CgroupController::Memory) {
@@ -245,8 +255,9 @@ impl InstanceCgroup {
         }
     }
 
-    /// Has the group of an engine's count how often the memory limit is reached. In version 1 a kill is counted only
-    /// in the engine's own group below, which is gone with the run; so this one is made to be reached just before.
+    /// Makes the group of an engine's run count how often the memory limit is reached. Version 1 counts an OOM kill
+    /// only in the engine's child group, which disappears with the run. So this group gets a limit one page lower,
+    /// which is reached first.
     pub fn track_memory_hits(&self, limit: Option<MemoryMib>) -> io::Result<()> {
         const PAGE: u64 = 4_096;
         match (self.controllers.get(&CgroupController::Memory), limit) {
@@ -265,7 +276,7 @@ impl InstanceCgroup {
         }
     }
 
-    /// What was used so far; `main` is the process whose network is measured.
+    /// Reads the usage counters. Network traffic is measured in the namespace of `main`.
     pub fn take_reading(&self, main: Option<u32>, now: BootMs) -> Option<UsageReading> {
         let used_us = match self.controllers.get(&CgroupController::CpuAccount)? {
             CgroupTree::V2(folder) => read_counter(folder, "cpu.stat", "usage_usec"),
@@ -305,7 +316,8 @@ impl InstanceCgroup {
     pub fn usage_between(&self, before: Option<UsageReading>, now: Option<UsageReading>) -> InstanceUsage {
         let rates =
             |of: fn(&UsageReading) -> Traffic| now.map(|now| now.rates_since(before, of)).unwrap_or_default();
-        let (io, network) = (rates(|one| one.io), rates(|one| one.network));
+        let io = rates(|one| one.io);
+        let network = rates(|one| one.network);
         let memory = match self.controllers.get(&CgroupController::Memory) {
             Some(CgroupTree::V2(folder)) => read_number(folder, "memory.current")
                 .unwrap_or(0)
@@ -346,26 +358,27 @@ fn list_group_processes(folder: &Path) -> Vec<u32> {
     visit_groups(folder, &mut |folder| match fs::read_to_string(folder.join("cgroup.procs")) {
         Ok(text) => all.extend(text.lines().filter_map(|line| line.parse::<u32>().ok())),
         Err(error) if lists_nothing(&error) => {}
-        // A group that cannot be read, as when this process has no descriptor left, is not known to be empty.
+        // A group that cannot be read, for example when descriptors run out, must not count as empty.
         Err(_) => all.push(UNNAMED_PROCESS),
     });
     all
 }
 
-/// Does the error say that the group is gone, or that it holds threads alone, whose processes are listed above it?
+/// True if the error means that the group is gone, or that it is a threaded group, whose processes are listed by an
+/// ancestor.
 fn lists_nothing(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound
         || matches!(error.raw_os_error(), Some(libc::ENODEV | libc::EOPNOTSUPP))
 }
 
-/// Every group of a tree, those below first.
-fn visit_groups(folder: &Path, see: &mut dyn FnMut(&Path)) {
+/// Visits every group of a tree, children first.
+fn visit_groups(folder: &Path, visit: &mut dyn FnMut(&Path)) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            visit_groups(&entry.path(), see);
+            visit_groups(&entry.path(), visit);
         }
     }
-    see(folder);
+    visit(folder);
 }
 
 /// Mean processor use between two readings.
@@ -374,7 +387,8 @@ pub fn cpu_between(before: Option<UsageReading>, now: Option<UsageReading>) -> C
     mean_cpu_use(now.used_us.saturating_sub(before.used_us), now.at.duration_since(before.at))
 }
 
-/// What went through the network of a process, if that is not the host's: there nothing can be told apart.
+/// Returns the traffic of a process's network namespace. Returns zero in the host's namespace, where traffic cannot be
+/// attributed to a process.
 fn read_network_traffic(main: u32) -> Traffic {
     let network = |of: &str| fs::read_link(format!("/proc/{of}/ns/net")).ok();
     let main = main.to_string();
@@ -395,15 +409,15 @@ fn read_network_traffic(main: u32) -> Traffic {
 
 fn write_setting(folder: &Path, name: &str, value: &str) -> io::Result<()> {
     let path = folder.join(name);
-    // Not to be made if it is missing, which the kernel would refuse as if it were forbidden.
+    // Do not create a missing file: the kernel would report a permission error instead of "not found".
     let written = OpenOptions::new().write(true).truncate(true).open(&path);
     written.and_then(|mut file| file.write_all(value.as_bytes())).map_err(|error| {
         io::Error::new(error.kind(), format!("cannot set {} to {value}: {error}", path.display()))
     })
 }
 
-/// Sets or lifts a limit. Some files are there only with certain options of the kernel: without them there is nothing to
-/// lift, and what was asked for is told as not enforced.
+/// Sets or clears a limit. Some control files depend on kernel options, so a missing file is not an error: there is
+/// nothing to clear, and a requested limit is reported as unenforced.
 fn write_limit(folder: &Path, name: &str, value: &str) -> io::Result<()> {
     match write_setting(folder, name, value) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

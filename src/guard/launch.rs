@@ -1,5 +1,5 @@
-//! Starting one native process: its folders, its account, its environment, its control group, its own session. Errors
-//! name the field of the spec. Does not know whether the process may be started.
+//! Starts one native process, with its folders, account, environment, control group and session. Errors name the spec
+//! field at fault. Does not decide whether the process may start.
 
 use std::fs::File;
 use std::io;
@@ -9,28 +9,29 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow, bail};
-use quorate_core::effect::StartInstance;
-use quorate_core::ids::OperationId;
-use quorate_core::plugin::plugin_name;
-use quorate_core::spec::Workload;
+use quorate_host::closed_folders::{describe_opening, find_closed_folder};
+use quorate_host::data_folder::{SlotFolders, check_generation};
+use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
+use quorate_host::instance_logs::{note_run_start, open_instance_output};
+use quorate_host::layout::{DataLayout, process_environment};
+use quorate_host::plugins::prepare_launcher;
+use quorate_host::ports::RunStart;
+use quorate_host::system::{Account, wall_now};
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::OperationId;
+use quorate_model::plugin::plugin_name;
+use quorate_model::spec::Workload;
 use rustix::fs::{Mode, OFlags, open};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Gid, Uid};
 
-use crate::data_folder::{SlotFolders, check_generation};
-use crate::guard::background_io::ProcessLaunch;
-use crate::guard::guard_log::GuardLog;
-use crate::guard::instance_cgroup::InstanceCgroup;
-use crate::guard::launch_errors::{ProgramStart, explain_program_error};
-use crate::guard::output_pipe::{OutputPipe, open_output_pipe};
-use crate::host::{Account, wall_now};
-use crate::instance_folder::{InstanceFolder, InstanceOwner};
-use crate::instance_logs::{note_run_start, open_instance_output};
-use crate::layout::{DataLayout, process_environment};
-use crate::plugins::prepare_launcher;
-use crate::ports::RunStart;
+use crate::background_io::ProcessLaunch;
+use crate::guard_log::GuardLog;
+use crate::instance_cgroup::InstanceCgroup;
+use crate::launch_errors::{ProgramStart, explain_program_error};
+use crate::output_pipe::{OutputPipe, open_output_pipe};
 
-/// How far a child came before its program ran.
+/// The setup step that a child has reached before `exec`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum LaunchStep {
@@ -41,22 +42,22 @@ enum LaunchStep {
     Program = 5,
 }
 
-/// What is looked up and made before a process starts.
+/// The result of the lookups that precede a launch.
 #[derive(Debug)]
 pub struct PreparedLaunch {
     account: Account,
-    /// Is the account another than the guard's?
+    /// True if the account differs from the guard's.
     switches_account: bool,
 }
 
-/// Looks up the account and makes the folders. The state copy of `copied` is moved into place if it still waits. May
-/// take as long as the disk does.
+/// Looks up the account and creates the folders. If the state copy of operation `copied` is still staged, moves it into
+/// place. May block on the disk.
 pub fn prepare_launch(
     layout: &DataLayout,
     start: &StartInstance,
     copied: Option<OperationId>,
 ) -> anyhow::Result<PreparedLaunch> {
-    if let Some(why) = &start.spec.assets.failure {
+    if let Some(why) = &start.spec.extras.assets.failure {
         bail!("{why}");
     }
     let own = Account::current().context("cannot look up the node's account")?;
@@ -68,7 +69,8 @@ pub fn prepare_launch(
     };
     let switch = account.uid != own.uid;
     if switch && own.uid != 0 {
-        let (own, other) = (own.name, account.name);
+        let own = own.name;
+        let other = account.name;
         bail!("spec.user: the node runs as {own}, which may not switch to {other}; run it as root");
     }
     let staged = copied.filter(|operation| layout.staging_dir(*operation).is_dir());
@@ -76,14 +78,16 @@ pub fn prepare_launch(
     Ok(PreparedLaunch { account, switches_account: switch })
 }
 
-/// What a run writes to: its pipe, or its log itself where there can be none.
+/// Where a run's output goes: to its pipe, or directly to its log if no pipe can be created.
 enum RunOutput {
     Pipe(OutputPipe),
     Log(File),
 }
 
 fn open_output(layout: &DataLayout, log: &GuardLog, launch: &ProcessLaunch) -> anyhow::Result<RunOutput> {
-    let (id, restart, account) = (&launch.start.id, launch.start.restart, &launch.prepared.account);
+    let id = &launch.start.id;
+    let restart = launch.start.restart;
+    let account = &launch.prepared.account;
     let folder = layout.logs_dir(&id.slot);
     let file = open_instance_output(&folder).context("cannot open the output file")?;
     if rustix::process::getuid().is_root() {
@@ -103,14 +107,14 @@ fn open_output(layout: &DataLayout, log: &GuardLog, launch: &ProcessLaunch) -> a
     })
 }
 
-/// Starts the process. Returns its id, and its pipe, which has to be kept until it is read.
+/// Starts the process. Returns its id and its pipe, which the caller must keep open until the log writer reads it.
 pub fn launch_process(
     layout: &DataLayout,
     log: &GuardLog,
     launch: &ProcessLaunch,
 ) -> anyhow::Result<(u32, Option<OutputPipe>)> {
     let ProcessLaunch { node, start, group, prepared, .. } = launch;
-    let Workload::Process(wanted) = &start.spec.workload else {
+    let Workload::Process(workload) = &start.spec.workload else {
         bail!("{}: is not a native process", start.id)
     };
     let PreparedLaunch { account, switches_account: switch } = &**prepared;
@@ -118,20 +122,20 @@ pub fn launch_process(
         RunOutput::Pipe(output) => (output.pipe.try_clone()?, Some(output)),
         RunOutput::Log(file) => (file, None),
     };
-    let program = wanted.command.first().context("spec.command: is empty; name a program")?;
+    let program = workload.command.first().context("spec.command: is empty; name a program")?;
     let mut environment = process_environment(layout, node, start, account);
     let mut command = match plugin_name(program) {
         Some(name) => prepare_launcher(layout.root(), name, &mut environment)?,
         None => Command::new(program),
     };
     command
-        .args(&wanted.command[1..])
+        .args(&workload.command[1..])
         .env_clear()
         .envs(&environment)
         .stdin(Stdio::null())
         .stdout(output.try_clone()?)
         .stderr(output);
-    let folder = match &wanted.working_dir {
+    let folder = match &workload.working_dir {
         Some(folder) => PathBuf::from(folder),
         None => layout.instance_dir(&start.id.slot),
     };
@@ -141,13 +145,13 @@ pub fn launch_process(
         .transpose()
         .context("cannot enter the control group")?
         .unwrap_or_default();
-    let (progress, teller) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
+    let (progress, progress_writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
     install_child_setup(
         &mut command,
         procs_files,
         switch.then(|| account.clone()),
         &folder,
-        File::from(teller),
+        File::from(progress_writer),
     )?;
     let spawned = command.spawn();
     drop(command);
@@ -155,18 +159,22 @@ pub fn launch_process(
     let reached =
         rustix::io::read(&progress, &mut steps).ok().and_then(|count| steps[..count].last().copied());
     match spawned {
-        // Reaped with all others; dropping the handle neither waits nor kills.
+        // The guard's loop reaps the child. Dropping the handle neither waits nor kills.
         Ok(child) => Ok((child.id(), pipe)),
         Err(error) if reached == Some(LaunchStep::Program as u8) => {
             let search_path = environment.get("PATH").map_or("", String::as_str);
-            let attempt = ProgramStart { program, folder: &folder, search_path, account: &account.name };
+            let attempt = ProgramStart { program, folder: &folder, search_path, account };
             Err(anyhow!("spec.command: {}", explain_program_error(&attempt, &error)))
         }
-        Err(error) => Err(explain_launch_error(reached, &error, &folder, account)),
+        Err(error) => {
+            let key = if workload.working_dir.is_some() { "spec.working_dir" } else { "spec.user" };
+            Err(explain_launch_error(reached, &error, (key, &folder), account))
+        }
     }
 }
 
-/// What the child does between fork and exec. It must not allocate: system calls only.
+/// Installs the hook that the child runs between fork and exec. The hook must not allocate, and makes only system
+/// calls.
 #[expect(
     unsafe_code,
     reason = "only a hook between fork and exec can set session, group, account and folder in order"
@@ -176,7 +184,7 @@ fn install_child_setup(
     procs_files: Vec<File>,
     account: Option<Account>,
     folder: &Path,
-    teller: File,
+    progress_writer: File,
 ) -> anyhow::Result<()> {
     let folder = std::ffi::CString::new(folder.as_os_str().as_encoded_bytes())
         .context("spec.working_dir: holds a zero byte")?;
@@ -184,27 +192,27 @@ fn install_child_setup(
         account.iter().flat_map(|account| account.groups.iter().map(|gid| Gid::from_raw(*gid))).collect();
     let ids = account.map(|account| (Uid::from_raw(account.uid), Gid::from_raw(account.gid)));
     let hook = move || -> io::Result<()> {
-        let tell = |step: LaunchStep| rustix::io::write(&teller, &[step as u8]);
-        tell(LaunchStep::Session)?;
+        let report_step = |step: LaunchStep| rustix::io::write(&progress_writer, &[step as u8]);
+        report_step(LaunchStep::Session)?;
         unblock_signals();
         rustix::process::setsid()?;
-        tell(LaunchStep::Group)?;
+        report_step(LaunchStep::Group)?;
         for procs_file in &procs_files {
             rustix::io::write(procs_file, b"0")?;
         }
-        // The guard is spared when memory is short; what it runs is not.
+        // The guard is protected from the OOM killer, but instances must not inherit that protection.
         if let Ok(score) = open(c"/proc/self/oom_score_adj", OFlags::WRONLY, Mode::empty()) {
             let _ = rustix::io::write(score, b"0");
         }
-        tell(LaunchStep::Account)?;
+        report_step(LaunchStep::Account)?;
         if let Some((uid, gid)) = ids {
             rustix::thread::set_thread_groups(&groups)?;
             rustix::thread::set_thread_res_gid(gid, gid, gid)?;
             rustix::thread::set_thread_res_uid(uid, uid, uid)?;
         }
-        tell(LaunchStep::Folder)?;
+        report_step(LaunchStep::Folder)?;
         rustix::process::chdir(folder.as_c_str())?;
-        tell(LaunchStep::Program)?;
+        report_step(LaunchStep::Program)?;
         Ok(())
     };
     // SAFETY: the hook makes system calls on values prepared before the fork and allocates nothing.
@@ -222,15 +230,23 @@ fn unblock_signals() {
     }
 }
 
+/// `key` is the spec field to blame if the working folder cannot be entered.
 fn explain_launch_error(
     reached: Option<u8>,
     error: &io::Error,
-    folder: &Path,
+    (key, folder): (&str, &Path),
     account: &Account,
 ) -> anyhow::Error {
     match reached {
         Some(step) if step == LaunchStep::Folder as u8 => {
-            anyhow!("spec.working_dir: {} cannot enter {}: {error}", account.name, folder.display())
+            let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+            let why = match find_closed_folder(folder, Some(account)).filter(|_| is_denied) {
+                Some(closed) => {
+                    format!("{} is closed to it; {}", closed.display(), describe_opening(&closed))
+                }
+                None => error.to_string(),
+            };
+            anyhow!("{key}: {} cannot enter {}: {why}", account.name, folder.display())
         }
         Some(step) if step == LaunchStep::Account as u8 => {
             anyhow!("spec.user: cannot become {}: {error}", account.name)
@@ -240,8 +256,8 @@ fn explain_launch_error(
     }
 }
 
-/// The slot's folder and state folder, with a staged copy of the state moved into place. Refuses a state folder of another
-/// generation than the start names.
+/// Creates the slot's folder and state folder, and moves a staged state copy into place. Fails if the state folder has
+/// a different generation than the start expects, so that an instance never runs on the wrong data.
 fn make_instance_folders(
     layout: &DataLayout,
     start: &StartInstance,
@@ -251,7 +267,7 @@ fn make_instance_folders(
     let slot = &start.id.slot;
     let own = InstanceFolder::open_or_create(&layout.instance_dir(slot), runs_as.clone())?;
     let Some(dir) = start.spec.state_dir.as_deref() else { return Ok(()) };
-    match (start.spec.data_generation, staged) {
+    match (start.spec.extras.data_generation, staged) {
         (Some(generation), _) => check_generation(layout, slot, generation)?,
         (None, Some(operation)) => {
             SlotFolders::open(layout, slot, dir, runs_as)?.replace_with_copy(operation, start.id.token)?;

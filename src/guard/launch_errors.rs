@@ -1,30 +1,40 @@
-//! Why a program cannot be run, with the remedy. The kernel has one short word for very different things, and says "not
-//! found" of a file that is there when what it needs is missing; the file itself tells more.
+//! Explains why a program cannot be run, and what to do about it. The kernel's error codes are ambiguous: for example,
+//! "not found" may refer to a script's interpreter or a binary's loader. So this module inspects the file itself.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// How much of a program is read: its first line, or where its loader is named.
+use quorate_host::closed_folders::{describe_opening, find_closed_folder};
+use quorate_host::layout::DEFAULT_PATH;
+use quorate_host::system::Account;
+
+/// How much of a program is read: enough for a script's first line or a binary's loader path.
 const HEAD_BYTES: u64 = 4 * 1024;
 
 /// The byte order mark that some editors put first.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// What was to be run.
+/// The attempted start of a program.
 pub struct ProgramStart<'a> {
-    /// As the service file has it.
+    /// The program as written in the service file.
     pub program: &'a str,
     /// The working folder.
     pub folder: &'a Path,
-    /// Where a program without a slash is looked for.
+    /// The `PATH` that is searched for a program without a slash.
     pub search_path: &'a str,
-    /// The account it was to run as.
-    pub account: &'a str,
+    /// The account that the program was to run as.
+    pub account: &'a Account,
 }
 
 impl ProgramStart<'_> {
+    /// True if the program is searched in a `PATH` that the service set. Errors reach viewers and notifications, from
+    /// which the values of a service's variables are hidden, so they must not name the folders of such a `PATH`.
+    fn searches_own_path(&self) -> bool {
+        !self.program.contains('/') && self.search_path != DEFAULT_PATH
+    }
+
     fn find_file(&self) -> Option<PathBuf> {
         if self.program.contains('/') {
             return Some(self.folder.join(self.program)).filter(|path| path.exists());
@@ -36,7 +46,7 @@ impl ProgramStart<'_> {
     }
 }
 
-/// A sentence on a program that could not be run, without the field it stands in.
+/// Explains why a program could not be run. The caller adds the name of the spec field.
 pub fn explain_program_error(start: &ProgramStart<'_>, error: &io::Error) -> String {
     let program = start.program;
     let file = start.find_file();
@@ -52,7 +62,7 @@ pub fn explain_program_error(start: &ProgramStart<'_>, error: &io::Error) -> Str
     known.unwrap_or_else(|| match error.kind() {
         io::ErrorKind::PermissionDenied => format!(
             "{} may not run {program:?}: {error}; check the rights of the file and of the folders above it",
-            start.account
+            start.account.name
         ),
         _ => format!("cannot run {program:?}: {error}"),
     })
@@ -75,17 +85,21 @@ fn explain_missing_program(start: &ProgramStart<'_>) -> String {
              its own"
         );
     }
-    let looked = search_path.replace(':', ", ");
-    let here = folder.join(program).is_file();
-    let remedy = if here {
+    let searched = if start.searches_own_path() {
+        "the folders of its own PATH".to_owned()
+    } else {
+        search_path.replace(':', ", ")
+    };
+    let in_working_folder = folder.join(program).is_file();
+    let remedy = if in_working_folder {
         format!("one lies in the working folder: write ./{program}")
     } else {
         "install it or give its full path".to_owned()
     };
-    format!("{program:?} was not found on this node in any of {looked}; {remedy}")
+    format!("{program:?} was not found on this node in any of {searched}; {remedy}")
 }
 
-/// The file is there, and something that it names is not.
+/// Explains "not found" for a file that exists: its interpreter or loader is missing.
 fn explain_missing_need(program: &str, head: &[u8]) -> Option<String> {
     if let Some(interpreter) = first_line_interpreter(head) {
         let shown = interpreter.replace('\r', "\\r");
@@ -109,18 +123,28 @@ fn explain_missing_need(program: &str, head: &[u8]) -> Option<String> {
 }
 
 fn explain_denied_program(start: &ProgramStart<'_>, file: &Path) -> Option<String> {
-    let ProgramStart { program, account, .. } = start;
-    let about = fs::metadata(file).ok()?;
-    if about.is_dir() {
+    let (program, account) = (start.program, &start.account.name);
+    if let Some(closed) = file.parent().and_then(|folder| find_closed_folder(folder, Some(start.account))) {
+        let why = match start.searches_own_path() {
+            true => "a folder of its own PATH is closed to it; open that folder with `chmod a+x`".to_owned(),
+            false => format!("{} is closed to it; {}", closed.display(), describe_opening(&closed)),
+        };
+        return Some(format!("{account} may not run {program:?}: {why}"));
+    }
+    let metadata = fs::metadata(file).ok()?;
+    if metadata.is_dir() {
         return Some(format!("{account} may not run {program:?}: it is a folder"));
     }
-    let runnable = about.permissions().mode() & 0o111 != 0;
-    let remedy = || format!("run `chmod +x {}`", file.display());
+    let runnable = metadata.permissions().mode() & 0o111 != 0;
+    let remedy = || match start.searches_own_path() {
+        true => "run `chmod +x` on that file in its own PATH".to_owned(),
+        false => format!("run `chmod +x {}`", file.display()),
+    };
     (!runnable)
         .then(|| format!("{account} may not run {program:?}: it is not marked as a program; {}", remedy()))
 }
 
-/// The kernel does not know what kind of program it is.
+/// Explains why the kernel does not recognise the program's format.
 fn explain_foreign_program(program: &str, head: &[u8]) -> String {
     if head.is_empty() {
         return format!("{program:?} is empty");
@@ -148,12 +172,12 @@ fn explain_foreign_program(program: &str, head: &[u8]) -> String {
 
 fn read_head(file: &Path) -> Vec<u8> {
     let mut head = Vec::new();
-    // What cannot be read tells nothing more.
+    // An unreadable file only makes the explanation less specific.
     let _ = File::open(file).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
     head
 }
 
-/// The program that a script's first line names, with a carriage return if the line has one right after it.
+/// Returns the interpreter in a script's `#!` line, including a carriage return that directly follows it.
 fn first_line_interpreter(head: &[u8]) -> Option<String> {
     let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
     let line = String::from_utf8_lossy(line).into_owned();
@@ -183,14 +207,15 @@ fn elf_machine(head: &[u8]) -> Option<String> {
     })
 }
 
-/// The loader that an ELF program names, if it stands near its beginning, where linkers put it.
+/// Returns the loader path of an ELF program, if it is near the start of the file, where linkers put it.
 fn elf_loader(head: &[u8]) -> Option<String> {
     const LOADER_SEGMENT: u64 = 3;
     head.strip_prefix(b"\x7fELF")?;
     let wide = head.get(4) == Some(&2);
     let (table, entry, count) = if wide { (32, 54, 56) } else { (28, 42, 44) };
     let word = if wide { 8 } else { 4 };
-    let (begin, size) = (read_number(head, table, word)?, read_number(head, entry, 2)?);
+    let begin = read_number(head, table, word)?;
+    let size = read_number(head, entry, 2)?;
     (0..read_number(head, count, 2)?).find_map(|number| {
         let segment = usize::try_from(begin + number * size).ok()?;
         if read_number(head, segment, 4)? != LOADER_SEGMENT {
@@ -207,8 +232,22 @@ mod tests {
     use super::*;
 
     fn explain(folder: &Path, program: &str, code: i32) -> String {
-        let start = ProgramStart { program, folder, search_path: "/usr/bin:/bin", account: "nobody" };
+        explain_with_path(folder, program, DEFAULT_PATH, code)
+    }
+
+    fn explain_with_path(folder: &Path, program: &str, search_path: &str, code: i32) -> String {
+        let start = ProgramStart { program, folder, search_path, account: &Account::current().unwrap() };
         explain_program_error(&start, &io::Error::from_raw_os_error(code))
+    }
+
+    #[test]
+    fn no_error_shows_the_path_that_a_service_set() {
+        let dir = tempfile::Builder::new().prefix("hush-hush").tempdir().unwrap();
+        fs::write(dir.path().join("plain"), "").unwrap();
+        for (program, code) in [("missing", libc::ENOENT), ("plain", libc::EACCES)] {
+            let said = explain_with_path(Path::new("/"), program, dir.path().to_str().unwrap(), code);
+            assert!(said.contains("its own PATH") && !said.contains("hush-hush"), "{said}");
+        }
     }
 
     #[test]
@@ -259,7 +298,7 @@ mod tests {
     fn what_is_nowhere_names_where_it_was_looked_for() {
         let dir = tempfile::tempdir().unwrap();
         let said = explain(dir.path(), "no-such-program", libc::ENOENT);
-        assert!(said.contains("was not found on this node in any of /usr/bin, /bin;"), "{said}");
+        assert!(said.contains("was not found on this node in any of /usr/local/sbin, "), "{said}");
         fs::write(dir.path().join("start.sh"), "").unwrap();
         assert!(explain(dir.path(), "start.sh", libc::ENOENT).contains("write ./start.sh"));
         let said = explain(dir.path(), "bin/start.sh", libc::ENOENT);

@@ -1,21 +1,19 @@
-//! What a deleted service leaves: its slot's folder is put aside with all that it holds, and the next start of a slot by
-//! that name takes it up. When it is erased is decided by the node.
+//! Keeps the data of deleted services. The slot's folder is moved aside, and the next start of a slot with the same
+//! name gets it back. The node decides when the folder is erased.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::{Context, bail};
-use quorate_core::ids::{SlotId, Token};
+use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_host::data_folder::MARK_FILE;
+use quorate_host::file_modes::{OWNER_ONLY, make_folder};
+use quorate_host::layout::{DISK_SUFFIX, DataLayout, LeftData};
+use quorate_model::ids::{SlotId, Token};
 use rustix::fs::FileType;
 
-use crate::beneath::{OpenFolder, file_type};
-use crate::data_folder::MARK_FILE;
-use crate::file_modes::{OWNER_ONLY, make_folder};
-use crate::layout::{DISK_SUFFIX, DataLayout, LeftData};
-
-/// Puts a slot's folder aside if there is anything in it. The disk of a virtual machine does not count: each placement
-/// gets a new one.
+/// Moves a slot's folder aside if it contains data, and returns true if so. A virtual machine's disk does not count as
+/// data, because each placement gets a new one.
 pub fn put_aside(layout: &DataLayout, slot: &SlotId, token: Token) -> anyhow::Result<bool> {
     let folder = layout.instance_dir(slot);
     if !holds_data(&folder) {
@@ -30,21 +28,22 @@ pub fn put_aside(layout: &DataLayout, slot: &SlotId, token: Token) -> anyhow::Re
 }
 
 fn holds_data(folder: &Path) -> bool {
-    let look = match OpenFolder::open(folder) {
+    let scan = match OpenFolder::open(folder) {
         Err(error) => return error.kind() != io::ErrorKind::NotFound,
-        Ok(folder) => folder.visit_tree(|_, path, about| {
+        Ok(folder) => folder.visit_tree(|_, path, stat| {
             let disk = path.as_os_str().as_encoded_bytes().ends_with(DISK_SUFFIX.as_bytes());
-            if file_type(about) != FileType::Directory && !disk && path != Path::new(MARK_FILE) {
+            if file_type(stat) != FileType::Directory && !disk && path != Path::new(MARK_FILE) {
                 bail!("this is data");
             }
             Ok(())
         }),
     };
-    // What cannot be looked at may be data too.
-    look.is_err()
+    // Any error counts as data: a folder that cannot be inspected must not be deleted.
+    scan.is_err()
 }
 
-/// Gives a slot that has no folder here the newest one that was put aside for it. Returns where that was.
+/// If the slot has no folder on this node, restores the newest one that was moved aside when its service was deleted.
+/// Returns the path that the folder was restored from.
 pub fn take_up(layout: &DataLayout, slot: &SlotId) -> anyhow::Result<Option<PathBuf>> {
     let folder = layout.instance_dir(slot);
     if folder.exists() {
@@ -62,7 +61,7 @@ pub fn take_up(layout: &DataLayout, slot: &SlotId) -> anyhow::Result<Option<Path
     };
     let aside = layout.deleted_root().join(newest.folder_name());
     match fs::rename(&aside, &folder) {
-        // Its time was over at this moment.
+        // The folder's retention expired just now, and the node erased it.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot move {} back", aside.display())),
         Ok(()) => Ok(Some(aside)),

@@ -1,6 +1,23 @@
-//! The guard: a small separate process that is the parent of native processes, writes down the highest token of each
-//! slot and holds the lease's deadlines. So neither a frozen nor a dead node leaves anything running past them, and a
-//! node that restarts takes nothing down. Does not decide what runs where.
+//! The guard: a small separate process that is the parent of native processes, stores the highest token of each slot,
+//! and enforces the lease's deadlines. It does not decide what runs where.
+//!
+//! # Why there is a guard
+//!
+//! When a node stays silent past its deadline, the cluster may start its exclusive instances elsewhere. By then the old
+//! instances must be dead, whatever happened to the node process. Yet restarting the node must not stop them.
+//! - The node freezes or dies: renewals stop, and the guard stops or kills the instances when the lease expires.
+//!   Critical instances and those with `on_isolation: keep` have no deadline.
+//! - The node restarts: the instances do not belong to it, so they keep running while the lease lasts.
+//! - The guard freezes or dies: its twin, a second process, reads the same stored deadlines and kills on its own. Each
+//!   starts the other when it is missing.
+//! - Guard and twin both die: a watchdog device resets the host, if one is configured.
+//! - A stale start or stop arrives: the guard refuses any token below the highest one stored for the slot.
+//! - A kill cannot be guaranteed, for example without control groups: the guard reports that the node is not armed, and
+//!   the cluster then does not accept the node's silence as evidence.
+//!
+//! The guard cannot help if the whole host is paused. Only fencing, or storage that checks tokens, covers that case.
+//!
+//! # Modules
 //!
 //! ```text
 //! node: client -- protocol --> server -> supervisor (checks) -> start_stop -> launch, run, instance_cgroup (act)
@@ -9,11 +26,10 @@
 //!                                +-> twin_monitor (what it knows of its twin) -- protocol --> twin (another process)
 //! ```
 //!
-//! A third process, the log writer, takes in the output of native processes: see `output_pipe` and `log_writer`.
+//! A third process, the log writer, collects the output of native processes: see `output_pipe` and `log_writer`.
 //!
-//! The guard and its twin hold the same deadlines: the guard writes lease and runs down, the twin reads them and
-//! confirms that, and only then does anything start. Each kills on its own what is past its deadline; neither needs the
-//! other, nor the node, and each starts the other when that is gone.
+//! The guard stores the lease and each run before the run starts. If a twin is connected, the start waits until the
+//! twin confirms that it has read them. Without a twin the start proceeds, and the node is reported as not armed.
 
 mod adopt;
 mod background_io;
@@ -38,13 +54,13 @@ mod report;
 mod reset;
 mod run;
 mod server;
-pub(crate) mod signal;
 mod socket_path;
 mod start_stop;
 mod supervisor;
 mod twin;
 mod twin_monitor;
 mod watchdog;
+mod watchdog_device;
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Write};
@@ -53,14 +69,13 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-
-pub use crate::guard::cgroup_trees::ProcessTracking;
 pub use adopt::find_root_container_slots;
+use anyhow::{Context, bail};
 pub use client::{GuardClient, GuardOptions, GuardStatus};
 pub use left_data::take_up;
+use quorate_host::file_modes::{PASS_THROUGH, make_folder};
 
-use crate::file_modes::{PASS_THROUGH, make_folder};
+pub use crate::cgroup_trees::ProcessTracking;
 
 /// Arguments of `quorate guard`.
 #[derive(Debug, Clone, clap::Args)]
@@ -71,13 +86,13 @@ pub struct GuardArgs {
     /// Listen on this socket [default: DATA_DIR/guard/socket]
     #[arg(long)]
     pub socket: Option<PathBuf>,
-    /// End everything once the other end of this inherited pipe is closed
+    /// Kill all instances and exit when the other end of this inherited pipe is closed
     #[arg(long, value_name = "FD")]
     pub hold: Option<i32>,
-    /// Return once a guard of its own session is up
+    /// Start the guard in its own session, and return once it is ready
     #[arg(long)]
     pub detach: bool,
-    /// What finds and ends an instance's processes
+    /// How to find and kill an instance's processes
     #[arg(long, value_enum, default_value_t)]
     pub track: ProcessTracking,
     /// Rotate an instance's output beyond this size
@@ -86,7 +101,7 @@ pub struct GuardArgs {
     /// Rotated files kept for each instance
     #[arg(long, default_value_t = 4, value_name = "COUNT")]
     pub log_keep: usize,
-    /// End after this long without a node while nothing runs
+    /// Exit after this long without a connected node or a running instance
     #[arg(long, default_value_t = 30_000, value_name = "MS")]
     pub idle_exit: u64,
     /// Run without a twin, the second process that enforces the deadlines
@@ -95,22 +110,22 @@ pub struct GuardArgs {
     /// Reset the host when a kill takes longer than half its margin (needs root and the kernel's sysrq)
     #[arg(long)]
     pub reset_host: bool,
-    /// Have this watchdog reset the host if guard and twin are both dead at a deadline
+    /// Use this watchdog to reset the host if guard and twin are both dead at a deadline
     #[arg(long, value_name = "DEVICE")]
     pub watchdog: Option<PathBuf>,
-    /// Be the twin of that guard
+    /// Run as the twin of this data directory's guard
     #[arg(long, hide = true)]
     pub twin: bool,
-    /// Be the log writer of that guard
+    /// Run as the log writer of this data directory's guard
     #[arg(long, hide = true, conflicts_with = "twin")]
     pub log_writer: bool,
-    /// Speak as a guard of that version: for tests of updates only
+    /// Use this protocol version (for upgrade tests only)
     #[arg(long, hide = true, default_value_t = protocol::PROTOCOL_VERSION)]
     pub protocol: u16,
 }
 
 impl GuardArgs {
-    /// These arguments once more, for a child that inherits the hold as its standard input.
+    /// Rebuilds the command line for a child, which inherits the hold pipe as its standard input.
     fn to_arguments(&self) -> Vec<OsString> {
         let mut all: Vec<OsString> = vec!["guard".into(), "--data-dir".into(), self.data_dir.clone().into()];
         if let Some(socket) = &self.socket {
@@ -154,7 +169,7 @@ pub fn run(mut args: GuardArgs) -> anyhow::Result<()> {
     }
 }
 
-/// What a process is among those that each start the others.
+/// The role of a process that `spawn_beside` starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GuardRole {
     Guard,
@@ -162,7 +177,7 @@ enum GuardRole {
     LogWriter,
 }
 
-/// Starts a guard that is nobody's child: it goes on when whoever asked for it is gone.
+/// Starts a guard in the background and returns once it listens. The guard outlives the process that started it.
 fn start_detached(args: &GuardArgs) -> anyhow::Result<()> {
     if args.hold.is_some_and(|fd| fd != 0) {
         bail!("--hold with --detach takes the standard input only: pass --hold 0");
@@ -184,8 +199,8 @@ fn start_detached(args: &GuardArgs) -> anyhow::Result<()> {
     bail!("the guard did not start ({status}); see what it said above")
 }
 
-/// Starts another of the three: the guard its twin and the log writer, the twin a guard. It outlives its parent. Gives
-/// its process id.
+/// Starts a companion process that outlives its parent, and returns its process id. The guard starts the twin and the
+/// log writer; the twin starts a guard.
 fn spawn_beside(args: &GuardArgs, hold: Option<BorrowedFd<'static>>, role: GuardRole) -> anyhow::Result<u32> {
     let stdin = match hold {
         Some(hold) => Stdio::from(hold.try_clone_to_owned()?),
@@ -198,11 +213,11 @@ fn spawn_beside(args: &GuardArgs, hold: Option<BorrowedFd<'static>>, role: Guard
         GuardRole::Twin => drop(command.arg("--twin")),
         GuardRole::LogWriter => drop(command.arg("--log-writer")),
     }
-    // Reaped with all others; dropping the handle neither waits nor kills.
+    // The caller's loop reaps the child. Dropping the handle neither waits nor kills.
     command.spawn().map(|child| child.id()).context("cannot start it")
 }
 
-/// Prints that the guard listens, and closes what it inherited.
+/// Prints that the guard is ready, then redirects standard output and error to /dev/null.
 fn announce_ready() -> anyhow::Result<()> {
     let mut out = std::io::stdout();
     writeln!(out, "{READY}")?;

@@ -1,39 +1,44 @@
-//! Advances runs as time passes and processes end: the lease's deadlines, kills until nothing is left, the reason of
-//! each exit. Everything here works without a node.
+//! Advances runs as time passes and processes exit: enforces the lease's deadlines, repeats kills until no process is
+//! left, and records each exit reason. All of this works without a node.
+//!
+//! The node reports a stop as complete once the run is gone, and the cluster may then start the instance elsewhere. So
+//! a run is closed only when its process list is empty. The exit of the main process is not enough, because children
+//! may survive it, and neither is an engine's report. A start that is still in progress at its deadline stays open with
+//! its group frozen, so that a process that arrives late cannot run.
 
-use quorate_core::effect::Isolation;
-use quorate_core::ids::SlotId;
-use quorate_core::observation::{ExitKind, ExitReason};
-use quorate_core::spec::Workload;
-use quorate_core::units::{BootMs, Millis};
+use quorate_host::layout::{guard_name, run_name_prefix};
+use quorate_host::ports::{EngineRunEnd, ExecutorError, RunId};
+use quorate_host::system::{ProcessStat, boot_now};
+use quorate_model::effect::Isolation;
+use quorate_model::ids::SlotId;
+use quorate_model::observation::{ExitKind, ExitReason};
+use quorate_model::spec::Workload;
+use quorate_model::units::{BootMs, Millis};
 use rustix::process::{Pid, WaitOptions, WaitStatus, wait, waitpid};
 
-use crate::guard::background_io::DiskJob;
-use crate::guard::output_pipe::{OutputProgress, output_progress};
-use crate::guard::records::EndedRunRecord;
-use crate::guard::reset;
-use crate::guard::run::{InstanceRun, RawExit, StartStage, has_argument_prefix};
-use crate::guard::supervisor::{NO_REPLY, SlotAction, Supervisor};
-use crate::host::{ProcessStat, boot_now};
-use crate::layout::{guard_name, run_name_prefix};
-use crate::ports::{EngineRunEnd, ExecutorError, RunId};
+use crate::background_io::DiskJob;
+use crate::output_pipe::{OutputProgress, output_progress};
+use crate::records::EndedRunRecord;
+use crate::reset;
+use crate::run::{InstanceRun, RawExit, StartStage, has_argument_prefix};
+use crate::supervisor::{NO_REPLY, SlotAction, Supervisor};
 
-/// Between two checks on what is being killed.
+/// The interval between checks on a run that is being killed.
 const KILL_INTERVAL: Millis = Millis(10);
 
-/// Between two rounds of output rotation and reaping while something runs.
+/// The interval between rounds of log rotation and reaping while instances run.
 const UPKEEP_INTERVAL: Millis = Millis(500);
 
-/// How long an engine may take to say how its run ended, before that counts as unknown.
+/// How long an engine may take to report how a run ended, before the exit reason counts as unknown.
 const EXIT_REPORT_TIMEOUT: Millis = Millis(5_000);
 
-/// Between two checks whether it has.
+/// The interval between checks for that report.
 const EXIT_REPORT_INTERVAL: Millis = Millis(100);
 
 /// How long the last output of a run may take to reach its log.
 const OUTPUT_TIMEOUT: Millis = Millis(500);
 
-/// The same where the log writer has still to be started, which takes long on a busy host.
+/// Replaces `OUTPUT_TIMEOUT` while the log writer has not opened the pipe. Starting the writer is slow on a busy host.
 const FIRST_OUTPUT_TIMEOUT: Millis = Millis(3_000);
 
 impl Supervisor {
@@ -77,41 +82,42 @@ impl Supervisor {
     pub fn next_tick(&self) -> Option<BootMs> {
         let now = boot_now();
         let mut due: Option<BootMs> = None;
-        let mut sooner = |at: BootMs| due = Some(due.map_or(at, |due| due.min(at)));
+        let mut wake_by = |at: BootMs| due = Some(due.map_or(at, |due| due.min(at)));
         if let Some(at) = self.twin.next_check(now) {
-            sooner(at);
+            wake_by(at);
         }
         for run in self.list_runs() {
-            sooner(self.next_upkeep);
+            wake_by(self.next_upkeep);
             if run.exit.is_some() || run.engine_end.is_some() {
-                let owes = run.engine_end.is_none() && run.awaiting_exit_since.is_some();
-                let waits = run.has_engine() && (owes || (run.has_started() && run.exit.is_none()));
-                sooner(now + if waits { EXIT_REPORT_INTERVAL } else { KILL_INTERVAL });
+                let report_pending = run.engine_end.is_none() && run.awaiting_exit_since.is_some();
+                let awaits_engine =
+                    run.has_engine() && (report_pending || (run.has_started() && run.exit.is_none()));
+                wake_by(now + if awaits_engine { EXIT_REPORT_INTERVAL } else { KILL_INTERVAL });
             }
             if let Some(ending) = &run.record.ending {
-                sooner(ending.kill_at.max(now + KILL_INTERVAL));
+                wake_by(ending.kill_at.max(now + KILL_INTERVAL));
             }
             if !run.lease_end_handled
                 && run.record.start.isolation != Isolation::Keep
                 && let Some(expiry) = self.lease_expiry()
             {
-                sooner(expiry);
+                wake_by(expiry);
             }
         }
         if !self.orphan_groups.is_empty() {
-            sooner(now + KILL_INTERVAL);
+            wake_by(now + KILL_INTERVAL);
         }
         due
     }
 
-    /// When the lease ends, if anything ends with it. An unknown lease counts as ended.
+    /// Returns when the lease expires, or `None` if deadlines are lifted. An unknown lease counts as expired.
     fn lease_expiry(&self) -> Option<BootMs> {
         let lease = self.lease.unwrap_or_default();
         (!lease.are_deadlines_lifted()).then_some(lease.valid_until)
     }
 
-    /// Takes the exits of all children, adopted grandchildren too. While a launch is under way only of those
-    /// it knows: a child whose program could not be run is the launch's own to wait for.
+    /// Reaps all exited children, including adopted orphans. While a launch is in progress, reaps only known main
+    /// processes: a child whose `exec` failed must be left for the launching thread to wait for.
     fn reap_children(&mut self) {
         if self.launch_count == 0 {
             while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
@@ -135,7 +141,8 @@ impl Supervisor {
         }
     }
 
-    /// Begins to end what may not outlive the lease, once it has run out.
+    /// Once the lease has expired, begins to stop every run that may not outlive it. The grace period counts from the
+    /// expiry, not from now, so a guard that acts late does not extend the deadline.
     fn enforce_lease(&mut self, now: BootMs) {
         let Some(expiry) = self.lease_expiry().filter(|expiry| now >= *expiry) else { return };
         for slot in self.slots.values_mut() {
@@ -163,7 +170,8 @@ impl Supervisor {
         }
     }
 
-    /// The last resort, where it is allowed: a host on which a kill takes half the margin is reset.
+    /// The last resort, if enabled: resets the host when a run still has processes half the kill margin after its
+    /// deadline.
     fn reset_host_if_overdue(&mut self, now: BootMs) {
         let Some(lease) = self.lease.filter(|_| self.reset_host) else { return };
         let overdue = |run: &&InstanceRun| {
@@ -177,7 +185,7 @@ impl Supervisor {
         }
     }
 
-    /// Advances one run: kills what is due, and closes the run once nothing of it is left.
+    /// Advances one run: kills it if that is due, and closes it once no process is left.
     fn advance_run(&mut self, id: &SlotId, now: BootMs) {
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
         if !run.is_child
@@ -194,16 +202,16 @@ impl Supervisor {
         if run.exit.is_none() && !due {
             return;
         }
-        // Whoever arrives while its start is still under way arrives frozen.
+        // The start is still in progress. The kill leaves the group frozen, so that a late process cannot run.
         if !run.has_started() {
             return run.kill();
         }
         let empty = run.list_processes().is_empty();
         if !due && self.is_awaiting_exit_report(id, now) {
-            // Engines keep helpers in the group, which are to say how it ended before they go.
+            // Engines keep helper processes in the group, which must survive until they have reported the exit.
             return;
         }
-        // What the main process left behind goes with it.
+        // Kill any processes that outlived the main process.
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
         if !empty {
             run.went_on |= !run.has_engine() && run.record.ending.is_none();
@@ -216,67 +224,68 @@ impl Supervisor {
         }
     }
 
-    /// The engine says that it did not start the run: whatever arrived in its group all the same is killed.
+    /// Handles an engine's report that it did not start the run. Any process that entered the group anyway is killed.
     fn cancel_engine_start(&mut self, id: &SlotId) {
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
         if !run.list_processes().is_empty() {
             return run.kill();
         }
-        let (start, engine_end) = (run.record.start.clone(), run.engine_end.take());
+        let start = run.record.start.clone();
+        let engine_end = run.engine_end.take();
         let ending = run.record.ending.is_some();
         let why = match engine_end {
             Some(EngineRunEnd::NotStarted(why)) => why,
             _ => "it ended before its start was known".to_owned(),
         };
-        // A run that was being ended needs no error.
+        // Do not record a start failure for a run that was being stopped anyway.
         let error =
             if ending { ExecutorError::Failed(why) } else { self.record_start_failure(id, &start, &why) };
         self.drop_unstarted_run(id, NO_REPLY, error);
     }
 
-    /// Does the guard still wait for the engine's exit report? It waits a while if a node is there to ask the engine,
-    /// and longer if there is none: without a node nobody would act on the end.
+    /// True if the guard is still waiting for the engine's exit report. The wait times out only while a node is
+    /// connected: without a node, nobody can ask the engine or act on the exit.
     fn is_awaiting_exit_report(&mut self, id: &SlotId, now: BootMs) -> bool {
-        let served = self.node_connected;
+        let node_connected = self.node_connected;
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return false };
         if !run.has_engine() || run.engine_end.is_some() {
             return false;
         }
-        // What is in no group of the guard's may go on without the known process: only its engine can tell.
-        if !served || run.record.placement.no_cgroup_reason.is_some() {
+        // A run outside the guard's groups may outlive its known main process. Only its engine knows whether it ended.
+        if !node_connected || run.record.placement.no_cgroup_reason.is_some() {
             run.awaiting_exit_since = None;
             return true;
         }
         now.duration_since(*run.awaiting_exit_since.get_or_insert(now)) < EXIT_REPORT_TIMEOUT
     }
 
-    /// Is the last output of a run that is over still on its way to the log? Whoever hears of the end reads that next.
+    /// True if the last output of a finished run has not reached the log yet. The exit is reported only afterwards,
+    /// because clients read the log as soon as they see the exit.
     fn is_awaiting_output(&mut self, id: &SlotId, now: BootMs) -> bool {
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return false };
         let start = &run.record.start;
         if run.has_engine() {
             return false;
         }
-        // Something that left its group may hold the pipe for good.
-        let most = match output_progress(&self.layout, &start.id, start.restart) {
+        // A process that escaped the group may hold the pipe open forever, so the wait is bounded.
+        let timeout = match output_progress(&self.layout, &start.id, start.restart) {
             OutputProgress::Waiting => FIRST_OUTPUT_TIMEOUT,
             OutputProgress::Read => OUTPUT_TIMEOUT,
             OutputProgress::Done => return false,
         };
-        now.duration_since(*run.awaiting_output_since.get_or_insert(now)) < most
+        now.duration_since(*run.awaiting_output_since.get_or_insert(now)) < timeout
     }
 
-    /// The engine has started a run that the guard admitted. A virtual machine comes paused, and not always in the
-    /// group it was meant for: it is moved there, in every tree, before anything in it runs. The caller releases it
-    /// after that.
-    pub(super) fn note_engine_started(&mut self, which: &RunId, pid: u32) -> Result<(), ExecutorError> {
-        // Not by its run: a machine that came from another host has another name.
-        let ours = run_name_prefix(&guard_name(self.layout.root()));
-        let Some(run) = self.find_engine_run(which) else {
-            return Err(ExecutorError::Failed(format!("{which} is not expected; end it")));
+    /// Records that the engine has started an admitted run. A virtual machine starts paused and may be outside its
+    /// assigned group, so it is moved into that group in every tree. The caller resumes it only afterwards.
+    pub(super) fn note_engine_started(&mut self, run_id: &RunId, pid: u32) -> Result<(), ExecutorError> {
+        // Match the guard's prefix, not the run's full name: a machine that migrated here has a different name.
+        let name_prefix = run_name_prefix(&guard_name(self.layout.root()));
+        let Some(run) = self.find_engine_run(run_id) else {
+            return Err(ExecutorError::Failed(format!("{run_id} is not expected; end it")));
         };
         if run.has_started() {
-            // A unit of the host's own may go on with another main process.
+            // An existing host unit may switch to another main process.
             if run.record.placement.no_cgroup_reason.is_some()
                 && run.record.pid != Some(pid)
                 && run.engine_end.is_none()
@@ -285,82 +294,83 @@ impl Supervisor {
                 run.exit = None;
                 let record = run.record.clone();
                 let _ = self.runs.save(&record);
-                self.twin.note_change(&which.instance.slot);
+                self.twin.note_change(&run_id.instance.slot);
             }
             return Ok(());
         }
-        let machine = matches!(run.record.start.spec.workload, Workload::Machine(_));
-        if machine && run.record.ending.is_some() {
-            return Err(ExecutorError::Failed(format!("{which} is to end before it ran")));
+        let is_machine = matches!(run.record.start.spec.workload, Workload::Machine(_));
+        if is_machine && run.record.ending.is_some() {
+            return Err(ExecutorError::Failed(format!("{run_id} is to end before it ran")));
         }
-        if machine
+        if is_machine
             && let Some(group) = &run.group
-            && has_argument_prefix(pid, &ours)
+            && has_argument_prefix(pid, &name_prefix)
             && let Err(error) = group.add_process(pid)
         {
-            let text = format!("{which}: its process {pid} cannot be taken into its control group: {error}");
+            let text = format!("{run_id}: its process {pid} cannot be taken into its control group: {error}");
             return Err(ExecutorError::Failed(text));
         }
-        let held = run.group.as_ref().is_some_and(|group| group.list_processes().contains(&pid));
-        // One that exits is in no group any more, and its engine tells how it ended. Read after the group, since it may
-        // exit between the two looks.
+        let in_group = run.group.as_ref().is_some_and(|group| group.list_processes().contains(&pid));
+        // An exiting process is no longer in any group, and its engine will report the exit. Check this after the
+        // group, because the process may exit between the two reads.
         let gone = ProcessStat::read(pid).is_none_or(|stat| stat.is_exiting());
-        if !held && !gone && run.record.placement.no_cgroup_reason.is_none() {
-            let text = format!("{which}: its process {pid} is not in the control group it was given");
+        if !in_group && !gone && run.record.placement.no_cgroup_reason.is_none() {
+            let text = format!("{run_id}: its process {pid} is not in the control group it was given");
             return Err(ExecutorError::Failed(text));
         }
         run.set_main_process(pid);
-        // Whoever made the run may have set the limits of the group above it anew.
+        // The engine may have reset the limits of the parent group.
         if let Some(group) = &run.group {
             let _ = group.track_memory_hits(run.record.start.spec.workload.limits().memory);
         }
-        // The run was told to end while its engine was starting it: it has no more time.
+        // The run was ordered to stop while its engine was starting it, so it gets no grace period.
         if let Some(ending) = &mut run.record.ending {
             ending.kill_at = ending.kill_at.min(boot_now());
         }
         if run.record.start_time == 0 {
-            // Gone already: its engine tells how.
+            // The process has already exited. Its engine will report how.
             run.exit = Some(RawExit::Unknown);
         }
         let record = run.record.clone();
         let _ = self.runs.save(&record);
-        let slot = which.instance.slot.clone();
+        let slot = run_id.instance.slot.clone();
         if let Some(slot) = self.slots.get_mut(&slot) {
             slot.history.ended = None;
         }
         self.twin.note_change(&slot);
         self.twin.request_reload(boot_now());
-        self.log.write_line(&format!("{}: started by its engine, pid {pid}", which.instance));
+        self.log.write_line(&format!("{}: started by its engine, pid {pid}", run_id.instance));
         self.changed = true;
         Ok(())
     }
 
-    /// The engine reports the end of a run, or that it never began. The guard believes it only once nothing of the run
+    /// Records an engine's report that a run ended or never started. The run is closed only once none of its processes
     /// is left.
-    pub(super) fn note_engine_ended(&mut self, which: &RunId, end: EngineRunEnd) {
-        let Some(run) = self.find_engine_run(which) else { return };
+    pub(super) fn note_engine_ended(&mut self, run_id: &RunId, end: EngineRunEnd) {
+        let Some(run) = self.find_engine_run(run_id) else { return };
         // While the main process lives, a report of its end is not final.
         if run.engine_end.is_none() || run.is_main_alive() {
             if !run.has_started() && matches!(end, EngineRunEnd::Exited(_)) {
-                // It was over before it was known to have begun.
+                // The run exited before its start was reported.
                 run.stage = StartStage::Started;
             }
             run.engine_end = Some(end);
         }
     }
 
-    /// A run that an engine started, if it is still the current one.
-    fn find_engine_run(&mut self, which: &RunId) -> Option<&mut InstanceRun> {
-        let run = self.slots.get_mut(&which.instance.slot)?.run.as_mut()?;
-        let gate = matches!(run.stage, StartStage::AwaitingTwin { .. });
-        (run.has_engine() && !gate && RunId::of_start(&run.record.start) == *which).then_some(run)
+    /// Finds the run if it is still the slot's current one and was handed to an engine.
+    fn find_engine_run(&mut self, run_id: &RunId) -> Option<&mut InstanceRun> {
+        let run = self.slots.get_mut(&run_id.instance.slot)?.run.as_mut()?;
+        let awaits_twin = matches!(run.stage, StartStage::AwaitingTwin { .. });
+        (run.has_engine() && !awaits_twin && RunId::of_start(&run.record.start) == *run_id).then_some(run)
     }
 
     fn close_run(&mut self, id: &SlotId, now: BootMs) {
         let Some(slot) = self.slots.get_mut(id) else { return };
         let Some(run) = slot.run.take() else { return };
         let reason = run.exit_reason();
-        // The record first: a run that the twin finds without a group must have its record written.
+        // Remove the record before the group. Otherwise the twin could find a record without a group and report the run
+        // as unkillable.
         self.runs.remove(id);
         if let Some(group) = &run.group {
             group.remove_folders();
@@ -368,9 +378,10 @@ impl Supervisor {
         self.twin.note_change(id);
         self.twin.rearm_after(id);
         self.log.write_line(&format!("{}: ended, {}", run.record.start.id, describe_exit(&reason)));
-        // After a stop the slot is empty, unless it took a kill; otherwise the end stays visible until somebody acts on it.
-        let is_told = !slot.history.stopped || reason.kind == ExitKind::Killed;
-        slot.history.ended = is_told.then(|| EndedRunRecord {
+        // After a clean stop the slot is reported as empty. Any other exit, including a stop that needed a kill, stays
+        // visible until the next start or stop.
+        let report_exit = !slot.history.stopped || reason.kind == ExitKind::Killed;
+        slot.history.ended = report_exit.then(|| EndedRunRecord {
             id: run.record.start.id.clone(),
             boot: self.boot.clone(),
             restart: run.record.start.restart,

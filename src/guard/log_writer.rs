@@ -1,7 +1,7 @@
-//! The log writer: a process of its own beside guard and twin that takes in the output of native processes and appends
-//! it to their logs. So nothing that services write, and no slow disk under their logs, holds up a deadline, and output
-//! is taken in while guard and node restart, or are replaced by a release that knows no pipes. The guard starts it, and
-//! starts it again; what is written meanwhile waits in the pipes.
+//! The log writer: a separate process that appends the output of native processes to their logs. Because it is
+//! separate, neither heavy output nor a slow disk can delay a deadline. It also keeps collecting output while guard and
+//! node restart, or are replaced by a release without output pipes. The guard starts it and restarts it; meanwhile
+//! output waits in the pipes.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,7 +12,11 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quorate_core::units::WallMs;
+use quorate_host::instance_logs::append_from_pipe;
+use quorate_host::layout::DataLayout;
+use quorate_host::log_index::NOTE_INTERVAL_MS;
+use quorate_host::system::wall_now;
+use quorate_model::units::WallMs;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
@@ -20,23 +24,19 @@ use super::GuardArgs;
 use super::output_pipe::{END, NEW_SUFFIX, bell_path, make_pipe, parse_pipe_name, pipes_dir};
 use super::records::make_private_folder;
 use super::server::{take_hold_pipe, take_lock};
-use crate::guard::guard_log::GuardLog;
-use crate::host::wall_now;
-use crate::instance_logs::append_from_pipe;
-use crate::layout::DataLayout;
-use crate::log_index::NOTE_INTERVAL_MS;
+use crate::guard_log::GuardLog;
 
-/// The lock of a data directory's one log writer.
+/// The lock file that allows only one log writer per data directory.
 const WRITER_LOCK: &str = "log-writer.lock";
 
-/// Bytes taken from a pipe at a time; the others have their turn between.
+/// The most bytes moved from one pipe before the other pipes get a turn.
 const MOST_BYTES: usize = 256 * 1024;
 
-/// After little came, so much more may come before the next look: a process that writes line by line wakes nobody for
-/// each of them.
+/// The pause after a small read. It lets output accumulate, so that a process that writes line by line does not wake
+/// the writer for every line.
 const GATHER_TIME: Duration = Duration::from_millis(2);
 
-/// How long it stays once its hold is gone: what it reads from is being killed.
+/// How long the writer keeps draining pipes after it was asked to exit, while the instances are being killed.
 const FINAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One run's output.
@@ -45,7 +45,7 @@ struct OpenPipe {
     path: PathBuf,
     log_folder: PathBuf,
     noted_at: WallMs,
-    /// Was it said that its output cannot be kept?
+    /// True if the current write failure has already been logged.
     has_failed: bool,
 }
 
@@ -58,20 +58,20 @@ struct LogWriter {
     buffer: Vec<u8>,
 }
 
-/// Runs while there is output to take in, and a while longer.
+/// Runs the log writer until it has had no pipes for the idle timeout, or is asked to exit.
 pub fn run_log_writer(args: &GuardArgs) -> anyhow::Result<()> {
     let layout = DataLayout::new(&args.data_dir);
     make_private_folder(&pipes_dir(&layout))?;
-    let Ok(_only) = take_lock(&layout, WRITER_LOCK) else { return Ok(()) };
+    let Ok(_lock) = take_lock(&layout, WRITER_LOCK) else { return Ok(()) };
     let _ = rustix::process::setsid();
     let _ = rustix::thread::set_name(c"quorate-logs");
     let _ = std::env::set_current_dir("/");
-    // One for each run.
-    crate::host::raise_descriptor_limit();
+    // Each run needs a descriptor.
+    quorate_host::system::raise_descriptor_limit();
     let hold = args.hold.map(take_hold_pipe).transpose()?;
     let path = bell_path(&layout);
     make_pipe(&path)?;
-    // Open for writing too, or it would look ended between two rings.
+    // Open the bell for writing too, or it would report end of file whenever no other writer has it open.
     let bell = OpenOptions::new().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path)?;
     let mut writer = LogWriter {
         log: GuardLog::open(layout.guard_dir().join("log-writer.log")),
@@ -86,13 +86,14 @@ pub fn run_log_writer(args: &GuardArgs) -> anyhow::Result<()> {
 
 impl LogWriter {
     fn run(&mut self, idle_exit: Duration) -> anyhow::Result<()> {
-        let (mut idle_since, mut let_go_at) = (Instant::now(), None::<Instant>);
+        let mut idle_since = Instant::now();
+        let mut exit_at = None::<Instant>;
         self.open_new_pipes();
         loop {
             if !self.pipes.is_empty() {
                 idle_since = Instant::now();
             }
-            let left = match let_go_at {
+            let left = match exit_at {
                 Some(at) if self.pipes.is_empty() || Instant::now() > at => return Ok(()),
                 Some(at) => Some(at.saturating_duration_since(Instant::now())),
                 None if self.pipes.is_empty() => Some(idle_exit.saturating_sub(idle_since.elapsed())),
@@ -101,29 +102,29 @@ impl LogWriter {
             if left.is_some_and(|left| left.is_zero()) && self.pipes.is_empty() {
                 return Ok(());
             }
-            let (rung, let_go, ready) = self.wait(left)?;
-            if let_go {
-                let_go_at.get_or_insert_with(|| Instant::now() + FINAL_TIMEOUT);
+            let (bell_rang, hold_closed, ready) = self.wait(left)?;
+            if hold_closed {
+                exit_at.get_or_insert_with(|| Instant::now() + FINAL_TIMEOUT);
                 self.hold_pipe = None;
             }
-            if rung {
+            if bell_rang {
                 let count = self.bell.read(&mut self.buffer).unwrap_or(0);
                 if self.buffer[..count].contains(&END) {
-                    let_go_at.get_or_insert_with(|| Instant::now() + FINAL_TIMEOUT);
+                    exit_at.get_or_insert_with(|| Instant::now() + FINAL_TIMEOUT);
                 }
                 self.open_new_pipes();
             }
-            let mut most = 0;
+            let mut most_moved = 0;
             for name in ready {
-                most = most.max(self.take_in(&name));
+                most_moved = most_moved.max(self.take_in(&name));
             }
-            if most < MOST_BYTES / 64 {
+            if most_moved < MOST_BYTES / 64 {
                 std::thread::sleep(GATHER_TIME);
             }
         }
     }
 
-    /// Waits for the bell, the end of the hold, or output; names the pipes with some.
+    /// Waits for an event. Returns whether the bell rang, whether the hold pipe closed, and which pipes are ready.
     fn wait(&self, left: Option<Duration>) -> anyhow::Result<(bool, bool, Vec<OsString>)> {
         let mut fds = vec![PollFd::new(&self.bell, PollFlags::IN)];
         fds.extend(self.pipes.values().map(|one| PollFd::new(&one.pipe, PollFlags::IN)));
@@ -141,18 +142,20 @@ impl LogWriter {
         let is_ready = |fd: &PollFd<'_>| !fd.revents().is_empty();
         let ready = self.pipes.keys().zip(&fds[1..]).filter(|(_, fd)| is_ready(fd));
         let ready = ready.map(|(name, _)| name.clone()).collect();
-        let let_go = self.hold_pipe.is_some() && fds.last().is_some_and(is_ready);
-        Ok((is_ready(&fds[0]), let_go, ready))
+        let hold_closed = self.hold_pipe.is_some() && fds.last().is_some_and(is_ready);
+        Ok((is_ready(&fds[0]), hold_closed, ready))
     }
 
-    /// Opens the pipes that are not open yet, and gives new ones their name: that tells the guard that they are read.
+    /// Opens all pipes that are not open yet. Renaming a new pipe to its final name tells the guard that it has a
+    /// reader.
     fn open_new_pipes(&mut self) {
         let Ok(entries) = fs::read_dir(pipes_dir(&self.layout)) else { return };
         for entry in entries.flatten() {
             let found = entry.file_name();
             let Some(name) = found.to_str() else { continue };
             let taken = name.strip_suffix(NEW_SUFFIX);
-            let (is_new, name) = (taken.is_some(), taken.unwrap_or(name));
+            let is_new = taken.is_some();
+            let name = taken.unwrap_or(name);
             let Some(slot) = parse_pipe_name(name) else { continue };
             let key = OsString::from(name);
             if !is_new && self.pipes.contains_key(&key) {
@@ -168,27 +171,28 @@ impl LogWriter {
                     let open = OpenPipe { pipe, path, log_folder, noted_at: WallMs(0), has_failed: false };
                     self.pipes.insert(key, open);
                 }
-                // The guard took it back, or it is gone.
+                // The rename failed because the pipe was removed meanwhile.
                 Ok(_) => {}
                 Err(error) => self.log.write_line(&format!("{slot}: its output cannot be read: {error}")),
             }
         }
     }
 
-    /// Appends what has come through one pipe to its log; how much it was. Closes a pipe that nobody writes to any more.
+    /// Appends pending output from one pipe to its log and returns the byte count. Closes a pipe that has no writers
+    /// left.
     fn take_in(&mut self, name: &OsString) -> usize {
         let Some(open) = self.pipes.get_mut(name) else { return 0 };
         let now = wall_now();
         let is_due = now.0.abs_diff(open.noted_at.0) >= NOTE_INTERVAL_MS;
         let moved = match append_from_pipe(&open.log_folder, &open.pipe, MOST_BYTES, is_due.then_some(now)) {
-            // Nothing has come, or whoever owns the log holds a lease on it.
+            // The pipe is empty, or the log's owner holds a file lease on the log.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return 0,
             Err(error) => {
                 if !std::mem::replace(&mut open.has_failed, true) {
                     let folder = open.log_folder.display();
                     self.log.write_line(&format!("{folder}: output is lost: {error}"));
                 }
-                // A service is never held up by a full disk.
+                // Discard the output, so that a full disk never blocks a service.
                 open.pipe.read(&mut self.buffer).unwrap_or(1)
             }
             Ok(count) => {
@@ -206,10 +210,10 @@ impl LogWriter {
     }
 }
 
-/// Removes a pipe's name, unless a later run has it.
+/// Unlinks a pipe, unless a later run has reused the name.
 fn remove_if_same(path: &Path, pipe: &File) {
-    let number = |about: io::Result<fs::Metadata>| about.ok().map(|about| about.ino());
-    if number(fs::symlink_metadata(path)) == number(pipe.metadata()) {
+    let inode = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|metadata| metadata.ino());
+    if inode(fs::symlink_metadata(path)) == inode(pipe.metadata()) {
         let _ = fs::remove_file(path);
     }
 }

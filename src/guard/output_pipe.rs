@@ -1,12 +1,11 @@
-//! What a native process has as its standard output and error: a named pipe, which the log writer empties.
+//! The standard output and error of a native process: a named pipe, which the log writer drains.
 //!
-//! Programs open `/dev/stdout` by its name, often as if it were a file to write anew. Were it the log itself, each opening
-//! would empty it, and a worker under an account of its own could not open it at all. A pipe takes both, and the kernel
-//! lets only processes that have it open reach it by that name: its folder is closed.
+//! Programs often open `/dev/stdout` by name, with truncation. If that were the log file, each open would empty the
+//! log, and a worker under another account could not open it at all. A pipe handles both cases. The pipe's folder is
+//! private, so only processes that already have the pipe open can reopen it.
 //!
-//! A process holds its pipe open for reading too, so it is never ended by SIGPIPE. While nobody reads, 1 MiB waits in it.
-//! It costs a service no time: the kernel moves what was written from the pipe to the log, and 170 MB in one piece took
-//! as long through the pipe as straight into a file.
+//! A process also holds its pipe open for reading, so it never gets SIGPIPE. Without a reader, the pipe buffers 1 MiB.
+//! The pipe does not slow a service down, because the kernel moves the data from the pipe to the log.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -16,34 +15,36 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use quorate_core::ids::{InstanceId, SlotId};
+use quorate_host::layout::{DataLayout, parse_slot_dir_name, slot_dir_name};
+use quorate_host::system::Account;
+use quorate_model::ids::{InstanceId, SlotId};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::pipe::fcntl_setpipe_size;
 
 use super::guard_log::GuardLog;
 use super::records::make_private_folder;
-use crate::host::Account;
-use crate::layout::{DataLayout, parse_slot_dir_name, slot_dir_name};
 
-/// What a pipe holds while nobody reads it; the most that every account may ask for.
+/// The capacity of a pipe: the largest size that an unprivileged account may request.
 const PIPE_BYTES: usize = 1 << 20;
 
-/// The end of a pipe's name until the log writer has it.
+/// The suffix of a pipe's name until the log writer has opened it.
 pub const NEW_SUFFIX: &str = ".new";
 
-/// A pipe through which the log writer is told to look for new ones.
+/// The bell: a pipe that notifies the log writer of new output pipes.
 const BELL_NAME: &str = ".bell";
 
-/// When it is worth a word that the log writer has not opened a pipe. A busy host may take long to start it.
+/// The guard logs a warning if the log writer has not opened a pipe after this long. A busy host may be slow to start
+/// it.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a pipe is kept for a log writer that does not come. A run that goes on keeps its pipe itself.
+/// How long the guard keeps a pipe open while waiting for a log writer. A process that still runs keeps its own pipe
+/// open.
 const KEEP_TIME: Duration = Duration::from_secs(60);
 
-/// How long the end of the log writer is waited for.
+/// How long to wait for the log writer to exit.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Everyone who has it open may open it again and write; its owner may read.
+/// Any process that has the pipe open may reopen it for writing. Only the owner may reopen it for reading.
 const PIPE_MODE: u32 = 0o622;
 
 /// The folder of all pipes.
@@ -61,7 +62,7 @@ pub fn parse_pipe_name(name: &str) -> Option<SlotId> {
     parse_slot_dir_name(name.split_once('@')?.0)
 }
 
-/// How far the output of a run has come.
+/// How far a run's output is on its way to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputProgress {
     /// The log writer does not read its pipe yet.
@@ -72,10 +73,11 @@ pub enum OutputProgress {
     Done,
 }
 
-/// How far the output of that run has come.
+/// Returns how far a run's output is on its way to the log.
 pub fn output_progress(layout: &DataLayout, instance: &InstanceId, restart: u32) -> OutputProgress {
-    let (folder, name) = (pipes_dir(layout), pipe_name(instance, restart));
-    // The new name first: the log writer changes it into the other.
+    let folder = pipes_dir(layout);
+    let name = pipe_name(instance, restart);
+    // Check the `.new` name first, because the log writer may rename the pipe between the two checks.
     if folder.join(format!("{name}{NEW_SUFFIX}")).exists() {
         OutputProgress::Waiting
     } else if folder.join(name).exists() {
@@ -93,28 +95,28 @@ pub fn make_pipe(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The bell, for whoever answers it.
+/// The path of the bell, the pipe that wakes the log writer.
 pub fn bell_path(layout: &DataLayout) -> PathBuf {
     pipes_dir(layout).join(BELL_NAME)
 }
 
-/// What the bell tells the log writer: look for new pipes.
+/// Bell message: look for new pipes.
 const LOOK: u8 = b'.';
-/// What the bell tells the log writer: end with the last pipe.
+/// Bell message: exit once the last pipe is drained.
 pub const END: u8 = b'e';
 
-/// The bell, if a log writer is there to hear it.
+/// Opens the bell for writing. Returns `None` if no log writer is reading it.
 fn open_bell(layout: &DataLayout) -> Option<File> {
     let mut options = OpenOptions::new();
     options.write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOFOLLOW).open(bell_path(layout)).ok()
 }
 
-/// Does a log writer run?
+/// True if a log writer is running.
 pub fn has_log_writer(layout: &DataLayout) -> bool {
     open_bell(layout).is_some()
 }
 
-/// Has the log writer end once it has taken everything in, and waits for that a little.
+/// Asks the log writer to exit once it has drained all pipes, and waits briefly for that.
 pub fn end_log_writer(layout: &DataLayout) {
     let Some(mut bell) = open_bell(layout) else { return };
     let _ = bell.write_all(&[END]);
@@ -125,7 +127,7 @@ pub fn end_log_writer(layout: &DataLayout) {
     }
 }
 
-/// The pipe of a run, until the log writer has it.
+/// A run's pipe, which the guard holds until the log writer has opened it.
 #[derive(Debug)]
 pub struct OutputPipe {
     pub pipe: File,
@@ -133,13 +135,14 @@ pub struct OutputPipe {
 }
 
 impl OutputPipe {
-    /// Keeps what is written until the log writer reads it: a run may be over at once, and with its last writer a pipe
-    /// loses what is in it. The log writer may still have to be started, which no start waits for.
+    /// Holds the pipe open until the log writer has opened it. A run may exit at once, and a pipe loses its contents
+    /// when its last descriptor closes. Starts do not wait for the log writer, so it may not be running yet.
     pub fn keep_until_read(self, log: &GuardLog) {
-        let begun = Instant::now();
-        let (mut pause, mut is_told) = (Duration::from_micros(200), false);
-        while self.new.exists() && begun.elapsed() < KEEP_TIME {
-            if begun.elapsed() > TAKE_TIMEOUT && !std::mem::replace(&mut is_told, true) {
+        let started_at = Instant::now();
+        let mut pause = Duration::from_micros(200);
+        let mut warned = false;
+        while self.new.exists() && started_at.elapsed() < KEEP_TIME {
+            if started_at.elapsed() > TAKE_TIMEOUT && !std::mem::replace(&mut warned, true) {
                 log.write_line(&format!("{}: no log writer reads it yet", self.new.display()));
             }
             sleep(pause);
@@ -148,7 +151,7 @@ impl OutputPipe {
     }
 }
 
-/// Makes the pipe for a run that is about to begin, and tells the log writer.
+/// Creates the pipe for a run that is about to start, and notifies the log writer.
 pub fn open_output_pipe(
     layout: &DataLayout,
     instance: &InstanceId,
@@ -158,8 +161,9 @@ pub fn open_output_pipe(
     let folder = pipes_dir(layout);
     make_private_folder(&folder)?;
     let name = pipe_name(instance, restart);
-    let (own, new, taken) =
-        (folder.join(format!(".{name}")), folder.join(format!("{name}{NEW_SUFFIX}")), folder.join(&name));
+    let own = folder.join(format!(".{name}"));
+    let new = folder.join(format!("{name}{NEW_SUFFIX}"));
+    let taken = folder.join(&name);
     for path in [&own, &new, &taken] {
         let _ = fs::remove_file(path);
     }
@@ -171,9 +175,10 @@ pub fn open_output_pipe(
     pipe.set_permissions(Permissions::from_mode(PIPE_MODE))?;
     // A smaller one works too.
     let _ = fcntl_setpipe_size(&pipe, PIPE_BYTES);
-    // From here on the log writer may find it: it is open, so it does not look ended.
+    // Publish the pipe only now that it is open, so that the log writer does not see end of file.
     fs::rename(own, &new)?;
-    // A bell that is full has been rung, and one that is missing need not be: a new log writer looks by itself.
+    // Errors are harmless: a full bell already has a notification pending, and a new log writer scans for pipes when it
+    // starts.
     let _ = open_bell(layout).map(|mut bell| bell.write_all(&[LOOK]));
     Ok(OutputPipe { pipe, new })
 }

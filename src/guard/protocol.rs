@@ -1,37 +1,37 @@
-//! What node, guard and the guard's twin say to one another over the unix socket: a hello with the version,
-//! then frames of a length and a postcard body. Knows nothing of how any of them acts on it.
+//! The messages between node, guard and twin on the unix socket: a hello with the version, then length-prefixed
+//! postcard frames. Does not know how messages are handled.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
-use quorate_core::effect::{StartInstance, StopInstance};
-use quorate_core::ids::{NodeId, SlotId};
-use quorate_core::observation::{ExecutorFact, SlotReport, Unavailable};
-use quorate_core::units::{BootMs, Millis};
+use quorate_host::ports::{CgroupPlacement, EngineRunEnd, ExecutorError, RunId};
+use quorate_model::effect::{StartInstance, StopInstance};
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::observation::{ExecutorFact, SlotReport, Unavailable};
+use quorate_model::units::{BootMs, Millis};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::ports::{CgroupPlacement, EngineRunEnd, ExecutorError, RunId};
+/// Raised whenever the messages below or their meaning change. Node and guard come from one binary, but a running guard
+/// outlives an upgrade.
+pub const PROTOCOL_VERSION: u16 = 10;
 
-/// Counts changes of the messages below and of their meaning. Node and guard come from one binary, but a guard outlives updates.
-pub const PROTOCOL_VERSION: u16 = 9;
-
-/// In place of a kill margin: everything runs on when the lease ends.
+/// A special kill margin which means that instances keep running when the lease expires.
 pub const DEADLINES_LIFTED: Millis = Millis(u64::MAX);
 
 /// The longest frame; an inventory of thousands of instances stays well below.
 pub const MAX_FRAME: usize = 16 << 20;
 
-/// Opens every hello of a node, whatever its version.
+/// The prefix of a node's hello, in every version.
 const HELLO: &[u8; 8] = b"QUOGUARD";
 
-/// Opens every hello of a twin.
+/// The prefix of a twin's hello.
 const TWIN_HELLO: &[u8; 8] = b"QUOGTWIN";
 
-/// Opens the answer to a node of another version.
+/// The prefix of the reply to a node with another protocol version.
 const OTHER_VERSION_HELLO: &[u8; 8] = b"QUOGOTHR";
 
-/// Who says hello.
+/// The sender of a hello.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GuardCaller {
     /// The node of that name.
@@ -45,7 +45,7 @@ pub enum GuardCaller {
 /// A node's request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NumberedRequest {
-    /// Comes back with the answer.
+    /// Echoed in the reply.
     pub number: u64,
     /// What is asked.
     pub request: GuardRequest,
@@ -54,7 +54,7 @@ pub struct NumberedRequest {
 /// What a node can ask of its guard.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum GuardRequest {
-    /// Does the guard answer?
+    /// Check that the guard answers.
     Ping,
     Start(StartInstance),
     /// Hold the deadline of an instance that an engine is about to start.
@@ -77,11 +77,11 @@ pub enum GuardRequest {
     Stop(StopInstance),
     /// The lease was renewed.
     Renew {
-        /// Rises with each renewal; older ones are dropped.
+        /// Increases with each renewal. The guard ignores older renewals.
         number: u64,
-        /// When the lease ends.
+        /// When the lease expires.
         valid_until: BootMs,
-        /// How long a kill may take; [`DEADLINES_LIFTED`] where nothing is to be ended when the lease ends.
+        /// How long a kill may take, or [`DEADLINES_LIFTED`] if instances keep running when the lease expires.
         kill_margin: Millis,
     },
     /// Remove a slot's record and output, and put aside what it stored.
@@ -92,9 +92,10 @@ pub enum GuardRequest {
     Runs,
     /// Report what the host can do.
     Facts,
-    /// Leave these slots out of reports until they are used again, each only if this is still its highest token.
-    Hide(Vec<(SlotId, quorate_core::ids::Token)>),
-    /// Report all of them again.
+    /// Omit these slots from reports until they are used again. A slot is hidden only if it is idle and the given token
+    /// is still its highest.
+    Hide(Vec<(SlotId, quorate_model::ids::Token)>),
+    /// Include all hidden slots in reports again.
     Reveal,
 }
 
@@ -114,61 +115,65 @@ pub enum GuardMessage {
     },
     /// Something started, ended or failed.
     Changed,
-    /// Whether the twin holds the deadlines too, whenever that changes.
+    /// Whether the twin also holds the deadlines. Sent on every change.
     Holders(DeadlineHolders),
 }
 
 /// Whether the guard's twin holds the deadlines too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadlineHolders {
-    /// The twin's process; 0 while there is none.
+    /// The twin's process id; 0 while there is no twin.
     pub twin_pid: u32,
-    /// Why guard and twin do not both hold every deadline, while they do not.
+    /// The reason why the node is not armed; `None` while guard and twin both hold every deadline.
     pub unarmed: Option<Unavailable>,
+    /// How long after a deadline the watchdog may take to reset the host; zero without a watchdog.
+    pub watchdog_delay: Millis,
 }
 
-/// What a guard tells its twin.
+/// A request from the guard to its twin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TwinRequest {
     /// The stored records changed: read the lease and these slots again, and confirm it.
     Reload {
-        /// Comes back with the answer.
+        /// Echoed in the reply.
         number: u64,
         /// Slots whose record changed.
         slots: Vec<SlotId>,
     },
-    /// Nothing is left to hold, or this guard needs no twin any more: end.
+    /// Exit: the guard does not accept this twin.
     End,
 }
 
-/// A twin's answer: it holds everything that was stored when it was asked.
+/// A twin's confirmation that it holds every deadline that was stored when the request was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinReply {
     /// The number of the request.
     pub number: u64,
-    /// Instances that the twin could not be sure to kill, and why.
+    /// Instances that the twin cannot guarantee to kill, with the reason.
     pub unkillable: Vec<(SlotId, String)>,
-    /// Why the host's watchdog does not hold the deadlines too, if it is to.
+    /// Why the configured watchdog does not hold the deadlines, if it does not.
     pub watchdog_problem: Option<String>,
+    /// How long after a deadline the watchdog may take to reset the host; zero without a watchdog.
+    pub watchdog_delay: Millis,
 }
 
 /// How the guard introduces itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// Its process.
+    /// The guard's process id.
     pub pid: u32,
-    /// The highest renewal it holds: the next one has to be higher.
+    /// The highest renewal number that the guard holds. The next renewal must be higher.
     pub renewal: u64,
-    /// When the lease ends that it holds; 0 if it holds none.
+    /// When the guard's lease expires; 0 if it holds none.
     pub valid_until: BootMs,
-    /// Does everything run on then?
+    /// True if instances keep running when that lease expires.
     pub deadlines_lifted: bool,
 }
 
 /// The guard's answer to a request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum GuardReply {
-    /// Done, or well under way.
+    /// The request is done or in progress.
     Done,
     /// Not done.
     Refused(ExecutorError),
@@ -182,7 +187,8 @@ pub enum GuardReply {
     Facts(ExecutorFact),
 }
 
-/// The first frame of a node's session. Its form never changes, so that both ends can tell that their versions differ.
+/// Encodes the first frame of a node's session. The format never changes, so that both ends can detect a version
+/// mismatch.
 pub fn encode_hello(node: &NodeId) -> Vec<u8> {
     encode_greeting(HELLO, PROTOCOL_VERSION, node.as_str())
 }
@@ -192,7 +198,7 @@ pub fn encode_twin_hello(version: u16) -> Vec<u8> {
     encode_greeting(TWIN_HELLO, version, "")
 }
 
-/// What a guard of this version answers a node of another. Its form never changes either.
+/// Encodes the guard's reply to a node with another protocol version. This format never changes either.
 pub fn encode_other_version(version: u16) -> Vec<u8> {
     encode_greeting(OTHER_VERSION_HELLO, version, "")
 }
@@ -204,18 +210,18 @@ fn encode_greeting(opening: &[u8; 8], version: u16, name: &str) -> Vec<u8> {
     frame_body(&body)
 }
 
-/// Is this the first frame of a twin, of whichever version?
+/// True if this is the hello of a twin of any version.
 pub fn is_twin_hello(body: &[u8]) -> bool {
     body.starts_with(TWIN_HELLO)
 }
 
-/// The guard's version, if this answer says that it is another.
+/// Returns the guard's version if this reply reports a version mismatch.
 pub fn parse_other_version(body: &[u8]) -> Option<u16> {
     let (version, _) = body.strip_prefix(OTHER_VERSION_HELLO)?.split_first_chunk::<2>()?;
     Some(u16::from_le_bytes(*version))
 }
 
-/// Reads the first frame's body, as a guard of this version.
+/// Parses the body of a hello. `own` is the guard's protocol version.
 pub fn parse_hello(body: &[u8], own: u16) -> anyhow::Result<GuardCaller> {
     let twin = is_twin_hello(body);
     let rest = body.strip_prefix(if twin { TWIN_HELLO } else { HELLO });

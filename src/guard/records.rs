@@ -1,5 +1,5 @@
-//! What the guard writes down: highest tokens and exit reasons on disk; runs and the lease where a reboot forgets them.
-//! Decides nothing. An error names the record that cannot be read.
+//! The guard's persistent records. Highest tokens and exit reasons are synced to disk and survive a reboot. Runs and
+//! the lease are valid for one boot only. Makes no decisions. An error names the record that cannot be read.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -8,38 +8,38 @@ use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use quorate_core::effect::{Isolation, StartInstance};
-use quorate_core::guard::kill_deadline;
-use quorate_core::ids::{BootId, InstanceId, NodeId, OperationId, SlotId, Token};
-use quorate_core::observation::{ExitKind, ExitReason};
-use quorate_core::units::{BootMs, Millis, WallMs};
+use quorate_host::file_modes::{OWNER_ONLY, open_private};
+use quorate_host::layout::{parse_slot_dir_name, slot_dir_name};
+use quorate_host::ports::CgroupPlacement;
+use quorate_model::effect::{Isolation, StartInstance};
+use quorate_model::guard::kill_deadline;
+use quorate_model::ids::{BootId, InstanceId, NodeId, OperationId, SlotId, Token};
+use quorate_model::observation::{ExitKind, ExitReason};
+use quorate_model::units::{BootMs, Millis, WallMs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::file_modes::{OWNER_ONLY, open_private};
-use crate::guard::protocol::DEADLINES_LIFTED;
-use crate::layout::{parse_slot_dir_name, slot_dir_name};
-use crate::ports::CgroupPlacement;
+use crate::protocol::DEADLINES_LIFTED;
 
-/// Marks a file of this guard and the version of its form.
+/// Identifies a guard record and the version of its format.
 const MAGIC: &[u8; 4] = b"QGR2";
 
 /// The lease's file in the folder of each boot.
 const LEASE_FILE: &str = "lease";
 
-/// Three words and their sum.
+/// Three 64-bit words and their checksum.
 const LEASE_BYTES: usize = 32;
 
-/// A lease that reads torn so often is damaged.
+/// A lease whose checksum fails this many times in a row is damaged, not just being written.
 const LEASE_READ_ATTEMPTS: usize = 16;
 
-/// What outlives a boot, per slot.
+/// The record of a slot that survives a reboot.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SlotHistory {
     /// The highest token accepted.
     pub highest: Token,
-    /// Was the highest token a stop's? Then nothing starts under it.
+    /// True if the highest token came from a stop. No start is accepted under such a token.
     pub stopped: bool,
     /// The state copy last moved into place.
     pub state_from: Option<OperationId>,
@@ -58,7 +58,7 @@ pub struct EndedRunRecord {
     /// The boot it ran in.
     pub boot: BootId,
     pub restart: u32,
-    /// When it was started, for people.
+    /// The wall-clock start time, for display only.
     pub started_at: WallMs,
     /// When it ended.
     pub ended_at: BootMs,
@@ -68,25 +68,25 @@ pub struct EndedRunRecord {
     pub previous_exit: Option<ExitReason>,
 }
 
-/// What the next guard needs to take over a run. A reboot forgets it.
+/// What the next guard needs to adopt a run. Valid only in the boot that wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunRecord {
     /// The request that started it.
     pub start: StartInstance,
-    /// The node that asked for it.
+    /// The node that requested the start.
     pub node: NodeId,
-    /// How an engine places it in control groups; the default for what the guard starts itself.
+    /// How an engine places the run in control groups. Native processes use the default.
     pub placement: CgroupPlacement,
     pub boot: BootId,
     /// Its main process; none before it is known.
     pub pid: Option<u32>,
-    /// That process's start time: a process id alone may be another's by now.
+    /// The main process's start time, which guards against reuse of the process id.
     pub start_time: u64,
-    /// When it was started, for people.
+    /// The wall-clock start time, for display only.
     pub started_at: WallMs,
     /// When it was started on the boot clock, for its age.
     pub started_on_boot_clock: BootMs,
-    /// Kills for memory seen in its group before it started.
+    /// The group's count of OOM kills before the run started.
     pub memory_kills: u64,
     /// How often its group had reached its memory limit before it started.
     pub memory_hits: u64,
@@ -99,7 +99,7 @@ pub struct RunRecord {
 pub struct RunEnding {
     /// The exit kind that will be reported.
     pub kind: ExitKind,
-    /// When everything left of it is killed.
+    /// When all remaining processes are killed.
     pub kill_at: BootMs,
 }
 
@@ -115,17 +115,18 @@ pub struct HeldLease {
 }
 
 impl HeldLease {
-    /// When an instance is to be dead at the latest; never, if it may stay.
+    /// Returns when an instance must be killed, or `None` if it may keep running.
     pub fn kill_deadline(&self, isolation: Isolation) -> Option<BootMs> {
         if self.are_deadlines_lifted() { None } else { kill_deadline(self.valid_until, isolation) }
     }
 
-    /// Does everything run on when it ends?
+    /// True if instances keep running when the lease expires.
     pub fn are_deadlines_lifted(&self) -> bool {
         self.kill_margin == DEADLINES_LIFTED
     }
 
-    /// If a kill is not done by then, only a reset of the host can still be in time.
+    /// Returns when to reset the host if a kill is still not complete. The other half of the margin is left for the
+    /// reset.
     pub fn host_reset_at(&self, deadline: BootMs) -> BootMs {
         deadline + Millis(self.kill_margin.0 / 2)
     }
@@ -138,13 +139,14 @@ pub struct SlotStore {
 }
 
 impl SlotStore {
-    /// Opens, or makes, the folder.
+    /// Opens the folder, creating it if needed.
     pub fn open(folder: PathBuf) -> anyhow::Result<Self> {
         make_private_folder(&folder)?;
         Ok(Self { folder })
     }
 
-    /// Every record. One that cannot be read is an error: a highest token must never be forgotten.
+    /// Loads every record. An unreadable record is an error, because forgetting a highest token would let a stale start
+    /// through.
     pub fn load_all(&self) -> anyhow::Result<BTreeMap<SlotId, SlotHistory>> {
         let mut all = BTreeMap::new();
         for (name, path) in list_files(&self.folder)? {
@@ -155,7 +157,7 @@ impl SlotStore {
         Ok(all)
     }
 
-    /// Writes one record so that it is there after a power cut.
+    /// Writes one record durably, so that it survives a power cut.
     pub fn save(&self, slot: &SlotId, record: &SlotHistory) -> anyhow::Result<()> {
         let path = self.folder.join(slot_dir_name(slot));
         write_record(&path, record, true)?;
@@ -177,8 +179,8 @@ pub struct RunStore {
 }
 
 impl RunStore {
-    /// Opens the folder of this boot below `folder`, and removes those of earlier boots. Others keep files there too
-    /// that are to end with the boot.
+    /// Opens this boot's folder below `folder`, and removes the folders of earlier boots. Entries without a lease file
+    /// belong to other components and are left alone.
     pub fn open(folder: &Path, boot: &BootId) -> anyhow::Result<Self> {
         make_private_folder(folder)?;
         for (name, path) in list_files(folder)? {
@@ -195,32 +197,30 @@ impl RunStore {
         Ok(Self { folder, boot: boot.clone(), lease })
     }
 
-    /// The folder of this boot as the guard made it, if it is still there.
+    /// Opens this boot's folder if the guard created it and it still exists.
     pub fn open_existing(folder: &Path, boot: &BootId) -> Option<Self> {
         let folder = folder.join(&boot.0);
         let lease = OpenOptions::new().read(true).write(true).open(folder.join(LEASE_FILE)).ok()?;
         Some(Self { folder, boot: boot.clone(), lease })
     }
 
-    /// Every run this boot knows of. An unreadable record is left out with its slot named: its group
-    /// then has no owner and is killed.
-    pub fn load_all(&self) -> anyhow::Result<(Vec<RunRecord>, Vec<String>)> {
+    /// Returns all runs of this boot, and the slot and error of each unreadable record. A guard that is starting treats
+    /// the group of an unreadable record as an orphan and kills it.
+    pub fn load_all(&self) -> anyhow::Result<(Vec<RunRecord>, BTreeMap<SlotId, String>)> {
         let mut all = Vec::new();
-        let mut broken = Vec::new();
+        let mut broken = BTreeMap::new();
         for (name, path) in list_files(&self.folder)? {
-            if parse_slot_dir_name(&name).is_none() {
-                continue;
-            }
+            let Some(slot) = parse_slot_dir_name(&name) else { continue };
             match read_record::<RunRecord>(&path) {
                 Ok(record) if record.boot == self.boot => all.push(record),
                 Ok(_) => {}
-                Err(error) => broken.push(format!("{error:#}")),
+                Err(error) => drop(broken.insert(slot, format!("{error:#}"))),
             }
         }
         Ok((all, broken))
     }
 
-    /// Writes one run; it has to survive this process, not the host.
+    /// Writes one run. No sync is needed: the record must survive a crash of this process, but not of the host.
     pub fn save(&self, run: &RunRecord) -> anyhow::Result<()> {
         write_record(&self.folder.join(slot_dir_name(&run.start.id.slot)), run, false)
     }
@@ -233,7 +233,7 @@ impl RunStore {
     /// One run, if there is any; an unreadable record is an error.
     pub fn read_run(&self, slot: &SlotId) -> anyhow::Result<Option<RunRecord>> {
         let path = self.folder.join(slot_dir_name(slot));
-        if !path.exists() {
+        if !path.try_exists().with_context(|| format!("cannot read {}", path.display()))? {
             return Ok(None);
         }
         read_record::<RunRecord>(&path).map(|record| Some(record).filter(|record| record.boot == self.boot))
@@ -251,10 +251,10 @@ impl RunStore {
         self.lease.write_all_at(&bytes, 0)
     }
 
-    /// The stored lease; a damaged one counts as ended.
+    /// Loads the stored lease. A damaged lease counts as expired.
     pub fn load_lease(&self) -> Option<HeldLease> {
         let mut bytes = [0_u8; LEASE_BYTES];
-        // The guard may be writing it at this moment: a torn lease is read again.
+        // The guard may be writing the lease right now, so a torn read is retried.
         for _ in 0..LEASE_READ_ATTEMPTS {
             if self.lease.read_exact_at(&mut bytes, 0).is_err() {
                 return None;
@@ -262,7 +262,8 @@ impl RunStore {
             let (words, _) = bytes.as_chunks::<8>();
             if words[3] == xxh3_64(&bytes[..24]).to_le_bytes() {
                 let [number, valid_until, kill_margin] = [0, 1, 2].map(|at| u64::from_le_bytes(words[at]));
-                let (valid_until, kill_margin) = (BootMs(valid_until), Millis(kill_margin));
+                let valid_until = BootMs(valid_until);
+                let kill_margin = Millis(kill_margin);
                 return Some(HeldLease { renewal: number, valid_until, kill_margin });
             }
             std::thread::yield_now();
@@ -270,14 +271,14 @@ impl RunStore {
         Some(HeldLease::default())
     }
 
-    /// Removes everything of this boot, when nothing runs and the guard ends.
+    /// Removes all records of this boot. Called when nothing runs and the guard exits.
     pub fn remove_all(&self) {
         let _ = fs::remove_dir_all(&self.folder);
         let _ = self.folder.parent().map(fs::remove_dir);
     }
 }
 
-/// Makes a folder that only its owner enters.
+/// Creates a folder that only its owner can access.
 pub fn make_private_folder(folder: &Path) -> anyhow::Result<()> {
     fs::DirBuilder::new()
         .recursive(true)
@@ -296,10 +297,10 @@ fn list_files(folder: &Path) -> anyhow::Result<Vec<(String, PathBuf)>> {
 
 fn write_record<T: Serialize>(path: &Path, record: &T, durable: bool) -> anyhow::Result<()> {
     let body = postcard::to_stdvec(record).context("cannot encode a record")?;
-    let beside = path.with_file_name(format!(".{}.new", path.file_name().unwrap_or_default().display()));
+    let temporary = path.with_file_name(format!(".{}.new", path.file_name().unwrap_or_default().display()));
     let failed = || format!("cannot write {}", path.display());
     let mut options = OpenOptions::new();
-    let file = open_private(&beside, options.write(true).create(true).truncate(true));
+    let file = open_private(&temporary, options.write(true).create(true).truncate(true));
     let mut file = file.with_context(failed)?;
     file.write_all(MAGIC).with_context(failed)?;
     file.write_all(&xxh3_64(&body).to_le_bytes()).with_context(failed)?;
@@ -307,7 +308,7 @@ fn write_record<T: Serialize>(path: &Path, record: &T, durable: bool) -> anyhow:
     if durable {
         file.sync_all().with_context(failed)?;
     }
-    fs::rename(&beside, path).with_context(failed)
+    fs::rename(&temporary, path).with_context(failed)
 }
 
 fn read_record<T: DeserializeOwned>(path: &Path) -> anyhow::Result<T> {

@@ -4,8 +4,8 @@
 
 use std::fs;
 
-use quorate_core::ids::{BootId, SlotId};
-use quorate_core::observation::ExitKind;
+use quorate_model::ids::{BootId, SlotId};
+use quorate_model::observation::ExitKind;
 
 use super::records::{RunStore, SlotStore};
 

@@ -1,21 +1,20 @@
-//! Removes the folders of forgotten slots: they are renamed at once, so that a slot can begin anew, and a thread
-//! deletes them, since that may take long. Decides nothing.
+//! Removes the folders of forgotten slots. A folder is renamed at once, so that the slot can start again, and a thread
+//! then deletes it, which may be slow. Makes no decisions.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Sender, channel};
-use std::thread;
+use std::{io, thread};
 
 use anyhow::Context;
+use quorate_host::beneath::OpenFolder;
+use quorate_host::system::boot_now;
 
-use crate::beneath::OpenFolder;
-use crate::guard::guard_log::GuardLog;
-use crate::host::boot_now;
+use crate::guard_log::GuardLog;
 
 /// The prefix of folders that are to be deleted. No slot has such a name.
 const REMOVED_PREFIX: &str = ".removed.";
 
-/// The thread that deletes them, as the guard uses it.
+/// The guard's handle to the deleting thread.
 pub struct FolderRemover {
     queue: Sender<PathBuf>,
     log: GuardLog,
@@ -23,24 +22,25 @@ pub struct FolderRemover {
 }
 
 impl FolderRemover {
-    /// Starts the thread. It begins with what an earlier guard left to delete in these folders.
-    pub fn spawn(journal: GuardLog, folders: Vec<PathBuf>) -> anyhow::Result<Self> {
-        let (due, todo) = channel::<PathBuf>();
-        let own = journal.clone();
+    /// Starts the thread, which first deletes whatever an earlier guard left undeleted in these folders.
+    pub fn spawn(log: GuardLog, folders: Vec<PathBuf>) -> anyhow::Result<Self> {
+        let (queue, queued) = channel::<PathBuf>();
+        let thread_log = log.clone();
         let work = move || {
-            let left = folders.iter().flat_map(|folder| find_leftovers(folder));
-            for path in left.chain(todo) {
+            let leftovers = folders.iter().flat_map(|folder| find_leftovers(folder));
+            for path in leftovers.chain(queued) {
                 if let Err(error) = remove_folder(&path) {
-                    own.write_line(&format!("cannot remove {}: {error}", path.display()));
+                    thread_log.write_line(&format!("cannot remove {}: {error}", path.display()));
                 }
             }
         };
         let thread = thread::Builder::new().name("guard-remove".to_owned()).stack_size(256 * 1024);
         thread.spawn(work).context("cannot start a thread")?;
-        Ok(Self { queue: due, log: journal, count: 0 })
+        Ok(Self { queue, log, count: 0 })
     }
 
-    /// Takes a folder out of the way. An instance may still write to it, whatever that has made of it.
+    /// Renames a folder and queues it for deletion. Its contents are untrusted, and an instance may still be writing to
+    /// it.
     pub fn remove(&mut self, path: &Path) {
         self.count += 1;
         let aside = path.with_file_name(format!("{REMOVED_PREFIX}{}.{}", boot_now().0, self.count));

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::ids::SlotId;
-use quorate_core::observation::{
+use quorate_host::system::wall_now;
+use quorate_model::ids::SlotId;
+use quorate_model::observation::{
     ExecutorFact, Health, InstancePhase, InstanceReport, InstanceUsage, SlotReport,
 };
-use quorate_core::spec::{ExecutorKind, Workload};
-use quorate_core::units::{BootMs, Millis};
+use quorate_model::spec::{ExecutorKind, Workload};
+use quorate_model::units::{BootMs, Millis};
 
-use crate::guard::supervisor::{SlotAction, SupervisedSlot, Supervisor};
-use crate::host::wall_now;
+use crate::supervisor::{SlotAction, SupervisedSlot, Supervisor};
 
 impl Supervisor {
-    /// Every slot. Only tokens that are on disk are reported.
+    /// Reports every slot. Only tokens that are on disk are reported, because the cluster takes a reported token as a
+    /// promise that lower ones will be refused, even after a crash.
     pub fn list_slots(&mut self, now: BootMs) -> BTreeMap<SlotId, SlotReport> {
-        let Self { slots, cgroups, boot, twin: second, .. } = self;
+        let Self { slots, cgroups, boot, twin: twin_monitor, .. } = self;
         slots
             .iter_mut()
             .filter(|(_, slot)| slot.was_accepted())
@@ -42,10 +43,12 @@ impl Supervisor {
                         unenforced: match &record.start.spec.workload {
                             Workload::Process(_) => cgroups.unenforced_limits(&limits),
                             Workload::Unit(_) => cgroups.unenforced_unit_limits(&limits),
-                            // Their engines know.
+                            // The engine reports these itself.
                             Workload::Container(_) | Workload::Machine(_) => Vec::new(),
                         },
-                        armed: run.group.is_some() && run.has_started() && second.is_slot_armed(id, now),
+                        armed: run.group.is_some()
+                            && run.has_started()
+                            && twin_monitor.is_slot_armed(id, now),
                         last_exit,
                         usage: run.measure_usage(now),
                     })
@@ -91,10 +94,11 @@ fn report_starting(slot: &SupervisedSlot) -> Option<InstanceReport> {
     })
 }
 
-/// A run of an earlier boot is not this host's any more: its claim ends by the new boot.
+/// Reports the slot's last run if it ended in this boot. The claim of a run from an earlier boot is ended by the
+/// evidence of the reboot instead.
 fn report_ended(
     slot: &SupervisedSlot,
-    boot: &quorate_core::ids::BootId,
+    boot: &quorate_model::ids::BootId,
     now: BootMs,
 ) -> Option<InstanceReport> {
     let ended = slot.history.ended.as_ref().filter(|ended| ended.boot == *boot)?;

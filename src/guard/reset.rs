@@ -1,30 +1,30 @@
-//! The last resort, only where the operator asked for it: a host on which a kill is not done in time is reset at once,
-//! without warning to anything on it.
+//! The last resort, used only if the operator enabled it: when a kill does not complete in time, the host is reset at
+//! once, without a clean shutdown.
 
 use std::io;
 use std::path::Path;
 
-use quorate_core::ids::SlotId;
+use quorate_model::ids::SlotId;
 
-use crate::guard::guard_log::GuardLog;
+use crate::guard_log::GuardLog;
 
-/// The kernel's interface for it.
+/// The kernel interface that resets the host.
 const SYSRQ_TRIGGER: &str = "/proc/sysrq-trigger";
 
-/// Resets the host, because of this slot. Returns only where that is not possible.
-pub fn reset_host(journal: &GuardLog, because: &SlotId) {
-    journal.write_line(&format!("{because}: cannot be killed in time; the host is reset"));
+/// Resets the host because the given slot cannot be killed. Returns only if the reset fails.
+pub fn reset_host(log: &GuardLog, because: &SlotId) {
+    log.write_line(&format!("{because}: cannot be killed in time; the host is reset"));
     if let Err(error) = write_trigger(Path::new(SYSRQ_TRIGGER)) {
-        journal.write_line(&format!("the host cannot be reset: {SYSRQ_TRIGGER}: {error}"));
+        log.write_line(&format!("the host cannot be reset: {SYSRQ_TRIGGER}: {error}"));
     }
 }
 
 fn write_trigger(trigger: &Path) -> io::Result<()> {
-    // An immediate boot: no sync, no unmount, nothing that a hung task could hold up.
+    // Reboot immediately, without sync or unmount, which a hung task could block.
     std::fs::write(trigger, "b")
 }
 
-/// Could this process reset the host?
+/// True if this process has permission to reset the host.
 pub fn is_possible() -> bool {
     std::fs::OpenOptions::new().write(true).open(SYSRQ_TRIGGER).is_ok()
 }

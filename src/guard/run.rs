@@ -1,52 +1,52 @@
-//! One running instance: its processes, how it is ended, what it left behind. Does not know tokens or leases.
+//! One running instance: its processes, how it is stopped, and its exit reason. Does not know about tokens or leases.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use quorate_core::effect::StartInstance;
-use quorate_core::ids::InstanceId;
-use quorate_core::observation::{ExitKind, ExitReason, InstanceUsage};
-use quorate_core::spec::{ExecutorKind, UnitSource, UnitWorkload, Workload};
-use quorate_core::units::{BootMs, CpuMillis, MemoryMib, Millis};
+use quorate_host::ports::{EngineRunEnd, EngineRunExit};
+use quorate_host::signal;
+use quorate_host::system::{MIN_CPU_INTERVAL, ProcessStat, is_process_alive, process_ids, resident_kib};
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::InstanceId;
+use quorate_model::observation::{ExitKind, ExitReason, InstanceUsage};
+use quorate_model::spec::{ExecutorKind, UnitSource, UnitWorkload, Workload};
+use quorate_model::units::{BootMs, CpuMillis, MemoryMib, Millis};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use super::launch::PreparedLaunch;
 use super::records::{RunEnding, RunRecord};
-use super::signal;
-use crate::guard::instance_cgroup::{InstanceCgroup, UsageReading, cpu_between};
-use crate::guard::supervisor::ReplyTo;
-use crate::host::{MIN_CPU_INTERVAL, ProcessStat, is_process_alive, process_ids, resident_kib};
-use crate::ports::{EngineRunEnd, EngineRunExit};
+use crate::instance_cgroup::{InstanceCgroup, UsageReading, cpu_between};
+use crate::supervisor::ReplyTo;
 
 /// How a main process ended, as the kernel reported it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RawExit {
     Code(i32),
     Signal(i32),
-    /// The guard was not its parent, so nobody was told.
+    /// The guard was not the parent, so the exit status is unknown.
     Unknown,
 }
 
-/// How far a start has come.
+/// The progress of a start.
 #[derive(Debug)]
 pub enum StartStage {
     /// Waits until the twin has confirmed the deadline too.
     AwaitingTwin {
-        /// The number of the request that the twin has to answer; 0 if there is no twin to ask.
+        /// The number of the request that the twin must confirm; 0 if there is no twin.
         twin_request: u64,
         /// What the start needs.
         prepared: Box<PreparedLaunch>,
         /// The request to answer.
         reply_to: ReplyTo,
     },
-    /// A process is being started, which may hang. From here on processes may arrive in its group.
+    /// A process is being started, which may hang. From now on, processes may enter the run's group.
     Launching {
         /// The ticket of the launch.
         ticket: u64,
         /// The request to answer.
         reply_to: ReplyTo,
     },
-    /// An engine was asked to start it, and may hang or be gone: what arrives too late is killed.
+    /// An engine was asked to start the run, and may hang or die. A process that arrives after the deadline is killed.
     HandedToEngine,
     /// The run has begun.
     Started,
@@ -56,55 +56,55 @@ pub enum StartStage {
 pub struct InstanceRun {
     /// The record as the next guard finds it.
     pub record: RunRecord,
-    /// The folder of its slot. Its processes carry the path in their environment: another guard of this host may run an
-    /// instance of the same name.
+    /// The slot's folder. The run's processes carry this path in their environment, which distinguishes them from an
+    /// instance of the same name under another guard on this host.
     pub folder: PathBuf,
-    /// Its control group, where there are any.
+    /// The run's control group, if the host has control groups.
     pub group: Option<InstanceCgroup>,
-    /// How far its start has come.
+    /// The progress of the start.
     pub stage: StartStage,
     /// Set once its main process is gone.
     pub exit: Option<RawExit>,
     /// Readable once the main process is gone.
     pub pidfd: Option<OwnedFd>,
-    /// Is it this guard's child? Then the kernel tells how it ended.
+    /// True if the main process is this guard's child, so that the kernel reports its exit status.
     pub is_child: bool,
-    /// Was the end of the lease acted on?
+    /// True if the guard has already acted on the expiry of the lease.
     pub lease_end_handled: bool,
-    /// Was the main process alive when all was killed?
+    /// True if the main process was still alive when the run was killed.
     pub killed_while_alive: bool,
     /// The start that follows once this run is gone.
     pub next_start: Option<StartInstance>,
-    /// What its engine reported of its end.
+    /// The engine's report of how the run ended.
     pub engine_end: Option<EngineRunEnd>,
-    /// Did something of it go on when its main process ended by itself?
+    /// True if other processes were still running after the main process exited by itself.
     pub went_on: bool,
-    /// Since when its main process is gone without an exit report from its engine.
+    /// When the guard began to wait for the engine's exit report.
     pub awaiting_exit_since: Option<BootMs>,
-    /// Since when everything of it is gone, with output that has not reached its log.
+    /// When the guard began to wait for the last output to reach the log.
     pub awaiting_output_since: Option<BootMs>,
-    /// The last reading, and use since the one before it.
+    /// The last reading. `usage` is computed from this reading and the one before it.
     last_reading: Option<UsageReading>,
     usage: InstanceUsage,
 }
 
 impl InstanceRun {
-    /// A run with its record. `own` says that its main process is this guard's child.
+    /// Creates a run from its record. `own` is true if this guard starts the run, and false if it adopts the run.
     pub fn new(record: RunRecord, folder: PathBuf, group: Option<InstanceCgroup>, own: bool) -> Self {
-        let watch = record.pid.and_then(open_pidfd);
-        let driven = record.start.spec.workload.executor_kind() != ExecutorKind::Process;
+        let pidfd = record.pid.and_then(open_pidfd);
+        let has_engine = record.start.spec.workload.executor_kind() != ExecutorKind::Process;
         Self {
-            stage: if driven && record.pid.is_none() {
+            stage: if has_engine && record.pid.is_none() {
                 StartStage::HandedToEngine
             } else {
                 StartStage::Started
             },
-            is_child: own && !driven,
+            is_child: own && !has_engine,
             record,
             folder,
             group,
             exit: None,
-            pidfd: watch,
+            pidfd,
             lease_end_handled: false,
             killed_while_alive: false,
             went_on: false,
@@ -117,12 +117,12 @@ impl InstanceRun {
         }
     }
 
-    /// Did an engine start it? Then the engine reports its end.
+    /// True if an engine starts this run and reports its end.
     pub fn has_engine(&self) -> bool {
         self.record.start.spec.workload.executor_kind() != ExecutorKind::Process
     }
 
-    /// Has its start ended?
+    /// True if the start has completed.
     pub fn has_started(&self) -> bool {
         matches!(self.stage, StartStage::Started)
     }
@@ -135,19 +135,19 @@ impl InstanceRun {
         self.pidfd = open_pidfd(pid);
     }
 
-    /// Is its main process the one it was started as? A process id alone may be another's by now.
+    /// True if the original main process is alive. The start time is compared too, because process ids are reused.
     pub fn is_main_alive(&self) -> bool {
         self.record.pid.is_some_and(|pid| is_process_alive(pid, self.record.start_time))
     }
 
-    /// Everything of it that still runs.
+    /// Lists the run's live processes.
     pub fn list_processes(&self) -> Vec<u32> {
         let mut all = match &self.group {
             Some(group) => group.list_processes(),
             None if self.has_engine() => Vec::new(),
             None => self.find_ungrouped_processes(),
         };
-        // An engine's may be in a group of the engine's own.
+        // An engine may have put the main process in a group of its own.
         if let Some(main) =
             self.record.pid.filter(|main| self.has_engine() && !all.contains(main) && self.is_main_alive())
         {
@@ -156,7 +156,8 @@ impl InstanceRun {
         all
     }
 
-    /// Without a control group: the processes of its session, and those that still carry its name in their environment.
+    /// Finds the run's processes without a control group: those in its session or process group, and those that have
+    /// its name in their environment.
     fn find_ungrouped_processes(&self) -> Vec<u32> {
         let Some(main) = self.record.pid else { return Vec::new() };
         let belongs = |pid: &u32| {
@@ -171,23 +172,23 @@ impl InstanceRun {
         process_ids().into_iter().filter(belongs).collect()
     }
 
-    /// Asks it to end: sends the signal, and sets the time at which all of it is killed.
+    /// Begins a graceful stop: sends the signal, and sets the time at which all remaining processes are killed.
     pub fn ask_to_end(&mut self, kind: ExitKind, signal: i32, grace: Millis, now: BootMs) {
         self.record.ending = Some(RunEnding { kind, kill_at: now + grace });
         let main = self.record.pid.filter(|_| grace.0 > 0 && self.is_main_alive());
         match (main, &self.record.start.spec.workload) {
             (None, _) => {}
             (Some(main), Workload::Process(_)) => signal::send_to_group(main, signal),
-            // A unit of the host has a way of its own to stop, which its engine takes.
+            // An existing host unit has its own stop procedure, which the engine runs.
             (Some(_), Workload::Unit(UnitWorkload { source: UnitSource::Existing(_), .. })) => {}
             // The main process of a container or unit ends the rest, or the engine does.
             (Some(main), Workload::Container(_) | Workload::Unit(_)) => signal::send(main, signal),
-            // A signal would switch the virtual machine off; its engine asks the guest.
+            // A signal would power the virtual machine off. The engine asks the guest to shut down instead.
             (Some(_), Workload::Machine(_)) => {}
         }
     }
 
-    /// Kills all of it. Repeated until nothing is left.
+    /// Kills all processes of the run. Callers repeat this until none is left.
     pub fn kill(&mut self) {
         self.killed_while_alive |= self.exit.is_none();
         match &self.group {
@@ -202,7 +203,7 @@ impl InstanceRun {
         }
     }
 
-    /// Its main process is gone; only its engine can say how it ended.
+    /// Sets the exit status from the engine's report, the only source for a process that is not the guard's child.
     pub fn set_exit_from_engine(&mut self) {
         self.exit = Some(match &self.engine_end {
             Some(EngineRunEnd::Exited(EngineRunExit { code: _, signal: Some(signal), .. })) => {
@@ -249,7 +250,7 @@ impl InstanceRun {
         ExitReason { kind, code, signal: if went_on { Some(libc::SIGKILL) } else { signal } }
     }
 
-    /// Did its engine see the kernel kill it over its memory limit, or did its group while nobody here killed it?
+    /// True if the engine reported an OOM kill, or reported SIGKILL after the group had reached its memory limit.
     fn was_out_of_memory(&self) -> bool {
         let hit = || self.group.as_ref().is_some_and(|group| group.memory_hits() > self.record.memory_hits);
         match &self.engine_end {
@@ -258,7 +259,7 @@ impl InstanceRun {
         }
     }
 
-    /// What it uses; processor time is measured anew at most twice a second.
+    /// Returns the run's resource usage, measured at most twice a second.
     pub fn measure_usage(&mut self, now: BootMs) -> InstanceUsage {
         if self.last_reading.is_some_and(|reading| now.duration_since(reading.at) < MIN_CPU_INTERVAL) {
             return self.usage;
@@ -290,14 +291,14 @@ fn open_pidfd(pid: u32) -> Option<OwnedFd> {
     pidfd_open(pid, PidfdFlags::NONBLOCK).ok()
 }
 
-/// Has a process an argument that begins so? A process id alone may be another's by now.
-pub(super) fn has_argument_prefix(pid: u32, beginning: &str) -> bool {
+/// True if the process has an argument with this prefix. Used to identify a process, because process ids are reused.
+pub(super) fn has_argument_prefix(pid: u32, prefix: &str) -> bool {
     let arguments = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let mut parts = arguments.split(|byte| matches!(byte, 0 | b',' | b'='));
-    parts.any(|part| part.starts_with(beginning.as_bytes()))
+    parts.any(|part| part.starts_with(prefix.as_bytes()))
 }
 
-/// Does a process have the name of this instance in its environment, and the folder of its slot?
+/// True if the process has this instance's name and its slot's folder in its environment.
 pub(super) fn carries_name(pid: u32, id: &InstanceId, folder: &Path) -> bool {
     let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     let has = |variable: String| environment.split(|byte| *byte == 0).any(|one| one == variable.as_bytes());

@@ -7,13 +7,18 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
 
 use anyhow::{Context, bail};
-use quorate_core::units::{BootMs, Millis};
+use quorate_host::file_modes::open_private;
+use quorate_host::instance_logs::LogRetention;
+use quorate_host::layout::DataLayout;
+use quorate_host::system::{ProcessStat, boot_now};
+use quorate_model::units::{BootMs, Millis};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
-use rustix::time::{timerfd_create, timerfd_settime};
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+};
 
 use super::adopt::GuardSettings;
 use super::connection::{GuardConnection, PeerKind};
@@ -23,24 +28,20 @@ use super::protocol::{
 };
 use super::records::make_private_folder;
 use super::{GuardArgs, GuardRole, HELLO_TIMEOUT, output_pipe, reset};
-use crate::file_modes::open_private;
-use crate::guard::guard_log::GuardLog;
-use crate::guard::socket_path::SocketPath;
-use crate::guard::supervisor::{ReplyTo, Supervisor};
-use crate::guard::twin_monitor::TwinAction;
-use crate::host::{ProcessStat, boot_now};
-use crate::instance_logs::LogRetention;
-use crate::layout::DataLayout;
+use crate::guard_log::GuardLog;
+use crate::socket_path::SocketPath;
+use crate::supervisor::{ReplyTo, Supervisor};
+use crate::twin_monitor::TwinAction;
 
 /// Connections beyond this are closed at once.
 const MOST_CONNECTIONS: usize = 16;
 
-/// How long the last kills may take when the guard ends with its hold.
+/// How long the final kills may take after the hold pipe closes.
 const FINAL_KILL_TIMEOUT: Millis = Millis(5_000);
 
-/// Between two looks whether a log writer runs.
+/// The interval between checks that a log writer is running.
 const WRITER_CHECK_INTERVAL: Millis = Millis(500);
-/// So long the twin comes first where both are to be started.
+/// How long the start of the log writer is delayed so that the twin can connect first.
 const TWIN_HEAD_START: Millis = Millis(2_000);
 
 struct GuardServer {
@@ -49,9 +50,9 @@ struct GuardServer {
     /// Held as long as this guard runs.
     lock: File,
     supervisor: Supervisor,
-    /// The newest twin's process: its process id alone may be another's by now.
+    /// A pidfd of the newest twin, which stays valid even if the process id is reused.
     twin_process: Option<OwnedFd>,
-    /// Who holds the deadlines, as the node was last told.
+    /// The deadline holders as last reported to the node.
     announced_holders: Option<DeadlineHolders>,
     listener: UnixListener,
     connections: Vec<GuardConnection>,
@@ -65,43 +66,43 @@ struct GuardServer {
     idle_exit: Millis,
 }
 
-/// Serves until the hold is gone, or until it was idle for long.
+/// Runs the guard until the hold pipe closes or the idle timeout expires.
 pub fn serve(args: &GuardArgs) -> anyhow::Result<()> {
     let layout = DataLayout::new(&args.data_dir);
     make_private_folder(&layout.guard_dir())?;
     let lock = take_lock(&layout, GUARD_LOCK)?;
     detach_from_node();
     let hold = args.hold.map(take_hold_pipe).transpose()?;
-    let journal = GuardLog::open(layout.guard_dir().join("guard.log"));
-    let logs = LogRetention {
+    let log = GuardLog::open(layout.guard_dir().join("guard.log"));
+    let log_retention = LogRetention {
         max_bytes: args.log_size.saturating_mul(1_024),
         kept_files: args.log_keep.clamp(1, 1_000),
     };
-    let wanted = GuardSettings {
+    let settings = GuardSettings {
         track: args.track,
-        log_retention: logs,
+        log_retention,
         reset_host: args.reset_host,
         without_twin: args.alone,
     };
-    let keeper = Supervisor::open(layout.clone(), wanted, journal.clone())?;
+    let supervisor = Supervisor::open(layout.clone(), settings, log.clone())?;
     if args.reset_host && !reset::is_possible() {
-        journal.write_line(
+        log.write_line(
             "the host could not be reset from here: guard.reset needs root and the kernel's sysrq",
         );
     }
     let path = args.socket.clone().unwrap_or_else(|| layout.guard_socket());
     let listener = bind_socket(&path)?;
     super::announce_ready()?;
-    journal.write_line(&format!(
+    log.write_line(&format!(
         "guard {} listens, {}",
         std::process::id(),
-        keeper.cgroups.list_capabilities().join(" ")
+        supervisor.cgroups.list_capabilities().join(" ")
     ));
     let mut server = GuardServer {
         args: args.clone(),
         layout,
         lock,
-        supervisor: keeper,
+        supervisor,
         twin_process: None,
         announced_holders: None,
         listener,
@@ -111,7 +112,7 @@ pub fn serve(args: &GuardArgs) -> anyhow::Result<()> {
         writer_waits_until: None,
         hold_pipe: hold,
         timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?,
-        log: journal,
+        log,
         idle_since: None,
         idle_exit: Millis(args.idle_exit),
     };
@@ -122,11 +123,11 @@ pub fn serve(args: &GuardArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The locks of the one guard of a data directory and of its one twin.
+/// The lock files that allow only one guard and one twin per data directory.
 pub const GUARD_LOCK: &str = "lock";
 pub const TWIN_LOCK: &str = "twin.lock";
 
-/// Takes a lock for as long as the file is kept.
+/// Takes an exclusive lock, which is held until the returned file is dropped.
 pub fn take_lock(layout: &DataLayout, name: &str) -> anyhow::Result<File> {
     let path = layout.guard_dir().join(name);
     let file = open_private(&path, OpenOptions::new().create(true).truncate(false).read(true).write(true))?;
@@ -136,20 +137,21 @@ pub fn take_lock(layout: &DataLayout, name: &str) -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// Own session, own name, parent of all orphans below; last to go when memory is short.
+/// Gives the guard its own session and name, makes it the reaper of orphaned descendants, and protects it from the OOM
+/// killer.
 fn detach_from_node() {
-    // Fails only for a session's leader, which it is to become anyway.
+    // Fails only if this process is already a session leader, which is the goal.
     let _ = rustix::process::setsid();
-    // The node's thread that started the guard may have a raised priority; services get none.
-    crate::host::reset_priority();
-    crate::host::restore_descriptor_limit();
+    // The node thread that started the guard may have a raised priority, which services must not inherit.
+    quorate_host::system::reset_priority();
+    quorate_host::system::restore_descriptor_limit();
     let _ = rustix::process::set_child_subreaper(Pid::from_raw(1));
     let _ = rustix::thread::set_name(c"quorate-guard");
     let _ = fs::write("/proc/self/oom_score_adj", "-900");
     let _ = std::env::set_current_dir("/");
 }
 
-/// The inherited pipe whose end ends this process; its children do not inherit it.
+/// Takes the hold pipe, an inherited pipe whose closing ends this process. Children do not inherit the descriptor.
 #[expect(unsafe_code, reason = "an inherited descriptor is known by its number only")]
 pub fn take_hold_pipe(fd: i32) -> anyhow::Result<BorrowedFd<'static>> {
     // SAFETY: the descriptor is checked right below and nothing here ever closes it.
@@ -159,9 +161,9 @@ pub fn take_hold_pipe(fd: i32) -> anyhow::Result<BorrowedFd<'static>> {
     Ok(pipe)
 }
 
-/// Sets a clock that counts suspend, as the deadlines do; never, if there is nothing to come.
+/// Sets the timer to fire at `due`, or disarms it for `None`. Like the deadlines, the timer counts time in suspend.
 pub fn set_timer(timer: &OwnedFd, due: Option<BootMs>) -> anyhow::Result<()> {
-    // 0 would switch it off.
+    // A value of 0 disarms the timer, so a real time must be at least 1.
     let due = due.map_or(0, |due| due.0.max(1));
     let due = Timespec { tv_sec: (due / 1_000) as i64, tv_nsec: (due % 1_000 * 1_000_000) as _ };
     let never = Timespec { tv_sec: 0, tv_nsec: 0 };
@@ -171,7 +173,7 @@ pub fn set_timer(timer: &OwnedFd, due: Option<BootMs>) -> anyhow::Result<()> {
 }
 
 fn bind_socket(path: &std::path::Path) -> anyhow::Result<UnixListener> {
-    // The lock is held, so a socket that lies there is a dead guard's.
+    // This process holds the lock, so any existing socket was left by a dead guard.
     let _ = fs::remove_file(path);
     let address = SocketPath::new(path)?;
     let listener = UnixListener::bind(address.as_path())
@@ -213,10 +215,10 @@ impl GuardServer {
         }
     }
 
-    /// Has nothing run, and no node connected, for long?
+    /// True if no instance has run and no node has been connected for the idle timeout.
     fn is_idle_too_long(&mut self, now: BootMs) -> bool {
-        let served = |one: &GuardConnection| one.peer != PeerKind::Twin;
-        let needed = self.supervisor.list_runs().next().is_some() || self.connections.iter().any(served);
+        let is_client = |one: &GuardConnection| one.peer != PeerKind::Twin;
+        let needed = self.supervisor.list_runs().next().is_some() || self.connections.iter().any(is_client);
         if needed {
             self.idle_since = None;
             return false;
@@ -225,13 +227,13 @@ impl GuardServer {
         now.duration_since(since) >= self.idle_exit
     }
 
-    /// Sets the clock to the next thing that is due. It counts suspend, as the deadlines do.
+    /// Sets the timer to the next time at which something is due.
     fn set_wakeup(&self, now: BootMs) -> anyhow::Result<()> {
-        let strangers = self.connections.iter().filter_map(|connection| match connection.peer {
+        let hello_deadlines = self.connections.iter().filter_map(|connection| match connection.peer {
             PeerKind::Unauthenticated { hello_deadline: until } => Some(until),
             PeerKind::Node(_) | PeerKind::Twin | PeerKind::Closing => None,
         });
-        let due = strangers
+        let due = hello_deadlines
             .chain(self.supervisor.next_tick())
             .chain(self.idle_since.map(|since| since + self.idle_exit))
             .chain(self.writer_waits_until.filter(|until| now < *until))
@@ -240,7 +242,7 @@ impl GuardServer {
         set_timer(&self.timer, due)
     }
 
-    /// Waits for any event, then reads connections. True once the hold is gone.
+    /// Waits for any event, then reads from the connections. Returns true if the hold pipe has closed.
     fn wait_and_read(&mut self) -> anyhow::Result<bool> {
         let mut fds = vec![
             PollFd::new(&self.listener, PollFlags::IN),
@@ -252,15 +254,15 @@ impl GuardServer {
         fds.extend(self.hold_pipe.iter().map(|hold| PollFd::from_borrowed_fd(*hold, PollFlags::empty())));
         let watched = self.supervisor.list_runs().filter(|run| run.exit.is_none());
         fds.extend(
-            watched.filter_map(|run| run.pidfd.as_ref()).map(|watch| PollFd::new(watch, PollFlags::IN)),
+            watched.filter_map(|run| run.pidfd.as_ref()).map(|pidfd| PollFd::new(pidfd, PollFlags::IN)),
         );
         match poll(&mut fds, None) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error).context("cannot wait for anything"),
         }
-        let let_go = self.hold_pipe.is_some()
+        let hold_closed = self.hold_pipe.is_some()
             && fds[hold_at].revents().intersects(PollFlags::HUP | PollFlags::ERR | PollFlags::NVAL);
-        let knocked = !fds[0].revents().is_empty();
+        let has_new_connections = !fds[0].revents().is_empty();
         let ready: Vec<u64> = self
             .connections
             .iter()
@@ -269,7 +271,7 @@ impl GuardServer {
             .map(|(connection, _)| connection.id)
             .collect();
         drop(fds);
-        if knocked {
+        if has_new_connections {
             self.accept_connections();
         }
         let now = boot_now();
@@ -279,7 +281,7 @@ impl GuardServer {
         self.drop_connections(
             |one| matches!(one.peer, PeerKind::Unauthenticated { hello_deadline: until } if until <= now),
         );
-        Ok(let_go)
+        Ok(hold_closed)
     }
 
     fn accept_connections(&mut self) {
@@ -312,11 +314,11 @@ impl GuardServer {
         }
     }
 
-    fn drop_connections(&mut self, which: impl Fn(&GuardConnection) -> bool) {
-        let twin = |one: &GuardConnection| one.peer == PeerKind::Twin;
-        let before = self.connections.iter().any(twin);
-        self.connections.retain(|one| !which(one));
-        if before && !self.connections.iter().any(twin) {
+    fn drop_connections(&mut self, should_drop: impl Fn(&GuardConnection) -> bool) {
+        let is_twin = |one: &GuardConnection| one.peer == PeerKind::Twin;
+        let had_twin = self.connections.iter().any(is_twin);
+        self.connections.retain(|one| !should_drop(one));
+        if had_twin && !self.connections.iter().any(is_twin) {
             self.supervisor.twin.note_disconnected(boot_now());
         }
     }
@@ -330,15 +332,16 @@ impl GuardServer {
                 Ok(())
             }
             PeerKind::Node(node) => {
-                let question: NumberedRequest = decode_body(frame)?;
-                let to = ReplyTo { connection: connection.id, request_number: question.number };
+                let numbered: NumberedRequest = decode_body(frame)?;
+                let to = ReplyTo { connection: connection.id, request_number: numbered.number };
                 let node = node.clone();
-                self.supervisor.process_request(&node, to, question.request);
+                self.supervisor.process_request(&node, to, numbered.request);
                 Ok(())
             }
             PeerKind::Unauthenticated { .. } => {
                 let version = self.args.protocol;
-                let reply = match parse_hello(frame, version).and_then(|guest| self.admit_caller(at, guest)) {
+                let reply = match parse_hello(frame, version).and_then(|caller| self.admit_caller(at, caller))
+                {
                     Ok(GuardCaller::Twin) => return Ok(()),
                     Err(_) | Ok(GuardCaller::OtherVersion) if is_twin_hello(frame) => {
                         self.connections[at].peer = PeerKind::Closing;
@@ -370,24 +373,24 @@ impl GuardServer {
         }
     }
 
-    /// Admits one node and one twin at a time. One whose process is gone does not count.
-    fn admit_caller(&mut self, at: usize, guest: GuardCaller) -> anyhow::Result<GuardCaller> {
+    /// Admits one node and one twin at a time. A connection whose process has died is replaced.
+    fn admit_caller(&mut self, at: usize, caller: GuardCaller) -> anyhow::Result<GuardCaller> {
         let pid = self.connections[at].pid;
-        let same = |peer: &PeerKind| match &guest {
+        let has_same_role = |peer: &PeerKind| match &caller {
             GuardCaller::Node(_) => matches!(peer, PeerKind::Node(_)),
             GuardCaller::Twin => *peer == PeerKind::Twin,
             GuardCaller::OtherVersion => false,
         };
-        if let Some(other) = self.connections.iter_mut().find(|one| same(&one.peer)) {
+        if let Some(other) = self.connections.iter_mut().find(|one| has_same_role(&one.peer)) {
             if ProcessStat::read(other.pid).is_some_and(|stat| !stat.is_dead()) {
                 bail!("process {} has the session; one data directory has one node", other.pid);
             }
             other.peer = PeerKind::Closing;
         }
-        self.connections[at].peer = match &guest {
+        self.connections[at].peer = match &caller {
             GuardCaller::Node(node) => {
                 self.log.write_line(&format!("node {node} is here, pid {pid}"));
-                // The node is told who holds the deadlines before anything else.
+                // Makes the next update report the deadline holders to the new node.
                 self.announced_holders = None;
                 PeerKind::Node(node.clone())
             }
@@ -397,20 +400,20 @@ impl GuardServer {
                 self.supervisor.note_twin_connected(pid, boot_now());
                 PeerKind::Twin
             }
-            GuardCaller::OtherVersion => return Ok(guest),
+            GuardCaller::OtherVersion => return Ok(caller),
         };
-        Ok(guest)
+        Ok(caller)
     }
 
     /// Starts the twin, replaces one that does not answer, and sends it what the supervisor queued.
     fn supervise_twin(&mut self, now: BootMs) {
-        // While the guard is idle no node needs it armed, and there is nothing to end.
+        // An idle guard has no node to be armed for and no deadline to hold.
         self.supervisor.twin.needed = self.idle_since.is_none();
         match self.supervisor.twin.take_due_action(now) {
-            // A twin that lost its guard connects by itself.
+            // If the lock is taken, a twin is already running and will connect by itself.
             Some(TwinAction::Start) if take_lock(&self.layout, TWIN_LOCK).is_ok() => {
                 match super::spawn_beside(&self.args, self.hold_pipe, GuardRole::Twin) {
-                    // Noted before it connects: a guard that ends soon must not leave it behind.
+                    // Remember the twin before it connects, so that a guard that exits early can still kill it.
                     Ok(pid) => self.twin_process = open_process(pid),
                     Err(error) => self.log.write_line(&format!("the twin cannot be started: {error:#}")),
                 }
@@ -429,12 +432,13 @@ impl GuardServer {
         }
     }
 
-    /// Starts the log writer where native processes run and none is there: nobody else empties their pipes.
+    /// Starts the log writer if native processes are running without one, because nothing else drains their pipes.
     fn supervise_log_writer(&mut self, now: BootMs) {
         if now < self.next_writer_check || !self.supervisor.list_runs().any(|run| !run.has_engine()) {
             return;
         }
-        // The first start waits for the twin, and output can wait in its pipe: on a slow host the twin comes first.
+        // On a slow host, let the twin start first: an instance's start may wait for the twin, while output can wait in
+        // its pipe.
         let latest = *self.writer_waits_until.get_or_insert(now + TWIN_HEAD_START);
         if now < latest && !self.connections.iter().any(|one| one.peer == PeerKind::Twin) {
             return;
@@ -444,14 +448,14 @@ impl GuardServer {
             return;
         }
         match super::spawn_beside(&self.args, self.hold_pipe, GuardRole::LogWriter) {
-            // Whoever of guard and twin ends last removes their groups, and may end before it.
+            // Guard and twin remove their groups when they exit, and the log writer may outlive both.
             Ok(pid) => self.supervisor.cgroups.move_out(pid),
             Err(error) => self.log.write_line(&format!("the log writer cannot be started: {error:#}")),
         }
     }
 
-    /// Ends the twin, frozen or not, and removes both control groups. Nothing runs any more whose deadline it would
-    /// hold.
+    /// Kills the twin, even a frozen one, and removes the control groups of guard and twin. Called only when the guard
+    /// exits, idle or after killing all instances.
     fn end_twin_and_clean_up(&mut self) {
         if let Some(twin) = &self.twin_process {
             kill_process(twin);
@@ -464,16 +468,17 @@ impl GuardServer {
         }
     }
 
-    /// Does another data directory lie where this guard's was? What lies there now is another guard's.
+    /// True if the data directory was replaced by another one at the same path. The files there then belong to another
+    /// guard.
     fn is_folder_replaced(&self) -> bool {
-        let there = fs::metadata(self.layout.guard_dir().join(GUARD_LOCK));
-        match (there, self.lock.metadata()) {
-            (Ok(there), Ok(own)) => (there.dev(), there.ino()) != (own.dev(), own.ino()),
+        let on_disk = fs::metadata(self.layout.guard_dir().join(GUARD_LOCK));
+        match (on_disk, self.lock.metadata()) {
+            (Ok(on_disk), Ok(own)) => (on_disk.dev(), on_disk.ino()) != (own.dev(), own.ino()),
             _ => false,
         }
     }
 
-    /// Sends the answers that are ready, and tells the node if anything changed.
+    /// Sends the replies that are ready, and notifies the node of changes.
     fn send_updates(&mut self, now: BootMs) {
         let mut broken = Vec::new();
         let holders = self.supervisor.twin.deadline_holders(now);
@@ -491,9 +496,9 @@ impl GuardServer {
             self.announced_holders = Some(holders);
         }
         for (to, answer) in std::mem::take(&mut self.supervisor.replies) {
-            let say = GuardMessage::Reply { number: to.request_number, reply: Box::new(answer) };
+            let reply_message = GuardMessage::Reply { number: to.request_number, reply: Box::new(answer) };
             if let Some(connection) = self.connections.iter_mut().find(|one| one.id == to.connection)
-                && encode_frame(&say).and_then(|frame| connection.send_frame(&frame)).is_err()
+                && encode_frame(&reply_message).and_then(|frame| connection.send_frame(&frame)).is_err()
             {
                 broken.push(to.connection);
             }
@@ -512,7 +517,7 @@ impl GuardServer {
         self.drop_connections(|one| broken.contains(&one.id));
     }
 
-    /// The hold is gone: ends everything it started, then itself.
+    /// Kills all instances and cleans up before the guard exits. Called when the hold pipe closes.
     fn end_everything(&mut self) -> anyhow::Result<()> {
         self.log.write_line("no longer held: everything ends");
         self.connections.retain(|one| one.peer == PeerKind::Twin);

@@ -1,4 +1,4 @@
-//! Reaching a unix socket whose path is longer than the kernel's 108 bytes. Knows nothing of what is said.
+//! Reaches a unix socket whose path exceeds the kernel's limit of 108 bytes.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use anyhow::Context;
 /// Leaves room for the final zero.
 const MAX_SOCKET_PATH: usize = 107;
 
-/// A usable path of a socket, good while this lives.
+/// A socket path that fits the kernel's limit. Valid only while this value exists.
 #[derive(Debug)]
 pub struct SocketPath {
     path: PathBuf,
@@ -16,7 +16,8 @@ pub struct SocketPath {
 }
 
 impl SocketPath {
-    /// Of the socket at `path`, through its opened folder if the path is too long.
+    /// Returns a usable path to the socket at `path`. A path that is too long is reached through a descriptor of its
+    /// folder.
     pub fn new(path: &Path) -> anyhow::Result<Self> {
         if path.as_os_str().len() <= MAX_SOCKET_PATH {
             return Ok(Self { path: path.to_path_buf(), _folder: None });

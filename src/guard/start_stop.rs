@@ -1,32 +1,41 @@
-//! Carries out what the supervisor allowed: first the disk, then the deadline with the guard and its twin, then the
-//! process. The token is checked already.
-//! A start is still refused if the lease has ended, its control group has processes, or the twin does not confirm.
+//! Carries out the starts and stops whose tokens the supervisor has accepted.
+//!
+//! A start takes these steps in order, so that no crash leaves a process without a deadline:
+//! - The token is written to disk, so that a restarted guard still refuses lower tokens.
+//! - The control group is created. If it already contains processes, they are killed and the start is refused.
+//! - The run record is stored, so that the twin and the next guard know the deadline.
+//! - The twin confirms that it has read the record. If the twin stays silent or disconnects, the start is refused. If
+//!   no twin is connected, this step is skipped; the node is then not armed.
+//! - The lease is checked again, because the steps above may have outlasted it.
+//! - The process is launched, or the engine is allowed to start the run.
+//!
+//! A stop is acknowledged only after its token is on disk, so that a delayed start cannot undo it.
 
-use quorate_core::effect::{StartInstance, StopInstance};
-use quorate_core::ids::SlotId;
-use quorate_core::spec::ExecutorKind;
-use quorate_core::units::BootMs;
+use quorate_host::ports::{CgroupPlacement, ExecutorError};
+use quorate_host::system::{boot_now, wall_now};
+use quorate_model::effect::{StartInstance, StopInstance};
+use quorate_model::ids::SlotId;
+use quorate_model::spec::ExecutorKind;
+use quorate_model::units::BootMs;
 
-use crate::guard::background_io::{ActionPreparation, DiskJob, JobResult, ProcessLaunch};
-use crate::guard::instance_cgroup::InstanceCgroup;
-use crate::guard::launch::PreparedLaunch;
-use crate::guard::protocol::GuardReply;
-use crate::guard::records::{EndedRunRecord, RunRecord};
-use crate::guard::run::{InstanceRun, StartStage};
-use crate::guard::supervisor::{ReplyTo, SlotAction, Supervisor};
-use crate::host::{boot_now, wall_now};
-use crate::ports::{CgroupPlacement, ExecutorError};
+use crate::background_io::{ActionPreparation, DiskJob, JobResult, ProcessLaunch};
+use crate::instance_cgroup::InstanceCgroup;
+use crate::launch::PreparedLaunch;
+use crate::protocol::GuardReply;
+use crate::records::{EndedRunRecord, RunRecord};
+use crate::run::{InstanceRun, StartStage};
+use crate::supervisor::{ReplyTo, SlotAction, Supervisor};
 
-/// Launches under way at once; further ones wait.
+/// The most launches in progress at once. Further launches wait.
 const MOST_LAUNCHES: usize = 64;
 
 impl Supervisor {
-    /// Has the disk thread do what an action needs first: write the slot's record, make a start's folders.
+    /// Queues the disk work that must precede an action: writing the slot's record, and creating a start's folders.
     pub(super) fn prepare_action(&mut self, id: &SlotId, to: ReplyTo, action: SlotAction, write: bool) {
         let Some(slot) = self.slots.get_mut(id) else { return };
         self.next_ticket += 1;
         let folders = match &action {
-            // The last state copy accepted, not this start's alone: an earlier start may have failed before
+            // Use the last accepted state copy, even if this start names none: an earlier start may have failed before
             // its copy was moved into place.
             SlotAction::Start(start) | SlotAction::Admit(start, _) => {
                 Some((start.clone(), slot.history.state_from))
@@ -39,17 +48,18 @@ impl Supervisor {
         self.background_io.queue_job(DiskJob::Prepare(Box::new(preparation)));
     }
 
-    /// Goes on with the actions whose disk work or launch is done.
+    /// Continues the actions whose disk work or launch has finished.
     pub fn continue_actions(&mut self) {
         for (ticket, outcome) in self.background_io.take_results() {
             if let JobResult::Launched(launched) = outcome {
                 self.finish_launch(ticket, launched);
                 continue;
             }
-            let waits = |action: &Option<(u64, ReplyTo, SlotAction)>| {
+            let has_ticket = |action: &Option<(u64, ReplyTo, SlotAction)>| {
                 action.as_ref().is_some_and(|(one, ..)| *one == ticket)
             };
-            let Some((id, slot)) = self.slots.iter_mut().find(|(_, slot)| waits(&slot.pending_action)) else {
+            let Some((id, slot)) = self.slots.iter_mut().find(|(_, slot)| has_ticket(&slot.pending_action))
+            else {
                 continue;
             };
             let id = id.clone();
@@ -86,7 +96,8 @@ impl Supervisor {
         self.replies.push((to, answer.map_or_else(GuardReply::Refused, |()| GuardReply::Done)));
     }
 
-    /// A stop that could not be written down is not acknowledged, but the instance is ended all the same.
+    /// Stops the run. If the stop's token could not be saved, the run is still stopped, but the stop is not
+    /// acknowledged.
     fn continue_stop(
         &mut self,
         id: &SlotId,
@@ -121,15 +132,15 @@ impl Supervisor {
             }
             JobResult::Done(Some(prepared)) => {
                 let Some(slot) = self.slots.get(id) else { return Ok(()) };
-                // The disk may have taken longer than the lease lasted.
+                // The lease may have expired during the disk work.
                 self.check_start_lease(slot, &start, boot_now())?;
                 self.hold_deadline(id, to, start, placement, prepared)
             }
         }
     }
 
-    /// Holds the deadline before anything starts: makes the control group for everything of the instance and writes it
-    /// down with the deadline, for the guard and its twin.
+    /// Establishes the deadline before anything starts: creates the instance's control group, and stores the run record
+    /// for the guard and its twin.
     fn hold_deadline(
         &mut self,
         id: &SlotId,
@@ -172,7 +183,8 @@ impl Supervisor {
         }
     }
 
-    /// Writes down what the next guard, and the twin, need to know of a run that is about to begin.
+    /// Applies the group's limits, and stores what the twin and the next guard need to know about a run that is about
+    /// to start.
     fn write_run_record(
         &self,
         start: &StartInstance,
@@ -185,7 +197,7 @@ impl Supervisor {
             Some(group) if start.spec.workload.executor_kind() == ExecutorKind::Process => {
                 group.set_limits(&limits)?;
             }
-            // Done once more when it has begun: whoever makes the run may make the group anew.
+            // Repeated after the start, because the engine may recreate the group.
             Some(group) => drop(group.track_memory_hits(limits.memory)),
             None => {}
         }
@@ -210,7 +222,9 @@ impl Supervisor {
     pub(super) fn try_launch(&mut self, id: &SlotId, now: BootMs) {
         let Some(run) = self.slots.get(id).and_then(|slot| slot.run.as_ref()) else { return };
         let StartStage::AwaitingTwin { twin_request: number, reply_to: to, .. } = &run.stage else { return };
-        let (number, to, start) = (*number, *to, run.record.start.clone());
+        let number = *number;
+        let to = *to;
+        let start = run.record.start.clone();
         let refusal = if run.record.ending.is_some() {
             Some(ExecutorError::Failed(format!("{id}: called off before it ran")))
         } else if self.twin.will_not_confirm(number, now) {
@@ -241,7 +255,8 @@ impl Supervisor {
             }
             StartStage::AwaitingTwin { prepared, reply_to: to, .. } => {
                 run.stage = StartStage::Launching { ticket, reply_to: to };
-                let (node, group) = (run.record.node.clone(), run.group.clone());
+                let node = run.record.node.clone();
+                let group = run.group.clone();
                 self.launch_count += 1;
                 let launch = ProcessLaunch { ticket, node, start, group, prepared, previous_exit };
                 if let Err(error) = self.background_io.start_launch(launch) {
@@ -265,7 +280,7 @@ impl Supervisor {
         match launched {
             Ok(pid) => {
                 run.set_main_process(pid);
-                // The run was told to end while it was being launched: it has no more time.
+                // The run was ordered to stop during its launch, so it gets no grace period.
                 if let Some(ending) = &mut run.record.ending {
                     ending.kill_at = ending.kill_at.min(boot_now());
                 }

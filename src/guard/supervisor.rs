@@ -1,33 +1,37 @@
-//! The state that the guard answers for: every slot's highest token and run, and the lease. Requests are checked here;
-//! `lifecycle` advances runs, `adopt` takes them over, `report` describes them. Does not know sockets.
+//! The guard's state: every slot's highest token and run, and the lease. Requests are checked here; `lifecycle`
+//! advances runs, `adopt` takes them over, and `report` describes them. Does not know about sockets.
+//!
+//! Requests may be delayed or repeated, so a stale start must not revive an instance that has moved elsewhere. Starts
+//! and stops below the slot's highest token are refused, and so is a start under the token of a stop. A slot has at
+//! most one run. Its actions are handled one at a time, so that none overtakes another that is waiting for the disk.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_core::effect::{StartInstance, StopInstance};
-use quorate_core::guard::{
+use quorate_host::instance_logs::LogRetention;
+use quorate_host::layout::DataLayout;
+use quorate_host::ports::{CgroupPlacement, ExecutorError};
+use quorate_host::system::boot_now;
+use quorate_model::effect::{StartInstance, StopInstance};
+use quorate_model::guard::{
     Admission, EndedRun, GuardRules, GuardedRun, GuardedSlot, StartRefusal, admit_start, check_lease,
 };
-use quorate_core::ids::{BootId, NodeId, SlotId, Token};
-use quorate_core::observation::ExitKind;
-use quorate_core::units::{BootMs, Millis};
+use quorate_model::ids::{BootId, NodeId, SlotId, Token};
+use quorate_model::observation::ExitKind;
+use quorate_model::units::{BootMs, Millis};
 
-use crate::guard::background_io::{BackgroundIo, DiskJob};
-use crate::guard::cgroup_trees::CgroupTrees;
-use crate::guard::guard_log::GuardLog;
-use crate::guard::instance_cgroup::InstanceCgroup;
-use crate::guard::protocol::{GuardReply, GuardRequest};
-use crate::guard::records::{HeldLease, RunEnding, RunStore, SlotHistory};
-use crate::guard::run::InstanceRun;
-use crate::guard::twin_monitor::TwinMonitor;
-use crate::host::boot_now;
-use crate::instance_logs::LogRetention;
-use crate::layout::DataLayout;
-use crate::ports::{CgroupPlacement, ExecutorError};
+use crate::background_io::{BackgroundIo, DiskJob};
+use crate::cgroup_trees::CgroupTrees;
+use crate::guard_log::GuardLog;
+use crate::instance_cgroup::InstanceCgroup;
+use crate::protocol::{GuardReply, GuardRequest};
+use crate::records::{HeldLease, RunEnding, RunStore, SlotHistory};
+use crate::run::InstanceRun;
+use crate::twin_monitor::TwinMonitor;
 
 /// Slots beyond this are refused.
 const MOST_SLOTS: usize = 20_000;
 
-/// Actions on one slot that wait for the disk; further ones are refused.
+/// The most actions that may wait for the disk on one slot. Further actions are refused.
 const MOST_QUEUED: usize = 16;
 
 /// The request that an answer belongs to.
@@ -52,7 +56,7 @@ pub enum SlotAction {
 
 #[derive(Debug, Default)]
 pub struct SupervisedSlot {
-    /// The record as last given to the disk.
+    /// The record as last queued for writing. It may not be on disk yet.
     pub history: SlotHistory,
     /// The highest token known to be on disk: only this one is reported.
     pub saved_token: Token,
@@ -60,12 +64,12 @@ pub struct SupervisedSlot {
     pub run: Option<InstanceRun>,
     /// The action that waits for the disk, under this ticket.
     pub pending_action: Option<(u64, ReplyTo, SlotAction)>,
-    /// Actions that wait for that one.
+    /// Actions queued behind `pending_action`.
     pub(super) queued_actions: VecDeque<(ReplyTo, SlotAction)>,
 }
 
 impl SupervisedSlot {
-    /// Was any request for the slot ever accepted? A refused start leaves no trace.
+    /// True if any request for this slot was ever accepted. A slot with only refused starts is not reported.
     pub(super) fn was_accepted(&self) -> bool {
         self.saved_token > Token::default()
             || self.run.is_some()
@@ -73,7 +77,7 @@ impl SupervisedSlot {
             || self.history.ended.is_some()
     }
 
-    /// The slot as core's rules take it.
+    /// Converts the slot to the form that the shared admission rules take.
     fn to_guarded_slot(&self, boot: &BootId) -> GuardedSlot {
         let run = self.run.as_ref().map(|run| {
             let unhealthy = |ending: &RunEnding| ending.kind == ExitKind::Unhealthy;
@@ -104,30 +108,30 @@ pub struct Supervisor {
     pub(super) log_retention: LogRetention,
     pub(super) lease: Option<HeldLease>,
     pub(super) slots: BTreeMap<SlotId, SupervisedSlot>,
-    /// Idle slots that are not reported. Any request about one brings it back first, so its token still counts.
+    /// Idle slots that are not reported. Any request for such a slot restores it first, so its token still applies.
     pub(super) hidden_slots: BTreeMap<SlotId, SlotHistory>,
-    /// Slots that had a start since the last upkeep. Their output is rotated too: a short run is over by then.
+    /// Slots started since the last upkeep. Their logs are rotated too, because a short run may already have ended.
     pub(super) started_slots: std::collections::BTreeSet<SlotId>,
     /// Groups without a record; killed until empty.
     pub(super) orphan_groups: Vec<InstanceCgroup>,
     /// Answers that are ready.
     pub replies: Vec<(ReplyTo, GuardReply)>,
-    /// Did anything happen that the node wants to know at once?
+    /// True if something changed that the node must be notified of at once.
     pub changed: bool,
     /// What the guard knows of its twin.
     pub twin: TwinMonitor,
-    /// Reset the host when a kill takes too long?
+    /// True if the host is reset when a kill takes too long.
     pub(super) reset_host: bool,
-    /// Launches under way.
+    /// The number of launches in progress.
     pub(super) launch_count: usize,
-    /// Is a node there that could tell how an engine's run ended?
+    /// True if a node is connected. Only a node can report how an engine's run ended.
     pub node_connected: bool,
     pub(super) next_ticket: u64,
     pub(super) next_upkeep: BootMs,
 }
 
 impl Supervisor {
-    /// Checks a request and carries it out. The answer comes into `replies`, now or after the disk work.
+    /// Checks a request and carries it out. The reply is added to `replies`, either now or after the disk work.
     pub fn process_request(&mut self, node: &NodeId, to: ReplyTo, request: GuardRequest) {
         self.node = Some(node.clone());
         let answer = match request {
@@ -206,7 +210,7 @@ impl Supervisor {
         }
     }
 
-    /// The twin has connected: it is told of everything that runs.
+    /// Registers a newly connected twin and asks it to load every current run.
     pub fn note_twin_connected(&mut self, pid: u32, now: BootMs) {
         let slots = self.list_runs().map(|run| run.record.start.id.slot.clone()).collect();
         self.twin.note_connected(pid, slots, now);
@@ -234,8 +238,8 @@ impl Supervisor {
                 self.twin.request_reload(boot_now());
                 GuardReply::Done
             }
-            // A longer lease that is only in memory would be cut short by the next guard. So it is refused, and the
-            // node knows that it does not hold.
+            // A lease that is only in memory would be cut short by the twin or the next guard. Refuse the renewal, so
+            // that the node does not rely on it.
             Err(error) => {
                 GuardReply::Refused(ExecutorError::Failed(format!("cannot keep the lease: {error}")))
             }
@@ -282,7 +286,7 @@ impl Supervisor {
         }
     }
 
-    /// Starts an instance itself, or with `placement` lets an engine start it.
+    /// Starts a native process or, if `placement` is given, admits a run that an engine will start.
     fn request_start(
         &mut self,
         id: &SlotId,
@@ -326,13 +330,14 @@ impl Supervisor {
         }
     }
 
-    /// An instance that the guard's groups cannot hold is admitted only once nobody relies on its deadline: the guard
-    /// reports that the node is not armed, and the node asks again when the cluster knows.
+    /// Disarms the node before starting an instance that the guard's groups cannot contain, because the cluster must
+    /// not rely on that instance's deadline. The first request is refused and makes the guard report that the node is
+    /// not armed. The node repeats the request once the cluster has recorded that.
     fn disarm_before_start(&mut self, id: &SlotId, why: &str) -> Result<(), ExecutorError> {
         let now = boot_now();
-        let known = self.twin.is_disarmed_for(id);
+        let already_disarmed = self.twin.is_disarmed_for(id);
         self.twin.disarm_for(id, why, now);
-        if !known {
+        if !already_disarmed {
             let text = format!("{id}: waits until the cluster knows that this node is not armed: {why}");
             return Err(ExecutorError::Failed(text));
         }
@@ -347,8 +352,8 @@ impl Supervisor {
         now: BootMs,
     ) -> Result<Admission, ExecutorError> {
         let Some(slot) = self.slots.get(id) else { return Err(ExecutorError::NoLease { slot: id.clone() }) };
-        let known = slot.to_guarded_slot(&self.boot);
-        let admission = admit_start(&known, start, self.lease_valid_until(), now, GuardRules::ALL)
+        let guarded_slot = slot.to_guarded_slot(&self.boot);
+        let admission = admit_start(&guarded_slot, start, self.lease_valid_until(), now, GuardRules::ALL)
             .map_err(|refusal| convert_refusal(refusal, slot, start))?;
         if admission == Admission::Start
             && let Some(operation) = start.state_from
@@ -362,7 +367,7 @@ impl Supervisor {
         Ok(admission)
     }
 
-    /// The lease may have run out since the start was admitted.
+    /// Checks the lease again, because it may have expired since the start was admitted.
     pub(super) fn check_start_lease(
         &self,
         slot: &SupervisedSlot,
@@ -435,7 +440,7 @@ impl Supervisor {
         }
     }
 
-    /// Kills everything at once, for the end of a demonstration.
+    /// Orders all runs to be killed at once. Used when the hold pipe closes, for example at the end of a demo.
     pub fn kill_all(&mut self) {
         let now = boot_now();
         for slot in self.slots.values_mut() {

@@ -1,6 +1,12 @@
-//! The guard's twin: a process of its own, in control groups of its own, that reads the deadlines the guard wrote down
-//! and kills what is past them, asking neither the guard nor anyone else. Looks at the stored deadlines first; starts
-//! no instance, reports to the guard only. Does not know tokens, nodes or services.
+//! The guard's twin: a separate process, in its own control groups, that enforces the same deadlines as the guard.
+//!
+//! If only the guard held the deadlines, one frozen or killed process would let instances outlive the lease. So the
+//! twin reads the lease and the runs from the guard's files, and kills overdue instances without asking the guard or
+//! the node. Each pass of its loop enforces deadlines before anything else. A killed group is left frozen, so that a
+//! start that arrives late cannot run. If the twin cannot guarantee a kill, it reports that to the guard, and the node
+//! is no longer armed.
+//!
+//! The twin starts no instances, and does not know about tokens, nodes or services.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,9 +15,12 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use quorate_core::effect::Isolation;
-use quorate_core::ids::SlotId;
-use quorate_core::units::{BootMs, Millis};
+use quorate_host::layout::{DataLayout, guard_name};
+use quorate_host::signal;
+use quorate_host::system::{boot_id, boot_now, is_process_alive};
+use quorate_model::effect::Isolation;
+use quorate_model::ids::SlotId;
+use quorate_model::units::{BootMs, Millis};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
@@ -21,53 +30,48 @@ use super::connection::{GuardConnection, PeerKind};
 use super::protocol::{TwinReply, TwinRequest, decode_body, encode_frame, encode_twin_hello};
 use super::records::{HeldLease, RunRecord, RunStore, make_private_folder};
 use super::server::{GUARD_LOCK, TWIN_LOCK, set_timer, take_hold_pipe, take_lock};
-use super::signal;
 use super::{GuardArgs, GuardRole, reset};
-use crate::guard::cgroup_trees::CgroupTrees;
-use crate::guard::guard_log::GuardLog;
-use crate::guard::instance_cgroup::InstanceCgroup;
-use crate::guard::socket_path::SocketPath;
-use crate::guard::watchdog::Watchdog;
-use crate::host::{boot_id, boot_now, is_process_alive};
-use crate::layout::{DataLayout, guard_name};
+use crate::cgroup_trees::CgroupTrees;
+use crate::guard_log::GuardLog;
+use crate::instance_cgroup::InstanceCgroup;
+use crate::socket_path::SocketPath;
+use crate::watchdog::Watchdog;
+use crate::watchdog_device::DeviceFile;
 
-/// Between two checks on what is being killed.
+/// The interval between checks on an instance that is being killed.
 const KILL_INTERVAL: Millis = Millis(10);
 
-/// Between two checks of a group that is empty and frozen: a process may still arrive.
+/// The interval between checks of an empty, frozen group, which a late process may still enter.
 const FROZEN_INTERVAL: Millis = Millis(100);
 
-/// Between two attempts to connect while there is no guard: the next guard is to find its twin at once.
+/// The interval between connection attempts. It is short so that a new guard finds its twin at once.
 const CONNECT_INTERVAL: Millis = Millis(50);
 
-/// Between two attempts to start a guard, where no node did.
+/// The interval between attempts to start a guard, if the node has not started one.
 const GUARD_START_INTERVAL: Millis = Millis(1_000);
 
-/// Between two checks that everything can be killed.
+/// The interval between checks that every instance can be killed.
 const CHECK_INTERVAL: Millis = Millis(1_000);
 
-/// How late a renewal may come where leases are as short as the watchdog's shortest time.
-const WATCHDOG_SLACK: Millis = Millis(100);
-
-/// Instances named in one answer.
+/// The most unkillable instances listed in one reply.
 const MOST_NAMED: usize = 16;
 
-/// How long the last kills may take once the hold is gone.
+/// How long the final kills may take after the hold pipe closes.
 const FINAL_KILL_TIMEOUT: Millis = Millis(5_000);
 
 /// One instance whose deadline is held.
 struct HeldDeadline {
     group: InstanceCgroup,
     isolation: Isolation,
-    /// Its main process and that one's start time, once there is one.
+    /// The id and start time of the main process, once known.
     main_process: Option<(u32, u64)>,
-    /// Is its group left frozen, so that nothing that arrives can run?
+    /// True if the twin left the group frozen, so that a late process cannot run.
     frozen: bool,
-    /// Is the guard ending it? Then the group stays frozen whatever the lease says.
+    /// True if the guard is stopping the run. The group then stays frozen even if the lease is renewed.
     ending: bool,
-    /// May its main process be outside of the group?
+    /// True if the main process may be outside the group.
     may_leave_group: bool,
-    /// Why it could not be killed for sure.
+    /// Why a kill cannot be guaranteed, if it cannot.
     unkillable_reason: Option<String>,
 }
 
@@ -79,6 +83,8 @@ struct Twin {
     socket: PathBuf,
     lease: Option<HeldLease>,
     deadlines: BTreeMap<SlotId, HeldDeadline>,
+    /// Slots whose record cannot be read, with the error. A deadline that was read earlier is still held.
+    unreadable: BTreeMap<SlotId, String>,
     guard_connection: Option<GuardConnection>,
     next_connect: BootMs,
     next_guard_start: BootMs,
@@ -86,9 +92,7 @@ struct Twin {
     idle_exit: Millis,
     last_check: Option<BootMs>,
     reset_host: bool,
-    watchdog: Option<Watchdog>,
-    /// When the lease last changed.
-    renewed_at: BootMs,
+    watchdog: Option<Watchdog<DeviceFile>>,
     timer: OwnedFd,
     hold_pipe: Option<BorrowedFd<'static>>,
 }
@@ -97,10 +101,10 @@ struct Twin {
 pub fn run_twin(args: &GuardArgs) -> anyhow::Result<()> {
     let layout = DataLayout::new(&args.data_dir);
     make_private_folder(&layout.guard_dir())?;
-    let _only = take_lock(&layout, TWIN_LOCK)?;
+    let _lock = take_lock(&layout, TWIN_LOCK)?;
     let _ = rustix::process::setsid();
-    // It wakes for moments only, and then it matters.
-    crate::host::raise_priority();
+    // The twin runs only briefly, but must not be delayed when a deadline is due.
+    quorate_host::system::raise_priority();
     let _ = rustix::thread::set_name(c"quorate-twin");
     let _ = fs::write("/proc/self/oom_score_adj", "-900");
     let _ = std::env::set_current_dir("/");
@@ -110,7 +114,7 @@ pub fn run_twin(args: &GuardArgs) -> anyhow::Result<()> {
     cgroups.enter_group(OWN_CGROUPS[1]);
     let folder = runs_folder(&layout, &guard_name(layout.root()));
     let Some(runs) = RunStore::open_existing(&folder, &boot) else {
-        // The guard that wanted it has ended meanwhile.
+        // The guard that started this twin has already exited.
         cgroups.remove_groups(&OWN_CGROUPS);
         let _ = fs::remove_dir(folder);
         return Ok(());
@@ -123,6 +127,7 @@ pub fn run_twin(args: &GuardArgs) -> anyhow::Result<()> {
         socket: args.socket.clone().unwrap_or_else(|| layout.guard_socket()),
         lease: None,
         deadlines: BTreeMap::new(),
+        unreadable: BTreeMap::new(),
         guard_connection: None,
         next_connect: BootMs(0),
         next_guard_start: BootMs(0),
@@ -130,20 +135,24 @@ pub fn run_twin(args: &GuardArgs) -> anyhow::Result<()> {
         idle_exit: Millis(args.idle_exit),
         last_check: None,
         reset_host: args.reset_host,
-        watchdog: args.watchdog.clone().map(Watchdog::new),
-        renewed_at: BootMs(0),
+        watchdog: args.watchdog.clone().map(|path| Watchdog::new(DeviceFile::new(path))),
         timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?,
         hold_pipe: hold,
     };
-    let ended = twin.reload_all().and_then(|()| twin.run());
-    // What a guard that is gone has left behind; one that runs cleans up itself.
+    let result = twin.reload_all().and_then(|()| twin.run());
+    // After an orderly exit, another process holds the deadlines or there are none. After an error or a panic, the
+    // device has to keep running.
+    if let (Ok(()), Some(watchdog)) = (&result, &mut twin.watchdog) {
+        watchdog.release();
+    }
+    // Remove the records of a dead guard. A running guard cleans up after itself.
     if twin.deadlines.is_empty()
-        && let Ok(_no_guard) = take_lock(&layout, GUARD_LOCK)
+        && let Ok(_guard_lock) = take_lock(&layout, GUARD_LOCK)
     {
         twin.runs.remove_all();
     }
     twin.cgroups.remove_groups(&OWN_CGROUPS);
-    ended
+    result
 }
 
 impl Twin {
@@ -156,8 +165,8 @@ impl Twin {
                 return Ok(());
             }
             self.start_missing_guard(now);
-            let set_again = self.set_watchdog(now);
-            set_timer(&self.timer, self.next_wakeup(now).into_iter().chain(set_again).min())?;
+            let watchdog_due = self.set_watchdog(now);
+            set_timer(&self.timer, self.next_wakeup(now).into_iter().chain(watchdog_due).min())?;
             if self.wait_for_event()? {
                 self.end_everything();
                 return Ok(());
@@ -168,15 +177,14 @@ impl Twin {
         }
     }
 
-    /// Reads everything that is stored.
+    /// Reloads the lease and all run records.
     fn reload_all(&mut self) -> anyhow::Result<()> {
-        // What cannot be read is held as it was.
+        // If the folder cannot be listed, the current deadlines are kept. So is the deadline of an unreadable record.
         let (records, broken) = self.runs.load_all()?;
         self.lease = self.runs.load_lease();
-        self.deadlines.clear();
-        for error in broken {
-            self.log.write_line(&error);
-        }
+        self.deadlines.retain(|slot, _| broken.contains_key(slot));
+        broken.values().for_each(|error| self.log.write_line(error));
+        self.unreadable = broken;
         for record in records {
             self.hold_run(record);
         }
@@ -187,15 +195,16 @@ impl Twin {
         let slot = record.start.id.slot.clone();
         let Some(group) = self.cgroups.locate_group(&slot, record.placement.uses_slice) else { return };
         let main = record.pid.map(|pid| (pid, record.start_time));
-        let (ending, beyond) = (record.ending.is_some(), record.placement.no_cgroup_reason.is_some());
-        let barred = self.deadlines.get(&slot).is_some_and(|held| held.frozen);
+        let ending = record.ending.is_some();
+        let may_leave_group = record.placement.no_cgroup_reason.is_some();
+        let frozen = self.deadlines.get(&slot).is_some_and(|held| held.frozen);
         let mut held = HeldDeadline {
             group,
             isolation: record.start.isolation,
             main_process: main,
-            frozen: barred,
+            frozen,
             ending,
-            may_leave_group: beyond,
+            may_leave_group,
             unkillable_reason: None,
         };
         held.recheck_killable();
@@ -204,24 +213,31 @@ impl Twin {
 
     /// Reads a slot's record again after it changed.
     fn reload_run(&mut self, slot: &SlotId) {
+        let known_error = self.unreadable.remove(slot);
         match self.runs.read_run(slot) {
             Ok(Some(record)) => self.hold_run(record),
             Ok(None) => drop(self.deadlines.remove(slot)),
-            Err(error) => self.log.write_line(&format!("{error:#}")),
+            Err(error) => {
+                let error = format!("{error:#}");
+                if known_error.as_ref() != Some(&error) {
+                    self.log.write_line(&error);
+                }
+                self.unreadable.insert(slot.clone(), error);
+            }
         }
     }
 
-    /// Reads the stored lease; an older renewal than the one held changes nothing.
+    /// Reloads the stored lease, unless it is an older renewal than the one already held.
     fn reload_lease(&mut self) {
         let stored = self.runs.load_lease();
         let older = |held: HeldLease| stored.is_some_and(|stored| stored.renewal < held.renewal);
-        if !self.lease.is_some_and(older) && self.lease != stored {
-            (self.lease, self.renewed_at) = (stored, boot_now());
+        if !self.lease.is_some_and(older) {
+            self.lease = stored;
         }
     }
 
-    /// Has the watchdog reset the host if neither this process nor the guard ends in time what has to end. Gives when to
-    /// do so again.
+    /// Sets the watchdog to reset the host if neither twin nor guard kills an overdue instance in time. Returns when to
+    /// call this again.
     fn set_watchdog(&mut self, now: BootMs) -> Option<BootMs> {
         let lease = self.lease.unwrap_or_default();
         let limits = self.deadlines.values().filter_map(|held| {
@@ -229,21 +245,19 @@ impl Twin {
             (now < due || !held.is_empty()).then(|| lease.host_reset_at(due))
         });
         let limit = limits.min();
-        let watchdog = self.watchdog.as_mut()?;
-        // A lease shorter than the device can be set for would have it reset a healthy host between two renewals.
-        let earliest = self.renewed_at + watchdog.shortest() + WATCHDOG_SLACK;
-        watchdog.hold_limit(limit.map(|limit| limit.max(earliest)), now)
+        // The clock is read again, because killing many instances takes time and a late ping would delay the reset.
+        self.watchdog.as_mut()?.hold_limit(limit, boot_now())
     }
 
-    /// When an instance is to be dead. An unknown lease counts as ended.
+    /// Returns when an instance must be killed. An unknown lease counts as expired.
     fn kill_deadline(&self, held: &HeldDeadline) -> Option<BootMs> {
         self.lease.unwrap_or_default().kill_deadline(held.isolation)
     }
 
-    /// Kills what is past its deadline, until nothing of it is left.
+    /// Kills instances that are past their deadline. Each call repeats the kill until no process is left.
     fn enforce_deadlines(&mut self, now: BootMs) {
         if self.deadlines.values().any(|held| self.kill_deadline(held).is_some_and(|due| due <= now)) {
-            // A renewal may be stored that this process was not told of yet.
+            // The guard may have stored a renewal without notifying the twin yet.
             self.reload_lease();
         }
         let lease = self.lease.unwrap_or_default();
@@ -254,7 +268,8 @@ impl Twin {
                 }
                 continue;
             };
-            let (first, empty) = (!std::mem::replace(&mut held.frozen, true), held.is_empty());
+            let first = !std::mem::replace(&mut held.frozen, true);
+            let empty = held.is_empty();
             if first && !empty {
                 self.log.write_line(&format!("{slot}: its deadline has passed"));
             }
@@ -273,15 +288,15 @@ impl Twin {
     fn next_wakeup(&self, now: BootMs) -> Option<BootMs> {
         let deadlines = self.deadlines.values().filter_map(|held| {
             let due = self.kill_deadline(held)?;
-            let round = if held.is_empty() { FROZEN_INTERVAL } else { KILL_INTERVAL };
-            Some(if due <= now { now + round } else { due })
+            let interval = if held.is_empty() { FROZEN_INTERVAL } else { KILL_INTERVAL };
+            Some(if due <= now { now + interval } else { due })
         });
-        let knock = self.guard_connection.is_none().then_some(self.next_connect);
+        let reconnect = self.guard_connection.is_none().then_some(self.next_connect);
         let idle = self.alone_since.map(|since| since + self.idle_exit);
-        deadlines.chain(knock).chain(idle).min()
+        deadlines.chain(reconnect).chain(idle).min()
     }
 
-    /// Has it been without a guard for long, and with nothing that would have to be ended?
+    /// True if there has been no guard for the idle timeout, and no running instance has a deadline.
     fn is_idle_too_long(&mut self, now: BootMs) -> bool {
         if self.guard_connection.is_some() {
             self.alone_since = None;
@@ -294,15 +309,16 @@ impl Twin {
         now.duration_since(since) >= self.idle_exit && !self.has_instances_to_end()
     }
 
-    /// Does anything run that would have to be ended?
+    /// True if any running instance must stop when the lease expires.
     fn has_instances_to_end(&self) -> bool {
         let to_end = |held: &HeldDeadline| held.isolation != Isolation::Keep && !held.is_empty();
         self.deadlines.values().any(to_end)
     }
 
-    /// A node starts its guard by itself. If none did, this process alone would hold the deadlines.
+    /// Starts a guard if none is connected. The node normally does this; without a node, the twin would be the only
+    /// holder of the deadlines.
     fn start_missing_guard(&mut self, now: BootMs) {
-        // An earlier one that was started here may have ended.
+        // Reap any guard that was started here and has exited.
         while let Ok(Some(_)) = rustix::process::wait(rustix::process::WaitOptions::NOHANG) {}
         if self.guard_connection.is_some() || now < self.next_guard_start || !self.has_instances_to_end() {
             return;
@@ -325,14 +341,14 @@ impl Twin {
         if let Some(stream) = reached
             && let Ok(mut connection) = GuardConnection::with_peer(0, stream, 0, PeerKind::Twin)
             && connection.send_frame(&encode_twin_hello(self.args.protocol)).is_ok()
-            // What an earlier guard wrote down may be over.
+            // Runs that an earlier guard recorded may have ended meanwhile.
             && self.reload_all().is_ok()
         {
             self.guard_connection = Some(connection);
         }
     }
 
-    /// Waits for the guard, the clock or the end of the hold. True once the hold is gone.
+    /// Waits for the guard, the timer or the hold pipe. Returns true if the hold pipe has closed.
     fn wait_for_event(&self) -> anyhow::Result<bool> {
         let mut fds = vec![PollFd::from_borrowed_fd(self.timer.as_fd(), PollFlags::IN)];
         fds.extend(self.hold_pipe.iter().map(|hold| PollFd::from_borrowed_fd(*hold, PollFlags::empty())));
@@ -347,12 +363,12 @@ impl Twin {
         Ok(self.hold_pipe.is_some() && fds[1].revents().intersects(gone))
     }
 
-    /// Reads and answers the guard's requests. False once the guard needs no twin any more.
+    /// Reads and answers the guard's requests. Returns false if the twin must exit.
     fn read_requests(&mut self) -> bool {
         let Some(connection) = self.guard_connection.as_mut() else { return true };
         let frames = connection.flush().and_then(|()| connection.receive_frames());
         let Ok(frames) = frames else {
-            // The next guard finds this twin here.
+            // Keep running, and reconnect to the next guard.
             self.guard_connection = None;
             self.next_connect = BootMs(0);
             return true;
@@ -377,14 +393,16 @@ impl Twin {
             self.last_check = Some(now);
             self.deadlines.values_mut().for_each(HeldDeadline::recheck_killable);
         }
-        // Nothing starts before the watchdog runs.
+        // Set the watchdog before replying, because the reply allows instances to start.
         self.set_watchdog(now);
-        // One that ended meanwhile has no record any more, and may have no group.
+        // A run may look unkillable only because it has just ended and lost its group. Its record is then gone too.
         let doubtful: Vec<SlotId> = self.unkillable_slots().map(|(slot, _)| slot.clone()).collect();
         doubtful.iter().for_each(|slot| self.reload_run(slot));
         let named = self.unkillable_slots().map(|(slot, why)| (slot.clone(), why.to_owned()));
         let watchdog_problem = self.watchdog.as_ref().and_then(Watchdog::problem).map(ToOwned::to_owned);
-        let answer = TwinReply { number, unkillable: named.take(MOST_NAMED).collect(), watchdog_problem };
+        let watchdog_delay = self.watchdog.as_ref().map(Watchdog::reset_delay).unwrap_or_default();
+        let unkillable = named.take(MOST_NAMED).collect();
+        let answer = TwinReply { number, unkillable, watchdog_problem, watchdog_delay };
         let sent = encode_frame(&answer).and_then(|frame| match self.guard_connection.as_mut() {
             Some(guard) => guard.send_frame(&frame),
             None => Ok(()),
@@ -396,12 +414,24 @@ impl Twin {
 
     /// Instances that could outlive their deadline, and why.
     fn unkillable_slots(&self) -> impl Iterator<Item = (&SlotId, &str)> {
-        self.deadlines.iter().filter_map(|(slot, held)| Some((slot, held.unkillable_reason.as_deref()?)))
+        let held =
+            self.deadlines.iter().filter_map(|(slot, held)| Some((slot, held.unkillable_reason.as_deref()?)));
+        // The deadline in an unreadable record is unknown. That matters only while the slot has processes: a new guard
+        // kills them, and leaves the file where it is.
+        let unknown = self.unreadable.iter().filter(|(slot, _)| self.has_processes(slot));
+        held.chain(unknown.map(|(slot, error)| (slot, error.as_str())))
     }
 
-    /// The hold is gone: ends every instance it knows of, then itself.
+    /// True if a process is in the slot's control group, wherever its engine has put that group.
+    fn has_processes(&self, slot: &SlotId) -> bool {
+        let mut groups =
+            [false, true].into_iter().filter_map(|uses_slice| self.cgroups.locate_group(slot, uses_slice));
+        groups.any(|group| !group.list_processes().is_empty())
+    }
+
+    /// Kills every known instance before the twin exits. Called when the hold pipe closes.
     fn end_everything(&mut self) {
-        // A guard that was quicker has removed the records already.
+        // The guard may have removed the records already.
         let _ = self.reload_all();
         let until = boot_now() + FINAL_KILL_TIMEOUT;
         while self.deadlines.values().any(|held| !held.group.list_processes().is_empty())
@@ -422,13 +452,14 @@ impl HeldDeadline {
         self.unkillable_reason = self.group.check_killable(self.live_main_process()).err();
     }
 
-    /// Its main process, if that lives.
+    /// Returns the main process's id if it is alive.
     fn live_main_process(&self) -> Option<u32> {
         let main = self.main_process.filter(|(pid, start_time)| is_process_alive(*pid, *start_time));
         main.map(|(pid, _)| pid)
     }
 
-    /// The live main process, if it may be outside of the group: then the best that can be done is to kill it alone.
+    /// Returns the live main process if it may be outside the group. Killing that one process is then the best the twin
+    /// can do.
     fn main_outside_group(&self) -> Option<u32> {
         if self.may_leave_group { self.live_main_process() } else { None }
     }

@@ -1,25 +1,28 @@
-//! What the guard knows of its twin: whether there can be one, whether it is connected, what it was told and what it
-//! has confirmed. Starts it again when it is gone. Does not know sockets.
+//! The guard's view of its twin: whether one is possible, whether it is connected, and which requests it has confirmed.
+//! Decides when to start or replace the twin, and whether the node is armed. Does not know about sockets.
+//!
+//! The cluster accepts an armed node's silence as evidence that its instances are dead. So any doubt disarms the node:
+//! a missing or silent twin, an instance that cannot be killed reliably, or a configured watchdog that does not work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::ids::SlotId;
-use quorate_core::observation::Unavailable;
-use quorate_core::units::{BootMs, Millis};
+use quorate_model::ids::SlotId;
+use quorate_model::observation::Unavailable;
+use quorate_model::units::{BootMs, Millis};
 
-use crate::guard::protocol::{DeadlineHolders, TwinReply, TwinRequest};
+use crate::protocol::{DeadlineHolders, TwinReply, TwinRequest};
 
-/// A twin that owes an answer for so long does not answer.
+/// A twin whose reply is overdue by this long counts as not answering.
 const SILENCE_TIMEOUT: Millis = Millis(500);
 
-/// One that is silent for so long is ended, so that another can take its place.
+/// A twin that is silent for this long is killed and replaced.
 const REPLACE_TIMEOUT: Millis = Millis(5_000);
 
-/// An instance that neither guard nor twin can be sure to kill counts for so long before it runs: the cluster has to
-/// hear of it first.
+/// How long the node stays disarmed for an unkillable instance that has not started yet. The cluster must record the
+/// disarming before the instance starts.
 const DISARM_TIMEOUT: Millis = Millis(30_000);
 
-/// Between two attempts to start one.
+/// The interval between attempts to start or kill a twin.
 const RETRY_INTERVAL: Millis = Millis(1_000);
 
 /// What the guard knows of its twin.
@@ -30,16 +33,18 @@ pub struct TwinMonitor {
     pid: u32,
     last_request: u64,
     last_reply: u64,
-    /// Since when it owes an answer.
+    /// Since when a reply from the twin has been outstanding.
     reply_owed_since: Option<BootMs>,
-    /// Slots that it has not been told of.
+    /// Slots whose changes have not been sent to the twin yet.
     changed_slots: BTreeSet<SlotId>,
     unkillable: BTreeMap<SlotId, String>,
     watchdog_problem: Option<String>,
-    /// Slots whose instances cannot surely be killed, why, and until when that holds without a run.
+    watchdog_delay: Millis,
+    /// Slots whose instances cannot be killed reliably, with the reason and the time at which the entry expires if the
+    /// slot has no run.
     disarming_slots: BTreeMap<SlotId, (String, BootMs)>,
     next_attempt: BootMs,
-    /// Is there a deadline to hold, or a node to be armed for?
+    /// True if there is a deadline to hold or a node to be armed for.
     pub needed: bool,
     /// Requests to send to the twin.
     pub outgoing: Vec<TwinRequest>,
@@ -49,15 +54,15 @@ pub struct TwinMonitor {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TwinAction {
     Start,
-    /// End that process: it does not answer.
+    /// Kill the twin with this process id, because it does not answer.
     End(u32),
 }
 
 impl TwinMonitor {
-    /// For a host where there can be a twin, unless `impossible` says why not.
-    pub fn new(impossible: Option<Unavailable>) -> Self {
+    /// Creates the monitor. `unavailable` is the reason why this host cannot have a twin, if there is one.
+    pub fn new(unavailable: Option<Unavailable>) -> Self {
         Self {
-            unavailable: impossible,
+            unavailable,
             pid: 0,
             last_request: 0,
             last_reply: 0,
@@ -65,6 +70,7 @@ impl TwinMonitor {
             changed_slots: BTreeSet::new(),
             unkillable: BTreeMap::new(),
             watchdog_problem: None,
+            watchdog_delay: Millis(0),
             disarming_slots: BTreeMap::new(),
             next_attempt: BootMs(0),
             needed: true,
@@ -72,7 +78,7 @@ impl TwinMonitor {
         }
     }
 
-    /// A twin has connected, and is to hold these slots.
+    /// Registers a newly connected twin and asks it to load these slots.
     pub fn note_connected(&mut self, pid: u32, slots: Vec<SlotId>, now: BootMs) {
         (self.pid, self.last_reply, self.reply_owed_since) = (pid, 0, None);
         self.changed_slots = slots.into_iter().collect();
@@ -87,14 +93,14 @@ impl TwinMonitor {
         self.next_attempt = self.next_attempt.min(now);
     }
 
-    /// A slot's record changed; the twin is told with the next request.
+    /// Notes that a slot's record changed. The next request notifies the twin.
     pub fn note_change(&mut self, slot: &SlotId) {
         if self.pid > 0 {
             self.changed_slots.insert(slot.clone());
         }
     }
 
-    /// Asks the twin to read what is stored by now. Gives the number that its answer will carry; 0 if there is no twin.
+    /// Asks the twin to reload the stored records. Returns the request number, or 0 if there is no twin.
     pub fn request_reload(&mut self, now: BootMs) -> u64 {
         if self.pid == 0 {
             return 0;
@@ -106,7 +112,7 @@ impl TwinMonitor {
         self.last_request
     }
 
-    /// Asks for a sign of life, unless an answer is owed already.
+    /// Checks that the twin answers, unless a reply is already outstanding.
     pub fn ping(&mut self, now: BootMs) {
         if self.reply_owed_since.is_none() {
             self.request_reload(now);
@@ -114,19 +120,20 @@ impl TwinMonitor {
     }
 
     /// The twin answered.
-    pub fn note_reply(&mut self, holds: TwinReply, now: BootMs) {
-        self.last_reply = self.last_reply.max(holds.number);
-        self.unkillable = holds.unkillable.into_iter().collect();
-        self.watchdog_problem = holds.watchdog_problem;
+    pub fn note_reply(&mut self, reply: TwinReply, now: BootMs) {
+        self.last_reply = self.last_reply.max(reply.number);
+        self.unkillable = reply.unkillable.into_iter().collect();
+        self.watchdog_problem = reply.watchdog_problem;
+        self.watchdog_delay = reply.watchdog_delay;
         self.reply_owed_since = (self.last_reply < self.last_request).then_some(now);
     }
 
-    /// An instance is to run that neither guard nor twin can be sure to kill: this node is not armed while it does.
+    /// Disarms the node for an instance that neither guard nor twin can reliably kill.
     pub fn disarm_for(&mut self, slot: &SlotId, why: &str, now: BootMs) {
         self.disarming_slots.insert(slot.clone(), (why.to_owned(), now + DISARM_TIMEOUT));
     }
 
-    /// Was this node disarmed for that slot already?
+    /// True if the node is already disarmed for this slot.
     pub fn is_disarmed_for(&self, slot: &SlotId) -> bool {
         self.disarming_slots.contains_key(slot)
     }
@@ -136,17 +143,17 @@ impl TwinMonitor {
         self.disarming_slots.remove(slot);
     }
 
-    /// Forgets disarmed slots that have no run and were not asked for lately.
-    pub fn expire_disarms(&mut self, runs: impl Fn(&SlotId) -> bool, now: BootMs) {
-        self.disarming_slots.retain(|slot, (_, until)| runs(slot) || now < *until);
+    /// Forgets disarmed slots that have no run and no recent start request.
+    pub fn expire_disarms(&mut self, has_run: impl Fn(&SlotId) -> bool, now: BootMs) {
+        self.disarming_slots.retain(|slot, (_, until)| has_run(slot) || now < *until);
     }
 
-    /// Has the twin confirmed that request? If there was no twin to ask, nothing is waited for.
+    /// True if the twin has confirmed this request. Always true for 0, which means that there was no twin to ask.
     pub fn has_confirmed(&self, number: u64) -> bool {
         self.last_reply >= number
     }
 
-    /// Will that confirmation never come?
+    /// True if the request is unconfirmed and the twin is gone or silent.
     pub fn will_not_confirm(&self, number: u64, now: BootMs) -> bool {
         !self.has_confirmed(number) && (self.pid == 0 || self.is_silent(now))
     }
@@ -155,7 +162,7 @@ impl TwinMonitor {
         self.reply_owed_since.is_some_and(|since| now >= since + SILENCE_TIMEOUT)
     }
 
-    /// Do both guard and twin hold the deadline of this slot?
+    /// True if both guard and twin hold this slot's deadline.
     pub fn is_slot_armed(&self, slot: &SlotId, now: BootMs) -> bool {
         self.pid > 0
             && self.last_reply > 0
@@ -165,9 +172,13 @@ impl TwinMonitor {
             && !self.disarming_slots.contains_key(slot)
     }
 
-    /// Who holds the deadlines, as the node is told.
+    /// Returns who holds the deadlines, for the node.
     pub fn deadline_holders(&self, now: BootMs) -> DeadlineHolders {
-        DeadlineHolders { twin_pid: self.pid, unarmed: self.explain_unarmed(now) }
+        DeadlineHolders {
+            twin_pid: self.pid,
+            unarmed: self.explain_unarmed(now),
+            watchdog_delay: self.watchdog_delay,
+        }
     }
 
     fn explain_unarmed(&self, now: BootMs) -> Option<Unavailable> {
@@ -189,8 +200,7 @@ impl TwinMonitor {
             return because(format!("{slot} could outlive its deadline: {why}"), "restart that service");
         }
         if let Some(why) = &self.watchdog_problem {
-            let remedy =
-                "free the device; guard.watchdog in the node's file is read when the guard next starts";
+            let remedy = "fix that, or name another device; guard.watchdog in the node's file is read when the guard next starts";
             return because(format!("the watchdog does not hold the deadlines: {why}"), remedy);
         }
         let (slot, (why, _)) = self.disarming_slots.iter().next()?;
@@ -244,7 +254,7 @@ mod tests {
     }
 
     fn holds(number: u64) -> TwinReply {
-        TwinReply { number, unkillable: Vec::new(), watchdog_problem: None }
+        TwinReply { number, unkillable: Vec::new(), watchdog_problem: None, watchdog_delay: Millis(2_000) }
     }
 
     #[test]
@@ -256,7 +266,10 @@ mod tests {
         assert_eq!(second.outgoing, [TwinRequest::Reload { number: 1, slots: vec![slot()] }]);
         assert!(second.deadline_holders(NOW).unarmed.is_some());
         second.note_reply(holds(1), NOW);
-        assert_eq!(second.deadline_holders(NOW), DeadlineHolders { twin_pid: 7, unarmed: None });
+        assert_eq!(
+            second.deadline_holders(NOW),
+            DeadlineHolders { twin_pid: 7, unarmed: None, watchdog_delay: Millis(2_000) }
+        );
         let number = second.request_reload(NOW);
         assert!(second.is_slot_armed(&slot(), NOW + Millis(499)) && !second.has_confirmed(number));
         assert!(
