@@ -1,15 +1,15 @@
-//! One engine as this node knows it: its last survey, and the runs whose output is being collected. Does not call the
-//! engine.
+//! This node's record of one engine: its last survey, and the runs whose output is being collected. This module does
+//! not call the engine.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_core::observation::{ExecutorFact, Unavailable};
-use quorate_core::spec::ExecutorKind;
+use quorate_host::ports::{EngineFact, Executor, RunId};
+use quorate_model::observation::{ExecutorFact, Unavailable};
+use quorate_model::spec::ExecutorKind;
 use tokio::time::Instant;
 
-use crate::executors::log_collector::LogCollector;
-use crate::ports::{EngineFact, Executor, RunId};
+use crate::log_collector::LogCollector;
 
 pub(super) struct TrackedEngine {
     pub(super) executor: Arc<dyn Executor>,
@@ -27,7 +27,7 @@ pub(super) struct EngineStatus {
     pub(super) asked_to_stop: Vec<RunId>,
     /// When its runs were last listed.
     pub(super) last_listed: Option<Instant>,
-    /// Does it still have runs that should be gone?
+    /// True if the engine still has runs that should have been removed.
     pub(super) has_leftovers: bool,
 }
 
@@ -48,7 +48,7 @@ impl TrackedEngine {
         self.lock_status().fact.is_some()
     }
 
-    /// The engine's last survey, if it can be used.
+    /// Returns the last survey if the engine is usable, or else the reason why it is not.
     pub(super) fn check_usable(&self) -> Result<EngineFact, Unavailable> {
         match &self.lock_status().fact {
             Some((fact, _)) => fact.clone(),
@@ -59,20 +59,20 @@ impl TrackedEngine {
         }
     }
 
-    /// The fact that the node reports of it.
+    /// The fact that the node reports about this engine.
     pub(super) fn executor_fact(&self) -> ExecutorFact {
         let (fact, unavailable) = match self.check_usable() {
             Ok(fact) => (fact, None),
             Err(why) => (EngineFact::default(), Some(why)),
         };
-        let EngineFact { version, mut capabilities, placement: placing } = fact;
-        if placing.no_cgroup_reason.is_some() {
+        let EngineFact { version, mut capabilities, placement } = fact;
+        if placement.no_cgroup_reason.is_some() {
             capabilities.push("never_armed".to_owned());
         }
         ExecutorFact { kind: self.kind(), version, capabilities, unavailable }
     }
 
-    /// Ends them: nobody will read the output any more.
+    /// Stops all log collectors, because their output will no longer be read.
     pub(super) fn stop_log_collectors(&self) {
         self.lock_status().log_collectors.clear();
     }

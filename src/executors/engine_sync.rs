@@ -1,47 +1,57 @@
-//! Instances that an engine runs: admitted by the guard, prepared, started, and from then on compared again and again
-//! with what the engine has. Runs that the guard does not have are removed; runs that neither knows to have begun are
-//! reported as ended. An engine that hangs holds up only its own instances.
+//! Manages instances that an engine runs. Each run is admitted by the guard, prepared and started. From then on, the
+//! guard's runs are regularly synced with the engine's. An engine that hangs delays only its own instances.
+//!
+//! An engine knows nothing of leases or tokens, so these rules keep it from running an exclusive instance that the
+//! guard does not control:
+//!
+//! - The node may lose its lease or crash during a start. The guard admits the run, and holds its deadline, before the
+//!   engine is asked to do anything.
+//! - A start that failed or timed out may still take effect. Once a launch was attempted, the run is reported as not
+//!   started only after the engine has confirmed its removal.
+//! - A run may be ordered to stop while it starts. A run that starts paused is released only once the guard reports it
+//!   as running.
+//! - The engine may have a run that the guard has closed or never admitted. Each sync removes such runs.
+//! - The engine may stop responding. The sync is then skipped, so its silence never counts as the end of a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::effect::{StartInstance, StopInstance};
-use quorate_core::observation::{InstancePhase, InstanceReport, Unavailable};
-use quorate_core::units::Millis;
-use tokio::time::{Instant, sleep, timeout};
-
-use crate::executors::engine::TrackedEngine;
-use crate::executors::instances::InstancesShared;
-use crate::executors::inventory::InstanceInventory;
-use crate::executors::log_collector::LogCollector;
-use crate::layout::instance_variables;
-use crate::ports::{
+use quorate_host::layout::instance_variables;
+use quorate_host::ports::{
     EngineFact, EngineRun, EngineRunEnd, EngineRunExit, EngineRunStage, ExecutorError, RunEnvironment, RunId,
 };
-use crate::ticks::aligned_interval;
+use quorate_host::ticks::aligned_interval;
+use quorate_model::effect::{StartInstance, StopInstance};
+use quorate_model::observation::{InstancePhase, InstanceReport, Unavailable};
+use quorate_model::units::Millis;
+use tokio::time::{Instant, sleep, timeout};
 
-/// Between two comparisons while nothing happens.
+use crate::engine::TrackedEngine;
+use crate::instances::InstancesShared;
+use crate::inventory::InstanceInventory;
+use crate::log_collector::LogCollector;
+
+/// The interval between syncs while nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an engine may take for an answer.
+/// How long an engine may take to respond.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
-/// An engine that could not be used for so long, on top of the time it takes to notice, does not do what it was asked
-/// to.
+/// Preparing a start fails once the engine has been unavailable for this long, not counting the time to notice.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an engine may take to start a run.
 const LAUNCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two surveys of an engine.
+/// The interval between surveys of an engine.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the first survey may take: on a busy host Podman needs some seconds for it.
+/// The survey timeout for an engine that is not known to be usable. On a busy host, Podman needs several seconds.
 const FIRST_SURVEY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Between two comparisons with an engine that runs nothing of this node's.
+/// The interval between syncs with an engine that runs none of this node's instances.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How long an engine may take to say by which signal an image is stopped.
+/// How long an engine may take to report an image's stop signal.
 const STOP_SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the last output of a run may take to come.
+/// How long to wait for the last output of a run.
 const LAST_LOGS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Starts an engine's run under a deadline that the guard holds already.
+/// Starts a run in an engine, after the guard has admitted the run and holds its deadline.
 pub(super) async fn start_run(
     shared: &Arc<InstancesShared>,
     engine: &TrackedEngine,
@@ -52,16 +62,16 @@ pub(super) async fn start_run(
         let kind = engine.kind();
         ExecutorError::Failed(format!("{}: {kind} is unavailable: {}; {}", start.id, why.why, why.remedy))
     })?;
-    let mut placing = engine.executor.cgroup_placement(&fact, &start);
-    if !shared.lock_inventory().can_make_cgroups() && placing.no_cgroup_reason.is_none() {
-        placing.no_cgroup_reason = Some("no control groups can be made on this host".to_owned());
+    let mut placement = engine.executor.cgroup_placement(&fact, &start);
+    if !shared.lock_inventory().can_make_cgroups() && placement.no_cgroup_reason.is_none() {
+        placement.no_cgroup_reason = Some("no control groups can be made on this host".to_owned());
     }
     let _starting = StartInProgress::register(shared, &run);
-    let Some(admitted) = shared.guard.admit_run(start.clone(), placing).await? else {
+    let Some(admitted) = shared.guard.admit_run(start.clone(), placement).await? else {
         return Ok(());
     };
     shared.refresh_inventory().await;
-    let place = RunEnvironment {
+    let environment = RunEnvironment {
         owner: shared.owner.clone(),
         variables: instance_variables(&shared.layout, &shared.node, &start),
         instance_folder: shared.layout.instance_dir(&start.id.slot),
@@ -75,22 +85,22 @@ pub(super) async fn start_run(
         why = wait_for_cancellation(shared, &run) => Err(why),
     };
     if let Err(why) = prepared {
-        // Nothing has begun that the engine, which may not answer, would have to remove.
+        // Nothing was launched, so there is no need to ask the engine, which may be down, to remove anything.
         shared.lock_inventory().failed_starts.insert(run.clone(), why.clone());
         report_not_started(shared, &run, why.clone()).await;
         return Err(ExecutorError::Failed(format!("{}: {why}", start.id)));
     }
     let outcome = tokio::select! {
-        outcome = launch_run(engine, &start, &place) => outcome,
+        outcome = launch_run(engine, &start, &environment) => outcome,
         why = wait_for_cancellation(shared, &run) => Err(why),
     };
     let outcome = match outcome {
         Ok(Some(pid)) => match shared.guard.report_engine_started(run.clone(), pid).await {
-            // If the guard is replaced, the next comparison tells the new one.
+            // If the guard is being replaced, the next sync reports the start to the new guard.
             Ok(()) | Err(ExecutorError::GuardUnavailable(_)) => Ok(()),
             Err(error) => Err(error.to_string()),
         },
-        // It was over at once: the next comparison finds out how.
+        // The run exited immediately. The next sync finds out how.
         Ok(None) => Ok(()),
         Err(why) => Err(why),
     };
@@ -114,12 +124,12 @@ pub(super) async fn start_run(
     }
 }
 
-/// The stop with the signal that the instance's image names, where its service leaves that open.
+/// Returns `stop` with the stop signal of the instance's image, if the service does not specify a signal.
 pub(super) async fn choose_stop_signal(shared: &InstancesShared, stop: StopInstance) -> StopInstance {
     let running = {
-        let seen = shared.lock_inventory();
-        let instance = seen.slots.get(&stop.slot).and_then(|slot| slot.instance.as_ref());
-        let start = instance.and_then(|instance| seen.starts.get(&instance.id));
+        let inventory = shared.lock_inventory();
+        let instance = inventory.slots.get(&stop.slot).and_then(|slot| slot.instance.as_ref());
+        let start = instance.and_then(|instance| inventory.starts.get(&instance.id));
         start.filter(|start| start.spec.takes_stop_signal_of_image() && stop.grace > Millis(0)).and_then(
             |start| {
                 let run = RunId { instance: start.id.clone(), restart: instance?.restarts };
@@ -129,30 +139,31 @@ pub(super) async fn choose_stop_signal(shared: &InstancesShared, stop: StopInsta
     };
     let Some((run, kind)) = running else { return stop };
     let Some(engine) = shared.engines.iter().find(|engine| engine.kind() == kind) else { return stop };
-    // An engine that does not answer holds up no stop.
-    let asked = timeout(STOP_SIGNAL_TIMEOUT, engine.executor.image_stop_signal(&shared.owner, &run)).await;
-    let signal = asked.ok().flatten().unwrap_or(stop.signal);
+    // An unresponsive engine must not hold up the stop.
+    let image_signal =
+        timeout(STOP_SIGNAL_TIMEOUT, engine.executor.image_stop_signal(&shared.owner, &run)).await;
+    let signal = image_signal.ok().flatten().unwrap_or(stop.signal);
     StopInstance { signal, ..stop }
 }
 
-/// May take as long as the image does, but not longer than the engine answers.
+/// Prepares a start. There is no timeout, because pulling an image can take long, but an engine outage fails it.
 async fn prepare_start(
     shared: &Arc<InstancesShared>,
     engine: &TrackedEngine,
     start: &StartInstance,
 ) -> Result<(), String> {
     let run = RunId::of_start(start);
-    let tell = |words: String| {
-        shared.lock_inventory().starts_in_progress.insert(run.clone(), words);
+    let report_progress = |progress: String| {
+        shared.lock_inventory().starts_in_progress.insert(run.clone(), progress);
         shared.notify_change();
     };
     tokio::select! {
-        prepared = engine.executor.prepare_start(start, &tell) => prepared,
+        prepared = engine.executor.prepare_start(start, &report_progress) => prepared,
         why = wait_for_outage(engine) => Err(format!("{} could not prepare it: {}; {}", engine.kind(), why.why, why.remedy)),
     }
 }
 
-/// Waits until an engine could not be used for long.
+/// Waits until the engine has been unavailable for `UNAVAILABLE_TIMEOUT`.
 async fn wait_for_outage(engine: &TrackedEngine) -> Unavailable {
     let mut since = None;
     loop {
@@ -170,23 +181,23 @@ async fn wait_for_outage(engine: &TrackedEngine) -> Unavailable {
 async fn launch_run(
     engine: &TrackedEngine,
     start: &StartInstance,
-    place: &RunEnvironment,
+    environment: &RunEnvironment,
 ) -> Result<Option<u32>, String> {
-    match timeout(LAUNCH_TIMEOUT, engine.executor.launch_run(start, place)).await {
+    match timeout(LAUNCH_TIMEOUT, engine.executor.launch_run(start, environment)).await {
         Ok(launched) => launched,
         Err(_) => Err(format!("{} did not start it within {} s", engine.kind(), LAUNCH_TIMEOUT.as_secs())),
     }
 }
 
-/// Releases a run that the guard has: one that is to end already never gets here. If that fails, the next comparison
-/// does it.
+/// Releases a run that the guard reports as running; a run that is already stopping never gets here. If the release
+/// fails, the next sync retries it.
 async fn release_run(shared: &Arc<InstancesShared>, engine: &TrackedEngine, run: &RunId) {
     if let Ok(Err(error)) = timeout(REPLY_TIMEOUT, engine.executor.release_run(&shared.owner, run)).await {
         tracing::warn!(%run, %error, "it is held back still");
     }
 }
 
-/// Waits until the guard no longer expects a run: it was told to stop, or its deadline has passed.
+/// Waits until the guard cancels a run, because of a stop request or an expired deadline. Returns the reason.
 async fn wait_for_cancellation(shared: &Arc<InstancesShared>, run: &RunId) -> String {
     let mut changes = shared.guard.subscribe_changes();
     loop {
@@ -203,7 +214,8 @@ async fn wait_for_cancellation(shared: &Arc<InstancesShared>, run: &RunId) -> St
     }
 }
 
-/// Removes what a failed start may have left, and tells the guard. If that fails, the next comparison does it.
+/// Removes anything that a failed start left in the engine, then notifies the guard. If either step fails, the next
+/// sync retries.
 async fn abandon_start(shared: &Arc<InstancesShared>, engine: &TrackedEngine, run: &RunId, why: String) {
     shared.lock_inventory().failed_starts.insert(run.clone(), why.clone());
     if let Ok(Ok(())) = timeout(REPLY_TIMEOUT, engine.executor.remove_run(&shared.owner, run)).await {
@@ -217,7 +229,7 @@ async fn report_not_started(shared: &Arc<InstancesShared>, run: &RunId, why: Str
     }
 }
 
-/// Marks a start as under way here, for as long as this lives.
+/// Marks a start as in progress until this value is dropped.
 struct StartInProgress<'a> {
     shared: &'a Arc<InstancesShared>,
     run: RunId,
@@ -240,16 +252,17 @@ fn is_report_of(report: &InstanceReport, run: &RunId) -> bool {
     report.id == run.instance && report.restarts == run.restart
 }
 
-/// Compares the guard's runs with an engine's, whenever either of them changed.
-pub(super) async fn sync_engine(shared: Arc<InstancesShared>, at: usize) {
-    let engine = &shared.engines[at];
-    let (mut guard, mut own) = (shared.guard.subscribe_changes(), engine.executor.subscribe_changes());
-    let mut round = aligned_interval(POLL_INTERVAL);
+/// Syncs the guard's runs with an engine's runs, whenever either changes and at a regular interval.
+pub(super) async fn sync_engine(shared: Arc<InstancesShared>, index: usize) {
+    let engine = &shared.engines[index];
+    let mut guard = shared.guard.subscribe_changes();
+    let mut engine_changes = engine.executor.subscribe_changes();
+    let mut ticks = aligned_interval(POLL_INTERVAL);
     loop {
         tokio::select! {
             changed = guard.changed() => if changed.is_err() { return },
-            changed = own.changed() => if changed.is_err() { return },
-            _ = round.tick() => {}
+            changed = engine_changes.changed() => if changed.is_err() { return },
+            _ = ticks.tick() => {}
         }
         survey_if_due(&shared, engine).await;
         if engine.check_usable().is_err() || !should_sync(&shared, engine) {
@@ -268,44 +281,50 @@ pub(super) async fn sync_engine(shared: Arc<InstancesShared>, at: usize) {
             }
         };
         engine.lock_status().last_listed = Some(Instant::now());
-        // The guard is asked after the engine: a run that it does not know then has no owner.
+        // Query the guard after the engine. A run is admitted before it is launched, so a listed run that the guard
+        // does not know afterwards is an orphan.
         if shared.refresh_inventory().await {
             sync_runs(&shared, engine, found, &before).await;
         }
     }
 }
 
-/// Can anything have changed with this engine? If not, it is seldom asked.
+/// True if the engine should be queried now. An engine with no instances and no leftovers is queried rarely.
 fn should_sync(shared: &InstancesShared, engine: &TrackedEngine) -> bool {
     let busy = has_instances(shared, engine);
-    let known = engine.lock_status();
-    busy || known.has_leftovers || known.last_listed.is_none_or(|at| at.elapsed() >= IDLE_POLL_INTERVAL)
+    let status = engine.lock_status();
+    busy || status.has_leftovers || status.last_listed.is_none_or(|at| at.elapsed() >= IDLE_POLL_INTERVAL)
 }
 
-/// Does the engine have an instance of this node's?
+/// True if the engine has an instance of this node.
 fn has_instances(shared: &InstancesShared, engine: &TrackedEngine) -> bool {
-    let seen = shared.lock_inventory();
-    let own =
-        |id| seen.starts.get(id).is_some_and(|start| start.spec.workload.executor_kind() == engine.kind());
-    seen.slots.values().filter_map(|slot| slot.instance.as_ref()).any(|one| own(&one.id))
+    let inventory = shared.lock_inventory();
+    let is_of_engine = |id| {
+        inventory.starts.get(id).is_some_and(|start| start.spec.workload.executor_kind() == engine.kind())
+    };
+    inventory
+        .slots
+        .values()
+        .filter_map(|slot| slot.instance.as_ref())
+        .any(|instance| is_of_engine(&instance.id))
 }
 
-/// Surveys the engine, unless that was done lately.
+/// Surveys the engine, unless the last survey is recent.
 async fn survey_if_due(shared: &Arc<InstancesShared>, engine: &TrackedEngine) {
-    // An engine that has instances of this node's and does not answer is asked more often.
-    let pause = if engine.check_usable().is_err() && has_instances(shared, engine) {
+    // Survey more often if the engine is unavailable and has instances of this node.
+    let interval = if engine.check_usable().is_err() && has_instances(shared, engine) {
         POLL_INTERVAL
     } else {
         SURVEY_INTERVAL
     };
-    let recent = |(_, at): &(_, Instant)| at.elapsed() < pause;
+    let recent = |(_, at): &(_, Instant)| at.elapsed() < interval;
     if engine.lock_status().fact.as_ref().is_some_and(recent) {
         return;
     }
-    let patience = if engine.check_usable().is_ok() { REPLY_TIMEOUT } else { FIRST_SURVEY_TIMEOUT };
-    let fact = match timeout(patience, engine.executor.survey_engine()).await {
+    let survey_timeout = if engine.check_usable().is_ok() { REPLY_TIMEOUT } else { FIRST_SURVEY_TIMEOUT };
+    let fact = match timeout(survey_timeout, engine.executor.survey_engine()).await {
         Ok(fact) => fact,
-        Err(_) => Err(explain_silence(engine, &format!("no answer within {} s", patience.as_secs()))),
+        Err(_) => Err(explain_silence(engine, &format!("no answer within {} s", survey_timeout.as_secs()))),
     };
     update_fact(shared, engine, fact);
 }
@@ -326,9 +345,9 @@ fn explain_silence(engine: &TrackedEngine, why: &str) -> Unavailable {
 fn update_fact(shared: &Arc<InstancesShared>, engine: &TrackedEngine, fact: Result<EngineFact, Unavailable>) {
     let kind = engine.kind();
     let changed = {
-        let mut known = engine.lock_status();
-        let changed = known.fact.as_ref().is_none_or(|(old, _)| *old != fact);
-        known.fact = Some((fact.clone(), Instant::now()));
+        let mut status = engine.lock_status();
+        let changed = status.fact.as_ref().is_none_or(|(old, _)| *old != fact);
+        status.fact = Some((fact.clone(), Instant::now()));
         changed
     };
     match fact {
@@ -345,31 +364,32 @@ fn update_fact(shared: &Arc<InstancesShared>, engine: &TrackedEngine, fact: Resu
     }
 }
 
-/// Tells the guard what the engine's runs do, and removes the runs that the guard does not have.
+/// Reports the state of the engine's runs to the guard, and removes the runs that the guard does not have.
 ///
-/// `before` are the runs that the engine had to know when it was asked: one that began since is missing in its answer
-/// without being gone.
+/// `before` holds the runs that the engine should have known when it was queried. A run that started later may be
+/// missing from `found` although it exists.
 async fn sync_runs(
     shared: &Arc<InstancesShared>,
     engine: &TrackedEngine,
     found: Vec<EngineRun>,
     before: &BTreeSet<RunId>,
 ) {
-    let mut found: BTreeMap<RunId, EngineRun> = found.into_iter().map(|one| (one.run.clone(), one)).collect();
+    let mut found: BTreeMap<RunId, EngineRun> =
+        found.into_iter().map(|item| (item.run.clone(), item)).collect();
     let held = held_runs(shared, engine);
-    for (run, one) in &held {
-        let told = |stage: &EngineRunStage| *stage != EngineRunStage::Created;
-        let known = found.get(run).is_some_and(|found| told(&found.stage)) || before.contains(run);
+    for (run, item) in &held {
+        let has_started = |stage: &EngineRunStage| *stage != EngineRunStage::Created;
+        let known = found.get(run).is_some_and(|found| has_started(&found.stage)) || before.contains(run);
         if shared.lock_inventory().starts_in_progress.contains_key(run) || !known {
             continue;
         }
-        sync_run(shared, engine, run, one, found.get(run)).await;
+        sync_run(shared, engine, run, item, found.get(run)).await;
     }
-    let stays =
+    let is_wanted =
         |run: &RunId| held.contains_key(run) || shared.lock_inventory().starts_in_progress.contains_key(run);
-    let strays: Vec<RunId> = found.keys().filter(|run| !stays(run)).cloned().collect();
+    let strays: Vec<RunId> = found.keys().filter(|run| !is_wanted(run)).cloned().collect();
     for run in &strays {
-        // The guard has closed the run, or never had it: either way it may not exist.
+        // The guard has closed this run or never admitted it. Either way, the run must not exist.
         if let Ok(Ok(())) = timeout(REPLY_TIMEOUT, engine.executor.remove_run(&shared.owner, run)).await {
             found.remove(run);
         }
@@ -381,11 +401,11 @@ async fn sync_runs(
         known.asked_to_stop.retain(|run| held.contains_key(run));
     }
     let kind = engine.kind();
-    let mut seen = shared.lock_inventory();
-    let InstanceInventory { engine_runs: all, starts, failed_starts: failed, .. } = &mut *seen;
+    let mut inventory = shared.lock_inventory();
+    let InstanceInventory { engine_runs: all, starts, failed_starts: failed, .. } = &mut *inventory;
     failed.retain(|run, _| held.contains_key(run));
     let of_kind =
-        |run: &RunId| starts.get(&run.instance).is_none_or(|one| one.spec.workload.executor_kind() == kind);
+        |run: &RunId| starts.get(&run.instance).is_none_or(|item| item.spec.workload.executor_kind() == kind);
     all.retain(|run, _| !of_kind(run));
     all.extend(found);
 }
@@ -393,23 +413,24 @@ async fn sync_runs(
 /// One run as the guard holds it.
 struct HeldRun {
     phase: InstancePhase,
-    /// Its main process; none before it is known to have begun.
+    /// The run's main process; `None` until the run is known to have started.
     pid: Option<u32>,
 }
 
 /// The runs that the guard holds for this engine.
 fn held_runs(shared: &InstancesShared, engine: &TrackedEngine) -> BTreeMap<RunId, HeldRun> {
-    let seen = shared.lock_inventory();
-    let instances = seen.slots.values().filter_map(|slot| slot.instance.as_ref());
-    let own = instances.filter(|one| {
+    let inventory = shared.lock_inventory();
+    let instances = inventory.slots.values().filter_map(|slot| slot.instance.as_ref());
+    let own = instances.filter(|instance| {
         let of_kind = |start: &StartInstance| start.spec.workload.executor_kind() == engine.kind();
-        one.phase.may_run() && seen.starts.get(&one.id).is_some_and(of_kind)
+        instance.phase.may_run() && inventory.starts.get(&instance.id).is_some_and(of_kind)
     });
-    let held = |one: &InstanceReport| HeldRun { phase: one.phase.clone(), pid: one.pid };
-    own.map(|one| (RunId { instance: one.id.clone(), restart: one.restarts }, held(one))).collect()
+    let held = |instance: &InstanceReport| HeldRun { phase: instance.phase.clone(), pid: instance.pid };
+    own.map(|instance| (RunId { instance: instance.id.clone(), restart: instance.restarts }, held(instance)))
+        .collect()
 }
 
-/// The same without those whose start is under way.
+/// Like `held_runs`, but without the runs whose start is in progress.
 fn expected_runs(shared: &InstancesShared, engine: &TrackedEngine) -> BTreeSet<RunId> {
     let held = held_runs(shared, engine);
     let starting = &shared.lock_inventory().starts_in_progress;
@@ -435,14 +456,14 @@ async fn sync_run(
             start_log_collector(shared, engine, run);
             if one.phase == InstancePhase::Stopping && !engine.lock_status().asked_to_stop.contains(run) {
                 engine.lock_status().asked_to_stop.push(run.clone());
-                let asked = timeout(REPLY_TIMEOUT, engine.executor.ask_to_stop(&shared.owner, run)).await;
-                if !matches!(asked, Ok(Ok(()))) {
+                let result = timeout(REPLY_TIMEOUT, engine.executor.ask_to_stop(&shared.owner, run)).await;
+                if !matches!(result, Ok(Ok(()))) {
                     engine.lock_status().asked_to_stop.retain(|one| one != run);
                 }
             }
         }
         Some(EngineRunStage::AwaitingRelease(pid)) => match one.phase {
-            // The next comparison releases it, once the guard says that it runs.
+            // The next sync releases the run, once the guard reports it as running.
             InstancePhase::Starting => {
                 if let Err(ExecutorError::Failed(why)) =
                     shared.guard.report_engine_started(run.clone(), *pid).await
@@ -453,7 +474,7 @@ async fn sync_run(
             InstancePhase::Running => release_run(shared, engine, run).await,
             _ => abandon_start(shared, engine, run, "called off before it ran".to_owned()).await,
         },
-        // A start that was given up and has ended only now: its machine or container never ran for the guard.
+        // An abandoned start that has only now exited. For the guard, this machine or container never ran.
         Some(EngineRunStage::Exited(_)) if shared.lock_inventory().failed_starts.contains_key(run) => {
             abandon_start(shared, engine, run, start_failure_reason(shared, run, "it was given up")).await;
         }
@@ -463,20 +484,20 @@ async fn sync_run(
                 .lock_status()
                 .log_collectors
                 .get(run)
-                .map(|pump| pump.wait_for_completion(LAST_LOGS_TIMEOUT));
+                .map(|collector| collector.wait_for_completion(LAST_LOGS_TIMEOUT));
             if let Some(drained) = drained {
                 drained.await;
             }
             let _ = shared.guard.report_engine_ended(run.clone(), EngineRunEnd::Exited(*exit)).await;
         }
-        // What never began may still begin, until it is removed.
+        // A run that has not started may still start until it is removed.
         Some(EngineRunStage::Created) | None if !begun => {
             let why = start_failure_reason(shared, run, "its start was interrupted");
             abandon_start(shared, engine, run, why).await;
         }
-        // The engine is still ending it.
+        // The engine is still stopping the run.
         Some(EngineRunStage::Created) => {}
-        // Somebody removed it. The guard believes that once its process is gone.
+        // The run was removed from the engine. The guard accepts this report once the run's process is gone.
         None => {
             let _ = shared
                 .guard
@@ -491,7 +512,7 @@ fn start_failure_reason(shared: &InstancesShared, run: &RunId, otherwise: &str) 
     shared.lock_inventory().failed_starts.get(run).cloned().unwrap_or_else(|| otherwise.to_owned())
 }
 
-/// Collects a run's output, if nobody does so already.
+/// Starts collecting a run's output, unless a collector already exists.
 fn start_log_collector(shared: &InstancesShared, engine: &TrackedEngine, run: &RunId) {
     let begin = || {
         LogCollector::start(

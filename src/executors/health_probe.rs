@@ -1,5 +1,5 @@
-//! One probe of one instance: HTTP, TCP, a program, or the standard gRPC health service. The text it returns is for
-//! people. Does not know what follows from it.
+//! Runs one health probe against one instance: HTTP, TCP, a command, or the standard gRPC health service. The returned
+//! text is for operators. The caller decides what the result means.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -10,10 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use quorate_core::effect::StartInstance;
-use quorate_core::ids::NodeId;
-use quorate_core::plugin::plugin_name;
-use quorate_core::spec::{HealthCheck, HealthProbe, Workload};
+use quorate_host::layout::{DataLayout, instance_variables, process_environment};
+use quorate_host::plugins::{CheckAnswer, call_plugin};
+use quorate_host::ports::{Executor, RunId};
+use quorate_host::system::{Account, with_original_umask};
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::NodeId;
+use quorate_model::plugin::plugin_name;
+use quorate_model::spec::{HealthCheck, HealthProbe, Workload};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
@@ -26,18 +30,14 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tower::service_fn;
 
-use crate::executors::health_tracker::ProbeFailure;
-use crate::executors::port_listeners::ListenerSearch;
-use crate::executors::probe_address::ProbeAddress;
-use crate::executors::probe_http::probe_http;
-use crate::host::{Account, with_original_umask};
-use crate::layout::{DataLayout, instance_variables, process_environment};
-use crate::plugins::{CheckAnswer, call_plugin};
-use crate::ports::{Executor, RunId};
+use crate::health_tracker::ProbeFailure;
+use crate::port_listeners::ListenerSearch;
+use crate::probe_address::ProbeAddress;
+use crate::probe_http::probe_http;
 
 /// How much of a program's output is read.
 const MAX_OUTPUT_BYTES: usize = 4_096;
-/// How long its output may take to come once it has ended.
+/// How long to wait for the remaining output after the command has exited.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// An instance to probe.
@@ -45,29 +45,30 @@ const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_millis(100);
 pub struct ProbeTarget {
     /// The layout of the node's data directory.
     pub layout: DataLayout,
-    /// The node it runs on.
+    /// The node that the instance runs on.
     pub node: NodeId,
-    /// How it was started.
+    /// The request that started the instance.
     pub start: StartInstance,
     pub run: RunId,
-    /// The owner under which its engine knows it.
+    /// The owner name under which the engine knows the instance.
     pub owner: String,
-    /// Its engine, if it has one.
+    /// The instance's engine; `None` for a native process.
     pub engine: Option<Arc<dyn Executor>>,
-    /// Finds where its processes listen.
+    /// Finds the addresses on which the instance's processes listen.
     pub(super) listeners: Arc<ListenerSearch>,
 }
 
-/// Probes once, for at most the check's time-out. `None` if the probe had to go through an engine that does not answer:
-/// that says nothing of the instance.
-pub async fn probe_health(place: &ProbeTarget, check: &HealthCheck) -> Option<Result<String, ProbeFailure>> {
+/// Probes once, within the check's timeout. Returns `None` if the probe had to go through an engine that does not
+/// respond, because that says nothing about the instance.
+pub async fn probe_health(target: &ProbeTarget, check: &HealthCheck) -> Option<Result<String, ProbeFailure>> {
     let limit = Duration::from_millis(check.timeout.0);
     let port = match &check.probe {
-        HealthProbe::Exec { command } => return probe_by_program(place, check, command).await,
+        HealthProbe::Exec { command } => return probe_by_program(target, check, command).await,
         HealthProbe::Http { port, .. } | HealthProbe::Tcp { port } | HealthProbe::Grpc { port, .. } => *port,
     };
-    let workload = &place.start.spec.workload;
-    let address = match ProbeAddress::find(workload, check, port, &place.listeners, &place.start.host).await {
+    let workload = &target.start.spec.workload;
+    let address = match ProbeAddress::find(workload, check, port, &target.listeners, &target.start.host).await
+    {
         Ok(address) => address,
         Err(failure) => return Some(Err(failure)),
     };
@@ -80,11 +81,11 @@ pub async fn probe_health(place: &ProbeTarget, check: &HealthCheck) -> Option<Re
             }
         }
     };
-    // Some servers wait for more when they are asked by TLS and do not speak it.
+    // Some plaintext servers wait for more input when they receive a TLS handshake.
     let remedy =
         if check.http.tls { "; if it speaks no TLS, write scheme: http under health.http" } else { "" };
-    let late = |_| Err(format!("{} gave no answer within {}{remedy}", address.first(), check.timeout));
-    Some(timeout(limit, asked).await.unwrap_or_else(late).map_err(ProbeFailure::from))
+    let timed_out = |_| Err(format!("{} gave no answer within {}{remedy}", address.first(), check.timeout));
+    Some(timeout(limit, asked).await.unwrap_or_else(timed_out).map_err(ProbeFailure::from))
 }
 
 async fn probe_grpc(address: &ProbeAddress, service: &str) -> Result<String, String> {
@@ -107,34 +108,35 @@ async fn probe_grpc(address: &ProbeAddress, service: &str) -> Result<String, Str
     }
 }
 
-/// Runs a program inside of a container, or beside any other instance.
+/// Runs a probe command: through a plugin if the command names one, through the engine for a container or virtual
+/// machine, and otherwise on the host.
 async fn probe_by_program(
-    place: &ProbeTarget,
+    target: &ProbeTarget,
     check: &HealthCheck,
     command: &[String],
 ) -> Option<Result<String, ProbeFailure>> {
     let limit = Duration::from_millis(check.timeout.0);
     if let Some(name) = command.first().and_then(|program| plugin_name(program)) {
-        let data = json!({"arguments": command[1..], "environment": instance_variables(&place.layout, &place.node, &place.start)});
+        let data = json!({"arguments": command[1..], "environment": instance_variables(&target.layout, &target.node, &target.start)});
         let answer = call_plugin::<CheckAnswer>(name, "check", data, limit).await;
         return Some(answer.and_then(|answer| answer.into_outcome(name)).map_err(ProbeFailure::from));
     }
-    let is_inside = matches!(place.start.spec.workload, Workload::Container(_) | Workload::Machine(_));
-    let engine = place.engine.as_ref().filter(|_| is_inside);
-    let asked = async {
+    let is_inside = matches!(target.start.spec.workload, Workload::Container(_) | Workload::Machine(_));
+    let engine = target.engine.as_ref().filter(|_| is_inside);
+    let probe = async {
         match engine {
-            Some(engine) => engine.exec_command(&place.owner, &place.run, command).await,
-            None => probe_command(place, command).await,
+            Some(engine) => engine.exec_command(&target.owner, &target.run, command).await,
+            None => probe_command(target, command).await,
         }
     };
-    let late = |_| {
+    let timed_out = |_| {
         let program = command.first().map_or("", String::as_str);
         Err(format!(
             "{program} did not end within {}; raise health.timeout if it needs longer",
             check.timeout
         ))
     };
-    let outcome = timeout(limit, asked).await.unwrap_or_else(late);
+    let outcome = timeout(limit, probe).await.unwrap_or_else(timed_out);
     if let (Err(_), Some(engine)) = (&outcome, engine)
         && !matches!(timeout(limit, engine.survey_engine()).await, Ok(Ok(_)))
     {
@@ -143,7 +145,7 @@ async fn probe_by_program(
     Some(outcome.map_err(ProbeFailure::from))
 }
 
-/// Kills the program and all it started when the probe is given up.
+/// Kills the command's process group when the probe ends or is cancelled.
 struct KillGroupOnDrop(Option<Pid>);
 
 impl Drop for KillGroupOnDrop {
@@ -154,19 +156,19 @@ impl Drop for KillGroupOnDrop {
     }
 }
 
-async fn probe_command(place: &ProbeTarget, command: &[String]) -> Result<String, String> {
+async fn probe_command(target: &ProbeTarget, command: &[String]) -> Result<String, String> {
     let [program, arguments @ ..] = command else { return Err("the command is empty".to_owned()) };
-    let wanted = &place.start.spec.workload;
-    let own = Account::current().map_err(|error| error.to_string())?;
-    let account = match wanted.host_user() {
-        None => own.clone(),
+    let workload = &target.start.spec.workload;
+    let node_account = Account::current().map_err(|error| error.to_string())?;
+    let account = match workload.host_user() {
+        None => node_account.clone(),
         Some(name) => Account::find(name)
             .map_err(|error| error.to_string())?
             .ok_or_else(|| format!("there is no account {name:?}"))?,
     };
-    let folder = match wanted.working_dir() {
+    let folder = match workload.working_dir() {
         Some(folder) => PathBuf::from(folder),
-        None => place.layout.instance_dir(&place.start.id.slot),
+        None => target.layout.instance_dir(&target.start.id.slot),
     };
     let failed = |error: io::Error| format!("{program}: {error}");
     let (output, writer) = pipe_with(PipeFlags::CLOEXEC).map_err(|error| failed(error.into()))?;
@@ -175,19 +177,19 @@ async fn probe_command(place: &ProbeTarget, command: &[String]) -> Result<String
     command
         .args(arguments)
         .env_clear()
-        .envs(process_environment(&place.layout, &place.node, &place.start, &account))
+        .envs(process_environment(&target.layout, &target.node, &target.start, &account))
         .current_dir(&folder)
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(writer.try_clone().map_err(failed)?)
         .stderr(writer);
-    if account.uid != own.uid {
+    if account.uid != node_account.uid {
         command.uid(account.uid).gid(account.gid);
     }
     with_original_umask(&mut command);
     let mut command = tokio::process::Command::from(command);
     let spawned = command.kill_on_drop(true).spawn();
-    // Its ends of the pipe go with it: what is left are those of the program.
+    // Dropping the command closes this process's write ends of the pipe, leaving only the child's.
     drop(command);
     let mut child = spawned.map_err(|error| explain_spawn_error(program, &folder, &error))?;
     let group = KillGroupOnDrop(child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())));
@@ -200,7 +202,7 @@ async fn probe_command(place: &ProbeTarget, command: &[String]) -> Result<String
         };
         drop(group);
         if !is_read {
-            // What it left in the background may hold the pipe open.
+            // A background process of the command may hold the pipe open.
             let _ = timeout(LAST_OUTPUT_TIMEOUT, reading).await;
         }
         status.map_err(failed)?
@@ -214,11 +216,11 @@ async fn probe_command(place: &ProbeTarget, command: &[String]) -> Result<String
     }
 }
 
-/// Reads to the end, so that the program is not held up, and keeps the beginning.
-async fn read_beginning(output: &mut Receiver, kept: &mut Vec<u8>) {
+/// Reads until EOF, so that the command never blocks on the pipe, and keeps only the beginning.
+async fn read_beginning(output: &mut Receiver, beginning: &mut Vec<u8>) {
     let mut piece = [0; 1_024];
     while let Ok(count @ 1..) = output.read(&mut piece).await {
-        kept.extend(piece[..count].iter().take(MAX_OUTPUT_BYTES.saturating_sub(kept.len())));
+        beginning.extend(piece[..count].iter().take(MAX_OUTPUT_BYTES.saturating_sub(beginning.len())));
     }
 }
 

@@ -1,20 +1,20 @@
-//! Turns single probes of one instance into its health. Pure: asks nothing itself.
+//! Derives an instance's health from individual probe results. Does no IO.
 
-use quorate_core::observation::Health;
-use quorate_core::spec::HealthCheck;
-use quorate_core::units::Millis;
+use quorate_model::observation::Health;
+use quorate_model::spec::HealthCheck;
+use quorate_model::units::Millis;
 
 /// Why a probe failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeFailure {
-    /// For people.
+    /// A description for operators.
     pub message: String,
-    /// Would more time change nothing? Then the failure counts while the instance still starts.
+    /// True if waiting would not help. Such a failure counts even while the instance is starting.
     pub is_hopeless: bool,
 }
 
 impl ProbeFailure {
-    /// A failure that waiting does not mend.
+    /// Creates a failure that waiting will not fix.
     pub fn hopeless(message: String) -> Self {
         Self { message, is_hopeless: true }
     }
@@ -30,24 +30,25 @@ impl From<String> for ProbeFailure {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthTracker {
     health: Health,
-    /// Until it was healthy once, an instance is starting.
+    /// An instance counts as starting until it has been healthy once.
     was_healthy: bool,
     failures: u32,
     successes: u32,
     detail: String,
 }
 
-/// A probe's longer output is cut.
+/// Longer probe output is truncated.
 const MAX_DETAIL_CHARACTERS: usize = 300;
 
 impl HealthTracker {
-    /// The health before the first probe, of an instance that an earlier process of this node may have found healthy.
+    /// Creates a tracker before the first probe. `was_healthy` is true if an earlier process of this node may have
+    /// found the instance healthy.
     pub fn new(was_healthy: bool) -> Self {
         let detail = "not probed yet".to_owned();
         Self { health: Health::Starting, was_healthy, failures: 0, successes: 0, detail }
     }
 
-    /// Takes in one probe's outcome, seen this long after the run began.
+    /// Records the outcome of a probe. `age` is the time since the run started.
     pub fn record_probe(&mut self, check: &HealthCheck, outcome: Result<String, ProbeFailure>, age: Millis) {
         let cut = |words: &str| words.chars().take(MAX_DETAIL_CHARACTERS).collect::<String>();
         let failure = match outcome {
@@ -62,7 +63,8 @@ impl HealthTracker {
             }
             Err(failure) => failure,
         };
-        let (words, period) = (cut(&failure.message), check.start_period());
+        let words = cut(&failure.message);
+        let period = check.start_period();
         self.successes = 0;
         if self.was_healthy || failure.is_hopeless {
             self.detail = words;
@@ -75,7 +77,7 @@ impl HealthTracker {
             }
             self.detail = format!("it did not start in time: {words}; {remedy}");
         }
-        // Further probes would fail alike.
+        // After a hopeless failure, further probes would fail in the same way.
         self.failures = if failure.is_hopeless { check.failures } else { self.failures.saturating_add(1) };
         if self.failures >= check.failures {
             self.health = Health::Unhealthy;
@@ -87,7 +89,7 @@ impl HealthTracker {
         self.health
     }
 
-    /// What the last probe said.
+    /// The message of the last probe.
     pub fn last_detail(&self) -> &str {
         &self.detail
     }
@@ -95,7 +97,7 @@ impl HealthTracker {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::spec::{HealthProbe, HttpOptions};
+    use quorate_model::spec::{HealthProbe, HttpOptions};
 
     use super::*;
 

@@ -1,5 +1,5 @@
-//! All instances of this node: native processes run under the guard, the others under their engine while the guard
-//! holds the deadline. Lists what runs and probes its health. Starts nothing itself.
+//! All instances on this node. Native processes run under the guard; other instances run under their engine while the
+//! guard holds the deadline. This module lists what runs, probes its health, and delegates starts and stops.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,30 +7,30 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_core::effect::{StartInstance, StopInstance};
-use quorate_core::ids::{InstanceId, NodeId, SlotId};
-use quorate_core::observation::{ExecutorFact, InstancePhase, InstanceReport, SlotReport, Unavailable};
-use quorate_core::spec::{ExecutorKind, HealthCheck, RestartWhen, UnitSource, UnitWorkload, Workload};
-use quorate_core::units::{BootMs, Millis};
+use quorate_host::layout::{CgroupNames, DataLayout, guard_name};
+use quorate_host::ports::{Executor, ExecutorError, Guard, InstanceLogChunk, InstanceLogQuery, RunId};
+use quorate_host::system::{ProcessStat, boot_now};
+use quorate_host::ticks::aligned_interval;
+use quorate_model::effect::{StartInstance, StopInstance};
+use quorate_model::ids::{InstanceId, NodeId, SlotId};
+use quorate_model::observation::{ExecutorFact, InstancePhase, InstanceReport, SlotReport, Unavailable};
+use quorate_model::spec::{ExecutorKind, HealthCheck, RestartWhen, UnitSource, UnitWorkload, Workload};
+use quorate_model::units::{BootMs, Millis};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::engine::TrackedEngine;
-use crate::executors::health_probe::{ProbeTarget, probe_health};
-use crate::executors::health_tracker::HealthTracker;
-use crate::executors::inventory::{HealthCheckTask, InstanceInventory, ObservedRun, strip_volatile_fields};
-use crate::executors::last_output::{read_last_lines, read_log_end};
-use crate::executors::port_listeners::{InstanceProcesses, ListenerSearch};
-use crate::executors::{engine_sync, state_watch};
-use crate::host::{ProcessStat, boot_now};
-use crate::layout::{CgroupNames, DataLayout, guard_name};
-use crate::ports::{Executor, ExecutorError, Guard, InstanceLogChunk, InstanceLogQuery, RunId};
-use crate::ticks::aligned_interval;
+use crate::health_probe::{ProbeTarget, probe_health};
+use crate::health_tracker::HealthTracker;
+use crate::inventory::{HealthCheckTask, InstanceInventory, ObservedRun, strip_volatile_fields};
+use crate::last_output::{read_last_lines, read_log_end};
+use crate::port_listeners::{InstanceProcesses, ListenerSearch};
+use crate::{engine_sync, state_watch};
 
-/// How often the guard is asked for usage while nothing else happens.
+/// How often the guard is polled for resource usage while nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer than anything is waited for here.
+/// Stands for "no timeout": longer than any wait in this module.
 const DAY: Millis = Millis(86_400_000);
 
 /// Everything that runs on this node.
@@ -43,21 +43,21 @@ pub(super) struct InstancesShared {
     pub(super) guard: Arc<dyn Guard>,
     pub(super) layout: DataLayout,
     pub(super) node: NodeId,
-    /// Tells this node's instances from those of all others that an engine knows.
+    /// Distinguishes this node's instances from all others in the same engine.
     pub(super) owner: String,
-    /// How long an instance has to run before it counts as healthy, where its service does not say.
+    /// How long an instance must run before it counts as healthy, unless its service sets its own value.
     min_uptime: Millis,
     pub(super) engines: Vec<TrackedEngine>,
     inventory: Mutex<InstanceInventory>,
     changes: watch::Sender<u64>,
-    /// One refresh at a time, so that an older one never replaces a newer one.
+    /// Serialises refreshes, so that an older result never replaces a newer one.
     refresh_lock: tokio::sync::Mutex<()>,
 }
 
 impl Instances {
-    /// The instances of this node, under this guard and these engines. One that runs for `min_uptime` counts as healthy,
-    /// unless its service says otherwise. Needs a runtime, which it keeps tasks on while
-    /// it lives.
+    /// Creates the instance manager for this guard and these engines. An instance counts as healthy only after running
+    /// for `min_uptime`, unless its service sets its own value. Must be called on a runtime; the background tasks run
+    /// there until this value is dropped.
     pub fn new(
         guard: Arc<dyn Guard>,
         engines: Vec<Arc<dyn Executor>>,
@@ -76,26 +76,28 @@ impl Instances {
             changes: watch::Sender::new(0),
             refresh_lock: tokio::sync::Mutex::default(),
         });
-        let mut keeping = vec![AbortOnDropHandle::new(tokio::spawn(shared.clone().poll_guard()))];
-        keeping.push(AbortOnDropHandle::new(tokio::spawn(state_watch::watch_state_folders(shared.clone()))));
-        for at in 0..shared.engines.len() {
-            keeping.push(AbortOnDropHandle::new(tokio::spawn(engine_sync::sync_engine(shared.clone(), at))));
+        let mut tasks = vec![AbortOnDropHandle::new(tokio::spawn(shared.clone().poll_guard()))];
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(state_watch::watch_state_folders(shared.clone()))));
+        for index in 0..shared.engines.len() {
+            tasks.push(AbortOnDropHandle::new(tokio::spawn(engine_sync::sync_engine(shared.clone(), index))));
         }
-        Self { shared, _tasks: keeping }
+        Self { shared, _tasks: tasks }
     }
 
-    /// Waits until the guard, and each engine, was asked once. False if the guard has not answered by then: without it
-    /// an empty inventory means nothing. An engine that takes longer counts as unavailable, and holds up nothing.
-    pub async fn wait_for_first_survey(&self, patience: Duration) -> bool {
+    /// Waits until the guard and each engine have been queried once, for at most `max_wait`. Returns false if the guard
+    /// has not responded by then; an empty inventory means nothing in that case. A slower engine counts as unavailable
+    /// and does not affect the result.
+    pub async fn wait_for_first_survey(&self, max_wait: Duration) -> bool {
         let mut changes = self.shared.changes.subscribe();
-        let told = || self.shared.lock_inventory().updated_at.is_some();
-        let all = || told() && self.shared.engines.iter().all(TrackedEngine::was_surveyed);
-        let asked = async { while !all() && changes.changed().await.is_ok() {} };
-        timeout(patience, asked).await.is_ok() || told()
+        let has_guard_report = || self.shared.lock_inventory().updated_at.is_some();
+        let is_complete =
+            || has_guard_report() && self.shared.engines.iter().all(TrackedEngine::was_surveyed);
+        let survey = async { while !is_complete() && changes.changed().await.is_ok() {} };
+        timeout(max_wait, survey).await.is_ok() || has_guard_report()
     }
 
-    /// Starts an instance, or starts it again if its restart is higher than its last. May take as long as pulling an
-    /// image does; the result is in the inventory.
+    /// Starts an instance, or restarts it if the request's restart count is higher than the last one. This can take as
+    /// long as an image pull. The result appears in the inventory.
     pub fn start_instance(&self, start: StartInstance) -> BoxFuture<'_, Result<(), ExecutorError>> {
         async move {
             let kind = start.spec.workload.executor_kind();
@@ -121,7 +123,7 @@ impl Instances {
         .boxed()
     }
 
-    /// Ends a slot's instance and raises the slot's highest token.
+    /// Stops a slot's instance and raises the slot's highest token.
     pub fn stop_instance(&self, stop: StopInstance) -> BoxFuture<'_, Result<(), ExecutorError>> {
         async move {
             let stop = engine_sync::choose_stop_signal(&self.shared, stop).await;
@@ -132,12 +134,12 @@ impl Instances {
         .boxed()
     }
 
-    /// Asks the guard anew for what runs.
+    /// Queries the guard again for the running instances.
     pub async fn refresh(&self) {
         self.shared.refresh_inventory().await;
     }
 
-    /// Forgets a slot that is gone for good; what it stored is put aside.
+    /// Forgets a permanently removed slot. Its stored data is set aside.
     pub fn remove_slot_folders(&self, slot: SlotId) -> BoxFuture<'_, Result<(), ExecutorError>> {
         async move {
             let outcome = self.shared.guard.remove_slot_folders(slot).await;
@@ -147,30 +149,31 @@ impl Instances {
         .boxed()
     }
 
-    /// Every slot known, as last seen.
+    /// Returns the latest report of every known slot.
     pub fn list_slots(&self) -> BTreeMap<SlotId, SlotReport> {
         self.shared.lock_inventory().slot_reports(boot_now())
     }
 
-    /// What this host can run, and why not the rest.
+    /// Returns the executors of this host, each with the reason if it is unavailable.
     pub fn executor_facts(&self) -> Vec<ExecutorFact> {
-        let seen = self.shared.lock_inventory();
-        let mut process = seen.process_fact.clone().unwrap_or_else(|| ExecutorFact {
+        let inventory = self.shared.lock_inventory();
+        let mut process = inventory.process_fact.clone().unwrap_or_else(|| ExecutorFact {
             kind: ExecutorKind::Process,
             version: String::new(),
             capabilities: Vec::new(),
             unavailable: None,
         });
-        process.unavailable = seen.guard_error.clone().map(|why| Unavailable {
+        process.unavailable = inventory.guard_error.clone().map(|why| Unavailable {
             why,
             remedy: "wait: the node starts the guard again by itself; its log says why it ended".to_owned(),
         });
-        drop(seen);
+        drop(inventory);
         let engines = self.shared.engines.iter().map(TrackedEngine::executor_fact);
         std::iter::once(process).chain(engines).collect()
     }
 
-    /// Moves whenever the inventory, or what the host can run, changed in more than usage.
+    /// Subscribes to a counter that increases whenever the inventory or the executor facts change. Changes in resource
+    /// usage alone do not count.
     pub fn subscribe_changes(&self) -> watch::Receiver<u64> {
         self.shared.changes.subscribe()
     }
@@ -187,7 +190,7 @@ impl Instances {
 
 impl Drop for Instances {
     fn drop(&mut self) {
-        // The tasks of health checks hold what is shared; without this both would stay for good.
+        // Health check tasks hold the shared state that owns them. Break that cycle, or both would leak.
         self.shared.lock_inventory().runs.clear();
         self.shared.engines.iter().for_each(TrackedEngine::stop_log_collectors);
     }
@@ -198,34 +201,34 @@ impl InstancesShared {
         self.inventory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Wakes those who watch for changes.
+    /// Notifies the subscribers of a change.
     pub(super) fn notify_change(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// Refreshes the inventory whenever the guard reports a change or a run has lasted long enough to count as healthy,
-    /// and at each interval for the usage.
+    /// Refreshes the inventory when the guard reports a change, when a run reaches its minimum uptime, and at a regular
+    /// interval for resource usage.
     async fn poll_guard(self: Arc<Self>) {
         let mut changes = self.guard.subscribe_changes();
-        let mut round = aligned_interval(POLL_INTERVAL);
+        let mut ticks = aligned_interval(POLL_INTERVAL);
         loop {
             let next_uptime = self.lock_inventory().next_uptime(boot_now()).unwrap_or(DAY);
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 () = sleep(Duration::from_millis(next_uptime.0)) => {}
-                _ = round.tick() => {}
+                _ = ticks.tick() => {}
             }
             self.refresh_inventory().await;
         }
     }
 
-    /// Asks the guard for its slots, runs and facts. False if any of them is missing.
+    /// Queries the guard for its slots, runs and facts. Returns false if the slots or the runs could not be fetched.
     pub(super) async fn refresh_inventory(self: &Arc<Self>) -> bool {
-        let _one = self.refresh_lock.lock().await;
-        let known = self.lock_inventory().updated_at.is_some();
-        let asked = self.guard.list_slots().await;
-        let mut answered = asked.is_ok();
-        match asked {
+        let _lock = self.refresh_lock.lock().await;
+        let had_report = self.lock_inventory().updated_at.is_some();
+        let listing = self.guard.list_slots().await;
+        let mut answered = listing.is_ok();
+        match listing {
             Ok(slots) => {
                 let at = boot_now();
                 if self.lock_inventory().process_fact.is_none() {
@@ -234,26 +237,26 @@ impl InstancesShared {
                 }
                 answered = self.load_starts(&slots).await;
                 self.read_last_outputs(&slots).await;
-                let mut seen = self.lock_inventory();
-                seen.slots = slots;
-                seen.updated_at = Some(at);
-                seen.guard_error = None;
-                self.update_runs(&mut seen, at);
+                let mut inventory = self.lock_inventory();
+                inventory.slots = slots;
+                inventory.updated_at = Some(at);
+                inventory.guard_error = None;
+                self.update_runs(&mut inventory, at);
             }
             Err(error) => self.lock_inventory().guard_error = Some(error.to_string()),
         }
-        let mut seen = self.lock_inventory();
-        let reports = strip_volatile_fields(&seen.slot_reports(boot_now()));
-        let is_new = known != seen.updated_at.is_some() || reports != seen.announced;
-        seen.announced = reports;
-        drop(seen);
+        let mut inventory = self.lock_inventory();
+        let reports = strip_volatile_fields(&inventory.slot_reports(boot_now()));
+        let is_new = had_report != inventory.updated_at.is_some() || reports != inventory.announced;
+        inventory.announced = reports;
+        drop(inventory);
         if is_new {
             self.notify_change();
         }
         answered
     }
 
-    /// Reads what runs wrote that have ended since.
+    /// Reads the last output of runs that have ended since the previous refresh.
     async fn read_last_outputs(&self, slots: &BTreeMap<SlotId, SlotReport>) {
         let unread = self.lock_inventory().last_outputs.list_unread(slots);
         for run in unread {
@@ -262,14 +265,14 @@ impl InstancesShared {
         }
     }
 
-    /// After a restart of the node the guard is the one that knows how instances were started.
-    /// False while it has not told of every one.
+    /// Fetches missing start requests from the guard, which is the only source for them after the node restarts.
+    /// Returns false if the guard had to be asked and did not respond.
     async fn load_starts(&self, slots: &BTreeMap<SlotId, SlotReport>) -> bool {
         let ids: Vec<InstanceId> =
             slots.values().filter_map(|slot| Some(slot.instance.as_ref()?.id.clone())).collect();
         let unknown = {
-            let mut seen = self.lock_inventory();
-            let InstanceInventory { starts, starts_in_progress: starting, .. } = &mut *seen;
+            let mut inventory = self.lock_inventory();
+            let InstanceInventory { starts, starts_in_progress: starting, .. } = &mut *inventory;
             starts.retain(|id, _| ids.contains(id) || starting.keys().any(|run| run.instance == *id));
             ids.iter().any(|id| !starts.contains_key(id))
         };
@@ -277,29 +280,31 @@ impl InstancesShared {
             return true;
         }
         let runs = self.guard.running_starts().await;
-        let told = runs.is_ok();
+        let is_loaded = runs.is_ok();
         let runs = runs.unwrap_or_default();
         self.lock_inventory().starts.extend(runs.into_iter().map(|start| (start.id.clone(), start)));
-        told
+        is_loaded
     }
 
-    /// Follows the health of runs that have begun, and forgets those that ended.
-    fn update_runs(self: &Arc<Self>, seen: &mut InstanceInventory, at: BootMs) {
-        let running: Vec<&InstanceReport> = seen
+    /// Starts tracking the health of new runs, and forgets runs that have ended.
+    fn update_runs(self: &Arc<Self>, inventory: &mut InstanceInventory, at: BootMs) {
+        let running: Vec<&InstanceReport> = inventory
             .slots
             .values()
             .filter_map(|slot| slot.instance.as_ref())
             .filter(|instance| instance.phase == InstancePhase::Running)
             .collect();
-        let mut runs = std::mem::take(&mut seen.runs);
-        runs.retain(|run, _| running.iter().any(|one| one.id == run.instance && one.restarts == run.restart));
+        let mut runs = std::mem::take(&mut inventory.runs);
+        runs.retain(|run, _| {
+            running.iter().any(|report| report.id == run.instance && report.restarts == run.restart)
+        });
         for instance in running {
             let run = RunId { instance: instance.id.clone(), restart: instance.restarts };
-            if let Some(start) = seen.starts.get(&instance.id).filter(|_| !runs.contains_key(&run)) {
+            if let Some(start) = inventory.starts.get(&instance.id).filter(|_| !runs.contains_key(&run)) {
                 runs.insert(run.clone(), self.observe_run(run, instance, start, at));
             }
         }
-        seen.runs = runs;
+        inventory.runs = runs;
     }
 
     fn observe_run(
@@ -312,9 +317,10 @@ impl InstancesShared {
         let admitted = BootMs(at.0.saturating_sub(instance.phase_age.0));
         let process = instance.pid.and_then(ProcessStat::read).map(|stat| stat.started_at());
         let begun = process.map_or(admitted, |process| process.max(admitted).min(at));
-        let min_uptime = start.spec.min_uptime.unwrap_or(self.min_uptime);
+        let min_uptime = start.spec.extras.min_uptime.unwrap_or(self.min_uptime);
         let check = start.spec.health.clone().map(|check| {
-            // Found here at this age, it was healthy for the node's process before this one, or had been ended.
+            // A run that is already this old was healthy under the previous node process, or it would have been
+            // stopped.
             let was_healthy = at.duration_since(begun) > check.max_start_time();
             let target = self.probe_target(run.clone(), instance, start, was_healthy);
             let task = tokio::spawn(self.clone().run_health_check(run, target, check, begun));
@@ -340,7 +346,7 @@ impl InstancesShared {
         }
         let variable = format!("QUORATE_INSTANCE={}", start.id);
         let processes = InstanceProcesses { main: instance.pid, cgroups, variable };
-        // Release 0.1 asked whoever answered at the port. An upgrade ends nothing that runs.
+        // Release 0.1 probed whichever program held the port. Tolerate that, so that an upgrade stops nothing.
         let tolerates_others = was_healthy && start.spec.restart.when != RestartWhen::Never;
         ProbeTarget {
             layout: self.layout.clone(),
@@ -353,27 +359,27 @@ impl InstancesShared {
         }
     }
 
-    /// Probes one run again and again. Ends with its entry in the inventory.
+    /// Probes one run repeatedly, until its entry is removed from the inventory.
     async fn run_health_check(
         self: Arc<Self>,
         run: RunId,
-        asked: ProbeTarget,
+        target: ProbeTarget,
         check: HealthCheck,
         begun: BootMs,
     ) {
         loop {
             let at = Instant::now();
-            let outcome = probe_health(&asked, &check).await;
+            let outcome = probe_health(&target, &check).await;
             let changed = {
-                let mut seen = self.lock_inventory();
-                let Some(checked) = seen.runs.get_mut(&run).and_then(|run| run.check.as_mut()) else {
+                let mut inventory = self.lock_inventory();
+                let Some(task) = inventory.runs.get_mut(&run).and_then(|run| run.check.as_mut()) else {
                     return;
                 };
-                let before = checked.tracker.health();
+                let before = task.tracker.health();
                 if let Some(outcome) = outcome {
-                    checked.tracker.record_probe(&check, outcome, boot_now().duration_since(begun));
+                    task.tracker.record_probe(&check, outcome, boot_now().duration_since(begun));
                 }
-                before != checked.tracker.health()
+                before != task.tracker.health()
             };
             if changed {
                 self.notify_change();

@@ -1,23 +1,23 @@
-//! The last reports on this node's instances, and how those of guard, engines and probes are combined into one for each
-//! slot. Pure: calls nobody.
+//! The latest reports on this node's instances. Combines the reports of the guard, the engines and the probes into one
+//! report per slot. Does no IO.
 
 use std::collections::{BTreeMap, HashMap};
 
-use quorate_core::effect::StartInstance;
-use quorate_core::ids::{InstanceId, SlotId};
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{
+use quorate_host::ports::{EngineRun, RunId};
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{
     ExecutorFact, Health, InstancePhase, InstanceReport, InstanceUsage, SlotReport,
 };
-use quorate_core::spec::ExecutorKind;
-use quorate_core::units::{BootMs, Millis, WallMs};
+use quorate_model::spec::ExecutorKind;
+use quorate_model::units::{BootMs, Millis, WallMs};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::executors::health_tracker::HealthTracker;
-use crate::executors::last_output::LastOutputs;
-use crate::ports::{EngineRun, RunId};
+use crate::health_tracker::HealthTracker;
+use crate::last_output::LastOutputs;
 
-/// After so long without a new report, nothing is known any more.
+/// After this long without a report from the guard, the phase of an instance that may be running becomes unknown.
 const STALE_AFTER: Millis = Millis(4_000);
 
 /// The last reports.
@@ -29,32 +29,32 @@ pub(super) struct InstanceInventory {
     pub(super) updated_at: Option<BootMs>,
     /// What the guard can do on this host.
     pub(super) process_fact: Option<ExecutorFact>,
-    /// Why the guard was not asked, if so.
+    /// Why the last query to the guard failed, if it did.
     pub(super) guard_error: Option<String>,
-    /// The request that started each instance, as far as it was asked for.
+    /// The request that started each instance, where known.
     pub(super) starts: HashMap<InstanceId, StartInstance>,
-    /// The health of the runs under way.
+    /// The health of the current runs.
     pub(super) runs: HashMap<RunId, ObservedRun>,
-    /// The reports that others were last woken for.
+    /// The reports as of the last change notification.
     pub(super) announced: BTreeMap<SlotId, SlotReport>,
-    /// Starts by engines that are under way here, and how far each is.
+    /// Engine starts that are in progress, each with its progress message.
     pub(super) starts_in_progress: BTreeMap<RunId, String>,
-    /// Starts that failed and may have left something with their engine, and why.
+    /// Failed starts that may have left something in their engine, each with its error.
     pub(super) failed_starts: BTreeMap<RunId, String>,
     pub(super) engine_runs: BTreeMap<RunId, EngineRun>,
-    /// What ended runs wrote last.
+    /// The last output of runs that have ended.
     pub(super) last_outputs: LastOutputs,
     /// Engines that do not answer, and why.
     pub(super) unavailable_engines: BTreeMap<ExecutorKind, String>,
-    /// What is wrong with the state folders of what runs.
+    /// Problems with the state folders of running instances.
     pub(super) state_troubles: BTreeMap<InstanceId, String>,
 }
 
-/// A run whose health is followed.
+/// A run whose health is tracked.
 pub(super) struct ObservedRun {
-    /// When its main process began: pulling an image is not running.
+    /// When the main process started. Time spent pulling an image does not count as uptime.
     pub(super) begun: BootMs,
-    /// How long it has to run before it counts as healthy.
+    /// How long the run must last before it counts as healthy.
     pub(super) min_uptime: Millis,
     /// Its health check, if it has one.
     pub(super) check: Option<HealthCheckTask>,
@@ -67,13 +67,14 @@ pub(super) struct HealthCheckTask {
 }
 
 impl InstanceInventory {
-    /// Can the guard make control groups on this host?
+    /// True if the guard can create control groups on this host.
     pub(super) fn can_make_cgroups(&self) -> bool {
-        let without = |fact: &ExecutorFact| fact.capabilities.iter().any(|one| one == "track:processes");
-        !self.process_fact.as_ref().is_some_and(without)
+        let lacks_cgroups =
+            |fact: &ExecutorFact| fact.capabilities.iter().any(|capability| capability == "track:processes");
+        !self.process_fact.as_ref().is_some_and(lacks_cgroups)
     }
 
-    /// The last reports, aged to now, with those of engines and probes.
+    /// Returns the guard's latest reports, with ages advanced to `now` and merged with engine and probe results.
     pub(super) fn slot_reports(&self, now: BootMs) -> BTreeMap<SlotId, SlotReport> {
         let age = self.updated_at.map_or(Millis(0), |at| now.duration_since(at));
         let mut slots = self.slots.clone();
@@ -93,7 +94,8 @@ impl InstanceInventory {
         slots
     }
 
-    /// A guard that an earlier release started knows none of the later keys, and leaves them out of its digest.
+    /// Recomputes the spec digest. A guard from an earlier release does not know the newer spec keys, and omits them
+    /// from its digest.
     fn correct_digest(&self, instance: &mut InstanceReport) {
         let start = self.starts.get(&instance.id).filter(|_| instance.spec != 0);
         if let Some(start) = start.filter(|start| start.spec.required_level() > FeatureLevel::FIRST) {
@@ -103,10 +105,10 @@ impl InstanceInventory {
 
     fn apply_engine_state(&self, instance: &mut InstanceReport) {
         let run = RunId { instance: instance.id.clone(), restart: instance.restarts };
-        if let Some(doing) =
+        if let Some(progress) =
             self.starts_in_progress.get(&run).filter(|_| instance.phase == InstancePhase::Starting)
         {
-            instance.health_detail.clone_from(doing);
+            instance.health_detail.clone_from(progress);
         }
         if let Some(found) = self.engine_runs.get(&run) {
             instance.unenforced.extend(found.unenforced.iter().cloned());
@@ -119,7 +121,8 @@ impl InstanceInventory {
         }
         let kind = self.starts.get(&instance.id).map(|start| start.spec.workload.executor_kind());
         let Some(why) = kind.and_then(|kind| self.unavailable_engines.get(&kind)) else { return };
-        // The guard sees the process itself. What only the engine could know is unknown while that does not answer.
+        // The guard observes a known process directly. Without a pid only the engine knows the phase, so the phase is
+        // unknown while the engine does not respond.
         if instance.phase.may_run() && instance.pid.is_none() && !self.starts_in_progress.contains_key(&run) {
             instance.phase = InstancePhase::Unknown(why.clone());
         }
@@ -130,21 +133,21 @@ impl InstanceInventory {
         let run = RunId { instance: instance.id.clone(), restart: instance.restarts };
         let start = self.starts.get(&instance.id);
         let Some(observed) = self.runs.get(&run) else {
-            // It has only just begun. Of what nobody knows how it was started, nothing can be said.
+            // The run has only just started. If its start request is unknown, nothing can be said about its health.
             if matches!(instance.phase, InstancePhase::Starting | InstancePhase::Running) && start.is_some() {
                 instance.health = Health::Starting;
             }
             return;
         };
-        if let Some(checked) = &observed.check {
-            instance.health = checked.tracker.health();
-            if !checked.tracker.last_detail().is_empty() {
-                instance.health_detail = checked.tracker.last_detail().to_owned();
+        if let Some(task) = &observed.check {
+            instance.health = task.tracker.health();
+            if !task.tracker.last_detail().is_empty() {
+                instance.health_detail = task.tracker.last_detail().to_owned();
             }
         }
         if instance.health.is_good() && now.duration_since(observed.begun) < observed.min_uptime {
             instance.health = Health::Starting;
-            // Why the run before it ended says more.
+            // Prefer the previous run's last output, which is more informative.
             if instance.last_output().next().is_none() {
                 instance.health_detail = format!(
                     "it counts as healthy once it has run for {}",
@@ -154,14 +157,14 @@ impl InstanceInventory {
         }
     }
 
-    /// When the next run has lasted long enough to count as healthy.
+    /// Returns the time until the next run reaches its minimum uptime.
     pub(super) fn next_uptime(&self, now: BootMs) -> Option<Millis> {
         let left = |run: &ObservedRun| now.duration_until(run.begun + run.min_uptime);
         self.runs.values().map(left).filter(|left| *left > Millis(0)).min()
     }
 }
 
-/// The reports without usage and the like: only changes in the rest are worth waking somebody for.
+/// Returns the reports without usage and other volatile fields, whose changes do not justify a notification.
 pub(super) fn strip_volatile_fields(slots: &BTreeMap<SlotId, SlotReport>) -> BTreeMap<SlotId, SlotReport> {
     let mut slots = slots.clone();
     for instance in slots.values_mut().filter_map(|slot| slot.instance.as_mut()) {

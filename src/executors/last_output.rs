@@ -1,25 +1,24 @@
-//! The last lines that a run wrote before it ended: read once for each end, and told with the node's report, so that
-//! everybody sees at once why a service fails.
+//! The last lines that a run wrote before it ended. They are read once per run and included in the node's report, so
+//! that operators see immediately why a service fails.
 
 use std::collections::{BTreeMap, HashMap};
 
-use quorate_core::ids::{InstanceId, SlotId};
-use quorate_core::observation::{InstancePhase, InstanceReport, SlotReport};
-use quorate_core::view::clean_line;
-
-use crate::ports::{Guard, InstanceLogQuery, InstanceLogStart};
+use quorate_host::ports::{Guard, InstanceLogQuery, InstanceLogStart};
+use quorate_model::ids::{InstanceId, SlotId};
+use quorate_model::observation::{InstancePhase, InstanceReport, SlotReport};
+use quorate_model::text::clean_line;
 
 const LINES: u32 = 5;
-/// Bytes of all lines together.
+/// The maximum total size of the reported lines.
 const MAX_BYTES: usize = 600;
 
-/// Of longer lines their beginnings are read.
+/// The maximum number of bytes to read. Longer output is cut off at the end.
 const MAX_READ_BYTES: usize = 64 * 1024;
 
-/// What the runs of this node wrote last, as far as they ended.
+/// The last output of this node's ended runs.
 #[derive(Default)]
 pub(super) struct LastOutputs {
-    /// Where the output of the newest run begins, by instance.
+    /// For each instance, the log offset at which the output of its newest run begins.
     begins: HashMap<InstanceId, u64>,
     ended: HashMap<InstanceId, EndedOutput>,
 }
@@ -30,27 +29,27 @@ struct EndedOutput {
 }
 
 impl LastOutputs {
-    /// Notes that a run starts: what was written before is not its own.
+    /// Records that a run is starting. Output before `log_end` belongs to earlier runs.
     pub(super) fn note_start(&mut self, instance: InstanceId, log_end: u64) {
         self.begins.insert(instance, log_end);
     }
 
-    /// The ends whose output is still to be read. Forgets instances that are gone.
+    /// Returns the ended runs whose output has not been read yet. Also forgets instances that no longer exist.
     pub(super) fn list_unread(&mut self, slots: &BTreeMap<SlotId, SlotReport>) -> Vec<UnreadOutput> {
         let known = |id: &InstanceId| slots.get(&id.slot).is_some_and(|slot| slot.highest_token <= id.token);
         self.begins.retain(|id, _| known(id));
         self.ended.retain(|id, _| known(id));
         let instances = slots.values().filter_map(|slot| slot.instance.as_ref());
-        let ended = instances.filter(|one| !one.phase.may_run() && known(&one.id));
-        let unread = ended.filter(|one| {
-            // What an engine's run wrote is collected before its end is told.
-            self.ended.get(&one.id).is_none_or(|read| read.restart != one.restarts)
+        let ended = instances.filter(|instance| !instance.phase.may_run() && known(&instance.id));
+        let unread = ended.filter(|instance| {
+            // The output of an engine's run is collected before its end is reported.
+            self.ended.get(&instance.id).is_none_or(|read| read.restart != instance.restarts)
         });
         unread
-            .map(|one| UnreadOutput {
-                instance: one.id.clone(),
-                restart: one.restarts,
-                begin: self.begins.get(&one.id).copied().unwrap_or_default(),
+            .map(|instance| UnreadOutput {
+                instance: instance.id.clone(),
+                restart: instance.restarts,
+                begin: self.begins.get(&instance.id).copied().unwrap_or_default(),
             })
             .collect()
     }
@@ -60,17 +59,17 @@ impl LastOutputs {
         self.ended.insert(instance, EndedOutput { restart, lines });
     }
 
-    /// Adds the lines to the report of a run that ended, and of the next one until that is probed.
+    /// Adds the lines to the report of the ended run, and to that of the next run until it has been probed.
     pub(super) fn apply(&self, instance: &mut InstanceReport) {
         let Some(ended) = self.ended.get(&instance.id) else { return };
-        let tells = match instance.phase {
+        let is_relevant = match instance.phase {
             InstancePhase::Exited(_) | InstancePhase::StartFailed(_) => ended.restart == instance.restarts,
             InstancePhase::Starting | InstancePhase::Running => {
                 instance.restarts == ended.restart + 1 && instance.health_detail.is_empty()
             }
             InstancePhase::Stopping | InstancePhase::Unknown(_) => false,
         };
-        if tells {
+        if is_relevant {
             instance.set_last_output(&ended.lines);
         }
     }
@@ -83,22 +82,22 @@ pub(super) struct UnreadOutput {
     begin: u64,
 }
 
-/// How much a slot has written in all.
+/// Returns the total number of bytes that a slot has written to its log.
 pub(super) async fn read_log_end(guard: &dyn Guard, slot: &SlotId) -> u64 {
     let query = InstanceLogQuery { from: InstanceLogStart::LastLines(0), max_bytes: 1 };
     guard.read_logs(slot.clone(), query).await.map(|chunk| chunk.end).unwrap_or_default()
 }
 
-/// The last lines of a run, in a form that every screen can show.
+/// Reads the last lines of a run, cleaned up for display.
 pub(super) async fn read_last_lines(guard: &dyn Guard, run: &UnreadOutput) -> String {
     let query = InstanceLogQuery { from: InstanceLogStart::LastLines(LINES), max_bytes: MAX_READ_BYTES };
     let Ok(chunk) = guard.read_logs(run.instance.slot.clone(), query).await else { return String::new() };
-    let others = usize::try_from(run.begin.saturating_sub(chunk.start)).unwrap_or(usize::MAX);
-    format_last_lines(&String::from_utf8_lossy(chunk.bytes.get(others..).unwrap_or_default()))
+    let earlier_bytes = usize::try_from(run.begin.saturating_sub(chunk.start)).unwrap_or(usize::MAX);
+    format_last_lines(&String::from_utf8_lossy(chunk.bytes.get(earlier_bytes..).unwrap_or_default()))
 }
 
 fn format_last_lines(text: &str) -> String {
-    // Of a line that was written over and over, as progress is, the last form.
+    // If a line was overwritten with carriage returns, as in a progress bar, keep only its final form.
     let lines = text.lines().filter_map(|line| line.trim_end_matches('\r').rsplit('\r').next());
     let lines = lines.map(|line| clean_line(&strip_colours(line)).trim_end().to_owned());
     let lines: Vec<String> = lines.filter(|line| !line.is_empty()).collect();
@@ -112,19 +111,19 @@ fn format_last_lines(text: &str) -> String {
     text
 }
 
-/// A line without the sequences by which programs colour it.
+/// Removes ANSI colour sequences from a line.
 fn strip_colours(line: &str) -> String {
-    let mut kept = String::with_capacity(line.len());
-    let mut letters = line.chars().peekable();
-    while let Some(letter) = letters.next() {
-        if letter == '\u{1b}' && letters.next_if_eq(&'[').is_some() {
-            // Ends with its first letter.
-            while letters.next().is_some_and(|one| !('@'..='~').contains(&one)) {}
+    let mut stripped = String::with_capacity(line.len());
+    let mut chars = line.chars().peekable();
+    while let Some(character) = chars.next() {
+        if character == '\u{1b}' && chars.next_if_eq(&'[').is_some() {
+            // A sequence ends with its first character in the range `@` to `~`.
+            while chars.next().is_some_and(|next| !('@'..='~').contains(&next)) {}
         } else {
-            kept.push(letter);
+            stripped.push(character);
         }
     }
-    kept
+    stripped
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! What runs instances on this node: all of them together ([`Instances`]), one driver for each engine, and the health
-//! checks they share. Knows what to run and how that goes, not why.
+//! Runs instances on this node. Contains the manager of all instances ([`Instances`]), one driver for each engine, and
+//! the health checks that they share. This crate knows what to run and how, but not why.
 //!
 //! ```text
 //! native process: start_instance -> guard           the guard holds every deadline and reports what runs
@@ -25,7 +25,7 @@ mod probe_http;
 mod probe_tls;
 mod state_watch;
 mod systemd;
-// Compiled for tests even if they have every driver, so that it does not rot.
+// Always compiled for tests, even if every driver is enabled, so that the module keeps building.
 #[cfg(any(test, not(feature = "libvirt")))]
 mod missing_driver;
 
@@ -35,12 +35,11 @@ pub use container::{ContainerExecutor, EngineAccess};
 pub use instances::Instances;
 #[cfg(feature = "libvirt")]
 pub use libvirt::{DomainType, LibvirtExecutor};
-use quorate_core::spec::ContainerEngine;
+use quorate_host::ports::Executor;
+use quorate_model::spec::ContainerEngine;
 pub use systemd::SystemdExecutor;
 
-use crate::ports::Executor;
-
-/// A driver for each engine that this build knows, whether this host has the engine or not.
+/// Creates a driver for each supported engine, whether or not the engine is installed on this host.
 pub fn create_executors() -> Vec<Arc<dyn Executor>> {
     let containers = [ContainerEngine::Docker, ContainerEngine::Podman].map(|engine| -> Arc<dyn Executor> {
         Arc::new(ContainerExecutor::new(engine, EngineAccess::from_environment(engine)))
@@ -50,6 +49,9 @@ pub fn create_executors() -> Vec<Arc<dyn Executor>> {
     let machines: Arc<dyn Executor> = Arc::new(LibvirtExecutor::new(None, None));
     #[cfg(not(feature = "libvirt"))]
     let machines: Arc<dyn Executor> =
-        Arc::new(missing_driver::MissingDriver::new(quorate_core::spec::ExecutorKind::Libvirt));
+        Arc::new(missing_driver::MissingDriver::new(quorate_model::spec::ExecutorKind::Libvirt));
     containers.into_iter().chain([units, machines]).collect()
 }
+
+/// True if this build has the driver for virtual machines.
+pub const HAS_LIBVIRT: bool = cfg!(feature = "libvirt");

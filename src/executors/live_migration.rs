@@ -1,17 +1,17 @@
-//! Which instances can move to another host while they run, and which engine moves them. Moves nothing itself.
+//! Looks up which instances can be live-migrated, and which engine migrates them. Does not migrate anything itself.
 
 use std::sync::Arc;
 
 use anyhow::Context;
-use quorate_core::ids::InstanceId;
-use quorate_core::observation::InstancePhase;
-use quorate_core::spec::{ExecutorKind, ServiceSpec};
+use quorate_host::ports::{LiveMigrator, RunId};
+use quorate_model::ids::InstanceId;
+use quorate_model::observation::InstancePhase;
+use quorate_model::spec::{ExecutorKind, ServiceSpec};
 
-use crate::executors::Instances;
-use crate::ports::{LiveMigrator, RunId};
+use crate::Instances;
 
 impl Instances {
-    /// Tells this node's instances from those of all others that an engine knows.
+    /// The name that distinguishes this node's instances from all others in the same engine.
     pub fn owner(&self) -> &str {
         &self.shared.owner
     }
@@ -24,28 +24,28 @@ impl Instances {
     /// The live migrator of this kind of engine.
     pub fn live_migrator(&self, kind: ExecutorKind) -> anyhow::Result<&dyn LiveMigrator> {
         let engine = self.shared.engines.iter().find(|engine| engine.kind() == kind);
-        let mover = engine.and_then(|engine| engine.executor.live_migrator());
-        mover.with_context(|| format!("nothing of {kind} is moved on this node while it runs"))
+        let migrator = engine.and_then(|engine| engine.executor.live_migrator());
+        migrator.with_context(|| format!("nothing of {kind} is moved on this node while it runs"))
     }
 
-    /// The account whose rights the engine of this kind has, if that is another one than the node's.
+    /// The uid that this kind of engine runs as, if it differs from the node's.
     pub fn run_account(&self, kind: ExecutorKind) -> Option<u32> {
         self.shared.engines.iter().find(|engine| engine.kind() == kind)?.executor.run_account()
     }
 
-    /// The phase of an instance, as the guard reports it; an error while the guard was not asked yet.
+    /// The phase of an instance as reported by the guard. Fails if the guard has not reported yet.
     pub fn instance_phase(&self, id: &InstanceId) -> anyhow::Result<Option<InstancePhase>> {
-        let seen = self.shared.lock_inventory();
-        seen.updated_at.context("the guard was not asked yet")?;
-        let report = seen.slots.get(&id.slot).and_then(|slot| slot.instance.as_ref());
+        let inventory = self.shared.lock_inventory();
+        inventory.updated_at.context("the guard was not asked yet")?;
+        let report = inventory.slots.get(&id.slot).and_then(|slot| slot.instance.as_ref());
         Ok(report.filter(|report| report.id == *id).map(|report| report.phase.clone()))
     }
 
-    /// The present run of an instance, and the service's description that it runs by.
+    /// Returns the current run of a running instance, and the spec that it was started with.
     pub fn current_run(&self, id: &InstanceId) -> Option<(RunId, Arc<ServiceSpec>)> {
-        let seen = self.shared.lock_inventory();
-        let report = seen.slots.get(&id.slot)?.instance.as_ref()?;
-        let spec = seen.starts.get(id)?.spec.clone();
+        let inventory = self.shared.lock_inventory();
+        let report = inventory.slots.get(&id.slot)?.instance.as_ref()?;
+        let spec = inventory.starts.get(id)?.spec.clone();
         (report.id == *id && report.phase == InstancePhase::Running)
             .then(|| (RunId { instance: id.clone(), restart: report.restarts }, spec))
     }

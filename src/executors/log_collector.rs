@@ -1,5 +1,5 @@
-//! Copies a run's output from its engine into the slot's own files, where it is rotated, read and followed like that of
-//! a native process, even while the engine does not answer. Remembers its place for the next node process.
+//! Copies a run's output from its engine into the slot's own log files. There it is rotated, read and followed like the
+//! output of a native process, even while the engine is down. A cursor on disk lets the next node process resume.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read, Seek, Write};
@@ -10,21 +10,20 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use quorate_host::file_modes::open_private;
+use quorate_host::instance_logs::{append_output, note_run_start, open_collected_output};
+use quorate_host::log_index::NOTE_INTERVAL_MS;
+use quorate_host::ports::{EngineLogPiece, Executor, RunId, RunStart};
+use quorate_host::system::wall_now;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::file_modes::open_private;
-use crate::host::wall_now;
-use crate::instance_logs::{append_output, note_run_start, open_collected_output};
-use crate::log_index::NOTE_INTERVAL_MS;
-use crate::ports::{EngineLogPiece, Executor, RunId, RunStart};
-
-/// Between two attempts to read from an engine that failed.
+/// The delay before retrying a failed read from an engine.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Pieces that are written together, if they are there.
+/// The maximum number of pieces that are written together.
 const MAX_BATCH_PIECES: usize = 64;
 
 /// Collects one run's output.
@@ -34,77 +33,81 @@ pub(super) struct LogCollector {
 }
 
 impl LogCollector {
-    /// Begins to collect; done at once for engines whose runs write their output themselves.
+    /// Starts collecting. Completes immediately for engines whose runs write their own log files.
     pub(super) fn start(executor: Arc<dyn Executor>, owner: &str, run: &RunId, folder: PathBuf) -> Self {
         let owner = owner.to_owned();
-        let taker = CollectedLogWriter { folder, run: run.clone(), noted_at: Arc::default() };
-        let (tell, done) = watch::channel(false);
-        let working = tokio::spawn(async move {
+        let writer = CollectedLogWriter { folder, run: run.clone(), noted_at: Arc::default() };
+        let (done_sender, done) = watch::channel(false);
+        let task = tokio::spawn(async move {
             loop {
-                let at = taker.run_blocking(|own| Ok(own.read_cursor())).await.unwrap_or_default();
-                let Some(pieces) = executor.stream_run_logs(&owner, &taker.run, at.clone()) else { break };
-                if taker.collect_pieces(pieces, at).await {
+                let cursor = writer.run_blocking(|this| Ok(this.read_cursor())).await.unwrap_or_default();
+                let Some(pieces) = executor.stream_run_logs(&owner, &writer.run, cursor.clone()) else {
+                    break;
+                };
+                if writer.collect_pieces(pieces, cursor).await {
                     break;
                 }
                 sleep(RETRY_DELAY).await;
             }
-            tell.send_replace(true);
+            done_sender.send_replace(true);
         });
-        Self { done, _task: AbortOnDropHandle::new(working) }
+        Self { done, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// Waits until all output of a run that is over was collected.
-    pub(super) fn wait_for_completion(&self, patience: Duration) -> impl Future<Output = ()> + use<> {
+    /// Waits up to `max_wait` until all output of an ended run has been collected.
+    pub(super) fn wait_for_completion(&self, max_wait: Duration) -> impl Future<Output = ()> + use<> {
         let mut done = self.done.clone();
         async move {
-            let _ = timeout(patience, done.wait_for(|done| *done)).await;
+            let _ = timeout(max_wait, done.wait_for(|done| *done)).await;
         }
     }
 }
 
-/// Writes a run's output. A disk may be slow: only threads that may block use it.
+/// Writes a run's output. The disk may be slow, so all file access happens on blocking threads.
 #[derive(Clone)]
 struct CollectedLogWriter {
     folder: PathBuf,
     run: RunId,
-    /// When the time of its output was noted last, in milliseconds since 1970.
+    /// When a timestamp was last recorded for the output, in milliseconds since the Unix epoch.
     noted_at: Arc<AtomicU64>,
 }
 
 impl CollectedLogWriter {
     async fn run_blocking<T: Send + 'static>(
         &self,
-        act: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let own = self.clone();
-        spawn_blocking(move || act(&own)).await?
+        let this = self.clone();
+        spawn_blocking(move || work(&this)).await?
     }
 
-    /// Collects all output after `at`, and new output as it comes. False if it has to be asked for again.
+    /// Collects all output after `cursor`, and follows new output. Returns false if the stream must be reopened.
     async fn collect_pieces(
         &self,
         pieces: BoxStream<'static, Result<EngineLogPiece, String>>,
-        mut at: Option<String>,
+        mut cursor: Option<String>,
     ) -> bool {
         let mut chunks = pieces.ready_chunks(MAX_BATCH_PIECES);
         while let Some(chunk) = chunks.next().await {
-            let (count, mut bytes, mut next) = (chunk.len(), Vec::new(), None);
+            let count = chunk.len();
+            let mut bytes = Vec::new();
+            let mut next = None;
             let whole: Vec<EngineLogPiece> = chunk.into_iter().map_while(Result::ok).collect();
-            let broke = whole.len() < count;
+            let has_failed = whole.len() < count;
             for piece in whole {
                 bytes.extend_from_slice(&piece.bytes);
                 next = Some(piece.cursor);
             }
             if let Some(next) = next {
-                let before = at.replace(next.clone());
-                let kept =
-                    self.run_blocking(move |own| own.append_logs(before.as_deref(), &bytes, &next)).await;
-                if let Err(error) = kept {
+                let before = cursor.replace(next.clone());
+                let appended =
+                    self.run_blocking(move |this| this.append_logs(before.as_deref(), &bytes, &next)).await;
+                if let Err(error) = appended {
                     tracing::warn!(run = %self.run, %error, "its output cannot be kept");
                     return false;
                 }
             }
-            if broke {
+            if has_failed {
                 return false;
             }
         }
@@ -115,7 +118,7 @@ impl CollectedLogWriter {
         self.folder.join("cursor")
     }
 
-    /// The place up to which this run's output was collected.
+    /// Reads the cursor up to which this run's output has been collected.
     fn read_cursor(&self) -> Option<String> {
         self.parse_cursor(&std::fs::read_to_string(self.cursor_path()).ok()?)
     }
@@ -125,21 +128,23 @@ impl CollectedLogWriter {
         (whose == self.run.to_string()).then(|| cursor.to_owned())
     }
 
-    /// Appends what follows `before`, unless another process did: a write goes on when its caller is gone.
+    /// Appends the output that follows the cursor `before`. Fails if another writer has moved the cursor, which can
+    /// happen because a blocking write continues after its caller is cancelled.
     fn append_logs(&self, before: Option<&str>, bytes: &[u8], next: &str) -> io::Result<()> {
         drop(open_collected_output(&self.folder)?);
         let mut options = OpenOptions::new();
-        let mut place =
+        let mut cursor_file =
             open_private(&self.cursor_path(), options.read(true).write(true).create(true).truncate(false))?;
-        place.lock()?;
+        cursor_file.lock()?;
         let mut text = String::new();
-        place.read_to_string(&mut text)?;
+        cursor_file.read_to_string(&mut text)?;
         if self.parse_cursor(&text).as_deref() != before {
             return Err(io::Error::other("somebody else has gone on with it"));
         }
         let now = wall_now();
         if before.is_none() {
-            let (token, restart) = (self.run.instance.token, self.run.restart);
+            let token = self.run.instance.token;
+            let restart = self.run.restart;
             note_run_start(&self.folder, now, RunStart { token, restart, after: String::new() })?;
         }
         let noted = self.noted_at.load(Ordering::Relaxed);
@@ -149,9 +154,9 @@ impl CollectedLogWriter {
             self.noted_at.store(now.0, Ordering::Relaxed);
         }
         let text = format!("{}\n{next}", self.run);
-        place.rewind()?;
-        place.write_all(text.as_bytes())?;
-        place.set_len(text.len() as u64)
+        cursor_file.rewind()?;
+        cursor_file.write_all(text.as_bytes())?;
+        cursor_file.set_len(text.len() as u64)
     }
 }
 

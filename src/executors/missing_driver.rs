@@ -1,13 +1,15 @@
-//! Stands in for an engine whose driver this build was made without, and says so. Starts nothing.
+//! A placeholder for an engine whose driver is not in this build. It reports the engine as unavailable and starts
+//! nothing.
 
 use futures::future::{BoxFuture, ready};
 use futures::stream::BoxStream;
-use quorate_core::effect::StartInstance;
-use quorate_core::observation::Unavailable;
-use quorate_core::spec::ExecutorKind;
+use quorate_host::ports::{
+    EngineFact, EngineLogPiece, EngineRun, Executor, PrepareProgress, RunEnvironment, RunId,
+};
+use quorate_model::effect::StartInstance;
+use quorate_model::observation::Unavailable;
+use quorate_model::spec::ExecutorKind;
 use tokio::sync::watch;
-
-use crate::ports::{EngineFact, EngineLogPiece, EngineRun, Executor, PrepareProgress, RunEnvironment, RunId};
 
 /// Stands for an engine whose driver this build does not have.
 pub struct MissingDriver {
@@ -16,7 +18,7 @@ pub struct MissingDriver {
 }
 
 impl MissingDriver {
-    /// For this kind of engine. The build's feature has the same name.
+    /// Creates a placeholder for `kind`. The Cargo feature for the driver has the same name as the kind.
     pub fn new(kind: ExecutorKind) -> Self {
         Self { kind, changes: watch::Sender::new(0) }
     }

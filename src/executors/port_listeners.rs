@@ -1,18 +1,18 @@
-//! Which sockets listen on a port of this host, and whether they are an instance's own, as the kernel tells it in /proc.
-//! Asks no socket anything.
+//! Finds, through /proc, which sockets listen on a port of this host and whether they belong to an instance. Never
+//! connects to a socket.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Mutex, PoisonError};
 
-use crate::host::{ProcessStat, process_ids, read_text};
+use quorate_host::system::{ProcessStat, process_ids, read_text};
 
-/// As /proc/net/tcp has it.
+/// The LISTEN state in /proc/net/tcp.
 const LISTENING: &str = "0A";
-/// A connection that is being made: older kernels list it among the listening sockets.
+/// The SYN_RECV state. Older kernels list such connections among the listening sockets.
 const OPENING: &str = "03";
-/// How far up the parents of a process are followed.
+/// The maximum number of ancestors of a process that are checked.
 const MAX_ANCESTORS: usize = 32;
 
 /// A socket that listens.
@@ -36,7 +36,7 @@ fn find_listeners(port: u16) -> io::Result<Vec<Listener>> {
             let line = line?;
             let fields: Vec<&str> = line.split_ascii_whitespace().collect();
             let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else { continue };
-            // Those that listen come first; there may be very many others.
+            // Listening sockets come first. Skip the rest, which can be very many.
             if state != LISTENING && state != OPENING {
                 break;
             }
@@ -50,14 +50,16 @@ fn find_listeners(port: u16) -> io::Result<Vec<Listener>> {
     Ok(found)
 }
 
-/// May an instance still open the port at this host, since all who listen on it do so at other addresses?
+/// True if an instance can still bind the port on `host`, because all its listeners use other addresses.
 pub(super) fn is_port_free_at(host: &str, port: u16) -> bool {
     let known = host.parse::<IpAddr>().ok().zip(find_listeners(port).ok());
-    known
-        .is_some_and(|(host, all)| all.iter().all(|one| one.address != host && !one.address.is_unspecified()))
+    known.is_some_and(|(host, listeners)| {
+        listeners.iter().all(|listener| listener.address != host && !listener.address.is_unspecified())
+    })
 }
 
-/// `0100007F:1F90` is 127.0.0.1 and 8080 on most machines: the address is printed in words of the machine's own order.
+/// Parses an address from /proc/net/tcp, which prints it as 32-bit words in host byte order. On a little-endian
+/// machine, `0100007F:1F90` is 127.0.0.1:8080.
 fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
     let (address, port) = text.split_once(':')?;
     let word =
@@ -71,14 +73,14 @@ fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
     Some((address, u16::from_str_radix(port, 16).ok()?))
 }
 
-/// What tells an instance's processes from all others.
+/// The criteria that identify an instance's processes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct InstanceProcesses {
     /// Its main process.
     pub(super) main: Option<u32>,
-    /// Its control groups, as paths that begin and end somewhere within a whole one.
+    /// Its control groups, as fragments of a full cgroup path.
     pub(super) cgroups: Vec<String>,
-    /// What everything that it starts has in its environment, unless that was cleared.
+    /// An environment entry that all its processes inherit, unless they clear their environment.
     pub(super) variable: String,
 }
 
@@ -120,21 +122,21 @@ impl InstanceProcesses {
     }
 }
 
-/// Who has a listening socket.
+/// The owner of a listening socket.
 enum PortHolder {
-    /// The instance, these of them.
+    /// The instance, with the inodes of its sockets.
     Instance(Vec<u64>),
     /// Another program, by name.
     Other(String),
-    /// Nobody that can be seen from here.
+    /// No process that is visible to this node.
     Unknown,
 }
 
-/// Where an instance listens. Remembers which sockets are its own: only a new one is looked up.
+/// Finds where an instance listens. Caches the instance's sockets, so that only new ones are looked up.
 #[derive(Debug, Default)]
 pub(super) struct ListenerSearch {
     pub(super) processes: InstanceProcesses,
-    /// Is it told, but not held against the instance, that another program holds its port?
+    /// If true, a port that another program holds is still probed instead of failing the check.
     pub(super) tolerates_others: bool,
     own_sockets: Mutex<Vec<u64>>,
 }
@@ -144,26 +146,26 @@ impl ListenerSearch {
         Self { processes, tolerates_others, own_sockets: Mutex::default() }
     }
 
-    /// The addresses at which the instance can be asked on a port, the nearest first; none if nothing listens there. An
-    /// error names the program that holds the port in its place. Reads files for some milliseconds.
+    /// Returns the addresses at which the instance listens on `port`, loopback first, or an empty list if nothing
+    /// listens. The error names the program that holds the port instead. Blocks for a few milliseconds to read files.
     pub(super) fn find_addresses(&self, port: u16) -> Result<Vec<IpAddr>, String> {
         let Ok(mut listeners) = find_listeners(port) else { return Ok(Vec::new()) };
-        let mut own = self.own_sockets.lock().unwrap_or_else(PoisonError::into_inner);
-        own.retain(|inode| listeners.iter().any(|one| one.inode == *inode));
-        if own.is_empty() && !listeners.is_empty() {
+        let mut own_sockets = self.own_sockets.lock().unwrap_or_else(PoisonError::into_inner);
+        own_sockets.retain(|inode| listeners.iter().any(|listener| listener.inode == *inode));
+        if own_sockets.is_empty() && !listeners.is_empty() {
             let mut holder = self.find_holder(&listeners);
             if matches!(holder, PortHolder::Other(_)) {
-                // A socket that passes from one process to the next, or was just closed, is seen the second time.
+                // Check again, in case the socket was just closed or was passing between processes.
                 listeners = find_listeners(port).unwrap_or_default();
                 holder = self.find_holder(&listeners);
             }
             match holder {
-                PortHolder::Instance(sockets) => *own = sockets,
+                PortHolder::Instance(sockets) => *own_sockets = sockets,
                 PortHolder::Other(holder) if !self.tolerates_others => return Err(holder),
                 PortHolder::Other(_) | PortHolder::Unknown => return Ok(reachable_addresses(&listeners)),
             }
         }
-        listeners.retain(|one| own.contains(&one.inode));
+        listeners.retain(|listener| own_sockets.contains(&listener.inode));
         Ok(reachable_addresses(&listeners))
     }
 
@@ -173,7 +175,9 @@ impl ListenerSearch {
         if listeners.is_empty() {
             return PortHolder::Unknown;
         }
-        let (mut holder, mut is_own_hidden, mut is_other_hidden) = (None, false, false);
+        let mut holder = None;
+        let mut is_own_hidden = false;
+        let mut is_other_hidden = false;
         for pid in main.into_iter().chain(others) {
             match held_sockets(pid, listeners) {
                 Ok(sockets) if sockets.is_empty() => {}
@@ -186,7 +190,7 @@ impl ListenerSearch {
                         is_other_hidden = true;
                     }
                 }
-                // It has just ended.
+                // The process has just exited.
                 Err(_) => {}
             }
         }
@@ -203,7 +207,7 @@ impl ListenerSearch {
     }
 }
 
-/// Which of the sockets a process has open.
+/// Returns the inodes of those `listeners` that a process has open.
 fn held_sockets(pid: u32, listeners: &[Listener]) -> io::Result<Vec<u64>> {
     let mut held = Vec::new();
     for entry in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
@@ -215,14 +219,15 @@ fn held_sockets(pid: u32, listeners: &[Listener]) -> io::Result<Vec<u64>> {
     Ok(held)
 }
 
-/// The addresses by which this host reaches the sockets, those of the host itself first.
+/// Returns the addresses at which this host can reach the sockets, loopback first.
 fn reachable_addresses(listeners: &[Listener]) -> Vec<IpAddr> {
-    let (local, local6) = (IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST));
+    let local = IpAddr::from(Ipv4Addr::LOCALHOST);
+    let local6 = IpAddr::from(Ipv6Addr::LOCALHOST);
     let mut all: Vec<IpAddr> = Vec::new();
     for listener in listeners {
         match listener.address {
             IpAddr::V4(address) if address.is_unspecified() => all.push(local),
-            // Such a socket takes IPv4 too, unless it was told not to.
+            // A wildcard IPv6 socket also accepts IPv4, unless it is set to IPv6 only.
             IpAddr::V6(address) if address.is_unspecified() => all.extend([local, local6]),
             address => all.push(address),
         }

@@ -1,19 +1,19 @@
-//! Where a health check finds an instance: at the address that its service names, where its container publishes the port,
-//! or where its own processes listen.
+//! Finds the address for a health check: the one that the service names, the one where the container publishes the
+//! port, or the one where the instance's processes listen.
 
 use std::sync::Arc;
 
-use quorate_core::config::Address;
-use quorate_core::spec::{ContainerWorkload, HealthCheck, Transport, Workload};
+use quorate_model::config::Address;
+use quorate_model::spec::{ContainerWorkload, HealthCheck, Transport, Workload};
 use tokio::net::TcpStream;
 
-use crate::executors::health_tracker::ProbeFailure;
-use crate::executors::port_listeners::{ListenerSearch, is_port_free_at};
+use crate::health_tracker::ProbeFailure;
+use crate::port_listeners::{ListenerSearch, is_port_free_at};
 
-/// An instance of which nothing else is known is asked on its own host.
+/// The fallback address when nothing else is known about an instance.
 const LOOPBACK: &str = "127.0.0.1";
 
-/// Where a probe asks.
+/// The addresses that a probe connects to.
 #[derive(Debug, Clone)]
 pub(super) struct ProbeAddress {
     /// Tried in this order.
@@ -24,7 +24,7 @@ pub(super) struct ProbeAddress {
 }
 
 impl ProbeAddress {
-    /// Where the instance is asked on a port.
+    /// Finds the addresses at which to probe an instance on `port`.
     pub(super) async fn find(
         workload: &Workload,
         check: &HealthCheck,
@@ -42,11 +42,12 @@ impl ProbeAddress {
             }
             Workload::Machine(_) => Ok(at(LOOPBACK, port)),
             Workload::Process(_) | Workload::Unit(_) | Workload::Container(_) => {
-                let (search, host) = (listeners.clone(), own_host.to_owned());
+                let search = listeners.clone();
+                let host = own_host.to_owned();
                 let found = tokio::task::spawn_blocking(move || {
                     search.find_addresses(port).or_else(|holder| match is_port_free_at(&host, port) {
                         true => Err((holder, true)),
-                        // The instance itself may have opened it meanwhile.
+                        // The instance itself may have opened the port in the meantime.
                         false => search.find_addresses(port).map_err(|holder| (holder, false)),
                     })
                 })
@@ -97,11 +98,13 @@ impl ProbeAddress {
     }
 }
 
-/// A container is asked where its port is published. The check names that port as the host or as the container has it.
+/// Finds where a container's port is published. The check may name either the host port or the container port.
 fn find_published_port(container: &ContainerWorkload, port: u16) -> ProbeAddress {
-    let tcp = || container.ports.iter().filter(|one| one.transport == Transport::Tcp);
-    let published = tcp().find(|one| one.host == port).or_else(|| tcp().find(|one| one.container == port));
-    let host = match published.and_then(|one| one.address.as_deref()) {
+    let tcp = || container.ports.iter().filter(|mapping| mapping.transport == Transport::Tcp);
+    let published = tcp()
+        .find(|mapping| mapping.host == port)
+        .or_else(|| tcp().find(|mapping| mapping.container == port));
+    let host = match published.and_then(|mapping| mapping.address.as_deref()) {
         None | Some("" | "0.0.0.0") => LOOPBACK,
         Some("::") => "::1",
         Some(address) => address,
@@ -111,12 +114,16 @@ fn find_published_port(container: &ContainerWorkload, port: u16) -> ProbeAddress
             "the container publishes no port {port}: write ports: [\"{port}:{port}\"] under spec, or use exec"
         )
     });
-    ProbeAddress { hosts: vec![host.to_owned()], port: published.map_or(port, |one| one.host), remedy }
+    ProbeAddress {
+        hosts: vec![host.to_owned()],
+        port: published.map_or(port, |mapping| mapping.host),
+        remedy,
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::spec::{SpecDefaults, parse_service};
+    use quorate_model::spec::{SpecDefaults, parse_service};
 
     use super::*;
 

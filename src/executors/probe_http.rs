@@ -1,23 +1,19 @@
-//! Asks an instance for a page by HTTP or HTTPS. What came in place of an answer is said with the key that helps.
+//! Probes an instance over HTTP or HTTPS. A failure message names the configuration key that would fix it.
 
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
+use http_body_util::{BodyExt, Limited};
 use hyper::header::LOCATION;
-use hyper_util::rt::TokioIo;
-use quorate_core::config::Address;
-use quorate_core::spec::HttpOptions;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_util::task::AbortOnDropHandle;
+use quorate_host::http_request::{Connection, send_http_request};
+use quorate_model::config::Address;
+use quorate_model::spec::HttpOptions;
 use url::Url;
 
-use crate::executors::probe_address::ProbeAddress;
-use crate::executors::probe_tls;
+use crate::probe_address::ProbeAddress;
+use crate::probe_tls;
 
 const MAX_REDIRECTS: usize = 5;
-/// So much of the text of a 400 is read.
+/// How much of the body of a 400 response is read.
 const MAX_EXPLANATION_BYTES: usize = 16 * 1024;
-/// Statuses of programs that answer only to a name of their own.
+/// The statuses returned by servers that only accept their own host name.
 const WRONG_HOST_STATUSES: [u16; 3] = [400, 403, 421];
 
 /// A page of the instance.
@@ -27,17 +23,17 @@ struct Page {
     path: String,
 }
 
-/// What a page answered.
+/// The response for a page.
 struct PageAnswer {
-    /// The page as it was asked for.
+    /// The requested URL.
     url: String,
     status: u16,
     /// Where a redirect leads to.
     location: Option<String>,
 }
 
-/// Asks for a page, and for the one that redirects lead to if that is wanted. Gives what was answered, as an error if that
-/// is not accepted.
+/// Requests a page, following redirects if so configured. Returns a description of the response, as an error if its
+/// status is not accepted.
 pub(super) async fn probe_http(
     address: &ProbeAddress,
     path: &str,
@@ -67,7 +63,7 @@ pub(super) async fn probe_http(
     Err(format!("{trail}it was redirected {MAX_REDIRECTS} times"))
 }
 
-/// The name that the instance is asked by, where that is not its address.
+/// The configured Host header, if any.
 fn host_header(options: &HttpOptions) -> Option<&str> {
     options
         .headers
@@ -76,11 +72,11 @@ fn host_header(options: &HttpOptions) -> Option<&str> {
         .map(|(_, value)| value.as_str())
 }
 
-/// The page that a redirect leads to, if it is one of this instance.
+/// Returns the target of a redirect, if that page belongs to the same instance.
 fn follow_redirect(from: &str, location: &str, host_header: Option<&str>) -> Option<Page> {
     let from = Url::parse(from).ok()?;
     let to = from.join(location).ok()?;
-    // Programs that are asked by a name redirect to that name, and know nothing of the port behind it.
+    // A server addressed by name redirects to that name, and does not know which port the probe used.
     let named = host_header.and_then(|name| Url::parse(&format!("{}://{name}", from.scheme())).ok());
     let is_by_name = named.is_some_and(|named| named.host() == to.host() && to.scheme() == from.scheme());
     let at = if is_by_name { &from } else { &to };
@@ -105,12 +101,12 @@ async fn ask_page(address: &ProbeAddress, page: &Page, options: &HttpOptions) ->
             host_header(options).map_or(asked.host.as_str(), |name| name.split(':').next().unwrap_or(name));
         let stream = probe_tls::open_tls(stream, name, options.tls_skip_verify).await;
         let stream = stream.map_err(|why| format!("{url}: {why}"))?;
-        send_request(stream, &asked, &page.path, options).await
+        send_request(Box::new(stream), &asked, &page.path, options).await
     } else {
-        send_request(stream, &asked, &page.path, options).await
+        send_request(Box::new(stream), &asked, &page.path, options).await
     };
-    // Some servers explain by a 400 that they expect TLS. Others say nothing that can be read: only those are greeted by
-    // TLS, since it would be noise in the log of one that understood the request.
+    // Some servers say in a 400 response that they expect TLS. Others send nothing readable. Try a TLS handshake only
+    // for the latter, because it would add noise to the log of a server that understood the request.
     let expects_tls = match &answer {
         Ok(response) => response.expects_tls,
         Err(_) => match address.connect().await {
@@ -129,38 +125,32 @@ struct Response {
     status: u16,
     /// Where a redirect leads to.
     location: Option<String>,
-    /// Does it say that the request should have come by TLS?
+    /// True if the response says that the request should have used TLS.
     expects_tls: bool,
 }
 
-/// Does the text of a 400 tell that plain HTTP reached a port for TLS?
+/// True if the body of a 400 response suggests that plain HTTP was sent to a TLS port.
 fn explains_tls(body: &[u8]) -> bool {
     let text = String::from_utf8_lossy(body).to_ascii_lowercase();
     ["https", "ssl", "tls"].iter().any(|word| text.contains(word))
 }
 
-async fn send_request<S>(
-    stream: S,
-    asked: &Address,
+async fn send_request(
+    stream: Box<dyn Connection>,
+    address: &Address,
     path: &str,
     options: &HttpOptions,
-) -> Result<Response, String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (mut sender, connection) =
-        http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+) -> Result<Response, String> {
     let mut request = hyper::Request::get(path).header("connection", "close");
     if host_header(options).is_none() {
-        request = request.header("host", asked.to_string());
+        request = request.header("host", address.to_string());
     }
     for (name, value) in &options.headers {
         request = request.header(name, value);
     }
-    let request = request.body(Empty::new()).map_err(|error| error.to_string())?;
-    // Ends with the probe, even if that is given up.
-    let _driving = AbortOnDropHandle::new(tokio::spawn(connection));
-    let answer = sender.send_request(request).await.map_err(|error| error.to_string())?;
+    let request = request.body(String::new()).map_err(|error| error.to_string())?;
+    let (answer, _connection) =
+        send_http_request(stream, request).await.map_err(|error| error.to_string())?;
     let location = answer.headers().get(LOCATION).filter(|_| answer.status().is_redirection());
     let location = location.and_then(|location| location.to_str().ok()).map(ToOwned::to_owned);
     let status = answer.status().as_u16();

@@ -1,8 +1,9 @@
-//! TLS for health checks, with the certificates that this host trusts, or with any.
+//! TLS for health checks, which either verifies certificates against this host's trust store or accepts any.
 
 use std::io;
 use std::sync::Arc;
 
+use quorate_host::host_tls::{config_builder, connect_tls, verifying_config};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -10,9 +11,7 @@ use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-use crate::host_tls::{config_builder, connect_tls, verifying_config};
-
-/// Begins TLS with the server of that name or address.
+/// Starts a TLS session with the server that has this name or address.
 pub(super) async fn open_tls(
     stream: TcpStream,
     name: &str,
@@ -38,7 +37,7 @@ pub(super) async fn open_tls(
     })
 }
 
-/// Does a server expect TLS?
+/// True if the server expects TLS.
 pub(super) async fn speaks_tls(stream: TcpStream) -> bool {
     let Ok(config) = trusting_config() else { return false };
     match connect_tls(stream, "localhost", config).await {
@@ -53,13 +52,13 @@ fn find_tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// The configuration that takes any certificate.
+/// The configuration that accepts any certificate.
 fn trusting_config() -> Result<Arc<ClientConfig>, Error> {
     let any = Arc::new(AnyCertificate);
     Ok(Arc::new(config_builder()?.dangerous().with_custom_certificate_verifier(any).with_no_client_auth()))
 }
 
-/// A check that skips verification asks whether the instance answers, not who it is.
+/// Accepts any certificate. A check that skips verification tests that the instance responds, not its identity.
 #[derive(Debug)]
 struct AnyCertificate;
 

@@ -1,38 +1,38 @@
-//! Looks at the state folders of what runs: a service may write into nothing for long before it notices that its folder
-//! is gone, that the disk is full, or that its file system became read-only.
+//! Watches the state folders of running instances. A service may keep writing for a long time before it notices that
+//! its folder was deleted, its disk is full, or its file system became read-only.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
-use quorate_core::ids::InstanceId;
-use quorate_core::observation::{InstancePhase, STATE_FOLDER_NOTE};
+use quorate_host::ticks::aligned_interval;
+use quorate_model::ids::InstanceId;
+use quorate_model::observation::{InstancePhase, STATE_FOLDER_NOTE};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use super::instances::InstancesShared;
-use crate::ticks::aligned_interval;
 
-/// Between two looks.
+/// The interval between checks.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Looks at them again and again. A disk that does not answer holds up nothing but this.
+/// Checks the state folders periodically. A hung disk blocks only this task.
 pub(super) async fn watch_state_folders(shared: Arc<InstancesShared>) {
-    let mut every = aligned_interval(LOOK_INTERVAL);
+    let mut ticks = aligned_interval(LOOK_INTERVAL);
     loop {
-        every.tick().await;
+        ticks.tick().await;
         let folders = running_state_folders(&shared);
-        let look = move || -> Vec<(InstanceId, String)> {
+        let check_folders = move || -> Vec<(InstanceId, String)> {
             folders.into_iter().filter_map(|(id, path)| Some((id, find_trouble(&path)?))).collect()
         };
-        let Ok(found) = tokio::task::spawn_blocking(look).await else { continue };
+        let Ok(found) = tokio::task::spawn_blocking(check_folders).await else { continue };
         let changed = {
-            let mut seen = shared.lock_inventory();
-            let before = std::mem::take(&mut seen.state_troubles);
-            seen.state_troubles = update_troubles(&before, found, |id| seen.starts.contains_key(id));
-            seen.state_troubles != before
+            let mut inventory = shared.lock_inventory();
+            let before = std::mem::take(&mut inventory.state_troubles);
+            inventory.state_troubles =
+                update_troubles(&before, found, |id| inventory.starts.contains_key(id));
+            inventory.state_troubles != before
         };
         if changed {
             shared.notify_change();
@@ -41,17 +41,17 @@ pub(super) async fn watch_state_folders(shared: Arc<InstancesShared>) {
 }
 
 fn running_state_folders(shared: &InstancesShared) -> Vec<(InstanceId, PathBuf)> {
-    let seen = shared.lock_inventory();
-    let running = seen.slots.values().filter_map(|slot| slot.instance.as_ref());
+    let inventory = shared.lock_inventory();
+    let running = inventory.slots.values().filter_map(|slot| slot.instance.as_ref());
     let running = running.filter(|instance| instance.phase == InstancePhase::Running);
     let folder = |id: &InstanceId| {
-        let dir = seen.starts.get(id)?.spec.state_dir.as_deref();
+        let dir = inventory.starts.get(id)?.spec.state_dir.as_deref();
         Some((id.clone(), shared.layout.state_dir(&id.slot, dir)?))
     };
     running.filter_map(|instance| folder(&instance.id)).collect()
 }
 
-/// What is wrong with a state folder.
+/// Returns the problem with a state folder, if there is one.
 fn find_trouble(path: &Path) -> Option<String> {
     let shown = path.display();
     match fs::metadata(path) {
@@ -70,17 +70,17 @@ fn find_trouble(path: &Path) -> Option<String> {
     (disk.f_bavail == 0).then(|| format!("lies on a full disk: {shown}; make room there"))
 }
 
-/// Begins the trouble with a folder that is gone.
+/// The prefix of the message for a missing folder.
 const GONE: &str = "is gone: ";
 
-/// What is wrong now. A folder that was gone and is there again has lost what was in it, unless somebody put it back:
-/// that is told for as long as its service stays here.
+/// Returns the current problems. A folder that disappeared and came back has lost its contents unless it was restored,
+/// so that warning remains for as long as the instance is on this node.
 fn update_troubles(
     before: &BTreeMap<InstanceId, String>,
     found: Vec<(InstanceId, String)>,
     is_known: impl Fn(&InstanceId) -> bool,
 ) -> BTreeMap<InstanceId, String> {
-    let mut now: BTreeMap<InstanceId, String> =
+    let mut troubles: BTreeMap<InstanceId, String> =
         found.into_iter().map(|(id, what)| (id, format!("{STATE_FOLDER_NOTE}{what}"))).collect();
     for (id, what) in before.iter().filter(|(id, _)| is_known(id)) {
         let came_back = format!(
@@ -89,10 +89,10 @@ fn update_troubles(
         );
         let was_gone = what.strip_prefix(STATE_FOLDER_NOTE).is_some_and(|what| what.starts_with(GONE));
         if was_gone || *what == came_back {
-            now.entry(id.clone()).or_insert(came_back);
+            troubles.entry(id.clone()).or_insert(came_back);
         }
     }
-    now
+    troubles
 }
 
 #[cfg(test)]

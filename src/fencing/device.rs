@@ -1,20 +1,20 @@
-//! The kinds of fence devices and how each is called: fence agents by `key=value` lines, programs by an argument and
-//! JSON, engines by their own command. Reports a node's power state; judges nothing.
+//! The kinds of fence devices and how each is called: fence agents with `key=value` lines, programs with an argument
+//! and JSON, and engines with their own command line. Reports a node's power state and makes no decisions.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use quorate_core::fencing::{FenceDevice, GuestEngine, PASSWORD_PARAMETER};
-use quorate_core::ids::NodeId;
-use quorate_core::plugin::plugin_name;
+use quorate_host::plugins::{call_plugin, check_installed};
+use quorate_host::subprocess::{ProgramCall, ProgramError, ProgramOutput, find_program, run_program};
+use quorate_model::fencing::{FenceDevice, GuestEngine, PASSWORD_PARAMETER};
+use quorate_model::ids::NodeId;
+use quorate_model::plugin::plugin_name;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::fencing::device_password::DevicePassword;
-use crate::plugins::{call_plugin, check_installed};
-use crate::subprocess::{ProgramCall, ProgramError, ProgramOutput, find_program, run_program};
+use crate::device_password::DevicePassword;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeviceAction {
@@ -33,7 +33,8 @@ impl DeviceAction {
     }
 }
 
-/// A node's power state as its device reports it. Paused, not found and unknown all count as something else than off.
+/// A node's power state as its device reports it. Paused, not found and unknown are `Other`, never `Off`: such a node
+/// may still run, or resume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PowerState {
     On,
@@ -41,7 +42,7 @@ pub(super) enum PowerState {
     Other(String),
 }
 
-/// A device that can be asked now: its program was found and its password read.
+/// A device that is ready to call: its program was found and its password was read.
 pub(super) struct OpenDevice<'a> {
     target: &'a NodeId,
     device: &'a FenceDevice,
@@ -66,69 +67,70 @@ impl<'a> OpenDevice<'a> {
             Some(plugin) => check_installed(plugin).map(|()| name.into())?,
             None => find_program(name).ok_or_else(|| format!("{name} is not installed on this node"))?,
         };
-        let secret = match device {
+        let password = match device {
             FenceDevice::Agent { password_file, .. } | FenceDevice::Exec { password_file, .. } => {
                 password_file.as_deref().map(DevicePassword::read).transpose()?
             }
             FenceDevice::Guest { .. } => None,
         };
-        Ok(Self { target, device, program, password: secret })
+        Ok(Self { target, device, program, password })
     }
 
-    /// Calls the device once; gives its output without secrets.
+    /// Calls the device once and returns its output, with the password redacted.
     pub(super) async fn run_action(
         &self,
-        verb: DeviceAction,
+        action: DeviceAction,
         limit: Duration,
     ) -> Result<ProgramOutput, ProgramError> {
-        let call = self.build_call(verb);
-        let mut ran = match plugin_name(program_name(self.device)) {
+        let call = self.build_call(action);
+        let mut output = match plugin_name(program_name(self.device)) {
             Some(plugin) => run_plugin(plugin, call, limit).await,
             None => run_program(&call, limit).await?,
         };
-        if let Some(secret) = &self.password {
-            (ran.stdout, ran.stderr) = (secret.redact_from(&ran.stdout), secret.redact_from(&ran.stderr));
+        if let Some(password) = &self.password {
+            (output.stdout, output.stderr) =
+                (password.redact_from(&output.stdout), password.redact_from(&output.stderr));
         }
-        Ok(ran)
+        Ok(output)
     }
 
     /// The power state, or why it cannot be read.
     pub(super) async fn read_power(&self, limit: Duration) -> Result<PowerState, ProgramError> {
-        let ran = self.run_action(DeviceAction::Status, limit).await?;
+        let output = self.run_action(DeviceAction::Status, limit).await?;
         Ok(match self.device {
-            FenceDevice::Agent { .. } => parse_agent_power(ran.status.code(), &ran),
-            FenceDevice::Exec { .. } => parse_program_power(ran.status.success(), &ran),
-            FenceDevice::Guest { engine: GuestEngine::Virsh, .. } => parse_domain_power(&ran),
-            FenceDevice::Guest { .. } => parse_container_power(&ran),
+            FenceDevice::Agent { .. } => parse_agent_power(output.status.code(), &output),
+            FenceDevice::Exec { .. } => parse_program_power(output.status.success(), &output),
+            FenceDevice::Guest { engine: GuestEngine::Virsh, .. } => parse_domain_power(&output),
+            FenceDevice::Guest { .. } => parse_container_power(&output),
         })
     }
 
-    fn build_call(&self, verb: DeviceAction) -> ProgramCall {
+    fn build_call(&self, action: DeviceAction) -> ProgramCall {
         let target = || self.target.to_string();
         match self.device {
             FenceDevice::Agent { parameters, .. } => ProgramCall {
                 program: self.program.clone(),
                 arguments: Vec::new(),
                 variables: Vec::new(),
-                input: agent_input(verb, parameters, self.password.as_ref()),
+                input: agent_input(action, parameters, self.password.as_ref()),
                 max_output_bytes: ProgramCall::MAX_MESSAGE_BYTES,
             },
             FenceDevice::Exec { command, parameters, .. } => {
                 let words = command.iter().skip(1).cloned();
                 ProgramCall {
                     program: self.program.clone(),
-                    arguments: words.chain(std::iter::once(verb.as_str().to_owned())).collect(),
+                    arguments: words.chain(std::iter::once(action.as_str().to_owned())).collect(),
                     variables: vec![
                         ("QUORATE_FENCE_TARGET", target()),
-                        ("QUORATE_FENCE_ACTION", verb.as_str().to_owned()),
+                        ("QUORATE_FENCE_ACTION", action.as_str().to_owned()),
                     ],
-                    input: program_input(verb, self.target, parameters, self.password.as_ref()),
+                    input: program_input(action, self.target, parameters, self.password.as_ref()),
                     max_output_bytes: ProgramCall::MAX_MESSAGE_BYTES,
                 }
             }
             FenceDevice::Guest { engine, guest, connect } => ProgramCall {
                 program: self.program.clone(),
-                arguments: guest_arguments(*engine, verb, guest, connect.as_deref()),
+                arguments: guest_arguments(*engine, action, guest, connect.as_deref()),
                 variables: Vec::new(),
                 input: String::new(),
                 max_output_bytes: ProgramCall::MAX_MESSAGE_BYTES,
@@ -137,10 +139,10 @@ impl<'a> OpenDevice<'a> {
     }
 }
 
-/// A plugin is told what a program is, and its answer is read like a program's last line.
+/// Calls a plugin with the input that a program would get. The answer is returned as if it were a program's output.
 async fn run_plugin(name: &str, mut call: ProgramCall, limit: Duration) -> ProgramOutput {
     let mut data: Value = serde_json::from_str(&call.input).unwrap_or_default();
-    // The last one is the action.
+    // The last argument is the action, which the input already contains.
     call.arguments.pop();
     data["arguments"] = call.arguments.into();
     let (code, stdout, stderr) = match call_plugin::<Value>(name, "fence", data, limit).await {
@@ -152,19 +154,19 @@ async fn run_plugin(name: &str, mut call: ProgramCall, limit: Duration) -> Progr
 
 /// The stdin protocol of fence agents: one `key=value` a line.
 fn agent_input(
-    verb: DeviceAction,
+    action: DeviceAction,
     parameters: &BTreeMap<String, String>,
-    secret: Option<&DevicePassword>,
+    password: Option<&DevicePassword>,
 ) -> String {
-    let mut lines = format!("action={}\n", verb.as_str());
+    let mut lines = format!("action={}\n", action.as_str());
     for (key, value) in parameters {
         lines.push_str(&format!("{key}={value}\n"));
     }
-    if let Some(secret) = secret {
-        lines.push_str(&format!("{PASSWORD_PARAMETER}={}\n", secret.reveal()));
+    if let Some(password) = password {
+        lines.push_str(&format!("{PASSWORD_PARAMETER}={}\n", password.reveal()));
     }
-    // Agents of management controllers wait two seconds before they look, unless told otherwise; here the
-    // state is read back anyway.
+    // Agents for management controllers wait two seconds by default before they check the power. That wait is
+    // unnecessary, because the caller reads the state back itself.
     if !parameters.contains_key("power_wait") {
         lines.push_str("power_wait=0\n");
     }
@@ -172,29 +174,29 @@ fn agent_input(
 }
 
 fn program_input(
-    verb: DeviceAction,
+    action: DeviceAction,
     target: &NodeId,
     parameters: &BTreeMap<String, String>,
-    secret: Option<&DevicePassword>,
+    password: Option<&DevicePassword>,
 ) -> String {
     let mut request = serde_json::json!({
-        "action": verb.as_str(),
+        "action": action.as_str(),
         "target": target.as_str(),
         "parameters": parameters,
     });
-    if let Some(secret) = secret {
-        request[PASSWORD_PARAMETER] = secret.reveal().into();
+    if let Some(password) = password {
+        request[PASSWORD_PARAMETER] = password.reveal().into();
     }
     format!("{request}\n")
 }
 
 fn guest_arguments(
     engine: GuestEngine,
-    verb: DeviceAction,
+    action: DeviceAction,
     guest: &str,
     connect: Option<&str>,
 ) -> Vec<String> {
-    let (option, words): (&str, &[&str]) = match (engine, verb) {
+    let (option, words): (&str, &[&str]) = match (engine, action) {
         (GuestEngine::Virsh, DeviceAction::Off) => ("--connect", &["destroy"]),
         (GuestEngine::Virsh, DeviceAction::On) => ("--connect", &["start"]),
         (GuestEngine::Virsh, DeviceAction::Status) => ("--connect", &["domstate"]),
@@ -205,19 +207,19 @@ fn guest_arguments(
         (GuestEngine::Podman, DeviceAction::On) => ("--url", &["start"]),
         (GuestEngine::Podman, DeviceAction::Status) => ("--url", &INSPECT_ARGUMENTS),
     };
-    let where_to = connect.map(|place| [option.to_owned(), place.to_owned()]).into_iter().flatten();
-    where_to.chain(words.iter().map(|word| (*word).to_owned())).chain([guest.to_owned()]).collect()
+    let connect_arguments = connect.map(|place| [option.to_owned(), place.to_owned()]).into_iter().flatten();
+    connect_arguments.chain(words.iter().map(|word| (*word).to_owned())).chain([guest.to_owned()]).collect()
 }
 
 const INSPECT_ARGUMENTS: [&str; 5] = ["inspect", "--type", "container", "--format", "{{json .State}}"];
 
-/// Agents end with 0 for on and 2 for off. But 2 also stands for bad arguments, so the printed line counts too.
-fn parse_agent_power(code: Option<i32>, ran: &ProgramOutput) -> PowerState {
-    let says = |word: &str| ran.stdout.lines().any(|line| line.trim().eq_ignore_ascii_case(word));
+/// Agents exit with 0 for on and 2 for off. But 2 also means bad arguments, so the printed status must agree.
+fn parse_agent_power(code: Option<i32>, output: &ProgramOutput) -> PowerState {
+    let has_line = |word: &str| output.stdout.lines().any(|line| line.trim().eq_ignore_ascii_case(word));
     match code {
-        Some(2) if says("status: off") => PowerState::Off,
-        Some(0) if says("status: on") => PowerState::On,
-        _ => PowerState::Other(format!("{} ({})", ran.describe_output(), ran.status)),
+        Some(2) if has_line("status: off") => PowerState::Off,
+        Some(0) if has_line("status: on") => PowerState::On,
+        _ => PowerState::Other(format!("{} ({})", output.describe_output(), output.status)),
     }
 }
 
@@ -228,8 +230,8 @@ struct DeviceReply {
     message: String,
 }
 
-fn parse_program_power(success: bool, ran: &ProgramOutput) -> PowerState {
-    let line = ran.last_line();
+fn parse_program_power(success: bool, output: &ProgramOutput) -> PowerState {
+    let line = output.last_line();
     let (state, message) = match serde_json::from_str::<DeviceReply>(line) {
         Ok(reply) => (reply.state, reply.message),
         Err(_) => (line.to_owned(), String::new()),
@@ -237,16 +239,18 @@ fn parse_program_power(success: bool, ran: &ProgramOutput) -> PowerState {
     match (success, state.as_str()) {
         (true, "off") => PowerState::Off,
         (true, "on") => PowerState::On,
-        _ if message.is_empty() => PowerState::Other(format!("{} ({})", ran.describe_output(), ran.status)),
-        _ => PowerState::Other(format!("{state}: {message} ({})", ran.status)),
+        _ if message.is_empty() => {
+            PowerState::Other(format!("{} ({})", output.describe_output(), output.status))
+        }
+        _ => PowerState::Other(format!("{state}: {message} ({})", output.status)),
     }
 }
 
-fn parse_domain_power(ran: &ProgramOutput) -> PowerState {
-    match (ran.status.success(), ran.last_line()) {
+fn parse_domain_power(output: &ProgramOutput) -> PowerState {
+    match (output.status.success(), output.last_line()) {
         (true, "shut off") => PowerState::Off,
         (true, "running") => PowerState::On,
-        _ => PowerState::Other(format!("{} ({})", ran.describe_output(), ran.status)),
+        _ => PowerState::Other(format!("{} ({})", output.describe_output(), output.status)),
     }
 }
 
@@ -263,13 +267,13 @@ struct ContainerState {
     pid: i64,
 }
 
-fn parse_container_power(ran: &ProgramOutput) -> PowerState {
-    let Ok(state) = serde_json::from_str::<ContainerState>(ran.last_line()) else {
-        return PowerState::Other(format!("{} ({})", ran.describe_output(), ran.status));
+fn parse_container_power(output: &ProgramOutput) -> PowerState {
+    let Ok(state) = serde_json::from_str::<ContainerState>(output.last_line()) else {
+        return PowerState::Other(format!("{} ({})", output.describe_output(), output.status));
     };
-    let still = !state.running && !state.paused && !state.restarting && state.pid == 0;
-    match (ran.status.success(), state.status.as_str()) {
-        (true, "exited") if still => PowerState::Off,
+    let is_stopped = !state.running && !state.paused && !state.restarting && state.pid == 0;
+    match (output.status.success(), state.status.as_str()) {
+        (true, "exited") if is_stopped => PowerState::Off,
         (true, "running") if state.running && !state.paused => PowerState::On,
         (_, status) => PowerState::Other(format!("the engine says {status}")),
     }

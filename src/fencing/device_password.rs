@@ -1,11 +1,11 @@
-//! A device's password: read from a file that only its owner can read, right before it is used, and removed from all
-//! output of the device. It never reaches State, a log or an argument.
+//! A device's password. It is read right before use, from a file that only its owner can read, and is redacted from the
+//! device's output. It never reaches State, a log or a command line.
 
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 
-/// No password is longer.
+/// The maximum size of a password file.
 const MAX_BYTES: u64 = 1_024;
 
 /// Replaces the password in output.
@@ -42,12 +42,12 @@ impl DevicePassword {
         &self.0
     }
 
-    /// A device's output without the password, or the beginning of one at its end.
-    pub(super) fn redact_from(&self, said: &str) -> String {
-        let clean = said.replace(&self.0, HIDDEN);
-        let starts = self.0.char_indices().map(|(at, _)| &self.0[..at]).skip(1);
-        match starts.filter(|start| start.len() > 3 && clean.ends_with(start)).last() {
-            Some(start) => format!("{}{HIDDEN}", &clean[..clean.len() - start.len()]),
+    /// Redacts the password from a device's output, including a partial password at the end of truncated output.
+    pub(super) fn redact_from(&self, output: &str) -> String {
+        let clean = output.replace(&self.0, HIDDEN);
+        let prefixes = self.0.char_indices().map(|(at, _)| &self.0[..at]).skip(1);
+        match prefixes.filter(|prefix| prefix.len() > 3 && clean.ends_with(prefix)).last() {
+            Some(prefix) => format!("{}{HIDDEN}", &clean[..clean.len() - prefix.len()]),
             None => clean,
         }
     }

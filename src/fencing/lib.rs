@@ -1,10 +1,10 @@
-//! Fencing a node by one method: switching it off, then reading the power state back. Knows nothing of quorum, leases
-//! or claims; whether the caller may fence was decided before.
+//! Fences a node by one method: powers it off, then reads the power state back. Knows nothing of quorum, leases or
+//! claims; the caller has already decided that fencing is allowed.
 //!
 //! [`power_off`], [`power_on`] and [`test_method`] call a `device` (agent, program or engine); each call is one program
-//! that `subprocess` runs. A `device_password` is read for the call and removed from the output. [`find_missing_tools`]
-//! says what is missing here before it is needed; `metadata` is an agent's description of itself, which also says how
-//! long it may take.
+//! that `subprocess` runs. A `device_password` is read for the call and redacted from the output.
+//! [`find_missing_tools`] reports missing prerequisites before they are needed. `metadata` parses an agent's
+//! self-description, including its timeouts.
 
 mod device;
 mod device_password;
@@ -13,34 +13,34 @@ mod tools;
 
 use std::time::Duration;
 
-use crate::subprocess::{self, ProgramError};
 use device::{DeviceAction, OpenDevice, PowerState};
 use metadata::{AgentTimes, read_metadata};
-use quorate_core::fencing::{FenceDevice, FenceLevels, FenceMethod};
-use quorate_core::ids::NodeId;
-use quorate_core::observation::FenceOutcome;
-use quorate_core::units::Millis;
+use quorate_host::subprocess;
+use quorate_host::subprocess::ProgramError;
+use quorate_model::fencing::{FenceDevice, FenceLevels, FenceMethod};
+use quorate_model::ids::NodeId;
+use quorate_model::observation::FenceOutcome;
+use quorate_model::units::Millis;
 use tokio::time::{Instant, sleep};
-
 pub use tools::find_missing_tools;
 
-/// Between two checks on a node that is still on.
+/// The minimum interval between power checks on a node that is still on.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long the calls of a method may take: as its file says, or as its agent asks for.
+/// Returns the timeouts for a method's calls: from the node's file, or else from the agent's metadata.
 async fn call_times(method: &FenceMethod) -> AgentTimes {
     let known = Duration::from_millis(method.call_timeout().0);
     agent_times(method).await.unwrap_or(AgentTimes { switch: known, status: known })
 }
 
-/// What the agent of a method asks for, if that counts and the agent is here.
+/// Returns the timeouts from the agent's metadata, if the method uses them and the agent is installed here.
 async fn agent_times(method: &FenceMethod) -> Option<AgentTimes> {
     let FenceDevice::Agent { agent, parameters, .. } = &method.device else { return None };
     let program = subprocess::find_program(agent).filter(|_| method.has_agent_timeout())?;
     read_metadata(&program).await.ok()?.call_times(parameters)
 }
 
-/// These methods with the time limits that their agents ask for, where this node has the agents.
+/// Returns these methods with the timeouts from their agents' metadata, for the agents that are installed here.
 pub async fn with_agent_timeouts(mut levels: FenceLevels) -> FenceLevels {
     for method in levels.iter_mut().flatten() {
         if let Some(times) = agent_times(method).await {
@@ -51,79 +51,84 @@ pub async fn with_agent_timeouts(mut levels: FenceLevels) -> FenceLevels {
     levels
 }
 
-/// Switches the node off and reads the power state back. Only a power state that was read as `off` is proof.
+/// Powers the node off and reads the power state back.
+///
+/// A successful fence lets the node's exclusive instances start elsewhere, so a false success would run them twice. A
+/// device may report success without acting, or before the power is off, so only a state that is read back as `off` is
+/// proof. Any other state, a failed read and a read that times out are all failures.
 pub async fn power_off(target: &NodeId, method: &FenceMethod) -> FenceOutcome {
     let failed = |output: String| FenceOutcome::Failed { output: format!("{}: {output}", method.name) };
-    let opened = match OpenDevice::open(target, &method.device) {
-        Ok(opened) => opened,
+    let device = match OpenDevice::open(target, &method.device) {
+        Ok(device) => device,
         Err(why) => return failed(why),
     };
     let limits = call_times(method).await;
     let began = Instant::now();
-    let asked = opened.run_action(DeviceAction::Off, limits.switch).await;
-    let taken = format!("{} ms", began.elapsed().as_millis());
-    let (deed, obeyed) = match asked {
-        Ok(ran) => {
-            let said = format!("off: {} ({}) in {taken}", ran.describe_output(), ran.status);
-            (said, ran.status.success())
+    let result = device.run_action(DeviceAction::Off, limits.switch).await;
+    let elapsed = format!("{} ms", began.elapsed().as_millis());
+    let (off_summary, reported_success) = match result {
+        Ok(program_output) => {
+            let summary =
+                format!("off: {} ({}) in {elapsed}", program_output.describe_output(), program_output.status);
+            (summary, program_output.status.success())
         }
         Err(why @ ProgramError::NotStarted(..)) => return failed(format!("off: {why}")),
         Err(why @ ProgramError::TimedOut(..)) => (format!("off: {why}"), false),
     };
-    // A device that reports failure may still have worked, and one that reports success may lie or take a while: only
-    // the power state counts.
-    match wait_for_off(&opened, limits.status, obeyed).await {
-        Ok(read) => FenceOutcome::ProvenOff { output: format!("{}: {deed}; {read}", method.name) },
-        Err(why) => failed(format!("{deed}; {why}")),
+    // Read the state even after a reported failure, because the device may still have switched the node off.
+    match wait_for_off(&device, limits.status, reported_success).await {
+        Ok(read) => FenceOutcome::ProvenOff { output: format!("{}: {off_summary}; {read}", method.name) },
+        Err(why) => failed(format!("{off_summary}; {why}")),
     }
 }
 
-/// Reads the power state alone: `on` or `off`, or why the method cannot be relied on.
+/// Tests a method by reading the power state only. Returns `on` or `off`, or the reason why the method is unreliable.
 pub async fn test_method(target: &NodeId, method: &FenceMethod) -> Result<String, String> {
-    let opened = OpenDevice::open(target, &method.device)?;
-    match opened.read_power(call_times(method).await.status).await {
+    let device = OpenDevice::open(target, &method.device)?;
+    match device.read_power(call_times(method).await.status).await {
         Ok(PowerState::On) => Ok("on".to_owned()),
         Ok(PowerState::Off) => Ok("off".to_owned()),
-        Ok(PowerState::Other(said)) => Err(said),
+        Ok(PowerState::Other(description)) => Err(description),
         Err(why) => Err(why.to_string()),
     }
 }
 
-/// Switches the node on, and gives the power state read then: that proves nothing.
+/// Powers the node on. The result is the device's own report, which is not verified and is never used as evidence.
 pub async fn power_on(target: &NodeId, method: &FenceMethod) -> FenceOutcome {
-    let said = |output: String| format!("{}: on: {output}", method.name);
-    let opened = match OpenDevice::open(target, &method.device) {
-        Ok(opened) => opened,
-        Err(why) => return FenceOutcome::Failed { output: said(why) },
+    let describe = |output: String| format!("{}: on: {output}", method.name);
+    let device = match OpenDevice::open(target, &method.device) {
+        Ok(device) => device,
+        Err(why) => return FenceOutcome::Failed { output: describe(why) },
     };
-    match opened.run_action(DeviceAction::On, call_times(method).await.switch).await {
-        Ok(ran) if ran.status.success() => FenceOutcome::SwitchedOn { output: said(ran.describe_output()) },
-        Ok(ran) => {
-            FenceOutcome::Failed { output: said(format!("{} ({})", ran.describe_output(), ran.status)) }
+    match device.run_action(DeviceAction::On, call_times(method).await.switch).await {
+        Ok(program_output) if program_output.status.success() => {
+            FenceOutcome::SwitchedOn { output: describe(program_output.describe_output()) }
         }
-        Err(why) => FenceOutcome::Failed { output: said(why.to_string()) },
+        Ok(program_output) => FenceOutcome::Failed {
+            output: describe(format!("{} ({})", program_output.describe_output(), program_output.status)),
+        },
+        Err(why) => FenceOutcome::Failed { output: describe(why.to_string()) },
     }
 }
 
-/// Reads the power state until the node is off, for as long as one call may take; only once if the device reported
-/// failure.
-async fn wait_for_off(opened: &OpenDevice<'_>, limit: Duration, again: bool) -> Result<String, String> {
+/// Polls the power state until the node is off or `limit` has passed. Without `retry`, reads the state only once.
+async fn wait_for_off(device: &OpenDevice<'_>, limit: Duration, retry: bool) -> Result<String, String> {
     let began = Instant::now();
     loop {
         let left = limit.saturating_sub(began.elapsed());
-        let asked = Instant::now();
-        let seen = match opened.read_power(left).await {
+        let read_began = Instant::now();
+        let last_status = match device.read_power(left).await {
             Ok(PowerState::Off) => return Ok(format!("read back off in {} ms", began.elapsed().as_millis())),
             Ok(PowerState::On) => "read back on".to_owned(),
-            Ok(PowerState::Other(said)) => format!("status: {said}"),
+            Ok(PowerState::Other(description)) => format!("status: {description}"),
             Err(why) => format!("status: {why}"),
         };
-        // The next read has at least the time that this one took.
-        let taken = asked.elapsed().max(POLL_INTERVAL);
-        if !again || began.elapsed() + taken * 2 >= limit {
-            return Err(seen);
+        // Retry only if there is time for a pause and for another read as slow as this one.
+        let read_time = read_began.elapsed().max(POLL_INTERVAL);
+        if !retry || began.elapsed() + read_time * 2 >= limit {
+            return Err(last_status);
         }
-        sleep(taken).await;
+        sleep(read_time).await;
     }
 }
 

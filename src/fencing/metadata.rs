@@ -1,17 +1,17 @@
-//! What a fence agent says of itself in its XML metadata: its parameters, its actions, and how long it may take.
+//! A fence agent's XML metadata: its parameters, its actions and its timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use crate::subprocess::{ProgramCall, run_program};
+use quorate_host::subprocess::{ProgramCall, run_program};
 
 /// How long an agent may take to describe itself.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long the program of an agent may take to begin on a busy host.
+/// How long an agent may take to start on a busy host.
 const AGENT_START_SECONDS: f64 = 4.0;
-/// No call is given more, as in a node's file. Agents take 0 for any time at all.
+/// The maximum timeout of a call, the same as in a node's file. Also used when an agent's timeout is 0 (unlimited).
 const MAX_CALL_SECONDS: f64 = 600.0;
 
 /// A fence agent as it describes itself.
@@ -19,30 +19,30 @@ const MAX_CALL_SECONDS: f64 = 600.0;
 pub(super) struct AgentMetadata {
     pub(super) parameters: BTreeSet<String>,
     pub(super) actions: BTreeSet<String>,
-    /// The values of parameters that are not given.
+    /// The default values of parameters.
     defaults: BTreeMap<String, String>,
 }
 
 /// How long an agent may take, by its own parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AgentTimes {
-    /// To switch the power, and see that it is.
+    /// The time to switch the power and confirm the change.
     pub(super) switch: Duration,
     /// To read the power state.
     pub(super) status: Duration,
 }
 
 type MetadataResult = Result<Arc<AgentMetadata>, String>;
-/// The descriptions of agents, while their files stay the same.
+/// Cached metadata of agents, valid while the agent's modification time is unchanged.
 type DescribedAgents = BTreeMap<PathBuf, (Option<SystemTime>, Arc<AgentMetadata>)>;
 static DESCRIBED_AGENTS: Mutex<DescribedAgents> = Mutex::new(BTreeMap::new());
 
-/// Has an agent describe itself, unless it did.
+/// Returns an agent's metadata, from the cache or by running the agent.
 pub(super) async fn read_metadata(agent: &Path) -> MetadataResult {
-    let described = || DESCRIBED_AGENTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let changed = agent.metadata().and_then(|about| about.modified()).ok();
-    let known = described().get(agent).filter(|(when, _)| *when == changed).cloned();
-    if let Some((_, metadata)) = known {
+    let cache = || DESCRIBED_AGENTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let modified = agent.metadata().and_then(|file| file.modified()).ok();
+    let cached = cache().get(agent).filter(|(when, _)| *when == modified).cloned();
+    if let Some((_, metadata)) = cached {
         return Ok(metadata);
     }
     let call = ProgramCall {
@@ -52,10 +52,11 @@ pub(super) async fn read_metadata(agent: &Path) -> MetadataResult {
         input: "action=metadata\n".to_owned(),
         max_output_bytes: ProgramCall::MAX_METADATA_BYTES,
     };
-    let ran = run_program(&call, METADATA_TIMEOUT).await.map_err(|why| why.to_string())?;
-    let metadata = AgentMetadata::parse(&ran.stdout).map_err(|why| format!("{why} ({})", ran.status))?;
+    let output = run_program(&call, METADATA_TIMEOUT).await.map_err(|why| why.to_string())?;
+    let metadata =
+        AgentMetadata::parse(&output.stdout).map_err(|why| format!("{why} ({})", output.status))?;
     let metadata = Arc::new(metadata);
-    described().insert(agent.to_owned(), (changed, metadata.clone()));
+    cache().insert(agent.to_owned(), (modified, metadata.clone()));
     Ok(metadata)
 }
 
@@ -82,13 +83,13 @@ impl AgentMetadata {
         Ok(found)
     }
 
-    /// Does the agent know a parameter? Parts of its name may be joined by `-` or by `_`.
+    /// True if the agent has this parameter. `-` and `_` in names are equivalent.
     pub(super) fn has_parameter(&self, parameter: &str) -> bool {
         self.parameters.iter().any(|known| plain_name(known) == plain_name(parameter))
     }
 
-    /// How long the agent may take with these parameters, after the library that most agents are made with. None if it
-    /// does not say how long it waits for the power.
+    /// Estimates how long the agent may take with these parameters, following the library that most agents are built
+    /// on. Returns `None` if the agent has no power timeout.
     pub(super) fn call_times(&self, given: &BTreeMap<String, String>) -> Option<AgentTimes> {
         let given_value = |name: &str| {
             given.iter().find(|(key, _)| plain_name(key) == name).and_then(|(_, value)| parse_seconds(value))
@@ -100,18 +101,18 @@ impl AgentMetadata {
             0.0 => MAX_CALL_SECONDS,
             power => power,
         };
-        // Whatever it asks last may take once more as long as an answer may.
+        // The agent's last query may take one more shell timeout.
         let status = AGENT_START_SECONDS
             + seconds("login_timeout").unwrap_or_default()
             + 2.0 * seconds("shell_timeout").unwrap_or_default();
-        // Its own wait after switching is turned off unless it is asked for.
+        // `power_wait` is set to 0 unless the method sets it, so its default does not count.
         let waits = given_value("power_wait").unwrap_or_default() + given_value("delay").unwrap_or_default();
         let limit = |seconds: f64| Duration::from_secs_f64(seconds.clamp(1.0, MAX_CALL_SECONDS).ceil());
         Some(AgentTimes { switch: limit(status + power + waits), status: limit(status) })
     }
 }
 
-/// Parts of a parameter's name may be joined by `-` or by `_`.
+/// Normalises a parameter name, because `-` and `_` are equivalent.
 fn plain_name(name: &str) -> String {
     name.replace('-', "_")
 }

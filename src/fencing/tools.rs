@@ -1,22 +1,22 @@
-//! What fence methods need on this node: is the program there, does the agent know its parameters, can the password be
-//! read. Never calls a device.
+//! Checks the prerequisites of fence methods on this node: the program is installed, the agent knows the parameters,
+//! and the password is readable. Never calls a device.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use quorate_core::document::nearest_word;
-use quorate_core::fencing::FenceTool;
-use quorate_core::observation::{MissingTool, Unavailable};
-use quorate_core::plugin::plugin_name;
+use quorate_host::plugins::check_installed;
+use quorate_host::subprocess::find_program;
+use quorate_model::document::nearest_word;
+use quorate_model::fencing::FenceTool;
+use quorate_model::observation::{MissingTool, Unavailable};
+use quorate_model::plugin::plugin_name;
 
 use super::metadata::{AgentMetadata, read_metadata};
-use crate::fencing::device_password::DevicePassword;
-use crate::plugins::check_installed;
-use crate::subprocess::find_program;
+use crate::device_password::DevicePassword;
 
-/// More missing tools are not reported: a node that lacks so many cannot fence anyway.
+/// The most missing tools that are reported. A node that lacks this many cannot fence anyway.
 const MAX_MISSING: usize = 64;
-/// Actions without which nothing can be proven.
+/// The actions that an agent needs in order to prove that a node is off.
 const REQUIRED_ACTIONS: [&str; 2] = ["off", "status"];
 
 /// The tools that cannot be used here, with what to do about each.
@@ -46,13 +46,13 @@ async fn check_tool(tool: &FenceTool) -> Result<(), Unavailable> {
         FenceTool::Agent { agent, parameters } => {
             let remedy = "install the fence agents of your distribution, such as fence-agents";
             let path = require_program(agent, remedy)?;
-            let described = read_metadata(&path).await.map_err(|why| {
+            let metadata = read_metadata(&path).await.map_err(|why| {
                 unavailable(
                     format!("{agent} does not describe itself: {why}"),
                     format!("see what {agent} --action=metadata says"),
                 )
             })?;
-            check_metadata(agent, &described, parameters)
+            check_metadata(agent, &metadata, parameters)
         }
     }
 }
@@ -67,19 +67,19 @@ fn require_program(program: &str, remedy: &str) -> Result<PathBuf, Unavailable> 
 
 fn check_metadata(
     agent: &str,
-    described: &AgentMetadata,
+    metadata: &AgentMetadata,
     parameters: &BTreeSet<String>,
 ) -> Result<(), Unavailable> {
-    if let Some(action) = REQUIRED_ACTIONS.iter().find(|action| !described.actions.contains(**action)) {
+    if let Some(action) = REQUIRED_ACTIONS.iter().find(|action| !metadata.actions.contains(**action)) {
         return Err(unavailable(
             format!("{agent} has no action {action}: it can prove nothing"),
             "name an agent that switches power and reads it back",
         ));
     }
-    match parameters.iter().find(|parameter| !described.has_parameter(parameter)) {
+    match parameters.iter().find(|parameter| !metadata.has_parameter(parameter)) {
         None => Ok(()),
         Some(unknown) => {
-            let known: Vec<&str> = described.parameters.iter().map(String::as_str).collect();
+            let known: Vec<&str> = metadata.parameters.iter().map(String::as_str).collect();
             let remedy = match nearest_word(unknown, &known) {
                 Some(near) => format!("did you mean {near}?"),
                 None => format!("see what {agent} --action=metadata names"),

@@ -1,4 +1,4 @@
-//! The request that makes a run's container. Pure, but for reading which disks there are and what was killed before.
+//! Builds the request that creates a run's container. Its only IO is reading the disk devices and earlier OOM kills.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -7,40 +7,40 @@ use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType, PortBinding, RestartPolicy,
     RestartPolicyNameEnum, ThrottleDevice,
 };
-use quorate_core::effect::StartInstance;
-use quorate_core::spec::{ContainerEngine, ContainerWorkload, ResourceLimits};
+use quorate_host::layout::CgroupNames;
+use quorate_host::ports::RunEnvironment;
+use quorate_host::system::disk_of;
+use quorate_model::effect::StartInstance;
+use quorate_model::spec::{ContainerEngine, ContainerWorkload, ResourceLimits};
 
-use crate::executors::container::engine_access::{EnforcedLimits, ReachableEngine};
-use crate::executors::container::labels::{MEMORY_KILLS_LABEL, UNENFORCED_LABEL, run_labels};
-use crate::host::disk_of;
-use crate::layout::CgroupNames;
-use crate::ports::RunEnvironment;
+use crate::container::engine_access::{EnforcedLimits, ReachableEngine};
+use crate::container::labels::{MEMORY_KILLS_LABEL, UNENFORCED_LABEL, run_labels};
 
-/// Where an instance finds its own folder inside of its container.
+/// The instance folder's path inside the container.
 const INSTANCE_DIR: &str = "/quorate";
-/// Where it finds its state folder.
+/// The state folder's path inside the container.
 const STATE_DIR: &str = "/quorate/state";
 
 pub(super) fn build_create_body(
-    reached: &ReachableEngine,
+    engine: &ReachableEngine,
     start: &StartInstance,
     spec: &ContainerWorkload,
-    place: &RunEnvironment,
+    environment: &RunEnvironment,
 ) -> ContainerCreateBody {
     let limits = spec.limits;
-    let disks = if reached.enforced_limits.io {
-        find_disk_devices(&[&reached.data_root, &place.instance_folder])
+    let disks = if engine.enforced_limits.io {
+        find_disk_devices(&[&engine.data_root, &environment.instance_folder])
     } else {
         Vec::new()
     };
-    let keeps = EnforcedLimits { io: !disks.is_empty(), ..reached.enforced_limits };
-    let mut all_labels = run_labels(&place.owner, start);
-    let left_out = unenforced_limits(&limits, keeps);
-    if !left_out.is_empty() {
-        all_labels.insert(UNENFORCED_LABEL.to_owned(), left_out.join(","));
+    let enforced = EnforcedLimits { io: !disks.is_empty(), ..engine.enforced_limits };
+    let mut all_labels = run_labels(&environment.owner, start);
+    let unenforced = unenforced_limits(&limits, enforced);
+    if !unenforced.is_empty() {
+        all_labels.insert(UNENFORCED_LABEL.to_owned(), unenforced.join(","));
     }
-    if let Some(part) = &reached.podman_cgroups {
-        let kills = part.count_memory_kills(&place.owner, &start.id.slot);
+    if let Some(cgroups) = &engine.podman_cgroups {
+        let kills = cgroups.count_memory_kills(&environment.owner, &start.id.slot);
         all_labels.insert(MEMORY_KILLS_LABEL.to_owned(), kills.to_string());
     }
     all_labels.extend(spec.labels.iter().map(|(key, value)| (key.clone(), value.clone())));
@@ -49,14 +49,14 @@ pub(super) fn build_create_body(
         image: Some(spec.image.clone()),
         cmd: non_empty_list(&spec.command),
         entrypoint: non_empty_list(&spec.entrypoint),
-        env: Some(container_environment(place)),
+        env: Some(container_environment(environment)),
         working_dir: spec.working_dir.clone(),
         user: spec.user.clone(),
         labels: Some(all_labels),
         exposed_ports: non_empty_list(&spec.ports.iter().map(container_port).collect::<Vec<_>>()),
         stop_timeout: Some(grace),
         host_config: Some(HostConfig {
-            cgroup_parent: cgroup_parent(reached, start, place),
+            cgroup_parent: cgroup_parent(engine, start, environment),
             nano_cpus: limits.cpu.map(|cpu| i64::from(cpu.0) * 1_000_000),
             memory: limits.memory.map(|memory| mib_to_bytes(memory.0)),
             memory_swap: limits.memory.map(|memory| mib_to_bytes(memory.0)),
@@ -69,26 +69,32 @@ pub(super) fn build_create_body(
                 maximum_retry_count: None,
             }),
             port_bindings: port_bindings(spec),
-            mounts: non_empty_list(&build_mounts(spec, place)),
+            mounts: non_empty_list(&build_mounts(spec, environment)),
             network_mode: spec.network.clone(),
-            log_config: Some(log_config(reached.engine)),
+            // Otherwise a set-user-id program in the image would make an operator's container root after all.
+            security_opt: start.spec.extras.restricted.then(|| vec!["no-new-privileges".to_owned()]),
+            log_config: Some(log_config(engine.engine)),
             ..HostConfig::default()
         }),
         ..ContainerCreateBody::default()
     }
 }
 
-/// The control group that the container's own is made in. A rootless engine's is in no group of the guard's.
-fn cgroup_parent(reached: &ReachableEngine, start: &StartInstance, place: &RunEnvironment) -> Option<String> {
-    if reached.rootless.is_some() {
-        return reached
+/// The parent of the container's control group. For a rootless engine, this is outside the guard's control groups.
+fn cgroup_parent(
+    engine: &ReachableEngine,
+    start: &StartInstance,
+    environment: &RunEnvironment,
+) -> Option<String> {
+    if engine.rootless.is_some() {
+        return engine
             .podman_cgroups
             .as_ref()
-            .map(|_| CgroupNames::new(&place.owner).slice_name(&start.id.slot));
+            .map(|_| CgroupNames::new(&environment.owner).slice_name(&start.id.slot));
     }
-    let group = place.cgroup.as_deref()?;
+    let group = environment.cgroup.as_deref()?;
     let slice = group.rsplit('/').next().unwrap_or(group);
-    Some(if reached.uses_slice { slice } else { group }.to_owned())
+    Some(if engine.uses_slice { slice } else { group }.to_owned())
 }
 
 fn non_empty_list<T: Clone>(list: &[T]) -> Option<Vec<T>> {
@@ -99,18 +105,18 @@ fn mib_to_bytes(mib: u64) -> i64 {
     i64::try_from(mib.saturating_mul(1 << 20)).unwrap_or(i64::MAX)
 }
 
-/// The variables inside of the container, where the host's paths do not hold.
-fn container_environment(place: &RunEnvironment) -> Vec<String> {
-    let mut all: BTreeMap<&str, &str> =
-        place.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    all.insert("QUORATE_INSTANCE_DIR", INSTANCE_DIR);
-    if place.state_folder.is_some() {
-        all.insert("QUORATE_STATE_DIR", STATE_DIR);
+/// The container's environment variables, with host paths replaced by paths inside the container.
+fn container_environment(environment: &RunEnvironment) -> Vec<String> {
+    let mut variables: BTreeMap<&str, &str> =
+        environment.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    variables.insert("QUORATE_INSTANCE_DIR", INSTANCE_DIR);
+    if environment.state_folder.is_some() {
+        variables.insert("QUORATE_STATE_DIR", STATE_DIR);
     }
-    all.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
+    variables.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 
-fn container_port(port: &quorate_core::spec::PortMapping) -> String {
+fn container_port(port: &quorate_model::spec::PortMapping) -> String {
     format!("{}/{}", port.container, port.transport)
 }
 
@@ -123,7 +129,7 @@ fn port_bindings(spec: &ContainerWorkload) -> Option<HashMap<String, Option<Vec<
     (!all.is_empty()).then_some(all)
 }
 
-fn build_mounts(spec: &ContainerWorkload, place: &RunEnvironment) -> Vec<Mount> {
+fn build_mounts(spec: &ContainerWorkload, environment: &RunEnvironment) -> Vec<Mount> {
     let mount = |source: String, target: &str, read_only: bool| Mount {
         typ: Some(if source.starts_with('/') { MountType::BIND } else { MountType::VOLUME }),
         source: Some(source),
@@ -131,46 +137,50 @@ fn build_mounts(spec: &ContainerWorkload, place: &RunEnvironment) -> Vec<Mount> 
         read_only: Some(read_only),
         ..Mount::default()
     };
-    let state = place.state_folder.iter().map(|state| mount(state.display().to_string(), STATE_DIR, false));
-    let own = spec.mounts.iter().map(|one| mount(one.source.clone(), &one.target, one.read_only));
-    state.chain(own).collect()
+    let state =
+        environment.state_folder.iter().map(|state| mount(state.display().to_string(), STATE_DIR, false));
+    let spec_mounts = spec
+        .mounts
+        .iter()
+        .map(|spec_mount| mount(spec_mount.source.clone(), &spec_mount.target, spec_mount.read_only));
+    state.chain(spec_mounts).collect()
 }
 
-/// The log driver: one whose output can be read back, and that does not fill the disk.
+/// Chooses a log driver whose output can be read back and is limited in size.
 fn log_config(engine: ContainerEngine) -> HostConfigLogConfig {
-    let (kind, kept) = match engine {
+    let (kind, options) = match engine {
         ContainerEngine::Docker => ("json-file", vec![("max-size", "10m"), ("max-file", "3")]),
         ContainerEngine::Podman => ("k8s-file", vec![("max-size", "10m")]),
     };
-    let kept = kept.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
-    HostConfigLogConfig { typ: Some(kind.to_owned()), config: Some(kept.collect()) }
+    let options = options.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+    HostConfigLogConfig { typ: Some(kind.to_owned()), config: Some(options.collect()) }
 }
 
 /// Limits that the engine does not enforce, by their keys.
-fn unenforced_limits(limits: &ResourceLimits, keeps: EnforcedLimits) -> Vec<&'static str> {
+fn unenforced_limits(limits: &ResourceLimits, enforced: EnforcedLimits) -> Vec<&'static str> {
     limits
         .limit_keys()
         .filter(|name| match *name {
-            "cpu_limit" => !keeps.cpu,
-            "memory_limit" => !keeps.memory,
-            // Engines know only a reservation of memory, which slows nobody down.
+            "cpu_limit" => !enforced.cpu,
+            "memory_limit" => !enforced.memory,
+            // Engines only support a memory reservation, which does not throttle the container.
             "memory_high" => true,
-            "pids_limit" => !keeps.pids,
-            _ => !keeps.io,
+            "pids_limit" => !enforced.pids,
+            _ => !enforced.io,
         })
         .collect()
 }
 
-/// The disks that these folders lie on, by the paths that engines take.
+/// Returns the device paths of the disks that hold these folders.
 fn find_disk_devices(folders: &[&Path]) -> Vec<PathBuf> {
-    let of = |folder: &&Path| {
+    let find_device = |folder: &&Path| {
         let number = disk_of(folder)?;
         let name = Path::new("/sys/dev/block").join(number).canonicalize().ok()?;
         Some(Path::new("/dev").join(name.file_name()?)).filter(|device| device.exists())
     };
-    let mut all: Vec<PathBuf> = folders.iter().filter_map(of).collect();
-    all.dedup();
-    all
+    let mut devices: Vec<PathBuf> = folders.iter().filter_map(find_device).collect();
+    devices.dedup();
+    devices
 }
 
 fn throttle_devices(disks: &[PathBuf], rate: u64) -> Option<Vec<ThrottleDevice>> {

@@ -1,5 +1,5 @@
-//! Credentials of registries, from the files that `docker login` and `podman login` write, as containers-auth.json(5)
-//! describes them. Reads plain entries; programs that keep credentials elsewhere are not asked.
+//! Reads registry credentials from the files that `docker login` and `podman login` write, as described in
+//! containers-auth.json(5). Only inline entries are read; credential helpers are not called.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,9 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use bollard::BollardRequest;
 use bollard::auth::DockerCredentials;
 use http::HeaderValue;
+use quorate_host::system::read_text;
 use serde::Deserialize;
-
-use crate::host::read_text;
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -63,17 +62,18 @@ fn full_repository(image: &str) -> String {
     format!("{registry}/{library}{path}")
 }
 
-/// What an entry's key stands for: a registry, or a part of one. An address such as `https://index.docker.io/v1/` stands
-/// for its host.
+/// Normalises an entry's key to a registry, or a path within a registry. A URL such as `https://index.docker.io/v1/` is
+/// reduced to its host.
 fn normalize_key(key: &str) -> String {
     let bare = key.trim_start_matches("https://").trim_start_matches("http://");
     let is_address = bare.len() < key.len() || bare.ends_with("/v1/") || bare.ends_with("/v2/");
     let (host, path) = bare.split_once('/').unwrap_or((bare, ""));
-    let (host, path) = (normalize_host(host), path.trim_end_matches('/'));
+    let host = normalize_host(host);
+    let path = path.trim_end_matches('/');
     if is_address || path.is_empty() { host.to_owned() } else { format!("{host}/{path}") }
 }
 
-/// The credentials for an image: of the entry that names most of it, in the first file that has one.
+/// Returns the credentials for an image: the most specific matching entry in the first file that has a match.
 pub(super) fn find_credentials(files: &[PathBuf], image: &str) -> Option<DockerCredentials> {
     files.iter().find_map(|file| parse_credentials(&read_text(file).ok()?, image))
 }
@@ -86,7 +86,7 @@ fn parse_credentials(text: &str, image: &str) -> Option<DockerCredentials> {
     };
     let entries = file.auths.iter().filter_map(|(key, entry)| {
         let name = normalize_key(key);
-        // An entry whose secrets another program keeps is empty.
+        // An entry whose secrets are stored by a credential helper is empty.
         let credentials = read_login(entry)?;
         covers(&name).then_some((name.len(), credentials))
     });
@@ -107,8 +107,8 @@ fn read_login(entry: &RegistryLogin) -> Option<DockerCredentials> {
     (found.username.is_some() || found.identitytoken.is_some()).then_some(found)
 }
 
-/// Writes the credentials of a request in the alphabet for URLs, which engines read. The client writes the usual one,
-/// and an engine that cannot read the header pulls as nobody, without a word.
+/// Re-encodes a request's credentials as URL-safe base64, which engines expect. The client library writes standard
+/// base64, and an engine that cannot decode the header silently pulls anonymously.
 pub(super) fn encode_for_engine(mut request: BollardRequest) -> BollardRequest {
     if let Some(value) = request.headers_mut().get_mut(AUTH_HEADER)
         && let Ok(text) = value.to_str()

@@ -1,33 +1,33 @@
-//! Where an engine is reached, and what it can do. Only over a socket of this host: this node's guard could not end
-//! what an engine elsewhere runs.
+//! Finds an engine and its capabilities. Only local sockets are used, because this node's guard could not stop
+//! containers that run on another host.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
-use quorate_core::observation::Unavailable;
-use quorate_core::spec::ContainerEngine;
+use quorate_host::file_owners::FileOwners;
+use quorate_host::ports::{CgroupPlacement, EngineFact};
+use quorate_host::system::{Account, process_users};
+use quorate_model::observation::Unavailable;
+use quorate_model::spec::ContainerEngine;
 use serde::Deserialize;
 
-use crate::executors::container::credentials::encode_for_engine;
-use crate::executors::container::podman_cgroups::PodmanCgroups;
-use crate::executors::container::raw_api;
-use crate::executors::container::raw_api::PingReply;
-use crate::file_owners::FileOwners;
-use crate::host::{Account, process_users};
-use crate::ports::{CgroupPlacement, EngineFact};
+use crate::container::credentials::encode_for_engine;
+use crate::container::podman_cgroups::PodmanCgroups;
+use crate::container::raw_api;
+use crate::container::raw_api::PingReply;
 
-/// An engine that does not begin to answer for so long is given up; callers have less patience for most.
+/// How long an engine may take to start its response. Most callers apply a shorter timeout.
 const REQUEST_TIMEOUT_S: u64 = 600;
 
 /// Where to look for an engine, and with which credentials it fetches images.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EngineAccess {
-    /// Sockets, in the order they are tried in.
+    /// The sockets to try, in order.
     pub sockets: Vec<PathBuf>,
-    /// An engine elsewhere that the environment names.
+    /// The address of a remote engine, if the environment names one.
     pub remote: Option<String>,
-    /// Files with the credentials of registries; the first that knows one is taken.
+    /// Files with registry credentials. The first file with a matching entry is used.
     pub credential_files: Vec<PathBuf>,
 }
 
@@ -40,8 +40,8 @@ impl EngineAccess {
         })
     }
 
-    /// A service of the host's has neither a home nor a session among its variables, though its account may have both,
-    /// with logins in them.
+    /// A system service has no HOME or session variables, although its account may have a home and a runtime directory
+    /// with registry logins. Those paths are then derived from `account`.
     fn from_variables(
         engine: ContainerEngine,
         account: Option<&Account>,
@@ -81,7 +81,7 @@ impl EngineAccess {
         let local = named.as_deref().and_then(|named| named.strip_prefix("unix://")).map(PathBuf::from);
         Self {
             remote: named.filter(|_| local.is_none()),
-            // One that is named is the only one: another engine would not know what that one runs.
+            // If a socket is named, use only that one: another engine would not know its containers.
             sockets: local.map_or(known, |named| vec![named]),
             credential_files: files,
         }
@@ -96,8 +96,8 @@ pub(super) struct EngineAccount {
 }
 
 impl EngineAccount {
-    /// May the engine have started this process? A rootless engine's containers run as its account, or by the
-    /// subordinate ids of that account. A process that is gone counts as the engine's.
+    /// True if the engine may have started this process. A rootless engine's containers run as its account or as one of
+    /// that account's subordinate ids. A process that has exited counts as the engine's.
     pub(super) fn may_own_process(self, pid: u32) -> bool {
         let Some(users) = process_users(pid) else { return true };
         let Ok(Some(account)) = Account::find(&self.uid.to_string()) else { return false };
@@ -121,17 +121,18 @@ pub(super) struct ReachableEngine {
     pub(super) engine: ContainerEngine,
     pub(super) docker: Docker,
     pub(super) socket: PathBuf,
-    /// The engine that answers at the socket: another one makes another socket, or greets in another way.
+    /// Identifies the engine behind the socket, together with `ping`. A different engine creates a new socket or sends
+    /// a different ping reply.
     identity: SocketIdentity,
     ping: PingReply,
-    /// Does it keep control groups through systemd?
+    /// True if the engine is rootful and manages control groups through systemd.
     pub(super) uses_slice: bool,
     /// Set for a rootless engine.
     pub(super) rootless: Option<EngineAccount>,
-    /// Where a rootless Podman makes control groups of version 2 that are read here.
+    /// For a rootless Podman on cgroup v2: the control groups that it creates, which this node reads.
     pub(super) podman_cgroups: Option<PodmanCgroups>,
     pub(super) enforced_limits: EnforcedLimits,
-    /// Where it keeps what containers write.
+    /// The directory where the engine stores the data that containers write.
     pub(super) data_root: PathBuf,
 }
 
@@ -163,7 +164,8 @@ pub(super) fn engine_name(engine: ContainerEngine) -> &'static str {
 }
 
 impl ReachableEngine {
-    /// Is it still the same engine? Only pings it: to ask for its full information takes Podman a second of work.
+    /// True if the same engine still responds on the socket. Only pings, because a full info request costs Podman about
+    /// a second.
     pub(super) async fn is_unchanged(&self) -> bool {
         read_socket_identity(&self.socket).is_ok_and(|now| now == self.identity)
             && raw_api::ping_engine(&self.socket).await.is_ok_and(|now| now == self.ping)
@@ -171,33 +173,33 @@ impl ReachableEngine {
 
     pub(super) fn engine_fact(&self) -> EngineFact {
         let mut capabilities = vec!["adopt".to_owned(), "logs".to_owned(), "exec".to_owned()];
-        let keeps = self.enforced_limits;
-        for (kept, limit) in
-            [(keeps.cpu, "cpu"), (keeps.memory, "memory"), (keeps.pids, "pids"), (keeps.io, "io")]
+        let enforced = self.enforced_limits;
+        for (is_enforced, limit) in
+            [(enforced.cpu, "cpu"), (enforced.memory, "memory"), (enforced.pids, "pids"), (enforced.io, "io")]
         {
-            if kept {
+            if is_enforced {
                 capabilities.push(format!("limit:{limit}"));
             }
         }
         if self.rootless.is_some() {
-            capabilities.push(if keeps.memory { "rootless_limits" } else { "rootless" }.to_owned());
+            capabilities.push(if enforced.memory { "rootless_limits" } else { "rootless" }.to_owned());
         }
-        if self.rootless.is_none() || keeps.memory {
+        if self.rootless.is_none() || enforced.memory {
             capabilities.push("pause".to_owned());
         }
-        let beyond = self.rootless.map(|owner| {
+        let no_cgroup_reason = self.rootless.map(|owner| {
             let name = engine_name(self.engine);
             format!(
                 "rootless {name} runs in control groups of account {}, not in one of the guard",
                 owner.uid
             )
         });
-        let placing = CgroupPlacement { uses_slice: self.uses_slice, no_cgroup_reason: beyond };
-        EngineFact { version: self.ping.version.clone(), capabilities, placement: placing }
+        let placement = CgroupPlacement { uses_slice: self.uses_slice, no_cgroup_reason };
+        EngineFact { version: self.ping.version.clone(), capabilities, placement }
     }
 }
 
-/// Tries each socket; the first engine of the kind that answers.
+/// Tries each socket in turn, and returns the first engine of this kind that responds.
 pub(super) async fn find_engine(
     engine: ContainerEngine,
     access: &EngineAccess,
@@ -211,7 +213,7 @@ pub(super) async fn find_engine(
             remedy: "run the node on the engine's host, or name a unix:// socket".to_owned(),
         });
     }
-    let (mut seen, mut wrong): (Vec<PathBuf>, Option<Unavailable>) = (Vec::new(), None);
+    let (mut seen, mut first_error): (Vec<PathBuf>, Option<Unavailable>) = (Vec::new(), None);
     for socket in &access.sockets {
         let Ok(real) = socket.canonicalize() else { continue };
         if seen.contains(&real) {
@@ -219,11 +221,11 @@ pub(super) async fn find_engine(
         }
         seen.push(real);
         match connect_engine(engine, socket).await {
-            Ok(reached) => return Ok(reached),
-            Err(why) => wrong = wrong.or(Some(why)),
+            Ok(connected) => return Ok(connected),
+            Err(why) => first_error = first_error.or(Some(why)),
         }
     }
-    Err(wrong.unwrap_or_else(|| {
+    Err(first_error.unwrap_or_else(|| {
         let sockets: Vec<String> = access.sockets.iter().map(|one| one.display().to_string()).collect();
         Unavailable {
             why: format!("no {kind} here: there is no {}", sockets.join(", no ")),
@@ -238,7 +240,7 @@ pub(super) async fn find_engine(
     }))
 }
 
-/// The newest version of the interface that both sides know.
+/// The newest API version that both sides support.
 fn common_api_version(theirs: &str) -> ClientVersion {
     let newest = API_DEFAULT_VERSION;
     let number = |text: &str| text.parse::<usize>().ok();
@@ -266,9 +268,9 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
         }
     };
     let identity = read_socket_identity(socket).map_err(|error| unusable(error.to_string()))?;
-    let greeting = raw_api::ping_engine(socket).await.map_err(|why| unusable(why.into_message()))?;
-    if greeting.is_podman != (engine == ContainerEngine::Podman) {
-        let other = if greeting.is_podman { "podman" } else { "docker" };
+    let ping = raw_api::ping_engine(socket).await.map_err(|why| unusable(why.into_message()))?;
+    if ping.is_podman != (engine == ContainerEngine::Podman) {
+        let other = if ping.is_podman { "podman" } else { "docker" };
         return Err(Unavailable {
             why: format!("{other} answers at {}, not {kind}", socket.display()),
             remedy: format!("give the service executor: {other}, or start {kind} too"),
@@ -276,22 +278,27 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
     }
     let info: EngineInfo =
         raw_api::get_json(socket, "/info").await.map_err(|why| unusable(why.into_message()))?;
-    let spoken = common_api_version(&greeting.api_version);
-    let docker = Docker::connect_with_unix(&socket.display().to_string(), REQUEST_TIMEOUT_S, &spoken)
+    let api_version = common_api_version(&ping.api_version);
+    let docker = Docker::connect_with_unix(&socket.display().to_string(), REQUEST_TIMEOUT_S, &api_version)
         .map_err(|error| unusable(error.to_string()))?
         .with_request_modifier(encode_for_engine);
-    let found = std::fs::metadata(socket).map_err(|error| unusable(error.to_string()))?;
-    let said = info.rootless || info.security_options.iter().flatten().any(|one| one.contains("rootless"));
-    let rootless = (said || found.uid() != 0).then_some(EngineAccount { uid: found.uid(), gid: found.gid() });
+    let metadata = std::fs::metadata(socket).map_err(|error| unusable(error.to_string()))?;
+    let is_reported =
+        info.rootless || info.security_options.iter().flatten().any(|one| one.contains("rootless"));
+    let rootless = (is_reported || metadata.uid() != 0)
+        .then_some(EngineAccount { uid: metadata.uid(), gid: metadata.gid() });
     let version2 = info.cgroup_version == "2";
-    // On version 1 an account may make no control groups, whatever its engine says.
-    let any = rootless.is_none() || (version2 && info.cgroup_driver == "systemd");
-    let part = if greeting.is_podman && version2 && any { PodmanCgroups::find_for(rootless) } else { None };
-    let kept = |controller, said| any && part.as_ref().map_or(said, |part| part.has_controller(controller));
-    let keeps = EnforcedLimits {
-        cpu: kept("cpu", info.cpu_cfs_quota),
-        memory: kept("memory", info.memory_limit),
-        pids: kept("pids", info.pids_limit),
+    // On cgroup v1, an unprivileged account cannot create control groups, whatever its engine reports.
+    let has_cgroups = rootless.is_none() || (version2 && info.cgroup_driver == "systemd");
+    let cgroups =
+        if ping.is_podman && version2 && has_cgroups { PodmanCgroups::find_for(rootless) } else { None };
+    let is_enforced = |controller, is_reported| {
+        has_cgroups && cgroups.as_ref().map_or(is_reported, |cgroups| cgroups.has_controller(controller))
+    };
+    let enforced_limits = EnforcedLimits {
+        cpu: is_enforced("cpu", info.cpu_cfs_quota),
+        memory: is_enforced("memory", info.memory_limit),
+        pids: is_enforced("pids", info.pids_limit),
         io: rootless.is_none(),
     };
     Ok(ReachableEngine {
@@ -299,11 +306,11 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
         docker,
         socket: socket.to_path_buf(),
         identity,
-        ping: greeting,
+        ping,
         uses_slice: info.cgroup_driver == "systemd" && rootless.is_none(),
         rootless,
-        podman_cgroups: part.filter(|_| rootless.is_some()),
-        enforced_limits: keeps,
+        podman_cgroups: cgroups.filter(|_| rootless.is_some()),
+        enforced_limits,
         data_root: PathBuf::from(info.docker_root_dir),
     })
 }

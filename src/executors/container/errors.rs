@@ -1,11 +1,11 @@
-//! An engine's errors for people: the field of the description that is wrong, where one is, and what to do.
+//! Turns an engine's errors into messages for operators, with the spec field at fault, if any, and a remedy.
 
 use std::error::Error as _;
 
 use bollard::errors::Error;
-use quorate_core::spec::ContainerWorkload;
+use quorate_model::spec::ContainerWorkload;
 
-/// What went wrong, without the client's own preamble.
+/// Describes an error without the client library's prefix.
 pub(super) fn describe_error(error: &Error) -> String {
     match error {
         Error::DockerResponseServerError { message, .. } => message.trim().to_owned(),
@@ -26,7 +26,7 @@ pub(super) fn describe_error(error: &Error) -> String {
     }
 }
 
-/// The HTTP status of the engine's answer, if it gave one.
+/// The HTTP status of the engine's response, if there was one.
 pub(super) fn http_status(error: &Error) -> Option<u16> {
     match error {
         Error::DockerResponseServerError { status_code, .. } => Some(*status_code),
@@ -34,7 +34,7 @@ pub(super) fn http_status(error: &Error) -> Option<u16> {
     }
 }
 
-/// Why a container was not made or started, with the field that is at fault.
+/// Explains why a container could not be created or started, naming the spec field at fault.
 pub(super) fn describe_start_error(error: &Error, spec: &ContainerWorkload) -> String {
     explain_start_message(&describe_error(error), spec)
 }
@@ -101,20 +101,20 @@ fn explain_start_message(message: &str, spec: &ContainerWorkload) -> String {
     short
 }
 
-/// An OCI runtime's message is wrapped by every program on the way: the last part says what happened.
+/// Shortens an OCI runtime's message. Each program in the call chain adds a prefix; the last part has the cause.
 fn shorten_message(message: &str) -> String {
     const MAX_CHARACTERS: usize = 300;
     let message = message.trim().trim_end_matches(": unknown");
-    let telling = message.rsplit_once("container_linux.go").map_or(message, |(_, rest)| rest);
-    let telling = telling.split_once(" caused: ").map_or(telling, |(_, rest)| rest);
-    let mut cut: String = telling.chars().take(MAX_CHARACTERS).collect();
-    if cut.len() < telling.len() {
+    let cause = message.rsplit_once("container_linux.go").map_or(message, |(_, rest)| rest);
+    let cause = cause.split_once(" caused: ").map_or(cause, |(_, rest)| rest);
+    let mut cut: String = cause.chars().take(MAX_CHARACTERS).collect();
+    if cut.len() < cause.len() {
         cut.push_str(" ...");
     }
     cut
 }
 
-/// Another program's output, on one line and not too long.
+/// Collapses a program's output to one line and truncates it.
 pub(super) fn shorten_output(bytes: &[u8]) -> String {
     const MAX_CHARACTERS: usize = 200;
     let text = String::from_utf8_lossy(bytes);

@@ -1,5 +1,5 @@
-//! Listens to an engine's events for this kind of containers, so that an end is seen at once. What is missed while
-//! nobody listens, the next survey finds.
+//! Watches an engine's events for Quorate's containers, so that an exit is noticed immediately. The next sync catches
+//! events that were missed while disconnected.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,19 +10,19 @@ use futures::StreamExt;
 use tokio::time::sleep;
 
 use super::ContainerShared;
-use crate::executors::container::labels::OWNER_LABEL;
+use crate::container::labels::OWNER_LABEL;
 
-/// Between two attempts to listen.
+/// The delay before reconnecting.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Listens until it is dropped.
+/// Watches events until the future is dropped.
 pub(super) async fn watch_events(shared: Arc<ContainerShared>) {
     loop {
-        if let Ok(reached) = shared.reachable_engine().await {
+        if let Ok(engine) = shared.reachable_engine().await {
             let filters = [("type", "container"), ("label", OWNER_LABEL)]
                 .map(|(name, value)| (name.to_owned(), vec![value.to_owned()]));
             let options = EventsOptions { filters: Some(HashMap::from(filters)), ..EventsOptions::default() };
-            let mut events = reached.docker.events(Some(options));
+            let mut events = engine.docker.events(Some(options));
             // Events from before this moment were missed.
             shared.notify_change();
             while let Some(Ok(event)) = events.next().await {
@@ -35,7 +35,7 @@ pub(super) async fn watch_events(shared: Arc<ContainerShared>) {
     }
 }
 
-/// Does such an event say that something began, ended or became unhealthy?
+/// True if the event reports that a container started, exited, was removed or changed health.
 fn is_state_change(action: &str) -> bool {
     ["start", "die", "died", "oom", "destroy", "remove", "health_status"]
         .iter()

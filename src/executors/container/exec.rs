@@ -1,21 +1,20 @@
-//! A program run inside of a container, for its health check. Nothing of it is left behind, even if nobody waits for
-//! its end any more.
+//! Runs a health check command inside a container. The command is cleaned up even if the caller stops waiting.
 
 use std::time::Duration;
 
 use bollard::Docker;
 use bollard::exec::{CreateExecOptions, StartExecOptions, StartExecResults};
 use futures::StreamExt;
-use quorate_core::spec::ContainerEngine;
+use quorate_model::spec::ContainerEngine;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use crate::executors::container::engine_access::ReachableEngine;
-use crate::executors::container::errors;
-use crate::executors::container::inspect::inspect_container;
-use crate::executors::container::oci_runtime::OciRuntime;
-use crate::executors::container::raw_api::RawApiError;
+use crate::container::engine_access::ReachableEngine;
+use crate::container::errors;
+use crate::container::inspect::inspect_container;
+use crate::container::oci_runtime::OciRuntime;
+use crate::container::raw_api::RawApiError;
 
 /// How a program ended.
 #[derive(Debug)]
@@ -28,33 +27,34 @@ pub(super) struct ExecResult {
 
 impl ExecResult {
     /// Adds to the output, up to its limit.
-    pub(super) fn append_output(said: &mut Vec<u8>, piece: &[u8]) {
+    pub(super) fn append_output(output: &mut Vec<u8>, piece: &[u8]) {
         const MAX_OUTPUT_BYTES: usize = 4_096;
-        said.extend(piece.iter().take(MAX_OUTPUT_BYTES.saturating_sub(said.len())));
+        output.extend(piece.iter().take(MAX_OUTPUT_BYTES.saturating_sub(output.len())));
     }
 }
 
-/// Runs a program to its end; gives its output, as an error if it did not end with 0.
+/// Runs a command to completion and returns its output. A non-zero exit code is an error.
 pub(super) async fn exec_command(
-    reached: &ReachableEngine,
+    engine: &ReachableEngine,
     name: &str,
     command: &[String],
 ) -> Result<String, String> {
-    let runtime = match reached.engine {
+    let runtime = match engine.engine {
         ContainerEngine::Docker => None,
         ContainerEngine::Podman => {
-            let found = inspect_container(reached, name).await.map_err(RawApiError::into_message)?;
-            OciRuntime::for_main_process(found.state.pid, reached.rootless)
+            let found = inspect_container(engine, name).await.map_err(RawApiError::into_message)?;
+            OciRuntime::for_main_process(found.state.pid, engine.rootless)
         }
     };
-    let ended = match runtime {
+    let result = match runtime {
         Some(runtime) => runtime.exec_command(command).await.map_err(|error| error.to_string())?,
-        None => exec_through_engine(&reached.docker, name, command)
+        None => exec_through_engine(&engine.docker, name, command)
             .await
             .map_err(|error| errors::describe_error(&error))?,
     };
-    let (said, program) = (errors::shorten_output(&ended.output), command.first().map_or("", String::as_str));
-    match ended.code {
+    let said = errors::shorten_output(&result.output);
+    let program = command.first().map_or("", String::as_str);
+    match result.code {
         Some(0) if said.is_empty() => Ok(format!("{program} ended with 0")),
         Some(0) => Ok(said),
         Some(126 | 127) if said.contains("not found") => {
@@ -79,19 +79,19 @@ async fn exec_through_engine(
     let id = docker.create_exec(name, options).await?.id;
     let mut session =
         ExecSession { docker: docker.clone(), id, has_ended: false, runtime: Handle::current() };
-    let begun = docker.start_exec(&session.id, None::<StartExecOptions>).await?;
-    let mut said = Vec::new();
-    if let StartExecResults::Attached { mut output, .. } = begun {
+    let started = docker.start_exec(&session.id, None::<StartExecOptions>).await?;
+    let mut collected = Vec::new();
+    if let StartExecResults::Attached { mut output, .. } = started {
         while let Some(Ok(piece)) = output.next().await {
-            ExecResult::append_output(&mut said, &piece.into_bytes());
+            ExecResult::append_output(&mut collected, &piece.into_bytes());
         }
     }
     let code = docker.inspect_exec(&session.id).await?.exit_code;
     session.has_ended = code.is_some();
-    Ok(ExecResult { code, output: said })
+    Ok(ExecResult { code, output: collected })
 }
 
-/// A program that an engine runs. It would go on when nobody listens any more, so dropping this kills it.
+/// A command that an engine is running. The command would outlive its caller, so dropping this value kills it.
 struct ExecSession {
     docker: Docker,
     id: String,
@@ -107,7 +107,7 @@ impl Drop for ExecSession {
     }
 }
 
-/// Kills what a session runs, which may only be about to begin.
+/// Kills a session's command. Retries, because the command may not have started yet.
 async fn kill_exec(docker: Docker, id: String) {
     const MAX_ATTEMPTS: u32 = 100;
     for _ in 0..MAX_ATTEMPTS {

@@ -1,24 +1,22 @@
-//! The runs that an engine has for this node: listed each time, and inspected one by one only where that may show
-//! something new.
+//! Finds the runs that an engine has for this node. Every sync lists the containers, but inspects only those that may
+//! have changed.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
 
-use quorate_core::observation::Health;
-use quorate_core::spec::parse_signal;
+use quorate_host::ports::{EngineRun, EngineRunExit, EngineRunStage, RunId};
+use quorate_host::system::{ProcessStat, is_process_alive};
+use quorate_model::observation::Health;
+use quorate_model::spec::parse_signal;
 use serde::Deserialize;
 
-use crate::executors::container::engine_access::ReachableEngine;
-use crate::executors::container::errors;
-use crate::executors::container::labels::{
-    MEMORY_KILLS_LABEL, OWNER_LABEL, UNENFORCED_LABEL, parse_run_labels,
-};
-use crate::executors::container::raw_api;
-use crate::executors::container::raw_api::{RawApiError, escape_query};
-use crate::executors::container::usage::{CpuReading, fill_usage};
-use crate::host::{ProcessStat, is_process_alive};
-use crate::ports::{EngineRun, EngineRunExit, EngineRunStage, RunId};
+use crate::container::engine_access::ReachableEngine;
+use crate::container::labels::{MEMORY_KILLS_LABEL, OWNER_LABEL, UNENFORCED_LABEL, parse_run_labels};
+use crate::container::raw_api::{RawApiError, escape_query};
+use crate::container::usage::{CpuReading, fill_usage};
+use crate::container::{errors, raw_api};
 
-/// How often a list is asked for again.
+/// How many times a failed listing is retried.
 const MAX_LIST_RETRIES: usize = 5;
 
 #[derive(Deserialize)]
@@ -44,12 +42,12 @@ pub(super) struct InspectedContainer {
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]
 struct ContainerConfig {
-    /// A name, or a number as a text or, with some releases of Podman, as a number.
+    /// A signal name or number as a string. Some Podman releases send a JSON number instead.
     stop_signal: serde_json::Value,
 }
 
 impl InspectedContainer {
-    /// The signal by which it asks to be stopped, as its image has it.
+    /// The stop signal that the container's image specifies.
     pub(super) fn stop_signal(&self) -> Option<i32> {
         let signal = &self.config.stop_signal;
         parse_signal(signal.as_str().unwrap_or(&signal.to_string())).ok()
@@ -83,19 +81,30 @@ struct HealthLogEntry {
     output: String,
 }
 
-/// Inspects one container, by name or id. A main process that a rootless engine names is believed only if it belongs to
-/// that engine's account: the guard will signal it.
+/// Podman reads the cgroup of a container's process for its answer, and fails if that process ends at the same moment.
+/// The next answer describes the container as ended.
+async fn fetch_container(socket: &Path, name_or_id: &str) -> Result<InspectedContainer, RawApiError> {
+    let path = format!("/containers/{}/json", escape_query(name_or_id));
+    match raw_api::get_json(socket, &path).await {
+        Err(RawApiError::Other(why)) if why.contains("/cgroup: no such process") => {
+            raw_api::get_json(socket, &path).await
+        }
+        answer => answer,
+    }
+}
+
+/// Inspects one container by name or id. The guard will signal the reported main process, so a pid from a rootless
+/// engine is accepted only if the process belongs to that engine's account.
 pub(super) async fn inspect_container(
-    reached: &ReachableEngine,
-    which: &str,
+    engine: &ReachableEngine,
+    name_or_id: &str,
 ) -> Result<InspectedContainer, RawApiError> {
-    let found: InspectedContainer =
-        raw_api::get_json(&reached.socket, &format!("/containers/{}/json", escape_query(which))).await?;
+    let found = fetch_container(&engine.socket, name_or_id).await?;
     let pid = found.state.pid;
-    match reached.rootless {
+    match engine.rootless {
         Some(owner) if !owner.may_own_process(pid) => Err(RawApiError::Other(format!(
             "{}: names process {pid} as that of a container, which does not run as account {}",
-            reached.socket.display(),
+            engine.socket.display(),
             owner.uid
         ))),
         _ => Ok(found),
@@ -103,7 +112,7 @@ pub(super) async fn inspect_container(
 }
 
 impl InspectedState {
-    /// Was it ever started?
+    /// True if the container was ever started.
     fn was_started(&self) -> bool {
         !(self.started_at.is_empty() || self.started_at.starts_with("0001-"))
     }
@@ -133,19 +142,19 @@ impl InspectedState {
     }
 
     fn reported_health(&self) -> Option<(Health, String)> {
-        let checked = self.health.as_ref()?;
-        let last = checked.log.as_ref().and_then(|log| log.last());
-        let words = last.map_or_else(String::new, |probe| errors::shorten_output(probe.output.as_bytes()));
-        match checked.status.as_str() {
-            "starting" => Some((Health::Starting, words)),
-            "healthy" => Some((Health::Healthy, words)),
-            "unhealthy" => Some((Health::Unhealthy, words)),
+        let health = self.health.as_ref()?;
+        let last = health.log.as_ref().and_then(|log| log.last());
+        let detail = last.map_or_else(String::new, |probe| errors::shorten_output(probe.output.as_bytes()));
+        match health.status.as_str() {
+            "starting" => Some((Health::Starting, detail)),
+            "healthy" => Some((Health::Healthy, detail)),
+            "unhealthy" => Some((Health::Unhealthy, detail)),
             _ => None,
         }
     }
 }
 
-/// The last result of an inspection, and what shows that it is still true.
+/// The result of the last inspection, with the values that show whether it is still valid.
 struct CachedContainer {
     state: String,
     health: String,
@@ -153,85 +162,115 @@ struct CachedContainer {
     engine_run: EngineRun,
 }
 
-/// What earlier surveys found.
+/// The results of earlier listings.
 #[derive(Default)]
 pub(super) struct ContainerCache {
     containers: HashMap<String, CachedContainer>,
     cpu_readings: BTreeMap<RunId, CpuReading>,
-    /// The engine's warnings when it made a run.
+    /// The warnings that the engine returned when it created each run.
     pub(super) warnings: BTreeMap<RunId, Vec<String>>,
 }
 
-/// Every run of an owner.
+/// Lists all runs of an owner.
 pub(super) async fn list_runs(
-    reached: &ReachableEngine,
+    engine: &ReachableEngine,
     owner: &str,
-    memory: &mut ContainerCache,
+    cache: &mut ContainerCache,
 ) -> Result<Vec<EngineRun>, String> {
     let filters = serde_json::json!({"label": [format!("{OWNER_LABEL}={owner}")]}).to_string();
     let path = format!("/containers/json?all=true&filters={}", escape_query(&filters));
-    let mut listed = raw_api::get_json::<Vec<ListedContainer>>(&reached.socket, &path).await;
+    let mut listed = raw_api::get_json::<Vec<ListedContainer>>(&engine.socket, &path).await;
     for _ in 0..MAX_LIST_RETRIES {
-        // Podman lists nothing at all if one of its containers goes while it does.
+        // Podman fails the whole listing if one of its containers is removed meanwhile.
         if !matches!(&listed, Err(RawApiError::Other(why)) if why.contains("no such container")) {
             break;
         }
-        listed = raw_api::get_json(&reached.socket, &path).await;
+        listed = raw_api::get_json(&engine.socket, &path).await;
     }
     let listed = listed.map_err(RawApiError::into_message)?;
-    let (mut all, mut kept) = (Vec::new(), HashMap::new());
-    for one in listed {
-        let labels = one.labels.unwrap_or_default();
+    let mut runs = Vec::new();
+    let mut still_cached = HashMap::new();
+    for item in listed {
+        let labels = item.labels.unwrap_or_default();
         let Some(run) = parse_run_labels(&labels) else { continue };
-        let health = one.status.rsplit_once('(').map_or("", |(_, health)| health).to_owned();
-        if let Some(known) = memory.containers.remove(&one.id)
-            && known.state == one.state
-            && (known.health == health || known.main_process.is_none())
-            && known.main_process.is_none_or(|(pid, since)| is_process_alive(pid, since))
+        let health = item.status.rsplit_once('(').map_or("", |(_, health)| health).to_owned();
+        if let Some(cached) = cache.containers.remove(&item.id)
+            && cached.state == item.state
+            && (cached.health == health || cached.main_process.is_none())
+            && cached.main_process.is_none_or(|(pid, since)| is_process_alive(pid, since))
         {
-            all.push(known.engine_run.clone());
-            kept.insert(one.id, known);
+            runs.push(cached.engine_run.clone());
+            still_cached.insert(item.id, cached);
             continue;
         }
-        let inspected = match inspect_container(reached, &one.id).await {
+        let inspected = match inspect_container(engine, &item.id).await {
             Ok(inspected) => inspected,
             Err(RawApiError::NotFound) => continue,
             Err(RawApiError::Other(why)) => return Err(why),
         };
         let Some(mut stage) = inspected.state.run_stage() else { continue };
-        if let (EngineRunStage::Exited(exit), Some(part)) = (&mut stage, &reached.podman_cgroups) {
+        if let (EngineRunStage::Exited(exit), Some(cgroups)) = (&mut stage, &engine.podman_cgroups) {
             let before = labels.get(MEMORY_KILLS_LABEL).and_then(|count| count.parse::<u64>().ok());
             exit.oom |=
-                before.is_some_and(|before| part.count_memory_kills(owner, &run.instance.slot) > before);
+                before.is_some_and(|before| cgroups.count_memory_kills(owner, &run.instance.slot) > before);
         }
         let mut unenforced: Vec<String> =
-            labels.get(UNENFORCED_LABEL).iter().flat_map(|all| all.split(',')).map(str::to_owned).collect();
-        unenforced.extend(memory.warnings.get(&run).into_iter().flatten().cloned());
+            labels.get(UNENFORCED_LABEL).iter().flat_map(|keys| keys.split(',')).map(str::to_owned).collect();
+        unenforced.extend(cache.warnings.get(&run).into_iter().flatten().cloned());
         let found =
             EngineRun { run, stage, health: inspected.state.reported_health(), usage: None, unenforced };
         let main = match found.stage {
             EngineRunStage::Running(pid) => ProcessStat::read(pid).map(|stat| (pid, stat.start_time)),
             EngineRunStage::Created | EngineRunStage::AwaitingRelease(_) | EngineRunStage::Exited(_) => None,
         };
-        // The result of Podman's own health check is not in its list, and what is neither running nor over changes
-        // soon.
-        let settled = match found.stage {
+        // Some results cannot be cached: Podman's listing omits the result of its own health check, and a container
+        // that is neither running nor exited will change soon.
+        let is_cacheable = match found.stage {
             EngineRunStage::Running(_) => main.is_some() && (found.health.is_none() || !health.is_empty()),
             EngineRunStage::Exited(_) => true,
             EngineRunStage::Created | EngineRunStage::AwaitingRelease(_) => false,
         };
-        all.push(found.clone());
-        if settled && inspected.state.status == one.state {
-            kept.insert(
-                one.id,
-                CachedContainer { state: one.state, health, main_process: main, engine_run: found },
+        runs.push(found.clone());
+        if is_cacheable && inspected.state.status == item.state {
+            still_cached.insert(
+                item.id,
+                CachedContainer { state: item.state, health, main_process: main, engine_run: found },
             );
         }
     }
-    memory.containers = kept;
-    memory.warnings.retain(|run, _| all.iter().any(|one| one.run == *run));
-    if reached.rootless.is_some() {
-        fill_usage(&mut all, &mut memory.cpu_readings);
+    cache.containers = still_cached;
+    cache.warnings.retain(|run, _| runs.iter().any(|item| item.run == *run));
+    if engine.rootless.is_some() {
+        fill_usage(&mut runs, &mut cache.cpu_readings);
     }
-    Ok(all)
+    Ok(runs)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::UnixListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_container_that_ends_while_podman_describes_it_is_inspected_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("podman.sock");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let answers = [
+            (500, r#"{"cause":"no such process","message":"read /proc/42/cgroup: no such process"}"#),
+            (200, r#"{"State":{"Status":"exited","Pid":0}}"#),
+        ];
+        tokio::spawn(async move {
+            for (status, body) in answers {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert_ne!(stream.read(&mut [0; 1024]).await.unwrap(), 0);
+                let answer = format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            }
+        });
+        let found = fetch_container(&socket, "web").await.map_err(RawApiError::into_message).unwrap();
+        assert_eq!(found.state.status, "exited");
+    }
 }

@@ -1,23 +1,22 @@
-//! The labels of a run's container, by which any later process finds it again.
+//! The labels of a run's container, by which a later node process finds the container again.
 
 use std::collections::HashMap;
 
-use quorate_core::effect::StartInstance;
-use quorate_core::ids::InstanceId;
-
-use crate::ports::RunId;
+use quorate_host::ports::RunId;
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::InstanceId;
 
 /// The owner of the run.
 pub(super) const OWNER_LABEL: &str = "quorate.owner";
-/// Its instance's slot.
+/// The slot of the run's instance.
 const SLOT_LABEL: &str = "quorate.slot";
-/// Its instance's token.
+/// The token of the run's instance.
 const TOKEN_LABEL: &str = "quorate.token";
-/// The restart that the run is.
+/// The run's restart count.
 const RESTART_LABEL: &str = "quorate.restart";
-/// Limits of the description that the engine does not enforce, by their keys.
+/// The keys of the limits in the spec that the engine does not enforce.
 pub(super) const UNENFORCED_LABEL: &str = "quorate.unenforced";
-/// How often something of its slot was killed over its memory limit before it began.
+/// The slot's OOM kill count before the run started.
 pub(super) const MEMORY_KILLS_LABEL: &str = "quorate.memory_kills";
 
 /// The labels of a run's container.
@@ -34,7 +33,7 @@ pub(super) fn run_labels(owner: &str, start: &StartInstance) -> HashMap<String, 
     .into()
 }
 
-/// The run that a container with these labels is.
+/// Returns the run that a container's labels identify.
 pub(super) fn parse_run_labels(labels: &HashMap<String, String>) -> Option<RunId> {
     let id = InstanceId {
         slot: labels.get(SLOT_LABEL)?.parse().ok()?,

@@ -1,6 +1,6 @@
-//! A run's output as its engine gives it, after a cursor. Engines give only the time of a line, Podman to the second,
-//! and a line longer than their buffer comes in pieces with the same time: the cursor is a time and how many pieces of
-//! that time were read.
+//! Streams a run's output from its engine, starting after a cursor. Engines report only a timestamp for each line
+//! (Podman to the second), and split a line that exceeds their buffer into pieces with the same timestamp. So a cursor
+//! is a timestamp plus the number of pieces already read with that timestamp.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,31 +10,30 @@ use bollard::query_parameters::LogsOptions;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use jiff::Timestamp;
+use quorate_host::ports::EngineLogPiece;
 
-use crate::executors::container::errors;
-use crate::ports::EngineLogPiece;
+use crate::container::errors;
 
-/// A place in an output.
+/// A position in a container's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ContainerLogCursor {
-    at: OffsetDateTime,
+    at: Timestamp,
     piece_count: u64,
 }
 
 impl ContainerLogCursor {
     fn parse(text: &str) -> Option<Self> {
-        let (at, taken) = text.split_once(' ')?;
-        Some(Self { at: OffsetDateTime::parse(at, &Rfc3339).ok()?, piece_count: taken.parse().ok()? })
+        let (at, piece_count) = text.split_once(' ')?;
+        Some(Self { at: at.parse::<Timestamp>().ok()?, piece_count: piece_count.parse().ok()? })
     }
 
     fn format_text(&self) -> String {
-        format!("{} {}", self.at.format(&Rfc3339).unwrap_or_default(), self.piece_count)
+        format!("{} {}", self.at, self.piece_count)
     }
 }
 
-/// Leaves out pieces that were read before.
+/// Skips pieces that have already been read.
 #[derive(Debug)]
 struct LogPieceFilter {
     resume_after: Option<ContainerLogCursor>,
@@ -42,34 +41,38 @@ struct LogPieceFilter {
 }
 
 impl LogPieceFilter {
-    /// A piece without the time in front of it; `None` if it was read before.
+    /// Strips the timestamp from a piece. Returns `None` if the piece was already read or has no valid timestamp.
     fn parse_new_piece(&mut self, piece: &Bytes) -> Option<EngineLogPiece> {
         let blank = piece.iter().position(|byte| *byte == b' ')?;
         let at = std::str::from_utf8(&piece[..blank]).ok()?;
-        let at = OffsetDateTime::parse(at, &Rfc3339).ok()?;
-        let taken = self.last_seen.filter(|last| last.at == at).map_or(0, |last| last.piece_count) + 1;
-        let cursor = ContainerLogCursor { at, piece_count: taken };
+        let at = at.parse::<Timestamp>().ok()?;
+        let piece_count = self.last_seen.filter(|last| last.at == at).map_or(0, |last| last.piece_count) + 1;
+        let cursor = ContainerLogCursor { at, piece_count };
         self.last_seen = Some(cursor);
-        if self.resume_after.is_some_and(|old| at < old.at || (at == old.at && taken <= old.piece_count)) {
+        if self
+            .resume_after
+            .is_some_and(|old| at < old.at || (at == old.at && piece_count <= old.piece_count))
+        {
             return None;
         }
         Some(EngineLogPiece { bytes: piece.slice(blank + 1..), cursor: cursor.format_text() })
     }
 }
 
-/// All output of a container after a cursor, and new output as it comes.
+/// Streams all output of a container after a cursor, and follows new output.
 ///
-/// An engine that follows may end before the last output of a run that is over. So that is read once more: by then all
-/// of it is written.
+/// When a run exits, the engine may close the followed stream before sending the last output. So the log is read once
+/// more afterwards, when it is complete.
 pub(super) fn stream_run_logs(
     docker: Docker,
     name: &str,
     after: Option<&str>,
 ) -> BoxStream<'static, Result<EngineLogPiece, String>> {
-    let taken = Arc::new(Mutex::new(after.and_then(ContainerLogCursor::parse)));
-    let first = open_log_stream(&docker, name, true, &taken);
+    let cursor = Arc::new(Mutex::new(after.and_then(ContainerLogCursor::parse)));
+    let first = open_log_stream(&docker, name, true, &cursor);
     let name = name.to_owned();
-    let rest = futures::stream::once(async move { open_log_stream(&docker, &name, false, &taken) }).flatten();
+    let rest =
+        futures::stream::once(async move { open_log_stream(&docker, &name, false, &cursor) }).flatten();
     first.chain(rest).boxed()
 }
 
@@ -79,12 +82,13 @@ fn open_log_stream(
     docker: &Docker,
     name: &str,
     follow: bool,
-    taken: &SharedLogCursor,
+    cursor: &SharedLogCursor,
 ) -> BoxStream<'static, Result<EngineLogPiece, String>> {
-    let old = *taken.lock().unwrap_or_else(PoisonError::into_inner);
-    let (mut reader, taken) = (LogPieceFilter { resume_after: old, last_seen: None }, taken.clone());
-    // A second earlier: an engine may leave out the very second that is named.
-    let since = old.map_or(0, |old| i32::try_from(old.at.unix_timestamp() - 1).unwrap_or(0));
+    let old = *cursor.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reader = LogPieceFilter { resume_after: old, last_seen: None };
+    let cursor = cursor.clone();
+    // Start one second earlier, because an engine may skip the exact second that is given.
+    let since = old.map_or(0, |old| i32::try_from(old.at.as_second() - 1).unwrap_or(0));
     let options = LogsOptions {
         follow,
         stdout: true,
@@ -104,7 +108,7 @@ fn open_log_stream(
             ) => {
                 let piece = reader.parse_new_piece(&message);
                 if piece.is_some() {
-                    *taken.lock().unwrap_or_else(PoisonError::into_inner) = reader.last_seen;
+                    *cursor.lock().unwrap_or_else(PoisonError::into_inner) = reader.last_seen;
                 }
                 piece.map(Ok)
             }

@@ -1,5 +1,6 @@
-//! Containers of a Docker or Podman engine on this host. One container is one run: it is found again by its labels and
-//! never made twice, since its name is the run's. Judges nothing: the guard decides who may run.
+//! Runs containers in a Docker or Podman engine on this host. One container is one run. It is found again by its
+//! labels, and cannot be created twice because it is named after the run. The guard, not this module, decides what may
+//! run.
 
 mod create_request;
 mod credentials;
@@ -27,26 +28,25 @@ use bollard::query_parameters::{
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
-use quorate_core::effect::StartInstance;
-use quorate_core::observation::Unavailable;
-use quorate_core::spec::{ContainerEngine, ContainerWorkload, ExecutorKind, Workload};
+use quorate_host::layout::run_name;
+use quorate_host::ports::{
+    EngineFact, EngineLogPiece, EngineRun, EngineRunStage, Executor, PrepareProgress, RunEnvironment, RunId,
+};
+use quorate_model::effect::StartInstance;
+use quorate_model::observation::Unavailable;
+use quorate_model::spec::{ContainerEngine, ContainerWorkload, ExecutorKind, Workload};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::executors::container::engine_access::{ReachableEngine, find_engine};
-use crate::executors::container::inspect::ContainerCache;
-use crate::executors::container::raw_api::RawApiError;
-use crate::layout::run_name;
-use crate::ports::{
-    EngineFact, EngineLogPiece, EngineRun, EngineRunStage, Executor, PrepareProgress, RunEnvironment, RunId,
-};
+pub use crate::container::engine_access::EngineAccess;
+use crate::container::engine_access::{ReachableEngine, find_engine};
+use crate::container::inspect::ContainerCache;
+use crate::container::raw_api::RawApiError;
 
-pub use crate::executors::container::engine_access::EngineAccess;
-
-/// Between two checks whether a container that is being removed is gone.
+/// The interval between checks that a container's removal has finished.
 const REMOVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Output that comes seldom is no reason to ask for it again.
+/// The timeout for log streams. It is long, because infrequent output is no reason to reconnect.
 const LOG_IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// The containers of one engine.
@@ -64,7 +64,7 @@ struct ContainerShared {
 }
 
 impl ContainerExecutor {
-    /// For the engine that `access` reaches. Does not call it yet.
+    /// Creates an executor for the engine that `access` describes. Does not contact the engine yet.
     pub fn new(engine: ContainerEngine, access: EngineAccess) -> Self {
         let shared = ContainerShared {
             engine,
@@ -90,7 +90,7 @@ impl ContainerShared {
         *self.reachable.lock().unwrap_or_else(PoisonError::into_inner) = reached;
     }
 
-    /// The engine as it was last seen; if there was none, looks for it.
+    /// Returns the cached engine, or searches for one if none is cached.
     async fn reachable_engine(&self) -> Result<Arc<ReachableEngine>, String> {
         match self.last_reachable() {
             Some(reached) => Ok(reached),
@@ -117,7 +117,8 @@ impl ContainerShared {
         }
     }
 
-    /// Asks the engine again for its full information: it may have been set up anew behind the same socket.
+    /// Fetches the engine's full information again, because the engine may have been reconfigured behind the same
+    /// socket.
     fn spawn_refresh(self: Arc<Self>) {
         tokio::spawn(async move {
             if let Ok(reached) = find_engine(self.engine, &self.access).await {
@@ -135,30 +136,40 @@ impl ContainerShared {
         }
     }
 
-    async fn prepare_start(&self, start: &StartInstance, tell: PrepareProgress<'_>) -> Result<(), String> {
-        let (reached, spec) = (self.reachable_engine().await?, self.container_workload(start)?);
+    async fn prepare_start(
+        &self,
+        start: &StartInstance,
+        report_progress: PrepareProgress<'_>,
+    ) -> Result<(), String> {
+        let reached = self.reachable_engine().await?;
+        let spec = self.container_workload(start)?;
         preflight::check_host_resources(&reached, spec).await?;
-        pull::ensure_image(&reached, spec, &self.access.credential_files, tell).await
+        pull::ensure_image(&reached, spec, &self.access.credential_files, report_progress).await
     }
 
-    async fn launch_run(&self, start: &StartInstance, place: &RunEnvironment) -> Result<Option<u32>, String> {
-        let (reached, spec) = (self.reachable_engine().await?, self.container_workload(start)?);
+    async fn launch_run(
+        &self,
+        start: &StartInstance,
+        environment: &RunEnvironment,
+    ) -> Result<Option<u32>, String> {
+        let reached = self.reachable_engine().await?;
+        let spec = self.container_workload(start)?;
         let run = RunId::of_start(start);
-        let name = run_name(&place.owner, &run);
+        let name = run_name(&environment.owner, &run);
         if let Some(dir) = &start.spec.state_dir {
-            state::prepare_state_folder(&place.instance_folder, dir, reached.rootless)
+            state::prepare_state_folder(&environment.instance_folder, dir, reached.rootless)
                 .map_err(|error| format!("{error:#}"))?;
         }
         let options =
             CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
-        let body = create_request::build_create_body(&reached, start, spec, place);
+        let body = create_request::build_create_body(&reached, start, spec, environment);
         match reached.docker.create_container(Some(options), body).await {
-            Ok(made) => {
-                if !made.warnings.is_empty() {
-                    self.cache.lock().await.warnings.insert(run, made.warnings);
+            Ok(created) => {
+                if !created.warnings.is_empty() {
+                    self.cache.lock().await.warnings.insert(run, created.warnings);
                 }
             }
-            // An earlier attempt at this very run, whose answer was not heard.
+            // An earlier attempt at this same run may have created the container, although its response was lost.
             Err(error) => match inspect::inspect_container(&reached, &name).await {
                 Ok(found) => match found.state.run_stage() {
                     Some(EngineRunStage::Running(pid) | EngineRunStage::AwaitingRelease(pid)) => {
@@ -190,30 +201,30 @@ impl ContainerShared {
         let reached = self.reachable_engine().await?;
         let name = run_name(owner, run);
         if self.engine == ContainerEngine::Podman {
-            // Podman would first ask it to stop, and wait for as long as the description allows.
+            // Podman would first send the stop signal and wait for the whole grace period.
             let options = KillContainerOptions { signal: "KILL".to_owned() };
             let _ = reached.docker.kill_container(&name, Some(options)).await;
         }
         let options = RemoveContainerOptions { force: true, v: true, link: false };
-        let mut last = String::new();
+        let mut last_error = String::new();
         loop {
             match reached.docker.remove_container(&name, Some(options.clone())).await {
                 Ok(()) => {}
                 Err(error) if errors::http_status(&error) == Some(404) => return Ok(()),
-                Err(error) => last = errors::describe_error(&error),
+                Err(error) => last_error = errors::describe_error(&error),
             }
             match inspect::inspect_container(&reached, &name).await {
                 Err(RawApiError::NotFound) => return Ok(()),
                 Err(RawApiError::Other(why)) => return Err(why),
-                // Somebody removes it already: done when it is gone. The caller has a time limit.
+                // Removal is already in progress: wait until the container is gone. The caller applies a timeout.
                 Ok(found)
                     if found.state.status == "removing"
-                        || last.contains("in progress")
-                        || last.is_empty() =>
+                        || last_error.contains("in progress")
+                        || last_error.is_empty() =>
                 {
                     sleep(REMOVE_POLL_INTERVAL).await;
                 }
-                Ok(_) => return Err(last),
+                Ok(_) => return Err(last_error),
             }
         }
     }
@@ -234,18 +245,18 @@ impl Executor for ContainerExecutor {
     fn prepare_start<'a>(
         &'a self,
         start: &'a StartInstance,
-        tell: PrepareProgress<'a>,
+        report_progress: PrepareProgress<'a>,
     ) -> BoxFuture<'a, Result<(), String>> {
-        self.shared.prepare_start(start, tell).boxed()
+        self.shared.prepare_start(start, report_progress).boxed()
     }
 
     fn launch_run<'a>(
         &'a self,
         start: &'a StartInstance,
-        place: &'a RunEnvironment,
+        environment: &'a RunEnvironment,
     ) -> BoxFuture<'a, Result<Option<u32>, String>> {
         async move {
-            let outcome = self.shared.launch_run(start, place).await;
+            let outcome = self.shared.launch_run(start, environment).await;
             if outcome.is_err() {
                 self.shared.clone().spawn_refresh();
             }
@@ -297,8 +308,9 @@ impl Executor for ContainerExecutor {
         run: &RunId,
         after: Option<String>,
     ) -> Option<BoxStream<'static, Result<EngineLogPiece, String>>> {
-        let (shared, name) = (self.shared.clone(), run_name(owner, run));
-        let begun = async move {
+        let shared = self.shared.clone();
+        let name = run_name(owner, run);
+        let opening = async move {
             match shared.reachable_engine().await {
                 Ok(reached) => {
                     let docker = reached.docker.clone().with_timeout(LOG_IDLE_TIMEOUT);
@@ -307,7 +319,7 @@ impl Executor for ContainerExecutor {
                 Err(why) => stream::iter([Err(why)]).boxed(),
             }
         };
-        Some(stream::once(begun).flatten().boxed())
+        Some(stream::once(opening).flatten().boxed())
     }
 
     fn run_account(&self) -> Option<u32> {

@@ -1,21 +1,20 @@
-//! The part of a version 2 tree in which Podman makes its control groups, as the host shows it. Podman's own
-//! information is not reliable: it looks for the files of version 1, and does not find what its monitor noted of a kill
-//! over the memory limit.
+//! The cgroup v2 subtree in which Podman creates its control groups, read directly from the host. Podman's own
+//! information is unreliable: it looks for cgroup v1 files, and misses the OOM kills that its monitor recorded.
 
 use std::fs;
 use std::path::PathBuf;
 
-use quorate_core::ids::SlotId;
+use quorate_host::layout::CgroupNames;
+use quorate_host::system::read_counter;
+use quorate_model::ids::SlotId;
 
-use crate::executors::container::engine_access::EngineAccount;
-use crate::host::read_counter;
-use crate::layout::CgroupNames;
+use crate::container::engine_access::EngineAccount;
 
 #[derive(Debug, Clone)]
 pub(super) struct PodmanCgroups(PathBuf);
 
 impl PodmanCgroups {
-    /// The groups of root's engine, or of an account's, which has them from the account's own systemd.
+    /// Finds the subtree of the rootful engine, or of a rootless engine under its account's systemd instance.
     pub(super) fn find_for(rootless: Option<EngineAccount>) -> Option<Self> {
         let mut folder = PathBuf::from("/sys/fs/cgroup");
         if let Some(EngineAccount { uid, .. }) = rootless {
@@ -24,14 +23,14 @@ impl PodmanCgroups {
         folder.join("cgroup.controllers").exists().then_some(Self(folder))
     }
 
-    /// Can limits by this controller be set there?
+    /// True if this controller is available in the subtree.
     pub(super) fn has_controller(&self, controller: &str) -> bool {
         let all = fs::read_to_string(self.0.join("cgroup.controllers")).unwrap_or_default();
         all.split_whitespace().any(|one| one == controller)
     }
 
-    /// How often the kernel killed something in a slot's slice over its memory limit. The slice stays when a run's own
-    /// group is gone, so a run's kills are those since it began.
+    /// Returns the number of OOM kills in a slot's slice. The slice outlives a run's own group, so a run's kills are
+    /// the increase since the run started.
     pub(super) fn count_memory_kills(&self, owner: &str, slot: &SlotId) -> u64 {
         read_counter(
             &self.0.join(CgroupNames::new(owner).cgroup_path(slot, true)),

@@ -1,15 +1,15 @@
-//! Checks what a start needs besides its image: networks, folders and ports of the host. Done before anything is begun,
-//! so that an error names the field and there is nothing to remove.
+//! Checks what a start needs besides its image: networks, host folders and host ports. This runs before anything is
+//! created, so that an error can name the spec field and nothing has to be cleaned up.
 
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 
-use quorate_core::spec::{ContainerWorkload, PortMapping, Transport};
+use quorate_model::spec::{ContainerWorkload, PortMapping, Transport};
 use serde::de::IgnoredAny;
 
-use crate::executors::container::engine_access::{ReachableEngine, engine_name};
-use crate::executors::container::raw_api;
-use crate::executors::container::raw_api::{RawApiError, escape_query};
+use crate::container::engine_access::{ReachableEngine, engine_name};
+use crate::container::raw_api;
+use crate::container::raw_api::{RawApiError, escape_query};
 
 /// Networks that every engine has, and the modes that need none.
 const BUILTIN_NETWORKS: [&str; 7] = ["default", "bridge", "host", "none", "private", "slirp4netns", "pasta"];
@@ -60,7 +60,8 @@ fn check_port_free(port: &PortMapping) -> Result<(), String> {
         Transport::Udp => UdpSocket::bind((address, port.host)).map(drop),
     };
     tried.map_err(|error| {
-        let (host, transport) = (port.host, port.transport);
+        let host = port.host;
+        let transport = port.transport;
         match error.kind() {
             std::io::ErrorKind::AddrInUse => {
                 format!(

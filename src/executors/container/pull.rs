@@ -6,21 +6,22 @@ use std::path::PathBuf;
 use bollard::models::CreateImageInfo;
 use bollard::query_parameters::CreateImageOptions;
 use futures::StreamExt;
-use quorate_core::spec::{ContainerEngine, ContainerWorkload, PullPolicy};
+use quorate_host::ports::PrepareProgress;
+use quorate_model::spec::{ContainerEngine, ContainerWorkload, PullPolicy};
 
 use super::credentials;
-use crate::executors::container::engine_access::{ReachableEngine, engine_name};
-use crate::executors::container::errors;
-use crate::ports::PrepareProgress;
+use crate::container::engine_access::{ReachableEngine, engine_name};
+use crate::container::errors;
 
 /// Pulls the image, unless the engine has it.
 pub(super) async fn ensure_image(
     reached: &ReachableEngine,
     spec: &ContainerWorkload,
     files: &[PathBuf],
-    tell: PrepareProgress<'_>,
+    report_progress: PrepareProgress<'_>,
 ) -> Result<(), String> {
-    let (engine, image) = (engine_name(reached.engine), &spec.image);
+    let engine = engine_name(reached.engine);
+    let image = &spec.image;
     if spec.pull != PullPolicy::Always {
         match reached.docker.inspect_image(image).await {
             Ok(_) => return Ok(()),
@@ -33,25 +34,26 @@ pub(super) async fn ensure_image(
             ));
         }
     }
-    tell(format!("pulling {image}"));
+    report_progress(format!("pulling {image}"));
     let options =
         CreateImageOptions { from_image: Some(with_default_tag(image)), ..CreateImageOptions::default() };
-    let mut news =
+    let mut events =
         reached.docker.create_image(Some(options), None, credentials::find_credentials(files, image));
-    let (mut progress, mut told) = (PullProgress::new(reached.engine), String::new());
-    while let Some(one) = news.next().await {
-        let one = one.map_err(|error| describe_pull_failure(image, &errors::describe_error(&error)))?;
-        if let Some(why) = one.error_detail.as_ref().and_then(|detail| detail.message.as_deref()) {
+    let mut progress = PullProgress::new(reached.engine);
+    let mut last_reported = String::new();
+    while let Some(event) = events.next().await {
+        let event = event.map_err(|error| describe_pull_failure(image, &errors::describe_error(&error)))?;
+        if let Some(why) = event.error_detail.as_ref().and_then(|detail| detail.message.as_deref()) {
             return Err(describe_pull_failure(image, why));
         }
-        progress.record_layer(&one);
-        let now = progress.describe_pull(image);
-        if now != told {
-            tell(now.clone());
-            told = now;
+        progress.record_layer(&event);
+        let message = progress.describe_pull(image);
+        if message != last_reported {
+            report_progress(message.clone());
+            last_reported = message;
         }
     }
-    // An engine may end its answer without saying what went wrong.
+    // An engine may end its response without reporting an error, so check that the image now exists.
     reached
         .docker
         .inspect_image(image)
@@ -74,7 +76,7 @@ fn describe_pull_failure(image: &str, why: &str) -> String {
     format!("spec.image: {image} cannot be pulled: {why}; {remedy}")
 }
 
-/// Adds a tag if there is none: an engine would pull every tag there is.
+/// Adds `:latest` if there is no tag or digest. Otherwise an engine would pull every tag.
 fn with_default_tag(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     if last.contains([':', '@']) { image.to_owned() } else { format!("{image}:latest") }
@@ -88,7 +90,7 @@ struct ImageLayer {
 }
 
 struct PullProgress {
-    /// What the engine says of a layer that it is through with.
+    /// The status with which the engine reports a finished layer.
     last_word: &'static str,
     layers: BTreeMap<String, ImageLayer>,
 }
@@ -97,14 +99,14 @@ impl PullProgress {
     fn new(engine: ContainerEngine) -> Self {
         let last_word = match engine {
             ContainerEngine::Docker => "pull complete",
-            // It unpacks a layer while that comes.
+            // Podman unpacks a layer while downloading it.
             ContainerEngine::Podman => "download complete",
         };
         Self { last_word, layers: BTreeMap::new() }
     }
 
-    fn record_layer(&mut self, news: &CreateImageInfo) {
-        let (Some(id), Some(status)) = (news.id.as_deref(), news.status.as_deref()) else { return };
+    fn record_layer(&mut self, event: &CreateImageInfo) {
+        let (Some(id), Some(status)) = (event.id.as_deref(), event.status.as_deref()) else { return };
         let status = status.to_lowercase();
         let of_layer = [
             "pulling fs layer",
@@ -120,14 +122,14 @@ impl PullProgress {
         if !of_layer.iter().any(|word| status.contains(word)) {
             return;
         }
-        // Podman ends with the image itself, as if that were one more layer.
+        // Podman finally reports the image itself as if it were another layer.
         if status.contains(self.last_word) && !self.layers.contains_key(id) {
             return;
         }
         let layer = self.layers.entry(id.to_owned()).or_default();
         layer.done |= status.contains(self.last_word) || status.contains("already exists");
         if status.contains("downloading")
-            && let Some(detail) = &news.progress_detail
+            && let Some(detail) = &event.progress_detail
         {
             let whole = |number: Option<i64>| number.and_then(|number| u64::try_from(number).ok());
             layer.current = whole(detail.current).unwrap_or(layer.current);
@@ -142,11 +144,13 @@ impl PullProgress {
         if self.layers.is_empty() {
             return format!("pulling {image}");
         }
-        let (all, done) = (self.layers.len(), self.layers.values().filter(|layer| layer.done).count());
+        let all = self.layers.len();
+        let done = self.layers.values().filter(|layer| layer.done).count();
         let bytes = |of: fn(&ImageLayer) -> u64| {
             self.layers.values().map(of).sum::<u64>() as f64 / f64::from(1 << 20)
         };
-        let (current, total) = (bytes(|layer| layer.current), bytes(|layer| layer.total));
+        let current = bytes(|layer| layer.current);
+        let total = bytes(|layer| layer.total);
         let at = (done + 1).min(all);
         format!("pulling {image}: layer {at} of {all}, {current:.1} of {total:.1} MiB")
     }

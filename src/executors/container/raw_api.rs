@@ -1,28 +1,26 @@
-//! Plain requests over an engine's socket, for answers that are read leniently: Podman's states and information have
-//! values that a client made for Docker takes for errors.
+//! Plain HTTP requests over an engine's socket, for responses that must be parsed leniently. Podman's states and info
+//! contain values that a Docker client rejects.
 
 use std::path::Path;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Limited};
 use hyper::HeaderMap;
 use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use quorate_host::http_request::send_http_request;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 
-/// No engine has a longer answer. It may be another account's engine, and the answer is held in memory.
+/// The maximum response size. The response is held in memory and may come from another account's engine.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
-/// Why there is no answer.
+/// Why a request failed.
 #[derive(Debug)]
 pub(super) enum RawApiError {
-    /// What was asked for is not there.
+    /// The requested object does not exist.
     NotFound,
-    /// Something else.
+    /// Any other error.
     Other(String),
 }
 
@@ -44,7 +42,7 @@ pub(super) struct PingReply {
     pub(super) api_version: String,
 }
 
-/// Pings an engine. Every engine answers that at once, however busy its host is.
+/// Pings an engine. Engines answer a ping immediately, even on a busy host.
 pub(super) async fn ping_engine(socket: &Path) -> Result<PingReply, RawApiError> {
     const PING_TIMEOUT: Duration = Duration::from_secs(4);
     let silent = |_| RawApiError::Other(format!("no answer within {} s", PING_TIMEOUT.as_secs()));
@@ -66,16 +64,15 @@ pub(super) async fn get_json<T: DeserializeOwned>(socket: &Path, path: &str) -> 
 async fn send_request(socket: &Path, path: &str) -> Result<(HeaderMap, Bytes), RawApiError> {
     let failed = |error: &dyn std::fmt::Display| RawApiError::Other(format!("{}: {error}", socket.display()));
     let stream = UnixStream::connect(socket).await.map_err(|error| failed(&error))?;
-    let (mut sender, connection) =
-        http1::handshake::<_, Empty<Bytes>>(TokioIo::new(stream)).await.map_err(|error| failed(&error))?;
-    let _driving = AbortOnDropHandle::new(tokio::spawn(connection));
     let request = hyper::Request::get(path)
         .header("host", "engine")
         .header("connection", "close")
-        .body(Empty::new())
+        .body(String::new())
         .map_err(|error| failed(&error))?;
-    let answer = sender.send_request(request).await.map_err(|error| failed(&error))?;
-    let (status, head) = (answer.status(), answer.headers().clone());
+    let (answer, _connection) =
+        send_http_request(Box::new(stream), request).await.map_err(|error| failed(&error))?;
+    let status = answer.status();
+    let head = answer.headers().clone();
     let body = Limited::new(answer.into_body(), MAX_ANSWER_BYTES).collect().await;
     let bytes = body.map_err(|error| failed(&error))?.to_bytes();
     if status.as_u16() == 404 {
@@ -87,7 +84,7 @@ async fn send_request(socket: &Path, path: &str) -> Result<(HeaderMap, Bytes), R
     Ok((head, bytes))
 }
 
-/// A value as it is written in a query.
+/// Percent-encodes a value for a URL.
 pub(super) fn escape_query(text: &str) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(byte);
     let mut all = String::new();

@@ -1,14 +1,16 @@
-//! What runs use that are in no group of the guard: the sum of every process in their process namespace.
+//! Measures the resource usage of runs outside the guard's control groups, as the sum over all processes in a run's PID
+//! namespace.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use quorate_core::observation::InstanceUsage;
-use quorate_core::units::{BootMs, CpuMillis, MemoryMib};
+use quorate_host::ports::{EngineRun, EngineRunStage, RunId};
+use quorate_host::system::{
+    MIN_CPU_INTERVAL, ProcessStat, boot_now, mean_cpu_use, process_ids, resident_kib,
+};
+use quorate_model::observation::InstanceUsage;
+use quorate_model::units::{BootMs, CpuMillis, MemoryMib};
 
-use crate::host::{MIN_CPU_INTERVAL, ProcessStat, boot_now, mean_cpu_use, process_ids, resident_kib};
-use crate::ports::{EngineRun, EngineRunStage, RunId};
-
-/// The processor time of a run at a moment, and its mean use up to then.
+/// A run's CPU time at one moment, and its mean CPU usage since the previous reading.
 #[derive(Clone, Copy)]
 pub(super) struct CpuReading {
     at: BootMs,
@@ -17,7 +19,7 @@ pub(super) struct CpuReading {
 }
 
 impl CpuReading {
-    /// The reading that follows `last`, which stands until enough time has passed to measure anew.
+    /// Returns the reading after `last`, or `last` itself until enough time has passed to measure again.
     fn follow(last: Option<Self>, now: BootMs, used_us: u64) -> Self {
         let Some(last) = last else { return Self { at: now, used_us, mean: CpuMillis(0) } };
         let passed = now.duration_since(last.at);
@@ -35,7 +37,7 @@ struct NamespaceTotals {
     tasks: u32,
 }
 
-/// Fills in the usage of every run that runs, and keeps the readings of those alone.
+/// Fills in the usage of every running run, and drops the readings of all other runs.
 pub(super) fn fill_usage(runs: &mut [EngineRun], readings: &mut BTreeMap<RunId, CpuReading>) {
     let namespace_of = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let namespaces: Vec<_> = runs

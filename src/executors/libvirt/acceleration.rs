@@ -1,6 +1,6 @@
-//! Whether virtual machines run on hardware or by emulation on this host: on hardware, where that is truly faster. A
-//! host may claim hardware support and take forever, as one that is itself emulated does. So both are measured with the
-//! same small computation, once in each process.
+//! Chooses between KVM and emulation on this host. KVM is used only where it is really faster: a host may claim
+//! hardware support and still be extremely slow, for example if the host is itself emulated. So both are timed with the
+//! same small computation, once per process.
 
 use std::fs::File;
 use std::io::Write;
@@ -12,16 +12,16 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 
-use crate::executors::libvirt::DomainType;
+use crate::libvirt::DomainType;
 
 /// How long the computation may take at most.
 const BENCHMARK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Hardware gets at least so much time before it is given up.
+/// The minimum time that KVM gets for the computation.
 const MIN_KVM_TIMEOUT: Duration = Duration::from_millis(500);
-/// What the guest writes to the port that ends it, as the emulator's exit code.
+/// The emulator's exit code after the guest has written to the debug exit port.
 const DONE_EXIT_CODE: i32 = 33;
 
-/// Counts down from 2^28 as the first thing after power-on, and says so at the port 0xf4.
+/// A boot sector that counts down from 2^28 and then writes to port 0xf4.
 fn boot_sector() -> [u8; 512] {
     const CODE: [u8; 19] = [
         0x66, 0xb9, 0, 0, 0, 0x10, // mov ecx, 0x10000000
@@ -36,12 +36,12 @@ fn boot_sector() -> [u8; 512] {
     all
 }
 
-/// The faster of both. `offered` says that libvirt believes the host to have hardware support.
-pub(super) async fn choose_domain_type(emulator: &str, offered: bool) -> DomainType {
-    if !offered || File::options().read(true).write(true).open("/dev/kvm").is_err() {
+/// Returns the faster domain type. `kvm_offered` is true if libvirt reports hardware support on this host.
+pub(super) async fn choose_domain_type(emulator: &str, kvm_offered: bool) -> DomainType {
+    if !kvm_offered || File::options().read(true).write(true).open("/dev/kvm").is_err() {
         return DomainType::Qemu;
     }
-    // The benchmark is for one architecture; on others libvirt is believed.
+    // The benchmark is x86 code. On other architectures, trust libvirt.
     if std::env::consts::ARCH != "x86_64" {
         return DomainType::Kvm;
     }
@@ -52,17 +52,17 @@ pub(super) async fn choose_domain_type(emulator: &str, offered: bool) -> DomainT
     }
 }
 
-/// How long the computation took, if it was done in time.
-async fn run_benchmark(emulator: &str, means: &str, patience: Duration) -> Option<Duration> {
+/// Returns how long the computation took, if it finished in time.
+async fn run_benchmark(emulator: &str, accelerator: &str, max_wait: Duration) -> Option<Duration> {
     let mut disk = File::from(memfd_create("quorate-sum", MemfdFlags::CLOEXEC).ok()?);
     disk.write_all(&boot_sector()).ok()?;
     let path = format!("/proc/{}/fd/{}", std::process::id(), disk.as_raw_fd());
     let mut command = Command::new(emulator);
-    command.args(["-accel", means, "-machine", "pc", "-m", "16", "-display", "none", "-nodefaults"]);
+    command.args(["-accel", accelerator, "-machine", "pc", "-m", "16", "-display", "none", "-nodefaults"]);
     command.args(["-no-user-config", "-no-reboot", "-device", "isa-debug-exit,iobase=0xf4,iosize=0x01"]);
     command.arg("-drive").arg(format!("file={path},format=raw,if=ide"));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let at = Instant::now();
-    let status = timeout(patience, command.status()).await.ok()?.ok()?;
-    (status.code() == Some(DONE_EXIT_CODE)).then(|| at.elapsed())
+    let started = Instant::now();
+    let status = timeout(max_wait, command.status()).await.ok()?.ok()?;
+    (status.code() == Some(DONE_EXIT_CODE)).then(|| started.elapsed())
 }

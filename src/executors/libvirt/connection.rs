@@ -1,5 +1,5 @@
-//! A connection to libvirt with a thread of its own: libvirt's calls block, so a daemon that hangs holds up only that
-//! thread. Calls that nobody waits for any more are not made. Knows nothing of domains.
+//! A libvirt connection with its own thread. libvirt's calls block, so a hung daemon blocks only that thread. A queued
+//! call is skipped if its caller has stopped waiting.
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -8,12 +8,12 @@ use tokio::sync::oneshot;
 use virt::connect::Connect;
 use virt::error::clear_error_callback;
 
-/// Calls that wait for the thread; further ones are refused.
+/// The maximum number of queued calls. Further calls are refused.
 const MAX_WAITING: usize = 64;
 
 type LibvirtJob = Box<dyn FnOnce(&mut Option<Connect>) + Send>;
 
-/// Is anybody still waiting for the result?
+/// Returns true while the caller is still waiting for the result.
 pub(super) type StillWanted<'a> = &'a dyn Fn() -> bool;
 
 /// A handle on the thread that calls one libvirt.
@@ -23,37 +23,37 @@ pub(super) struct LibvirtConnection {
 }
 
 impl LibvirtConnection {
-    /// For the libvirt at this address. It connects with the first call, and again whenever the connection was lost.
+    /// Creates a connection to the libvirt at `uri`. It connects on the first call, and reconnects when necessary.
     pub(super) fn new(uri: &str) -> Self {
-        let (jobs, take) = sync_channel::<LibvirtJob>(MAX_WAITING);
-        let work = move |take: Receiver<LibvirtJob>| {
-            // The caller reports errors, not the library on the terminal.
+        let (jobs, receiver) = sync_channel::<LibvirtJob>(MAX_WAITING);
+        let work = move |receiver: Receiver<LibvirtJob>| {
+            // Callers report errors, so stop the library from printing them to the terminal.
             clear_error_callback();
             let mut connection = None;
-            while let Ok(job) = take.recv() {
+            while let Ok(job) = receiver.recv() {
                 job(&mut connection);
             }
         };
-        // Without a thread the closed channel refuses every call.
-        let _ = std::thread::Builder::new().name("quorate-libvirt".to_owned()).spawn(move || work(take));
+        // If the thread cannot be spawned, the channel is closed and every call fails.
+        let _ = std::thread::Builder::new().name("quorate-libvirt".to_owned()).spawn(move || work(receiver));
         Self { uri: uri.to_owned(), jobs: Mutex::new(jobs) }
     }
 
     /// Makes a call on the thread.
     pub(super) async fn run_on_thread<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&Connect, StillWanted<'_>) -> Result<T, String> + Send + 'static,
+        call: impl FnOnce(&Connect, StillWanted<'_>) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
         let (reply, answer) = oneshot::channel();
         let uri = self.uri.clone();
-        let job: LibvirtJob = Box::new(move |kept| {
+        let job: LibvirtJob = Box::new(move |cached| {
             if reply.is_closed() {
                 return;
             }
-            let outcome = ensure_connected(kept, &uri)
-                .and_then(|connection| question(connection, &|| !reply.is_closed()));
-            if outcome.is_err() && !kept.as_ref().is_some_and(is_connection_alive) {
-                *kept = None;
+            let outcome = ensure_connected(cached, &uri)
+                .and_then(|connection| call(connection, &|| !reply.is_closed()));
+            if outcome.is_err() && !cached.as_ref().is_some_and(is_connection_alive) {
+                *cached = None;
             }
             let _ = reply.send(outcome);
         });
@@ -69,15 +69,15 @@ impl LibvirtConnection {
     }
 }
 
-fn ensure_connected<'a>(kept: &'a mut Option<Connect>, uri: &str) -> Result<&'a Connect, String> {
-    if !kept.as_ref().is_some_and(is_connection_alive) {
-        *kept = None;
+fn ensure_connected<'a>(cached: &'a mut Option<Connect>, uri: &str) -> Result<&'a Connect, String> {
+    if !cached.as_ref().is_some_and(is_connection_alive) {
+        *cached = None;
     }
-    match kept {
+    match cached {
         Some(connection) => Ok(connection),
         None => {
-            let made = Connect::open(Some(uri)).map_err(|error| error.message().to_owned())?;
-            Ok(kept.insert(made))
+            let opened = Connect::open(Some(uri)).map_err(|error| error.message().to_owned())?;
+            Ok(cached.insert(opened))
         }
     }
 }

@@ -1,15 +1,15 @@
-//! What a run leaves on the host besides its domain: a mark of this node's that it was started, the emulator's process,
-//! and in the domain's log how it ended. A transient domain is gone with its end, and libvirt knows nothing of it any
-//! more.
+//! The traces of a run on the host besides its domain: this node's mark that the run was started, the emulator's
+//! process, and the exit reason in the domain's log. They are needed because libvirt forgets a transient domain when it
+//! stops.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use crate::host::ProcessStat;
-use crate::layout::{parse_run_name, run_name};
-use crate::ports::{EngineRunExit, RunId};
+use quorate_host::layout::{parse_run_name, run_name};
+use quorate_host::ports::{EngineRunExit, RunId};
+use quorate_host::system::ProcessStat;
 
 /// Where libvirt writes the process id of each domain.
 const PID_DIR: &str = "/run/libvirt/qemu";
@@ -20,7 +20,7 @@ const FIRMWARE_STATE_DIR: &str = "/var/lib/libvirt/qemu/nvram";
 /// More than the longest log of a start, with all its arguments.
 const TAIL_BYTES: u64 = 64 << 10;
 
-/// The marks of a node, in memory: a reboot forgets them as it ends the machines, and nobody waits for a disk.
+/// A node's marks, kept in /run. A reboot clears them together with the machines, and access never waits for a disk.
 pub(super) struct DomainMarks {
     owner: String,
     folder: PathBuf,
@@ -37,7 +37,7 @@ impl DomainMarks {
         fs::write(self.folder.join(run_name(&self.owner, run)), domain)
     }
 
-    /// The name of a run's domain: the run's own, unless it came from another host.
+    /// Returns the name of a run's domain. This is the run's own name, unless the domain migrated from another host.
     pub(super) fn domain_name(&self, run: &RunId) -> String {
         let own = run_name(&self.owner, run);
         fs::read_to_string(self.folder.join(&own)).ok().filter(|name| !name.is_empty()).unwrap_or(own)
@@ -45,7 +45,7 @@ impl DomainMarks {
 
     pub(super) fn remove(&self, run: &RunId) {
         let _ = fs::remove_file(self.folder.join(run_name(&self.owner, run)));
-        // The guard clears what is above it once nothing runs.
+        // The guard removes the parent folder once nothing runs.
         let _ = fs::remove_dir(&self.folder);
     }
 
@@ -57,19 +57,20 @@ impl DomainMarks {
     }
 }
 
-/// The process of a domain, if it lives.
+/// Returns the emulator process of a domain, if it is alive.
 pub(super) fn find_process(name: &str) -> Option<u32> {
     let text = fs::read_to_string(Path::new(PID_DIR).join(format!("{name}.pid"))).ok()?;
     let pid: u32 = text.trim().parse().ok()?;
-    // The file may be older than the process that has the number now.
+    // The pid file may be stale, and the pid reused by another process.
     let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let called = format!("guest={name},");
-    let own = arguments.split(|byte| *byte == 0).any(|one| one.starts_with(called.as_bytes()));
-    (own && ProcessStat::read(pid).is_some_and(|stat| !stat.is_dead())).then_some(pid)
+    let guest_argument = format!("guest={name},");
+    let is_emulator =
+        arguments.split(|byte| *byte == 0).any(|one| one.starts_with(guest_argument.as_bytes()));
+    (is_emulator && ProcessStat::read(pid).is_some_and(|stat| !stat.is_dead())).then_some(pid)
 }
 
-/// Removes what a domain's firmware has written down. Libvirt does so with the definition of a domain, which these never
-/// had.
+/// Removes a domain's UEFI variables. libvirt only does this when a domain is undefined, and transient domains are
+/// never defined.
 pub(super) fn remove_firmware_state(name: &str) {
     let _ = fs::remove_file(Path::new(FIRMWARE_STATE_DIR).join(format!("{name}_VARS.fd")));
 }
@@ -91,7 +92,7 @@ fn parse_exit(log: &str) -> Option<EngineRunExit> {
         return None;
     }
     let reason = log[at + EXIT_MARK.len()..].split_whitespace().next().unwrap_or_default();
-    // The guest powered itself off; nothing else of an end is known by its code.
+    // Only a guest that powered itself off gets an exit code.
     let code = (reason == "shutdown").then_some(0);
     Some(EngineRunExit { code, moved: reason == "migrated", ..EngineRunExit::default() })
 }

@@ -1,28 +1,28 @@
-//! The domain's XML for a run, made from its description. Calls nobody.
+//! Builds the domain XML for a run from its spec. Does no IO.
 
 use std::fmt::Write;
 use std::path::Path;
 
-use quorate_core::spec::{MachineGraphics, MachineNetwork, MachineWorkload};
+use quorate_host::layout::run_name;
+use quorate_host::ports::RunId;
+use quorate_model::spec::{MachineGraphics, MachineNetwork, MachineWorkload};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::executors::libvirt::DomainType;
-use crate::layout::run_name;
-use crate::ports::RunId;
+use crate::libvirt::DomainType;
 
 /// The name space of the metadata that a domain carries.
 const INSTANCE_NAMESPACE: &str = "https://quorate.dev/libvirt/instance";
 
-/// Everything that a domain is described by.
+/// The inputs for a domain's XML.
 pub(super) struct DomainSpec<'a> {
     /// The owner of the run.
     pub(super) owner: &'a str,
     pub(super) run: &'a RunId,
-    /// The machine in the service's description.
+    /// The machine in the service's spec.
     pub(super) machine: &'a MachineWorkload,
     /// Whether it runs on hardware or is emulated.
     pub(super) domain_type: DomainType,
-    /// What the host's architecture asks for.
+    /// The requirements of the host's architecture.
     pub(super) platform: &'a MachinePlatform,
     /// Its disk.
     pub(super) overlay: &'a Path,
@@ -37,9 +37,9 @@ pub(super) struct DomainSpec<'a> {
 pub(super) struct MachinePlatform {
     /// The architecture, as libvirt names it.
     pub(super) arch: &'static str,
-    /// Has the host a UEFI firmware for it?
+    /// True if the host has UEFI firmware for this architecture.
     pub(super) has_uefi: bool,
-    /// Can a machine on hardware be shown a model of the host's processor? If not, it is shown the processor itself.
+    /// True if KVM supports the `host-model` CPU mode. Otherwise `host-passthrough` is used.
     pub(super) has_host_model: bool,
 }
 
@@ -55,19 +55,19 @@ pub(super) fn host_arch() -> &'static str {
 }
 
 impl MachinePlatform {
-    /// Does a machine of this architecture need a UEFI firmware to start from its disk?
+    /// True if this machine needs UEFI firmware to boot from its disk.
     pub(super) fn needs_uefi(&self, machine: &MachineWorkload) -> bool {
         self.arch == ARM64 && machine.boot.is_none()
     }
 
-    /// PCs always have ACPI. On 64-bit Arm libvirt refuses it without a UEFI firmware, and a kernel that is started
-    /// directly has none: it reads the device tree. Other architectures do without.
+    /// True if the machine gets ACPI. PCs always do. On 64-bit Arm, libvirt refuses ACPI without UEFI firmware, and a
+    /// directly booted kernel has no firmware and reads the device tree instead. Other architectures do not use ACPI.
     fn has_acpi(&self, machine: &MachineWorkload) -> bool {
         matches!(self.arch, "x86_64" | "i686") || self.needs_uefi(machine)
     }
 
-    /// Hardware shows its own processor. Emulation uses the model that runs everywhere, but on 64-bit Arm, where that
-    /// has 32 bits.
+    /// With KVM, the guest sees the host's CPU. Emulation uses the default model, except on 64-bit Arm, where the
+    /// default is a 32-bit CPU.
     fn processor_xml(&self, domain_type: DomainType) -> &'static str {
         match domain_type {
             DomainType::Kvm if self.has_host_model => "<cpu mode='host-model'/>",
@@ -80,10 +80,10 @@ impl MachinePlatform {
 
 const ARM64: &str = "aarch64";
 
-/// The UUID of a run's domain: always the same for the same name, and practically never another's.
+/// Derives a domain's UUID from its name, so that the UUID is stable and practically unique.
 pub(super) fn domain_uuid(name: &str) -> String {
     let mut bytes = xxh3_128(name.as_bytes()).to_be_bytes();
-    // Marked as a UUID by a rule of its maker's.
+    // Set the bits of a version 8 (vendor-specific) UUID.
     bytes[6] = bytes[6] & 0x0f | 0x80;
     bytes[8] = bytes[8] & 0x3f | 0x80;
     let hex: String = bytes.iter().fold(String::new(), |mut all, byte| {
@@ -93,8 +93,8 @@ pub(super) fn domain_uuid(name: &str) -> String {
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
-/// The MAC address of a slot's network card: it stays over restarts and new claims on the node, so that the network
-/// knows it again.
+/// The MAC address of a slot's network card. It is stable across restarts and new claims on this node, so that the
+/// network recognises the machine.
 fn mac_address(owner: &str, run: &RunId) -> String {
     let [.., a, b, c] = xxh3_64(format!("{owner} {}", run.instance.slot).as_bytes()).to_be_bytes();
     format!("52:54:00:{a:02x}:{b:02x}:{c:02x}")
@@ -123,14 +123,14 @@ fn escape_path(path: &Path) -> String {
 }
 
 /// The whole domain.
-pub(super) fn build_domain_xml(wanted: &DomainSpec<'_>) -> String {
-    let DomainSpec { owner, run, machine, .. } = wanted;
+pub(super) fn build_domain_xml(spec: &DomainSpec<'_>) -> String {
+    let DomainSpec { owner, run, machine, .. } = spec;
     let name = run_name(owner, run);
-    let kind = wanted.domain_type.as_str();
-    let partition = wanted.partition.map_or_else(String::new, |partition| {
+    let kind = spec.domain_type.as_str();
+    let partition = spec.partition.map_or_else(String::new, |partition| {
         format!("<resource><partition>{}</partition></resource>", escape_xml(partition))
     });
-    let platform = wanted.platform;
+    let platform = spec.platform;
     let firmware = if platform.needs_uefi(machine) { " firmware='efi'" } else { "" };
     let features = if platform.has_acpi(machine) { "<features><acpi/></features>" } else { "" };
     format!(
@@ -158,10 +158,10 @@ pub(super) fn build_domain_xml(wanted: &DomainSpec<'_>) -> String {
         memory = machine.memory.0,
         cpus = machine.cpus,
         arch = platform.arch,
-        processor = platform.processor_xml(wanted.domain_type),
+        processor = platform.processor_xml(spec.domain_type),
         boot = boot_xml(machine),
-        overlay = escape_path(wanted.overlay),
-        console = escape_path(wanted.console),
+        overlay = escape_path(spec.overlay),
+        console = escape_path(spec.console),
         network = network_xml(machine, &mac_address(owner, run)),
         graphics = graphics_xml(machine),
     )
@@ -201,8 +201,8 @@ fn graphics_xml(machine: &MachineWorkload) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::spec::MachineBoot;
-    use quorate_core::units::MemoryMib;
+    use quorate_model::spec::MachineBoot;
+    use quorate_model::units::MemoryMib;
 
     use super::*;
 

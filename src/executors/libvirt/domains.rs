@@ -1,33 +1,32 @@
-//! The calls to libvirt about domains, made on a connection's thread. Each may be repeated.
+//! libvirt calls on domains, made on a connection's thread. Each call is safe to repeat.
 
 use std::collections::BTreeMap;
 
-use quorate_core::observation::Health;
+use quorate_host::layout::parse_run_name;
+use quorate_host::ports::{EngineRun, EngineRunStage, RunId};
+use quorate_model::observation::Health;
 use virt::connect::Connect;
 use virt::domain::{Domain, DomainPausedReason, DomainState, DomainStateReason};
 use virt::enumutil::Enum;
 use virt::error::{Error, ErrorNumber};
 use virt::sys;
 
-use crate::executors::libvirt::connection::StillWanted;
-use crate::executors::libvirt::domain_marks;
-use crate::executors::libvirt::domain_xml::{MachinePlatform, host_arch};
-use crate::executors::libvirt::migration_job;
-use crate::layout::parse_run_name;
-use crate::ports::{EngineRun, EngineRunStage, RunId};
+use crate::libvirt::connection::StillWanted;
+use crate::libvirt::domain_xml::{MachinePlatform, host_arch};
+use crate::libvirt::{domain_marks, migration_job};
 
-/// The name space of the note that a domain was released.
+/// The XML namespace of the metadata that marks a domain as released.
 const RELEASED_NAMESPACE: &str = "https://quorate.dev/libvirt/released";
 
 /// The emulator for machines of this host's architecture.
 pub(super) struct MachineEmulator {
-    /// The program.
+    /// The path of the emulator binary.
     pub(super) path: String,
-    /// Does libvirt take this host for able to run them by its own processors?
+    /// True if libvirt reports KVM support on this host.
     pub(super) kvm: bool,
-    /// How screens can be shown.
+    /// The supported graphics types.
     pub(super) graphics: Vec<String>,
-    /// What its machines are made of.
+    /// The platform of the emulator's machines.
     pub(super) platform: MachinePlatform,
 }
 
@@ -39,7 +38,7 @@ fn has_code(error: &Error, number: ErrorNumber) -> bool {
     error.code().is_known_and(|code| code == number)
 }
 
-/// The versions of libvirt and of the emulator, for people.
+/// The versions of libvirt and the emulator, for display.
 pub(super) fn read_version(connection: &Connect) -> Result<String, String> {
     let text = |number: u32| format!("{}.{}.{}", number / 1_000_000, number / 1_000 % 1_000, number % 1_000);
     let own = connection.lib_version().map_err(error_message)?;
@@ -48,10 +47,11 @@ pub(super) fn read_version(connection: &Connect) -> Result<String, String> {
 }
 
 pub(super) fn find_emulator(connection: &Connect) -> Result<MachineEmulator, String> {
-    let of = |kind: &str| {
+    let capabilities_for = |kind: &str| {
         connection.domain_capabilities(None, Some(host_arch()), None, Some(kind), 0).map_err(error_message)
     };
-    let (emulated, on_hardware) = (of("qemu"), of("kvm").ok());
+    let emulated = capabilities_for("qemu");
+    let on_hardware = capabilities_for("kvm").ok();
     let text = match (emulated, &on_hardware) {
         (Ok(text), _) => text,
         (Err(_), Some(text)) => text.clone(),
@@ -60,18 +60,18 @@ pub(super) fn find_emulator(connection: &Connect) -> Result<MachineEmulator, Str
     parse_emulator(&text, on_hardware.as_deref())
 }
 
-/// Reads what libvirt says of emulated machines, and of those on hardware where there can be any.
+/// Parses libvirt's domain capabilities for emulation and, if available, for KVM.
 fn parse_emulator(emulated: &str, on_hardware: Option<&str>) -> Result<MachineEmulator, String> {
-    let read = roxmltree::Document::parse(emulated).map_err(|error| error.to_string())?;
-    let node = |name: &str| read.descendants().find(|node| node.has_tag_name(name));
+    let document = roxmltree::Document::parse(emulated).map_err(|error| error.to_string())?;
+    let node = |name: &str| document.descendants().find(|node| node.has_tag_name(name));
     let path = node("path").and_then(|node| node.text()).ok_or("libvirt names no emulator")?.to_owned();
     let graphics = node("graphics").into_iter().flat_map(|node| node.descendants());
     let graphics = graphics.filter(|node| node.has_tag_name("value")).filter_map(|node| node.text());
-    let firmware = read.descendants().find(|node| node.attribute("name") == Some("firmware"));
+    let firmware = document.descendants().find(|node| node.attribute("name") == Some("firmware"));
     let has_uefi = firmware.is_some_and(|node| node.children().any(|value| value.text() == Some("efi")));
     let hardware = on_hardware.and_then(|text| roxmltree::Document::parse(text).ok());
-    let has_host_model = hardware.is_some_and(|read| {
-        let mut modes = read.descendants().filter(|node| node.has_tag_name("mode"));
+    let has_host_model = hardware.is_some_and(|document| {
+        let mut modes = document.descendants().filter(|node| node.has_tag_name("mode"));
         modes.any(|mode| {
             mode.attribute("name") == Some("host-model") && mode.attribute("supported") == Some("yes")
         })
@@ -103,7 +103,7 @@ pub(super) fn find_domain(connection: &Connect, name: &str) -> Result<Option<Dom
     }
 }
 
-/// Starts a domain, paused. If nobody waits for it any more by then, it is removed at once.
+/// Starts a domain in the paused state. If the caller has stopped waiting by then, the domain is destroyed again.
 pub(super) fn create_domain(
     connection: &Connect,
     name: &str,
@@ -121,18 +121,20 @@ pub(super) fn create_domain(
     Ok(())
 }
 
-/// Resumes a domain that was started paused, and notes that in its metadata: whoever pauses it after that has a reason.
+/// Resumes a domain that was started paused, and records the release in its metadata, so that a later deliberate pause
+/// is not undone.
 pub(super) fn release_domain(
     connection: &Connect,
     name: &str,
     wanted: StillWanted<'_>,
 ) -> Result<(), String> {
     let Some(domain) = find_domain(connection, name)? else { return Err(format!("{name} is gone")) };
-    // The caller asked while the guard held the run. If the daemon was stuck since, its answer comes too late.
-    let held = !was_released(&domain)
+    // The guard held the run when the caller made this request. If the daemon has hung since then, the caller has timed
+    // out and the guard may have given up the run, so the domain must stay paused.
+    let awaits_release = !was_released(&domain)
         || migration_job::is_paused_for_migration(&domain).map_err(error_message)?
             && !migration_job::is_leaving(&domain);
-    if !held || !wanted() {
+    if !awaits_release || !wanted() {
         return Ok(());
     }
     domain.resume().map_err(error_message)?;
@@ -146,11 +148,12 @@ fn was_released(domain: &Domain) -> bool {
 
 fn mark_released(domain: &Domain) -> Result<(), Error> {
     let kind = sys::VIR_DOMAIN_METADATA_ELEMENT as i32;
-    let (key, space) = (Some("released"), Some(RELEASED_NAMESPACE));
+    let key = Some("released");
+    let space = Some(RELEASED_NAMESPACE);
     domain.set_metadata(kind, Some("<released/>"), key, space, sys::VIR_DOMAIN_AFFECT_LIVE)
 }
 
-/// Every domain of an owner that is a run; `names` has those whose domain has another name than the run.
+/// Lists an owner's domains as runs. `names` maps domain names to runs, for domains not named after their run.
 pub(super) fn list_runs(
     connection: &Connect,
     owner: &str,
@@ -167,10 +170,10 @@ pub(super) fn list_runs(
     Ok(own.collect())
 }
 
-/// The stage of a domain, and why it is paused if it was running before.
+/// Returns the stage of a domain and, if it was paused after running, the reason.
 fn run_stage(domain: &Domain, name: &str) -> (EngineRunStage, Option<&'static str>) {
     let exited = || EngineRunStage::Exited(domain_marks::read_exit(name).unwrap_or_default());
-    // Gone since it was listed.
+    // The domain has disappeared since it was listed.
     let Ok((state, reason)) = domain.state() else { return (exited(), None) };
     if matches!(state, Enum::Known(DomainState::Shutoff | DomainState::Crashed)) {
         return (exited(), None);
@@ -190,7 +193,7 @@ fn run_stage(domain: &Domain, name: &str) -> (EngineRunStage, Option<&'static st
         DomainPausedReason::Save | DomainPausedReason::Dump | DomainPausedReason::Snapshot => {
             "a copy of it is being made"
         }
-        // The last moment of a migration; or the migration failed there, and the domain waits to be resumed.
+        // Either the final phase of a migration, or the migration failed in that phase and the domain must be resumed.
         DomainPausedReason::Migration if migration_job::is_leaving(domain) => {
             return (EngineRunStage::Running(pid), None);
         }
@@ -201,7 +204,7 @@ fn run_stage(domain: &Domain, name: &str) -> (EngineRunStage, Option<&'static st
     (EngineRunStage::Running(pid), Some(why))
 }
 
-/// Asks the guest to end, if there is one.
+/// Asks the guest to shut down, if the domain exists.
 pub(super) fn press_power_button(connection: &Connect, name: &str) -> Result<(), String> {
     let Some(domain) = find_domain(connection, name)? else { return Ok(()) };
     match domain.shutdown_flags(sys::VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN) {
@@ -225,11 +228,11 @@ pub(super) fn destroy_domain(connection: &Connect, name: &str) -> Result<(), Str
     }
 }
 
-/// The UUID by which libvirt tells hosts apart.
+/// The UUID by which libvirt distinguishes hosts.
 pub(super) fn host_uuid(connection: &Connect) -> Result<String, String> {
     let text = connection.capabilities().map_err(error_message)?;
-    let read = roxmltree::Document::parse(&text).map_err(|error| error.to_string())?;
-    let host = read.descendants().find(|node| node.has_tag_name("host"));
+    let document = roxmltree::Document::parse(&text).map_err(|error| error.to_string())?;
+    let host = document.descendants().find(|node| node.has_tag_name("host"));
     let uuid = host
         .and_then(|host| host.children().find(|node| node.has_tag_name("uuid")))
         .and_then(|node| node.text());

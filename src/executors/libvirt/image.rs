@@ -1,4 +1,4 @@
-//! Disk images: their format, and the overlay that takes an instance's changes. Uses `qemu-img`, which knows every
+//! Disk images: their format, and the overlay that stores an instance's changes. Uses `qemu-img`, which supports every
 //! format. Does not call libvirt.
 
 use std::ffi::{OsStr, OsString};
@@ -7,17 +7,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use quorate_core::ids::Token;
+use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_host::file_modes::{OWNER_FILE, restrict_mode};
+pub(super) use quorate_host::layout::DISK_SUFFIX as ENDING;
+use quorate_model::ids::Token;
 use rustix::fs::{AtFlags, FileType, linkat};
 use rustix::io::Errno;
 use serde::Deserialize;
 use tokio::process::Command;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::beneath::{OpenFolder, file_type};
-use crate::executors::libvirt::live_migration::emulator_account;
-use crate::file_modes::{OWNER_FILE, restrict_mode};
-pub(super) use crate::layout::DISK_SUFFIX as ENDING;
+use crate::libvirt::live_migration::emulator_account;
 
 /// Disks are made of blocks of this size.
 const SECTOR: u64 = 512;
@@ -27,7 +27,7 @@ struct DiskImageInfo {
     format: String,
 }
 
-/// Is `qemu-img` installed?
+/// True if `qemu-img` is installed.
 pub(super) fn has_qemu_img() -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|folder| folder.join("qemu-img").is_file())
@@ -46,20 +46,21 @@ async fn run_qemu_img(arguments: &[&OsStr]) -> Result<Vec<u8>, String> {
 
 /// The format of an image, or why it is not one.
 pub(super) async fn read_format(image: &str) -> Result<String, String> {
-    let wrong = |why: String| format!("spec.vm_image: {image} {why}");
+    let invalid = |why: String| format!("spec.vm_image: {image} {why}");
     let found =
-        tokio::fs::metadata(image).await.map_err(|error| wrong(format!("cannot be read: {error}")))?;
+        tokio::fs::metadata(image).await.map_err(|error| invalid(format!("cannot be read: {error}")))?;
     if found.is_dir() {
-        return Err(wrong("is a folder; name a disk image".to_owned()));
+        return Err(invalid("is a folder; name a disk image".to_owned()));
     }
     let arguments = ["info", "--force-share", "--output=json", "--", image].map(AsRef::as_ref);
-    let told =
-        run_qemu_img(&arguments).await.map_err(|why| wrong(format!("cannot be read as an image: {why}")))?;
-    let info: DiskImageInfo =
-        serde_json::from_slice(&told).map_err(|error| wrong(format!("is not described in JSON: {error}")))?;
-    // Any file at all reads as a raw image; but no disk ends within a block.
+    let json = run_qemu_img(&arguments)
+        .await
+        .map_err(|why| invalid(format!("cannot be read as an image: {why}")))?;
+    let info: DiskImageInfo = serde_json::from_slice(&json)
+        .map_err(|error| invalid(format!("is not described in JSON: {error}")))?;
+    // Any file parses as a raw image, but a real disk has a whole number of sectors.
     if info.format == "raw" && found.is_file() && (found.len() == 0 || found.len() % SECTOR != 0) {
-        return Err(wrong(format!(
+        return Err(invalid(format!(
             "is no disk image: its {} bytes are no whole number of blocks of {SECTOR}; make one with qemu-img",
             found.len()
         )));
@@ -67,8 +68,8 @@ pub(super) async fn read_format(image: &str) -> Result<String, String> {
     Ok(info.format)
 }
 
-/// The disks of a slot's machines. The folder belongs to this node, but a service of another kind may have had it
-/// before: a file that its account left there is no disk of a machine.
+/// The disks of a slot's machines. The folder belongs to this node, but a service of another kind may have used it
+/// before. A file left by that service's account must not be taken for a disk.
 struct SlotDisks {
     folder: OpenFolder,
     path: PathBuf,
@@ -81,11 +82,11 @@ impl SlotDisks {
         Ok(Self { folder, path: path.to_owned() })
     }
 
-    /// When a disk was last written to, if there is one by that name.
+    /// Returns a disk's modification time, or `None` unless the name is a regular file of root or the emulator account.
     fn last_written(&self, name: &OsStr) -> Option<(i64, u64)> {
-        let about = self.folder.stat_entry(name).ok()?;
-        let owned = about.st_uid == 0 || emulator_account().is_some_and(|(uid, _)| uid == about.st_uid);
-        (owned && file_type(&about) == FileType::RegularFile).then_some((about.st_mtime, about.st_mtime_nsec))
+        let stat = self.folder.stat_entry(name).ok()?;
+        let owned = stat.st_uid == 0 || emulator_account().is_some_and(|(uid, _)| uid == stat.st_uid);
+        (owned && file_type(&stat) == FileType::RegularFile).then_some((stat.st_mtime, stat.st_mtime_nsec))
     }
 
     /// All overlays but this one, the newest last.
@@ -103,60 +104,65 @@ impl SlotDisks {
     }
 }
 
-/// The overlay of an instance: made for its token, and kept over restarts in place. Overlays of earlier tokens are
-/// removed, but for the last one where the instance `keeps` it.
+/// Returns the overlay of an instance. An overlay is created per token and survives restarts in place. Overlays of
+/// earlier tokens are removed, except that the newest is reused if `keeps_disk` is set.
 pub(super) async fn prepare_overlay(
     folder: &Path,
     token: Token,
     image: &str,
-    keeps: bool,
+    keeps_disk: bool,
 ) -> Result<PathBuf, String> {
     let disks = SlotDisks::open(folder)?;
-    let own = OsString::from(format!("{token}{ENDING}"));
-    let path = disks.path.join(&own);
-    let mut older = disks.other_overlays(&own);
-    if keeps
-        && disks.last_written(&own).is_none()
+    let own_name = OsString::from(format!("{token}{ENDING}"));
+    let path = disks.path.join(&own_name);
+    let mut older = disks.other_overlays(&own_name);
+    if keeps_disk
+        && disks.last_written(&own_name).is_none()
         && let Some(last) = older.pop_if(|last| disks.last_written(last).is_some())
     {
-        let kept = disks.folder.rename(&last, &disks.folder, &own);
-        kept.map_err(|error| format!("cannot go on with the disk {}: {error}", last.display()))?;
+        let renamed = disks.folder.rename(&last, &disks.folder, &own_name);
+        renamed.map_err(|error| format!("cannot go on with the disk {}: {error}", last.display()))?;
     }
     disks.remove_files(older);
-    if disks.last_written(&own).is_some() {
-        // Earlier releases made it readable for everybody.
-        let _ = disks.folder.open_file(&own).and_then(|disk| restrict_mode(disk, OWNER_FILE));
+    if disks.last_written(&own_name).is_some() {
+        // Earlier releases created the overlay world-readable.
+        let _ = disks.folder.open_file(&own_name).and_then(|disk| restrict_mode(disk, OWNER_FILE));
         return Ok(path);
     }
-    // Made under another name first, so that half an overlay is never taken for a whole one.
+    // Create the overlay under a temporary name, so that a partial one is never mistaken for a complete one.
     let fresh = format!("{token}.fresh");
     create_overlay(&folder.join(&fresh), image).await?;
-    let named = disks.folder.remove_all(&own).and_then(|()| disks.folder.rename(&fresh, &disks.folder, &own));
+    let named = disks
+        .folder
+        .remove_all(&own_name)
+        .and_then(|()| disks.folder.rename(&fresh, &disks.folder, &own_name));
     named.map_err(|error| format!("cannot name the overlay {}: {error}", path.display()))?;
     Ok(path)
 }
 
-/// Makes the disk that came with a machine the overlay of its instance. It keeps the name that the machine knows it by,
-/// until the migration's files are removed.
+/// Makes a migrated machine's disk the overlay of its instance, by a hard link. The name under which the machine opened
+/// the disk stays valid until the migration's files are removed.
 pub(super) fn adopt_disk(folder: &Path, token: Token, disk: &Path) -> Result<(), String> {
     let disks = SlotDisks::open(folder)?;
-    let (own, came) = (OsString::from(format!("{token}{ENDING}")), disk.file_name().unwrap_or_default());
-    let mut others = disks.other_overlays(&own);
-    // A recovery may repeat the end of a migration whose files are removed. Its disk is then the last one used here.
-    let came = match disks.folder.stat_entry(came) {
-        Ok(_) => came.to_owned(),
-        Err(_) if disks.last_written(&own).is_some() => return Ok(()),
+    let own_name = OsString::from(format!("{token}{ENDING}"));
+    let migrated = disk.file_name().unwrap_or_default();
+    let mut others = disks.other_overlays(&own_name);
+    // A recovery may repeat the end of a migration whose files were already removed. The migrated disk is then the one
+    // most recently used here.
+    let migrated = match disks.folder.stat_entry(migrated) {
+        Ok(_) => migrated.to_owned(),
+        Err(_) if disks.last_written(&own_name).is_some() => return Ok(()),
         Err(error) => others
             .pop_if(|last| disks.last_written(last).is_some())
             .ok_or_else(|| format!("cannot find {}, which came with the machine: {error}", disk.display()))?,
     };
-    disks.remove_files(others.into_iter().filter(|name| *name != came));
-    if disks.last_written(&own).is_none() {
-        disks.remove_files([own.clone()]);
+    disks.remove_files(others.into_iter().filter(|name| *name != migrated));
+    if disks.last_written(&own_name).is_none() {
+        disks.remove_files([own_name.clone()]);
     }
-    match linkat(&disks.folder, &came, &disks.folder, &own, AtFlags::empty()) {
+    match linkat(&disks.folder, &migrated, &disks.folder, &own_name, AtFlags::empty()) {
         Ok(()) | Err(Errno::EXIST) => Ok(()),
-        Err(error) => Err(format!("cannot keep {} as {}: {error}", disk.display(), own.display())),
+        Err(error) => Err(format!("cannot keep {} as {}: {error}", disk.display(), own_name.display())),
     }
 }
 
@@ -165,7 +171,8 @@ pub(super) async fn hash_image(image: &str) -> Result<String, String> {
     let path = image.to_owned();
     let read = move || -> std::io::Result<String> {
         let mut file = std::fs::File::open(&path)?;
-        let (mut piece, mut digest) = (vec![0; 1 << 20], Xxh3::new());
+        let mut piece = vec![0; 1 << 20];
+        let mut digest = Xxh3::new();
         loop {
             match file.read(&mut piece)? {
                 0 => return Ok(format!("{:032x}", digest.digest128())),
@@ -177,13 +184,13 @@ pub(super) async fn hash_image(image: &str) -> Result<String, String> {
     read.map_err(|error| format!("spec.vm_image: {image} cannot be read: {error}"))
 }
 
-/// A new overlay over an image, in place of whatever is there. No other account may read what a machine writes.
+/// Creates an overlay on top of an image, replacing any existing file. No other account may read the overlay.
 pub(super) async fn create_overlay(fresh: &Path, image: &str) -> Result<(), String> {
     let format = read_format(image).await?;
-    let (above, name) = fresh.parent().zip(fresh.file_name()).ok_or("the overlay has no name")?;
-    let made = OpenFolder::open(above)
-        .and_then(|above| above.remove_all(name).and_then(|()| above.create_file(name)));
-    made.map_err(|error| format!("cannot make the overlay {}: {error}", fresh.display()))?;
+    let (parent, name) = fresh.parent().zip(fresh.file_name()).ok_or("the overlay has no name")?;
+    let created = OpenFolder::open(parent)
+        .and_then(|parent| parent.remove_all(name).and_then(|()| parent.create_file(name)));
+    created.map_err(|error| format!("cannot make the overlay {}: {error}", fresh.display()))?;
     let arguments: [&OsStr; 8] = [
         "create".as_ref(),
         "-q".as_ref(),
@@ -206,7 +213,7 @@ mod tests {
 
     #[test]
     fn an_arrival_that_a_recovery_repeats_goes_on_with_the_disk_that_came() {
-        use quorate_core::ids::{Epoch, Revision};
+        use quorate_model::ids::{Epoch, Revision};
 
         let folder = tempfile::tempdir().unwrap();
         let came = folder.path().join(format!("move-7{ENDING}"));

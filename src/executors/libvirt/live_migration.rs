@@ -1,5 +1,8 @@
-//! Live migration between two libvirts, through sockets whose connections the nodes carry: neither host needs a port, a
-//! certificate or an account on the other. A machine that comes is paused and is no run yet: `launch_run` makes it one.
+//! Live migration between two libvirt daemons, over unix sockets whose traffic the nodes tunnel. Neither host needs a
+//! port, a certificate or an account on the other.
+//!
+//! An incoming machine arrives paused and is not a run yet, so it cannot execute while the source still does. It
+//! becomes a run in `launch_run`, after the guard has admitted the start, and is resumed only in `release_run`.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
@@ -11,31 +14,32 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_core::ids::OperationId;
-use quorate_core::spec::{ServiceSpec, Workload};
+use quorate_host::beneath::OpenFolder;
+use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
+use quorate_host::instance_logs::open_instance_output;
+use quorate_host::layout::run_name_prefix;
+use quorate_host::ports::{
+    LiveMigrator, MigrationSocket, MigrationSockets, MigrationTarget, RunId, SendProgress,
+};
+use quorate_model::ids::OperationId;
+use quorate_model::spec::{ServiceSpec, Workload};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::beneath::OpenFolder;
-use crate::executors::libvirt::connection::LibvirtConnection;
-use crate::executors::libvirt::domain_marks::DomainMarks;
-use crate::executors::libvirt::{
-    LibvirtExecutor, LibvirtShared, domains, image, migration_job, migration_xml,
-};
-use crate::instance_folder::{InstanceFolder, InstanceOwner};
-use crate::instance_logs::open_instance_output;
-use crate::layout::run_name_prefix;
-use crate::ports::{LiveMigrator, MigrationSocket, MigrationSockets, MigrationTarget, RunId, SendProgress};
+use crate::libvirt::connection::LibvirtConnection;
+use crate::libvirt::domain_marks::DomainMarks;
+use crate::libvirt::{LibvirtExecutor, LibvirtShared, domains, image, migration_job, migration_xml};
 
-/// Where the sockets lie: a short path, since a socket's may not be long, and open to the emulators' account.
+/// The folder for migration sockets. The path is short because socket paths are limited in length, and the emulator
+/// account can traverse it.
 const MIGRATION_SOCKETS_DIR: &str = "/run/quorate-moves";
-/// This folder belongs to that account.
+/// A folder that the emulator account owns, used to find that account.
 const EMULATOR_OWNED_DIR: &str = "/var/lib/libvirt/qemu";
-/// Where libvirt listens: as one daemon, or as one for each driver.
+/// The sockets of the monolithic and of the modular libvirt daemon.
 const LIBVIRT_SOCKETS: [&str; 2] = ["/run/libvirt/libvirt-sock", "/run/libvirt/virtqemud-sock"];
-/// Between two checks on a migration's progress.
+/// The interval between checks of a migration's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The name of an incoming machine's domain, for as long as it lives here.
+/// The name of an incoming machine's domain. The domain keeps this name while it is on this host.
 pub(super) fn incoming_domain_name(owner: &str, operation: OperationId) -> String {
     format!("{}move-{operation}", run_name_prefix(owner))
 }
@@ -44,22 +48,22 @@ fn socket_folder_name(owner: &str, operation: OperationId) -> String {
     format!("{owner}-{operation}")
 }
 
-/// The disk of an incoming machine, among the overlays of its slot: the machine knows it by this name for as long as it
-/// lives, also when it moves on.
+/// The path of an incoming machine's disk, next to the overlays of its slot. The machine refers to the disk by this
+/// path while it runs here, including when it migrates again.
 pub(super) fn incoming_disk_path(folder: &Path, operation: OperationId) -> PathBuf {
     folder.join(format!("move-{operation}{}", image::ENDING))
 }
 
-/// The path of a folder for sockets. Another node may have given its name, so that is checked.
-pub(super) fn socket_folder_path(landing: &MigrationTarget) -> Result<PathBuf, String> {
+/// Returns the path of a socket folder. The name is validated because it may come from another node.
+pub(super) fn socket_folder_path(target: &MigrationTarget) -> Result<PathBuf, String> {
     let plain = |one: char| one.is_ascii_alphanumeric() || one == '-';
-    if landing.socket_folder.is_empty() || !landing.socket_folder.chars().all(plain) {
-        return Err(format!("{:?} names no folder of doors", landing.socket_folder));
+    if target.socket_folder.is_empty() || !target.socket_folder.chars().all(plain) {
+        return Err(format!("{:?} names no folder of doors", target.socket_folder));
     }
-    Ok(Path::new(MIGRATION_SOCKETS_DIR).join(&landing.socket_folder))
+    Ok(Path::new(MIGRATION_SOCKETS_DIR).join(&target.socket_folder))
 }
 
-/// Makes the folder of a machine if it is missing. Emulators pass through it to the disk that they are given.
+/// Creates a machine's folder if it is missing, and lets emulators traverse it to reach their disk.
 pub(super) fn make_machine_folder(folder: &Path) -> Result<(), String> {
     let made = InstanceFolder::open_or_create(folder, InstanceOwner::Engine)
         .and_then(|own| Ok(own.allow_traversal(None)?));
@@ -79,41 +83,42 @@ fn make_socket_folder(folder: &Path) -> std::io::Result<()> {
     std::fs::set_permissions(folder, PermissionsExt::from_mode(0o711))
 }
 
-/// User and group of the account that emulators run as.
+/// The uid and gid of the account that emulators run as.
 pub(super) fn emulator_account() -> Option<(u32, u32)> {
     std::fs::metadata(EMULATOR_OWNED_DIR).ok().map(|owner| (owner.uid(), owner.gid()))
 }
 
-/// Gives a file or folder to that account.
+/// Makes the emulator account the owner of a file or folder.
 fn give_to_emulators(path: &Path) -> std::io::Result<()> {
     emulator_account().map_or(Ok(()), |(uid, gid)| lchown(path, Some(uid), Some(gid)))
 }
 
-/// Listens on the sockets. Only the engine may connect to the one of the other engine: whoever breaks out of a guest
-/// has the emulator's account.
+/// Listens on the migration sockets. The emulator account gets no access to the socket that leads to the other host's
+/// libvirt, because an attacker who escapes from a guest has that account.
 fn listen_on_sockets(folder: &Path) -> std::io::Result<Vec<(MigrationSocket, UnixListener)>> {
-    let mut all = Vec::new();
-    for door in [MigrationSocket::Engine, MigrationSocket::Memory, MigrationSocket::Disks] {
-        let path = folder.join(door.file_name());
+    let mut listeners = Vec::new();
+    for socket in [MigrationSocket::Engine, MigrationSocket::Memory, MigrationSocket::Disks] {
+        let path = folder.join(socket.file_name());
         let listener = UnixListener::bind(&path)?;
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o600))?;
-        if door != MigrationSocket::Engine {
+        if socket != MigrationSocket::Engine {
             give_to_emulators(&path)?;
         }
         listener.set_nonblocking(true)?;
-        all.push((door, listener));
+        listeners.push((socket, listener));
     }
-    Ok(all)
+    Ok(listeners)
 }
 
-/// Aborts a migration that nobody waits for any more. Tries again and again, since it may only be about to begin.
+/// Aborts a migration when its caller stops waiting. Retries until the call has ended, because the migration may not
+/// have started yet.
 struct AbortMigrationOnDrop {
     shared: Arc<LibvirtShared>,
     name: String,
     is_over: Arc<AtomicBool>,
 }
 
-/// Notes when dropped that the call to libvirt is over, or was never made.
+/// When dropped, records that the libvirt call has ended or was never made.
 struct MarkOverOnDrop(Arc<AtomicBool>);
 
 impl Drop for MarkOverOnDrop {
@@ -124,7 +129,9 @@ impl Drop for MarkOverOnDrop {
 
 impl Drop for AbortMigrationOnDrop {
     fn drop(&mut self) {
-        let (shared, name, over) = (self.shared.clone(), self.name.clone(), self.is_over.clone());
+        let shared = self.shared.clone();
+        let name = self.name.clone();
+        let over = self.is_over.clone();
         if over.load(Ordering::Relaxed) {
             return;
         }
@@ -147,7 +154,7 @@ impl LibvirtShared {
         name: String,
         spec: &ServiceSpec,
         to: &MigrationTarget,
-        tell: SendProgress<'_>,
+        report_progress: SendProgress<'_>,
     ) -> Result<(), String> {
         let Workload::Machine(machine) = &spec.workload else {
             return Err(format!("{} is no virtual machine", spec.name));
@@ -156,33 +163,42 @@ impl LibvirtShared {
             let why = "is not the same on both nodes; copy it from one to the other";
             return Err(format!("spec.vm_image: {} {why}", machine.image));
         }
-        let own = name.clone();
-        let here = self
+        let domain_name = name.clone();
+        let source_xml = self
             .query_connection
-            .run_on_thread(move |connection, _| domains::migratable_xml(connection, &own))
+            .run_on_thread(move |connection, _| domains::migratable_xml(connection, &domain_name))
             .await?;
-        let there = migration_xml::rewrite_for_target(&here, to)?;
+        let target_xml = migration_xml::rewrite_for_target(&source_xml, to)?;
         let over = Arc::new(AtomicBool::new(false));
-        let _called_off =
+        let _abort_on_drop =
             AbortMigrationOnDrop { shared: self.clone(), name: name.clone(), is_over: over.clone() };
-        // On a connection of its own: the call lasts as long as the migration.
+        // Use a dedicated connection, because the call blocks for the whole migration.
         let link = LibvirtConnection::new(&self.uri);
-        let (own, called, doors, over) =
-            (name.clone(), to.name.clone(), socket_folder_path(to)?, MarkOverOnDrop(over));
-        tell(0, 0);
+        let domain_name = name.clone();
+        let target_name = to.name.clone();
+        let socket_folder = socket_folder_path(to)?;
+        let over = MarkOverOnDrop(over);
+        report_progress(0, 0);
         let mut sending = std::pin::pin!(link.run_on_thread(move |connection, wanted| {
             let _over = over;
-            migration_job::send_domain(connection, &own, &there, &called, &doors, wanted)
+            migration_job::send_domain(
+                connection,
+                &domain_name,
+                &target_xml,
+                &target_name,
+                &socket_folder,
+                wanted,
+            )
         }));
-        let mut look = interval(POLL_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut progress_ticks = interval(POLL_INTERVAL);
+        progress_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 sent = &mut sending => return sent,
-                _ = look.tick() => {
-                    let own = name.clone();
-                    if let Ok((done, left)) = self.query_connection.run_on_thread(move |connection, _| migration_job::read_progress(connection, &own)).await {
-                        tell(done, done + left);
+                _ = progress_ticks.tick() => {
+                    let domain_name = name.clone();
+                    if let Ok((done, left)) = self.query_connection.run_on_thread(move |connection, _| migration_job::read_progress(connection, &domain_name)).await {
+                        report_progress(done, done + left);
                     }
                 }
             }
@@ -209,7 +225,7 @@ impl LiveMigrator for LibvirtExecutor {
             image::create_overlay(&disk, &machine.image).await?;
             open_instance_output(&output).map_err(|error| format!("cannot open the output file: {error}"))?;
             let image = image::hash_image(&machine.image).await?;
-            let landing = MigrationTarget {
+            let target = MigrationTarget {
                 name: incoming_domain_name(owner, operation),
                 disk,
                 image_id: image,
@@ -217,40 +233,37 @@ impl LiveMigrator for LibvirtExecutor {
                 socket_folder: socket_folder_name(owner, operation),
             };
             // The emulator that receives the machine makes its own sockets there.
-            let doors = socket_folder_path(&landing)?;
-            let made = make_socket_folder(&doors).and_then(|()| give_to_emulators(&doors));
-            made.map_err(|error| format!("cannot make {}: {error}", doors.display()))?;
-            Ok(landing)
+            let socket_folder = socket_folder_path(&target)?;
+            let created = make_socket_folder(&socket_folder).and_then(|()| give_to_emulators(&socket_folder));
+            created.map_err(|error| format!("cannot make {}: {error}", socket_folder.display()))?;
+            Ok(target)
         }
         .boxed()
     }
 
-    fn find_target_socket(
-        &self,
-        landing: &MigrationTarget,
-        door: MigrationSocket,
-    ) -> Result<OwnedFd, String> {
+    fn find_target_socket(&self, target: &MigrationTarget, kind: MigrationSocket) -> Result<OwnedFd, String> {
         let socket = |path: &Path| {
-            let (above, name) = (path.parent()?, path.file_name()?);
-            OpenFolder::open(above).and_then(|above| above.open_socket(name)).ok()
+            let parent = path.parent()?;
+            let name = path.file_name()?;
+            OpenFolder::open(parent).and_then(|parent| parent.open_socket(name)).ok()
         };
-        match door {
+        match kind {
             MigrationSocket::Engine => {
-                let there = LIBVIRT_SOCKETS.iter().find_map(|path| socket(Path::new(path)));
-                there.ok_or_else(|| format!("libvirt listens at none of {}", LIBVIRT_SOCKETS.join(", ")))
+                let found = LIBVIRT_SOCKETS.iter().find_map(|path| socket(Path::new(path)));
+                found.ok_or_else(|| format!("libvirt listens at none of {}", LIBVIRT_SOCKETS.join(", ")))
             }
             MigrationSocket::Memory | MigrationSocket::Disks => {
-                let path = socket_folder_path(landing)?.join(door.file_name());
+                let path = socket_folder_path(target)?.join(kind.file_name());
                 socket(&path).ok_or_else(|| format!("no emulator listens at {}", path.display()))
             }
         }
     }
 
-    fn create_source_sockets(&self, landing: &MigrationTarget) -> Result<MigrationSockets, String> {
-        let folder = socket_folder_path(landing)?;
-        let made = make_socket_folder(&folder).and_then(|()| listen_on_sockets(&folder));
+    fn create_source_sockets(&self, target: &MigrationTarget) -> Result<MigrationSockets, String> {
+        let folder = socket_folder_path(target)?;
+        let created = make_socket_folder(&folder).and_then(|()| listen_on_sockets(&folder));
         let listeners =
-            made.map_err(|error| format!("cannot open doors in {}: {error}", folder.display()))?;
+            created.map_err(|error| format!("cannot open doors in {}: {error}", folder.display()))?;
         Ok(MigrationSockets { listeners, folder })
     }
 
@@ -260,9 +273,11 @@ impl LiveMigrator for LibvirtExecutor {
         run: &'a RunId,
         spec: &'a ServiceSpec,
         to: &'a MigrationTarget,
-        tell: SendProgress<'a>,
+        report_progress: SendProgress<'a>,
     ) -> BoxFuture<'a, Result<(), String>> {
-        self.shared.send_run(DomainMarks::for_owner(owner).domain_name(run), spec, to, tell).boxed()
+        self.shared
+            .send_run(DomainMarks::for_owner(owner).domain_name(run), spec, to, report_progress)
+            .boxed()
     }
 
     fn may_be_leaving<'a>(&'a self, owner: &'a str, run: &'a RunId) -> BoxFuture<'a, Result<bool, String>> {

@@ -1,41 +1,41 @@
-//! The one long job that libvirt does with a domain: sending it to another host while it runs. On a connection's
-//! thread, like every call to libvirt.
+//! libvirt's migration job, which sends a running domain to another host. Like every libvirt call, these run on a
+//! connection's thread.
 
 use std::ffi::CStr;
 use std::path::Path;
 use std::ptr::null_mut;
 use std::time::Duration;
 
+use quorate_host::ports::MigrationSocket;
 use virt::connect::Connect;
 use virt::domain::{Domain, DomainPausedReason, DomainState, DomainStateReason, MigrateParameters};
 use virt::enumutil::Enum;
 use virt::error::Error;
 use virt::sys;
 
-use crate::executors::libvirt::connection::StillWanted;
-use crate::executors::libvirt::domains::{error_message, find_domain, require_domain};
-use crate::ports::MigrationSocket;
+use crate::libvirt::connection::StillWanted;
+use crate::libvirt::domains::{error_message, find_domain, require_domain};
 
-/// Sends a domain through these sockets while it runs. It is paused on the other host, under the name given there. Here
-/// it is gone after that, or runs on if it could not be sent.
+/// Live-migrates a domain through the sockets in `socket_folder`. The domain arrives paused on the target, as
+/// `target_name`. On success it no longer exists here; if it could not be sent, it continues to run here.
 pub(super) fn send_domain(
     connection: &Connect,
     name: &str,
-    description: &str,
-    called: &str,
-    doors: &Path,
+    target_xml: &str,
+    target_name: &str,
+    socket_folder: &Path,
     wanted: StillWanted<'_>,
 ) -> Result<(), String> {
     let domain = require_domain(connection, name)?;
-    let door = |door: MigrationSocket| doors.join(door.file_name()).display().to_string();
+    let socket = |socket: MigrationSocket| socket_folder.join(socket.file_name()).display().to_string();
     let parameters = MigrateParameters {
-        dest_name: Some(called.to_owned()),
-        dest_xml: Some(description.to_owned()),
-        uri: Some(format!("unix://{}", door(MigrationSocket::Memory))),
-        disks_uri: Some(format!("unix://{}", door(MigrationSocket::Disks))),
+        dest_name: Some(target_name.to_owned()),
+        dest_xml: Some(target_xml.to_owned()),
+        uri: Some(format!("unix://{}", socket(MigrationSocket::Memory))),
+        disks_uri: Some(format!("unix://{}", socket(MigrationSocket::Disks))),
         ..MigrateParameters::default()
     };
-    // A machine that changes its memory faster than it can be sent is slowed down until it fits.
+    // Auto-converge throttles a machine that changes its memory faster than the memory can be sent.
     let flags = sys::VIR_MIGRATE_LIVE
         | sys::VIR_MIGRATE_PEER2PEER
         | sys::VIR_MIGRATE_PAUSED
@@ -44,7 +44,7 @@ pub(super) fn send_domain(
     if !wanted() {
         return Err("it was called off".to_owned());
     }
-    let engine = format!("qemu+unix:///system?socket={}", door(MigrationSocket::Engine));
+    let engine = format!("qemu+unix:///system?socket={}", socket(MigrationSocket::Engine));
     domain.migrate_to_uri3(Some(&engine), parameters, flags).map_err(error_message)
 }
 
@@ -54,34 +54,34 @@ pub(super) fn read_progress(connection: &Connect, name: &str) -> Result<(u64, u6
     Ok((job.data_processed.unwrap_or(0), job.data_remaining.unwrap_or(0)))
 }
 
-/// Is a domain being sent to another host?
+/// True if the domain has an active job, which is taken to be an outgoing migration.
 pub(super) fn is_leaving(domain: &Domain) -> bool {
     domain.job_info().is_ok_and(|job| job.r#type.cast_unsigned() != sys::VIR_DOMAIN_JOB_NONE)
 }
 
-/// May a domain still leave, or has it left without anybody knowing yet?
+/// True if the domain may still migrate away, or may already have done so unnoticed.
 pub(super) fn may_be_leaving(connection: &Connect, name: &str) -> Result<bool, String> {
     let Some(domain) = find_domain(connection, name)? else { return Ok(true) };
     Ok(is_leaving(&domain) || is_paused_for_migration(&domain).map_err(error_message)?)
 }
 
-/// Is a domain paused because it was sent, or is being received?
+/// True if the domain is paused because of an outgoing or incoming migration.
 pub(super) fn is_paused_for_migration(domain: &Domain) -> Result<bool, Error> {
     let (state, reason) = domain.state()?;
-    let moves = DomainStateReason::Paused(Enum::Known(DomainPausedReason::Migration));
+    let migration_reason = DomainStateReason::Paused(Enum::Known(DomainPausedReason::Migration));
     Ok(matches!(state, Enum::Known(DomainState::Paused))
-        && matches!(reason, Enum::Known(reason) if reason == moves))
+        && matches!(reason, Enum::Known(reason) if reason == migration_reason))
 }
 
-/// Aborts the migration of a domain, which runs on here.
+/// Aborts the migration of a domain, which continues to run here.
 pub(super) fn abort_migration(connection: &Connect, name: &str) -> Result<(), String> {
     let domain = require_domain(connection, name)?;
     #[expect(unsafe_code, reason = "the library has no call for it; the domain outlives it")]
-    let called_off = unsafe { sys::virDomainAbortJob(domain.as_ptr()) };
-    if called_off < 0 { Err(error_message(Error::last_error())) } else { Ok(()) }
+    let result = unsafe { sys::virDomainAbortJob(domain.as_ptr()) };
+    if result < 0 { Err(error_message(Error::last_error())) } else { Ok(()) }
 }
 
-/// Has a domain arrived here whole? If so: how long it ran on after its sending had begun.
+/// If the domain has arrived completely, returns how long it kept running after the migration began.
 pub(super) fn find_arrival(connection: &Connect, name: &str) -> Result<Option<Duration>, String> {
     let Some(domain) = find_domain(connection, name)? else { return Ok(None) };
     let (state, _) = domain.state().map_err(error_message)?;
@@ -93,12 +93,16 @@ pub(super) fn find_arrival(connection: &Connect, name: &str) -> Result<Option<Du
     Ok(Some(Duration::from_millis(runtime_while_sent_ms(&domain))))
 }
 
-/// How long a received domain ran on while it was sent, in milliseconds; 0 where libvirt has forgotten.
+/// Returns how long a received domain kept running during its migration, in milliseconds, or 0 if libvirt no longer has
+/// the statistics.
 fn runtime_while_sent_ms(domain: &Domain) -> u64 {
     let flags = sys::VIR_DOMAIN_JOB_STATS_COMPLETED | sys::VIR_DOMAIN_JOB_STATS_KEEP_COMPLETED;
-    let (mut kind, mut list, mut count) = (0, null_mut(), 0);
+    let mut kind = 0;
+    let mut list = null_mut();
+    let mut count = 0;
     #[expect(unsafe_code, reason = "the library takes the answer without a job for a list at address zero")]
-    // SAFETY: the list is libvirt's own, read by libvirt with the length that it gave, and freed once.
+    // SAFETY: libvirt allocates the list, only libvirt reads it, with the length that libvirt returned, and it is freed
+    // once.
     unsafe {
         if sys::virDomainGetJobStats(domain.as_ptr(), &mut kind, &mut list, &mut count, flags) < 0 {
             return 0;
@@ -109,10 +113,11 @@ fn runtime_while_sent_ms(domain: &Domain) -> u64 {
                 !list.is_null() && sys::virTypedParamsGetULLong(list, count, name.as_ptr(), &mut value) == 1;
             if found { value } else { 0 }
         };
-        let (all, stood) = (number(sys::VIR_DOMAIN_JOB_TIME_ELAPSED), number(sys::VIR_DOMAIN_JOB_DOWNTIME));
+        let elapsed = number(sys::VIR_DOMAIN_JOB_TIME_ELAPSED);
+        let downtime = number(sys::VIR_DOMAIN_JOB_DOWNTIME);
         if !list.is_null() {
             sys::virTypedParamsFree(list, count);
         }
-        all.saturating_sub(stood)
+        elapsed.saturating_sub(downtime)
     }
 }

@@ -1,29 +1,29 @@
-//! The XML of a domain for the host that it moves to: the same machine to the last detail, with the paths of that host.
-//! Changes libvirt's own description and invents nothing, since both ends compare every device. Calls nobody.
+//! Rewrites a domain's XML for the migration target: an identical machine with the target's paths. The code only edits
+//! libvirt's own XML, because both ends compare every device. Does no IO.
 
 use std::ops::Range;
 
+use quorate_host::ports::MigrationTarget;
 use roxmltree::{Document, Node};
 
-use crate::executors::libvirt::domain_xml::escape_xml;
-use crate::ports::MigrationTarget;
+use crate::libvirt::domain_xml::escape_xml;
 
-/// Elements that hold for this host alone: the run's metadata and its control group.
+/// Elements that apply only to this host: the run's metadata and its control group.
 const LOCAL_ELEMENTS: [&str; 2] = ["metadata", "resource"];
 
 /// The description for the other host.
 pub(super) fn rewrite_for_target(text: &str, to: &MigrationTarget) -> Result<String, String> {
-    let read =
+    let document =
         Document::parse(text).map_err(|error| format!("libvirt's description cannot be read: {error}"))?;
-    let domain = read.root_element();
+    let domain = document.root_element();
     let mut changes: Vec<(Range<usize>, String)> = Vec::new();
-    let left_out = domain.children().filter(|node| LOCAL_ELEMENTS.contains(&node.tag_name().name()));
-    changes.extend(left_out.map(|node| (node.range(), String::new())));
+    let local = domain.children().filter(|node| LOCAL_ELEMENTS.contains(&node.tag_name().name()));
+    changes.extend(local.map(|node| (node.range(), String::new())));
     let devices = domain.children().find(|node| node.has_tag_name("devices"));
     for device in devices.iter().flat_map(Node::children) {
         let (attribute, path) = match device.tag_name().name() {
             "disk" => ("file", &to.disk),
-            // The console is the serial line once more.
+            // The console element duplicates the serial device.
             "serial" | "console" => ("path", &to.log_folder),
             _ => continue,
         };
@@ -34,14 +34,15 @@ pub(super) fn rewrite_for_target(text: &str, to: &MigrationTarget) -> Result<Str
         changes.push((named.range_value(), escape_xml(&path.display().to_string())));
     }
     changes.sort_by_key(|(range, _)| range.start);
-    let (mut told, mut from) = (String::with_capacity(text.len()), 0);
+    let mut rewritten = String::with_capacity(text.len());
+    let mut from = 0;
     for (range, new) in changes {
-        told.push_str(&text[from..range.start]);
-        told.push_str(&new);
+        rewritten.push_str(&text[from..range.start]);
+        rewritten.push_str(&new);
         from = range.end;
     }
-    told.push_str(&text[from..]);
-    Ok(told)
+    rewritten.push_str(&text[from..]);
+    Ok(rewritten)
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
-//! Virtual machines of libvirt: transient domains, never defined, so that only this node ever starts one. Each starts
-//! paused, is moved into the control group that the guard holds, and is resumed only after that: one that starts too
-//! late, from a daemon that was stuck, never runs.
+//! Runs virtual machines in libvirt.
+//!
+//! Two rules keep a machine from running without the guard's deadline. Domains are transient and never defined, so
+//! libvirt cannot start one by itself, at boot or otherwise. And each domain starts paused, is moved into the guard's
+//! control group, and is resumed only afterwards, so a domain that a hung daemon starts too late never runs.
 
 mod acceleration;
 mod connection;
@@ -16,23 +18,24 @@ mod resource_partition;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, future::BoxFuture};
-use quorate_core::effect::StartInstance;
-use quorate_core::observation::{LIVE_MIGRATION_PREFIX, Unavailable};
-use quorate_core::spec::{ExecutorKind, MachineGraphics, MachineNetwork, MachineWorkload, Workload};
-use tokio::sync::{OnceCell, watch};
-
-use self::domains::MachineEmulator;
-use crate::executors::libvirt::connection::LibvirtConnection;
-use crate::executors::libvirt::domain_marks::DomainMarks;
-use crate::executors::libvirt::domain_xml::DomainSpec;
-use crate::instance_logs::open_instance_output;
-use crate::layout::run_name;
-use crate::ports::{
+use quorate_host::instance_logs::open_instance_output;
+use quorate_host::layout::run_name;
+use quorate_host::ports::{
     CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunStage, Executor, LiveMigrator,
     PrepareProgress, RunEnvironment, RunId,
 };
+use quorate_model::effect::StartInstance;
+use quorate_model::observation::{LIVE_MIGRATION_PREFIX, Unavailable};
+use quorate_model::spec::{ExecutorKind, MachineGraphics, MachineNetwork, MachineWorkload, Workload};
+use tokio::sync::{OnceCell, watch};
+
+use self::domains::MachineEmulator;
+use crate::libvirt::connection::LibvirtConnection;
+use crate::libvirt::domain_marks::DomainMarks;
+use crate::libvirt::domain_xml::DomainSpec;
 
 /// The libvirt of the whole host.
 const SYSTEM_URI: &str = "qemu:///system";
@@ -40,7 +43,7 @@ const SYSTEM_URI: &str = "qemu:///system";
 /// Whether a machine runs on hardware or is emulated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DomainType {
-    /// The host's own, with the kernel's help.
+    /// Runs on the host's CPUs, with KVM.
     Kvm,
     /// Emulated.
     Qemu,
@@ -68,13 +71,14 @@ struct LibvirtShared {
     /// For starts, which take long.
     start_connection: LibvirtConnection,
     emulator: OnceCell<MachineEmulator>,
-    /// Known once hardware and emulation were measured.
+    /// Set once KVM and emulation have been benchmarked.
     chosen_type: OnceCell<watch::Receiver<Option<DomainType>>>,
     changes: watch::Sender<u64>,
 }
 
 impl LibvirtExecutor {
-    /// For the libvirt at this address, by default the host's own. Machines have this type, by default the faster one.
+    /// Creates an executor for the libvirt at `uri`, by default the host's own. Machines use `domain_type`, by default
+    /// the faster of the two types.
     pub fn new(uri: Option<String>, domain_type: Option<DomainType>) -> Self {
         let uri = uri.unwrap_or_else(|| SYSTEM_URI.to_owned());
         let known = domain_type.map(|one| watch::Sender::new(Some(one)).subscribe());
@@ -99,15 +103,16 @@ impl LibvirtShared {
             .await
     }
 
-    /// Measured in a task of its own: the caller may have a shorter time limit.
+    /// Returns the domain type. The benchmark runs in its own task, because the caller may time out before it ends.
     async fn domain_type(&self) -> Result<DomainType, String> {
         let emulator = self.load_emulator().await?;
         let begin = async || {
-            let (tell, chosen) = watch::channel(None);
-            let (path, offered) = (emulator.path.clone(), emulator.kvm);
+            let (sender, chosen) = watch::channel(None);
+            let path = emulator.path.clone();
+            let offered = emulator.kvm;
             tokio::spawn(async move {
-                tell.send_replace(Some(acceleration::choose_domain_type(&path, offered).await));
-                tell.closed().await;
+                sender.send_replace(Some(acceleration::choose_domain_type(&path, offered).await));
+                sender.closed().await;
             });
             chosen
         };
@@ -118,7 +123,7 @@ impl LibvirtShared {
 
     async fn survey_engine(&self) -> Result<EngineFact, Unavailable> {
         let unavailable = |why: String, remedy: &str| Unavailable { why, remedy: remedy.to_owned() };
-        let away = |error: String| {
+        let unreachable_error = |error: String| {
             let why = format!("libvirt does not answer at {}: {error}", self.uri);
             unavailable(why, "install and start libvirt with its qemu driver on this host")
         };
@@ -133,13 +138,13 @@ impl LibvirtShared {
             .query_connection
             .run_on_thread(|connection, _| domains::read_version(connection))
             .await
-            .map_err(away)?;
-        let domain_type = self.domain_type().await.map_err(away)?;
+            .map_err(unreachable_error)?;
+        let domain_type = self.domain_type().await.map_err(unreachable_error)?;
         let host = self
             .query_connection
             .run_on_thread(|connection, _| domains::host_uuid(connection))
             .await
-            .map_err(away)?;
+            .map_err(unreachable_error)?;
         let mut capabilities =
             vec!["adopt".to_owned(), "logs".to_owned(), format!("domain:{}", domain_type.as_str())];
         capabilities.push(format!("{LIVE_MIGRATION_PREFIX}{host}"));
@@ -174,7 +179,8 @@ impl LibvirtShared {
         if emulator.graphics.iter().any(|one| one == screen) {
             return Ok(());
         }
-        let (has, path) = (emulator.graphics.join(" or "), &emulator.path);
+        let has = emulator.graphics.join(" or ");
+        let path = &emulator.path;
         Err(format!("spec.vm_graphics: {path} has no {screen}; write {has}, or install what it lacks"))
     }
 
@@ -196,52 +202,59 @@ impl LibvirtShared {
         }
     }
 
-    async fn launch_run(&self, start: &StartInstance, place: &RunEnvironment) -> Result<Option<u32>, String> {
-        let (run, machine) = (RunId::of_start(start), machine_workload(start)?);
-        let marks = DomainMarks::for_owner(&place.owner);
+    async fn launch_run(
+        &self,
+        start: &StartInstance,
+        environment: &RunEnvironment,
+    ) -> Result<Option<u32>, String> {
+        let run = RunId::of_start(start);
+        let machine = machine_workload(start)?;
+        let marks = DomainMarks::for_owner(&environment.owner);
         let mark = |domain: &str| {
             marks.insert(&run, domain).map_err(|error| format!("cannot note down {run}: {error}"))
         };
-        live_migration::make_machine_folder(&place.instance_folder)?;
-        if let Some(operation) = &place.migration {
-            let domain = live_migration::incoming_domain_name(&place.owner, *operation);
+        live_migration::make_machine_folder(&environment.instance_folder)?;
+        if let Some(operation) = &environment.migration {
+            let domain = live_migration::incoming_domain_name(&environment.owner, *operation);
             image::adopt_disk(
-                &place.instance_folder,
+                &environment.instance_folder,
                 run.instance.token,
-                &live_migration::incoming_disk_path(&place.instance_folder, *operation),
+                &live_migration::incoming_disk_path(&environment.instance_folder, *operation),
             )?;
             if let Some(pid) = domain_marks::find_process(&domain) {
                 mark(&domain)?;
                 return Ok(Some(pid));
             }
-            // It has ended since it came, and starts anew from the disk that came with it.
+            // The migrated machine has stopped since it arrived, so boot it again from the migrated disk.
         }
         let domain_type = self.domain_type().await?;
         let overlay = image::prepare_overlay(
-            &place.instance_folder,
+            &environment.instance_folder,
             run.instance.token,
             &machine.image,
             start.keeps_disk,
         )
         .await?;
-        open_instance_output(&place.log_folder)
+        open_instance_output(&environment.log_folder)
             .map_err(|error| format!("cannot open the output file: {error}"))?;
-        let partition = place.cgroup.as_deref().map(resource_partition::prepare_partition);
+        let partition = environment.cgroup.as_deref().map(resource_partition::prepare_partition);
         let xml = domain_xml::build_domain_xml(&DomainSpec {
-            owner: &place.owner,
+            owner: &environment.owner,
             run: &run,
             machine,
             domain_type,
             platform: &self.load_emulator().await?.platform,
             overlay: &overlay,
-            console: &place.log_folder.join("current"),
+            console: &environment.log_folder.join("current"),
             partition: partition.as_deref(),
         });
-        let name = run_name(&place.owner, &run);
+        let name = run_name(&environment.owner, &run);
         mark(&name)?;
-        let own = name.clone();
+        let domain_name = name.clone();
         self.start_connection
-            .run_on_thread(move |connection, wanted| domains::create_domain(connection, &own, &xml, wanted))
+            .run_on_thread(move |connection, wanted| {
+                domains::create_domain(connection, &domain_name, &xml, wanted)
+            })
             .await?;
         match domain_marks::find_process(&name) {
             Some(pid) => Ok(Some(pid)),
@@ -250,20 +263,21 @@ impl LibvirtShared {
     }
 
     async fn list_runs(&self, owner: &str) -> Result<Vec<EngineRun>, String> {
-        let (whose, marks) = (owner.to_owned(), DomainMarks::for_owner(owner).list_marks());
+        let owner_name = owner.to_owned();
+        let marks = DomainMarks::for_owner(owner).list_marks();
         let names = marks.iter().map(|(run, domain)| (domain.clone(), run.clone())).collect();
-        let mut all = self
+        let mut runs = self
             .query_connection
-            .run_on_thread(move |connection, _| domains::list_runs(connection, &whose, &names))
+            .run_on_thread(move |connection, _| domains::list_runs(connection, &owner_name, &names))
             .await?;
         for (run, domain) in marks {
-            if !all.iter().any(|found| found.run == run) {
+            if !runs.iter().any(|found| found.run == run) {
                 let stage =
                     domain_marks::read_exit(&domain).map_or(EngineRunStage::Created, EngineRunStage::Exited);
-                all.push(EngineRun { run, stage, health: None, usage: None, unenforced: Vec::new() });
+                runs.push(EngineRun { run, stage, health: None, usage: None, unenforced: Vec::new() });
             }
         }
-        Ok(all)
+        Ok(runs)
     }
 
     async fn remove_run(&self, owner: &str, run: &RunId) -> Result<(), String> {
@@ -307,7 +321,7 @@ impl Executor for LibvirtExecutor {
     fn prepare_start<'a>(
         &'a self,
         start: &'a StartInstance,
-        _tell: PrepareProgress<'a>,
+        _report_progress: PrepareProgress<'a>,
     ) -> BoxFuture<'a, Result<(), String>> {
         async move { self.shared.check_machine(machine_workload(start)?).await }.boxed()
     }
@@ -315,9 +329,9 @@ impl Executor for LibvirtExecutor {
     fn launch_run<'a>(
         &'a self,
         start: &'a StartInstance,
-        place: &'a RunEnvironment,
+        environment: &'a RunEnvironment,
     ) -> BoxFuture<'a, Result<Option<u32>, String>> {
-        self.shared.launch_run(start, place).boxed()
+        self.shared.launch_run(start, environment).boxed()
     }
 
     fn release_run<'a>(&'a self, owner: &'a str, run: &'a RunId) -> BoxFuture<'a, Result<(), String>> {
@@ -359,7 +373,7 @@ impl Executor for LibvirtExecutor {
         _run: &RunId,
         _after: Option<String>,
     ) -> Option<BoxStream<'static, Result<EngineLogPiece, String>>> {
-        // The serial console is written to the folder of output itself.
+        // libvirt writes the serial console directly to the log folder.
         None
     }
 

@@ -1,20 +1,21 @@
-//! The partition in which libvirt puts a machine: the control group that the guard holds, in libvirt's notation.
-//! Without a service manager libvirt takes a path from the root of each tree and adds nothing, since every part of it
-//! has a dot; with one it makes the name of a slice out of the path. The guard makes the group only in the trees that
-//! it uses, but libvirt wants it in every tree of version 1: the rest is made here, and the guard removes it with its
-//! own.
+//! The resource partition in which libvirt places a machine: the guard's control group, in libvirt's notation.
+//!
+//! Without systemd, libvirt resolves the path from the root of each cgroup hierarchy and adds no suffix, because every
+//! component contains a dot. With systemd, libvirt turns the path into a slice name. The guard creates the group only
+//! in the hierarchies that it uses, but libvirt needs it in every cgroup v1 hierarchy. This module creates the missing
+//! groups, and the guard removes them along with its own.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::host::read_text;
+use quorate_host::system::read_text;
 
 /// Exists where systemd runs.
 const SYSTEMD_RUNTIME_DIR: &str = "/run/systemd/system";
-/// Where this is installed, libvirt asks it for a scope.
+/// Exists if systemd-machined is installed, in which case libvirt requests a scope from it.
 const MACHINED_SERVICE_FILE: &str = "/usr/share/dbus-1/system-services/org.freedesktop.machine1.service";
 
-/// Makes the partition for a group of the guard's, and gives its name.
+/// Prepares the partition for one of the guard's control groups, and returns its name.
 pub(super) fn prepare_partition(group: &str) -> String {
     if Path::new(SYSTEMD_RUNTIME_DIR).is_dir() && Path::new(MACHINED_SERVICE_FILE).exists() {
         return slice_partition(group);
@@ -33,27 +34,27 @@ fn slice_partition(group: &str) -> String {
     format!("/{}", parts.replace("\\x2d", "-"))
 }
 
-/// The mount of a line of mountinfo, if it is of version 1.
+/// Returns the mount point in a mountinfo line, if the mount is a cgroup v1 hierarchy.
 fn parse_v1_mount(line: &str) -> Option<PathBuf> {
     let (head, tail) = line.split_once(" - ")?;
     let path = head.split(' ').nth(4)?.replace("\\040", " ");
     (tail.split(' ').next() == Some("cgroup")).then(|| PathBuf::from(path))
 }
 
-/// Makes the group in one tree. If that fails, libvirt names the group when it looks for it.
+/// Creates the group in one hierarchy. Errors are ignored, because libvirt reports a missing group by name.
 fn make_v1_group(tree: &Path, group: &str) {
     let mut folder = tree.to_path_buf();
     for part in group.split('/').filter(|part| !part.is_empty()) {
-        let above = folder.clone();
+        let parent = folder.clone();
         folder.push(part);
         let _ = fs::create_dir(&folder);
-        // A new group of this controller has no processors, and takes no process before it has.
+        // A new cpuset group has no CPUs or memory nodes, and accepts no process until it has both.
         for name in ["cpuset.cpus", "cpuset.mems"] {
             let own = fs::read_to_string(folder.join(name)).unwrap_or_default();
             if own.trim().is_empty()
-                && let Ok(all) = fs::read_to_string(above.join(name))
+                && let Ok(inherited) = fs::read_to_string(parent.join(name))
             {
-                let _ = fs::write(folder.join(name), all);
+                let _ = fs::write(folder.join(name), inherited);
             }
         }
     }

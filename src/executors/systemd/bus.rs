@@ -1,5 +1,4 @@
-//! The service manager's D-Bus interfaces, as far as they are used here, and jobs waited for by their signals.
-//! Knows nothing of instances.
+//! The parts of systemd's D-Bus interface that this driver uses, and waiting for jobs through their signals.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use zbus::{Connection, proxy};
 /// How long one call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The address of the system's bus, where none is named.
+/// The default address of the system bus.
 pub(super) const SYSTEM_BUS_ADDRESS: &str = "unix:path=/run/dbus/system_bus_socket";
 
 pub(super) type ListedUnit =
@@ -55,7 +54,7 @@ pub(super) struct SystemdBus {
 }
 
 impl SystemdBus {
-    /// Connects, and has the manager send its signals: without `Subscribe` it sends none.
+    /// Connects and subscribes to the manager's signals. Without `Subscribe`, the manager sends none.
     pub(super) async fn connect(address: &str) -> zbus::Result<Self> {
         let builder = zbus::connection::Builder::address(address);
         let connection = builder.method_timeout(CALL_TIMEOUT).build().await?;
@@ -68,14 +67,14 @@ impl SystemdBus {
         &self.manager
     }
 
-    /// Asks for a job and waits for its end; gives the result, such as `done` or `failed`.
-    pub(super) async fn wait_for_job<F>(&self, ask: F) -> zbus::Result<String>
+    /// Requests a job and waits for it to finish. Returns the result, such as `done` or `failed`.
+    pub(super) async fn wait_for_job<F>(&self, request: F) -> zbus::Result<String>
     where
         F: Future<Output = zbus::Result<OwnedObjectPath>>,
     {
-        // Listening comes first: a short job is over before its name is known.
+        // Subscribe first, because a short job can finish before the call returns its path.
         let mut removed = self.manager.receive_job_removed().await?;
-        let job = ask.await?;
+        let job = request.await?;
         while let Some(signal) = removed.next().await {
             let args = signal.args()?;
             if args.job == job {

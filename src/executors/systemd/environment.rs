@@ -1,32 +1,33 @@
-//! Writes the variables of a run to a file that the service manager reads before it starts the program: it belongs to
-//! root, lies in memory, and is gone with the unit. Passwords are among them, and every account of the host can read a
-//! unit's properties.
+//! Writes a run's environment variables to a file that systemd reads before starting the program. The variables may
+//! contain passwords, and every account on the host can read a unit's properties. The file is owned by root, is kept in
+//! /run, and is removed with the unit.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use quorate_host::file_modes::{OWNER_ONLY, make_folder, open_private};
+use quorate_host::ports::{RunEnvironment, RunId};
+
 use super::bus::SystemdBus;
 use super::names;
-use crate::file_modes::{OWNER_ONLY, make_folder, open_private};
-use crate::ports::{RunEnvironment, RunId};
 
-/// From this release on the manager takes every character but zero in a value, before it only tabs and line ends
-/// beside those that can be seen. From a file it would leave out such a variable without a word to the caller.
+/// From this release on, systemd accepts every character except NUL in a value. Earlier releases accept only printable
+/// characters, tabs and newlines, and silently drop any other variable that they read from a file.
 const CONTROL_CHARS_SINCE: u32 = 248;
 
 fn environment_dir(owner: &str) -> PathBuf {
     Path::new("/run/quorate").join(owner).join("environment")
 }
 
-/// Writes the variables of a run for the manager of this bus, and gives the file's path.
+/// Writes a run's variables for the manager on this bus, and returns the file's path.
 pub(super) async fn write_environment(
     bus: &SystemdBus,
     run: &RunId,
-    place: &RunEnvironment,
+    environment: &RunEnvironment,
 ) -> Result<PathBuf, String> {
-    if let Some(name) = variable_with_control_char(&place.variables) {
+    if let Some(name) = variable_with_control_char(&environment.variables) {
         let version = bus.manager().version().await.map_err(|error| error.to_string())?;
         if !can_take_control_chars(&version) {
             return Err(format!(
@@ -34,8 +35,9 @@ pub(super) async fn write_environment(
             ));
         }
     }
-    let (folder, unit) = (environment_dir(&place.owner), names::unit_name(&place.owner, run));
-    write_variables(&folder, &unit, &place.variables)
+    let folder = environment_dir(&environment.owner);
+    let unit = names::unit_name(&environment.owner, run);
+    write_variables(&folder, &unit, &environment.variables)
         .map_err(|error| format!("cannot write its environment to {}: {error}", folder.display()))
 }
 
@@ -51,11 +53,12 @@ fn write_variables(folder: &Path, unit: &str, variables: &BTreeMap<String, Strin
 pub(super) fn remove_environment(owner: &str, run: &RunId) {
     let folder = environment_dir(owner);
     let _ = fs::remove_file(folder.join(names::unit_name(owner, run)));
-    // The guard clears what is above it once nothing runs.
+    // The guard removes the parent folder once nothing runs.
     let _ = fs::remove_dir(folder);
 }
 
-/// As systemd.exec(5) has it: between double quotes all stays as it is, line ends too, but for four characters.
+/// Quotes values as described in systemd.exec(5). Within double quotes, everything is literal, including newlines,
+/// except for four characters.
 fn format_assignments(variables: &BTreeMap<String, String>) -> String {
     let mut text = String::new();
     for (name, value) in variables {
@@ -72,14 +75,14 @@ fn format_assignments(variables: &BTreeMap<String, String>) -> String {
     text
 }
 
-/// The first variable whose value not every release of the manager takes.
+/// Returns the first variable whose value older systemd releases do not accept.
 fn variable_with_control_char(variables: &BTreeMap<String, String>) -> Option<&str> {
     let is_odd = |one: char| one.is_ascii_control() && !matches!(one, '\t' | '\n');
     let mut odd = variables.iter().filter(|(_, value)| value.chars().any(is_odd));
     odd.next().map(|(name, _)| name.as_str())
 }
 
-/// Does a manager of this version take it? It says `252` or `252.38-1~deb12u1`.
+/// True if this systemd version accepts control characters. `version` looks like `252` or `252.38-1~deb12u1`.
 fn can_take_control_chars(version: &str) -> bool {
     let digits: String = version.chars().take_while(char::is_ascii_digit).collect();
     digits.parse::<u32>().is_ok_and(|release| release >= CONTROL_CHARS_SINCE)

@@ -1,33 +1,38 @@
-//! Units that the host has already: which of them may be managed, and which run each of them is. A unit of the host has
-//! no mark of its run, so one is kept in a folder that ends with the boot.
+//! Units that already exist on the host: which of them may be managed, and which run each one belongs to. Such a unit
+//! carries no record of its run, so a mark is kept in a folder that a reboot clears.
 
 use std::fs;
 use std::path::PathBuf;
 
-use crate::executors::systemd::bus::SystemdBus;
-use crate::ports::RunId;
+use quorate_host::ports::RunId;
 
-/// Refuses a unit that anything but this node could start.
+use crate::systemd::bus::SystemdBus;
+
+/// Refuses a unit that is already active, or that anything other than this node could start.
+///
+/// If systemd started the unit at boot, restarted it, or pulled it in for another unit, it would run without a grant or
+/// a lease, possibly while the exclusive service runs on another node. The check runs before each start. A later change
+/// to the unit is only reported, by `list_runs`.
 pub(super) async fn check_unit(bus: &SystemdBus, name: &str) -> Result<(), String> {
-    let asked = |error: zbus::Error| format!("spec.unit: {name} cannot be asked about: {error}");
-    let unit = bus.manager().load_unit(name).await.map_err(asked)?;
-    let state: String = bus.read_property(&unit, "Unit", "LoadState").await.map_err(asked)?;
+    let query_error = |error: zbus::Error| format!("spec.unit: {name} cannot be asked about: {error}");
+    let unit = bus.manager().load_unit(name).await.map_err(query_error)?;
+    let state: String = bus.read_property(&unit, "Unit", "LoadState").await.map_err(query_error)?;
     if state != "loaded" {
         return Err(format!(
             "spec.unit: {name} is {state} on this node; install the unit there, or name another"
         ));
     }
-    if let Some(why) = find_other_starter(bus, name).await.map_err(asked)? {
+    if let Some(why) = find_other_starter(bus, name).await.map_err(query_error)? {
         return Err(format!("spec.unit: {why}"));
     }
-    let active: String = bus.read_property(&unit, "Unit", "ActiveState").await.map_err(asked)?;
+    let active: String = bus.read_property(&unit, "Unit", "ActiveState").await.map_err(query_error)?;
     if matches!(active.as_str(), "active" | "activating" | "reloading") {
         return Err(format!("spec.unit: {name} runs already, started by somebody else; stop it first"));
     }
     Ok(())
 }
 
-/// What besides this node could start a unit, if anything, and how to end that.
+/// Describes what else could start a unit, with a remedy. Returns `None` if only this node can.
 pub(super) async fn find_other_starter(bus: &SystemdBus, name: &str) -> zbus::Result<Option<String>> {
     let unit = bus.manager().load_unit(name).await?;
     let enabled: String = bus.read_property(&unit, "Unit", "UnitFileState").await?;
@@ -42,9 +47,9 @@ pub(super) async fn find_other_starter(bus: &SystemdBus, name: &str) -> zbus::Re
             "{name} has Restart={restart}; set Restart=no in a drop-in: only the cluster may start it again"
         )));
     }
-    for others in ["TriggeredBy", "WantedBy", "RequiredBy", "UpheldBy", "BoundBy"] {
+    for property in ["TriggeredBy", "WantedBy", "RequiredBy", "UpheldBy", "BoundBy"] {
         // Older managers do not know all of these.
-        let names: Vec<String> = bus.read_property(&unit, "Unit", others).await.unwrap_or_default();
+        let names: Vec<String> = bus.read_property(&unit, "Unit", property).await.unwrap_or_default();
         if !names.is_empty() {
             return Ok(Some(format!(
                 "{name} is started by {}; take it out of those: only the cluster may start it",
@@ -55,23 +60,23 @@ pub(super) async fn find_other_starter(bus: &SystemdBus, name: &str) -> zbus::Re
     Ok(None)
 }
 
-/// Which run has which unit. Kept in memory, so that reading it never waits for a disk.
+/// Maps runs to their units. Kept in /run, so that reading never waits for a disk.
 #[derive(Debug, Clone)]
 pub(super) struct UnitMarks {
     folder: PathBuf,
 }
 
 impl UnitMarks {
-    /// The marks of one node's runs. A reboot forgets them, as it ends the units.
+    /// The marks of one node's runs. A reboot clears the marks and stops the units.
     pub(super) fn for_owner(owner: &str) -> Self {
         Self { folder: PathBuf::from("/run/quorate").join(owner).join("units") }
     }
 
     fn mark_path(&self, run: &RunId) -> PathBuf {
-        self.folder.join(crate::executors::systemd::names::unit_name("unit", run))
+        self.folder.join(crate::systemd::names::unit_name("unit", run))
     }
 
-    /// Marks a unit as a run's, before it is started.
+    /// Assigns a unit to a run. Call this before starting the unit.
     pub(super) fn insert(&self, run: &RunId, unit: &str) -> std::io::Result<()> {
         fs::create_dir_all(&self.folder)?;
         fs::write(self.mark_path(run), unit)
@@ -89,7 +94,7 @@ impl UnitMarks {
             .map(|(other, _)| other)
     }
 
-    /// When a run was given its unit, in seconds of the wall clock, which the journal counts by.
+    /// Returns when a run was assigned its unit, in wall clock seconds, as the journal uses.
     pub(super) fn assigned_at(&self, run: &RunId) -> Option<u64> {
         let written = fs::metadata(self.mark_path(run)).ok()?.modified().ok()?;
         Some(written.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs())
@@ -104,8 +109,7 @@ impl UnitMarks {
         let entries = fs::read_dir(&self.folder).into_iter().flatten().flatten();
         entries
             .filter_map(|entry| {
-                let run =
-                    crate::executors::systemd::names::parse_unit_name("unit", entry.file_name().to_str()?)?;
+                let run = crate::systemd::names::parse_unit_name("unit", entry.file_name().to_str()?)?;
                 Some((run, fs::read_to_string(entry.path()).ok()?))
             })
             .collect()

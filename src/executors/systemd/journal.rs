@@ -1,4 +1,4 @@
-//! A run's output from the journal, read by `journalctl`, which knows every format of it.
+//! Reads a run's output from the journal through `journalctl`, which supports every journal format.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -6,34 +6,33 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use quorate_host::ports::EngineLogPiece;
 use serde::Deserialize;
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, LinesCodec, LinesCodecError};
 
-use crate::ports::EngineLogPiece;
-
-/// After the end of a run, nothing more is expected once the journal was still for so long.
+/// After a run has ended, reading stops once the journal has been quiet for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
-/// An entry that is longer, with all that the journal knows of it, is left out: a service can make one of any length.
+/// Longer entries, including their metadata, are skipped, because a service can write entries of any size.
 const MAX_ENTRY_BYTES: usize = 4 << 20;
 
-/// One entry, as far as it is read.
+/// The fields of a journal entry that are used here.
 #[derive(Deserialize)]
 struct JournalEntry {
     #[serde(rename = "__CURSOR")]
     cursor: String,
     #[serde(rename = "MESSAGE")]
     message: Option<JournalField>,
-    /// Why the message ended, if not by the end of its line.
+    /// Why the message ended, if it did not end with a newline.
     #[serde(rename = "_LINE_BREAK")]
     line_break: Option<JournalField>,
 }
 
-/// A field's value: text, or bytes where it is not. A program that writes to the journal by itself may give an entry the
-/// same field more than once.
+/// A field's value: text, or bytes if it is not valid text. A program that writes to the journal directly may set the
+/// same field more than once in an entry.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum JournalField {
@@ -55,7 +54,7 @@ impl JournalField {
     }
 }
 
-/// The journal cuts a line that is longer than it takes, and goes on with it in the next entry.
+/// The journal splits a line that exceeds its limit, and continues the line in the next entry.
 const CUT_LINE: &[u8] = b"line-max";
 
 fn parse_entry(line: &str) -> Option<EngineLogPiece> {
@@ -73,7 +72,7 @@ struct JournalStream {
     over: watch::Receiver<bool>,
 }
 
-/// The entries of a unit after a cursor, and on as they come, until the run is over and the journal still.
+/// Streams a unit's entries after a cursor, and follows new ones until the run has ended and the journal is quiet.
 pub(super) fn stream_run_logs(
     unit: String,
     after: Option<String>,
@@ -81,8 +80,8 @@ pub(super) fn stream_run_logs(
     over: watch::Receiver<bool>,
 ) -> BoxStream<'static, Result<EngineLogPiece, String>> {
     let mut command = Command::new("journalctl");
-    // Without `--all`, lines of more than 4 KiB come as nothing. What the manager itself says of a unit is no output of
-    // it.
+    // Without `--all`, lines longer than 4 KiB are returned as null. Matching on `_SYSTEMD_UNIT` excludes systemd's own
+    // messages about the unit.
     command.args(["--no-pager", "--quiet", "--output=json", "--all", "--follow", "--lines=all"]);
     command.arg(format!("_SYSTEMD_UNIT={unit}"));
     match (after, since) {
@@ -109,7 +108,7 @@ pub(super) fn stream_run_logs(
             };
             let line = match line {
                 Some(line) => line,
-                // Once the run is over, the journal has a moment for what is still on its way.
+                // After the run has ended, wait briefly for entries that are still in transit.
                 None => match timeout(QUIET_PERIOD, reading.lines.next()).await {
                     Ok(line) => line,
                     Err(_) => return None,
@@ -121,7 +120,7 @@ pub(super) fn stream_run_logs(
                         return Some((Ok(piece), reading));
                     }
                 }
-                // The stream ends once after that error, and goes on with the next entry.
+                // After this error, the stream yields `None` once and then continues with the next entry.
                 Some(Err(LinesCodecError::MaxLineLengthExceeded)) => drop(reading.lines.next().await),
                 None => {
                     return Some((Err("the journal cannot be followed any more".to_owned()), reading));

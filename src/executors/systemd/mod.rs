@@ -1,5 +1,5 @@
-//! Units of the host's service manager: made for one run in a slice whose control group the guard holds, or existing
-//! ones, started by their name. Nothing is ever enabled, and nothing restarts by itself.
+//! Runs instances as systemd units: either transient units, each created for one run in a slice whose control group the
+//! guard holds, or existing units that are started by name. No unit is ever enabled or restarted by systemd.
 
 mod bus;
 mod environment;
@@ -12,27 +12,28 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, future::BoxFuture};
-use quorate_core::effect::StartInstance;
-use quorate_core::observation::Unavailable;
-use quorate_core::spec::{ExecutorKind, UnitSource, UnitWorkload, Workload};
+use futures::{FutureExt, StreamExt};
+use quorate_host::instance_logs::open_collected_output;
+use quorate_host::ports::{
+    CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunExit, EngineRunStage, Executor,
+    PrepareProgress, RunEnvironment, RunId,
+};
+use quorate_host::system::Account;
+use quorate_model::effect::StartInstance;
+use quorate_model::observation::Unavailable;
+use quorate_model::spec::{ExecutorKind, UnitSource, UnitWorkload, Workload};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use zbus::wire::OwnedObjectPath;
 
 use self::bus::SystemdBus;
-use crate::executors::systemd::host_units::UnitMarks;
-use crate::host::Account;
-use crate::instance_logs::open_collected_output;
-use crate::ports::{
-    CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunExit, EngineRunStage, Executor,
-    PrepareProgress, RunEnvironment, RunId,
-};
+use crate::systemd::host_units::UnitMarks;
 
-/// What `ExecMainCode` is where a process exited.
+/// The `ExecMainCode` of a process that exited.
 const CLD_EXITED: i32 = 1;
-/// What `ExecMainCode` is where a process was ended by a signal, and where its memory was dumped besides.
+/// The `ExecMainCode` values of a process that was killed by a signal, without and with a core dump.
 const CLD_KILLED: [i32; 2] = [2, 3];
 /// Why an existing unit's deadline is never armed.
 const NO_CGROUP_REASON: &str = "an existing unit runs in a control group of the host's own";
@@ -52,7 +53,7 @@ struct SystemdShared {
 }
 
 impl SystemdExecutor {
-    /// For the bus at this address, by default the system's own. Needs a runtime.
+    /// Creates an executor for the bus at `address`, by default the system bus. Must be called on a runtime.
     pub fn new(address: Option<String>) -> Self {
         let address = address
             .or_else(|| std::env::var("DBUS_SYSTEM_BUS_ADDRESS").ok())
@@ -74,12 +75,12 @@ impl SystemdShared {
     }
 
     async fn connect_bus(&self) -> Result<SystemdBus, String> {
-        let mut kept = self.bus.lock().await;
-        if let Some(bus) = kept.as_ref() {
+        let mut cached = self.bus.lock().await;
+        if let Some(bus) = cached.as_ref() {
             return Ok(bus.clone());
         }
         let bus = SystemdBus::connect(&self.address).await.map_err(|error| error.to_string())?;
-        *kept = Some(bus.clone());
+        *cached = Some(bus.clone());
         Ok(bus)
     }
 
@@ -91,7 +92,7 @@ impl SystemdShared {
         error.to_string()
     }
 
-    /// Says that something happened whenever a job or a unit is over.
+    /// Notifies subscribers whenever a job finishes or a unit is removed.
     async fn watch_events(self: Arc<Self>) {
         loop {
             if let Ok(bus) = self.connect_bus().await
@@ -115,21 +116,22 @@ impl SystemdShared {
         {
             return Err(unavailable(format!("there is no bus at {socket}"), remedy));
         }
-        let away = |error: String| unavailable(format!("{} does not answer: {error}", self.address), remedy);
+        let unreachable_error =
+            |error: String| unavailable(format!("{} does not answer: {error}", self.address), remedy);
         if !rustix::process::getuid().is_root() {
             let why = "only root may make units of the system".to_owned();
             return Err(unavailable(why, "run the node as root"));
         }
-        let bus = self.connect_bus().await.map_err(away)?;
+        let bus = self.connect_bus().await.map_err(unreachable_error)?;
         let version = match bus.manager().version().await {
             Ok(version) => version,
-            Err(error) => return Err(away(self.drop_broken_bus(&error).await)),
+            Err(error) => return Err(unreachable_error(self.drop_broken_bus(&error).await)),
         };
-        let words =
+        let capabilities =
             ["adopt", "logs", "limit:cpu", "limit:memory", "limit:pids", "limit:io", "existing_units"];
         Ok(EngineFact {
             version,
-            capabilities: words.map(str::to_owned).into(),
+            capabilities: capabilities.map(str::to_owned).into(),
             placement: CgroupPlacement { uses_slice: true, no_cgroup_reason: None },
         })
     }
@@ -155,7 +157,8 @@ impl SystemdShared {
     }
 
     async fn launch_run(&self, start: &StartInstance, place: &RunEnvironment) -> Result<Option<u32>, String> {
-        let (run, unit) = (RunId::of_start(start), unit_workload(start)?);
+        let run = RunId::of_start(start);
+        let unit = unit_workload(start)?;
         let bus = self.connect_bus().await?;
         let manager = bus.manager();
         let name = match &unit.source {
@@ -167,11 +170,11 @@ impl SystemdShared {
                         .map_err(|error| format!("cannot open its output: {error}"))?;
                 }
                 let properties = transient::unit_properties(start, unit, place, &variables)?;
-                // What an earlier attempt left failed would be in the way.
+                // A failed unit left by an earlier attempt would block the name.
                 let _ = manager.reset_failed_unit(&name).await;
                 let none = Vec::new();
-                let asked = manager.start_transient_unit(&name, "fail", &properties, &none);
-                self.check_started(&bus, bus.wait_for_job(asked).await, &name, unit).await?;
+                let request = manager.start_transient_unit(&name, "fail", &properties, &none);
+                self.check_started(&bus, bus.wait_for_job(request).await, &name, unit).await?;
                 name
             }
             UnitSource::Existing(name) => {
@@ -193,8 +196,8 @@ impl SystemdShared {
                 name.clone()
             }
         };
-        let ours = matches!(unit.source, UnitSource::Transient { .. });
-        match self.run_stage(&bus, &name, ours).await? {
+        let is_transient = matches!(unit.source, UnitSource::Transient { .. });
+        match self.run_stage(&bus, &name, is_transient).await? {
             EngineRunStage::Running(pid) | EngineRunStage::AwaitingRelease(pid) => Ok(Some(pid)),
             EngineRunStage::Exited(_) => Ok(None),
             EngineRunStage::Created => Err(format!(
@@ -217,13 +220,14 @@ impl SystemdShared {
                 let number = async |property: &str| {
                     bus.read_property::<i32>(&path, "Service", property).await.unwrap_or(0)
                 };
-                let (code, status) = (number("ExecMainCode").await, number("ExecMainStatus").await);
+                let code = number("ExecMainCode").await;
+                let status = number("ExecMainStatus").await;
                 match (code, status) {
                     (0, _) => Err(format!("{name}: its start ended as {result}; see its journal")),
                     (CLD_EXITED, status) if transient::START_FAILURE_STATUSES.contains(&status) => {
                         Err(transient::describe_start_failure(status, unit))
                     }
-                    // The program ran, and was over before the job that started it was.
+                    // The program ran, and exited before its start job finished.
                     _ => Ok(()),
                 }
             }
@@ -231,8 +235,13 @@ impl SystemdShared {
         }
     }
 
-    /// The stage of a unit. `ours` is one that was made here, which stays after its end to be read.
-    async fn run_stage(&self, bus: &SystemdBus, name: &str, ours: bool) -> Result<EngineRunStage, String> {
+    /// Returns the stage of a unit. A transient unit remains loaded after it exits, so that its result can be read.
+    async fn run_stage(
+        &self,
+        bus: &SystemdBus,
+        name: &str,
+        is_transient: bool,
+    ) -> Result<EngineRunStage, String> {
         let failed = |error: zbus::Error| error.to_string();
         let path = bus.manager().load_unit(name).await.map_err(failed)?;
         let active: String = bus.read_property(&path, "Unit", "ActiveState").await.map_err(failed)?;
@@ -240,14 +249,15 @@ impl SystemdShared {
         if pid > 0 {
             return Ok(EngineRunStage::Running(pid));
         }
-        // Only a unit that is down for good is over: one that is stopping, or up without its main process, is not.
+        // A unit counts as exited only once it is fully down, not while it is stopping or is active without a main
+        // process.
         let sub: String = bus.read_property(&path, "Unit", "SubState").await.map_err(failed)?;
-        let kept = active == "active" && sub == "exited" && ours;
-        if !kept && !matches!(active.as_str(), "inactive" | "failed") {
+        let remains_after_exit = active == "active" && sub == "exited" && is_transient;
+        if !remains_after_exit && !matches!(active.as_str(), "inactive" | "failed") {
             return Ok(EngineRunStage::Created);
         }
-        if !ours {
-            // Between the two halves of a restart a unit is down as well, with a job that starts it again.
+        if !is_transient {
+            // A unit is also down in the middle of a restart, but then it has a pending job that starts it again.
             let listed = bus.manager().list_units_by_patterns(&[], &[name]).await.map_err(failed)?;
             if listed.iter().any(|unit| unit.7 != 0 || !matches!(unit.3.as_str(), "inactive" | "failed")) {
                 return Ok(EngineRunStage::Created);
@@ -271,31 +281,34 @@ impl SystemdShared {
             Ok(listed) => listed,
             Err(error) => return Err(self.drop_broken_bus(&error).await),
         };
-        let own = listed
+        let transient_units = listed
             .into_iter()
             .filter_map(|unit| Some((names::parse_unit_name(owner, &unit.0)?, unit.0, true)));
         let marked =
             UnitMarks::for_owner(owner).list_marks().into_iter().map(|(run, unit)| (run, unit, false));
-        let mut all = Vec::new();
-        for (run, unit, ours) in own.chain(marked) {
-            let stage = self.run_stage(&bus, &unit, ours).await?;
+        let mut runs = Vec::new();
+        for (run, unit, is_transient) in transient_units.chain(marked) {
+            let stage = self.run_stage(&bus, &unit, is_transient).await?;
             if matches!(stage, EngineRunStage::Exited(_)) {
                 self.run_end_sender(&run).send_replace(true);
             }
-            // Somebody may have enabled it since it was started here.
-            let beside =
-                if ours { None } else { host_units::find_other_starter(&bus, &unit).await.ok().flatten() };
-            let unenforced = beside.into_iter().collect();
-            all.push(EngineRun { run, stage, health: None, usage: None, unenforced });
+            // The unit may have been enabled since this node started it.
+            let other_starter = if is_transient {
+                None
+            } else {
+                host_units::find_other_starter(&bus, &unit).await.ok().flatten()
+            };
+            let unenforced = other_starter.into_iter().collect();
+            runs.push(EngineRun { run, stage, health: None, usage: None, unenforced });
         }
-        Ok(all)
+        Ok(runs)
     }
 
     fn run_end_sender(&self, run: &RunId) -> watch::Sender<bool> {
         self.lock_run_ends().entry(run.clone()).or_insert_with(|| watch::Sender::new(false)).clone()
     }
 
-    /// The name of a run's unit, and whether that unit was on the host before.
+    /// Returns the name of a run's unit, and whether it is an existing host unit.
     fn find_unit(owner: &str, run: &RunId) -> (String, bool) {
         match UnitMarks::for_owner(owner).get(run) {
             Some(unit) => (unit, true),
@@ -304,7 +317,7 @@ impl SystemdShared {
     }
 
     async fn ask_to_stop(&self, owner: &str, run: &RunId) -> Result<(), String> {
-        // A unit that was made here is signalled by the guard; one of the host has its own way to stop.
+        // The guard signals a transient unit. An existing unit has its own stop procedure.
         if let (unit, true) = Self::find_unit(owner, run) {
             self.stop_unit(&unit).await?;
         }
@@ -323,7 +336,7 @@ impl SystemdShared {
     async fn remove_run(&self, owner: &str, run: &RunId) -> Result<(), String> {
         let (unit, marked) = Self::find_unit(owner, run);
         let marks = UnitMarks::for_owner(owner);
-        // The unit may be the next run's by now.
+        // The unit may already belong to the next run.
         if !marked || marks.find_other_run(run, &unit).is_none() {
             let bus = self.connect_bus().await?;
             let _ = bus.manager().kill_unit(&unit, "all", libc::SIGKILL).await;
@@ -392,7 +405,7 @@ impl Executor for SystemdExecutor {
     fn prepare_start<'a>(
         &'a self,
         start: &'a StartInstance,
-        _tell: PrepareProgress<'a>,
+        _report_progress: PrepareProgress<'a>,
     ) -> BoxFuture<'a, Result<(), String>> {
         self.shared.prepare_start(start).boxed()
     }
@@ -434,7 +447,7 @@ impl Executor for SystemdExecutor {
         after: Option<String>,
     ) -> Option<BoxStream<'static, Result<EngineLogPiece, String>>> {
         let (unit, marked) = SystemdShared::find_unit(owner, run);
-        // The journal of an existing unit begins before the run.
+        // An existing unit's journal also has entries from before this run.
         let since = if marked { UnitMarks::for_owner(owner).assigned_at(run) } else { None };
         let over = || self.shared.run_end_sender(run).subscribe();
         transient::is_journal_running().then(|| journal::stream_run_logs(unit, after, since, over()))

@@ -1,9 +1,9 @@
-//! The names of runs as units: the name alone says whose run it is, so that no other unit is ever touched.
+//! The unit names of runs. The name alone identifies the owner and the run, so that no other unit is ever touched.
 
-use crate::layout::{parse_run_name, run_name, run_name_prefix};
-use crate::ports::RunId;
+use quorate_host::layout::{parse_run_name, run_name, run_name_prefix};
+use quorate_host::ports::RunId;
 
-/// Finds all units of this node's.
+/// A pattern that matches all transient units of this node.
 pub(super) fn unit_pattern(owner: &str) -> String {
     format!("{}*.service", run_name_prefix(owner))
 }
@@ -18,7 +18,7 @@ pub(super) fn parse_unit_name(owner: &str, unit: &str) -> Option<RunId> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::ids::InstanceId;
+    use quorate_model::ids::InstanceId;
 
     use super::*;
 

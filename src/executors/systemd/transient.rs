@@ -1,34 +1,33 @@
-//! The properties of a unit that is made for one run, and what its failures mean in terms of the description. Every
-//! account of the host may read them, so none holds what could be a secret.
+//! The properties of a transient unit for one run, and explanations of its start failures in terms of the spec. Every
+//! account on the host can read the properties, so the environment is passed in a file instead.
 
 use std::path::Path;
 
-use quorate_core::effect::StartInstance;
-use quorate_core::spec::{ResourceLimits, UnitSource, UnitWorkload};
+use quorate_host::ports::RunEnvironment;
+use quorate_model::effect::StartInstance;
+use quorate_model::spec::{ResourceLimits, UnitSource, UnitWorkload};
 use zbus::wire::Variant;
-
-use crate::ports::RunEnvironment;
 
 /// Program, arguments, and how it is run.
 type ExecCommands<'a> = Vec<(&'a str, Vec<&'a str>, Vec<&'a str>)>;
 
-/// Commands are taken as they are written: a dollar sign is the program's own matter.
+/// Disables variable expansion, so that the program receives dollar signs unchanged.
 const NO_ENV_EXPAND: &str = "no-env-expand";
 
-/// Where the journal takes output in, if one runs.
+/// The journal's socket for output. It exists only if journald runs.
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/stdout";
 
-/// Does a journal take output in on this host?
+/// True if journald accepts output on this host.
 pub(super) fn is_journal_running() -> bool {
     Path::new(JOURNAL_SOCKET).exists()
 }
 
-/// Everything that a unit is started with, with its variables in a file. No property starts it again, and it is gone
-/// once it was reset.
+/// Returns the properties of a transient unit, whose variables are in the file `variables`. No property restarts the
+/// unit, and it is unloaded once it has been stopped and reset.
 pub(super) fn unit_properties<'a>(
     start: &'a StartInstance,
     unit: &'a UnitWorkload,
-    place: &'a RunEnvironment,
+    environment: &'a RunEnvironment,
     variables: &Path,
 ) -> Result<Vec<(&'static str, Variant<'a>)>, String> {
     let UnitSource::Transient { command, working_dir, user, .. } = &unit.source else {
@@ -37,17 +36,17 @@ pub(super) fn unit_properties<'a>(
     let program = command.first().ok_or("spec.command: is empty; name a program")?;
     let commands: ExecCommands<'a> =
         vec![(program, command.iter().map(String::as_str).collect(), vec![NO_ENV_EXPAND])];
-    let folder = working_dir.clone().unwrap_or_else(|| place.instance_folder.display().to_string());
-    let mut all = vec![
+    let folder = working_dir.clone().unwrap_or_else(|| environment.instance_folder.display().to_string());
+    let mut properties = vec![
         ("Description", Variant::from(format!("Quorate instance {}", start.id))),
-        // The job ends once the program runs, or says why it could not.
+        // The start job finishes once the program is executing, or reports why it could not be executed.
         ("Type", Variant::from("exec")),
         ("ExecStartEx", Variant::from(commands)),
         // A missing file is a failure.
         ("EnvironmentFiles", Variant::from(vec![(variables.display().to_string(), false)])),
         ("WorkingDirectory", Variant::from(folder)),
         ("Restart", Variant::from("no")),
-        // Its result can be read until it was taken in.
+        // Keep the unit after it exits, until its result has been read.
         ("RemainAfterExit", Variant::from(true)),
         ("KillSignal", Variant::from(start.spec.stop.signal)),
         ("TimeoutStopUSec", Variant::from(start.spec.stop.grace.0.saturating_mul(1_000))),
@@ -57,55 +56,59 @@ pub(super) fn unit_properties<'a>(
         ("TasksAccounting", Variant::from(true)),
         ("IOAccounting", Variant::from(true)),
     ];
-    if let Some(slice) = place.cgroup.as_deref().and_then(|group| group.rsplit('/').next()) {
-        all.push(("Slice", Variant::from(slice)));
+    if let Some(slice) = environment.cgroup.as_deref().and_then(|group| group.rsplit('/').next()) {
+        properties.push(("Slice", Variant::from(slice)));
     }
     if let Some(user) = user {
-        all.push(("User", Variant::from(user.as_str())));
+        properties.push(("User", Variant::from(user.as_str())));
     }
     if is_journal_running() {
-        all.push(("StandardOutput", Variant::from("journal")));
-        all.push(("StandardError", Variant::from("journal")));
-        all.push(("SyslogIdentifier", Variant::from(start.id.slot.to_string())));
+        properties.push(("StandardOutput", Variant::from("journal")));
+        properties.push(("StandardError", Variant::from("journal")));
+        properties.push(("SyslogIdentifier", Variant::from(start.id.slot.to_string())));
     } else {
-        let file = place.log_folder.join("current").display().to_string();
-        all.push(("StandardOutputFileToAppend", Variant::from(file.clone())));
-        all.push(("StandardErrorFileToAppend", Variant::from(file)));
+        let file = environment.log_folder.join("current").display().to_string();
+        properties.push(("StandardOutputFileToAppend", Variant::from(file.clone())));
+        properties.push(("StandardErrorFileToAppend", Variant::from(file)));
     }
-    add_limits(&mut all, &unit.limits, place);
-    Ok(all)
+    add_limits(&mut properties, &unit.limits, environment);
+    Ok(properties)
 }
 
-fn add_limits(all: &mut Vec<(&'static str, Variant<'_>)>, limits: &ResourceLimits, place: &RunEnvironment) {
+fn add_limits(
+    properties: &mut Vec<(&'static str, Variant<'_>)>,
+    limits: &ResourceLimits,
+    environment: &RunEnvironment,
+) {
     let bytes = |mib: u64| mib.saturating_mul(1 << 20);
     if let Some(cpu) = limits.cpu {
-        // Thousandths of a second, each second.
-        all.push(("CPUQuotaPerSecUSec", Variant::from(u64::from(cpu.0) * 1_000)));
+        // The limit is in thousandths of a CPU; the property is in microseconds per second.
+        properties.push(("CPUQuotaPerSecUSec", Variant::from(u64::from(cpu.0) * 1_000)));
     }
     if let Some(memory) = limits.memory {
-        all.push(("MemoryMax", Variant::from(bytes(memory.0))));
-        all.push(("MemorySwapMax", Variant::from(0_u64)));
+        properties.push(("MemoryMax", Variant::from(bytes(memory.0))));
+        properties.push(("MemorySwapMax", Variant::from(0_u64)));
     }
     if let Some(memory) = limits.memory_high {
-        all.push(("MemoryHigh", Variant::from(bytes(memory.0))));
+        properties.push(("MemoryHigh", Variant::from(bytes(memory.0))));
     }
     if let Some(pids) = limits.pids {
-        all.push(("TasksMax", Variant::from(u64::from(pids))));
+        properties.push(("TasksMax", Variant::from(u64::from(pids))));
     }
     // Any path on a disk stands for that disk.
-    let disk = || place.instance_folder.display().to_string();
+    let disk = || environment.instance_folder.display().to_string();
     if let Some(rate) = limits.io_read {
-        all.push(("IOReadBandwidthMax", Variant::from(vec![(disk(), rate)])));
+        properties.push(("IOReadBandwidthMax", Variant::from(vec![(disk(), rate)])));
     }
     if let Some(rate) = limits.io_write {
-        all.push(("IOWriteBandwidthMax", Variant::from(vec![(disk(), rate)])));
+        properties.push(("IOWriteBandwidthMax", Variant::from(vec![(disk(), rate)])));
     }
 }
 
-/// Exit statuses that the manager itself gives a process whose program it could not run.
+/// The exit statuses that systemd assigns to a process whose program it could not execute.
 pub(super) const START_FAILURE_STATUSES: std::ops::RangeInclusive<i32> = 200..=245;
 
-/// What a unit that failed before its program ran says by its exit status, after systemd.exec(5).
+/// Explains the exit status of a unit that failed before its program ran, following systemd.exec(5).
 pub(super) fn describe_start_failure(status: i32, unit: &UnitWorkload) -> String {
     let UnitSource::Transient { command, working_dir, user, .. } = &unit.source else {
         return format!("spec.unit: it failed at its start with status {status}; see its journal");
