@@ -7,29 +7,34 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use flate2::bufread::MultiGzDecoder;
-use quorate_core::asset::{CHUNK_BYTES, MAX_CHUNKS};
+use quorate_host::standard_streams::{is_standard_stream, open_binary_input};
+use quorate_model::asset::{CHUNK_BYTES, MAX_CHUNKS};
 use tar::{Archive, Builder, EntryType, HeaderMode};
 use xxhash_rust::xxh3::xxh3_128;
 
 const MAX_BYTES: u64 = CHUNK_BYTES as u64 * MAX_CHUNKS as u64;
 const MAX_UNPACKED_BYTES: u64 = 16 << 30;
 const MAX_ENTRIES: usize = 1_000_000;
-/// Of a long name or of extended attributes, which the library reads into memory.
+/// The size limit for a long name or extended attributes, which the tar library reads into memory.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 const BLOCK_BYTES: u64 = 4_096;
 
-/// Writes the archive of a folder or a single file, or passes an archive on. The same files give the same bytes.
+/// Writes a tar archive of a folder or file, or copies an existing archive. The same files always produce the same
+/// bytes.
 pub fn pack_path(path: &Path, mut out: impl Write) -> anyhow::Result<()> {
+    if is_standard_stream(path) {
+        return copy_piped_archive(open_binary_input(path).context("standard input cannot be read")?, out);
+    }
     let unreadable = |path: &Path| format!("{} cannot be read", path.display());
     let check_size = |bytes| {
         (bytes <= MAX_BYTES)
             .then_some(())
             .with_context(|| format!("{} has more than {} GiB", path.display(), MAX_BYTES >> 30))
     };
-    let about = fs::metadata(path).with_context(|| unreadable(path))?;
+    let metadata = fs::metadata(path).with_context(|| unreadable(path))?;
     let name = path.file_name().unwrap_or_default();
     let ends_with = |endings: &[&str]| {
-        about.is_file()
+        metadata.is_file()
             && endings.iter().any(|ending| name.to_string_lossy().to_lowercase().ends_with(ending))
     };
     ensure!(
@@ -38,26 +43,28 @@ pub fn pack_path(path: &Path, mut out: impl Write) -> anyhow::Result<()> {
         path.display()
     );
     if ends_with(&[".tar", ".tar.gz", ".tgz"]) {
-        check_size(about.len())?;
+        check_size(metadata.len())?;
         io::copy(&mut File::open(path).with_context(|| unreadable(path))?, &mut out)?;
         return Ok(());
     }
-    let inside = if about.is_dir() { PathBuf::new() } else { name.into() };
-    let (mut entries, mut bytes, mut unseen) = (Vec::new(), 0, vec![(inside, fs::canonicalize(path)?)]);
-    while let Some((inside, source)) = unseen.pop() {
-        let about = fs::symlink_metadata(&source).with_context(|| unreadable(&source))?;
-        if about.is_dir() {
+    let relative = if metadata.is_dir() { PathBuf::new() } else { name.into() };
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    let mut pending = vec![(relative, fs::canonicalize(path)?)];
+    while let Some((relative, source)) = pending.pop() {
+        let metadata = fs::symlink_metadata(&source).with_context(|| unreadable(&source))?;
+        if metadata.is_dir() {
             for entry in fs::read_dir(&source).with_context(|| unreadable(&source))? {
-                unseen.push(entry.map(|entry| (inside.join(entry.file_name()), entry.path()))?);
+                pending.push(entry.map(|entry| (relative.join(entry.file_name()), entry.path()))?);
             }
-        } else if about.is_symlink() {
-            check_link(&inside, &fs::read_link(&source)?)?;
+        } else if metadata.is_symlink() {
+            check_link(&relative, &fs::read_link(&source)?)?;
         } else {
-            ensure!(about.is_file(), "{} is no file, folder or link", source.display());
-            bytes += about.len();
+            ensure!(metadata.is_file(), "{} is no file, folder or link", source.display());
+            bytes += metadata.len();
             check_size(bytes)?;
         }
-        entries.push((inside, source));
+        entries.push((relative, source));
         ensure!(entries.len() <= MAX_ENTRIES, "{} has more than {MAX_ENTRIES} files", path.display());
     }
     entries.sort();
@@ -65,10 +72,31 @@ pub fn pack_path(path: &Path, mut out: impl Write) -> anyhow::Result<()> {
     archive.mode(HeaderMode::Deterministic);
     archive.follow_symlinks(false);
     archive.sparse(false);
-    for (inside, source) in entries.iter().filter(|(inside, _)| !inside.as_os_str().is_empty()) {
-        archive.append_path_with_name(source, inside).with_context(|| unreadable(source))?;
+    for (relative, source) in entries.iter().filter(|(relative, _)| !relative.as_os_str().is_empty()) {
+        archive.append_path_with_name(source, relative).with_context(|| unreadable(source))?;
     }
     Ok(archive.finish()?)
+}
+
+/// Copies an archive from a stream. A stream has no name or size to judge it by, so its first block is checked before
+/// anything is uploaded.
+fn copy_piped_archive(input: impl Read, mut out: impl Write) -> anyhow::Result<()> {
+    let mut input = input.take(MAX_BYTES + 1);
+    let mut first = Vec::new();
+    input.by_ref().take(size_of::<tar::Header>() as u64).read_to_end(&mut first)?;
+    let is_tar = first.len() == size_of::<tar::Header>() && {
+        let mut header = tar::Header::from_byte_slice(&first).clone();
+        let stored = header.cksum().ok();
+        header.set_cksum();
+        stored == header.cksum().ok()
+    };
+    ensure!(
+        is_tar || first.starts_with(&[0x1f, 0x8b]),
+        "standard input is not a .tar or .tar.gz archive; pipe one in, as from `tar -cz -C FOLDER .`"
+    );
+    let bytes = io::copy(&mut first.as_slice().chain(input), &mut out)?;
+    ensure!(bytes <= MAX_BYTES, "standard input has more than {} GiB", MAX_BYTES >> 30);
+    Ok(())
 }
 
 fn check_link(link: &Path, target: &Path) -> anyhow::Result<()> {
@@ -79,7 +107,7 @@ fn check_link(link: &Path, target: &Path) -> anyhow::Result<()> {
         Component::ParentDir => depth.checked_sub(1),
         Component::RootDir | Component::Prefix(_) => None,
     });
-    // After a name, which may be a link itself, a step up could lead anywhere.
+    // A named component may itself be a symlink, so a `..` after it could lead anywhere.
     let turns_back = target
         .components()
         .skip_while(|part| !matches!(part, Component::Normal(_)))
@@ -98,9 +126,11 @@ fn open_archive<'a>(source: impl Read + 'a) -> io::Result<Archive<impl Read + 'a
     Ok(Archive::new(plain.take(MAX_UNPACKED_BYTES * 2)))
 }
 
-/// What the archive takes of a disk once it is unpacked, or why it may not be.
+/// Checks that an archive is safe to unpack, and returns the disk space that it will need.
 pub fn inspect_archive<R: Read>(open: impl Fn() -> R) -> anyhow::Result<u64> {
-    let (unreadable, mut bytes, mut files) = ("it is no whole tar archive", 0_u64, BTreeSet::new());
+    let unreadable = "it is no whole tar archive";
+    let mut bytes = 0_u64;
+    let mut files = BTreeSet::new();
     let hash_path = |path: &Path| {
         xxh3_128(Path::new(".").join(path).components().collect::<PathBuf>().as_os_str().as_encoded_bytes())
     };
@@ -123,11 +153,12 @@ pub fn inspect_archive<R: Read>(open: impl Fn() -> R) -> anyhow::Result<u64> {
         );
         count_bytes(entry.size())?;
     }
-    // The checksum of gzip comes last.
+    // Read to the end, where gzip verifies its checksum.
     io::copy(&mut raw.into_inner(), &mut io::sink()).context(unreadable)?;
     for (at, entry) in open_archive(open())?.entries()?.enumerate() {
         let entry = entry.context(unreadable)?;
-        let (path, target) = (entry.path()?, entry.link_name()?.unwrap_or_default());
+        let path = entry.path()?;
+        let target = entry.link_name()?.unwrap_or_default();
         let is_inside = |path: &Path| {
             path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
         };
@@ -151,11 +182,13 @@ pub fn inspect_archive<R: Read>(open: impl Fn() -> R) -> anyhow::Result<u64> {
     Ok(bytes)
 }
 
-/// Unpacks an inspected archive where no other account can write. Owners and set-id bits are dropped.
+/// Unpacks an inspected archive. No other account must have write access to `folder`. Owners and set-id bits are
+/// dropped.
 pub fn unpack_archive(source: impl Read, folder: &Path) -> io::Result<()> {
     let mut archive = open_archive(source)?;
     archive.set_mask(0o022);
-    // Packed folders have one time for all files of all versions, by which caches would take them for unchanged.
+    // `pack_path` gives every file of every version the same mtime, which would make caches treat changed files as
+    // unchanged.
     archive.set_preserve_mtime(false);
     archive.unpack(folder)
 }

@@ -1,4 +1,5 @@
-//! Chunks as files named by their SHA-256. One is there whole or not at all, so any copy can be taken up again.
+//! Stores chunks as files named by their SHA-256. A chunk is stored completely or not at all, so any interrupted copy
+//! can be resumed.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Cursor, Read, Write};
@@ -6,11 +7,11 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use quorate_core::asset::{CHUNK_BYTES, Digest, RESERVED_BYTES};
+use quorate_host::file_modes::{OWNER_ONLY, make_folder, open_private};
+use quorate_model::asset::{CHUNK_BYTES, Digest, RESERVED_BYTES};
 use ring::digest::{Context, SHA256};
 
-use crate::file_modes::{OWNER_ONLY, make_folder, open_private};
-
+/// Returns the SHA-256 digest of the bytes.
 pub fn digest_bytes(bytes: &[u8]) -> Digest {
     to_digest(ring::digest::digest(&SHA256, bytes))
 }
@@ -19,13 +20,15 @@ fn to_digest(sum: ring::digest::Digest) -> Digest {
     Digest(std::array::from_fn(|at| sum.as_ref()[at]))
 }
 
+/// A folder of chunks, each named by its digest.
 pub struct ChunkStore {
     folder: PathBuf,
-    /// How many did not fit their digest, read here or received.
+    /// The number of chunks, read locally or received, that did not match their digest.
     pub damaged: AtomicU64,
 }
 
 impl ChunkStore {
+    /// Creates a store in `folder`. The folder is created on first use.
     pub fn new(folder: PathBuf) -> Self {
         Self { folder, damaged: AtomicU64::new(0) }
     }
@@ -34,21 +37,24 @@ impl ChunkStore {
         self.folder.join(digest.to_string())
     }
 
+    /// True if the chunk's file exists. Its contents are not verified.
     pub fn has_chunk(&self, digest: &Digest) -> bool {
         self.path_of(digest).exists()
     }
 
-    /// Those that are not here. The others count as new again, so that they stay until they are published.
+    /// Returns the chunks that are missing here. Resets the age of the others, so that they are not removed before they
+    /// are published.
     pub fn claim_missing(&self, chunks: &[Digest]) -> Vec<Digest> {
         let renew = |digest| File::open(self.path_of(digest))?.set_modified(SystemTime::now());
         chunks.iter().filter(|digest| renew(digest).is_err()).copied().collect()
     }
 
+    /// Fails with `StorageFull` unless the disk has room for `bytes` plus a reserve.
     pub fn check_room(&self, bytes: u64) -> io::Result<()> {
         make_folder(&self.folder, OWNER_ONLY)?;
         let disk = rustix::fs::statvfs(&self.folder)?;
-        let (free, needed) =
-            (disk.f_bavail.saturating_mul(disk.f_frsize), bytes.saturating_add(RESERVED_BYTES));
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let needed = bytes.saturating_add(RESERVED_BYTES);
         if disk.f_blocks > 0 && free < needed {
             return Err(io::Error::new(
                 io::ErrorKind::StorageFull,
@@ -58,7 +64,7 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Stores a chunk; `InvalidData` if it is not the expected one.
+    /// Stores a chunk. Fails with `InvalidData` if it does not match the expected digest.
     pub fn write_chunk(&self, bytes: &[u8], expected: Option<Digest>) -> io::Result<Digest> {
         let digest = digest_bytes(bytes);
         if let Some(expected) = expected.filter(|expected| *expected != digest) {
@@ -73,19 +79,19 @@ impl ChunkStore {
         Ok(digest)
     }
 
-    /// Makes the names of all written chunks last.
+    /// Syncs the folder, so that all written chunks survive a power cut.
     pub fn sync_names(&self) -> io::Result<()> {
         File::open(&self.folder)?.sync_all()
     }
 
-    /// For a receiver, who has to check it anyway.
+    /// Reads a chunk without verifying it, for a receiver that verifies it anyway.
     pub fn read_unchecked(&self, digest: &Digest) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(CHUNK_BYTES);
         File::open(self.path_of(digest))?.take(CHUNK_BYTES as u64 + 1).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
-    /// A damaged one is removed, so that it is fetched again.
+    /// Reads and verifies a chunk. A damaged chunk is removed, so that it is fetched again.
     pub fn read_chunk(&self, digest: &Digest) -> io::Result<Vec<u8>> {
         let bytes = self.read_unchecked(digest)?;
         if digest_bytes(&bytes) != *digest {
@@ -101,13 +107,13 @@ impl ChunkStore {
         io::Error::new(io::ErrorKind::InvalidData, format!("the chunk {digest} is damaged"))
     }
 
-    /// Removes what is not to be kept and has this age.
+    /// Removes files that are at least `min_age` old, except chunks for which `keeps` returns true.
     pub fn remove_unused(&self, min_age: Duration, keeps: impl Fn(&Digest) -> bool) {
         for entry in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
             let is_old = || {
                 entry
                     .metadata()
-                    .and_then(|about| about.modified())
+                    .and_then(|metadata| metadata.modified())
                     .is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= min_age))
             };
             if !entry.file_name().to_string_lossy().parse().is_ok_and(|digest| keeps(&digest)) && is_old() {
@@ -116,14 +122,15 @@ impl ChunkStore {
         }
     }
 
-    /// The chunks as one file, each checked.
+    /// Returns a reader over the concatenated chunks, which verifies each one.
     pub fn join_chunks<'a>(&'a self, chunks: &'a [Digest]) -> JoinedChunks<'a> {
         JoinedChunks { store: self, left: chunks.iter(), current: Cursor::default() }
     }
 
-    /// The digest and the length of that file.
+    /// Returns the digest and length of the concatenated chunks.
     pub fn measure_joined(&self, chunks: &[Digest]) -> io::Result<(Digest, u64)> {
-        let (mut sum, mut length) = (Context::new(&SHA256), 0);
+        let mut sum = Context::new(&SHA256);
+        let mut length = 0;
         for digest in chunks {
             let bytes = self.read_unchecked(digest)?;
             sum.update(&bytes);
@@ -133,6 +140,7 @@ impl ChunkStore {
     }
 }
 
+/// Reads a sequence of chunks as one stream. See [`ChunkStore::join_chunks`].
 pub struct JoinedChunks<'a> {
     store: &'a ChunkStore,
     left: std::slice::Iter<'a, Digest>,

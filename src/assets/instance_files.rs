@@ -1,5 +1,6 @@
-//! Puts an instance's artifact and configuration files in place. An artifact is unpacked where only the node gets to, and
-//! given to the service afterwards. In what a service owns, no link is followed.
+//! Puts an instance's artifact and configuration files in place. An artifact is unpacked in a folder that only the node
+//! can access, and handed to the service's account afterwards. Symlinks are never followed in folders that a service
+//! owns.
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions, Permissions};
@@ -8,43 +9,45 @@ use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use quorate_core::ids::SlotId;
-use quorate_core::spec::{
+use quorate_host::beneath::OpenFolder;
+use quorate_host::file_modes::{OWNER_FILE, OWNER_ONLY, PASS_THROUGH, make_folder};
+use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
+use quorate_host::layout::{DataLayout, slot_dir_name};
+use quorate_host::system::Account;
+use quorate_model::ids::SlotId;
+use quorate_model::spec::{
     HealthProbe, Mount, ProcessWorkload, ServiceSpec, UnitSource, UnitWorkload, Workload,
 };
 use rustix::fs::{AtFlags, Gid, Uid, chownat, symlinkat, unlinkat};
 
 use super::archive::unpack_archive;
-use crate::beneath::OpenFolder;
-use crate::file_modes::{OWNER_FILE, OWNER_ONLY, PASS_THROUGH, make_folder};
-use crate::host::Account;
-use crate::instance_folder::{InstanceFolder, InstanceOwner};
-use crate::layout::{DataLayout, slot_dir_name};
 
 /// Where a container finds its artifact.
 const MOUNTED_ARTIFACT: &str = "/artifact";
-/// Holds the versions of the configurations that the instance knows of.
+/// The file that lists the configuration versions that the instance has been given.
 const KNOWN_VERSIONS: &str = "versions";
-/// Holds the paths of the configurations in the instance's lasting folder.
+/// The file that lists the configurations written to the instance's persistent folder.
 const LASTING_CONFIGS: &str = "lasting";
 
+/// The artifact and configuration files of one instance.
 pub struct InstanceFiles<'a> {
     spec: &'a ServiceSpec,
     account: Account,
     instance_dir: PathBuf,
     /// The node's own folder for the slot.
     slot_dir: PathBuf,
-    /// In that, the copy of the artifact.
+    /// The unpacked artifact, inside `slot_dir`.
     copy_dir: PathBuf,
 }
 
-/// The versions that the instance of this slot started with, or was last told of.
+/// Returns the configuration versions that this slot's instance started with, or was last notified of.
 pub fn read_known_versions(layout: &DataLayout, slot: &SlotId) -> Vec<u64> {
     let bytes = fs::read(layout.unpacked_root().join(slot_dir_name(slot)).join(KNOWN_VERSIONS));
     serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
 }
 
-/// Removes all that was given to a slot, but for the copy of this name. No secret stays in its lasting folder.
+/// Removes a slot's artifacts and configurations, except the artifact copy named `kept`. Configurations in the
+/// instance's persistent folder are removed too, because they may be secrets.
 pub fn remove_slot_files(layout: &DataLayout, slot: &SlotId, kept: Option<&OsStr>) -> io::Result<()> {
     let slot_dir = layout.unpacked_root().join(slot_dir_name(slot));
     let Ok(folder) = OpenFolder::open(&slot_dir) else { return Ok(()) };
@@ -52,7 +55,7 @@ pub fn remove_slot_files(layout: &DataLayout, slot: &SlotId, kept: Option<&OsStr
         serde_json::from_slice(&fs::read(slot_dir.join(LASTING_CONFIGS)).unwrap_or_default())
             .unwrap_or_default();
     for (above, name) in paths.iter().filter_map(|path| path.parent().zip(path.file_name())) {
-        // What the service has moved or replaced by a folder is its own.
+        // A file that the service has moved, or replaced with a folder, is left alone.
         let _ = OpenFolder::open(&layout.instance_dir(slot))
             .and_then(|own| Ok(unlinkat(own.open_below(above)?, name, AtFlags::empty())?));
     }
@@ -65,7 +68,7 @@ pub fn remove_slot_files(layout: &DataLayout, slot: &SlotId, kept: Option<&OsStr
 }
 
 impl<'a> InstanceFiles<'a> {
-    /// A copy is used again for as long as `copy_key` stays the same.
+    /// Looks up the instance's account and paths. An unpacked artifact is reused as long as `copy_key` stays the same.
     pub fn new(
         layout: &DataLayout,
         slot: &SlotId,
@@ -92,22 +95,25 @@ impl<'a> InstanceFiles<'a> {
         matches!(self.spec.workload, Workload::Container(_))
     }
 
+    /// True if the artifact is already unpacked.
     pub fn is_unpacked(&self) -> bool {
         self.copy_dir.exists()
     }
 
-    /// Removes what other versions left.
+    /// Removes the files of other versions, and prepares the slot's folder for this one.
     pub fn clear_slot(&self, layout: &DataLayout, slot: &SlotId) -> io::Result<()> {
         remove_slot_files(layout, slot, self.copy_dir.file_name())?;
         make_folder(&self.slot_dir, OWNER_ONLY)?;
         let lasting = self
             .spec
+            .extras
             .assets
             .configs
             .iter()
             .filter_map(|config| self.find_lasting_path(config.path.as_ref()?));
         fs::write(self.slot_dir.join(LASTING_CONFIGS), serde_json::to_vec(&Vec::from_iter(lasting))?)?;
-        // A container's files are open to any of its accounts, and it gets to them by mounts.
+        // A container's files are readable by any of its accounts, so the folder is closed. The container reaches the
+        // files through mounts.
         OpenFolder::open(&self.slot_dir)?.set_mode(if self.is_container() {
             OWNER_ONLY
         } else {
@@ -115,20 +121,22 @@ impl<'a> InstanceFiles<'a> {
         })
     }
 
+    /// Unpacks the artifact in a private folder, hands it to the instance's account, and renames it into place.
     pub fn unpack_artifact(&self, archive: impl Read) -> anyhow::Result<()> {
         let closed = self.slot_dir.join("new");
         let files = closed.join("files");
         make_folder(&closed, OWNER_ONLY)?;
         unpack_archive(archive, &files)?;
         let folder = OpenFolder::open(&files)?;
-        // So that what the program writes there outlasts this version.
+        // Link the state folder into the copy, so that data written there survive this version.
         if let Some((link, state)) = self.find_state_link() {
             let (above, name) = self.open_parent(&files, &link)?;
             above.remove_all(name)?;
             symlinkat(self.instance_dir.join(state), &above, name)?;
         }
         if folder.stat()?.st_uid != self.account.uid {
-            let (uid, gid) = (Some(Uid::from_raw(self.account.uid)), Some(Gid::from_raw(self.account.gid)));
+            let uid = Some(Uid::from_raw(self.account.uid));
+            let gid = Some(Gid::from_raw(self.account.gid));
             folder.visit_tree(|above, path, _| {
                 Ok(chownat(above, path.file_name().unwrap_or_default(), uid, gid, AtFlags::SYMLINK_NOFOLLOW)?)
             })?;
@@ -148,7 +156,8 @@ impl<'a> InstanceFiles<'a> {
     }
 
     fn open_parent<'p>(&self, base: &Path, path: &'p Path) -> io::Result<(OpenFolder, &'p OsStr)> {
-        let (mut folder, mut parts) = (OpenFolder::open(base)?, path.iter());
+        let mut folder = OpenFolder::open(base)?;
+        let mut parts = path.iter();
         let name = parts.next_back().unwrap_or_default();
         for part in parts {
             folder = match folder.open_folder(part) {
@@ -161,7 +170,8 @@ impl<'a> InstanceFiles<'a> {
         Ok((folder, name))
     }
 
-    /// Where the copy has a link to the state folder: at the program's working folder. And that state folder.
+    /// Returns the path in the artifact copy that links to the state folder, and the state folder's own path. The link
+    /// is placed relative to the program's working folder.
     fn find_state_link(&self) -> Option<(PathBuf, &Path)> {
         let state = Path::new(self.spec.state_dir.as_ref().filter(|_| !self.is_container())?);
         let working = Path::new(self.spec.workload.working_dir().unwrap_or_default());
@@ -176,9 +186,9 @@ impl<'a> InstanceFiles<'a> {
         ))
     }
 
-    /// Where a configuration lies in the instance's own folder, unless it lies in the copy.
+    /// Returns a configuration's path in the instance's persistent folder, or `None` if the file is stored elsewhere.
     fn find_lasting_path(&self, path: &str) -> Option<PathBuf> {
-        if self.spec.assets.artifact.is_none() {
+        if self.spec.extras.assets.artifact.is_none() {
             return (!self.is_container()).then(|| path.into());
         }
         let (link, state) = self.find_state_link()?;
@@ -189,10 +199,10 @@ impl<'a> InstanceFiles<'a> {
         self.slot_dir.join(format!("config.{at}"))
     }
 
-    /// Writes the file of the service's configuration at this place of its list.
+    /// Writes the configuration file with index `at` in the spec's list.
     pub fn write_config(&self, at: usize, path: &str, text: &[u8]) -> anyhow::Result<()> {
         if self.is_container() {
-            // In place: a mount keeps the file that it was made with.
+            // Overwrite in place, because a bind mount would keep showing the old file after a rename.
             let mut file =
                 OpenOptions::new().write(true).create(true).truncate(false).open(self.mounted_config(at))?;
             file.write_all(text)?;
@@ -218,14 +228,16 @@ impl<'a> InstanceFiles<'a> {
         Ok(folder.rename(new, &folder, name)?)
     }
 
+    /// Records the spec's configuration versions, for [`read_known_versions`].
     pub fn note_known_versions(&self) -> anyhow::Result<()> {
-        let versions = Vec::from_iter(self.spec.assets.configs.iter().map(|config| config.version));
+        let versions = Vec::from_iter(self.spec.extras.assets.configs.iter().map(|config| config.version));
         Ok(fs::write(self.slot_dir.join(KNOWN_VERSIONS), serde_json::to_vec(&versions)?)?)
     }
 
-    /// The spec with these variables, and with all that it takes to find the files.
+    /// Returns the spec with these variables added, and with the mounts and paths that lead to the files.
     pub fn point_spec_at_files(&self, mut variables: Vec<(String, String)>) -> ServiceSpec {
-        let (assets, text) = (&self.spec.assets, |path: &Path| path.display().to_string());
+        let assets = &self.spec.extras.assets;
+        let text = |path: &Path| path.display().to_string();
         if let Some((name, version)) = &assets.artifact {
             variables.push(("QUORATE_ARTIFACT".to_owned(), format!("{name}@{version}")));
             variables.push((

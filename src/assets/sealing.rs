@@ -1,7 +1,8 @@
-//! Seals secrets. The nonce follows from name and text, so a secret that is put again is known as unchanged.
+//! Encrypts secrets. The nonce is derived from the name and text, so storing the same secret again produces the same
+//! bytes and is recognised as unchanged.
 
 use anyhow::anyhow;
-use quorate_core::ids::AssetName;
+use quorate_model::ids::AssetName;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
@@ -16,9 +17,11 @@ fn make_cipher(key: &[u8], name: &AssetName) -> anyhow::Result<LessSafeKey> {
         .map_err(|_| anyhow!("no key for {name}"))
 }
 
+/// Encrypts a configuration under a key derived from `key` and its name. Returns the ciphertext, tag and nonce.
 pub fn seal_config(key: &[u8], name: &AssetName, text: &[u8]) -> anyhow::Result<Vec<u8>> {
     let derived = derive_bytes(key, &[b"nonce", name.as_str().as_bytes(), text]);
-    let (nonce, mut sealed) = (std::array::from_fn(|at| derived.as_ref()[at]), text.to_vec());
+    let nonce = std::array::from_fn(|at| derived.as_ref()[at]);
+    let mut sealed = text.to_vec();
     make_cipher(key, name)?
         .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
         .map_err(|_| anyhow!("{name} cannot be sealed"))?;
@@ -26,6 +29,7 @@ pub fn seal_config(key: &[u8], name: &AssetName, text: &[u8]) -> anyhow::Result<
     Ok(sealed)
 }
 
+/// Decrypts the output of [`seal_config`]. Fails if the key or name is wrong, or the data were altered.
 pub fn open_config(key: &[u8], name: &AssetName, sealed: &[u8]) -> anyhow::Result<Vec<u8>> {
     let cipher = make_cipher(key, name)?;
     let opened = sealed.split_last_chunk::<NONCE_LEN>().and_then(|(sealed, nonce)| {

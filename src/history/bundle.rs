@@ -1,31 +1,32 @@
 //! The histories of several nodes in one file: a line that names the format, a line of JSON, then their segments.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use quorate_core::ids::NodeId;
-use quorate_core::units::WallMs;
-use quorate_core::view::{HistoryStep, PastView};
+use quorate_host::file_modes::open_private;
+use quorate_host::standard_streams::{describe_input, open_binary_input};
+use quorate_model::ids::NodeId;
+use quorate_model::units::WallMs;
+use quorate_view::{HistoryStep, PastView};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{HistorySegment, NodeHistory};
-use crate::file_modes::open_private;
 
 const FIRST_LINE: &[u8] = b"quorate bundle 1\n";
 
-/// What replays anywhere.
+/// The histories of several nodes, which can be replayed without the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Bundle {
     /// When it was made.
     pub made_at: WallMs,
     /// What each node saw.
     pub nodes: BTreeMap<NodeId, NodeHistory>,
-    /// What is not in it, in sentences.
+    /// Sentences that describe what is missing from the bundle.
     pub left_out: Vec<String>,
 }
 
@@ -47,12 +48,19 @@ struct SegmentHeader {
 }
 
 impl Bundle {
-    /// Of all segments together. A bundle is held in memory.
+    /// The size limit for all segments together, because a bundle is held in memory.
     pub const MAX_BYTES: u64 = 1 << 30;
 
-    /// Writes a new file, for its owner alone. Gives its size.
+    /// Writes the bundle to a new file that only its owner can read. Returns the file's size.
     pub fn write_file(&self, path: &Path) -> anyhow::Result<u64> {
-        let (mut segments, mut bodies) = (Vec::new(), Vec::new());
+        let write = || self.write_to(open_private(path, OpenOptions::new().write(true).create_new(true))?);
+        write().with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Writes the bundle to a stream. Returns its size.
+    pub fn write_to(&self, mut out: impl Write) -> anyhow::Result<u64> {
+        let mut segments = Vec::new();
+        let mut bodies = Vec::new();
         for (node, history) in &self.nodes {
             for segment in &history.0 {
                 let body = segment.read_packed();
@@ -73,21 +81,19 @@ impl Bundle {
             left_out: self.left_out.clone(),
             segments,
         })?;
-        let write = || {
-            let mut file = open_private(path, OpenOptions::new().write(true).create_new(true))?;
-            [FIRST_LINE, &header, b"\n"]
-                .into_iter()
-                .chain(bodies.iter().map(|body| &body[..]))
-                .try_for_each(|part| file.write_all(part))?;
-            file.metadata()
-        };
-        Ok(write().with_context(|| format!("cannot write {}", path.display()))?.len())
+        let mut bytes = 0;
+        for part in [FIRST_LINE, &header, b"\n"].into_iter().chain(bodies.iter().map(|body| &body[..])) {
+            out.write_all(part)?;
+            bytes += part.len() as u64;
+        }
+        Ok(bytes)
     }
 
-    /// Reads a file and checks all of it.
+    /// Reads a file, or standard input for `-`, and checks all of it.
     pub fn read_file(path: &Path) -> anyhow::Result<Self> {
         let read = || {
-            let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+            let mut file = open_binary_input(path)?;
+            let mut bytes = Vec::new();
             (&mut file).take(FIRST_LINE.len() as u64).read_to_end(&mut bytes)?;
             ensure!(
                 bytes == FIRST_LINE,
@@ -96,7 +102,7 @@ impl Bundle {
             file.take(Self::MAX_BYTES * 2).read_to_end(&mut bytes)?;
             Self::parse_body(Bytes::from(bytes).split_off(FIRST_LINE.len()))
         };
-        read().with_context(|| format!("{} cannot be replayed", path.display()))
+        read().with_context(|| format!("{} cannot be replayed", describe_input(path)))
     }
 
     fn parse_body(mut rest: Bytes) -> anyhow::Result<Self> {
@@ -113,7 +119,7 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// A view of this node, or of the first.
+    /// Finds a view in the history of `node`, or of the first node if none is given.
     pub fn find_view(
         &self,
         node: Option<&NodeId>,

@@ -1,12 +1,15 @@
 //! Histories that are written, cut off, deleted and bundled.
 
-use quorate_core::view::{ClusterKind, ClusterView};
+use std::io::Write;
+
+use quorate_view::{ClusterKind, ClusterView};
 
 use super::*;
 
 /// Its verdict changes every ten seconds.
 fn view_at(second: u64) -> ClusterView {
-    let mut view = crate::node::initial_view(&"n1".parse().unwrap(), ClusterKind::Real);
+    let mut view =
+        quorate_view::initial_view(&"n1".parse().unwrap(), ClusterKind::Real, Default::default(), WallMs(0));
     (view.at, view.verdict.word, view.sightings) =
         (WallMs(second * 1_000), format!("word\t{}\n", second / 10), Vec::new());
     view
@@ -51,9 +54,12 @@ fn a_crash_a_clock_set_back_and_a_deleted_folder_cost_only_what_they_touch() {
     assert_eq!([101_500, u64::MAX].map(|at| find_second(dir.path(), at, HistoryStep::At)), [101, 104]);
     let (.., last) = list_segments(dir.path()).unwrap().pop().unwrap();
     let whole = fs::read(&last).unwrap();
+    // The crash came before the last view was noted in the `.news` file.
+    fs::write(news_file(&last), checksums::news_header(103_000, b"")).unwrap();
     fs::write(&last, &whole[..whole.len() - 14]).unwrap();
     assert_eq!(find_second(dir.path(), u64::MAX, HistoryStep::At), 103);
     fs::write(&last, "").unwrap();
+    fs::remove_file(news_file(&last)).unwrap();
     assert_eq!(find_second(dir.path(), 104_000, HistoryStep::At), 101);
 
     let mut writer = HistoryWriter::open(dir.path(), 1 << 20).unwrap();
@@ -61,6 +67,60 @@ fn a_crash_a_clock_set_back_and_a_deleted_folder_cost_only_what_they_touch() {
     fs::remove_dir_all(dir.path()).unwrap();
     writer.append_view(&view_at(201)).unwrap();
     assert_eq!(find_second(dir.path(), 0, HistoryStep::At), 201);
+}
+
+#[test]
+fn a_flipped_bit_or_a_cut_gives_the_same_answer_or_an_error_that_names_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    record(dir.path(), 1 << 20, [9, 10, 11, 20]);
+    let (.., segment) = list_segments(dir.path()).unwrap().pop().unwrap();
+    let history = NodeHistory::open(dir.path()).unwrap();
+    let ask = |at| history.find_view(WallMs(at), HistoryStep::At).map(|past| past.map(|past| past.view));
+    let answers = [10_500, u64::MAX].map(|at| (at, ask(at).unwrap()));
+    let mut refusals = 0;
+    for path in [news_file(&segment), segment.clone()] {
+        let whole = fs::read(&path).unwrap();
+        for at in 0..whole.len() {
+            let mut flipped = whole.clone();
+            flipped[at] ^= 1 << (at % 8);
+            for damaged in [&flipped[..], &whole[..at]] {
+                fs::write(&path, damaged).unwrap();
+                for (time, answer) in &answers {
+                    match ask(*time) {
+                        Ok(found) => assert!(found == *answer, "byte {at} of {}", path.display()),
+                        Err(error) => {
+                            assert!(
+                                error.to_string().starts_with(&format!("{} is damaged", segment.display()))
+                            );
+                            refusals += 1;
+                        }
+                    }
+                }
+            }
+        }
+        fs::write(&path, whole).unwrap();
+    }
+    assert!(refusals > 100, "{refusals}");
+}
+
+#[test]
+fn a_segment_of_an_older_release_is_read_without_checksums() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(3));
+    for second in [5, 15] {
+        for ((kind, key), json) in quorate_view::delta::diff_views(None, &view_at(second), true) {
+            writeln!(encoder, "{kind}\t{key}\t{}", String::from_utf8(json).unwrap()).unwrap();
+        }
+        writeln!(encoder, "at\t{second}000").unwrap();
+    }
+    encoder.flush().unwrap();
+    fs::write(dir.path().join("00000000-5000.gz"), encoder.get_ref()).unwrap();
+    fs::write(dir.path().join("00000000-5000.news"), "5000\n15000\n").unwrap();
+    assert_eq!(
+        [HistoryStep::At, HistoryStep::Back].map(|step| find_second(dir.path(), 15_000, step)),
+        [15, 5]
+    );
+    assert_eq!(find_second(dir.path(), u64::MAX, HistoryStep::At), 15);
 }
 
 #[test]

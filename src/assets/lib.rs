@@ -1,0 +1,6 @@
+//! The files of artifacts and configurations on one host. Does not know about the cluster.
+
+pub mod archive;
+pub mod chunk_store;
+pub mod instance_files;
+pub mod sealing;

@@ -1,6 +1,0 @@
-//! The files of artifacts and configurations on one host. Knows no cluster.
-
-pub mod archive;
-pub mod chunk_store;
-pub mod instance_files;
-pub mod sealing;
