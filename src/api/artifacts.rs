@@ -1,4 +1,4 @@
-//! ArtifactService: packages in versions, and the nodes' copies of them.
+//! ArtifactService: versioned packages, and their copies on the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -6,43 +6,47 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, Shared};
-use quorate_core::asset::{AssetVersion, CHUNK_BYTES, Digest, MAX_CHUNKS, Package, check_version_name};
-use quorate_core::command::{AssetChange, Command};
-use quorate_core::ids::{AssetName, NodeId};
-use quorate_core::level::FeatureLevel;
-use quorate_core::state::{RecordTable, Reply, State};
+use quorate_model::asset::{AssetVersion, CHUNK_BYTES, Digest, MAX_CHUNKS, Package, check_version_name};
+use quorate_model::ids::{AssetName, NodeId};
+use quorate_model::level::FeatureLevel;
+use quorate_proto::artifact_service_server::ArtifactService;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::{
+    ArtifactCopies, ArtifactCopy, ArtifactName, ArtifactVersion, ArtifactVersions, CallResult, ChunkList,
+    DeleteArtifactRequest, ListCopiesRequest, PublishArtifactRequest, PublishArtifactResponse,
+    PutChunkRequest,
+};
+use quorate_state::command::{AssetChange, Command};
+use quorate_state::{RecordTable, Reply, State};
 use serde::Serialize;
 use tokio::sync::Mutex;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::artifact_service_server::ArtifactService;
-use super::proto::{
-    ArtifactCopies, ArtifactCopy, ArtifactName, ArtifactVersion, ArtifactVersions, ChunkList,
-    DeleteArtifactRequest, ListCopiesRequest, PublishArtifactRequest, PublishArtifactResponse,
-    PutChunkRequest, WriteResponse,
-};
-use super::{not_found_error, read, write};
+use crate::lookup::not_found_error;
 use crate::ports::NodeApi;
+use crate::write::WriteResult;
+use crate::{read, write};
 
-/// Less than any call may take.
+/// Must be shorter than the timeout of a call.
 const ASSEMBLY_WAIT: Duration = Duration::from_secs(30);
 
 type Assembled = Result<(Package, Vec<NodeId>), ApiError>;
-/// The checks and second copies that are under way, by the chunks of their packages.
+/// The packages that are being verified and replicated, keyed by their chunks.
 type Assemblies = Mutex<BTreeMap<Vec<Digest>, Shared<BoxFuture<'static, Assembled>>>>;
 
 pub(super) struct ArtifactsApi(pub(super) Arc<dyn NodeApi>, pub(super) Arc<Assemblies>);
 
 impl ArtifactsApi {
-    /// A large package takes longer than a call may. The work goes on, and the same call finds it again.
+    /// Verifies and replicates a package. This can outlast the call, so the work continues in a task, and a repeated
+    /// call waits for that same task.
     async fn assemble_package(&self, chunks: Vec<Digest>) -> Assembled {
-        let (port, all) = (self.0.clone(), self.1.clone());
+        let node_api = self.0.clone();
+        let assemblies = self.1.clone();
         let begin = |chunks: &Vec<Digest>| {
             let chunks = chunks.clone();
             let task = tokio::spawn(async move {
-                let assembled = port.assets().assemble_package(chunks.clone()).await;
-                all.lock().await.remove(&chunks);
+                let assembled = node_api.assets().assemble_package(chunks.clone()).await;
+                assemblies.lock().await.remove(&chunks);
                 assembled.map_err(rejected_error)
             });
             async { task.await.map_err(rejected_error)? }.boxed().shared()
@@ -55,38 +59,39 @@ impl ArtifactsApi {
 }
 
 pub(super) fn rejected_error(why: impl Display) -> ApiError {
-    ApiError::new(ErrorCode::Rejected, format!("rejected: {why:#}"), "")
+    ApiError::rejected(format!("rejected: {why:#}"), "")
 }
 
-/// Fails before any bytes are copied where the write that follows would.
-pub(super) async fn load_state_for_assets(port: &dyn NodeApi) -> Result<Arc<State>, ApiError> {
-    let state = read::load_state(port, false).await?;
+/// Loads State and checks the feature level, so that an unsupported write fails before any bytes are copied.
+pub(super) async fn load_state_for_assets(node_api: &dyn NodeApi) -> Result<Arc<State>, ApiError> {
+    let state = read::load_state(node_api, false).await?;
     state
-        .check_level(FeatureLevel(7))
-        .map_err(|rejection| ApiError::from_rejection(&rejection, state.revision))?;
+        .check_level(FeatureLevel::JOBS)
+        .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
     Ok(state)
 }
 
 type NamedVersion<'a, T> = (&'a AssetName, u64, &'a AssetVersion<T>);
 
-/// Every version of the name that is asked for, newest first; without one, the newest of each.
+/// Returns all versions of the named asset, newest first. If the name is empty, returns the newest version of each
+/// asset.
 pub(super) fn select_versions<'a, T: Clone + Serialize>(
     table: &'a RecordTable<(AssetName, u64), AssetVersion<T>>,
     what: &str,
-    asked: &str,
+    wanted_name: &str,
 ) -> Result<Vec<NamedVersion<'a, T>>, ApiError> {
     let mut rows = Vec::from_iter(
         table
             .iter()
             .rev()
             .map(|((name, number), version)| (name, *number, version))
-            .filter(|row| asked.is_empty() || row.0.as_str() == asked),
+            .filter(|row| wanted_name.is_empty() || row.0.as_str() == wanted_name),
     );
-    if asked.is_empty() {
+    if wanted_name.is_empty() {
         rows.dedup_by_key(|row| row.0);
         rows.reverse();
     } else if rows.is_empty() {
-        return Err(not_found_error(what, asked));
+        return Err(not_found_error(what, wanted_name));
     }
     Ok(rows)
 }
@@ -117,27 +122,25 @@ fn parse_chunks(chunks: &[String]) -> Result<Vec<Digest>, ApiError> {
 
 #[tonic::async_trait]
 impl ArtifactService for ArtifactsApi {
-    async fn list_artifacts(
-        &self,
-        request: Request<ArtifactName>,
-    ) -> Result<Response<ArtifactVersions>, Status> {
-        let (asked, state) = (request.into_inner().artifact, read::load_state(&*self.0, false).await?);
+    async fn list_artifacts(&self, request: Request<ArtifactName>) -> CallResult<ArtifactVersions> {
+        let wanted_name = request.into_inner().artifact;
+        let state = read::load_state(&*self.0, false).await?;
         let mut users: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
         for (service, (name, version)) in
             state.assets_in_use().filter_map(|(service, assets)| Some((service, assets.artifact.as_ref()?)))
         {
             users
-                .entry((name, (!asked.is_empty()).then_some(version)))
+                .entry((name, (!wanted_name.is_empty()).then_some(version)))
                 .or_default()
                 .insert(service.to_string());
         }
         let items =
-            select_versions(&state.artifacts, "artifact", &asked)?.into_iter().map(|(name, _, it)| {
+            select_versions(&state.artifacts, "artifact", &wanted_name)?.into_iter().map(|(name, _, it)| {
                 version_to_proto(
                     name,
                     it,
                     users
-                        .remove(&(name, (!asked.is_empty()).then_some(&it.content.version)))
+                        .remove(&(name, (!wanted_name.is_empty()).then_some(&it.content.version)))
                         .into_iter()
                         .flatten()
                         .collect(),
@@ -146,10 +149,7 @@ impl ArtifactService for ArtifactsApi {
         Ok(Response::new(ArtifactVersions { items: items.collect() }))
     }
 
-    async fn list_copies(
-        &self,
-        request: Request<ListCopiesRequest>,
-    ) -> Result<Response<ArtifactCopies>, Status> {
+    async fn list_copies(&self, request: Request<ListCopiesRequest>) -> CallResult<ArtifactCopies> {
         let (ListCopiesRequest { artifact, version }, state) =
             (request.into_inner(), read::load_state(&*self.0, false).await?);
         let package = state.find_package(
@@ -183,7 +183,7 @@ impl ArtifactService for ArtifactsApi {
         }))
     }
 
-    async fn put_chunk(&self, request: Request<PutChunkRequest>) -> Result<Response<ChunkList>, Status> {
+    async fn put_chunk(&self, request: Request<PutChunkRequest>) -> CallResult<ChunkList> {
         let bytes = Some(request.into_inner().value)
             .filter(|bytes| bytes.len() <= CHUNK_BYTES)
             .ok_or_else(|| rejected_error("a chunk has at most 1 MiB"))?;
@@ -196,7 +196,7 @@ impl ArtifactService for ArtifactsApi {
         Ok(Response::new(ChunkList { chunks: vec![digest.to_string()] }))
     }
 
-    async fn find_missing_chunks(&self, request: Request<ChunkList>) -> Result<Response<ChunkList>, Status> {
+    async fn find_missing_chunks(&self, request: Request<ChunkList>) -> CallResult<ChunkList> {
         let missing = self
             .0
             .assets()
@@ -209,7 +209,7 @@ impl ArtifactService for ArtifactsApi {
     async fn publish_artifact(
         &self,
         request: Request<PublishArtifactRequest>,
-    ) -> Result<Response<PublishArtifactResponse>, Status> {
+    ) -> CallResult<PublishArtifactResponse> {
         let PublishArtifactRequest { artifact, options, version, chunks } = request.into_inner();
         let name: AssetName = artifact.parse().map_err(ApiError::from)?;
         check_version_name(&version).map_err(rejected_error)?;
@@ -223,13 +223,13 @@ impl ArtifactService for ArtifactsApi {
         )
         .await?;
         let state = read::load_state(&*self.0, false).await?;
-        let is_it = |known: &Package| {
+        let is_published = |known: &Package| {
             known.digest == package.digest && (package.version.is_empty() || known.version == package.version)
         };
         let published = state
             .artifacts
             .versions_of(&name)
-            .find(|(_, it)| is_it(&it.content))
+            .find(|(_, it)| is_published(&it.content))
             .map(|(_, it)| version_to_proto(&name, it, Vec::new()));
         Ok(Response::new(PublishArtifactResponse {
             revision: answer.revision.0,
@@ -239,10 +239,7 @@ impl ArtifactService for ArtifactsApi {
         }))
     }
 
-    async fn delete_artifact(
-        &self,
-        request: Request<DeleteArtifactRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
+    async fn delete_artifact(&self, request: Request<DeleteArtifactRequest>) -> WriteResult {
         let DeleteArtifactRequest { artifact, options, version } = request.into_inner();
         let change = AssetChange::DeleteArtifact(Some(version).filter(|version| !version.is_empty()));
         write::submit_for_response(

@@ -1,4 +1,4 @@
-//! CatalogueService: who offers a service.
+//! CatalogueService: the endpoints of each service.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -6,20 +6,21 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use quorate_core::catalogue::{Listing, weigh_endpoint};
+use quorate_proto as proto;
+use quorate_proto::catalogue_service_server::CatalogueService;
+use quorate_proto::error::ApiError;
+use quorate_proto::{
+    CallResult, GetListingRequest, ListCatalogueRequest, ListCatalogueResponse, WatchListingRequest,
+};
+use quorate_state::catalogue::{Listing, weigh_endpoint};
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 
-use super::error::ApiError;
-use super::proto::catalogue_service_server::CatalogueService;
-use super::proto::{
-    self, GetListingRequest, ListCatalogueRequest, ListCatalogueResponse, WatchListingRequest,
-};
 use super::stream_limit::StreamLimit;
 use crate::ports::NodeApi;
 
 const DEFAULT_WAIT_MS: u64 = 30_000;
-/// Less than any call may take.
+/// Must be shorter than the timeout of a call.
 pub(super) const MAX_WAIT_MS: u64 = 50_000;
 
 pub(super) struct CatalogueApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
@@ -28,7 +29,7 @@ fn format_index(listing: &Listing) -> String {
     format!("{:016x}", listing.index)
 }
 
-fn listing_to_proto(port: &dyn NodeApi, service: &str, tag: &str, listing: &Listing) -> proto::Listing {
+fn listing_to_proto(node_api: &dyn NodeApi, service: &str, tag: &str, listing: &Listing) -> proto::Listing {
     let tagged = listing
         .endpoints
         .iter()
@@ -45,7 +46,7 @@ fn listing_to_proto(port: &dyn NodeApi, service: &str, tag: &str, listing: &List
         service: service.to_owned(),
         index: format_index(listing),
         stale: listing.is_stale,
-        age_ms: if listing.is_stale { port.staleness_ms() } else { 0 },
+        age_ms: if listing.is_stale { node_api.staleness_ms() } else { 0 },
         endpoints: endpoints.collect(),
         absent: listing.absent.iter().cloned().map(|(id, why)| proto::AbsentEndpoint { id, why }).collect(),
     }
@@ -53,10 +54,7 @@ fn listing_to_proto(port: &dyn NodeApi, service: &str, tag: &str, listing: &List
 
 #[tonic::async_trait]
 impl CatalogueService for CatalogueApi {
-    async fn list_catalogue(
-        &self,
-        _: Request<ListCatalogueRequest>,
-    ) -> Result<Response<ListCatalogueResponse>, Status> {
+    async fn list_catalogue(&self, _: Request<ListCatalogueRequest>) -> CallResult<ListCatalogueResponse> {
         let all = self.0.list_catalogue().await.map_err(ApiError::from)?;
         let items = all
             .iter()
@@ -65,10 +63,7 @@ impl CatalogueService for CatalogueApi {
         Ok(Response::new(ListCatalogueResponse { items }))
     }
 
-    async fn get_listing(
-        &self,
-        request: Request<GetListingRequest>,
-    ) -> Result<Response<proto::Listing>, Status> {
+    async fn get_listing(&self, request: Request<GetListingRequest>) -> CallResult<proto::Listing> {
         let GetListingRequest { service, tag, near, limit, index, wait_ms } = request.into_inner();
         let current = self.0.watch_listing(service.parse().map_err(ApiError::from)?).await;
         if format_index(&current.borrow()) == index {
@@ -93,11 +88,13 @@ impl CatalogueService for CatalogueApi {
     async fn watch_listing(
         &self,
         request: Request<WatchListingRequest>,
-    ) -> Result<Response<Self::WatchListingStream>, Status> {
-        let (port, WatchListingRequest { service, tag }) = (self.0.clone(), request.into_inner());
-        let changes = WatchStream::new(port.watch_listing(service.parse().map_err(ApiError::from)?).await);
+    ) -> CallResult<Self::WatchListingStream> {
+        let (node_api, WatchListingRequest { service, tag }) = (self.0.clone(), request.into_inner());
+        let changes =
+            WatchStream::new(node_api.watch_listing(service.parse().map_err(ApiError::from)?).await);
         Ok(Response::new(Box::pin(
-            self.1.admit_stream(changes.map(move |it| Ok(listing_to_proto(&*port, &service, &tag, &it))))?,
+            self.1
+                .admit_stream(changes.map(move |it| Ok(listing_to_proto(&*node_api, &service, &tag, &it))))?,
         )))
     }
 }

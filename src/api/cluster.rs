@@ -1,48 +1,47 @@
-//! ClusterService: settings, Raft, join tokens, and what became of a write whose answer was lost.
+//! ClusterService: settings, Raft, join tokens, snapshots, and the outcome of a write whose response was lost.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use quorate_core::access::TokenPurpose;
-use quorate_core::command::Command;
-use quorate_core::ids::{ClientId, Epoch, NodeId, RaftId};
-use quorate_core::level::FeatureLevel;
-use quorate_core::state::State;
-use quorate_core::units::Millis;
+use quorate_model::access::TokenPurpose;
+use quorate_model::ids::{ClientId, Epoch, NodeId, RaftId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::units::Millis;
+use quorate_proto::cluster_service_server::ClusterService;
+use quorate_proto::error::ApiError;
+use quorate_proto::planned_change::Change;
+use quorate_proto::{
+    AgreeRequest, AgreeResponse, CallResult, FinishUpgradeRequest, GetOutcomeRequest, GetSettingsRequest,
+    JoinTokenRequest, JoinTokenResponse, RaftStatusRequest, RaftStatusResponse, SaveSnapshotRequest,
+    SetGroupRequest, SetSettingsRequest, Settings, SilenceRequest, SnapshotPart, TestReceiversRequest,
+    TestReceiversResponse, TransferLeaderRequest,
+};
+use quorate_state::State;
+use quorate_state::command::Command;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::cluster_service_server::ClusterService;
-use super::proto::{
-    AgreeRequest, AgreeResponse, FinishUpgradeRequest, GetOutcomeRequest, GetSettingsRequest,
-    JoinTokenRequest, JoinTokenResponse, RaftStatusRequest, RaftStatusResponse, SaveSnapshotRequest,
-    SetGroupRequest, SetSettingsRequest, Settings, SilenceRequest, SnapshotPart, TestReceiversRequest,
-    TestReceiversResponse, TransferLeaderRequest, WriteResponse,
-};
 use super::{access, read, settings, write};
+use crate::changes::submit_change;
 use crate::ports::{NodeApi, RaftView, RecoveryAgreement};
-use crate::snapshot_file::SnapshotHeader;
+use crate::snapshot_stream::stream_snapshot;
+use crate::write::WriteResult;
 
 /// Serves settings, Raft's status, join tokens and snapshots.
 pub(super) struct ClusterApi {
-    pub(super) port: Arc<dyn NodeApi>,
-    /// One snapshot at a time: each takes the memory of a whole State.
+    pub(super) node_api: Arc<dyn NodeApi>,
+    /// Allows one snapshot at a time, because each needs as much memory as the whole State.
     pub(super) save_permit: Arc<Semaphore>,
 }
 
 impl ClusterApi {
-    pub(super) fn new(port: Arc<dyn NodeApi>) -> Self {
-        Self { port, save_permit: Arc::new(Semaphore::new(1)) }
+    pub(super) fn new(node_api: Arc<dyn NodeApi>) -> Self {
+        Self { node_api, save_permit: Arc::new(Semaphore::new(1)) }
     }
 }
-
-/// How much of a snapshot one message carries.
-const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Raft's status as `quorate raft status -o json` prints it.
 #[derive(Serialize, JsonSchema)]
@@ -73,7 +72,7 @@ struct MemberJson {
     endpoints: Vec<String>,
 }
 
-fn build_raft_status(port: &dyn NodeApi) -> RaftStatusResponse {
+fn build_raft_status(node_api: &dyn NodeApi) -> RaftStatusResponse {
     let RaftView {
         role,
         epoch,
@@ -86,17 +85,18 @@ fn build_raft_status(port: &dyn NodeApi) -> RaftStatusResponse {
         snapshot,
         quorum_ack_age_ms,
         members,
-    } = port.raft_view();
-    let state = port.applied_state();
-    let accepting = port.watch_views().borrow().standing.accepting_proposals;
+    } = node_api.raft_view();
+    let state = node_api.applied_state();
+    let accepting = node_api.watch_views().borrow().standing.accepting_proposals;
     let names = |voter: bool| {
         let members = members.iter().filter(|member| member.voter == voter);
         members.map(|member| member_name(&state, member.raft_id)).collect::<Vec<_>>()
     };
-    let (voters, learners) = (names(true), names(false));
+    let voters = names(true);
+    let learners = names(false);
     let leader = leader.map(|id| member_name(&state, id));
     let json = read::to_json(&RaftJson {
-        node: port.node_id().to_string(),
+        node: node_api.node_id().to_string(),
         role: role.clone(),
         epoch: epoch.0,
         accepting_proposals: accepting,
@@ -122,7 +122,7 @@ fn build_raft_status(port: &dyn NodeApi) -> RaftStatusResponse {
             .collect(),
     });
     RaftStatusResponse {
-        node: port.node_id().to_string(),
+        node: node_api.node_id().to_string(),
         role,
         term,
         leader: leader.unwrap_or_default(),
@@ -142,101 +142,82 @@ fn member_name(state: &State, id: RaftId) -> String {
 
 #[tonic::async_trait]
 impl ClusterService for ClusterApi {
-    async fn get_settings(&self, _: Request<GetSettingsRequest>) -> Result<Response<Settings>, Status> {
-        let state = self.port.applied_state();
+    async fn get_settings(&self, _: Request<GetSettingsRequest>) -> CallResult<Settings> {
+        let state = self.node_api.applied_state();
         let values = settings::list_settings(&state).collect();
         Ok(Response::new(Settings { values, revision: state.revision.0 }))
     }
 
-    async fn set_settings(
-        &self,
-        request: Request<SetSettingsRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
-        let command = settings::settings_command(request.get_ref())?;
-        write::submit_for_response(&*self.port, request.into_inner().options, command).await
+    async fn set_settings(&self, request: Request<SetSettingsRequest>) -> WriteResult {
+        submit_change(&*self.node_api, Change::Settings(request.into_inner())).await
     }
 
-    async fn set_group(&self, request: Request<SetGroupRequest>) -> Result<Response<WriteResponse>, Status> {
-        let state = self.port.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
+    async fn set_group(&self, request: Request<SetGroupRequest>) -> WriteResult {
+        let state = self.node_api.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
         let command = settings::group_command(&state, request.get_ref())?;
         write::submit_for_response(
-            &*self.port,
+            &*self.node_api,
             Some(write::bind_to_state(request.into_inner().options, &state)),
             command,
         )
         .await
     }
 
-    async fn silence(&self, request: Request<SilenceRequest>) -> Result<Response<WriteResponse>, Status> {
+    async fn silence(&self, request: Request<SilenceRequest>) -> WriteResult {
         let SilenceRequest { key, for_ms, comment, options } = request.into_inner();
         let command = Command::Silence {
             key: format!("{:.200}", key.trim()),
             span: Millis(for_ms),
             reason: format!("{comment:.250}"),
         };
-        write::submit_for_response(&*self.port, options, command).await
+        write::submit_for_response(&*self.node_api, options, command).await
     }
 
-    async fn test_receivers(
-        &self,
-        _: Request<TestReceiversRequest>,
-    ) -> Result<Response<TestReceiversResponse>, Status> {
-        let outcomes = self.port.test_receivers().await.into_iter();
+    async fn test_receivers(&self, _: Request<TestReceiversRequest>) -> CallResult<TestReceiversResponse> {
+        let outcomes = self.node_api.test_receivers().await.into_iter();
         let errors = outcomes.map(|(name, outcome)| (name, outcome.err().unwrap_or_default())).collect();
-        Ok(Response::new(TestReceiversResponse { node: self.port.node_id().to_string(), errors }))
+        Ok(Response::new(TestReceiversResponse { node: self.node_api.node_id().to_string(), errors }))
     }
 
-    async fn finish_upgrade(
-        &self,
-        request: Request<FinishUpgradeRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
+    async fn finish_upgrade(&self, request: Request<FinishUpgradeRequest>) -> WriteResult {
         let command = Command::RaiseLevel { to: FeatureLevel::NEWEST };
-        write::submit_for_response(&*self.port, request.into_inner().options, command).await
+        write::submit_for_response(&*self.node_api, request.into_inner().options, command).await
     }
 
-    async fn raft_status(
-        &self,
-        _: Request<RaftStatusRequest>,
-    ) -> Result<Response<RaftStatusResponse>, Status> {
-        Ok(Response::new(build_raft_status(&*self.port)))
+    async fn raft_status(&self, _: Request<RaftStatusRequest>) -> CallResult<RaftStatusResponse> {
+        Ok(Response::new(build_raft_status(&*self.node_api)))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<TransferLeaderRequest>,
-    ) -> Result<Response<RaftStatusResponse>, Status> {
+    ) -> CallResult<RaftStatusResponse> {
         let to = request.into_inner().node.parse().map_err(ApiError::from)?;
-        self.port.transfer_leader(to).await.map_err(ApiError::from)?;
-        Ok(Response::new(build_raft_status(&*self.port)))
+        self.node_api.transfer_leader(to).await.map_err(ApiError::from)?;
+        Ok(Response::new(build_raft_status(&*self.node_api)))
     }
 
-    async fn create_join_token(
-        &self,
-        request: Request<JoinTokenRequest>,
-    ) -> Result<Response<JoinTokenResponse>, Status> {
+    async fn create_join_token(&self, request: Request<JoinTokenRequest>) -> CallResult<JoinTokenResponse> {
         let JoinTokenRequest { valid_ms, joins, options } = request.into_inner();
         let token = if valid_ms.is_none() && joins.is_none() {
-            self.port.join_token(None)
+            self.node_api.join_token(None)
         } else {
             let purpose = TokenPurpose::Joining(joins);
             let (credential, ..) =
-                access::create_token(&*self.port, None, purpose, valid_ms, options).await?;
-            self.port.join_token(Some(&credential))
+                access::create_token(&*self.node_api, None, purpose, valid_ms, options).await?;
+            self.node_api.join_token(Some(&credential))
         };
-        let state = self.port.applied_state();
+        let state = self.node_api.applied_state();
         let address = state
             .nodes
-            .get(self.port.node_id())
+            .get(self.node_api.node_id())
             .and_then(|node| node.facts.endpoints.first())
             .map_or_else(|| "ADDRESS".to_owned(), |endpoint| format!("{}:{}", endpoint.host, endpoint.port));
         let command = format!("quorate node --config FILE --join {address} --token {token}");
         Ok(Response::new(JoinTokenResponse { token, command }))
     }
 
-    async fn agree_to_recovery(
-        &self,
-        request: Request<AgreeRequest>,
-    ) -> Result<Response<AgreeResponse>, Status> {
+    async fn agree_to_recovery(&self, request: Request<AgreeRequest>) -> CallResult<AgreeResponse> {
         let AgreeRequest { confirm, reason, epoch, begun_by, term, index, survivors, options } =
             request.into_inner();
         let options = options.unwrap_or_default();
@@ -248,10 +229,10 @@ impl ClusterService for ClusterApi {
             begun_by: name(&begun_by)?,
             last_log_position: (term, index),
             survivors: survivors.iter().map(name).collect::<Result<_, _>>()?,
-            by: if options.operator.is_empty() { "unnamed".to_owned() } else { options.operator },
+            by: write::name_operator(&options.operator),
             from: options.from,
         };
-        self.port.agree_to_recovery(agreement).await.map_err(ApiError::from)?;
+        self.node_api.agree_to_recovery(agreement).await.map_err(ApiError::from)?;
         Ok(Response::new(AgreeResponse { epoch }))
     }
 
@@ -259,53 +240,38 @@ impl ClusterService for ClusterApi {
 
     async fn save_snapshot(
         &self,
-        _: Request<SaveSnapshotRequest>,
-    ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
-        let place = self.save_permit.clone().try_acquire_owned().map_err(|_| {
-            ApiError::new(
-                ErrorCode::Rejected,
+        request: Request<SaveSnapshotRequest>,
+    ) -> CallResult<Self::SaveSnapshotStream> {
+        let permit = self.save_permit.clone().try_acquire_owned().map_err(|_| {
+            ApiError::rejected(
                 "another snapshot is being saved from this node",
                 "wait for its end, or ask another node",
             )
         })?;
-        let state = self.port.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
-        let node = self.port.node_id().clone();
-        let made = tokio::task::spawn_blocking(move || {
-            let (header, body) = SnapshotHeader::of_state(&state, &node, crate::host::wall_now());
-            serde_json::to_vec(&header).map(|header| (header, Bytes::from(body)))
+        let state = self.node_api.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
+        let parts = stream_snapshot(&*self.node_api, state, request.into_inner()).await;
+        let parts = parts.map_err(|error| ApiError::from_error(&error))?.inspect(move |_| {
+            let _held = &permit;
         });
-        let made = made.await.map_err(|error| ApiError::from_error(&error.into()))?;
-        let (header, body) = made.map_err(|error| ApiError::from_error(&error.into()))?;
-        let first = SnapshotPart { header: header.into(), body: Bytes::new() };
-        let parts = futures::stream::unfold((body, place), |(mut body, place)| async move {
-            if body.is_empty() {
-                return None;
-            }
-            let part = body.split_to(body.len().min(CHUNK_BYTES));
-            Some((Ok(SnapshotPart { header: Bytes::new(), body: part }), (body, place)))
-        });
-        Ok(Response::new(Box::pin(futures::stream::iter([Ok(first)]).chain(parts))))
+        Ok(Response::new(Box::pin(parts.map(Ok))))
     }
 
-    async fn get_outcome(
-        &self,
-        request: Request<GetOutcomeRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
-        let asked = request.into_inner().request.ok_or_else(|| {
-            ApiError::new(ErrorCode::Usage, "no request id given", "give client and sequence")
-        })?;
-        let state = self.port.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
-        let client = state.clients.get(&ClientId(asked.client.clone()));
-        let answer = client.and_then(|client| client.answers.get(asked.sequence)).ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::NotFound,
-                format!("no answer to request {}:{} is remembered", asked.client, asked.sequence),
+    async fn get_outcome(&self, request: Request<GetOutcomeRequest>) -> WriteResult {
+        let id = request
+            .into_inner()
+            .request
+            .ok_or_else(|| ApiError::usage("no request id given", "give client and sequence"))?;
+        let state = self.node_api.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
+        let client = state.clients.get(&ClientId(id.client.clone()));
+        let answer = client.and_then(|client| client.answers.get(id.sequence)).ok_or_else(|| {
+            ApiError::not_found(
+                format!("no answer to request {}:{} is remembered", id.client, id.sequence),
                 "it was never applied, or so long ago that it was forgotten",
             )
         })?;
         match &answer.result {
             Ok(_) => Ok(Response::new(write::answer_to_proto(answer))),
-            Err(rejection) => Err(ApiError::from_rejection(rejection, answer.revision).into()),
+            Err(rejection) => Err(write::rejection_error(rejection, answer.revision).into()),
         }
     }
 }

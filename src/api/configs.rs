@@ -1,36 +1,37 @@
-//! ConfigService: configurations and secrets in versions.
+//! ConfigService: versioned configurations and secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::asset::{ConfigBody, MAX_CONFIG_BYTES};
-use quorate_core::command::{Actor, AssetChange, Command, Proposal};
-use quorate_core::env_file::parse_env_file;
-use quorate_core::ids::{AssetName, Revision};
-use quorate_core::spec::{OnChange, decode_text};
-use quorate_core::state::State;
-use tonic::{Request, Response, Status};
+use quorate_model::asset::{ConfigBody, MAX_CONFIG_BYTES};
+use quorate_model::env_file::parse_env_file;
+use quorate_model::ids::{AssetName, Revision};
+use quorate_model::spec::{OnChange, decode_text};
+use quorate_proto::config_service_server::ConfigService;
+use quorate_proto::error::ApiError;
+use quorate_proto::{
+    CallResult, ConfigDiff, ConfigName, ConfigValue, ConfigVersion, ConfigVersions, DeleteConfigRequest,
+    DeployedService, DiffConfigRequest, FieldChange, GetConfigRequest, PlanResponse, PutConfigRequest,
+    RollBackConfigRequest, WriteOptions,
+};
+use quorate_state::State;
+use quorate_state::command::{Actor, AssetChange, Command, Proposal};
+use tonic::{Request, Response};
 
 use super::artifacts::{load_state_for_assets, rejected_error};
-use super::error::{ApiError, ErrorCode};
-use super::proto::config_service_server::ConfigService;
-use super::proto::{
-    ConfigDiff, ConfigName, ConfigValue, ConfigVersion, ConfigVersions, DeleteConfigRequest, DeployedService,
-    DiffConfigRequest, FieldChange, GetConfigRequest, PlanResponse, PutConfigRequest, RollBackConfigRequest,
-    WriteOptions, WriteResponse,
-};
-use super::{deploy, read, write};
+use super::{deploy, operator_access, read, write};
 use crate::ports::NodeApi;
+use crate::write::WriteResult;
 
-/// After it a diff is still right, but not the shortest.
+/// After this time the diff is still correct, but may not be minimal.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) struct ConfigsApi(pub(super) Arc<dyn NodeApi>);
 
 type NumberedBody<'a> = (u64, &'a Arc<ConfigBody>);
 
-/// With all its versions, once one was sealed.
+/// True if any version is sealed, which makes all versions of the configuration secret.
 fn is_secret(state: &State, name: &AssetName) -> bool {
     state.configs.versions_of(name).any(|(_, it)| it.content.sealed_by.is_some())
 }
@@ -42,33 +43,28 @@ fn require_version<'a>(
 ) -> Result<NumberedBody<'a>, ApiError> {
     let found = state.configs.find_version(name, version).map(|(number, it)| (number, &it.content));
     found.ok_or_else(|| match state.configs.find_version(name, 0) {
-        Some(_) => ApiError::new(
-            ErrorCode::NotFound,
+        Some(_) => ApiError::not_found(
             format!("no version {version} of {name}"),
             format!("see `quorate configs {name}`"),
         ),
-        None => {
-            ApiError::new(ErrorCode::NotFound, format!("no configuration {name}"), "see `quorate configs`")
-        }
+        None => ApiError::not_found(format!("no configuration {name}"), "see `quorate configs`"),
     })
 }
 
-/// The version that is asked for, or the one before `later`.
+/// Returns the requested version, or the one before `later` if none is requested.
 fn require_earlier<'a>(
     state: &'a State,
     name: &AssetName,
-    asked: u64,
+    requested: u64,
     later: u64,
 ) -> Result<NumberedBody<'a>, ApiError> {
-    let version = Some(asked)
-        .filter(|asked| *asked > 0)
+    let version = Some(requested)
+        .filter(|requested| *requested > 0)
         .or_else(|| state.configs.versions_of(name).map(|(number, _)| number).find(|number| *number < later));
     require_version(
         state,
         name,
-        version.ok_or_else(|| {
-            ApiError::new(ErrorCode::NotFound, format!("no version of {name} before {later}"), "")
-        })?,
+        version.ok_or_else(|| ApiError::not_found(format!("no version of {name} before {later}"), ""))?,
     )
 }
 
@@ -91,7 +87,7 @@ fn diff_bodies(
     }
 }
 
-/// A new version that is about to be put, with the State that it was made for.
+/// A new version to store, and the State that it was prepared from.
 struct ConfigWrite {
     before: Arc<State>,
     name: AssetName,
@@ -103,12 +99,12 @@ impl ConfigWrite {
         Command::ChangeAsset(self.name.clone(), self.change.clone())
     }
 
-    /// What the write does to State as it was read.
+    /// Applies the write to a copy of the State that was read.
     fn try_out(&self) -> State {
         let proposal = Proposal {
             request_id: None,
             actor: Actor::Planner,
-            proposed_at: write::wall_now(),
+            proposed_at: quorate_host::system::wall_now(),
             expected_revision: None,
             command: self.to_command(),
         };
@@ -117,18 +113,21 @@ impl ConfigWrite {
         after
     }
 
-    /// What changes in each service, and a note on those that no rollout tells of.
+    /// Returns the changes to each service, and notes about effects that no rollout will show.
     fn describe_effects(&self, after: &State) -> (Vec<FieldChange>, Vec<String>) {
-        let (name, mut changes, mut notes) = (&self.name, Vec::new(), Vec::new());
+        let name = &self.name;
+        let mut changes = Vec::new();
+        let mut notes = Vec::new();
         let newest = after.configs.find_version(name, 0).map_or(0, |(number, _)| number);
         if newest > 1 && is_secret(after, name) && !is_secret(&self.before, name) {
             notes.push(format!("the earlier versions of {name} stay unsealed in logs and snapshots; change the passwords that they hold"));
         }
         for (service, record) in after.services.iter() {
-            let Some(config) = record.spec.assets.configs.iter().find(|config| config.name == *name) else {
+            let Some(config) = record.spec.extras.assets.configs.iter().find(|config| config.name == *name)
+            else {
                 continue;
             };
-            let own = Vec::from_iter(
+            let diff = Vec::from_iter(
                 deploy::list_changes(&self.before, &record.spec).into_iter().filter(|change| !change.by_hand),
             );
             match config.on_change {
@@ -136,29 +135,25 @@ impl ConfigWrite {
                     "{service} keeps version {} until it is deployed with another",
                     config.version
                 )),
-                OnChange::Rewrite(signal) if !own.is_empty() && !record.stopped && !record.is_job() => {
-                    let told = signal
-                        .map(|signal| format!(", and {}", quorate_core::spec::signal_name(signal)))
+                OnChange::Rewrite(signal) if !diff.is_empty() && !record.stopped && !record.is_job() => {
+                    let signal_note = signal
+                        .map(|signal| format!(", and {}", quorate_model::spec::signal_name(signal)))
                         .unwrap_or_default();
                     notes.push(format!(
-                        "the instances of {service} run on; all get the new file at once{told}"
+                        "the instances of {service} run on; all get the new file at once{signal_note}"
                     ));
                 }
                 _ => {}
             }
-            changes.extend(own);
+            changes.extend(diff);
         }
         (changes, notes)
     }
 
-    async fn submit(
-        self,
-        port: &dyn NodeApi,
-        options: Option<WriteOptions>,
-    ) -> Result<Response<WriteResponse>, Status> {
-        let answer = write::submit_command(port, options, self.to_command()).await?;
+    async fn submit(self, node_api: &dyn NodeApi, options: Option<WriteOptions>) -> WriteResult {
+        let answer = write::submit_command(node_api, options, self.to_command()).await?;
         let mut response = write::answer_to_proto(&answer);
-        let after = read::load_state(port, false).await.unwrap_or_else(|_| Arc::new(self.try_out()));
+        let after = read::load_state(node_api, false).await.unwrap_or_else(|_| Arc::new(self.try_out()));
         (response.changes, response.notes) = self.describe_effects(&after);
         let changed = after.services.iter().filter(|(name, record)| {
             !record.stopped && response.changes.iter().any(|change| change.service == name.as_str())
@@ -192,12 +187,15 @@ impl ConfigWrite {
         Ok(Response::new(response))
     }
 
-    async fn plan(self, port: &dyn NodeApi) -> Result<Response<PlanResponse>, Status> {
-        let preview = port.preview_commands(vec![self.to_command()], false).await.map_err(ApiError::from)?;
+    async fn plan(self, node_api: &dyn NodeApi) -> CallResult<PlanResponse> {
+        operator_access::check_commands(node_api, &[self.to_command()]).await?;
+        let preview =
+            node_api.preview_commands(vec![self.to_command()], false).await.map_err(ApiError::from)?;
         if let Some(rejection) = &preview.rejected {
-            return Err(ApiError::from_rejection(rejection, preview.revision).into());
+            return Err(write::rejection_error(rejection, preview.revision).into());
         }
-        let (after, mut plan) = (self.try_out(), read::plan_to_proto(preview));
+        let after = self.try_out();
+        let mut plan = read::plan_to_proto(preview);
         let (changes, notes) = self.describe_effects(&after);
         let diff = match require_version(&self.before, &self.name, 0) {
             Ok(old) => Some(diff_bodies(&after, &self.name, old, require_version(&after, &self.name, 0)?))
@@ -269,28 +267,27 @@ impl ConfigsApi {
 
 #[tonic::async_trait]
 impl ConfigService for ConfigsApi {
-    async fn list_configs(&self, request: Request<ConfigName>) -> Result<Response<ConfigVersions>, Status> {
-        let (asked, state) = (request.into_inner().config, read::load_state(&*self.0, false).await?);
+    async fn list_configs(&self, request: Request<ConfigName>) -> CallResult<ConfigVersions> {
+        let wanted_name = request.into_inner().config;
+        let state = read::load_state(&*self.0, false).await?;
         let mut users: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
         for (service, assets) in state.assets_in_use() {
             for config in &assets.configs {
                 users
-                    .entry((&config.name, (!asked.is_empty()).then_some(config.version)))
+                    .entry((&config.name, (!wanted_name.is_empty()).then_some(config.version)))
                     .or_default()
                     .insert(service.to_string());
             }
         }
-        let items = super::artifacts::select_versions(&state.configs, "configuration", &asked)?
+        let items = super::artifacts::select_versions(&state.configs, "configuration", &wanted_name)?
             .into_iter()
             .map(|(name, version, it)| {
-                let (secret, used_by) = (
-                    it.content.sealed_by.is_some(),
-                    users
-                        .remove(&(name, (!asked.is_empty()).then_some(version)))
-                        .into_iter()
-                        .flatten()
-                        .collect(),
-                );
+                let secret = it.content.sealed_by.is_some();
+                let used_by = users
+                    .remove(&(name, (!wanted_name.is_empty()).then_some(version)))
+                    .into_iter()
+                    .flatten()
+                    .collect();
                 ConfigVersion {
                     name: name.to_string(),
                     version,
@@ -304,7 +301,7 @@ impl ConfigService for ConfigsApi {
         Ok(Response::new(ConfigVersions { items: items.collect() }))
     }
 
-    async fn get_config(&self, request: Request<GetConfigRequest>) -> Result<Response<ConfigValue>, Status> {
+    async fn get_config(&self, request: Request<GetConfigRequest>) -> CallResult<ConfigValue> {
         let (name, state) = self.load_named(&request.get_ref().config).await?;
         let (version, body) = require_version(&state, &name, request.get_ref().version)?;
         if is_secret(&state, &name) {
@@ -313,7 +310,7 @@ impl ConfigService for ConfigsApi {
         Ok(Response::new(ConfigValue { version, value: body.bytes.clone().into() }))
     }
 
-    async fn diff_config(&self, request: Request<DiffConfigRequest>) -> Result<Response<ConfigDiff>, Status> {
+    async fn diff_config(&self, request: Request<DiffConfigRequest>) -> CallResult<ConfigDiff> {
         let DiffConfigRequest { config, from, to } = request.into_inner();
         let (name, state) = self.load_named(&config).await?;
         let new = require_version(&state, &name, to)?;
@@ -322,24 +319,15 @@ impl ConfigService for ConfigsApi {
         }))
     }
 
-    async fn put_config(
-        &self,
-        request: Request<PutConfigRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
+    async fn put_config(&self, request: Request<PutConfigRequest>) -> WriteResult {
         self.prepare_put(request.get_ref()).await?.submit(&*self.0, request.get_ref().options.clone()).await
     }
 
-    async fn plan_config(
-        &self,
-        request: Request<PutConfigRequest>,
-    ) -> Result<Response<PlanResponse>, Status> {
+    async fn plan_config(&self, request: Request<PutConfigRequest>) -> CallResult<PlanResponse> {
         self.prepare_put(request.get_ref()).await?.plan(&*self.0).await
     }
 
-    async fn roll_back_config(
-        &self,
-        request: Request<RollBackConfigRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
+    async fn roll_back_config(&self, request: Request<RollBackConfigRequest>) -> WriteResult {
         self.prepare_rollback(request.get_ref())
             .await?
             .submit(&*self.0, request.get_ref().options.clone())
@@ -349,14 +337,11 @@ impl ConfigService for ConfigsApi {
     async fn plan_config_rollback(
         &self,
         request: Request<RollBackConfigRequest>,
-    ) -> Result<Response<PlanResponse>, Status> {
+    ) -> CallResult<PlanResponse> {
         self.prepare_rollback(request.get_ref()).await?.plan(&*self.0).await
     }
 
-    async fn delete_config(
-        &self,
-        request: Request<DeleteConfigRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
+    async fn delete_config(&self, request: Request<DeleteConfigRequest>) -> WriteResult {
         let DeleteConfigRequest { config, options } = request.into_inner();
         write::submit_for_response(
             &*self.0,

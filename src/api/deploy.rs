@@ -1,30 +1,32 @@
-//! Deploys a file: all of its services or none, and tells what changes in each.
+//! Deploys the services of a file, atomically where possible, and reports the changes to each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_core::command::Command;
-use quorate_core::ids::{ClientId, Revision, ServiceName};
-use quorate_core::job::describe_next_times;
-use quorate_core::level::FeatureLevel;
-use quorate_core::spec::{ServiceSpec, diff_services};
-use quorate_core::state::{Reply, State, VersionRecord, codec};
+use quorate_host::ports::Caller;
+use quorate_model::ids::{ClientId, Revision, ServiceName};
+use quorate_model::job::describe_next_times;
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::{ServiceSpec, diff_services};
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::{DeployedService, FieldChange, WriteOptions, WriteResponse};
+use quorate_state::command::Command;
+use quorate_state::{Reply, State, VersionRecord, codec};
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::{DeployedService, FieldChange, WriteOptions, WriteResponse};
-use super::{not_found_error, read, what_if, write};
+use crate::lookup::not_found_error;
 use crate::ports::NodeApi;
+use crate::{operator_access, read, what_if, write};
 
-/// How often a deploy is worked out anew because somebody else changed the same service at that moment.
+/// The number of attempts when someone else changes the same service concurrently.
 const MAX_ATTEMPTS: u32 = 5;
-/// A log entry holds less than 1 MiB. What is larger is deployed service by service.
+/// A log entry holds less than 1 MiB, so a larger deploy is split into one command per service.
 const MAX_ENTRY_BYTES: usize = 900 * 1024;
 const MAX_TOLD_JOBS: usize = 10;
 
-/// Reads one document or several; an error names every mistake with its place. A service that is there keeps its number
-/// of instances where the file says none, or where `keep_replicas` asks for it.
+/// Parses one or more documents. An error lists every mistake with its position. An existing service keeps its number
+/// of instances if the file omits it, or if `keep_replicas` is set.
 pub(super) fn read_services(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     state: &State,
     text: &str,
     keep_replicas: bool,
@@ -35,49 +37,50 @@ pub(super) fn read_services(
         .filter(|(_, record)| !record.is_job())
         .map(|(name, record)| (name.clone(), record.spec.replicas))
         .collect();
-    let mut defaults = port.spec_defaults();
+    let mut defaults = node_api.spec_defaults();
     defaults.replicas.clone_from(&known);
     let mut specs = state
         .parse_service_file(text, &defaults)
-        .map_err(|errors| ApiError::new(ErrorCode::Usage, errors.to_string(), ""))?;
+        .map_err(|errors| ApiError::usage(errors.to_string(), ""))?;
     state
-        .check_job_triggers(&specs, write::wall_now())
-        .map_err(|why| ApiError::new(ErrorCode::Usage, why, ""))?;
+        .check_job_triggers(&specs, quorate_host::system::wall_now())
+        .map_err(|why| ApiError::usage(why, ""))?;
     for spec in &mut specs {
-        spec.assets = state
-            .pin_assets(&spec.name, &spec.assets)
-            .map_err(|rejection| ApiError::from_rejection(&rejection, state.revision))?;
+        spec.extras.assets = state
+            .pin_assets(&spec.name, &spec.extras.assets)
+            .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
     }
     for spec in specs.iter_mut().filter(|_| keep_replicas) {
         spec.replicas = known.get(&spec.name).copied().unwrap_or(spec.replicas);
     }
+    let is_admin = Caller::current().is_none_or(|caller| caller.is_admin());
+    specs.iter_mut().for_each(|spec| state.mark_restricted(spec, is_admin));
     Ok(specs.into_iter().map(Arc::new).collect())
 }
 
-/// Deploys every service of a text.
+/// Deploys every service in a service file.
 pub(super) async fn deploy_text(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     text: &str,
     keep_replicas: bool,
     options: WriteOptions,
 ) -> Result<WriteResponse, ApiError> {
-    deploy_services(port, options, |state| read_services(port, state, text, keep_replicas)).await
+    deploy_services(node_api, options, |state| read_services(node_api, state, text, keep_replicas)).await
 }
 
-/// Starts a service that was stopped, as it was.
+/// Starts a stopped service with its saved spec.
 pub(super) async fn start_service(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     name: &ServiceName,
     options: WriteOptions,
 ) -> Result<WriteResponse, ApiError> {
-    deploy_services(port, options, |state| Ok(vec![spec_to_start(state, name)?])).await
+    deploy_services(node_api, options, |state| Ok(vec![spec_to_start(state, name)?])).await
 }
 
 pub(super) fn spec_to_start(state: &State, name: &ServiceName) -> Result<Arc<ServiceSpec>, ApiError> {
     let record = state.services.get(name).ok_or_else(|| not_found_error("service", name.as_str()))?;
     if record.is_job() {
-        return Err(ApiError::new(
-            ErrorCode::Rejected,
+        return Err(ApiError::rejected(
             format!("rejected: {name} is a job"),
             "`quorate job run` runs it now, `quorate job resume` ends a pause",
         ));
@@ -85,49 +88,50 @@ pub(super) fn spec_to_start(state: &State, name: &ServiceName) -> Result<Arc<Ser
     if record.spec.replicas == 0 {
         let message = format!("rejected: {name} is scaled to 0, so there is nothing to start");
         let remedy = format!("give it instances: quorate scale {name} 1");
-        return Err(ApiError::new(ErrorCode::Rejected, message, remedy));
+        return Err(ApiError::rejected(message, remedy));
     }
     Ok(record.spec.clone())
 }
 
-/// One command for all, where the cluster and the size of an entry allow it.
+/// Returns a single command if the cluster's feature level and the entry size allow it, and otherwise one per service.
 pub(super) fn deploy_commands(state: &State, specs: &[Arc<ServiceSpec>]) -> Vec<Command> {
     let bytes: usize = specs.iter().map(|spec| codec::encode(&**spec).len()).sum();
     let level = specs
         .iter()
         .map(|spec| spec.required_level())
-        .filter(|level| *level >= FeatureLevel(6))
+        .filter(|level| *level >= FeatureLevel::ROLLOUTS)
         .fold(state.level, FeatureLevel::max);
-    if specs.len() == 1 || level < FeatureLevel(4) || bytes > MAX_ENTRY_BYTES {
+    if specs.len() == 1 || level < FeatureLevel::RUN_ENDS || bytes > MAX_ENTRY_BYTES {
         return specs.iter().map(|spec| Command::Deploy { spec: spec.clone() }).collect();
     }
     vec![Command::DeployServices { specs: specs.to_vec() }]
 }
 
-/// Deploys what `read` makes of State, bound to that State: if somebody else changes one of the services meanwhile, it
-/// is read again. So the answer tells exactly what was changed.
+/// Deploys the specs that `read` derives from State. The write is bound to that State's revision, and is prepared again
+/// if someone else changes one of the services first. The response therefore lists exactly what changed.
 async fn deploy_services(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     options: WriteOptions,
     read: impl Fn(&State) -> Result<Vec<Arc<ServiceSpec>>, ApiError> + Send + Sync,
 ) -> Result<WriteResponse, ApiError> {
     let bound_by_caller = options.expected_revision;
     let mut attempt = 0;
     loop {
-        let state = port.read_linearizable(read::READ_TIMEOUT).await?;
+        let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
         let specs = read(&state)?;
         let mut options = write::bind_to_state(Some(options.clone()), &state);
         if !options.expected_plan.is_empty() {
-            what_if::check_expected_plan(port, &options, deploy_commands(&state, &specs)).await?;
+            what_if::check_expected_plan(node_api, &options, deploy_commands(&state, &specs)).await?;
             options.expected_plan.clear();
         }
-        // A refusal is remembered like any other answer. A repeated request takes the same way through them.
+        // State remembers a rejection like any other answer, so each attempt needs its own request id. The ids are
+        // deterministic, so a retried request follows the same sequence of answers.
         if attempt > 0
             && let Some(request) = &mut options.request
         {
             request.client = format!("{}~{attempt}", request.client);
         }
-        match submit_services(port, &state, &specs, options).await {
+        match submit_services(node_api, &state, &specs, options).await {
             Err(error)
                 if error.code == ErrorCode::StaleRevision
                     && bound_by_caller == 0
@@ -140,22 +144,22 @@ async fn deploy_services(
     }
 }
 
-/// What one service was answered with, and when.
+/// The revision and the reply for one service.
 type ServiceReply = (Revision, Reply);
 
 async fn submit_services(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     state: &State,
     specs: &[Arc<ServiceSpec>],
     options: WriteOptions,
 ) -> Result<Vec<ServiceReply>, ApiError> {
     if let [spec] = specs {
-        return Ok(vec![submit_service(port, options, spec).await?]);
+        return Ok(vec![submit_service(node_api, options, spec).await?]);
     }
     let Ok([command]) = <[Command; 1]>::try_from(deploy_commands(state, specs)) else {
-        return submit_one_by_one(port, state, specs, options).await;
+        return submit_one_by_one(node_api, state, specs, options).await;
     };
-    let answer = write::submit_command(port, Some(options), command)
+    let answer = write::submit_command(node_api, Some(options), command)
         .await
         .map_err(|error| with_outcome(error, "none of the file's services was deployed"))?;
     let revision = answer.revision;
@@ -167,23 +171,24 @@ async fn submit_services(
 }
 
 async fn submit_service(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     options: WriteOptions,
     spec: &Arc<ServiceSpec>,
 ) -> Result<ServiceReply, ApiError> {
-    let answer = write::submit_command(port, Some(options), Command::Deploy { spec: spec.clone() }).await?;
+    let answer =
+        write::submit_command(node_api, Some(options), Command::Deploy { spec: spec.clone() }).await?;
     Ok((answer.revision, answer.result.unwrap_or(Reply::Unchanged)))
 }
 
-/// For a cluster with nodes that know no other way: everything is checked first. What is refused all the same, because
-/// something changed in between, says what was deployed.
+/// Deploys the services one at a time, for clusters with older nodes and for very large files. All services are checked
+/// first. If one is still rejected because State changed in between, the error lists those already deployed.
 async fn submit_one_by_one(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     state: &State,
     specs: &[Arc<ServiceSpec>],
     options: WriteOptions,
 ) -> Result<Vec<ServiceReply>, ApiError> {
-    // Each service is a write of its own: its request id is the caller's, told apart by place.
+    // Each service is a separate write. Its request id is the caller's id plus the service's position in the file.
     let options_of = |at: usize| {
         let mut options = options.clone();
         if let Some(request) = &mut options.request {
@@ -196,16 +201,17 @@ async fn submit_one_by_one(
         client.is_some_and(|client| client.answers.get(request.sequence).is_some())
     });
     if !is_answered {
-        let commands = specs.iter().map(|spec| Command::Deploy { spec: spec.clone() }).collect();
-        let preview = port.preview_commands(commands, false).await?;
+        let commands: Vec<_> = specs.iter().map(|spec| Command::Deploy { spec: spec.clone() }).collect();
+        operator_access::check_commands(node_api, &commands).await?;
+        let preview = node_api.preview_commands(commands, false).await?;
         if let Some(rejection) = &preview.rejected {
-            let error = ApiError::from_rejection(rejection, preview.revision);
+            let error = write::rejection_error(rejection, preview.revision);
             return Err(with_outcome(error, "none of the file's services was deployed"));
         }
     }
     let mut replies = Vec::with_capacity(specs.len());
     for (at, spec) in specs.iter().enumerate() {
-        let reply = submit_service(port, options_of(at), spec).await.map_err(|error| {
+        let reply = submit_service(node_api, options_of(at), spec).await.map_err(|error| {
             let names = |specs: &[Arc<ServiceSpec>]| {
                 specs.iter().map(|spec| spec.name.to_string()).collect::<Vec<_>>().join(", ")
             };
@@ -226,7 +232,7 @@ async fn submit_one_by_one(
     Ok(replies)
 }
 
-/// A refusal, with what became of the file.
+/// Appends to a rejection which of the file's services were deployed.
 fn with_outcome(mut error: ApiError, outcome: &str) -> ApiError {
     if matches!(error.code, ErrorCode::Rejected | ErrorCode::NotFound | ErrorCode::StaleRevision) {
         error.message = format!("{}; {outcome}", error.message);
@@ -234,15 +240,21 @@ fn with_outcome(mut error: ApiError, outcome: &str) -> ApiError {
     error
 }
 
-/// What is surely not meant, and the next times of the first jobs whose times change.
+/// Returns warnings about likely mistakes, and the upcoming runs of the first few jobs whose schedule changes.
 pub(super) fn list_notes(state: &State, specs: &[Arc<ServiceSpec>]) -> Vec<String> {
-    let jobs = specs.iter().filter_map(|spec| Some((&spec.name, spec.job.as_ref()?)));
+    let jobs = specs.iter().filter_map(|spec| Some((&spec.name, spec.extras.job.as_ref()?)));
     let changed =
         jobs.filter(|(name, policy)| state.job_policy(name).is_none_or(|old| !old.has_same_times(policy)));
     let times = changed.filter(|(_, policy)| !policy.schedules.is_empty()).take(MAX_TOLD_JOBS).map(
         |(name, policy)| {
-            let times = describe_next_times(name, policy, write::wall_now(), 5).join("\n  ");
-            format!("{name} runs next at\n  {times}")
+            let times = describe_next_times(name, policy, quorate_host::system::wall_now(), 3);
+            // A note is shown as one line, so the column with the time in UTC goes into parentheses.
+            let to_phrase = |line: &String| match line.split_once("  ") {
+                Some((local, utc)) => format!("{local} ({})", utc.trim_start()),
+                None => line.clone(),
+            };
+            let times: Vec<String> = times.iter().map(to_phrase).collect();
+            format!("{name} runs next at {}", times.join(", then at "))
         },
     );
     state.notes_on_services(specs).into_iter().chain(times).collect()
@@ -275,19 +287,20 @@ fn describe_deploy(state: &State, specs: &[Arc<ServiceSpec>], replies: &[Service
     response
 }
 
-/// What a deploy changes in a service, or that it is new.
+/// Lists the changes that a deploy makes to a service, or one entry if the service is new.
 pub(super) fn list_changes(state: &State, spec: &ServiceSpec) -> Vec<FieldChange> {
     let Some(record) = state.services.get(&spec.name) else { return vec![added_service(spec)] };
     let mut changes = compare_services(&record.spec, spec, is_scaled_by_hand(&record.versions));
     if record.stopped {
-        let (old, new) = ("true".to_owned(), "false".to_owned());
+        let old = "true".to_owned();
+        let new = "false".to_owned();
         let path = "stopped".to_owned();
         changes.insert(0, FieldChange { service: spec.name.to_string(), path, old, new, by_hand: true });
     }
     changes
 }
 
-/// What an earlier deploy changed whose answer is given again, as long as nothing has changed since.
+/// Lists the changes of an earlier deploy whose response is being repeated, unless the service has changed since.
 fn list_earlier_changes(state: &State, name: &ServiceName, revision: Revision) -> Vec<FieldChange> {
     let record = state.services.get(name).filter(|record| record.changed == revision);
     match record.map_or(&[][..], |record| &record.versions) {
@@ -298,39 +311,38 @@ fn list_earlier_changes(state: &State, name: &ServiceName, revision: Revision) -
 }
 
 fn compare_services(old: &ServiceSpec, new: &ServiceSpec, scaled_by_hand: bool) -> Vec<FieldChange> {
-    let change = |change: quorate_core::spec::FieldChange| FieldChange {
+    let change = |change: quorate_model::spec::FieldChange| FieldChange {
         service: new.name.to_string(),
         by_hand: scaled_by_hand && change.path == "replicas",
         path: change.path,
         old: change.old.unwrap_or_default(),
         new: change.new.unwrap_or_default(),
     };
-    diff_services(old, new).into_iter().map(change).collect()
+    let role =
+        |spec: &ServiceSpec| Some(if spec.extras.restricted { "operator" } else { "admin" }.to_owned());
+    let rights =
+        quorate_model::spec::FieldChange { path: "rights".to_owned(), old: role(old), new: role(new) };
+    diff_services(old, new)
+        .into_iter()
+        .chain((rights.old != rights.new).then_some(rights))
+        .map(change)
+        .collect()
 }
 
-/// Does the number of instances come from `quorate scale`, not from a file? Of these deployments, newest first.
+/// True if the number of instances was last set by `quorate scale` rather than by a file. `versions` is newest first.
 fn is_scaled_by_hand(versions: &[VersionRecord]) -> bool {
     let mut steps = versions.windows(2);
     let changed = steps.find(|step| step[0].spec.replicas != step[1].spec.replicas);
     changed.is_some_and(|step| step[0].cause == "scale")
 }
 
-impl FieldChange {
-    /// In a few words, without the service.
-    pub fn to_text(&self) -> String {
-        let value = |text: &String| (!text.is_empty()).then(|| text.clone());
-        let (old, new) = (value(&self.old), value(&self.new));
-        quorate_core::spec::FieldChange { path: self.path.clone(), old, new }.to_string()
-    }
-}
-
-/// The change for a service that is not there yet: one line.
+/// Describes a new service as a single change.
 fn added_service(spec: &ServiceSpec) -> FieldChange {
     FieldChange {
         service: spec.name.to_string(),
         path: "service".to_owned(),
         old: String::new(),
-        new: match &spec.job {
+        new: match &spec.extras.job {
             Some(policy) => format!("job, {}", policy.describe_triggers()),
             None => format!("{} x{}, {}", spec.workload.executor_kind(), spec.replicas, spec.priority),
         },

@@ -1,4 +1,4 @@
-//! GossipService: the member of gossip in this process. No call here needs a quorum or enters the log.
+//! GossipService: the gossip member in this process. No call here needs a quorum or writes to the Raft log.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,21 +10,24 @@ use quorate_gossip::{
     Coordinate, GossipEngine, GossipError, GossipEvent, GossipKey, GossipMember, KeyId, KeyUsage,
     MemberFilter, QueryProgress, QueryRequest, is_pattern_match,
 };
+use quorate_host::ports::Caller;
+use quorate_proto as proto;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::gossip_service_server::{GossipService, GossipServiceServer};
+use quorate_proto::{
+    CallResult, GossipNotice, KeyRow, ListKeysResponse, ListMembersResponse, MemberReply, MemberRow,
+    OwnMember,
+};
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::BroadcastStream;
 use tokio_stream::wrappers::errors::BroadcastStreamRecvError;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::gossip_service_server::{GossipService, GossipServiceServer};
-use super::proto::{
-    self, GossipNotice, KeyRow, ListKeysResponse, ListMembersResponse, MemberReply, MemberRow, OwnMember,
-};
 use super::stream_limit::StreamLimit;
-use crate::ports::{Caller, LocalMember, NodeApi, name_gossip_event};
+use crate::ports::{LocalMember, NodeApi, name_gossip_event};
 
-/// How long a join or a change of keys is waited for.
+/// How long to wait for a join or a key change to spread.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_JOIN_ADDRESSES: usize = 32;
@@ -34,65 +37,40 @@ pub(super) struct GossipApi {
     streams: StreamLimit,
 }
 
-/// The API of a member without a cluster. The caller checks who calls.
+/// Builds the API of a gossip member that has no cluster. The caller must add authentication.
 pub fn build_gossip_routes(member: LocalMember) -> Routes {
     let api =
         GossipApi { find_member: Box::new(move || Some(member.clone())), streams: StreamLimit::default() };
     let refuse = async || {
         let remedy = "it answers members, event, query, monitor and gossip";
-        let error =
-            ApiError::new(ErrorCode::Rejected, "this is a member of gossip without a cluster", remedy);
+        let error = ApiError::rejected("this is a member of gossip without a cluster", remedy);
         Status::from(error).into_http::<axum::body::Body>()
     };
     Routes::new(GossipServiceServer::new(api)).into_axum_router().fallback(refuse).into()
 }
 
-impl From<GossipError> for ApiError {
-    fn from(error: GossipError) -> Self {
-        let (code, remedy) = match error {
-            GossipError::BadName(_)
-            | GossipError::BadTag(_)
-            | GossipError::BadKey
-            | GossipError::TooLarge { .. } => (ErrorCode::Usage, ""),
-            GossipError::UnknownMember(_) => (ErrorCode::NotFound, "see `quorate members`"),
-            GossipError::UnknownKey(_) => (ErrorCode::NotFound, "see `quorate gossip key list`"),
-            GossipError::KeyStillNeeded { .. } => (
-                ErrorCode::Rejected,
-                "wait until they are back, or give them up: `quorate gossip force-leave NAME`",
-            ),
-            GossipError::KeysNotShared => (
-                ErrorCode::Rejected,
-                "a node's keys follow from the cluster's secret: `quorate secret change`",
-            ),
-            _ => (ErrorCode::Rejected, ""),
-        };
-        Self::new(code, error.to_string(), remedy)
-    }
-}
-
 fn usage_error(message: impl Into<String>) -> ApiError {
-    ApiError::new(ErrorCode::Usage, message, "")
+    ApiError::usage(message, "")
 }
 
 impl GossipApi {
-    pub(super) fn of_node(port: Arc<dyn NodeApi>, streams: StreamLimit) -> Self {
-        Self { find_member: Box::new(move || port.gossip_member()), streams }
+    pub(super) fn of_node(node_api: Arc<dyn NodeApi>, streams: StreamLimit) -> Self {
+        Self { find_member: Box::new(move || node_api.gossip_member()), streams }
     }
 
     fn require_member(&self) -> Result<LocalMember, ApiError> {
         let remedy = "write gossip: {port: 7946} into its file, and start it again";
-        (self.find_member)()
-            .ok_or_else(|| ApiError::new(ErrorCode::Rejected, "gossip is off on this node", remedy))
+        (self.find_member)().ok_or_else(|| ApiError::rejected("gossip is off on this node", remedy))
     }
 
     fn call_engine<T>(
         &self,
         call: impl FnOnce(&mut GossipEngine, Duration) -> Result<T, GossipError>,
     ) -> Result<T, ApiError> {
-        Ok(self.require_member()?.handle.call_engine(call)?)
+        self.require_member()?.handle.call_engine(call).map_err(gossip_error)
     }
 
-    fn describe_own(&self) -> Result<Response<OwnMember>, Status> {
+    fn describe_own(&self) -> CallResult<OwnMember> {
         Ok(Response::new(self.require_member()?.handle.read_engine(|engine, _| {
             let counters = engine.counters();
             OwnMember {
@@ -113,12 +91,13 @@ impl GossipApi {
         })))
     }
 
-    /// Returns whether it became so in time.
+    /// Polls until `is_done` is true. Returns false on timeout.
     async fn await_spread(
         &self,
         is_done: impl Fn(&GossipEngine, Duration) -> bool,
     ) -> Result<bool, ApiError> {
-        let (member, deadline) = (self.require_member()?, Instant::now() + SPREAD_TIMEOUT);
+        let member = self.require_member()?;
+        let deadline = Instant::now() + SPREAD_TIMEOUT;
         while !member.handle.read_engine(&is_done) {
             if Instant::now() >= deadline {
                 return Ok(false);
@@ -150,7 +129,7 @@ fn member_to_proto(member: &GossipMember, origin: Option<&Coordinate>) -> Member
     }
 }
 
-/// An event as watchers get it.
+/// Converts an event to the notice that watchers receive.
 pub fn event_to_notice(event: &GossipEvent) -> GossipNotice {
     let (kind, name) = name_gossip_event(event).unwrap_or_default();
     let notice = GossipNotice { kind: kind.to_owned(), name: name.to_owned(), ..GossipNotice::default() };
@@ -204,7 +183,7 @@ async fn resolve_addresses(texts: &[String]) -> Result<Vec<SocketAddr>, ApiError
     Ok(addresses)
 }
 
-/// The active members that `is_done` does not hold of yet.
+/// Lists the active members for which `is_done` is still false.
 fn list_laggards(engine: &GossipEngine, now: Duration, key: KeyId, is_done: KeyTest) -> Vec<String> {
     let Some(usage) = engine.list_keys().into_iter().find(|usage| usage.key == key) else {
         return Vec::new();
@@ -220,9 +199,10 @@ impl GossipService for GossipApi {
     async fn list_members(
         &self,
         request: Request<proto::ListMembersRequest>,
-    ) -> Result<Response<ListMembersResponse>, Status> {
+    ) -> CallResult<ListMembersResponse> {
         let proto::ListMembersRequest { members: names, tags, status, near } = request.into_inner();
-        let (handle, filter) = (self.require_member()?.handle, parse_filter(names, &tags)?);
+        let handle = self.require_member()?.handle;
+        let filter = parse_filter(names, &tags)?;
         let is_status = |it: &str| status.is_empty() || is_pattern_match(&status, it);
         if !["alive", "suspect", "failed", "left"].into_iter().any(is_status) {
             return Err(usage_error("a status is alive, suspect, failed or left").into());
@@ -231,8 +211,7 @@ impl GossipService for GossipApi {
             if near.is_empty() { handle.read_engine(|engine, _| engine.name().to_owned()) } else { near };
         let members = handle.members();
         let origin = members.iter().find(|member| member.name == near);
-        let origin =
-            origin.ok_or_else(|| ApiError::from(GossipError::UnknownMember(near.clone())))?.coordinate;
+        let origin = origin.ok_or_else(|| gossip_error(GossipError::UnknownMember(near.clone())))?.coordinate;
         let wanted =
             members.iter().filter(|it| filter.is_match(&it.name, &it.tags) && is_status(it.status.as_str()));
         let items = wanted.map(|member| match member.name == near {
@@ -242,17 +221,14 @@ impl GossipService for GossipApi {
         Ok(Response::new(ListMembersResponse { items: items.collect() }))
     }
 
-    async fn get_own_member(
-        &self,
-        _: Request<proto::GetOwnMemberRequest>,
-    ) -> Result<Response<OwnMember>, Status> {
+    async fn get_own_member(&self, _: Request<proto::GetOwnMemberRequest>) -> CallResult<OwnMember> {
         self.describe_own()
     }
 
     async fn send_event(
         &self,
         request: Request<proto::SendEventRequest>,
-    ) -> Result<Response<proto::SendEventResponse>, Status> {
+    ) -> CallResult<proto::SendEventResponse> {
         let proto::SendEventRequest { name, payload } = request.into_inner();
         let time = self.call_engine(|engine, now| engine.send_event(now, &name, &payload))?;
         tracing::info!(name, token = ?Caller::current().map(|caller| caller.token), "gossip: an event is sent");
@@ -264,17 +240,18 @@ impl GossipService for GossipApi {
     async fn ask_members(
         &self,
         request: Request<proto::AskMembersRequest>,
-    ) -> Result<Response<Self::AskMembersStream>, Status> {
+    ) -> CallResult<Self::AskMembersStream> {
         let proto::AskMembersRequest { name, payload, members, tags, timeout_ms } = request.into_inner();
-        let (handle, filter) = (self.require_member()?.handle, parse_filter(members, &tags)?);
+        let handle = self.require_member()?.handle;
+        let filter = parse_filter(members, &tags)?;
         let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-        // Before the query is sent, so that a refusal has had no effect.
-        let place = self.streams.admit_stream(futures::stream::empty())?;
+        // Take a stream permit before sending the query, so that a rejection has no side effects.
+        let permit = self.streams.admit_stream(futures::stream::empty())?;
         let query = QueryRequest { name: name.clone(), payload: payload.into(), filter, timeout };
-        let progress = handle.ask_members(query).map_err(ApiError::from)?;
+        let progress = handle.ask_members(query).map_err(gossip_error)?;
         tracing::info!(name, token = ?Caller::current().map(|caller| caller.token), "gossip: a query is sent");
         let replies = progress.flat_map(|progress| futures::stream::iter(progress_to_replies(progress)));
-        Ok(Response::new(Box::pin(replies.map(Ok).chain(place))))
+        Ok(Response::new(Box::pin(replies.map(Ok).chain(permit))))
     }
 
     type WatchGossipStream = BoxStream<'static, Result<GossipNotice, Status>>;
@@ -282,7 +259,7 @@ impl GossipService for GossipApi {
     async fn watch_gossip(
         &self,
         _: Request<proto::WatchGossipRequest>,
-    ) -> Result<Response<Self::WatchGossipStream>, Status> {
+    ) -> CallResult<Self::WatchGossipStream> {
         let is_viewer = Caller::is_viewer();
         let notices =
             BroadcastStream::new(self.require_member()?.events.subscribe()).map(move |event| match event {
@@ -299,14 +276,11 @@ impl GossipService for GossipApi {
         Ok(Response::new(Box::pin(self.streams.admit_stream(notices.map(Ok))?)))
     }
 
-    async fn change_tags(
-        &self,
-        request: Request<proto::ChangeTagsRequest>,
-    ) -> Result<Response<OwnMember>, Status> {
+    async fn change_tags(&self, request: Request<proto::ChangeTagsRequest>) -> CallResult<OwnMember> {
         let proto::ChangeTagsRequest { set, remove } = request.into_inner();
         self.call_engine(|engine, now| {
-            let kept = engine.tags().clone().into_iter().filter(|(key, _)| !remove.contains(key));
-            engine.set_tags(now, kept.chain(set).collect())
+            let remaining = engine.tags().clone().into_iter().filter(|(key, _)| !remove.contains(key));
+            engine.set_tags(now, remaining.chain(set).collect())
         })?;
         self.describe_own()
     }
@@ -314,7 +288,7 @@ impl GossipService for GossipApi {
     async fn force_leave(
         &self,
         request: Request<proto::ForceLeaveRequest>,
-    ) -> Result<Response<proto::ForceLeaveResponse>, Status> {
+    ) -> CallResult<proto::ForceLeaveResponse> {
         let proto::ForceLeaveRequest { member, prune } = request.into_inner();
         self.call_engine(|engine, now| engine.force_leave(now, &member, prune))?;
         Ok(Response::new(proto::ForceLeaveResponse {}))
@@ -323,14 +297,14 @@ impl GossipService for GossipApi {
     async fn join_members(
         &self,
         request: Request<proto::JoinMembersRequest>,
-    ) -> Result<Response<ListMembersResponse>, Status> {
+    ) -> CallResult<ListMembersResponse> {
         let handle = self.require_member()?.handle;
         let addresses = resolve_addresses(&request.into_inner().addresses).await?;
         let exchanges = handle.call_engine(|engine, now| {
             engine.join(now, &addresses);
             engine.counters().exchanges
         });
-        // A member may be known by another address than the one that it was reached at.
+        // A member may advertise a different address from the one that was dialled.
         let has_joined = |engine: &GossipEngine, now| {
             let is_there = |it: &GossipMember| it.status.is_active() && addresses.contains(&it.address);
             engine.counters().exchanges > exchanges || engine.members(now).iter().any(is_there)
@@ -347,23 +321,17 @@ impl GossipService for GossipApi {
         self.list_members(Request::new(Default::default())).await
     }
 
-    async fn leave_members(
-        &self,
-        _: Request<proto::LeaveMembersRequest>,
-    ) -> Result<Response<OwnMember>, Status> {
+    async fn leave_members(&self, _: Request<proto::LeaveMembersRequest>) -> CallResult<OwnMember> {
         let member = self.require_member()?;
         if member.is_node {
             let message = "a node leaves gossip when it leaves the cluster";
-            return Err(ApiError::new(ErrorCode::Rejected, message, "see `quorate leave --help`").into());
+            return Err(ApiError::rejected(message, "see `quorate leave --help`").into());
         }
         member.handle.call_engine(GossipEngine::leave);
         self.describe_own()
     }
 
-    async fn list_keys(
-        &self,
-        _: Request<proto::ListKeysRequest>,
-    ) -> Result<Response<ListKeysResponse>, Status> {
+    async fn list_keys(&self, _: Request<proto::ListKeysRequest>) -> CallResult<ListKeysResponse> {
         let keys = self.require_member()?.handle.read_engine(|engine, _| engine.list_keys());
         let items = keys.into_iter().map(|KeyUsage { key, installed_on, used_by, missing_on }| KeyRow {
             id: key.to_string(),
@@ -374,15 +342,12 @@ impl GossipService for GossipApi {
         Ok(Response::new(ListKeysResponse { items: items.collect() }))
     }
 
-    async fn change_keys(
-        &self,
-        request: Request<proto::ChangeKeysRequest>,
-    ) -> Result<Response<ListKeysResponse>, Status> {
+    async fn change_keys(&self, request: Request<proto::ChangeKeysRequest>) -> CallResult<ListKeysResponse> {
         let proto::ChangeKeysRequest { action, key } = request.into_inner();
         let parse_id = || key.parse::<KeyId>().map_err(usage_error);
         let (id, is_done): (KeyId, KeyTest) = match action.as_str() {
             "install" => {
-                let key: GossipKey = key.parse().map_err(ApiError::from)?;
+                let key: GossipKey = key.parse().map_err(gossip_error)?;
                 self.call_engine(|engine, now| engine.install_key(now, key.clone()))?;
                 (key.id(), |usage, name| usage.installed_on.contains(name))
             }
@@ -408,4 +373,25 @@ impl GossipService for GossipApi {
         }
         self.list_keys(Request::new(Default::default())).await
     }
+}
+
+/// Converts a refusal of the gossip library into an error with a code and a remedy.
+pub fn gossip_error(error: GossipError) -> ApiError {
+    let (code, remedy) = match error {
+        GossipError::BadName(_)
+        | GossipError::BadTag(_)
+        | GossipError::BadKey
+        | GossipError::TooLarge { .. } => (ErrorCode::Usage, ""),
+        GossipError::UnknownMember(_) => (ErrorCode::NotFound, "see `quorate members`"),
+        GossipError::UnknownKey(_) => (ErrorCode::NotFound, "see `quorate gossip key list`"),
+        GossipError::KeyStillNeeded { .. } => (
+            ErrorCode::Rejected,
+            "wait until they are back, or give them up: `quorate gossip force-leave NAME`",
+        ),
+        GossipError::KeysNotShared => {
+            (ErrorCode::Rejected, "a node's keys follow from the cluster's secret: `quorate secret change`")
+        }
+        _ => (ErrorCode::Rejected, ""),
+    };
+    ApiError::new(code, error.to_string(), remedy)
 }

@@ -1,20 +1,20 @@
-//! Serves what this node has recorded. It was stored without secrets, so every caller gets the same.
+//! Serves this node's recorded views. They were stored without secrets, so all callers get the same data.
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use quorate_core::units::WallMs;
-use quorate_core::view::HistoryStep;
+use quorate_history::{HistorySegment, NodeHistory};
+use quorate_model::units::WallMs;
+use quorate_proto::error::ApiError;
+use quorate_proto::{GetPastRequest, HistoryPart};
+use quorate_view::HistoryStep;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::{GetPastRequest, HistoryPart};
 use super::read;
-use crate::history::{HistorySegment, NodeHistory};
 use crate::ports::NodeApi;
 
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Each read takes a thread, and the memory of a whole view.
+/// Limits concurrent reads, because each needs a thread and the memory of a whole view.
 static READ_TURNS: Semaphore = Semaphore::const_new(2);
 
 async fn read_in_turn<T: Send + 'static>(
@@ -25,42 +25,31 @@ async fn read_in_turn<T: Send + 'static>(
     done.unwrap_or_else(|error| Err(error.into())).map_err(|error| ApiError::from_error(&error))
 }
 
-impl GetPastRequest {
-    /// Asks for the view at a time, or for one next to it.
-    pub fn new(at: WallMs, step: HistoryStep) -> Self {
-        Self {
-            at_ms: at.0,
-            step: i32::from(step == HistoryStep::Forward) - i32::from(step == HistoryStep::Back),
-        }
-    }
-}
-
-pub(super) async fn read_past(port: &dyn NodeApi, request: GetPastRequest) -> Result<Bytes, ApiError> {
+pub(super) async fn read_past(node_api: &dyn NodeApi, request: GetPastRequest) -> Result<Bytes, ApiError> {
     let step = match request.step {
         ..0 => HistoryStep::Back,
         0 => HistoryStep::At,
         1.. => HistoryStep::Forward,
     };
-    let folder = port.history_folder();
+    let folder = node_api.history_folder();
     let find = move || {
         Ok(NodeHistory::open(&folder)?
             .find_view(WallMs(request.at_ms), step)?
             .map(|past| read::to_json(&past).into()))
     };
     read_in_turn(find).await?.ok_or_else(|| {
-        ApiError::new(
-            ErrorCode::NotFound,
-            format!("{} has recorded nothing", port.node_id()),
+        ApiError::not_found(
+            format!("{} has recorded nothing", node_api.node_id()),
             "see history.max_mib in its file, and its log",
         )
     })
 }
 
 pub(super) async fn stream_history(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     since: WallMs,
 ) -> Result<impl Stream<Item = Result<HistoryPart, Status>> + use<>, ApiError> {
-    let folder = port.history_folder();
+    let folder = node_api.history_folder();
     let segments =
         read_in_turn(move || Ok(NodeHistory::open(&folder)?.segments_since(since).to_vec())).await?;
     let parts =
@@ -73,7 +62,7 @@ pub(super) async fn stream_history(
 }
 
 fn split_segment(segment: &HistorySegment) -> Vec<HistoryPart> {
-    // The news first: each of them then has its view among the bytes.
+    // Read the timestamps before the packed bytes, so that every timestamp has its view among those bytes.
     let head =
         HistoryPart { first_ms: Some(segment.first.0), news_ms: segment.read_news(), packed: Bytes::new() };
     let packed = segment.read_packed();

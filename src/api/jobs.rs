@@ -1,36 +1,30 @@
-//! JobService: what operators do with jobs, and the history of their runs.
+//! JobService: running, pausing and cancelling jobs, and the history of their runs.
 
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
-use quorate_core::command::{Command, JobAction};
-use quorate_core::ids::ServiceName;
-use quorate_core::state::{Answer, Reply, State};
-use quorate_core::units::WallMs;
-use quorate_core::view::{OPEN_RUN_STATES, RunFilter, RunOutcome, list_runs};
+use quorate_model::units::WallMs;
+use quorate_proto::error::ApiError;
+use quorate_proto::job_service_server::JobService;
+use quorate_proto::{
+    CallResult, CancelRunsRequest, JobRequest, ListRecordsResponse, ListRequest, ListRunsRequest,
+    LogsResponse, ResumeJobRequest, RunJobResponse, RunLogsRequest, WriteOptions,
+};
+use quorate_state::command::{Command, JobAction};
+use quorate_state::{Answer, Reply};
+use quorate_view::{OPEN_RUN_STATES, RunFilter, RunOutcome, list_runs};
 use tonic::{Request, Response, Status};
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::job_service_server::JobService;
-use super::proto::{
-    CancelRunsRequest, JobRequest, ListRecordsResponse, ListRequest, ListRunsRequest, LogsResponse,
-    ResumeJobRequest, RunJobResponse, RunLogsRequest, WriteOptions, WriteResponse,
-};
-use super::stream_limit::StreamLimit;
-use super::{read, run_logs, write};
+use crate::lookup::find_job;
 use crate::ports::NodeApi;
+use crate::stream_limit::StreamLimit;
+use crate::write::WriteResult;
+use crate::{read, run_logs, write};
 
 const DEFAULT_RUNS: u32 = 100;
 const MAX_RUNS: u32 = 10_000;
 
 pub(super) struct JobsApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
-
-pub(super) fn find_job(state: &State, text: &str) -> Result<ServiceName, ApiError> {
-    let name = text.parse().ok().filter(|name| state.jobs.contains_key(name));
-    name.ok_or_else(|| {
-        ApiError::new(ErrorCode::NotFound, format!("no job {text:.70?}"), "see `quorate jobs`")
-    })
-}
 
 pub(super) fn list_run_states() -> Vec<&'static str> {
     [&OPEN_RUN_STATES[..], &RunOutcome::ALL.map(RunOutcome::name)].concat()
@@ -43,7 +37,7 @@ impl JobsApi {
         action: JobAction,
         options: Option<WriteOptions>,
     ) -> Result<Answer, ApiError> {
-        // A typing error must not end an upgrade, as any command of a new level does.
+        // Check the name first. Any command of a newer feature level finishes an upgrade, and a typo must not do that.
         let job = find_job(&*read::load_state(&*self.0, false).await?, job)?;
         write::submit_command(&*self.0, options, Command::SteerJob(job, action)).await
     }
@@ -51,10 +45,7 @@ impl JobsApi {
 
 #[tonic::async_trait]
 impl JobService for JobsApi {
-    async fn list_jobs(
-        &self,
-        request: Request<ListRequest>,
-    ) -> Result<Response<ListRecordsResponse>, Status> {
+    async fn list_jobs(&self, request: Request<ListRequest>) -> CallResult<ListRecordsResponse> {
         let (view, origin) = read::load_view(&*self.0, request.get_ref().local).await?;
         Ok(Response::new(ListRecordsResponse {
             origin: Some(origin),
@@ -62,14 +53,10 @@ impl JobService for JobsApi {
         }))
     }
 
-    async fn list_runs(
-        &self,
-        request: Request<ListRunsRequest>,
-    ) -> Result<Response<ListRecordsResponse>, Status> {
+    async fn list_runs(&self, request: Request<ListRunsRequest>) -> CallResult<ListRecordsResponse> {
         let ListRunsRequest { job, run, states, runner, since_ms, limit, local } = request.into_inner();
         if let Some(unknown) = states.iter().find(|it| !list_run_states().contains(&it.as_str())) {
-            return Err(ApiError::new(
-                ErrorCode::Usage,
+            return Err(ApiError::usage(
                 format!("{unknown:?} is no state of a run"),
                 format!("there are {}", list_run_states().join(", ")),
             )
@@ -95,40 +82,31 @@ impl JobService for JobsApi {
 
     type RunLogsStream = BoxStream<'static, Result<LogsResponse, Status>>;
 
-    async fn run_logs(
-        &self,
-        request: Request<RunLogsRequest>,
-    ) -> Result<Response<Self::RunLogsStream>, Status> {
+    async fn run_logs(&self, request: Request<RunLogsRequest>) -> CallResult<Self::RunLogsStream> {
         Ok(Response::new(Box::pin(
             self.1.admit_stream(run_logs::stream_run_logs(self.0.clone(), request.into_inner()).await?)?,
         )))
     }
 
-    async fn run_job(&self, request: Request<JobRequest>) -> Result<Response<RunJobResponse>, Status> {
+    async fn run_job(&self, request: Request<JobRequest>) -> CallResult<RunJobResponse> {
         let JobRequest { job, options } = request.into_inner();
         let answer = self.steer_job(&job, JobAction::Run, options).await?;
         let run = if let Ok(Reply::Numbered(run)) = answer.result { run } else { 0 };
         Ok(Response::new(RunJobResponse { revision: answer.revision.0, run }))
     }
 
-    async fn pause_job(&self, request: Request<JobRequest>) -> Result<Response<WriteResponse>, Status> {
+    async fn pause_job(&self, request: Request<JobRequest>) -> WriteResult {
         let JobRequest { job, options } = request.into_inner();
         Ok(Response::new(write::answer_to_proto(&self.steer_job(&job, JobAction::Pause, options).await?)))
     }
 
-    async fn resume_job(
-        &self,
-        request: Request<ResumeJobRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
+    async fn resume_job(&self, request: Request<ResumeJobRequest>) -> WriteResult {
         let ResumeJobRequest { job, options, rewind } = request.into_inner();
         let action = if rewind { JobAction::Rewind } else { JobAction::Resume };
         Ok(Response::new(write::answer_to_proto(&self.steer_job(&job, action, options).await?)))
     }
 
-    async fn cancel_runs(
-        &self,
-        request: Request<CancelRunsRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
+    async fn cancel_runs(&self, request: Request<CancelRunsRequest>) -> WriteResult {
         let CancelRunsRequest { job, options, run } = request.into_inner();
         Ok(Response::new(write::answer_to_proto(
             &self.steer_job(&job, JobAction::Cancel(run), options).await?,

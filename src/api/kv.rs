@@ -5,29 +5,30 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
-use quorate_core::command::Command;
-use quorate_core::ids::Revision;
-use quorate_core::state::{KvChange, KvRecord, Reply, State};
-use quorate_core::units::Millis;
+use quorate_host::ports::CallerStream;
+use quorate_model::ids::Revision;
+use quorate_model::units::Millis;
+use quorate_proto::error::ApiError;
+use quorate_proto::kv_event::Kind;
+use quorate_proto::kv_server::Kv;
+use quorate_proto::{
+    CallResult, DeleteRequest, DeleteResponse, KeyValue, KvEvent, PutRequest, PutResponse, PutsRequest,
+    PutsResponse, RangeRequest, RangeResponse, WatchRequest, WatchResponse, WriteOptions,
+};
+use quorate_state::command::Command;
+use quorate_state::{KvChange, KvRecord, Reply, State};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::error::ApiError;
-use super::proto::kv_event::Kind;
-use super::proto::kv_server::Kv;
-use super::proto::{
-    DeleteRequest, DeleteResponse, KeyValue, KvEvent, PutRequest, PutResponse, PutsRequest, PutsResponse,
-    RangeRequest, RangeResponse, WatchRequest, WatchResponse, WriteOptions,
-};
 use super::{read, write};
-use crate::api::put_batcher;
-use crate::api::stream_limit::StreamLimit;
-use crate::ports::{CallerStream, NodeApi};
+use crate::ports::NodeApi;
+use crate::put_batcher;
+use crate::stream_limit::StreamLimit;
 
-/// Keys a range gives back when it does not say how many.
+/// The number of keys that a range returns by default.
 const DEFAULT_RANGE_KEYS: usize = 1_000;
-/// Keys a range gives back at most.
+/// The maximum number of keys that a range returns.
 const MAX_RANGE_KEYS: usize = 10_000;
-/// A range's answer is cut after about this many bytes.
+/// A range response is truncated after about this many bytes.
 const MAX_RANGE_BYTES: usize = 2 * 1024 * 1024;
 
 /// Serves the key-value store.
@@ -91,7 +92,7 @@ fn change_to_proto(change: &KvChange) -> KvEvent {
 
 #[tonic::async_trait]
 impl Kv for KvApi {
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+    async fn put(&self, request: Request<PutRequest>) -> CallResult<PutResponse> {
         let (options, command) = build_put_command(request.into_inner());
         let answer = write::submit_command(&*self.0, options, command).await?;
         Ok(Response::new(PutResponse { revision: answer.revision.0 }))
@@ -99,36 +100,29 @@ impl Kv for KvApi {
 
     type PutsStream = Pin<Box<dyn Stream<Item = Result<PutsResponse, Status>> + Send>>;
 
-    async fn puts(
-        &self,
-        request: Request<Streaming<PutsRequest>>,
-    ) -> Result<Response<Self::PutsStream>, Status> {
-        // Each put is its caller's, also after this call was answered.
+    async fn puts(&self, request: Request<Streaming<PutsRequest>>) -> CallResult<Self::PutsStream> {
+        // Keep the caller's identity for every put, although the stream is polled after this call has returned.
         let outcomes =
             CallerStream::new(Box::pin(put_batcher::answer_puts(self.0.clone(), request.into_inner())));
         Ok(Response::new(Box::pin(self.1.admit_stream(outcomes)?)))
     }
 
-    async fn get(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+    async fn get(&self, request: Request<RangeRequest>) -> CallResult<RangeResponse> {
         let mut request = request;
         request.get_mut().range_end.clear();
         self.range(request).await
     }
 
-    async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+    async fn range(&self, request: Request<RangeRequest>) -> CallResult<RangeResponse> {
         let RangeRequest { key, range_end, limit, local } = request.into_inner();
-        let state = if local {
-            self.0.applied_state()
-        } else {
-            self.0.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?
-        };
+        let state = read::load_state(&*self.0, local).await?;
         let limit = if limit == 0 { DEFAULT_RANGE_KEYS } else { (limit as usize).min(MAX_RANGE_KEYS) };
         let (kvs, more) = read_range(&state, key.into(), range_end.into(), limit);
         let origin = Some(read::answer_origin(&*self.0, local, state.revision.0));
         Ok(Response::new(RangeResponse { origin, kvs, more }))
     }
 
-    async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
+    async fn delete(&self, request: Request<DeleteRequest>) -> CallResult<DeleteResponse> {
         let DeleteRequest { key, range_end, options } = request.into_inner();
         let range_end = (!range_end.is_empty()).then(|| range_end.to_vec());
         let command = Command::KvDelete { key: key.into(), range_end };
@@ -142,7 +136,7 @@ impl Kv for KvApi {
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
 
-    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, request: Request<WatchRequest>) -> CallResult<Self::WatchStream> {
         let WatchRequest { key, range_end, after_revision } = request.into_inner();
         let wanted = move |candidate: &[u8]| {
             if range_end.is_empty() {

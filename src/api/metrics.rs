@@ -1,24 +1,25 @@
-//! Metrics for Prometheus, made from the view at each scrape: what is gone has no series. A node tells of itself and its
-//! instances; the leader tells of the cluster, so that the series do not grow with the square of the nodes.
+//! Prometheus metrics, computed from the view at each scrape, so deleted objects leave no series. Each node reports
+//! itself and its instances. Only the leader reports the whole cluster, which keeps the number of series linear in the
+//! number of nodes.
 
 use std::collections::BTreeMap;
 
 use prometheus::TextEncoder;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
-use quorate_core::view::{
+use quorate_host::system::{ProcessStat, resident_kib};
+use quorate_proto::error::ApiError;
+use quorate_view::{
     ClusterView, InstanceState, NodeState, OperationKindView, Outlook, OutlookQuery, find_alerts,
 };
 
-use super::error::ApiError;
 use super::read::{enum_name, load_view};
-use crate::host::{ProcessStat, resident_kib};
-use crate::ports::{NodeApi, RaftView};
+use crate::ports::{NodeApi, QuotaUse, RaftView};
 
 #[derive(Default)]
 struct MetricFamilies(BTreeMap<&'static str, MetricFamily>);
 
 impl MetricFamilies {
-    /// A name that ends in `_total` is a counter's, any other a gauge's.
+    /// Adds a sample. A name that ends in `_total` is a counter, and any other is a gauge.
     fn add(&mut self, name: &'static str, labels: &[(&str, &str)], value: impl Into<f64>, help: &str) {
         let to_pair = |(name, value): &(&str, &str)| {
             let mut pair = LabelPair::default();
@@ -26,8 +27,8 @@ impl MetricFamilies {
             pair.set_value((*value).to_owned());
             pair
         };
-        let (family, mut metric) =
-            (self.0.entry(name).or_default(), Metric::from_label(labels.iter().map(to_pair).collect()));
+        let family = self.0.entry(name).or_default();
+        let mut metric = Metric::from_label(labels.iter().map(to_pair).collect());
         family.set_name(format!("quorate_{name}"));
         family.set_help(help.to_owned());
         if name.ends_with("_total") {
@@ -45,19 +46,20 @@ impl MetricFamilies {
     }
 }
 
-/// Seconds of milliseconds, cores of thousandths.
+/// Converts milliseconds to seconds, or millicores to cores.
 fn from_thousandths(value: impl Into<u64>) -> f64 {
     value.into() as f64 / 1_000.0
 }
 
-/// Needs no quorum.
-pub(super) async fn render_metrics(port: &dyn NodeApi) -> Result<String, ApiError> {
-    let ((view, _), all) = (load_view(port, true).await?, &mut MetricFamilies::default());
-    add_own_node(all, &view, &port.raft_view());
+/// Renders the metrics from the local view, so no quorum is needed.
+pub(super) async fn render_metrics(node_api: &dyn NodeApi) -> Result<String, ApiError> {
+    let ((view, _), all) = (load_view(node_api, true).await?, &mut MetricFamilies::default());
+    add_own_node(all, &view, &node_api.raft_view());
     add_own_instances(all, &view);
+    add_quotas(all, &view, &node_api.measure_quotas());
     let is_leader = view.standing.quorum && view.standing.leader.as_ref() == Some(&view.me);
     if is_leader {
-        add_nodes(all, &view, &port.build_outlook(OutlookQuery::default()).await?);
+        add_nodes(all, &view, &node_api.build_outlook(OutlookQuery::default()).await?);
         add_work(all, &view);
     }
     if is_leader || !view.standing.quorum {
@@ -77,7 +79,8 @@ pub(super) async fn render_metrics(port: &dyn NodeApi) -> Result<String, ApiErro
 
 #[rustfmt::skip]
 fn add_own_node(all: &mut MetricFamilies, view: &ClusterView, raft: &RaftView) {
-    let (me, standing) = (&[("node", view.me.as_str())], &view.standing);
+    let me = &[("node", view.me.as_str())];
+    let standing = &view.standing;
     all.add("build_info", &[me[0], ("version", env!("CARGO_PKG_VERSION"))], 1, "The release that runs.");
     all.add("has_quorum", me, standing.quorum, "Whether this node's side can decide.");
     all.add("is_leader", me, raft.role == "leader", "Whether this node leads.");
@@ -98,6 +101,15 @@ fn add_own_node(all: &mut MetricFamilies, view: &ClusterView, raft: &RaftView) {
     all.add("host_memory_used_bytes", me, usage.memory_used.to_bytes() as f64, "Memory in use on the host.");
     all.add("host_disk_used_bytes", me, usage.disk_used.to_bytes() as f64, "In use on the disk of the data directory.");
     all.add("host_disk_size_bytes", me, usage.disk_total.to_bytes() as f64, "The size of that disk.");
+}
+
+#[rustfmt::skip]
+fn add_quotas(all: &mut MetricFamilies, view: &ClusterView, quotas: &[QuotaUse]) {
+    for quota in quotas {
+        let labels = &[("node", view.me.as_str()), ("quota", quota.name)];
+        all.add("quota_used_bytes", labels, quota.used as f64, "The memory that counts against a quota.");
+        all.add("quota_limit_bytes", labels, quota.limit as f64, "The quota, beyond which writes are refused.");
+    }
 }
 
 #[rustfmt::skip]
@@ -149,7 +161,7 @@ fn add_work(all: &mut MetricFamilies, view: &ClusterView) {
         all.add("service_version", labels, service.version.0 as f64, "Its newest deployment.");
     }
     for (name, job) in &view.jobs {
-        // Prometheus gives every series a label `job` of its own.
+        // The label is not called `job`, because Prometheus adds its own `job` label to every series.
         let labels = &[("name", name.as_str())];
         all.add("job_succeeded_runs", labels, job.succeeded as f64, "Its runs that have succeeded.");
         all.add("job_failed_runs", labels, job.failed as f64, "Those that failed, timed out, were lost or missed.");

@@ -1,50 +1,67 @@
-//! NodeService: lists the nodes, and does what an operator asks of one.
+//! NodeService: lists nodes, and cordons, drains, fences and removes them.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::Stream;
-use quorate_core::command::Command;
-use quorate_core::ids::NodeId;
-use quorate_core::view::fence_terms;
+use quorate_model::ids::NodeId;
+use quorate_proto::error::ApiError;
+use quorate_proto::node_service_server::NodeService;
+use quorate_proto::planned_change::Change;
+use quorate_proto::{
+    AttestNodeRequest, CallResult, CordonNodeRequest, DrainNodeRequest, FenceNodeRequest, FenceTest,
+    GetRequest, HeartbeatRequest, HeartbeatResponse, LeaveNodeRequest, ListNodesResponse, ListRequest,
+    LoneFenceRequest, LoneFenceResponse, Node, PlanResponse, RegisterNodeRequest, RegisterNodeResponse,
+    TestFenceRequest, TestFenceResponse, UncordonNodeRequest, WriteResponse,
+};
+use quorate_state::command::Command;
+use quorate_state::limits;
+use quorate_view::{fence_terms, find_finished_drain};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::node_service_server::NodeService;
-use super::proto::{
-    AttestNodeRequest, CordonNodeRequest, DrainNodeRequest, FenceNodeRequest, FenceTest, GetRequest,
-    HeartbeatRequest, HeartbeatResponse, LeaveNodeRequest, ListNodesResponse, ListRequest, LoneFenceRequest,
-    LoneFenceResponse, Node, PlanResponse, RegisterNodeRequest, RegisterNodeResponse, TestFenceRequest,
-    TestFenceResponse, UncordonNodeRequest, WriteResponse,
-};
-use super::{read, write};
+use crate::changes::submit_change;
+use crate::lookup::not_found_error;
 use crate::ports::{FenceWithoutQuorum, FenceWithoutQuorumResult, NodeApi};
+use crate::write::WriteResult;
+use crate::{read, write};
 
-/// How many moves of a drain run at a time if the caller does not say.
-const DEFAULT_IN_FLIGHT: u32 = 2;
-/// The longest reason that is kept for the audit trail.
+/// The maximum length of a reason in the audit trail.
 const MAX_REASON_BYTES: usize = 1_024;
 
-/// Serves nodes from a running one.
+/// Answers the drain of a node that is drained already. The answer names the earlier operation, so that a script can
+/// still wait for it. A request with a condition or a mistake is left to State, which checks those.
+async fn answer_repeated_drain(node_api: &dyn NodeApi, request: &DrainNodeRequest) -> Option<WriteResponse> {
+    let has_condition =
+        request.options.as_ref().is_some_and(|it| it.expected_revision > 0 || !it.expected_plan.is_empty());
+    if has_condition || request.max_in_flight > limits::DRAIN_IN_FLIGHT {
+        return None;
+    }
+    let node: NodeId = request.node.parse().ok()?;
+    // The local State is checked first, so that a first drain needs no extra quorum round.
+    find_finished_drain(&node_api.applied_state(), &node)?;
+    let state = node_api.read_linearizable(read::READ_TIMEOUT).await.ok()?;
+    let operation = find_finished_drain(&state, &node)?.0;
+    Some(WriteResponse { revision: state.revision.0, changed: false, operation, ..WriteResponse::default() })
+}
+
+/// Serves NodeService.
 pub(super) struct NodesApi(pub(super) Arc<dyn NodeApi>);
 
 fn parse_node_name(text: &str) -> Result<NodeId, ApiError> {
     Ok(text.parse::<NodeId>()?)
 }
 
-/// A reason an operator has to give.
+/// Validates and trims a mandatory reason.
 fn check_reason(text: String, what: &str) -> Result<String, ApiError> {
     let text = text.trim().to_owned();
     if text.is_empty() {
-        return Err(ApiError::new(
-            ErrorCode::Usage,
+        return Err(ApiError::usage(
             format!("{what} needs a reason"),
             "say why: it is kept in the audit trail",
         ));
     }
     if text.len() > MAX_REASON_BYTES {
-        return Err(ApiError::new(
-            ErrorCode::Usage,
+        return Err(ApiError::usage(
             format!("the reason has {} bytes", text.len()),
             format!("use at most {MAX_REASON_BYTES}"),
         ));
@@ -52,17 +69,9 @@ fn check_reason(text: String, what: &str) -> Result<String, ApiError> {
     Ok(text)
 }
 
-pub(super) fn drain_command(node: &str, max_in_flight: u32) -> Result<Command, ApiError> {
-    let max_in_flight = if max_in_flight == 0 { DEFAULT_IN_FLIGHT } else { max_in_flight };
-    Ok(Command::Drain { node: parse_node_name(node)?, max_in_flight })
-}
-
 #[tonic::async_trait]
 impl NodeService for NodesApi {
-    async fn register_node(
-        &self,
-        request: Request<RegisterNodeRequest>,
-    ) -> Result<Response<RegisterNodeResponse>, Status> {
+    async fn register_node(&self, request: Request<RegisterNodeRequest>) -> CallResult<RegisterNodeResponse> {
         let RegisterNodeRequest { token, admission } = request.into_inner();
         let (raft_id, cluster) = self.0.register_node(token, admission).await.map_err(ApiError::from)?;
         Ok(Response::new(RegisterNodeResponse { raft_id: raft_id.0, cluster_id: cluster.0 }))
@@ -73,9 +82,9 @@ impl NodeService for NodesApi {
     async fn heartbeat(
         &self,
         request: Request<Streaming<HeartbeatRequest>>,
-    ) -> Result<Response<Self::HeartbeatStream>, Status> {
+    ) -> CallResult<Self::HeartbeatStream> {
         use futures::StreamExt;
-        // If the stream breaks, it ends here: the node notices by the missing answers.
+        // A broken stream simply ends here. The node notices that its lease is no longer renewed.
         let reports = request
             .into_inner()
             .take_while(|item| futures::future::ready(item.is_ok()))
@@ -84,84 +93,62 @@ impl NodeService for NodesApi {
         Ok(Response::new(Box::pin(answers.map(|answer| Ok(HeartbeatResponse { answer })))))
     }
 
-    async fn list_nodes(&self, request: Request<ListRequest>) -> Result<Response<ListNodesResponse>, Status> {
+    async fn list_nodes(&self, request: Request<ListRequest>) -> CallResult<ListNodesResponse> {
         let (view, origin) = read::load_view(&*self.0, request.into_inner().local).await?;
         let nodes = view.nodes.values().map(|node| read::node_to_proto(node)).collect();
         Ok(Response::new(ListNodesResponse { origin: Some(origin), nodes }))
     }
 
-    async fn get_node(&self, request: Request<GetRequest>) -> Result<Response<Node>, Status> {
+    async fn get_node(&self, request: Request<GetRequest>) -> CallResult<Node> {
         let GetRequest { name: wanted, local } = request.into_inner();
         let (view, _) = read::load_view(&*self.0, local).await?;
-        let node = view
-            .nodes
-            .get(&parse_node_name(&wanted)?)
-            .ok_or_else(|| super::not_found_error("node", &wanted))?;
+        let node =
+            view.nodes.get(&parse_node_name(&wanted)?).ok_or_else(|| not_found_error("node", &wanted))?;
         Ok(Response::new(read::node_to_proto(node)))
     }
 
-    async fn cordon_node(
-        &self,
-        request: Request<CordonNodeRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
-        let CordonNodeRequest { node, on, options } = request.into_inner();
-        write::submit_for_response(&*self.0, options, Command::Cordon { node: parse_node_name(&node)?, on })
-            .await
+    async fn cordon_node(&self, request: Request<CordonNodeRequest>) -> WriteResult {
+        submit_change(&*self.0, Change::Cordon(request.into_inner())).await
     }
 
-    async fn drain_node(
-        &self,
-        request: Request<DrainNodeRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
-        let DrainNodeRequest { node, max_in_flight, options } = request.into_inner();
-        write::submit_for_response(&*self.0, options, drain_command(&node, max_in_flight)?).await
+    async fn drain_node(&self, request: Request<DrainNodeRequest>) -> WriteResult {
+        let request = request.into_inner();
+        match answer_repeated_drain(&*self.0, &request).await {
+            Some(unchanged) => Ok(Response::new(unchanged)),
+            None => submit_change(&*self.0, Change::Drain(request)).await,
+        }
     }
 
-    async fn uncordon_node(
-        &self,
-        request: Request<UncordonNodeRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
-        let UncordonNodeRequest { node, options } = request.into_inner();
-        write::submit_for_response(&*self.0, options, Command::Uncordon { node: parse_node_name(&node)? })
-            .await
+    async fn uncordon_node(&self, request: Request<UncordonNodeRequest>) -> WriteResult {
+        submit_change(&*self.0, Change::Uncordon(request.into_inner())).await
     }
 
-    async fn leave_node(
-        &self,
-        request: Request<LeaveNodeRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
-        let LeaveNodeRequest { node, options } = request.into_inner();
-        write::submit_for_response(&*self.0, options, Command::Leave { node: parse_node_name(&node)? }).await
+    async fn leave_node(&self, request: Request<LeaveNodeRequest>) -> WriteResult {
+        submit_change(&*self.0, Change::Leave(request.into_inner())).await
     }
 
-    async fn fence_node(
-        &self,
-        request: Request<FenceNodeRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
+    async fn fence_node(&self, request: Request<FenceNodeRequest>) -> WriteResult {
         let FenceNodeRequest { node, reason: text, options } = request.into_inner();
         let command =
             Command::Fence { node: parse_node_name(&node)?, reason: check_reason(text, "fencing")? };
         write::submit_for_response(&*self.0, options, command).await
     }
 
-    async fn plan_fence(&self, request: Request<FenceNodeRequest>) -> Result<Response<PlanResponse>, Status> {
+    async fn plan_fence(&self, request: Request<FenceNodeRequest>) -> CallResult<PlanResponse> {
         let FenceNodeRequest { node, reason, options: _ } = request.into_inner();
         let node = parse_node_name(&node)?;
         let command = Command::Fence { node: node.clone(), reason };
         let preview = self.0.preview_commands(vec![command], false).await.map_err(ApiError::from)?;
         if let Some(rejection) = &preview.rejected {
-            return Err(ApiError::from_rejection(rejection, preview.revision).into());
+            return Err(write::rejection_error(rejection, preview.revision).into());
         }
-        // Answered without a quorum too: that such a side may not fence is among the terms.
+        // Read locally, so that a node without a quorum can explain that it may not fence.
         let (view, _) = read::load_view(&*self.0, true).await?;
         let fence = view.nodes.get(&node).map(|row| read::fence_terms_to_proto(fence_terms(&view, row)));
         Ok(Response::new(PlanResponse { fence, ..read::plan_to_proto(preview) }))
     }
 
-    async fn test_fence(
-        &self,
-        request: Request<TestFenceRequest>,
-    ) -> Result<Response<TestFenceResponse>, Status> {
+    async fn test_fence(&self, request: Request<TestFenceRequest>) -> CallResult<TestFenceResponse> {
         let node = parse_node_name(&request.into_inner().node)?;
         let tests = self.0.test_fencing(node.clone()).await.map_err(ApiError::from)?;
         let state = self.0.applied_state();
@@ -183,14 +170,14 @@ impl NodeService for NodesApi {
     async fn fence_without_quorum(
         &self,
         request: Request<LoneFenceRequest>,
-    ) -> Result<Response<LoneFenceResponse>, Status> {
+    ) -> CallResult<LoneFenceResponse> {
         let LoneFenceRequest { node, confirm, reason: text, options } = request.into_inner();
         let options = options.unwrap_or_default();
         let order = FenceWithoutQuorum {
             node: parse_node_name(&node)?,
             confirmed_name: confirm,
             reason: check_reason(text, "fencing without a quorum")?,
-            by: if options.operator.is_empty() { "unnamed".to_owned() } else { options.operator },
+            by: write::name_operator(&options.operator),
             from: options.from,
         };
         let FenceWithoutQuorumResult { proven, method_outputs: said, next_step: next } =
@@ -198,15 +185,11 @@ impl NodeService for NodesApi {
         Ok(Response::new(LoneFenceResponse { proven, said, next }))
     }
 
-    async fn attest_node(
-        &self,
-        request: Request<AttestNodeRequest>,
-    ) -> Result<Response<WriteResponse>, Status> {
-        let AttestNodeRequest { node, reason: text, options } = request.into_inner();
-        let command = Command::AttestDead {
-            node: parse_node_name(&node)?,
-            reason: check_reason(text, "an attestation")?,
-        };
-        write::submit_for_response(&*self.0, options, command).await
+    async fn attest_node(&self, request: Request<AttestNodeRequest>) -> WriteResult {
+        // A dry run needs no reason, so it is checked only here.
+        let mut request = request.into_inner();
+        parse_node_name(&request.node)?;
+        request.reason = check_reason(request.reason, "an attestation")?;
+        submit_change(&*self.0, Change::Attest(request)).await
     }
 }

@@ -1,64 +1,70 @@
-//! Reads: after a quorum round, or local with their age. Turns the view's rows into messages.
+//! Linearizable and local reads, and the conversion of view rows to protobuf messages.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::plan_report::{DisplacedInstance, Preview};
-use quorate_core::state::State;
-use quorate_core::view::{
+use quorate_host::ports::Caller;
+use quorate_model::ids::SlotId;
+use quorate_proto as proto;
+use quorate_proto::error::ApiError;
+use quorate_state::State;
+use quorate_state::plan_report::{DisplacedInstance, Preview};
+use quorate_view::{
     ClusterView, EvidenceView, Explanation, FenceTerms, InstanceView, NodeView, OperationView, ServiceView,
 };
 use serde::Serialize;
 
-use super::error::{ApiError, ErrorCode};
-use super::proto;
-use crate::ports::{Caller, NodeApi};
+use crate::ports::{InstanceLogPart, NodeApi};
 
 /// How long a read waits for its quorum round and for the view to catch up with it.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The view, and the origin of the answer.
+/// Returns the view and its origin. Callers with the viewer role get the view without secrets.
 pub(super) async fn load_view(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     local: bool,
 ) -> Result<(Arc<ClusterView>, proto::Origin), ApiError> {
-    port.refresh_reports().await;
-    let mut views = port.watch_views();
-    let revision =
-        if local { port.applied_revision() } else { port.read_linearizable(READ_TIMEOUT).await?.revision };
+    node_api.refresh_reports().await;
+    let mut views = node_api.watch_views();
+    let revision = if local {
+        node_api.applied_revision()
+    } else {
+        node_api.read_linearizable(READ_TIMEOUT).await?.revision
+    };
     let caught_up = tokio::time::timeout(READ_TIMEOUT, views.wait_for(|view| view.revision >= revision));
     let view = match caught_up.await {
         Ok(Ok(view)) => view.clone(),
         Ok(Err(_)) => return Err(crate::ports::SubmitError::Stopping.into()),
         Err(_) => {
-            return Err(ApiError::new(
-                ErrorCode::Failed,
-                format!("the view of {} did not reach revision {revision} in time", port.node_id()),
+            return Err(ApiError::failed(
+                format!("the view of {} did not reach revision {revision} in time", node_api.node_id()),
                 "the node is overloaded; try again, or read locally",
             ));
         }
     };
-    let origin = answer_origin(port, local, view.revision.0);
+    let origin = answer_origin(node_api, local, view.revision.0);
     Ok((if Caller::is_viewer() { Arc::new(view.without_secrets()) } else { view }, origin))
 }
 
-pub(super) async fn load_state(port: &dyn NodeApi, local: bool) -> Result<Arc<State>, ApiError> {
-    Ok(if local { port.applied_state() } else { port.read_linearizable(READ_TIMEOUT).await? })
+pub(super) async fn load_state(node_api: &dyn NodeApi, local: bool) -> Result<Arc<State>, ApiError> {
+    Ok(if local { node_api.applied_state() } else { node_api.read_linearizable(READ_TIMEOUT).await? })
 }
 
-/// The origin of an answer: which node gave it, at which revision.
-pub(super) fn answer_origin(port: &dyn NodeApi, local: bool, revision: u64) -> proto::Origin {
-    let (source, age_ms) =
-        if local { (proto::Source::Local, port.staleness_ms()) } else { (proto::Source::Linearizable, 0) };
+/// Describes the origin of a response: its revision, whether it is linearizable or local, and its age.
+pub(super) fn answer_origin(node_api: &dyn NodeApi, local: bool, revision: u64) -> proto::Origin {
+    let (source, age_ms) = if local {
+        (proto::Source::Local, node_api.staleness_ms())
+    } else {
+        (proto::Source::Linearizable, 0)
+    };
     proto::Origin { revision, source: source.into(), age_ms }
 }
 
-/// A row as `-o json` prints it.
+/// Serializes a row as `-o json` prints it.
 pub(super) fn to_json<T: Serialize>(row: &T) -> String {
     serde_json::to_string(row).unwrap_or_default()
 }
 
-/// A node's row.
 pub(super) fn node_to_proto(node: &NodeView) -> proto::Node {
     proto::Node {
         name: node.name.to_string(),
@@ -99,7 +105,7 @@ pub(super) fn node_to_proto(node: &NodeView) -> proto::Node {
     }
 }
 
-fn executor_to_proto(fact: &quorate_core::observation::ExecutorFact) -> proto::Executor {
+fn executor_to_proto(fact: &quorate_model::observation::ExecutorFact) -> proto::Executor {
     let (unavailable, remedy) =
         fact.unavailable.as_ref().map(|it| (it.why.clone(), it.remedy.clone())).unwrap_or_default();
     proto::Executor {
@@ -111,7 +117,6 @@ fn executor_to_proto(fact: &quorate_core::observation::ExecutorFact) -> proto::E
     }
 }
 
-/// A service's row.
 pub(super) fn service_to_proto(service: &ServiceView) -> proto::Service {
     proto::Service {
         name: service.name.to_string(),
@@ -130,7 +135,6 @@ pub(super) fn service_to_proto(service: &ServiceView) -> proto::Service {
     }
 }
 
-/// An instance's row.
 pub(super) fn instance_to_proto(instance: &InstanceView) -> proto::Instance {
     proto::Instance {
         slot: instance.slot.clone(),
@@ -149,7 +153,6 @@ pub(super) fn instance_to_proto(instance: &InstanceView) -> proto::Instance {
     }
 }
 
-/// An operation's row.
 pub(super) fn operation_to_proto(operation: &OperationView) -> proto::Operation {
     proto::Operation {
         id: operation.id.0,
@@ -164,7 +167,6 @@ pub(super) fn operation_to_proto(operation: &OperationView) -> proto::Operation 
     }
 }
 
-/// An answer to "why".
 pub(super) fn explanation_to_proto(why: &Explanation) -> proto::WhyResponse {
     proto::WhyResponse {
         subject: why.subject.clone(),
@@ -194,13 +196,12 @@ fn evidence_to_proto(items: &[EvidenceView]) -> Vec<proto::EvidenceItem> {
     items.iter().map(item).collect()
 }
 
-/// The terms on which a node would be fenced.
 pub(super) fn fence_terms_to_proto(terms: FenceTerms) -> proto::FenceTerms {
     let FenceTerms { allowed, allowance, methods: by, because, evidence: items, undo } = terms;
     proto::FenceTerms { allowed, allowance, by, because, evidence: evidence_to_proto(&items), undo }
 }
 
-/// An enum's name in JSON.
+/// Returns the name of an enum variant as it appears in JSON.
 pub(super) fn enum_name<T: Serialize>(value: &T) -> String {
     match serde_json::to_value(value) {
         Ok(serde_json::Value::String(word)) => word,
@@ -208,7 +209,7 @@ pub(super) fn enum_name<T: Serialize>(value: &T) -> String {
     }
 }
 
-/// What commands would lead to. The caller adds what would change in a service.
+/// Converts a preview to a plan. The caller adds the changes to services.
 pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
     let Preview {
         revision,
@@ -237,9 +238,10 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         to: loses.to.map(|node| node.to_string()).unwrap_or_default(),
         because: loses.because,
     };
-    let ahead = otherwise
-        .iter()
-        .map(|line| proto::Foreseen { after_ms: line.after.map(|after| after.0), what: line.what.clone() });
+    let ahead = otherwise.iter().map(|forecast| proto::Foreseen {
+        after_ms: forecast.after.map(|after| after.0),
+        what: forecast.what.clone(),
+    });
     proto::PlanResponse {
         revision: revision.0,
         changes: Vec::new(),
@@ -255,5 +257,25 @@ pub(super) fn plan_to_proto(preview: Preview) -> proto::PlanResponse {
         worst_case_ms: worst_case.map(|time| time.0),
         tolerance: tolerance.unwrap_or_default(),
         notes: Vec::new(),
+    }
+}
+
+pub(super) fn log_part_to_proto(slot: &SlotId, part: InstanceLogPart) -> proto::LogsResponse {
+    let InstanceLogPart { node, start: offset, bytes: chunk, notes } = part;
+    let notes = notes.into_iter().map(|note| proto::LogNote {
+        offset: note.offset,
+        at_ms: note.at.0,
+        start: note.start.map(|start| proto::RunStart {
+            token: start.token.to_string(),
+            restart: start.restart,
+            after: start.after,
+        }),
+    });
+    proto::LogsResponse {
+        slot: slot.to_string(),
+        node: node.to_string(),
+        chunk,
+        offset,
+        notes: notes.collect(),
     }
 }

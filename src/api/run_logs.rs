@@ -1,21 +1,23 @@
-//! The output of one run: for each attempt, the part of its slot's output between its start and the next.
+//! Streams the output of one run. An attempt's output is the part of its slot's output up to the next attempt's start.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use quorate_core::ids::SlotId;
-use quorate_core::job::{Attempt, JobRun, RunKey};
-use quorate_core::state::State;
+use quorate_host::ports::InstanceLogStart;
+use quorate_model::ids::SlotId;
+use quorate_model::job::{Attempt, JobRun, RunKey};
+use quorate_proto::error::ApiError;
+use quorate_proto::{LogsResponse, RunLogsRequest};
+use quorate_state::State;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::{LogsResponse, RunLogsRequest};
-use super::{jobs, read, services};
-use crate::ports::{InstanceLogSelection, InstanceLogStart, NodeApi};
+use crate::lookup::find_job;
+use crate::ports::{InstanceLogSelection, NodeApi};
+use crate::read;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
@@ -23,40 +25,39 @@ fn find_run<'a>(state: &'a State, key: &RunKey) -> Option<&'a JobRun> {
     state.open_runs.get(key).or_else(|| state.past_runs.get(key))
 }
 
-/// For `Logs`, which takes `JOB` and `JOB#RUN` in place of a slot.
+/// Parses `JOB` or `JOB#RUN`, which `Logs` accepts in place of a slot.
 pub(super) fn parse_run_name(state: &State, text: &str, follow: bool) -> Option<RunLogsRequest> {
     let (job, run) =
         text.split_once('#').map_or(Some((text, None)), |(job, run)| Some((job, Some(run.parse().ok()?))))?;
-    jobs::find_job(state, job).ok().map(|job| RunLogsRequest { job: job.into(), run, shard: None, follow })
+    find_job(state, job).ok().map(|job| RunLogsRequest { job: job.into(), run, shard: None, follow })
 }
 
 pub(super) async fn stream_run_logs(
-    port: Arc<dyn NodeApi>,
+    node_api: Arc<dyn NodeApi>,
     request: RunLogsRequest,
 ) -> Result<ReceiverStream<Result<LogsResponse, Status>>, ApiError> {
-    let state = read::load_state(&*port, false).await.unwrap_or_else(|_| port.applied_state());
-    let job = jobs::find_job(&state, &request.job)?;
+    let state = read::load_state(&*node_api, false).await.unwrap_or_else(|_| node_api.applied_state());
+    let job = find_job(&state, &request.job)?;
     let all = state.open_runs_of(&job).chain(state.past_runs.range(RunKey::range_of(&job)));
-    let fitting = all.filter(|(key, run)| {
+    let matching = all.filter(|(key, run)| {
         request.run.map_or_else(|| run.all_attempts().next().is_some(), |number| key.number == number)
     });
-    let key = fitting.map(|(key, _)| key.clone()).max().ok_or_else(|| {
+    let key = matching.map(|(key, _)| key.clone()).max().ok_or_else(|| {
         let message = request.run.map_or_else(
             || format!("{job} has not run yet"),
             |run| format!("run {run} of {job} is not remembered"),
         );
-        ApiError::new(ErrorCode::NotFound, message, format!("see `quorate runs {job}`"))
+        ApiError::not_found(message, format!("see `quorate runs {job}`"))
     })?;
     let shards = find_run(&state, &key).map_or(0, |run| run.shards.len());
     if let Some(shard) = request.shard.filter(|shard| shards > 0 && *shard as usize >= shards) {
-        return Err(ApiError::new(
-            ErrorCode::NotFound,
+        return Err(ApiError::not_found(
             format!("{key} has no shard {shard}"),
             format!("its last is {}", shards - 1),
         ));
     }
     let (sender, receiver) = mpsc::channel(8);
-    let reader = RunReader { port, key, request, sender };
+    let reader = RunReader { node_api, key, request, sender };
     tokio::spawn(async move {
         tokio::select! {
             outcome = reader.send_attempts() => if let Err(error) = outcome { drop(reader.sender.send(Err(error.into())).await) },
@@ -67,18 +68,21 @@ pub(super) async fn stream_run_logs(
 }
 
 struct RunReader {
-    port: Arc<dyn NodeApi>,
+    node_api: Arc<dyn NodeApi>,
     key: RunKey,
     request: RunLogsRequest,
     sender: mpsc::Sender<Result<LogsResponse, Status>>,
 }
 
 impl RunReader {
-    /// A node that is gone is told of last: it must not hide the attempt that took over from it.
+    /// Sends the output of each attempt. An error is reported only at the end, so that an unreachable node does not
+    /// hide the attempt that replaced its own.
     async fn send_attempts(&self) -> Result<(), ApiError> {
-        let (mut sent, mut from, mut failure) = (BTreeSet::new(), None, Ok(()));
+        let mut sent = BTreeSet::new();
+        let mut from = None;
+        let mut failure = Ok(());
         loop {
-            let state = self.port.applied_state();
+            let state = self.node_api.applied_state();
             let Some(run) = find_run(&state, &self.key) else { return failure };
             let shards =
                 (0..).zip(&run.shards).filter(|(at, _)| self.request.shard.is_none_or(|it| it == *at));
@@ -103,7 +107,7 @@ impl RunReader {
         }
     }
 
-    /// Sends what is there from an offset on, or from the attempt's start, and moves the offset on.
+    /// Sends the available output from `offset`, or from the attempt's start, and advances `offset`.
     async fn send_output(
         &self,
         first_slot: u32,
@@ -130,7 +134,7 @@ impl RunReader {
         };
         let from = offset.map_or(InstanceLogStart::Run(attempt.token), InstanceLogStart::Offset);
         let mut parts = self
-            .port
+            .node_api
             .stream_logs(InstanceLogSelection { slot, node: Some(node.clone()), from, follow: false })
             .await?;
         while let Some(mut part) = parts.next().await.transpose()? {
@@ -141,7 +145,7 @@ impl RunReader {
             let length = later.map(|note| note.offset.saturating_sub(part.start) as usize);
             part.bytes.truncate(length.unwrap_or(usize::MAX));
             *offset = Some(part.start + part.bytes.len() as u64);
-            drop(self.sender.send(Ok(services::log_part_to_proto(&name, part))).await);
+            drop(self.sender.send(Ok(read::log_part_to_proto(&name, part))).await);
             if length.is_some() {
                 break;
             }

@@ -1,15 +1,14 @@
-//! Cluster settings and the rules of groups, by their names.
+//! Builds the commands that change cluster settings and the rules of groups by name.
 
 use std::collections::BTreeMap;
 
-use quorate_core::command::Command;
-use quorate_core::settings::{SettingChange, normalize_setting};
-use quorate_core::state::State;
+use quorate_model::settings::{SettingChange, explain_oversized_values, normalize_setting};
+use quorate_proto::error::ApiError;
+use quorate_proto::{SetGroupRequest, SetSettingsRequest};
+use quorate_state::State;
+use quorate_state::command::Command;
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::{SetGroupRequest, SetSettingsRequest};
-
-/// These have commands of their own: the log has the others as the first release wrote them.
+/// These settings have their own commands, because `ChangeSettings` must stay as the first release wrote it to the log.
 const ENCRYPTION_SETTING: &str = "encryption.required";
 const ON_FAILURE_SETTING: &str = "update.on_failure";
 const MAX_LOSS_SETTING: &str = "state.max_loss";
@@ -40,24 +39,30 @@ pub(super) fn settings_command(request: &SetSettingsRequest) -> Result<Command, 
             value: normalize_setting(name, value),
             name: name.to_owned(),
         };
-        return Ok(Command::ChangeSettings(values.into_iter().map(change).collect()));
+        let mut changes: Vec<SettingChange> = values.into_iter().map(change).collect();
+        // A profile sets all timings, so it would undo those that came before it.
+        changes.sort_by_key(|change| change.name != "timing.profile");
+        let value_limit = changes.iter().find(|change| change.name == "kv.max_value_kib");
+        if let Some(why) = value_limit.and_then(|change| explain_oversized_values(change.value.parse().ok()?))
+        {
+            return Err(ApiError::rejected(
+                format!("rejected: {why}"),
+                "split larger values over several keys, or publish them as an artifact",
+            ));
+        }
+        return Ok(Command::ChangeSettings(changes));
     };
     if values.len() > 1 {
-        return Err(ApiError::new(
-            ErrorCode::Usage,
-            format!("{name} cannot be changed with others"),
-            "change it by itself",
-        ));
+        return Err(ApiError::usage(format!("{name} cannot be changed with others"), "change it by itself"));
     }
-    let wrong =
-        |remedy: &str| ApiError::new(ErrorCode::Usage, format!("setting {name} cannot be {value:?}"), remedy);
+    let invalid = |remedy: &str| ApiError::usage(format!("setting {name} cannot be {value:?}"), remedy);
     match (name, normalize_setting("fencing.auto", value).as_str()) {
         (ON_FAILURE_SETTING, _) => {
-            value.parse().map(Command::SetOnFailure).map_err(|_| wrong("use roll_back or hold"))
+            value.parse().map(Command::SetOnFailure).map_err(|_| invalid("use roll_back or hold"))
         }
-        (MAX_LOSS_SETTING, _) => value.parse().map(Command::SetMaxLoss).map_err(|_| wrong("use 0s or all")),
+        (MAX_LOSS_SETTING, _) => value.parse().map(Command::SetMaxLoss).map_err(|_| invalid("use 0s or all")),
         (_, switch @ ("on" | "off")) => Ok(Command::RequireEncryption { on: switch == "on" }),
-        _ => Err(wrong("use on or off")),
+        _ => Err(invalid("use on or off")),
     }
 }
 
@@ -65,18 +70,14 @@ pub(super) fn group_command(state: &State, request: &SetGroupRequest) -> Result<
     let group = request.group.parse()?;
     let mut rules = state.groups.get(&group).cloned().unwrap_or_default();
     for (name, value) in request.values.iter().filter(|(name, _)| *name != "max_running") {
-        rules.set_rule(name, value).map_err(|why| ApiError::new(ErrorCode::Usage, why, ""))?;
+        rules.set_rule(name, value).map_err(|why| ApiError::usage(why, ""))?;
     }
     let max_running =
         match request.values.get("max_running").map(|text| text.trim().to_lowercase()).as_deref() {
             None => return Ok(Command::SetGroupRules { group, rules }),
             Some("" | "none") => None,
             Some(text) => Some(text.parse().map_err(|_| {
-                ApiError::new(
-                    ErrorCode::Usage,
-                    format!("max_running: {text:?} is no whole number"),
-                    "write one, or none",
-                )
+                ApiError::usage(format!("max_running: {text:?} is no whole number"), "write one, or none")
             })?),
         };
     Ok(Command::SetGroupLimits(group, rules, max_running))

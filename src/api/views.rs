@@ -1,26 +1,27 @@
-//! ViewService: the whole view at once, or what changed since the last message.
+//! ViewService: the whole view, a stream of its changes, forecasts and recorded views.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::Stream;
-use quorate_core::units::WallMs;
-use quorate_core::view::ClusterView;
-use quorate_core::view::delta::{ItemError, ViewAssembler, ViewItems, diff_views};
+use quorate_host::ports::Caller;
+use quorate_model::units::WallMs;
+use quorate_proto::error::ApiError;
+use quorate_proto::view_service_server::ViewService;
+use quorate_proto::{
+    CallResult, ForecastLossRequest, ForecastLossResponse, GetOutlookRequest, GetOutlookResponse,
+    GetPastRequest, GetPastResponse, GetViewRequest, HistoryPart, ReadHistoryRequest, View, ViewChange,
+    ViewItem, WatchViewRequest,
+};
+use quorate_view::ClusterView;
+use quorate_view::delta::{ViewItems, diff_views};
 use tonic::{Request, Response, Status};
 
-use super::error::ApiError;
-use super::proto::view_service_server::ViewService;
-use super::proto::{
-    ForecastLossRequest, ForecastLossResponse, GetOutlookRequest, GetOutlookResponse, GetPastRequest,
-    GetPastResponse, GetViewRequest, HistoryPart, ReadHistoryRequest, View, ViewChange, ViewItem,
-    WatchViewRequest,
-};
 use super::{history, read, what_if};
-use crate::api::stream_limit::StreamLimit;
-use crate::ports::{Caller, NodeApi};
+use crate::ports::NodeApi;
+use crate::stream_limit::StreamLimit;
 
-/// A message carries about this much, so that a large view never exceeds a client's limit.
+/// The approximate size of one message, so that a large view never exceeds a client's limit.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Serves the view of a running node.
@@ -28,30 +29,24 @@ pub(super) struct ViewsApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
 
 #[tonic::async_trait]
 impl ViewService for ViewsApi {
-    async fn get(&self, request: Request<GetViewRequest>) -> Result<Response<View>, Status> {
+    async fn get(&self, request: Request<GetViewRequest>) -> CallResult<View> {
         let (view, origin) = read::load_view(&*self.0, request.into_inner().local).await?;
         Ok(Response::new(View { origin: Some(origin), json: read::to_json(&view).into() }))
     }
 
-    async fn get_outlook(
-        &self,
-        request: Request<GetOutlookRequest>,
-    ) -> Result<Response<GetOutlookResponse>, Status> {
+    async fn get_outlook(&self, request: Request<GetOutlookRequest>) -> CallResult<GetOutlookResponse> {
         let outlook =
             self.0.build_outlook(what_if::parse_query(request.get_ref())?).await.map_err(ApiError::from)?;
         Ok(Response::new(GetOutlookResponse { json: read::to_json(&outlook).into() }))
     }
 
-    async fn forecast_loss(
-        &self,
-        request: Request<ForecastLossRequest>,
-    ) -> Result<Response<ForecastLossResponse>, Status> {
+    async fn forecast_loss(&self, request: Request<ForecastLossRequest>) -> CallResult<ForecastLossResponse> {
         let subjects = what_if::check_length(&request.get_ref().subjects, "subjects")?.to_vec();
         let loss = self.0.forecast_losses(subjects).await.map_err(ApiError::from)?;
         Ok(Response::new(ForecastLossResponse { json: read::to_json(&loss).into() }))
     }
 
-    async fn get_past(&self, request: Request<GetPastRequest>) -> Result<Response<GetPastResponse>, Status> {
+    async fn get_past(&self, request: Request<GetPastRequest>) -> CallResult<GetPastResponse> {
         Ok(Response::new(GetPastResponse { json: history::read_past(&*self.0, request.into_inner()).await? }))
     }
 
@@ -60,20 +55,20 @@ impl ViewService for ViewsApi {
     async fn read_history(
         &self,
         request: Request<ReadHistoryRequest>,
-    ) -> Result<Response<Self::ReadHistoryStream>, Status> {
+    ) -> CallResult<Self::ReadHistoryStream> {
         let parts = history::stream_history(&*self.0, WallMs(request.get_ref().since_ms)).await?;
         Ok(Response::new(Box::pin(self.1.admit_stream(parts)?)))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<ViewChange, Status>> + Send>>;
 
-    async fn watch(&self, _: Request<WatchViewRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(&self, _: Request<WatchViewRequest>) -> CallResult<Self::WatchStream> {
         self.0.refresh_reports().await;
         let mut views = self.0.watch_views();
         views.mark_changed();
         let hides_secrets = Caller::is_viewer();
-        // The stream asks for the newest view only when the last was taken: a slow reader skips, and
-        // nothing is queued for it.
+        // The stream reads the newest view only after the previous one was consumed. A slow reader therefore skips
+        // views, and nothing is queued for it.
         let stream =
             futures::stream::unfold((views, None::<Arc<ClusterView>>), move |(mut views, sent)| async move {
                 loop {
@@ -89,19 +84,6 @@ impl ViewService for ViewsApi {
             });
         let stream = self.1.admit_stream(futures::StreamExt::flatten(stream))?;
         Ok(Response::new(Box::pin(stream)))
-    }
-}
-
-impl ViewChange {
-    /// Takes the message in, for a watcher. Gives the view once it is whole.
-    pub fn apply_to(self, assembler: &mut ViewAssembler) -> Result<Option<ClusterView>, ItemError> {
-        if self.reset {
-            *assembler = ViewAssembler::default();
-        }
-        for item in self.items {
-            assembler.apply_item(&(item.kind, item.key), &item.json)?;
-        }
-        (!self.partial).then(|| assembler.to_view()).transpose()
     }
 }
 

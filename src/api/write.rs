@@ -1,26 +1,26 @@
-//! The one path of every write: from options and a command to a proposal, from its answer to a reply or an error with
-//! its code.
+//! The common path of all writes: builds a proposal from a command and its options, and converts the answer into a
+//! response or an error.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use quorate_core::command::{Actor, Command, Proposal};
-use quorate_core::ids::{ClientId, NameError, RequestId, Revision};
-use quorate_core::state::{Answer, Reply, State};
-use quorate_core::units::WallMs;
-use tonic::{Response, Status};
+use quorate_host::ports::Caller;
+use quorate_model::ids::{ClientId, RequestId, Revision};
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::{CallResult, RequestId as RequestIdProto, WriteOptions, WriteResponse};
+use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::{Answer, Rejection, Reply, State, limits};
+use tonic::Response;
 
-use super::error::{ApiError, ErrorCode};
-use super::proto::{RequestId as RequestIdProto, WriteOptions, WriteResponse};
-use crate::ports::{Caller, NodeApi, SubmitError};
+use crate::ports::{NodeApi, SubmitError};
 
-/// How long a write may take before its outcome is called unknown.
+/// After this time, the outcome of a write is reported as unknown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For callers that sent no request id: one is made, so that retries inside of the cluster are safe.
+/// Numbers the request ids generated for callers that sent none, so that retries within the cluster are safe.
 static NEXT_SEQUENCE: AtomicU64 = AtomicU64::new(1);
-/// State remembers few answers of one client. So each caller that writes here at the same time is a client of its own.
+/// State remembers only a few answers per client, so each concurrent writer gets its own client id.
 static WRITER_NUMBERS: WriterNumbers =
     WriterNumbers { free: Mutex::new(Vec::new()), created: AtomicU64::new(0) };
 
@@ -29,8 +29,8 @@ struct WriterNumbers {
     created: AtomicU64,
 }
 
-/// One caller's part in a client's name, until all its outcomes are known. After an unknown one the number is never
-/// used again, so that the request can be repeated.
+/// The part of a generated client id that belongs to one writer until all its outcomes are known. After an unknown
+/// outcome the number is never reused, so State keeps the answer and the request can be retried safely.
 struct WriterNumber(u64);
 
 impl WriterNumber {
@@ -46,36 +46,36 @@ impl WriterNumber {
 
 /// Proposes a command and waits for its answer.
 pub(super) async fn submit_command(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     options: Option<WriteOptions>,
     command: Command,
 ) -> Result<Answer, ApiError> {
+    super::operator_access::check_commands(node_api, std::slice::from_ref(&command)).await?;
     if let Some(options) = options.as_ref().filter(|options| !options.expected_plan.is_empty()) {
-        super::what_if::check_expected_plan(port, options, vec![command.clone()]).await?;
+        super::what_if::check_expected_plan(node_api, options, vec![command.clone()]).await?;
     }
-    let mut numbers = RequestIds::reserve(port, 1);
-    let proposal = build_proposal(port, options.unwrap_or_default(), command, &mut numbers);
-    let outcome = port.submit(proposal, WRITE_TIMEOUT).await;
-    numbers.release_if_known([&outcome]);
+    let mut request_ids = RequestIds::reserve(node_api, 1);
+    let proposal = build_proposal(node_api, options.unwrap_or_default(), command, &mut request_ids);
+    let outcome = node_api.submit(proposal, WRITE_TIMEOUT).await;
+    request_ids.release_if_known([&outcome]);
     require_accepted(outcome)
 }
 
-/// As [`submit_command`] for several at once, at most [`MAX_SUBMIT_BATCH`]; each has its own outcome, in the same
-/// order.
+/// Like [`submit_command`] for up to `MAX_SUBMIT_BATCH` writes of keys. Returns one outcome for each, in order.
 pub(super) async fn submit_commands(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     writes: Vec<(Option<WriteOptions>, Command)>,
 ) -> Vec<Result<Answer, ApiError>> {
-    let mut numbers = RequestIds::reserve(port, writes.len());
-    let proposals = writes
-        .into_iter()
-        .map(|(options, command)| build_proposal(port, options.unwrap_or_default(), command, &mut numbers));
-    let outcomes = port.submit_all(proposals.collect(), WRITE_TIMEOUT).await;
-    numbers.release_if_known(&outcomes);
+    let mut request_ids = RequestIds::reserve(node_api, writes.len());
+    let proposals = writes.into_iter().map(|(options, command)| {
+        build_proposal(node_api, options.unwrap_or_default(), command, &mut request_ids)
+    });
+    let outcomes = node_api.submit_all(proposals.collect(), WRITE_TIMEOUT).await;
+    request_ids.release_if_known(&outcomes);
     outcomes.into_iter().map(require_accepted).collect()
 }
 
-/// For a command that was made from this State: it is refused if what it concerns has changed since.
+/// Binds a command to the State that it was derived from, so that it is rejected if its subject has changed since.
 pub(super) fn bind_to_state(options: Option<WriteOptions>, state: &State) -> WriteOptions {
     let options = options.unwrap_or_default();
     let expected_revision = match options.expected_revision {
@@ -89,26 +89,25 @@ fn require_accepted(outcome: Result<Answer, SubmitError>) -> Result<Answer, ApiE
     let answer = outcome?;
     match &answer.result {
         Ok(_) => Ok(answer),
-        Err(rejection) => Err(ApiError::from_rejection(rejection, answer.revision)),
+        Err(rejection) => Err(rejection_error(rejection, answer.revision)),
     }
 }
 
-/// As [`submit_command`], for the calls that answer with a revision and perhaps an operation.
+/// Like [`submit_command`], for calls that respond with a `WriteResponse`.
 pub(super) async fn submit_for_response(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     options: Option<WriteOptions>,
     command: Command,
-) -> Result<Response<WriteResponse>, Status> {
-    let answer = submit_command(port, options, command).await?;
+) -> WriteResult {
+    let answer = submit_command(node_api, options, command).await?;
     Ok(Response::new(answer_to_proto(&answer)))
 }
 
-/// The answer as a message.
 pub(super) fn answer_to_proto(answer: &Answer) -> WriteResponse {
     reply_to_proto(answer.revision, answer.result.as_ref().unwrap_or(&Reply::Accepted))
 }
 
-/// An accepted command's reply as a message.
+/// Converts the reply to an accepted command.
 pub(super) fn reply_to_proto(revision: Revision, reply: &Reply) -> WriteResponse {
     let (changed, operation) = match reply {
         Reply::Began(operation) => (true, operation.0),
@@ -124,23 +123,25 @@ pub(super) fn reply_to_proto(revision: Revision, reply: &Reply) -> WriteResponse
     WriteResponse { revision: revision.0, changed, operation, ..WriteResponse::default() }
 }
 
-/// Request ids for writes that sent none: all of one client, as many as State remembers answers of it.
+/// Generates request ids for writes that have none. All share one client id, so a caller must not reserve more than
+/// State remembers per client.
 pub(super) struct RequestIds {
     writer: WriterNumber,
     client: ClientId,
-    /// Earlier callers with this number have their answers.
+    /// The highest sequence number that earlier users of this client id may have used. All of them have their answers.
     settled: u64,
     next: u64,
 }
 
 impl RequestIds {
-    pub(super) fn reserve(port: &dyn NodeApi, count: usize) -> Self {
-        let (lane, next) =
-            (WriterNumber::acquire(), NEXT_SEQUENCE.fetch_add(count as u64, Ordering::Relaxed));
-        // Not the process id: in a container it is the same after a restart, while the sequence begins anew.
+    pub(super) fn reserve(node_api: &dyn NodeApi, count: usize) -> Self {
+        let writer = WriterNumber::acquire();
+        let next = NEXT_SEQUENCE.fetch_add(count as u64, Ordering::Relaxed);
+        // Use a random number, not the process id: in a container that stays the same across restarts, while the
+        // sequence starts again.
         static PROCESS: LazyLock<u64> = LazyLock::new(rand::random);
-        let client = ClientId(format!("{:.32}-{:x}-{}", port.node_id(), *PROCESS, lane.0));
-        Self { writer: lane, client, settled: next - 1, next }
+        let client = ClientId(format!("{:.32}-{:x}-{}", node_api.node_id(), *PROCESS, writer.0));
+        Self { writer, client, settled: next - 1, next }
     }
 
     pub(super) fn next_id(&mut self) -> RequestId {
@@ -149,7 +150,7 @@ impl RequestIds {
         RequestId { client: self.client.clone(), sequence, settled: self.settled }
     }
 
-    /// Once no outcome is unknown.
+    /// Frees the client id for reuse. Call this only if no outcome is unknown.
     pub(super) fn release_client(self) {
         self.writer.release();
     }
@@ -162,13 +163,13 @@ impl RequestIds {
 }
 
 fn build_proposal(
-    port: &dyn NodeApi,
+    node_api: &dyn NodeApi,
     options: WriteOptions,
     command: Command,
-    numbers: &mut RequestIds,
+    request_ids: &mut RequestIds,
 ) -> Proposal {
     let request = options.request.filter(|request| !request.client.is_empty()).map_or_else(
-        || numbers.next_id(),
+        || request_ids.next_id(),
         |RequestIdProto { client, sequence, settled }| RequestId {
             client: ClientId(client),
             sequence,
@@ -176,34 +177,47 @@ fn build_proposal(
         },
     );
     let or = |text: String, other: &str| if text.is_empty() { other.to_owned() } else { text };
-    let operator = or(options.operator, "unnamed");
-    // What callers say of themselves is their word; the token's name is the cluster's.
-    let name = match Caller::current() {
-        Some(caller) => format!("{operator} by token {}", caller.token),
-        None => operator,
-    };
+    let name = name_operator(&options.operator);
     Proposal {
         request_id: Some(request),
-        actor: Actor::Operator { name, from: or(options.from, &format!("api@{}", port.node_id())) },
-        proposed_at: wall_now(),
+        actor: Actor::Operator { name, from: or(options.from, &format!("api@{}", node_api.node_id())) },
+        proposed_at: quorate_host::system::wall_now(),
         expected_revision: (options.expected_revision > 0).then_some(Revision(options.expected_revision)),
         command,
     }
 }
 
-/// The wall clock, for people.
-pub(super) fn wall_now() -> WallMs {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+/// The name under which the current caller's act is recorded. `reported` is what the caller says of itself, so the name
+/// of its token is added.
+pub(super) fn name_operator(reported: &str) -> String {
+    let reported = if reported.is_empty() { "unnamed" } else { reported };
+    match Caller::current() {
+        Some(caller) => add_token_name(reported, caller.token.as_str()),
+        None => reported.to_owned(),
+    }
+}
+
+/// State cuts a long name at its end, so the reported part is shortened to leave room for the token's name.
+fn add_token_name(reported: &str, token: &str) -> String {
+    let suffix = format!(" by token {token}");
+    let room = limits::NAME_BYTES.saturating_sub(suffix.len()).min(reported.len());
+    let end = (0..=room).rev().find(|at| reported.is_char_boundary(*at)).unwrap_or(0);
+    format!("{}{suffix}", &reported[..end])
 }
 
 impl From<SubmitError> for ApiError {
     fn from(error: SubmitError) -> Self {
         let (code, message, remedy) = match error {
+            SubmitError::NoQuorum { why } if why.contains(" cannot write") => (
+                ErrorCode::NoQuorum,
+                format!("no quorum: {why}; nothing was changed"),
+                "try again once that is fixed, or ask another node; no node needs a restart".to_owned(),
+            ),
             SubmitError::NoQuorum { why } => (
                 ErrorCode::NoQuorum,
                 format!("no quorum: {why}; nothing was changed"),
-                "try again once a majority of voters is back, or ask a node on the majority's side"
+                "try again once a majority of voters is back, or ask a node on the majority's side; \
+                 `quorate status` says what else can be done"
                     .to_owned(),
             ),
             SubmitError::OutcomeUnknown { why, request } => (
@@ -230,11 +244,28 @@ impl From<SubmitError> for ApiError {
     }
 }
 
-impl From<NameError> for ApiError {
-    fn from(error: NameError) -> Self {
-        Self::new(ErrorCode::Usage, error.to_string(), "")
-    }
+/// Converts a rejection by State into an API error.
+pub(crate) fn rejection_error(rejection: &Rejection, revision: Revision) -> ApiError {
+    let (code, message, remedy) = match rejection {
+        Rejection::NotFound { .. } => (ErrorCode::NotFound, rejection.to_string(), String::new()),
+        Rejection::Stale { .. } => (ErrorCode::StaleRevision, rejection.to_string(), String::new()),
+        Rejection::Refused { because, remedy } => {
+            (ErrorCode::Rejected, format!("rejected: {because}"), remedy.clone())
+        }
+        Rejection::Limit { what, limit, remedy } => (
+            ErrorCode::Rejected,
+            format!("rejected: {what} would exceed the limit of {limit}"),
+            remedy.clone(),
+        ),
+        Rejection::Settings(_) | Rejection::Unreadable { .. } => {
+            (ErrorCode::Rejected, format!("rejected: {rejection}"), String::new())
+        }
+    };
+    ApiError { code, message, remedy, revision: Some(revision.0) }
 }
+
+/// The result of a call that writes.
+pub(super) type WriteResult = CallResult<WriteResponse>;
 
 #[cfg(test)]
 mod tests {
@@ -243,9 +274,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_long_reported_name_leaves_room_for_the_name_of_the_token() {
+        assert_eq!(add_token_name("ann", "ci"), "ann by token ci");
+        for token in ["ci".to_owned(), "t".repeat(63)] {
+            let name = add_token_name(&"é".repeat(200), &token);
+            assert!(
+                name.len() <= limits::NAME_BYTES && name.ends_with(&format!("é by token {token}")),
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
     fn writers_at_the_same_time_are_different_clients_and_later_ones_are_the_same_again() {
         let together: Vec<WriterNumber> = (0..100).map(|_| WriterNumber::acquire()).collect();
-        let names: BTreeSet<u64> = together.iter().map(|lane| lane.0).collect();
+        let names: BTreeSet<u64> = together.iter().map(|writer| writer.0).collect();
         assert_eq!(names.len(), 100);
         let made = WRITER_NUMBERS.created.load(Ordering::Relaxed);
         together.into_iter().for_each(WriterNumber::release);

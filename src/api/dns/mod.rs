@@ -1,4 +1,4 @@
-//! Serves the catalogue by DNS, on UDP and TCP. It answers for its own domains alone, and asks no other server.
+//! Serves the catalogue over DNS, on UDP and TCP. It answers only for its own domains, and never forwards a query.
 
 mod zone;
 
@@ -13,18 +13,19 @@ use hickory_server::proto::rr::DNSClass;
 use hickory_server::proto::rr::rdata::opt::EdnsOption;
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
-use quorate_core::config::DnsConfig;
+use quorate_model::config::DnsConfig;
 use tokio::net::{TcpListener, UdpSocket};
 
 use self::zone::{Zone, ZoneAnswer};
 use crate::ports::NodeApi;
 
-/// The most that no path splits into fragments.
+/// The largest UDP payload that avoids IP fragmentation on common paths.
 const MAX_DATAGRAM_BYTES: u16 = 1_232;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// RFC 8914: the option of extended errors, and "stale answer".
+/// The EDNS option code for extended errors, and the error "stale answer" (RFC 8914).
 const STALE_ANSWER: (u16, [u8; 2]) = (15, [0, 3]);
 
+/// The bound UDP and TCP sockets of the DNS server.
 pub struct DnsPort {
     datagrams: UdpSocket,
     listener: TcpListener,
@@ -32,6 +33,7 @@ pub struct DnsPort {
 }
 
 impl DnsPort {
+    /// Binds the sockets to the configured address.
     pub async fn open(config: &DnsConfig) -> anyhow::Result<Self> {
         let address = std::net::SocketAddr::new(config.host, config.port);
         let (datagrams, listener) = tokio::try_join!(UdpSocket::bind(address), TcpListener::bind(address))
@@ -39,6 +41,7 @@ impl DnsPort {
         Ok(Self { datagrams, listener, domains: config.domains.clone() })
     }
 
+    /// Answers queries from this node's catalogue until the server fails.
     pub async fn serve(self, node: Arc<dyn NodeApi>) {
         let mut server = Server::new(Zone { node, domains: self.domains });
         server.register_socket(self.datagrams);
@@ -58,7 +61,7 @@ impl RequestHandler for Zone {
     ) -> ResponseInfo {
         let answer = match request.request_info().map(|info| info.query.original()) {
             _ if request.metadata.op_code != OpCode::Query => ZoneAnswer::with_code(ResponseCode::NotImp),
-            _ if request.edns.as_ref().is_some_and(|asked| asked.version() > 0) => {
+            _ if request.edns.as_ref().is_some_and(|requested| requested.version() > 0) => {
                 ZoneAnswer::with_code(ResponseCode::BADVERS)
             }
             Ok(query) if matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) => {
@@ -70,9 +73,9 @@ impl RequestHandler for Zone {
         let mut metadata = Metadata::response_from_request(&request.metadata);
         metadata.response_code = answer.code;
         metadata.authoritative = matches!(answer.code, ResponseCode::NoError | ResponseCode::NXDomain);
-        let edns = request.edns.as_ref().map(|asked| {
+        let edns = request.edns.as_ref().map(|requested| {
             let mut edns = Edns::new();
-            edns.set_max_payload(asked.max_payload().clamp(512, MAX_DATAGRAM_BYTES))
+            edns.set_max_payload(requested.max_payload().clamp(512, MAX_DATAGRAM_BYTES))
                 .set_rcode_high(answer.code.high());
             if answer.is_stale {
                 edns.options_mut().insert(EdnsOption::Unknown(STALE_ANSWER.0, STALE_ANSWER.1.to_vec()));

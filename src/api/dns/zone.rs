@@ -1,4 +1,4 @@
-//! The names of the catalogue and their records, in the forms that Consul's users know. Every record has a TTL of 0.
+//! The DNS names and records of the catalogue, in the same forms as Consul's. Every record has a TTL of 0.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 use hickory_server::proto::op::ResponseCode;
 use hickory_server::proto::rr::rdata::{CNAME, PTR, SOA, SRV};
 use hickory_server::proto::rr::{Name, RData, Record, RecordType};
-use quorate_core::catalogue::{ServiceEndpoint, list_names};
-use quorate_core::ids::{NodeId, ServiceName};
-use quorate_core::state::State;
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_state::State;
+use quorate_state::catalogue::{ServiceEndpoint, list_names};
 use rand::seq::SliceRandom;
 
-use crate::ports::NodeApi;
+use crate::ports::{NodeApi, RaftView};
 
-/// Drawn from all. So many fit one message over TCP, with their addresses.
+/// The number of endpoints in an answer, chosen at random. This many fit in one TCP message with their addresses.
 const MAX_ENDPOINTS: usize = 128;
 const MAX_ALIASES: usize = 4;
 
@@ -47,6 +47,11 @@ impl ZoneAnswer {
 
 fn to_name(text: &str) -> Option<Name> {
     Name::from_labels(text.trim_end_matches('.').split('.').map(str::as_bytes)).ok()
+}
+
+/// True if this node decides alone, and so needs to hear from nobody.
+fn is_only_voter(raft: &RaftView) -> bool {
+    raft.role == "leader" && raft.members.iter().filter(|member| member.voter).count() == 1
 }
 
 fn host_of_node<'a>(state: &'a State, node: &NodeId) -> Option<&'a str> {
@@ -92,7 +97,7 @@ impl Zone {
                 ZoneAnswer::with_records(name, [RData::PTR(PTR(found))])
             });
         };
-        // A node that has just started knows nothing yet, which is not to say that there is nothing.
+        // A node that has just started has no State yet, so it must not claim that the name does not exist.
         if state.nodes.is_empty() {
             return ZoneAnswer::with_code(ResponseCode::ServFail);
         }
@@ -123,7 +128,18 @@ impl Zone {
             }
             _ => None,
         };
-        let mut answer = found.unwrap_or_else(|| ZoneAnswer::with_code(ResponseCode::NXDomain));
+        // A node that has not heard a leader for a whole lease cannot know which services and nodes were added since.
+        let is_unknown = || {
+            (class == "service" || class == "node" || class.starts_with('_'))
+                && self.node.staleness_ms() > state.cluster.settings.terms.lease.0
+                && !is_only_voter(&self.node.raft_view())
+        };
+        let mut answer = found.unwrap_or_else(|| {
+            ZoneAnswer::with_code(if is_unknown() { ResponseCode::ServFail } else { ResponseCode::NXDomain })
+        });
+        if answer.code == ResponseCode::ServFail {
+            return answer;
+        }
         answer.authority = answer.records.is_empty().then(|| Record::from_rdata(zone, 0, soa));
         answer
     }
@@ -151,6 +167,8 @@ impl Zone {
         endpoints.shuffle(&mut rand::rng());
         endpoints.truncate(MAX_ENDPOINTS);
         let answer = match kind {
+            // Clients take NXDOMAIN as a fact. After SERVFAIL they ask the next server, or keep what they have.
+            _ if endpoints.is_empty() && listing.is_stale => ZoneAnswer::with_code(ResponseCode::ServFail),
             _ if endpoints.is_empty() => ZoneAnswer::with_code(ResponseCode::NXDomain),
             RecordType::SRV => answer_ports(state, name, domain, &endpoints),
             _ => answer_hosts(name, kind, &Vec::from_iter(endpoints.iter().map(|it| it.host.as_str()))),
@@ -159,7 +177,7 @@ impl Zone {
     }
 }
 
-/// Reads `NAME`, `TAG.NAME` and `_NAME._TAG`. Both may hold dots, so the longest name counts that there is.
+/// Parses `NAME`, `TAG.NAME` and `_NAME._TAG`. Names and tags may contain dots, so the longest existing name wins.
 fn find_service<'t>(state: &State, subject: &'t str) -> Option<(ServiceName, Option<&'t str>)> {
     let underscored = subject
         .strip_prefix('_')
@@ -168,7 +186,7 @@ fn find_service<'t>(state: &State, subject: &'t str) -> Option<(ServiceName, Opt
     let tagged = subject.match_indices('.').take(8).map(|(at, _)| (&subject[at + 1..], Some(&subject[..at])));
     let readings: Vec<_> = underscored.into_iter().chain([(subject, None)]).chain(tagged).collect();
     let is_deployed = |name: &ServiceName| state.services.get(name).is_some_and(|service| !service.is_job());
-    // What is deployed comes first, so that no program takes its calls by a name such as `leader.web`.
+    // Deployed services take precedence, so that a program cannot take their traffic by registering `leader.web`.
     let exact = readings.iter().find_map(|(name, tag)| Some((name.parse().ok().filter(is_deployed)?, *tag)));
     exact.or_else(|| {
         let found = readings.iter().filter_map(|(name, tag)| {
@@ -178,7 +196,7 @@ fn find_service<'t>(state: &State, subject: &'t str) -> Option<(ServiceName, Opt
     })
 }
 
-/// The addresses among the hosts, or else one alias: a name cannot have both, or two.
+/// Answers with the hosts that are IP addresses, or else with one CNAME. DNS does not allow both, or two CNAMEs.
 fn answer_hosts(name: &Name, kind: RecordType, hosts: &[&str]) -> ZoneAnswer {
     let addresses: Vec<RData> =
         hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok()).map(RData::from).collect();
@@ -220,20 +238,20 @@ fn parse_hex_address(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// The node with this address, or else the service of a program that registered it.
+/// Reverse lookup: returns the node with this address, or else the service of a program that registered it.
 fn find_name_of_address(state: &State, reversed: &Name, domain: &str) -> Option<Name> {
     let address =
         reversed.parse_arpa_name().ok().filter(|net| net.prefix_len() == net.max_prefix_len())?.addr();
-    let is_asked = |host: &str| host.parse() == Ok(address);
+    let has_address = |host: &str| host.parse() == Ok(address);
     let nodes = state
         .nodes
         .iter()
-        .filter(|(_, node)| node.facts.endpoints.iter().any(|it| is_asked(&it.host)))
+        .filter(|(_, node)| node.facts.endpoints.iter().any(|it| has_address(&it.host)))
         .map(|(node, _)| format!("{node}.node.{domain}"));
     let programs = state
         .sessions
         .iter()
-        .filter(|(id, it)| is_asked(&it.spec.host) && !state.services.contains_key(&id.group))
+        .filter(|(id, it)| has_address(&it.spec.host) && !state.services.contains_key(&id.group))
         .map(|(id, _)| format!("{}.service.{domain}", id.group));
     to_name(&nodes.chain(programs).next()?)
 }

@@ -1,20 +1,21 @@
-//! The member of gossip that runs in this process, as the API uses it.
+//! The API's interface to the gossip member in this process.
 
 use quorate_gossip::{GossipEvent, GossipHandle, MemberChange};
 use tokio::sync::broadcast;
 
-/// The member of gossip that runs in this process.
+/// The gossip member that runs in this process.
 #[derive(Clone)]
 pub struct LocalMember {
-    /// The way to its engine.
+    /// The handle of the member's engine.
     pub handle: GossipHandle,
-    /// What it is told, for those who watch.
+    /// The events that the member receives, for watchers.
     pub events: broadcast::Sender<GossipEvent>,
-    /// A node's keys follow the cluster's secret, and it leaves with the node.
+    /// True if the member is a cluster node. Its keys then derive from the cluster's secret, and it leaves gossip only
+    /// when the node leaves the cluster.
     pub is_node: bool,
 }
 
-/// An event's kind, in serf's words where serf has it, and the name of its subject.
+/// Returns an event's kind and the name of its subject. Kinds use Serf's names where Serf has one.
 pub fn name_gossip_event(event: &GossipEvent) -> Option<(&'static str, &str)> {
     Some(match event {
         GossipEvent::Member(change, member) => {

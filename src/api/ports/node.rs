@@ -1,5 +1,4 @@
-//! What a running node offers to the API, the command line and the cockpit. Does not know how it is reached nor what
-//! carries the calls.
+//! The interface that a running node offers to the API, the command line and the cockpit, independent of transport.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,16 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use quorate_core::access::TokenDigest;
-use quorate_core::catalogue::Listing;
-use quorate_core::command::{Command, Proposal};
-use quorate_core::ids::{ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision, ServiceName};
-use quorate_core::observation::FenceTest;
-use quorate_core::plan_report::{JointLoss, Preview};
-use quorate_core::session::SessionId;
-use quorate_core::spec::SpecDefaults;
-use quorate_core::state::{Answer, KvChange, State};
-use quorate_core::view::{ClusterView, Outlook, OutlookQuery};
+use quorate_model::access::TokenDigest;
+use quorate_model::ids::{ClusterId, Endpoint, Epoch, NodeId, RaftId, RequestId, Revision, ServiceName};
+use quorate_model::observation::FenceTest;
+use quorate_model::session::SessionId;
+use quorate_model::spec::SpecDefaults;
+use quorate_state::catalogue::Listing;
+use quorate_state::command::{Command, Proposal};
+use quorate_state::plan_report::{JointLoss, Preview};
+use quorate_state::{Answer, KvChange, ReportedData, State};
+use quorate_view::{ClusterView, Outlook, OutlookQuery};
 use tokio::sync::watch;
 
 use super::{InstanceLogSelection, InstanceLogStream};
@@ -27,10 +26,10 @@ pub enum SubmitError {
     /// No leader with a quorum is known; nothing was appended.
     #[error("no quorum: {why}; nothing was changed, try again once a majority of voters is back")]
     NoQuorum {
-        /// What is known of the quorum, such as `1 of 3 voters heard from n2`.
+        /// The state of the quorum, such as `1 of 3 voters heard from n2`.
         why: String,
     },
-    /// It may have been appended; a retry with the same request id gets the same answer.
+    /// The command may have been appended. A retry with the same request id gets the same answer.
     #[error("outcome unknown: {why}; ask again with the same request id")]
     OutcomeUnknown {
         /// What happened.
@@ -38,21 +37,21 @@ pub enum SubmitError {
         /// The request id to retry with.
         request: Option<RequestId>,
     },
-    /// It is larger than one log entry may be.
+    /// The command exceeds the maximum size of a log entry.
     #[error("the command is larger than {limit} bytes; split it")]
     TooLarge {
-        /// The limit.
+        /// The limit in bytes.
         limit: usize,
     },
     /// This node is shutting down.
     #[error("this node is stopping; ask another")]
     Stopping,
-    /// It is not possible as things stand; nothing was appended.
+    /// The request is not possible in the current state; nothing was appended.
     #[error("{because}; {remedy}")]
     Refused {
-        /// Why.
+        /// The reason.
         because: String,
-        /// What to do.
+        /// What the caller can do about it.
         remedy: String,
     },
 }
@@ -62,13 +61,13 @@ pub enum SubmitError {
 pub struct RaftView {
     /// The role: `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub role: String,
-    /// The recovery epoch of the cluster it is in.
+    /// The cluster's recovery epoch.
     pub epoch: Epoch,
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// The leader it knows.
+    /// The leader, if this node knows one.
     pub leader: Option<RaftId>,
-    /// The last entry of its log.
+    /// The index of the last log entry.
     pub last_log: u64,
     /// The term of that entry.
     pub last_log_term: u64,
@@ -78,7 +77,7 @@ pub struct RaftView {
     pub applied: u64,
     /// The last entry covered by a snapshot.
     pub snapshot: u64,
-    /// As leader: how long ago a quorum last acknowledged it.
+    /// On the leader only: the time since a quorum last acknowledged it.
     pub quorum_ack_age_ms: Option<u64>,
     /// Voters and learners.
     pub members: Vec<RaftMember>,
@@ -87,23 +86,23 @@ pub struct RaftView {
 /// One member of Raft.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftMember {
-    /// Its raft id.
+    /// The member's Raft id.
     pub raft_id: RaftId,
-    /// Its name, if State knows it.
+    /// The node's name, if State knows it.
     pub node: Option<NodeId>,
-    /// Does it vote?
+    /// True if the member votes.
     pub voter: bool,
-    /// Does it vote and host nothing, and hand leadership away?
+    /// True for a witness, which votes but hosts nothing and hands leadership to another voter.
     pub witness: bool,
-    /// Of the voters that can lead, the heaviest does.
+    /// The leadership preference: the eligible voter with the highest weight leads.
     pub weight: u32,
-    /// As leader: entries it still lacks.
+    /// On the leader only: the number of log entries that the member lacks.
     pub lag: Option<u64>,
-    /// Where it is reached.
+    /// The member's addresses.
     pub endpoints: Vec<Endpoint>,
 }
 
-/// A new recovery epoch that a survivor of a lost majority is to go on in.
+/// A request that a survivor of a lost majority continue in a new recovery epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryAgreement {
     /// The cluster's name as the operator typed it.
@@ -112,15 +111,15 @@ pub struct RecoveryAgreement {
     pub reason: String,
     /// The new recovery epoch.
     pub epoch: Epoch,
-    /// The node whose log it begins with.
+    /// The node whose log the new epoch starts from.
     pub begun_by: NodeId,
     /// Term and index of the last entry of that log.
     pub last_log_position: (u64, u64),
-    /// All nodes that go on.
+    /// All surviving nodes.
     pub survivors: Vec<NodeId>,
-    /// The operator who asks.
+    /// The name of the operator.
     pub by: String,
-    /// Where the operator asks from, such as `cli@n1`.
+    /// The origin of the request, such as `cli@n1`.
     pub from: String,
 }
 
@@ -129,70 +128,90 @@ pub struct RecoveryAgreement {
 pub struct FenceWithoutQuorum {
     /// The node to fence.
     pub node: NodeId,
-    /// Its name as the operator typed it once more.
+    /// The node's name as the operator typed it for confirmation.
     pub confirmed_name: String,
     /// The operator's reason.
     pub reason: String,
-    /// The operator who asks.
+    /// The name of the operator.
     pub by: String,
-    /// Where the operator asks from, such as `cli@n1`.
+    /// The origin of the request, such as `cli@n1`.
     pub from: String,
 }
 
 /// The result of a fencing without a quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceWithoutQuorumResult {
-    /// Was the node's power state read as off?
+    /// True if the node's power state was read as off.
     pub proven: bool,
-    /// What each method said, in order.
+    /// The output of each fence method, in order.
     pub method_outputs: Vec<String>,
     /// What the operator has to do next.
     pub next_step: String,
 }
 
-/// Changes of the key-value store, entry by entry.
+/// How much of a quota is used, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QuotaUse {
+    /// What the quota is for.
+    pub name: &'static str,
+    /// What counts against it.
+    pub used: u64,
+    /// The quota.
+    pub limit: u64,
+}
+
+/// A stream of changes to the key-value store, grouped by log entry.
 pub type KvChanges = BoxStream<'static, Result<(Revision, Arc<[KvChange]>), SubmitError>>;
 
-/// How many proposals may be submitted together: State remembers as many answers of one client.
-pub const MAX_SUBMIT_BATCH: usize = quorate_core::state::limits::CLIENT_ANSWERS;
+/// The maximum number of proposals in one batch, which is the number of answers that State remembers per client.
+pub const MAX_SUBMIT_BATCH: usize = quorate_state::limits::CLIENT_ANSWERS;
 
 /// A running node. Every method may be called from any runtime.
 pub trait NodeApi: Send + Sync + 'static {
-    /// Its name.
+    /// The node's name.
     fn node_id(&self) -> &NodeId;
 
-    /// Its member of gossip, if that is switched on.
+    /// The node's gossip member, if gossip is enabled.
     fn gossip_member(&self) -> Option<super::LocalMember>;
 
-    /// Proposes a command through the leader, and waits for its answer for at most `within`. Refused within a second
-    /// with `NoQuorum` when no leader with a quorum can be found.
+    /// Proposes a command through the leader, and waits up to `within` for the answer. Fails with `NoQuorum` within a
+    /// second if no leader with a quorum can be found.
     fn submit(&self, proposal: Proposal, within: Duration) -> BoxFuture<'_, Result<Answer, SubmitError>>;
 
-    /// As [`NodeApi::submit`] for at most [`MAX_SUBMIT_BATCH`]: they travel together, and each has an outcome of its
-    /// own, in the same order.
+    /// Like [`NodeApi::submit`] for up to [`MAX_SUBMIT_BATCH`] proposals, which are sent together. Returns one outcome
+    /// for each, in order.
     fn submit_all(
         &self,
         proposals: Vec<Proposal>,
         within: Duration,
     ) -> BoxFuture<'_, Vec<Result<Answer, SubmitError>>>;
 
-    /// State after a quorum round that began after this call: it has every acknowledged write.
+    /// The use of the quotas that [`NodeApi::submit`] holds writes to.
+    fn measure_quotas(&self) -> Vec<QuotaUse>;
+
+    /// Writes to the audit file that the rules for operators have refused a caller.
+    fn record_denial(&self, holder: &str, why: &str);
+
+    /// Lists the services of which the nodes report data, as far as this node has heard.
+    fn list_reported_data(&self, state: &State) -> ReportedData;
+
+    /// Returns State after a quorum round that began after this call, so it includes every acknowledged write.
     fn read_linearizable(&self, within: Duration) -> BoxFuture<'_, Result<Arc<State>, SubmitError>>;
 
-    /// State as applied here, which may be behind.
+    /// Returns State as applied on this node, which may be stale.
     fn applied_state(&self) -> Arc<State>;
 
-    /// Waits until State differs from this one in more than keys.
+    /// Waits until State differs from `seen` in something other than the key-value store.
     fn wait_for_change(&self, seen: Arc<State>) -> BoxFuture<'_, Result<(), SubmitError>>;
 
-    /// Has the leader renew a session. False if it has ended.
+    /// Asks the leader to renew a session. Returns false if the session has ended.
     fn renew_session(&self, id: SessionId) -> BoxFuture<'_, Result<bool, SubmitError>>;
 
-    /// Fetches the loads of other nodes, which a node gets only while somebody looks. Waits a moment at most.
+    /// Fetches the loads of other nodes, which a node receives only while it is being watched. Waits only briefly.
     fn refresh_reports(&self) -> BoxFuture<'_, ()>;
 
-    /// Every new view, at most about ten a second; a slow reader gets the latest. Views are made only while somebody
-    /// holds a receiver.
+    /// Subscribes to new views, at most about ten per second; a slow reader gets only the latest. Views are built only
+    /// while a receiver exists.
     fn watch_views(&self) -> watch::Receiver<Arc<ClusterView>>;
 
     /// How long ago this node last heard the leader: the age of [`NodeApi::applied_state`].
@@ -206,84 +225,85 @@ pub trait NodeApi: Send + Sync + 'static {
     /// Raft as this node sees it.
     fn raft_view(&self) -> RaftView;
 
-    /// What commands would lead to, on State as applied here; proposes nothing.
+    /// Previews the effects of commands on this node's applied State, without proposing them.
     fn preview_commands(
         &self,
         commands: Vec<Command>,
         checks_losses: bool,
     ) -> BoxFuture<'_, Result<Preview, SubmitError>>;
 
-    /// The nodes that would be lost with these nodes, labels and segments, and what would follow.
+    /// Forecasts the loss of these nodes, labels and segments: which nodes would be lost, and the consequences.
     fn forecast_losses(&self, subjects: Vec<String>) -> BoxFuture<'_, Result<JointLoss, SubmitError>>;
 
-    /// Sends a test notification to each receiver of this node. Gives the outcomes by name.
+    /// Sends a test notification to each receiver of this node. Returns the outcomes by receiver name.
     fn test_receivers(&self) -> BoxFuture<'_, Vec<(String, Result<(), String>)>>;
 
-    /// Where this node records its views.
+    /// The folder in which this node records its views.
     fn history_folder(&self) -> std::path::PathBuf;
 
-    /// Recent loads and health as seen from here, and what the death of each node would lead to.
+    /// Returns recent loads and health as this node sees them, and a forecast for the loss of each node.
     fn build_outlook(&self, query: OutlookQuery) -> BoxFuture<'_, Result<Outlook, SubmitError>>;
 
-    /// Asks every fence device of a node for the power state, from this node; switches nothing.
+    /// Queries the power state from every fence device of a node, without switching anything.
     fn test_fencing(&self, node: NodeId) -> BoxFuture<'_, Result<Vec<FenceTest>, SubmitError>>;
 
-    /// Fences a node from here without a quorum, when an operator says so. Refused where there is a quorum.
+    /// Fences a node without a quorum, on an operator's order. Rejected if there is a quorum.
     fn fence_without_quorum(
         &self,
         order: FenceWithoutQuorum,
     ) -> BoxFuture<'_, Result<FenceWithoutQuorumResult, SubmitError>>;
 
-    /// Has this node alone enter a later recovery epoch, when an operator says so: from now on it refuses members of
-    /// the earlier one. Refused if it reaches a quorum or its log goes further.
+    /// Moves this node to a later recovery epoch, on an operator's order. From then on it rejects members of the
+    /// earlier epoch. Fails if this node reaches a quorum, or if its log is ahead of the one that the epoch starts
+    /// from.
     fn agree_to_recovery(&self, agreement: RecoveryAgreement) -> BoxFuture<'_, Result<(), SubmitError>>;
 
-    /// The output of a slot from the node that has it, and on as it comes if asked.
+    /// Streams the output of a slot from the node that has it.
     fn stream_logs(
         &self,
         selection: InstanceLogSelection,
     ) -> BoxFuture<'_, Result<InstanceLogStream, SubmitError>>;
 
-    /// Changes of the key-value store after a revision (0: from now on), one item for each log entry that
-    /// changed it. Refused when that revision is no longer kept; ends with an error for a reader too slow.
+    /// Streams the changes to the key-value store after a revision (0: from now on), one item per log entry. Fails if
+    /// that revision is no longer kept. The stream ends with an error if the reader falls too far behind.
     fn watch_kv(&self, after: Revision) -> Result<KvChanges, SubmitError>;
 
-    /// Admits a node by its token and its admission as the internal protocol encodes it.
+    /// Admits a node, given its join token and its admission in the encoding of the internal protocol.
     fn register_node(
         &self,
         token: String,
         admission: Bytes,
     ) -> BoxFuture<'_, Result<(RaftId, ClusterId), SubmitError>>;
 
-    /// Takes in a node's reports and sends its lease answers, both as the internal protocol encodes them.
+    /// Receives a node's reports and returns its lease answers, both in the encoding of the internal protocol.
     fn exchange_heartbeats(
         &self,
         reports: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'_, Result<BoxStream<'static, Bytes>, SubmitError>>;
 
-    /// Hands leadership to another voter; done when that one leads.
+    /// Transfers leadership to another voter, and returns once that voter leads.
     fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), SubmitError>>;
 
-    /// The token that a new node joins with: cluster id, addresses, and the cluster's secret or this in its place.
+    /// Builds a join token from the cluster's id, its addresses, and `credential` or else the cluster's secret.
     fn join_token(&self, credential: Option<&str>) -> String;
 
-    /// The access token that belongs to a request, with its hash. The same request gets the same one again.
+    /// Derives the access token for a request, and its hash. The same request always yields the same token.
     fn derive_token(&self, request: &str) -> anyhow::Result<(String, TokenDigest)>;
 
     /// The newest lines of this node's audit file, oldest first.
     fn audit_records(&self, limit: usize) -> BoxFuture<'_, anyhow::Result<Vec<String>>>;
 
-    /// The values that a service has where its description says nothing.
+    /// The defaults for keys that a service file omits.
     fn spec_defaults(&self) -> SpecDefaults;
 
-    /// Draws a new secret for the cluster: its hash, and itself sealed by the one in use.
+    /// Generates a new cluster secret. Returns its hash, and the secret encrypted with the current one.
     fn draw_secret(&self) -> anyhow::Result<([u8; 32], Vec<u8>)>;
-    /// Who offers a service, now and at each change. All who watch one name share one computation.
+    /// Subscribes to the endpoints of a service. All watchers of one name share one computation.
     fn watch_listing(&self, service: ServiceName) -> BoxFuture<'_, watch::Receiver<Arc<Listing>>>;
 
-    /// The whole catalogue, once.
+    /// Returns the current listing of every service.
     fn list_catalogue(&self) -> BoxFuture<'_, Result<Vec<(ServiceName, Listing)>, SubmitError>>;
 
-    /// Artifacts and secrets.
+    /// The node's store for artifacts and secrets.
     fn assets(&self) -> &dyn super::AssetApi;
 }

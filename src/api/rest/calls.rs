@@ -1,4 +1,4 @@
-//! Makes a gRPC call of a request, within this process, and an answer of what comes back.
+//! Translates a REST request into an in-process gRPC call, and the result into a REST response.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,7 +13,10 @@ use http::{StatusCode, header};
 use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor, Value as FieldValue,
 };
-use quorate_core::spec::decode_text;
+use quorate_model::spec::decode_text;
+use quorate_proto::calls::{Call, DryRun};
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::{RequestId, WriteOptions};
 use serde_json::{Map, Value, json};
 use tonic::codec::{Codec, DecodeBuf, Decoder};
 use tonic::{Status, Streaming};
@@ -22,31 +25,26 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::error::RestError;
 use super::messages::{message_to_json, parse_field, text_to_json};
-use super::routes::{CallRoute, FieldPlace, RestRoute, find_method, grpc_path, is_required};
+use super::routes::{FieldPlace, RestRoute, find_method, grpc_path, is_required};
 use super::{RestApi, UrlArguments};
-use crate::api::MAX_REQUEST_BYTES;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::{RequestId, WriteOptions};
-use crate::api::services::NAME_ONE_REMEDY;
-use crate::api::write::RequestIds;
+use crate::MAX_REQUEST_BYTES;
+use crate::lookup::NAME_ONE_REMEDY;
+use crate::write::RequestIds;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Ends the name of a request id that came without a number.
+/// The suffix that marks a request id given without a number.
 const UNNUMBERED: &str = "*";
 const PLAN_CALL: &str = "ServiceService/PlanChanges";
-/// Their answer names no operation, and their work goes on all the same.
-const LASTING_CALLS: [&str; 3] = ["DeleteService", "PurgeService", "LeaveNode"];
-
 pub(super) async fn answer_call(
     api: &RestApi,
     route: &RestRoute,
-    call: &CallRoute,
+    call: &Call,
     mut url: UrlArguments,
     body: Body,
 ) -> Result<Response, RestError> {
     let method = require_method(call.name)?;
     let body = read_body(body).await?;
-    let is_dry_run = !call.plan.is_empty() && url.take_parameter("dry_run", "true or false")? == Some(true);
+    let is_dry_run = call.dry_run.is_some() && url.take_parameter("dry_run", "true or false")? == Some(true);
     let span =
         if method.is_server_streaming() { url.take_parameter("for_ms", "a whole number")? } else { None };
     let options = method
@@ -60,20 +58,19 @@ pub(super) async fn answer_call(
         let messages = open_call(api, call.name, request).await?;
         return Ok(stream_answer(&method, messages, span.map_or(Duration::MAX, Duration::from_millis)));
     }
-    let outcome = match options {
-        _ if is_dry_run && call.plan.contains('/') => make_call(api, call.plan, request).await,
-        _ if is_dry_run => make_call(api, PLAN_CALL, wrap_as_change(call.plan, request)?).await,
-        Some((field, options)) => make_write(api, call.name, request, &field, options).await,
-        None => make_call(api, call.name, request).await,
+    let outcome = match (call.dry_run.filter(|_| is_dry_run), options) {
+        (Some(DryRun::Call(name)), _) => make_call(api, name, request).await,
+        (Some(DryRun::Change(field)), _) => make_call(api, PLAN_CALL, wrap_as_change(field, request)?).await,
+        (None, Some((field, options))) => make_write(api, call.name, request, &field, options).await,
+        (None, None) => make_call(api, call.name, request).await,
     };
     let mut answer = outcome.map_err(|failure| adapt_remedy(failure, method.name(), is_one_line))?;
-    let goes_on =
-        answer["operation"].as_u64() > Some(0) || (LASTING_CALLS.contains(&method.name()) && !is_dry_run);
+    let continues = answer["operation"].as_u64() > Some(0) || (call.continues && !is_dry_run);
     let answer = answer.get_mut("json").map(Value::take).unwrap_or(answer);
-    Ok((if goes_on { StatusCode::ACCEPTED } else { StatusCode::OK }, Json(answer)).into_response())
+    Ok((if continues { StatusCode::ACCEPTED } else { StatusCode::OK }, Json(answer)).into_response())
 }
 
-/// Two mistakes have another way out here than on the command line.
+/// Replaces the remedy for two mistakes whose fix differs between REST and the command line.
 fn adapt_remedy(mut failure: RestError, method: &str, is_one_line: bool) -> RestError {
     let ApiError { code, remedy, .. } = &mut failure.error;
     match (method, *code) {
@@ -82,8 +79,7 @@ fn adapt_remedy(mut failure: RestError, method: &str, is_one_line: bool) -> Rest
                 .clone_into(remedy);
         }
         ("MigrateService", ErrorCode::Usage) if remedy.starts_with(NAME_ONE_REMEDY) => {
-            return ApiError::new(
-                ErrorCode::Rejected,
+            return ApiError::rejected(
                 failure.error.message,
                 "name one: /api/v1/instances/SERVICE/0/migrate",
             )
@@ -130,7 +126,7 @@ fn parse_options(api: &RestApi, url: &mut UrlArguments) -> Result<WriteOptions, 
     Ok(WriteOptions {
         request: url.take_parameter("request_id", "text")?.map(parse_id).transpose()?,
         operator: url.take_parameter("operator", "text")?.unwrap_or_default(),
-        from: format!("rest@{}", api.port.node_id()),
+        from: format!("rest@{}", api.node_api.node_id()),
         expected_revision: url.take_parameter("expected_revision", "a whole number")?.unwrap_or_default(),
         expected_plan: url.take_parameter("expected_plan", "text")?.unwrap_or_default(),
     })
@@ -138,20 +134,23 @@ fn parse_options(api: &RestApi, url: &mut UrlArguments) -> Result<WriteOptions, 
 
 fn build_request(
     route: &RestRoute,
-    form: MessageDescriptor,
+    descriptor: MessageDescriptor,
     mut url: UrlArguments,
     body: Bytes,
 ) -> Result<DynamicMessage, RestError> {
     let body_text = || decode_text(&body).map_err(|error| RestError::bad_request(error.to_string()));
     let mut object = Map::new();
-    if !body.trim_ascii().is_empty() && form.fields().all(|field| route.place_of(&field) != FieldPlace::Body)
+    if !body.trim_ascii().is_empty()
+        && descriptor.fields().all(|field| route.place_of(&field) != FieldPlace::Body)
     {
         object = serde_json::from_str(&body_text()?)
             .map_err(|error| RestError::bad_request(format!("the body is no JSON object: {error}")))?;
     }
-    let (mut request, mut missing) = (DynamicMessage::new(form.clone()), None);
-    for field in form.fields() {
-        let (name, place) = (field.name(), route.place_of(&field));
+    let mut request = DynamicMessage::new(descriptor.clone());
+    let mut missing = None;
+    for field in descriptor.fields() {
+        let name = field.name();
+        let place = route.place_of(&field);
         let given = match place {
             FieldPlace::Options => None,
             FieldPlace::AlwaysTrue => Some(json!(true)),
@@ -186,7 +185,7 @@ fn build_request(
     }
 }
 
-/// An empty message of the kind that a field holds.
+/// Creates an empty message of a field's type.
 fn new_message_for(field: &FieldDescriptor) -> Result<DynamicMessage, Status> {
     field
         .kind()
@@ -197,17 +196,18 @@ fn new_message_for(field: &FieldDescriptor) -> Result<DynamicMessage, Status> {
 }
 
 fn wrap_as_change(kind: &str, request: DynamicMessage) -> Result<DynamicMessage, Status> {
-    let form = require_method(PLAN_CALL)?.input();
-    let field = form.get_field(1).ok_or_else(|| Status::internal("a plan takes no changes"))?;
-    let (mut change, mut all) = (new_message_for(&field)?, DynamicMessage::new(form));
+    let descriptor = require_method(PLAN_CALL)?.input();
+    let field = descriptor.get_field(1).ok_or_else(|| Status::internal("a plan takes no changes"))?;
+    let mut change = new_message_for(&field)?;
+    let mut plan_request = DynamicMessage::new(descriptor);
     change
         .try_set_field_by_name(kind, FieldValue::Message(request))
         .map_err(|error| Status::internal(error.to_string()))?;
-    all.set_field(&field, FieldValue::List(vec![FieldValue::Message(change)]));
-    Ok(all)
+    plan_request.set_field(&field, FieldValue::List(vec![FieldValue::Message(change)]));
+    Ok(plan_request)
 }
 
-/// Every write has a request id, which its caller learns if it has to be repeated.
+/// Makes a write. Every write gets a request id, which is returned to the caller if the outcome is unknown.
 async fn make_write(
     api: &RestApi,
     call: &str,
@@ -215,14 +215,15 @@ async fn make_write(
     field: &FieldDescriptor,
     mut options: WriteOptions,
 ) -> Result<Value, RestError> {
-    let mut ids = RequestIds::reserve(&*api.port, 1);
-    let own = ids.next_id();
+    let mut ids = RequestIds::reserve(&*api.node_api, 1);
+    let generated = ids.next_id();
     let id = options.request.get_or_insert(RequestId {
-        client: own.client.0,
-        sequence: own.sequence,
-        settled: own.settled,
+        client: generated.client.0,
+        sequence: generated.sequence,
+        settled: generated.settled,
     });
-    // A script that gives all its writes one name must not have the first one's answer for each.
+    // Mix the request into an unnumbered id, so that a script which reuses one name for different writes does not get
+    // the first write's answer for all of them.
     if id.client.ends_with(UNNUMBERED) {
         id.client = format!(
             "{:x}",
@@ -260,7 +261,7 @@ async fn open_call(
     Ok(client.server_streaming(tonic::Request::new(request), path, codec).await?.into_inner())
 }
 
-/// Is its answer what a program wrote, and not a series of events?
+/// True if the method streams a program's output rather than a series of events.
 pub(super) fn streams_text(method: &MethodDescriptor) -> bool {
     method.output().get_field_by_name("chunk").is_some()
 }
@@ -284,7 +285,7 @@ fn stream_answer(method: &MethodDescriptor, messages: Streaming<DynamicMessage>,
     Sse::new(events.map(Ok::<_, Infallible>)).keep_alive(KeepAlive::default()).into_response()
 }
 
-/// Reads answers of this form.
+/// A codec that decodes responses with this descriptor.
 #[derive(Clone)]
 struct DynamicCodec(MessageDescriptor);
 

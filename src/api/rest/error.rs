@@ -1,13 +1,12 @@
-//! An error of the API as a status of HTTP, with the JSON that the command line prints.
+//! Maps API errors to HTTP statuses, with the same JSON body that the command line prints.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
+use quorate_proto::error::{ApiError, ErrorCode};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tonic::{Code, Status};
-
-use crate::api::error::{ApiError, ErrorCode};
 
 /// A request that failed.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -15,14 +14,14 @@ pub(super) struct RestError {
     #[serde(skip)]
     status: StatusCode,
     pub(super) error: ApiError,
-    /// Of a write whose outcome is unknown. Repeated with it, the write is done once.
+    /// The id of a write whose outcome is unknown. A retry with this id is applied at most once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) request_id: Option<String>,
 }
 
 impl RestError {
     pub(super) fn bad_request(message: impl Into<String>) -> Self {
-        ApiError::new(ErrorCode::Usage, message, "").into()
+        ApiError::usage(message, "").into()
     }
 
     pub(super) fn with_status(self, status: StatusCode) -> Self {

@@ -1,4 +1,5 @@
-//! Parts of the view in the form of `-o json`, at once or as soon as they change.
+//! Serves parts of the view in the format of `-o json`, either immediately or as a blocking read that waits for a
+//! change.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -6,9 +7,9 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use http::header;
-use quorate_core::ids::{NodeId, OperationId, Revision, ServiceName};
-use quorate_core::state::codec;
-use quorate_core::view::{
+use quorate_model::ids::{NodeId, OperationId, Revision, ServiceName};
+use quorate_state::codec;
+use quorate_view::{
     Alert, ClusterSummary, ClusterView, Countdown, DataView, EventView, Headline, InstanceView, JobView,
     LinkRow, NodeView, OperationView, QuorumStatus, ServiceView, SessionGroupView, find_alerts,
 };
@@ -19,19 +20,21 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::error::RestError;
 use super::{RestApi, UrlArguments};
-use crate::api::{not_found_error, read};
+use crate::lookup::not_found_error;
+use crate::read;
 
 pub(super) const INDEX_HEADER: &str = "quorate-index";
 const DEFAULT_WAIT_MS: u64 = 60_000;
 const MAX_WAIT_MS: u64 = 600_000;
 
-/// One part of the view. With an id it is one row.
+/// One list of the view. A request with an id selects a single row.
+#[derive(Clone, Copy)]
 pub(super) struct ViewList {
     pub(super) noun: &'static str,
     render: fn(&ClusterView, Option<&str>, ListOrigin) -> Option<String>,
-    /// Changes with the rows, but not with their ages and loads.
+    /// A hash that changes when the rows change, ignoring their ages and loads.
     digest: fn(&ClusterView, Option<&str>) -> u64,
-    /// Of one row, or of the list.
+    /// The schema of one row if the flag is true, and otherwise of the list.
     pub(super) schema: fn(&mut SchemaGenerator, bool) -> Schema,
 }
 
@@ -40,7 +43,7 @@ struct ListOrigin {
     revision: Revision,
     /// `linearizable` or `local`.
     source: &'static str,
-    /// Of a local answer: how long ago the leader was heard.
+    /// For a local read: the time since this node last heard from the leader.
     age_ms: u64,
 }
 
@@ -70,7 +73,7 @@ pub(super) trait ListedRow: Serialize + JsonSchema + Clone + 'static {
         None
     }
 
-    /// What a blocking read waits for a change of.
+    /// The fields whose change ends a blocking read.
     fn watched_fields(&self) -> impl Serialize;
 }
 
@@ -117,7 +120,7 @@ pub(super) async fn answer_list(
     list: &ViewList,
     mut url: UrlArguments,
 ) -> Result<Response, RestError> {
-    // These are asked for most when there is no quorum.
+    // These lists are needed most when there is no quorum, so they are read locally by default.
     let is_local = url
         .take_parameter("local", "true or false")?
         .unwrap_or(["status", "alert", "link"].contains(&list.noun));
@@ -127,14 +130,14 @@ pub(super) async fn answer_list(
     url.refuse_others()?;
     let id = url.id.as_deref();
     let index_of = |view: &ClusterView| format!("{}.{:016x}", view.cluster.epoch, (list.digest)(view, id));
-    let (mut view, mut origin) = read::load_view(&*api.port, is_local).await?;
+    let (mut view, mut origin) = read::load_view(&*api.node_api, is_local).await?;
     if let Some(known) = known.filter(|known| *known == index_of(&view)) {
-        let views = api.blocked_reads.admit_stream(WatchStream::new(api.port.watch_views()))?;
-        // Readers that began together do not come back together.
+        let views = api.blocked_reads.admit_stream(WatchStream::new(api.node_api.watch_views()))?;
+        // Add jitter, so that readers which started together do not all return together.
         let wait = Duration::from_millis(wait_ms + rand::random_range(0..=wait_ms / 16));
         let _ =
             tokio::time::timeout(wait, views.any(|view| std::future::ready(index_of(&view) != known))).await;
-        (view, origin) = read::load_view(&*api.port, is_local).await?;
+        (view, origin) = read::load_view(&*api.node_api, is_local).await?;
     }
     let origin = ListOrigin {
         revision: view.revision,
@@ -260,7 +263,7 @@ impl ListedRow for Alert {
     }
 }
 
-/// For the rows of a map of the view by their names.
+/// Implements [`ListedRow`] for rows that the view keeps in a map by name.
 macro_rules! named_rows {
     ($row:ty, $map:ident, |$it:ident| $watched:expr) => {
         impl ListedRow for $row {

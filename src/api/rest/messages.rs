@@ -1,4 +1,5 @@
-//! Protobuf messages as JSON: fields by their own names, all numbers as numbers, none left out.
+//! Converts between protobuf messages and JSON. Fields keep their protobuf names, all numbers are JSON numbers, and no
+//! field is omitted.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use prost_reflect::{
@@ -8,12 +9,12 @@ use serde_json::{Value, json};
 
 use super::error::RestError;
 
-/// Does the field hold JSON itself?
+/// True if the field's value is itself JSON.
 pub(super) fn holds_json(field: &FieldDescriptor) -> bool {
-    ["json", "records"].contains(&field.name())
+    quorate_proto::calls::rest_field(field.full_name()) == quorate_proto::RestField::RestJson
 }
 
-/// `SOURCE_LOCAL` is `local`.
+/// Returns the JSON name of an enum value: `SOURCE_LOCAL` becomes `local`.
 pub(super) fn enum_word(value: &EnumValueDescriptor) -> String {
     value.name().rsplit('_').next().unwrap_or_default().to_lowercase()
 }
@@ -54,7 +55,7 @@ fn field_to_json(field: &FieldDescriptor, value: &FieldValue) -> Value {
     }
 }
 
-/// What a text in a URL stands for.
+/// Converts a path or query parameter to the JSON value that the field expects.
 pub(super) fn text_to_json(field: &FieldDescriptor, text: String) -> Value {
     match field.kind() {
         Kind::String | Kind::Bytes => text.into(),
@@ -65,7 +66,7 @@ pub(super) fn text_to_json(field: &FieldDescriptor, text: String) -> Value {
 pub(super) fn parse_field(field: &FieldDescriptor, value: &Value) -> Result<FieldValue, RestError> {
     let as_text = |value: &Value| Some(FieldValue::String(value.as_str()?.to_owned()));
     let whole = value.as_u64().or_else(|| {
-        // JSON Schema counts 5.0 as an integer. Past 15 digits, a fraction may be the parser's own.
+        // JSON Schema counts 5.0 as an integer. Beyond 15 digits, a fraction may be a rounding error of the parser.
         let number = value.as_f64().filter(|it| (0.0..u64::MAX as f64).contains(it))?;
         (number.fract() == 0.0 || number >= 1e15).then_some(number.round() as u64)
     });

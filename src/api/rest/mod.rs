@@ -1,5 +1,5 @@
-//! REST, as a table (`routes`) over the gRPC services and the view. A route takes the role of its call, and requests,
-//! answers and the OpenAPI document all follow from the same descriptions of messages.
+//! The REST API: a table of routes over the gRPC services and the view. Each route requires the same role as its gRPC
+//! call. Requests, responses and the OpenAPI document are all derived from the same message descriptors.
 
 mod calls;
 mod error;
@@ -19,27 +19,29 @@ use axum::{Json, Router};
 use futures::FutureExt;
 use http::request::Parts;
 use http::{StatusCode, header};
+use quorate_host::ports::Caller;
+use quorate_proto::error::ApiError;
 use tonic::Status;
 use tonic::service::Routes;
 
 use self::error::RestError;
 use self::routes::{RestRoute, RouteTarget};
-use super::error::{ApiError, ErrorCode};
 use super::metrics;
 use super::stream_limit::StreamLimit;
-use crate::ports::{Caller, NodeApi};
+use crate::ports::NodeApi;
 
-/// Says whom a request shows, if that one may make the gRPC call with this path. `None` for those who know the secret.
+/// Authenticates a request, and checks that the caller may make the gRPC call with this path. Returns `None` for a
+/// caller who presents the cluster's secret.
 pub type CallerCheck = Box<dyn Fn(&str, &Parts) -> Result<Option<Caller>, Status> + Send + Sync>;
 
 struct RestApi {
-    port: Arc<dyn NodeApi>,
+    node_api: Arc<dyn NodeApi>,
     services: Routes,
     check_caller: CallerCheck,
     blocked_reads: StreamLimit,
 }
 
-/// What a URL says beside its route.
+/// The path and query arguments of a request.
 struct UrlArguments {
     /// The node, service, slot or operation in the path.
     id: Option<String>,
@@ -58,7 +60,7 @@ impl UrlArguments {
             .transpose()
     }
 
-    /// A mistyped `dry_run` must not make a write.
+    /// Rejects unknown parameters, so that a mistyped `dry_run` cannot cause a write.
     fn refuse_others(&self) -> Result<(), RestError> {
         self.query.first().map_or(Ok(()), |(name, _)| {
             Err(RestError::bad_request(format!("the parameter {name:?} is not known here, or given twice")))
@@ -66,10 +68,10 @@ impl UrlArguments {
     }
 }
 
-/// All routes, over these services.
-pub fn build_router(port: Arc<dyn NodeApi>, services: Routes, check_caller: CallerCheck) -> Router {
+/// Builds the router for all REST routes on top of these gRPC services.
+pub fn build_router(node_api: Arc<dyn NodeApi>, services: Routes, check_caller: CallerCheck) -> Router {
     let mut router = Router::new();
-    for route in routes::ROUTES {
+    for route in routes::list_routes() {
         let filter =
             route.method().parse::<http::Method>().ok().and_then(|it| MethodFilter::try_from(it).ok());
         let answer = move |State(api), path, request| answer_request(api, route, path, request).boxed();
@@ -77,38 +79,43 @@ pub fn build_router(port: Arc<dyn NodeApi>, services: Routes, check_caller: Call
     }
     let remedy = "/api/v1/openapi.json lists the routes";
     router
-        .fallback(async move || RestError::from(ApiError::new(ErrorCode::NotFound, "no such route", remedy)))
+        .fallback(async move || RestError::from(ApiError::not_found("no such route", remedy)))
         .method_not_allowed_fallback(async || {
             RestError::bad_request("this route takes another method")
                 .with_status(StatusCode::METHOD_NOT_ALLOWED)
         })
-        .with_state(Arc::new(RestApi { port, services, check_caller, blocked_reads: StreamLimit::default() }))
+        .with_state(Arc::new(RestApi {
+            node_api,
+            services,
+            check_caller,
+            blocked_reads: StreamLimit::default(),
+        }))
 }
 
 async fn answer_request(
     api: Arc<RestApi>,
-    route: &RestRoute,
+    route: RestRoute,
     path: Result<Path<BTreeMap<String, String>>, PathRejection>,
     request: Request,
 ) -> Result<Response, RestError> {
     let (head, body) = request.into_parts();
     let caller = (api.check_caller)(&routes::grpc_path(route.call_name()), &head)?;
     let Path(path) = path.map_err(|error| RestError::bad_request(error.body_text()))?;
-    // `id` comes before `ordinal`.
+    // The map is sorted by name, so `id` comes before `ordinal`.
     let id = path.into_values().reduce(|service, ordinal| format!("{service}/{ordinal}"));
     let query =
         url::form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
     let url = UrlArguments { id, query };
     let answer = async {
         match &route.target {
-            RouteTarget::Call(call) => calls::answer_call(&api, route, call, url, body).await,
+            RouteTarget::Call(call) => calls::answer_call(&api, &route, call, url, body).await,
             RouteTarget::List(list) => lists::answer_list(&api, list, url).await,
             RouteTarget::OpenApi => {
                 url.refuse_others().map(|()| Json(openapi::describe_api()).into_response())
             }
             RouteTarget::Metrics => Ok((
                 [(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)],
-                metrics::render_metrics(&*api.port).await?,
+                metrics::render_metrics(&*api.node_api).await?,
             )
                 .into_response()),
         }

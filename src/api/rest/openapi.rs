@@ -1,10 +1,11 @@
-//! The OpenAPI document, made of the routes, the descriptors of the messages and the types of the view.
+//! Generates the OpenAPI document from the routes, the message descriptors and the types of the view.
 
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
-use quorate_core::access::Role;
-use quorate_core::command::RolloutAction;
-use quorate_core::plan_report::JointLoss;
-use quorate_core::view::Outlook;
+use quorate_model::access::Role;
+use quorate_proto::calls::{Call, act_of_call};
+use quorate_state::command::RolloutAction;
+use quorate_state::plan_report::JointLoss;
+use quorate_view::Outlook;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
@@ -13,11 +14,8 @@ use super::calls::streams_text;
 use super::error::RestError;
 use super::lists::{INDEX_HEADER, ViewList};
 use super::messages::{enum_word, holds_json};
-use super::routes::{
-    CallRoute, FieldPlace, ROUTES, RestRoute, RouteTarget, find_method, grpc_path, is_required,
-};
-use crate::api::act_of_call;
-use crate::api::cluster::RaftJson;
+use super::routes::{FieldPlace, RestRoute, RouteTarget, find_method, grpc_path, is_required, list_routes};
+use crate::cluster::RaftJson;
 
 const NAME: &str = "[A-Za-z0-9][A-Za-z0-9._-]{0,62}";
 const FAILURES: [(&str, &str); 8] = [
@@ -35,12 +33,14 @@ pub(super) fn describe_api() -> Value {
     let settings = SchemaSettings::draft2020_12()
         .for_serialize()
         .with(|it| it.definitions_path = "/components/schemas".into());
-    let (schemas, mut paths) = (&mut settings.into_generator(), json!({}));
-    for route in ROUTES {
-        let (path, method) = (route.full_path(), route.method().to_lowercase());
+    let schemas = &mut settings.into_generator();
+    let mut paths = json!({});
+    for route in list_routes() {
+        let path = route.full_path();
+        let method = route.method().to_lowercase();
         let answers = |summary: &str, media: &str| json!({"summary": summary, "responses": {"200": describe_content(summary, media, json!({}))}});
         let mut operation = match &route.target {
-            RouteTarget::Call(call) => describe_call(schemas, route, call).unwrap_or_default(),
+            RouteTarget::Call(call) => describe_call(schemas, &route, call).unwrap_or_default(),
             RouteTarget::List(list) => describe_list(schemas, list, path.contains("{id}")),
             RouteTarget::Metrics => answers("Metrics for Prometheus.", "text/plain"),
             RouteTarget::OpenApi => answers("This document.", "application/json"),
@@ -109,7 +109,7 @@ fn describe_list(schemas: &mut SchemaGenerator, list: &ViewList, is_one: bool) -
     json!({"summary": summary, "parameters": parameters, "responses": {"200": answer}})
 }
 
-fn describe_call(schemas: &mut SchemaGenerator, route: &RestRoute, call: &CallRoute) -> Option<Value> {
+fn describe_call(schemas: &mut SchemaGenerator, route: &RestRoute, call: &Call) -> Option<Value> {
     let method = find_method(call.name)?;
     let mut operation = describe_request(schemas, route, &method.input());
     let mut answer = match method.name() {
@@ -125,7 +125,7 @@ fn describe_call(schemas: &mut SchemaGenerator, route: &RestRoute, call: &CallRo
             describe_content("Committed; the work goes on.", "application/json", answer.clone());
     }
     let parameters = operation["parameters"].as_array_mut()?;
-    if !call.plan.is_empty() {
+    if call.dry_run.is_some() {
         parameters.push(query_parameter(
             "dry_run",
             json!({"type": "boolean"}),
@@ -152,10 +152,16 @@ fn describe_call(schemas: &mut SchemaGenerator, route: &RestRoute, call: &CallRo
     Some(operation)
 }
 
-fn describe_request(schemas: &mut SchemaGenerator, route: &RestRoute, form: &MessageDescriptor) -> Value {
-    let (mut operation, mut parameters, mut properties, mut required) =
-        (json!({}), Vec::new(), json!({}), Vec::new());
-    for field in form.fields() {
+fn describe_request(
+    schemas: &mut SchemaGenerator,
+    route: &RestRoute,
+    descriptor: &MessageDescriptor,
+) -> Value {
+    let mut operation = json!({});
+    let mut parameters = Vec::new();
+    let mut properties = json!({});
+    let mut required = Vec::new();
+    for field in descriptor.fields() {
         let mut schema = || request_field_schema(schemas, &field);
         match route.place_of(&field) {
             FieldPlace::AlwaysTrue => {}
@@ -190,17 +196,17 @@ fn describe_request(schemas: &mut SchemaGenerator, route: &RestRoute, form: &Mes
     operation
 }
 
-/// With what the services demand of a text, which protobuf cannot say.
+/// Returns a request field's schema, including constraints that the services enforce but protobuf cannot express.
 fn request_field_schema(schemas: &mut SchemaGenerator, field: &FieldDescriptor) -> Value {
     let narrowed = match field.name() {
         "name" | "nodes" | "services" => text_like(NAME),
         "to" | "node" if field.kind() == Kind::String => text_like(&format!("({NAME})?")),
         "slots" => text_like(&format!("{NAME}/[0-9]{{1,9}}")),
         "reason" => json!({"type": "string", "pattern": "\\S"}),
-        "states" => json!({"enum": crate::api::jobs::list_run_states()}),
+        "states" => json!({"enum": crate::jobs::list_run_states()}),
         "role" => json!({"enum": Role::ALL.map(|(name, _)| name)}),
         "action" if field.parent_message().name() == "ChooseDataRequest" => {
-            json!({"enum": crate::api::data::ACTIONS})
+            json!({"enum": crate::data::ACTIONS})
         }
         "action" => json!({"enum": RolloutAction::ALL.map(|action| action.name())}),
         _ if field.kind() == Kind::Bytes => json!({"type": "string"}),
@@ -216,7 +222,7 @@ fn request_field_schema(schemas: &mut SchemaGenerator, field: &FieldDescriptor) 
 fn message_schema(schemas: &mut SchemaGenerator, message: &MessageDescriptor) -> Value {
     let name = message.full_name();
     if !schemas.definitions().contains_key(name) {
-        // A message may hold its own kind.
+        // Insert a placeholder first, because a message may contain itself.
         schemas.definitions_mut().insert(name.to_owned(), Value::Null);
         let describe = |field: FieldDescriptor| {
             let schema = value_schema(schemas, &field);
@@ -238,7 +244,7 @@ fn message_schema(schemas: &mut SchemaGenerator, message: &MessageDescriptor) ->
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-/// Of a list, that of its items.
+/// Returns the schema of a field's value, or of its items if the field is a list.
 fn value_schema(schemas: &mut SchemaGenerator, field: &FieldDescriptor) -> Value {
     match field.kind() {
         _ if holds_json(field) => json!({}),

@@ -1,0 +1,34 @@
+//! Resolves the names in a request against State.
+
+use quorate_model::ids::{ServiceName, SlotId};
+use quorate_proto::error::ApiError;
+use quorate_state::State;
+
+/// The start of the remedy when a request names a service instead of one of its instances.
+pub(super) const NAME_ONE_REMEDY: &str = "name one, such as";
+
+/// The error for an object that does not exist.
+pub(super) fn not_found_error(what: &str, name: &str) -> ApiError {
+    ApiError::not_found(format!("no {what} {name:?}"), "")
+}
+
+/// Resolves `SERVICE/ORDINAL`, or `SERVICE` alone if it has at most one instance.
+pub(super) fn find_slot(state: &State, text: &str) -> Result<SlotId, ApiError> {
+    if text.contains('/') {
+        return Ok(text.parse::<SlotId>()?);
+    }
+    let service =
+        state.services.get(&text.parse::<ServiceName>()?).ok_or_else(|| not_found_error("service", text))?;
+    if service.wanted_count() > 1 {
+        return Err(ApiError::usage(
+            format!("service {text} has {} instances", service.wanted_count()),
+            format!("{NAME_ONE_REMEDY} {text}/0"),
+        ));
+    }
+    Ok(SlotId { service: service.spec.name.clone(), ordinal: 0 })
+}
+
+pub(super) fn find_job(state: &State, text: &str) -> Result<ServiceName, ApiError> {
+    let name = text.parse().ok().filter(|name| state.jobs.contains_key(name));
+    name.ok_or_else(|| ApiError::not_found(format!("no job {text:.70?}"), "see `quorate jobs`"))
+}

@@ -1,0 +1,46 @@
+//! Applies the nodes' rules for operators to the caller of the current call.
+
+use quorate_host::ports::Caller;
+use quorate_proto::error::ApiError;
+use quorate_state::command::Command;
+use quorate_state::{OperatorDenial, State};
+
+use crate::ports::NodeApi;
+use crate::read;
+
+/// Denies the commands unless the caller is an admin or the rules allow them all. Writes and dry runs both call this.
+pub(super) async fn check_commands(node_api: &dyn NodeApi, commands: &[Command]) -> Result<(), ApiError> {
+    // Reading State for each of these would slow them down, and none of them runs anything on a node.
+    let is_exempt = |command: &Command| {
+        matches!(
+            command,
+            Command::KvPut { .. }
+                | Command::KvDelete { .. }
+                | Command::ChangeSession(_)
+                | Command::AdvanceRun(_)
+        )
+    };
+    let Some(caller) = Caller::current().filter(|caller| !caller.is_admin()) else { return Ok(()) };
+    if commands.iter().all(is_exempt) || !node_api.applied_state().has_operator_rules() {
+        return Ok(());
+    }
+    let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
+    let checked = commands.iter().try_for_each(|command| state.check_operator_command(command));
+    checked.and_then(|()| check_reused_names(node_api, &state, commands)).map_err(|denial| {
+        node_api.record_denial(&format!("token {}", caller.token), &denial.because);
+        ApiError::denied(format!("denied: {}", denial.because), denial.remedy)
+    })
+}
+
+fn check_reused_names(
+    node_api: &dyn NodeApi,
+    state: &State,
+    commands: &[Command],
+) -> Result<(), OperatorDenial> {
+    let names: Vec<_> = commands.iter().flat_map(|command| state.list_reused_names(command)).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let (reported, now) = (node_api.list_reported_data(state), quorate_host::system::wall_now());
+    names.into_iter().try_for_each(|name| state.check_name_reuse(name, &reported, now))
+}

@@ -1,0 +1,37 @@
+//! The types in which a client requests and receives the output of a slot.
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use quorate_host::ports::{InstanceLogStart, LogNote};
+use quorate_model::ids::{NodeId, SlotId};
+
+use super::SubmitError;
+
+/// A request for the output of a slot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstanceLogSelection {
+    /// The slot whose output is wanted.
+    pub slot: SlotId,
+    /// The node to start reading from; `None` for the node where the slot runs or last ran.
+    pub node: Option<NodeId>,
+    /// Where to begin.
+    pub from: InstanceLogStart,
+    /// True to keep streaming new output, even if the slot moves to another node.
+    pub follow: bool,
+}
+
+/// A chunk of a slot's output.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstanceLogPart {
+    /// The node on which the output was written.
+    pub node: NodeId,
+    /// The offset of the first byte in that node's log.
+    pub start: u64,
+    /// The bytes, which may start or end in the middle of a line.
+    pub bytes: Bytes,
+    /// Timestamps and the starts of runs within this chunk.
+    pub notes: Vec<LogNote>,
+}
+
+/// A stream of chunks of a slot's output.
+pub type InstanceLogStream = BoxStream<'static, Result<InstanceLogPart, SubmitError>>;
