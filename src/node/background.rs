@@ -1,5 +1,5 @@
-//! Nodes that run in the background of this host, without a service manager: writes a node's file where there is none,
-//! starts the node, finds it again and stops it.
+//! Nodes that run in the background of this host, without a service manager. Writes a node's config file if there is
+//! none, starts the node, finds it again and stops it.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -10,100 +10,111 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use quorate_core::ids::NodeId;
+use quorate_host::bounded_read::read_small_text;
+use quorate_host::closed_folders::make_data_dir;
+use quorate_host::file_modes::open_private;
+use quorate_host::local_discovery::{NodeLockFile, is_node_dir};
+use quorate_host::system;
+use quorate_model::ids::NodeId;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::file_modes::{PASS_THROUGH, make_folder, open_private};
-use crate::host;
-use crate::local_discovery::{NodeLockFile, is_node_dir};
-use crate::node::read_config;
-use crate::node::token_source::VARIABLE;
+use crate::read_config;
+use crate::token_source::VARIABLE;
 
-/// A node's first start takes some flushes of the disk, and joining waits a minute for the cluster.
+/// A node's first start needs several disk flushes, and joining waits up to a minute for the cluster.
 const START_TIMEOUT: Duration = Duration::from_secs(75);
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How a node's file begins that was written here: it may be written anew until its node belongs to a cluster.
+/// The first line of a config file that was generated here. Such a file may be rewritten until its node has joined a
+/// cluster.
 const FILE_HEAD: &str = "# Written by `quorate`";
 const AGENT_LINES: &str = "split_brain: {role: agent}\n";
 
-/// A node that is to be started, and the file it gets if it has none.
+/// A node to start, and the settings for its config file if it has none.
 #[derive(Debug, Clone)]
 pub struct NewNode {
-    /// Its name; without one, it keeps what its file says or gets this host's.
+    /// The node's name. If `None`, the name in its config file is kept, or the host name is used.
     pub name: Option<NodeId>,
-    /// Where it listens, and others reach it.
+    /// The address on which the node listens and other nodes reach it.
     pub host: IpAddr,
-    /// What it joins with; without it, it begins a cluster.
+    /// The join token. Without one, the node creates a new cluster.
     pub token: Option<String>,
-    /// Does it join without a log?
+    /// True if the node joins as an agent, without a log.
     pub is_agent: bool,
 }
 
 impl NewNode {
-    /// A cluster of one, for this host alone.
+    /// Returns a node for a single-node cluster that only this host can reach.
     pub fn trial() -> Self {
         Self { name: None, host: Ipv4Addr::LOCALHOST.into(), token: None, is_agent: false }
     }
 
-    /// Starts it in the background with its data in `dir`, and waits until it accepts connections.
+    /// Starts the node in the background with its data in `dir`, and waits until it accepts connections.
     pub fn start(&self, dir: &Path) -> anyhow::Result<NodeLockFile> {
         let file = self.ensure_config_file(dir)?;
-        let said_in = dir.join("stderr.log");
-        let log = open_private(&said_in, OpenOptions::new().write(true).create(true).truncate(true))
-            .with_context(|| format!("cannot write {}", said_in.display()))?;
+        let stderr_path = dir.join("stderr.log");
+        let log = open_private(&stderr_path, OpenOptions::new().write(true).create(true).truncate(true))
+            .with_context(|| format!("cannot write {}", stderr_path.display()))?;
         let mut command = Command::new(std::env::current_exe().context("cannot find this program")?);
         command.arg("node").arg("--config").arg(&file);
-        // Not on its command line, which every account can read.
+        // Pass the token in the environment, since every account can read a command line.
         command.envs(self.token.iter().map(|token| (VARIABLE, token)));
         command.stdin(Stdio::null()).stdout(Stdio::from(log.try_clone()?)).stderr(Stdio::from(log));
         #[expect(unsafe_code, reason = "a session of its own is made between fork and exec")]
-        // SAFETY: only one call of the system is made there, which needs no lock and no memory.
+        // SAFETY: the closure makes two system calls, which take no lock and allocate no memory.
         unsafe {
-            command.pre_exec(|| rustix::process::setsid().map(drop).map_err(Into::into));
+            command.pre_exec(|| {
+                rustix::process::setsid()?;
+                // If this command is interrupted, a node that has not joined yet ends with it.
+                Ok(rustix::process::set_parent_process_death_signal(Some(Signal::USR2))?)
+            });
         }
         let mut child = command.spawn().context("cannot start the node")?;
         let deadline = Instant::now() + START_TIMEOUT;
-        let mut told = 0;
+        let mut forwarded = 0;
         loop {
-            // What it waits for, as it says it.
-            let said = std::fs::read_to_string(&said_in).unwrap_or_default();
-            let whole = said.rfind('\n').map_or(0, |end| end + 1);
-            if let Some(new) =
-                said.get(told..whole).filter(|new| !new.is_empty() && !new.starts_with("error"))
+            // Forward the node's progress messages, which say what it is waiting for.
+            let stderr_text = std::fs::read_to_string(&stderr_path).unwrap_or_default();
+            let complete_lines = stderr_text.rfind('\n').map_or(0, |end| end + 1);
+            if let Some(new) = stderr_text
+                .get(forwarded..complete_lines)
+                .filter(|new| !new.is_empty() && !new.starts_with("error"))
             {
                 let _ = write!(std::io::stderr(), "{new}");
-                told = whole;
+                forwarded = complete_lines;
             }
             if let Some(status) = child.try_wait()? {
-                let said = std::fs::read_to_string(&said_in).unwrap_or_default();
-                bail!("the node ended ({status}): {}", said.get(told..).unwrap_or_default().trim());
+                let stderr_text = std::fs::read_to_string(&stderr_path).unwrap_or_default();
+                bail!(
+                    "the node ended ({status}): {}",
+                    stderr_text.get(forwarded..).unwrap_or_default().trim()
+                );
             }
-            if let Some(note) = find_running_node(dir)?.filter(|note| note.pid == child.id())
+            if let Some(lock_file) = find_running_node(dir)?.filter(|lock_file| lock_file.pid == child.id())
                 && dir.join("secret").exists()
-                && TcpStream::connect(&note.grpc).is_ok()
+                && TcpStream::connect(&lock_file.grpc).is_ok()
             {
-                return Ok(note);
+                return Ok(lock_file);
             }
             if Instant::now() >= deadline {
-                bail!("the node does not come up; see {} and quorate.log beside it", said_in.display());
+                bail!("the node does not come up; see {} and quorate.log beside it", stderr_path.display());
             }
             std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// The node's file; written at the first start, the operator's from then on.
+    /// Returns the node's config file. It is generated at the first start, and belongs to the operator from then on.
     fn ensure_config_file(&self, dir: &Path) -> anyhow::Result<PathBuf> {
-        make_folder(dir, PASS_THROUGH).with_context(|| format!("cannot make {}", dir.display()))?;
+        make_data_dir(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let file = config_file(dir);
-        let written_here = || std::fs::read_to_string(&file).is_ok_and(|text| text.starts_with(FILE_HEAD));
+        let written_here = || read_small_text(&file).is_ok_and(|text| text.starts_with(FILE_HEAD));
         if file.exists() && (is_node_dir(dir) || !written_here()) {
             return self.check_role(&file).map(|()| file);
         }
         if file.exists() {
-            // Its node has joined nothing yet, or is to join anew. What else was written into it stays.
+            // The node has not joined yet, or will join again. Other lines of the file are kept.
             let port = read_config(&file)?.bind.port;
             let mut lines = vec![
                 ("bind_addr", SocketAddr::new(self.host, port).to_string()),
@@ -111,7 +122,7 @@ impl NewNode {
             ];
             lines.extend(self.name.iter().map(|name| ("node_id", name.to_string())));
             change_lines(&file, &lines)?;
-            let text = std::fs::read_to_string(&file)?;
+            let text = read_small_text(&file)?;
             if self.is_agent && !text.contains("split_brain:") {
                 write_config_file(&file, &(text + AGENT_LINES))?;
             }
@@ -141,19 +152,19 @@ impl NewNode {
     }
 }
 
-/// The file of a node whose data lie in `dir`, if it was started in the background.
+/// Returns the config file of a background node whose data are in `dir`.
 pub fn config_file(dir: &Path) -> PathBuf {
     dir.join("node.yaml")
 }
 
-/// Has the node of this file listen on another host address when it starts next.
+/// Changes the address on which the node of this config file will listen at its next start.
 pub fn change_bind_host(file: &Path, host: IpAddr, port: u16) -> anyhow::Result<()> {
     change_lines(file, &[("bind_addr", SocketAddr::new(host, port).to_string())])
 }
 
-/// Gives these keys, each on a line of its own, other values; all else stays as it was written.
+/// Replaces the values of these keys, each of which has its own line. The rest of the file is unchanged.
 fn change_lines(file: &Path, values: &[(&str, String)]) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let text = read_small_text(file).with_context(|| format!("cannot read {}", file.display()))?;
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     for (key, value) in values {
         let line = format!("{key}: {value}");
@@ -179,13 +190,13 @@ fn choose_ports(host: IpAddr) -> anyhow::Result<[u16; 3]> {
     if usual.iter().all(|port| TcpListener::bind((host, *port)).is_ok()) {
         return Ok(usual);
     }
-    let found = host::free_ports(3)?;
+    let found = system::free_ports(3)?;
     found.try_into().map_err(|_| anyhow::anyhow!("three free ports were not found"))
 }
 
-/// The host's name, if a node can have it.
+/// Returns the host name, if it is a valid node name. Falls back to the short host name, then to `n1`.
 pub fn default_node_name() -> anyhow::Result<NodeId> {
-    let name = host::name().to_lowercase();
+    let name = system::name().to_lowercase();
     let short = name.split('.').next().unwrap_or_default();
     [name.as_str(), short, "n1"]
         .into_iter()
@@ -193,7 +204,7 @@ pub fn default_node_name() -> anyhow::Result<NodeId> {
         .context("no name for the node")
 }
 
-/// The node that runs with this data, if one does: it holds the lock and has written where it listens.
+/// Returns the node that runs on this data directory, if any: it holds the lock and has written its addresses.
 pub fn find_running_node(dir: &Path) -> anyhow::Result<Option<NodeLockFile>> {
     let path = dir.join("node.lock");
     let lock = match File::open(&path) {
@@ -207,13 +218,13 @@ pub fn find_running_node(dir: &Path) -> anyhow::Result<Option<NodeLockFile>> {
     NodeLockFile::read(dir)
 }
 
-/// Asks a node to end and waits until its data is free.
+/// Asks a node to shut down, and waits until its data directory is unlocked.
 pub fn stop_node(dir: &Path, pid: u32) -> anyhow::Result<()> {
-    let Some(note) = find_running_node(dir)? else { return Ok(()) };
+    let Some(lock_file) = find_running_node(dir)? else { return Ok(()) };
     anyhow::ensure!(
-        note.pid == pid,
+        lock_file.pid == pid,
         "the node was restarted meanwhile (pid {}); nothing was stopped",
-        note.pid
+        lock_file.pid
     );
     let handle = i32::try_from(pid).ok().and_then(Pid::from_raw).context("the node has no process id")?;
     kill_process(handle, Signal::TERM).with_context(|| format!("cannot stop the node (pid {pid})"))?;
@@ -234,21 +245,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let node = NewNode::trial();
         let file = node.ensure_config_file(dir.path()).unwrap();
-        let text = std::fs::read_to_string(&file).unwrap();
-        let config = quorate_core::config::parse(&text).unwrap_or_else(|errors| panic!("{errors}"));
+        let text = read_small_text(&file).unwrap();
+        let config = quorate_model::config::parse(&text).unwrap_or_else(|errors| panic!("{errors}"));
         assert!(config.bootstrap && config.bind.host == "127.0.0.1");
         std::fs::write(&file, "changed").unwrap();
         node.ensure_config_file(dir.path()).unwrap();
-        assert_eq!(std::fs::read_to_string(&file).unwrap(), "changed");
+        assert_eq!(read_small_text(&file).unwrap(), "changed");
     }
 
     #[test]
     fn a_node_is_opened_by_one_line_of_its_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = NewNode::trial().ensure_config_file(dir.path()).unwrap();
-        let before = std::fs::read_to_string(&file).unwrap();
+        let before = read_small_text(&file).unwrap();
         change_bind_host(&file, "2001:db8::7".parse().unwrap(), 7000).unwrap();
-        let after = std::fs::read_to_string(&file).unwrap();
+        let after = read_small_text(&file).unwrap();
         let changed: Vec<(&str, &str)> =
             before.lines().zip(after.lines()).filter(|(before, after)| before != after).collect();
         assert!(matches!(changed[..], [(_, "bind_addr: [2001:db8::7]:7000")]), "{changed:?}");

@@ -1,4 +1,5 @@
-//! `quorate node`: reads the file, sets up the logs, starts the node and waits for its end.
+//! `quorate node`: reads the file, sets up the logs, starts the node and waits for its end. A node whose disk
+//! cannot be written waits for it, and then restarts.
 
 use std::fs::OpenOptions;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -6,19 +7,29 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use quorate_core::config::{self, Address, Config};
-use quorate_core::view::ClusterKind;
+use quorate_host::bounded_read::{SMALL_FILE_BYTES, read_at_most};
+use quorate_host::closed_folders::make_data_dir;
+use quorate_host::file_modes::open_private;
+use quorate_host::local_discovery::is_node_dir;
+use quorate_host::progress::print_progress;
+use quorate_host::standard_streams::{describe_input, open_input};
+use quorate_host::telemetry::LogFormat;
+use quorate_host::{system, telemetry};
+use quorate_model::config;
+use quorate_model::config::{Address, Config};
+use quorate_transport::AddressOverrides;
+use quorate_view::ClusterKind;
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::file_modes::{PASS_THROUGH, make_folder, open_private};
-use crate::home_path;
-use crate::host;
-use crate::node::recovery::offline_recovery::accept_moved_data;
-use crate::node::{Node, NodeOptions, PLAIN_DEMO_VARIABLE, TokenSource};
-use crate::telemetry::{self, LogFormat};
-use crate::transport::AddressOverrides;
+use crate::config_path::record_config_path;
+use crate::disk::check::{DiskCheck, names_unwritable_disk};
+use crate::disk::restart::Restart;
+use crate::disk::standby;
+use crate::disk::watch::describe_stop;
+use crate::recovery::offline_recovery::accept_moved_data;
+use crate::{Node, NodeOptions, PLAIN_DEMO_VARIABLE, TokenSource, home_path, pause};
 
 /// Arguments of `quorate node`.
 #[derive(Debug, Clone, clap::Args)]
@@ -28,51 +39,73 @@ use crate::transport::AddressOverrides;
   quorate join-token | quorate node --config node2.yaml --join 10.0.0.1:7000 --token-file -
   quorate node --config node2.yaml --join 10.0.0.1:7000 --token-file /etc/quorate/token")]
 pub struct RunNodeArgs {
-    /// The node's file
+    /// The node's config file; `-` reads standard input
     #[arg(long, short, value_name = "FILE")]
     pub config: PathBuf,
-    /// Join the cluster of the node that listens there; on its own data the node simply starts
-    #[arg(long, value_name = "ADDRESS")]
+    /// Join the cluster of the node at HOST:PORT, or HOST for port 7000; a node that has already joined simply starts
+    #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| Address::parse_with_port(text, 7000))]
     pub join: Vec<Address>,
-    /// Where its token comes from
+    /// Where the join token comes from
     #[command(flatten)]
     pub token: TokenSource,
-    /// Take over the data of a host or container that runs no more; for the only node of a cluster
+    /// Take over the data of a host or container that no longer runs; only for a single-node cluster
     #[arg(long)]
     pub accept_moved_data: bool,
-    /// Say what the file means, what is dangerous in it and what nothing will heed; start nothing
+    /// Check and explain the config file, and warn of dangerous or ignored settings, without starting the node
     #[arg(long)]
     pub check: bool,
-    /// Write logs as JSON, one object a line
+    /// Write logs as JSON, one object per line
     #[arg(long)]
     pub log_json: bool,
     /// Mark the cluster as a demo
     #[arg(long, hide = true)]
     pub demo: bool,
-    /// End, with everything that runs here, once the other end of this inherited pipe is closed
+    /// Exit, and stop everything that runs here, once the other end of this inherited pipe is closed
     #[arg(long, hide = true, value_name = "FD")]
     pub hold: Option<i32>,
-    /// Dial other addresses than nodes publish, as this file says: `{"HOST:PORT": "HOST:PORT"}`
+    /// Replace the addresses that nodes advertise, using the map in this file: `{"HOST:PORT": "HOST:PORT"}`
     #[arg(long, hide = true, value_name = "FILE")]
     pub detours: Option<PathBuf>,
+    /// Read the config from this copy, which the node has made before restarting itself
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub restarted_config: Option<PathBuf>,
+    /// Before reading the config, wait for the command that has paused the node of this data directory
+    #[arg(long, hide = true, value_name = "DIR")]
+    pub paused_dir: Option<PathBuf>,
 }
 
-/// Runs a node until it is told to end. `default_dir` is where its data lies if the file does not say.
+/// Runs a node until it is signalled to stop. `default_dir` is the data directory if the config file names none.
 pub fn run(args: &RunNodeArgs, default_dir: &Path) -> anyhow::Result<()> {
-    let mut config = read_config(&args.config)?;
+    // The command that has paused this node may still be changing the config file.
+    if let Some(dir) = &args.paused_dir {
+        pause::wait_until_over(dir);
+    }
+    let config_bytes = read_config_bytes(args.restarted_config.as_deref().unwrap_or(&args.config))?;
+    let mut config = decode_config(&config_bytes, &args.config)?;
+    let restart = Restart::prepare(args, config_bytes);
     config.join.addresses.extend(args.join.iter().cloned());
     let data_dir = config.data_dir.clone().map_or_else(|| default_dir.to_owned(), PathBuf::from);
     args.token.apply_to(&mut config, &args.config, &data_dir)?;
-    make_folder(&data_dir, PASS_THROUGH)
-        .with_context(|| format!("cannot make data_dir {}", data_dir.display()))?;
-    host::set_private_umask();
+    make_data_dir(&data_dir).with_context(|| format!("cannot make data_dir {}", data_dir.display()))?;
+    system::set_private_umask();
     let log = config.log.file.clone().map_or_else(|| data_dir.join("quorate.log"), PathBuf::from);
     let form = if args.log_json { LogFormat::Json } else { LogFormat::Text };
-    let _logs = telemetry::log_to_file(&log, &config.log.level.to_string(), form)?;
+    // Only a member waits for its disk. Whoever starts a new node is there to read the error.
+    let is_member = is_node_dir(&data_dir) && !args.accept_moved_data;
+    let mut disk = DiskCheck::new(&data_dir);
+    let mut check_disk = || if is_member { disk.make_room_to_start().err() } else { None };
+    let disk_trouble = check_disk();
+    let logs = match telemetry::log_to_file(&log, &config.log.level.to_string(), form) {
+        Err(_) if disk_trouble.is_some() => None,
+        opened => Some(opened?),
+    };
     if log.starts_with(&data_dir) {
-        // Of an earlier release. One that lies elsewhere is read by whom its operator lets read it.
+        // Close a log that an earlier release left readable. The operator controls access to a log outside the data
+        // directory.
         let _ = open_private(&log, OpenOptions::new().append(true));
     }
+    pause::wait_until_over(&data_dir);
+    record_config_path(&data_dir, &args.config);
     if args.accept_moved_data {
         accept_moved_data(&data_dir).inspect_err(|error| tracing::error!("{error:#}"))?;
     }
@@ -82,9 +115,10 @@ pub fn run(args: &RunNodeArgs, default_dir: &Path) -> anyhow::Result<()> {
         is_plain_on_loopback: args.demo && std::env::var_os(PLAIN_DEMO_VARIABLE).is_some(),
         cluster_name: if args.demo { "demo" } else { "quorate" }.to_owned(),
         config,
-        data_dir,
+        data_dir: data_dir.clone(),
         cluster_kind: kind,
-        // By no path of the disk's: an update may have put another release there, or nothing.
+        is_token_given: args.token.is_given(),
+        // Not a path on disk: an upgrade may have replaced or removed the binary there.
         program: "/proc/self/exe".into(),
         hold: hold.clone(),
         address_overrides: args
@@ -94,40 +128,121 @@ pub fn run(args: &RunNodeArgs, default_dir: &Path) -> anyhow::Result<()> {
             .transpose()?
             .unwrap_or_default(),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // Signals from here on end the node in order.
+    let new_runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let signal_runtime = new_runtime()?;
+    // From here on, signals shut the node down gracefully.
     let end = {
-        let _context = runtime.enter();
-        ShutdownSignals::new(hold)?
+        let _context = signal_runtime.enter();
+        ShutdownSignals::new(hold.clone())?
     };
-    let node = match Node::start(options) {
-        Ok(node) => node,
-        Err(error) => {
-            tracing::error!("{error:#}");
-            return Err(error);
+    let (ending_sender, ending) = oneshot::channel();
+    let dir = data_dir.clone();
+    std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
+        let ending = signal_runtime.block_on(end.wait_for_signal(&dir));
+        // A join waits up to a minute for the cluster, and has stored nothing that needs a graceful end.
+        if !has_joined(&dir) {
+            print_progress("the node was stopped before it had joined");
+            std::process::exit(1);
         }
+        let _ = ending_sender.send(ending);
+    })?;
+    let started = match disk_trouble {
+        Some(trouble) => Err(trouble),
+        None => match Node::start(options.clone()) {
+            Ok(node) => Ok(node),
+            Err(error) => {
+                let message = format!("{error:#}");
+                tracing::error!("{message}");
+                let named =
+                    (is_member && names_unwritable_disk(&message)).then(|| describe_stop(&message, None));
+                Err(check_disk().or(named).ok_or(error)?)
+            }
+        },
     };
-    if let Err(error) = host::notify_service_manager("READY=1") {
+    if started.is_ok()
+        && let Err(error) = system::notify_service_manager("READY=1\nSTATUS=")
+    {
         tracing::warn!(%error, "systemd was not told that the node is up");
     }
-    let why = runtime.block_on(end.wait_for_signal());
-    tracing::info!(why, "the node ends; its instances run on under the guard");
-    node.shutdown();
-    Ok(())
+    let runtime = new_runtime()?;
+    let wait_for_disk = async {
+        match &started {
+            Ok(node) => node.wait_for_restart().await,
+            Err(trouble) => standby::wait_for_disk(&options, trouble.clone()).await?,
+        }
+        anyhow::Ok(Ending::DiskRecovered)
+    };
+    let ending = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            ending = ending => ending.context("the thread that waits for signals failed"),
+            recovered = wait_for_disk => recovered,
+        }
+    })?;
+    // Dropping `logs` writes the buffered lines.
+    match ending {
+        Ending::Exit(why) => {
+            tracing::info!(why, "the node ends; its instances run on under the guard");
+            drop(started.map(Node::shutdown));
+            Ok(())
+        }
+        Ending::Pause => {
+            tracing::info!("the node pauses for a command; its instances run on under the guard");
+            // The directory stays locked until the process has closed every file in it.
+            let _data = started.map(Node::shutdown);
+            drop(logs);
+            restart.after_pause(&data_dir).execute(hold.as_deref())
+        }
+        Ending::DiskRecovered => {
+            tracing::warn!("the disk can be written again, so the node restarts; its instances keep running");
+            drop(logs);
+            let failed = restart.execute(hold.as_deref());
+            drop(started.map(Node::shutdown));
+            failed
+        }
+    }
 }
 
-/// Reads a node's file; an error names every mistake in it.
+/// Why this run of the process ends.
+#[derive(Debug, Clone, Copy)]
+enum Ending {
+    Exit(&'static str),
+    /// A command works on the data directory, and the node starts again afterwards.
+    Pause,
+    /// The node could not write, and starts again now that it can.
+    DiskRecovered,
+}
+
+/// True if the node has stored a membership, or has begun to. The secret is stored first.
+fn has_joined(data_dir: &Path) -> bool {
+    data_dir.join("secret").exists()
+}
+
+/// Reads a node's config file, or standard input for `-`. An error lists every mistake in it.
 pub fn read_config(path: &Path) -> anyhow::Result<Config> {
-    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let text = config::decode_text(&bytes).with_context(|| format!("{}", path.display()))?;
-    let mut config = config::parse(&text).with_context(|| format!("{}", path.display()))?;
+    decode_config(&read_config_bytes(path)?, path)
+}
+
+fn read_config_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
+    open_input(path)
+        .and_then(|file| read_at_most(file, SMALL_FILE_BYTES))
+        .with_context(|| format!("cannot read {}", describe_input(path)))
+}
+
+fn decode_config(bytes: &[u8], path: &Path) -> anyhow::Result<Config> {
+    parse_config(&config::decode_text(bytes).with_context(|| describe_input(path))?, path)
+}
+
+/// Parses the text of a node's config file. `path` names the file in errors.
+pub fn parse_config(text: &str, path: &Path) -> anyhow::Result<Config> {
+    let mut config = config::parse(text).with_context(|| describe_input(path))?;
     for path in [&mut config.data_dir, &mut config.log.file].into_iter().flatten() {
         *path = home_path::fill_in_home(path)?;
     }
     Ok(config)
 }
 
-/// A copy of an inherited pipe's end, not inherited further.
+/// Duplicates an inherited pipe descriptor with close-on-exec set.
 fn open_inherited_pipe(fd: i32) -> anyhow::Result<OwnedFd> {
     if fd < 0 {
         bail!("--hold {fd} is no file descriptor");
@@ -143,21 +258,23 @@ struct ShutdownSignals {
     terminate: Signal,
     interrupt: Signal,
     hang_up: Signal,
+    /// Sent by the kernel when the command that started this node in the background has ended.
+    starter_ended: Signal,
     pipe_closed: oneshot::Receiver<()>,
-    /// Keeps `let_go` open on a node that has no such pipe.
+    /// Keeps `pipe_closed` pending on a node that has no such pipe.
     _pipe_sender: Option<oneshot::Sender<()>>,
 }
 
 impl ShutdownSignals {
     fn new(hold: Option<Arc<OwnedFd>>) -> anyhow::Result<Self> {
-        let (tell, let_go) = oneshot::channel();
-        let free = match hold {
-            None => Some(tell),
+        let (sender, pipe_closed) = oneshot::channel();
+        let unused_sender = match hold {
+            None => Some(sender),
             Some(hold) => {
                 std::thread::Builder::new().name("hold".to_owned()).spawn(move || {
                     wait_until_closed(&hold);
-                    // Nobody waits any more when the node ends for another reason.
-                    let _ = tell.send(());
+                    // The receiver is gone if the node already stopped for another reason.
+                    let _ = sender.send(());
                 })?;
                 None
             }
@@ -166,25 +283,32 @@ impl ShutdownSignals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             hang_up: signal(SignalKind::hangup())?,
-            pipe_closed: let_go,
-            _pipe_sender: free,
+            starter_ended: signal(SignalKind::user_defined2())?,
+            pipe_closed,
+            _pipe_sender: unused_sender,
         })
     }
 
-    async fn wait_for_signal(mut self) -> &'static str {
+    async fn wait_for_signal(mut self, data_dir: &Path) -> Ending {
         loop {
             tokio::select! {
-                _ = self.terminate.recv() => return "told to end",
-                _ = self.interrupt.recv() => return "interrupted",
-                _ = &mut self.pipe_closed => return "let go",
+                _ = self.terminate.recv() => return Ending::Exit("told to end"),
+                _ = self.interrupt.recv() => return Ending::Exit("interrupted"),
+                _ = &mut self.pipe_closed => return Ending::Exit("let go"),
                 // A closed terminal is no reason to end.
-                _ = self.hang_up.recv() => {}
+                _ = self.hang_up.recv() => if pause::is_requested(data_dir) {
+                    return Ending::Pause;
+                },
+                _ = self.starter_ended.recv() => if !has_joined(data_dir) {
+                    return Ending::Exit("the command that started it was interrupted");
+                },
             }
         }
     }
 }
 
-/// Waits for the other end of a pipe to go. The guard waits at the same pipe, so its mode is left alone.
+/// Waits until the other end of a pipe is closed. The guard waits on the same pipe, so its blocking mode is left
+/// unchanged.
 fn wait_until_closed(pipe: &OwnedFd) {
     loop {
         let mut waiting = [PollFd::new(pipe, PollFlags::IN)];
@@ -194,7 +318,7 @@ fn wait_until_closed(pipe: &OwnedFd) {
             Ok(_) if waiting[0].revents().intersects(PollFlags::HUP | PollFlags::ERR | PollFlags::NVAL) => {
                 return;
             }
-            // Nobody is meant to write; what comes all the same is taken off.
+            // Nothing should be written to the pipe. Discard any bytes that arrive anyway.
             Ok(_) => {
                 if rustix::io::read(pipe, &mut [0_u8; 64]) == Ok(0) {
                     return;

@@ -1,39 +1,41 @@
-//! The loop of a node: whenever something changed it reads State and the reports, decides, and acts. The leader's plan
-//! is proposed, every node reconciles its own instances, and the view follows.
+//! The control loop of a node. Whenever something changes, it reads State and the reports, decides, and acts: the
+//! leader proposes its plan, every node reconciles its own instances, and the view is published.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::command::{Actor, Command, Proposal};
-use quorate_core::detect::detect;
-use quorate_core::ids::RaftId;
-use quorate_core::lease::{LeaseIssuer, LeaseTerms};
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{NodeReport, NodeVerdict, Observed, Verdicts};
-use quorate_core::plan::{self, Planner, Scheduler, TtlClock};
-use quorate_core::plan_report::{MembershipStep, Plan};
-use quorate_core::reconcile::reconcile;
-use quorate_core::state::State;
-use quorate_core::units::{BootMs, Millis};
+use quorate_detect::detect;
+use quorate_executors::Instances;
+use quorate_host::system;
+use quorate_host::system::boot_now;
+use quorate_model::ids::RaftId;
+use quorate_model::lease::{LeaseIssuer, LeaseTerms};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{NodeReport, NodeVerdict, Observed, Verdicts};
+use quorate_model::units::{BootMs, Millis};
+use quorate_plan::{Planner, Scheduler, TtlClock};
+use quorate_raft::RaftRole;
+use quorate_reconcile::reconcile;
+use quorate_state::State;
+use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::plan_report::{MembershipStep, Plan};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::executors::Instances;
-use crate::host;
-use crate::node::context::replicated_state::{TableHashes, hash_tables};
-use crate::node::context::{NodeContext, lock};
-use crate::node::effects;
-use crate::node::identity::data_dir;
-use crate::node::leader::proposals;
-use crate::node::reach::address_sync;
-use crate::node::reporting::{node_facts, view_publisher};
-use crate::raft::RaftRole;
+use crate::context::NodeContext;
+use crate::context::replica::Replica;
+use crate::effects;
+use crate::identity::data_dir;
+use crate::leader::proposals;
+use crate::lock::lock;
+use crate::reach::address_sync;
+use crate::reporting::{node_facts, view_publisher};
 
-/// Passes that keep coming are at least this far apart, so that a flood of entries costs few of them.
+/// The minimum gap between consecutive passes, so that a flood of entries causes few passes.
 const MIN_PASS_GAP: Duration = Duration::from_millis(10);
-/// After a quiet time so many passes need no gap before them: from a deploy to its start takes a few in a row.
+/// After a quiet period this many passes run without a gap, because a deploy needs a few in a row to reach its start.
 const PASSES_WITHOUT_GAP: u32 = 3;
-/// While anything is under way a pass is made at least this often, since time alone changes decisions.
+/// While anything is in progress, a pass runs at least this often, since time alone changes decisions.
 const MAX_PASS_GAP: Duration = Duration::from_millis(250);
 /// How long a planned command may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,23 +50,23 @@ struct ControlLoop {
     planner: Planner,
     scheduler: Scheduler,
     ttl: TtlClock,
-    /// Does the plan that was proposed last take several entries?
+    /// True if the last proposed plan needs several log entries.
     is_plan_long: bool,
-    /// When a pass last had a reason, or found anything that is not as it should be.
+    /// When the loop was last woken by a change, or found anything busy or unhealthy.
     last_activity: Instant,
-    /// Each is held while one such proposal is under way.
+    /// Each of these locks is held while a proposal of its kind is in progress.
     plan_lock: Arc<Mutex<()>>,
     membership_lock: Arc<Mutex<()>>,
     expiry_lock: Arc<Mutex<()>>,
     session_lock: Arc<Mutex<()>>,
-    /// When the next session runs out, as of the last pass.
+    /// When the next session expires, as of the last pass.
     session_expiry: Option<BootMs>,
-    /// When time alone changes what a cell does for its parent.
+    /// When the cell's decisions for its parent next change by time alone.
     cell_wakeup: Option<BootMs>,
-    /// When the last pass was: a long gap before the next means that this process did not run.
+    /// When the last pass ran. A long gap before the next pass means that this process was paused.
     last_pass: Option<BootMs>,
-    /// The tables of State that the last pass decided on.
-    seen_tables: TableHashes,
+    /// The decision hash of the State that the last pass used.
+    seen_decision_hash: u64,
     /// When keys were last searched for expired ones, which is not done in every pass.
     last_expiry: Option<Instant>,
     view_pace: view_publisher::ViewPace,
@@ -73,11 +75,11 @@ struct ControlLoop {
     refuses_first_release: bool,
 }
 
-/// Decides until the node ends.
+/// Runs the control loop until the node ends.
 pub(super) async fn run(context: Arc<NodeContext>) {
-    let (mut table_changes, mut raft_standing) =
-        (context.table_changes.clone(), context.raft.subscribe_standing());
-    let mut stopping = context.stopping.subscribe();
+    let mut table_changes = context.replica.table_changes.clone();
+    let mut raft_standing = context.replica.raft.subscribe_standing();
+    let mut stopping = context.wakeups.stopping.subscribe();
     let mut this = ControlLoop {
         context: context.clone(),
         planner: Planner::default(),
@@ -92,7 +94,7 @@ pub(super) async fn run(context: Arc<NodeContext>) {
         session_expiry: None,
         cell_wakeup: None,
         last_pass: None,
-        seen_tables: TableHashes::default(),
+        seen_decision_hash: 0,
         last_expiry: None,
         view_pace: view_publisher::ViewPace::default(),
         facts_sync: node_facts::NodeFactsSync::new(context.clone()),
@@ -104,19 +106,20 @@ pub(super) async fn run(context: Arc<NodeContext>) {
     let mut paced = Instant::now();
     loop {
         let began = Instant::now();
-        let mut key_changes = context.kv_log.subscribe_changes();
+        let mut key_changes = context.replica.kv_log.subscribe_changes();
         this.run_pass().await;
-        let (seen, gap) = (this.seen_tables, this.time_to_next_pass());
+        let seen = this.seen_decision_hash;
+        let gap = this.time_to_next_pass();
         let timer =
             this.scheduler.next_wakeup().into_iter().chain(this.session_expiry).chain(this.cell_wakeup).min();
-        let timer = timer
-            .map_or(gap, |at| began.elapsed() + Duration::from_millis(context.now().duration_until(at).0));
+        let timer =
+            timer.map_or(gap, |at| began.elapsed() + Duration::from_millis(boot_now().duration_until(at).0));
         let mut is_woken_by_change = true;
         tokio::select! {
             changed = table_changes.wait_for(|now| *now != seen) => if changed.is_err() { return },
             changed = raft_standing.changed() => if changed.is_err() { return },
-            () = context.control_wakeup.notified() => {}
-            () = wait_for_instance_change(changes.as_mut()) => context.early_heartbeat.notify_one(),
+            () = context.wakeups.control.notified() => {}
+            () = wait_for_instance_change(changes.as_mut()) => context.wakeups.early_heartbeat.notify_one(),
             // A TTL in the key-value store counts from the first pass that sees the key.
             Ok(()) = key_changes.changed(), if gap > MAX_PASS_GAP => {}
             () = sleep_until(began + gap.min(timer)) => is_woken_by_change = false,
@@ -125,7 +128,7 @@ pub(super) async fn run(context: Arc<NodeContext>) {
         if is_woken_by_change {
             this.last_activity = Instant::now();
         }
-        // What else changes within the gap is seen by the same pass. Where all is quiet it is long over.
+        // Further changes within the gap are handled by the same pass. In a quiet cluster the gap has long elapsed.
         paced = paced.max(began) + MIN_PASS_GAP;
         let wait = paced.duration_since(Instant::now() + MIN_PASS_GAP * PASSES_WITHOUT_GAP);
         if !wait.is_zero() {
@@ -134,7 +137,7 @@ pub(super) async fn run(context: Arc<NodeContext>) {
     }
 }
 
-/// Waits until something changed among what runs here; for ever where nothing can.
+/// Waits until a local instance changes. Never returns on a node that runs no instances.
 async fn wait_for_instance_change(changes: Option<&mut watch::Receiver<u64>>) {
     let Some(changes) = changes else { return std::future::pending().await };
     if changes.changed().await.is_err() {
@@ -149,7 +152,7 @@ struct PassInput {
     verdicts: Verdicts,
 }
 
-/// Is there nothing, here or on another node, that time alone will change?
+/// True if nothing, on this node or another, will change by time alone.
 fn is_calm(input: &PassInput, own: &NodeReport) -> bool {
     let is_healthy = |slot| {
         own.slots.get(slot).and_then(|known| known.instance.as_ref()).is_some_and(|it| it.is_healthy())
@@ -163,12 +166,13 @@ fn is_calm(input: &PassInput, own: &NodeReport) -> bool {
 }
 
 impl ControlLoop {
-    /// Until the next pass at the latest: the end of the lease and of a key's TTL are noticed as they come.
+    /// Returns the longest time until the next pass, so that the expiry of the lease or of a key's TTL is noticed
+    /// promptly.
     fn time_to_next_pass(&self) -> Duration {
-        let now = self.context.now();
-        let lease = self.context.current_lease().filter(|lease| lease.is_live(now));
+        let now = boot_now();
+        let lease = self.context.leases.current().filter(|lease| lease.is_live(now));
         let span = Duration::from_millis(lease.map_or(0, |lease| lease.terms.lease.0));
-        // After one calm lease period only missed heartbeats matter, and a node is lost only after a full period of them.
+        // After one calm lease period only missed heartbeats matter, and a loss takes a full period of them.
         let gap = if self.last_activity.elapsed() > span { span / 4 } else { Duration::ZERO };
         let expiry = self.ttl.next_expiry().map_or(gap, |at| Duration::from_millis(now.duration_until(at).0));
         let lease_end = lease.map(|lease| Duration::from_millis(lease.time_left(now).0 + 1));
@@ -180,40 +184,43 @@ impl ControlLoop {
 
     async fn run_pass(&mut self) {
         let context = self.context.clone();
-        // Before State is read: a plan has to see all that the one before it did, and all that earlier leaders did.
-        let turn = self.plan_lock.clone().try_lock_owned().ok();
-        let may_propose = context.raft_status.borrow().may_propose_plans();
-        let (now, state) = (context.now(), context.applied_state());
-        let is_changed = std::mem::replace(&mut self.seen_tables, hash_tables(&state)) != self.seen_tables;
-        lock(&context.lease_holder).note_expiry(now);
+        // Take these before State is read: a plan has to see everything that the previous plan and earlier leaders did.
+        let plan_guard = self.plan_lock.clone().try_lock_owned().ok();
+        let may_propose = context.replica.status.borrow().may_propose_plans();
+        let now = boot_now();
+        let state = context.applied_state();
+        let is_changed =
+            std::mem::replace(&mut self.seen_decision_hash, state.decision_hash()) != self.seen_decision_hash;
+        lock(&context.leases.holder).note_expiry(now);
         self.track_leadership(now, state.cluster.settings.terms);
-        let (own, is_leader) = (context.build_report(&state), context.is_leader());
+        let own = context.build_report(&state);
+        let is_leader = context.replica.is_leader();
         {
-            let mut sightings = lock(&context.node_reports);
-            sightings.record_own_report(own.clone(), now);
-            sightings.update_known_nodes(context.node_id(), is_leader, &state, now);
+            let mut node_reports = lock(&context.node_reports);
+            node_reports.record_own_report(own.clone(), now);
+            node_reports.update_known_nodes(context.node_id(), is_leader, &state, now);
         }
         let observed = context.observe_cluster(&state, now);
-        // An agent hears nothing of the others.
+        // An agent gets no reports of other nodes.
         let verdicts =
             if context.options.config.agent { Verdicts::default() } else { detect(&observed, &state) };
         self.enter_epoch(&state);
         self.refuse_first_release(&state);
         self.address_sync.sync_addresses(&state);
-        let effects = reconcile(&state, &own, context.current_lease().as_ref(), now);
+        let effects = reconcile(&state, &own, context.leases.current().as_ref(), now);
         let input = Arc::new(PassInput { state, observed, verdicts });
         let is_busy = !effects.is_empty() || !is_calm(&input, &own);
         if is_busy || is_changed || !lock(&context.node_reports).waiting.waiting.is_empty() {
-            context.activity.notify_one();
+            context.wakeups.activity.notify_one();
         }
-        if is_busy || context.views.receiver_count() > 0 {
+        if is_busy || context.views.latest.receiver_count() > 0 {
             self.last_activity = Instant::now();
         }
         effects::run_effects(&context, effects);
-        if !context.listings.is_empty() {
+        if !context.views.listings.is_empty() {
             self.last_activity = Instant::now();
             let context = context.clone();
-            self.compute(&input, move |it| context.listings.update_all(&it.state, &it.observed)).await;
+            self.compute(&input, move |it| context.views.listings.update_all(&it.state, &it.observed)).await;
         }
         self.facts_sync.submit_changes(&input.state, &own);
         (self.session_expiry, self.cell_wakeup) = (None, None);
@@ -221,15 +228,15 @@ impl ControlLoop {
             self.expire_sessions();
             self.expire_keys(&input.state, now);
         }
-        // While a long plan goes through the log, each new one would only repeat what is left of it.
-        if input.observed.raft.leading && (turn.is_some() || !self.is_plan_long) {
+        // While a long plan is being committed, a new plan would only repeat its remaining commands.
+        if input.observed.raft.leading && (plan_guard.is_some() || !self.is_plan_long) {
             let for_parent = may_propose.then(|| context.plan_for_parent(&input.state, &input.observed));
             let (for_parent, wakeup) = for_parent.unwrap_or_default();
             self.cell_wakeup = wakeup;
             let mut plan = if for_parent.holds_plan { Plan::default() } else { self.make_plan(&input).await };
             plan.commands.extend(for_parent.commands);
             if may_propose {
-                self.propose_plan(&input, plan, turn);
+                self.propose_plan(&input, plan, plan_guard);
             }
         }
         if self.view_pace.take_turn(&context) {
@@ -240,7 +247,8 @@ impl ControlLoop {
         }
     }
 
-    /// Does work that grows with the cluster. This thread is Raft's too, and a long pause of it costs the leadership.
+    /// Runs work that grows with the cluster, on another thread if the cluster is large. Raft shares this thread, and
+    /// blocking it for long would cost the leadership.
     async fn compute<T: Send + 'static>(
         &self,
         input: &Arc<PassInput>,
@@ -258,25 +266,26 @@ impl ControlLoop {
         }
     }
 
-    /// Plans, and publishes what waits.
+    /// Makes a plan and publishes its waiting report.
     async fn make_plan(&mut self, input: &Arc<PassInput>) -> Plan {
-        let (context, mut planner) = (self.context.clone(), std::mem::take(&mut self.planner));
+        let context = self.context.clone();
+        let mut planner = std::mem::take(&mut self.planner);
         let mut scheduler = std::mem::take(&mut self.scheduler);
         let work = move |input: &PassInput| {
-            let mut clocks = lock(&context.wall_clocks).clone();
+            let mut clocks = lock(&context.leadership.wall_clocks).clone();
             clocks.record_reading(
                 context.node_id(),
-                host::wall_now() - context.now().duration_since(input.observed.now),
+                system::wall_now() - boot_now().duration_since(input.observed.now),
                 input.observed.now,
             );
             let steps = scheduler.next_steps(&input.state, &input.observed, &clocks);
             let mut plan = planner.next_plan(&steps.state, &input.observed, &input.verdicts);
             steps.prepend_to(&mut plan);
-            plan.commands.extend(plan::plan_window_openings(&input.state, host::wall_now()));
+            plan.commands.extend(quorate_plan::plan_window_openings(&input.state, system::wall_now()));
             let is_idle = plan.commands.is_empty() && plan.waiting.is_empty() && plan.membership.is_none();
-            // Compared and freed outside of the lock, which every heartbeat takes.
+            // Compare and free the old report outside of the lock, which every heartbeat takes.
             let before = lock(&context.node_reports).waiting.waiting.clone();
-            if *before != plan.waiting && is_in_term(&context, input.observed.raft.term) {
+            if *before != plan.waiting && is_in_term(&context.replica, input.observed.raft.term) {
                 lock(&context.node_reports).set_waiting(std::mem::take(&mut plan.waiting));
             }
             plan.waiting.clear();
@@ -287,36 +296,39 @@ impl ControlLoop {
         if !is_idle {
             self.last_activity = Instant::now();
         }
-        self.context.planned.send_replace(());
+        self.context.leadership.planned.send_replace(());
         plan
     }
 
-    /// Notices the beginning of a leadership: what was remembered of an earlier one does not count any more. After a
-    /// pause of this process that alone could make others seem lost, the silence during it does not count either.
+    /// Resets the leader's timers when this node begins to lead, or after this process was paused.
+    ///
+    /// Silence is evidence only if this leader was listening. An earlier leader may have renewed a lease just before
+    /// the election, so a new leader counts from the start of its own term. A paused process reads no heartbeats, so
+    /// after a pause that alone could make other nodes seem lost, the count starts again.
     fn track_leadership(&mut self, now: BootMs, terms: LeaseTerms) {
         let pause = self.last_pass.replace(now).map_or(Millis(0), |last| now.duration_since(last));
-        let status = self.context.raft_status.borrow();
-        let mut leading = lock(&self.context.leading_since);
+        let status = self.context.replica.status.borrow();
+        let mut leading = lock(&self.context.leadership.since);
         if status.role != RaftRole::Leader {
             if leading.take().is_some() {
                 (self.planner, self.scheduler, self.ttl) = Default::default();
             }
         } else if leading.is_none_or(|(term, _)| term != status.term) {
             *leading = Some((status.term, now));
-            *lock(&self.context.lease_issuer) = LeaseIssuer::default();
+            *lock(&self.context.leadership.lease_issuer) = LeaseIssuer::default();
             self.ttl = TtlClock::default();
-            lock(&self.context.session_clock).restart_counting();
+            lock(&self.context.leadership.session_clock).restart_counting();
             tracing::info!(term = status.term, "this node leads");
         } else if let Some(since) = terms.listening_start_after(pause, now) {
             *leading = Some((status.term, since));
-            lock(&self.context.session_clock).restart_counting();
+            lock(&self.context.leadership.session_clock).restart_counting();
             tracing::warn!("this node did not run for a while: it listens anew before it judges anyone");
         }
     }
 
-    /// Enters the recovery epoch that State on this disk is in: peers of earlier epochs are refused from now on.
+    /// Enters the recovery epoch of the local State. Peers of earlier epochs are refused from now on.
     fn enter_epoch(&self, state: &State) {
-        if let Err(error) = self.context.local_epoch.enter(state.recovery_epoch()) {
+        if let Err(error) = self.context.peers.epoch.enter(state.recovery_epoch()) {
             tracing::error!(%error, epoch = state.recovery_epoch().0, "the epoch cannot be kept");
         }
     }
@@ -332,33 +344,35 @@ impl ControlLoop {
         }
     }
 
-    fn propose_plan(&mut self, input: &PassInput, plan: Plan, turn: Option<OwnedMutexGuard<()>>) {
-        let (context, state) = (self.context.clone(), &input.state);
-        if !is_in_term(&context, input.observed.raft.term) || state.cluster.id.0.is_empty() {
+    fn propose_plan(&mut self, input: &PassInput, plan: Plan, guard: Option<OwnedMutexGuard<()>>) {
+        let context = self.context.clone();
+        let state = &input.state;
+        if !is_in_term(&context.replica, input.observed.raft.term) || state.cluster.id.0.is_empty() {
             return;
         }
-        if let Some(turn) = turn.filter(|_| !plan.commands.is_empty()) {
+        if let Some(guard) = guard.filter(|_| !plan.commands.is_empty()) {
             self.is_plan_long = plan.commands.len() > MAX_COMMANDS_AT_ONCE;
-            self.propose_commands(state, input.observed.raft.term, plan.commands, turn);
+            self.propose_commands(state, input.observed.raft.term, plan.commands, guard);
         }
-        if let Some(step) = plan.membership.or_else(|| revert_joint_consensus(&context))
-            && let Ok(turn) = self.membership_lock.clone().try_lock_owned()
+        if let Some(step) = plan.membership.or_else(|| revert_joint_consensus(&context.replica))
+            && let Ok(guard) = self.membership_lock.clone().try_lock_owned()
         {
-            self.change_membership(step, state, turn);
+            self.change_membership(step, state, guard);
         }
     }
 
     fn expire_sessions(&mut self) {
-        let Ok(turn) = self.session_lock.clone().try_lock_owned() else { return };
-        // Only what was counted in this term proves anything.
-        let counted_term = lock(&self.context.leading_since).map(|(term, _)| term);
-        let Some(term) = counted_term.filter(|term| is_in_term(&self.context, *term)) else { return };
-        let mut clock = lock(&self.context.session_clock);
-        let (state, now) = (self.context.applied_state(), self.context.now());
+        let Ok(guard) = self.session_lock.clone().try_lock_owned() else { return };
+        // Only silence that was counted in this term proves that a session expired.
+        let counted_term = lock(&self.context.leadership.since).map(|(term, _)| term);
+        let Some(term) = counted_term.filter(|term| is_in_term(&self.context.replica, *term)) else { return };
+        let mut clock = lock(&self.context.leadership.session_clock);
+        let state = self.context.applied_state();
+        let now = boot_now();
         let commands = clock.plan_expiry(&state, now);
         self.session_expiry = clock.next_expiry(now);
         if !commands.is_empty() {
-            self.propose_commands(&state, term, commands, turn);
+            self.propose_commands(&state, term, commands, guard);
         }
     }
 
@@ -368,21 +382,23 @@ impl ControlLoop {
         if recent {
             return;
         }
-        let Ok(turn) = self.expiry_lock.clone().try_lock_owned() else { return };
+        let Ok(guard) = self.expiry_lock.clone().try_lock_owned() else { return };
         self.last_expiry = Some(Instant::now());
-        if let Some(command) = plan::plan_key_expiry(state, &mut self.ttl, now) {
-            let term = self.context.raft_status.borrow().term;
-            self.propose_commands(state, term, vec![command], turn);
+        if let Some(command) = quorate_plan::plan_key_expiry(state, &mut self.ttl, now) {
+            let term = self.context.replica.status.borrow().term;
+            self.propose_commands(state, term, vec![command], guard);
         }
     }
 
-    /// Submits commands that were decided on `state` in order, and gives up its `turn` when they are decided. The rest of a
-    /// long plan is dropped if a service changes meanwhile: an operator may be taking a mistake back.
-    fn propose_commands(&self, state: &State, term: u64, commands: Vec<Command>, turn: OwnedMutexGuard<()>) {
-        let (context, planned_services) = (self.context.clone(), state.services.clone());
+    /// Proposes, in order, commands that were decided on `state`, and releases `guard` when they are decided. The rest
+    /// of a long plan is dropped if a service changes meanwhile: an operator may be undoing a mistake.
+    fn propose_commands(&self, state: &State, term: u64, commands: Vec<Command>, guard: OwnedMutexGuard<()>) {
+        let context = self.context.clone();
+        let planned_services = state.services.clone();
         tokio::spawn(async move {
-            let (mut commands, mut is_accepted) = (commands.into_iter(), true);
-            while is_accepted && commands.len() > 0 && is_in_term(&context, term) {
+            let mut commands = commands.into_iter();
+            let mut is_accepted = true;
+            while is_accepted && commands.len() > 0 && is_in_term(&context.replica, term) {
                 let next = commands.by_ref().take(MAX_COMMANDS_AT_ONCE);
                 let proposals: Vec<_> = next.map(|command| propose_planned(&context, command)).collect();
                 is_accepted = futures::future::join_all(proposals).await.contains(&true);
@@ -396,12 +412,12 @@ impl ControlLoop {
                 // If the log refuses them all, the next pass must not ask again at once.
                 tokio::time::sleep(MAX_PASS_GAP).await;
             }
-            drop(turn);
-            context.control_wakeup.notify_one();
+            drop(guard);
+            context.wakeups.control.notify_one();
         });
     }
 
-    fn change_membership(&self, step: MembershipStep, state: &State, turn: OwnedMutexGuard<()>) {
+    fn change_membership(&self, step: MembershipStep, state: &State, guard: OwnedMutexGuard<()>) {
         let context = self.context.clone();
         let endpoints = |id: RaftId| {
             state.node_by_raft_id(id).map(|(_, record)| record.facts.endpoints.clone()).unwrap_or_default()
@@ -414,7 +430,7 @@ impl ControlLoop {
         };
         tracing::info!(?step, "membership");
         tokio::spawn(async move {
-            let Ok(raft) = context.raft.member() else { return };
+            let Ok(raft) = context.replica.raft.member() else { return };
             let done = match &step {
                 MembershipStep::AddLearner(id) => raft.add_learner(id.0, endpoints).await,
                 MembershipStep::SetVoters(ids) => {
@@ -428,32 +444,36 @@ impl ControlLoop {
                 // If it cannot be changed now, the next pass must not ask again at once.
                 tokio::time::sleep(MAX_PASS_GAP).await;
             }
-            drop(turn);
-            context.control_wakeup.notify_one();
+            drop(guard);
+            context.wakeups.control.notify_one();
         });
     }
 }
 
-/// A plan holds only in the term in which it was made.
-fn is_in_term(context: &NodeContext, term: u64) -> bool {
-    context.raft_status.borrow().term == term
+/// True if Raft is still in this term. A plan is valid only in the term in which it was made.
+fn is_in_term(replica: &Replica, term: u64) -> bool {
+    replica.status.borrow().term == term
 }
 
-/// A leader that dies during joint consensus leaves two sets of voters, and nothing is decided without a majority
-/// of both. Where no other voters are wanted, those from before go on.
-fn revert_joint_consensus(context: &NodeContext) -> Option<MembershipStep> {
-    let members = &context.raft_status.borrow().members;
+/// A leader that dies during joint consensus leaves two sets of voters, and nothing is decided without a majority of
+/// both. If the plan wants no other voters, this step returns to the previous set.
+fn revert_joint_consensus(replica: &Replica) -> Option<MembershipStep> {
+    let members = &replica.status.borrow().members;
     let before = members.deciding_voters().iter().copied().map(RaftId).collect();
     members.is_changing().then_some(MembershipStep::SetVoters(before))
 }
 
-/// Proposes one planned command here; a leader that was deposed meanwhile leaves it to the next one. True if it was
-/// accepted.
+/// Proposes one planned command on this node. A deposed leader does not forward the command; the next leader plans for
+/// itself. Returns true if the command was accepted.
+///
+/// Before `MarkLost` is proposed, the node's lease epoch is closed, or a renewal could outlive the decision that the
+/// node is lost. The epoch is reopened only after a definite rejection. After a timeout the entry may still commit, so
+/// the epoch stays closed.
 async fn propose_planned(context: &NodeContext, command: Command) -> bool {
     let lost = match &command {
         Command::MarkLost { node, lease_epoch, .. } => {
-            // From here on the node gets no lease: nothing may renew what is about to be declared lost.
-            lock(&context.lease_issuer).close_epoch(node, *lease_epoch);
+            // From here on the node gets no lease renewal.
+            lock(&context.leadership.lease_issuer).close_epoch(node, *lease_epoch);
             Some(node.clone())
         }
         _ => None,
@@ -461,11 +481,11 @@ async fn propose_planned(context: &NodeContext, command: Command) -> bool {
     let proposal = Proposal {
         request_id: None,
         actor: Actor::Planner,
-        proposed_at: host::wall_now(),
+        proposed_at: system::wall_now(),
         expected_revision: None,
         command,
     };
-    let bytes = quorate_core::state::codec::encode_proposal(&proposal).into();
+    let bytes = quorate_state::codec::encode_proposal(&proposal).into();
     let answer = match tokio::time::timeout(PROPOSE_TIMEOUT, proposals::propose_here(context, bytes)).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(refusal)) => {
@@ -477,11 +497,11 @@ async fn propose_planned(context: &NodeContext, command: Command) -> bool {
             return false;
         }
     };
-    match quorate_core::state::codec::decode_answer(&answer) {
+    match quorate_state::codec::decode_answer(&answer) {
         Ok(answer) => {
             if let Err(rejection) = &answer.result {
                 if let Some(node) = lost {
-                    lock(&context.lease_issuer).reopen_epoch(&node);
+                    lock(&context.leadership.lease_issuer).reopen_epoch(&node);
                 }
                 tracing::warn!(%rejection, command = ?proposal.command, "planned command rejected");
             }

@@ -1,6 +1,6 @@
-//! Closes a node's data directory to the other accounts of its host: at each start what the node keeps there for
-//! itself, and once the folders of services, which earlier releases made readable for everybody. Follows no link, and
-//! looks no further into what belongs to a service than its folder.
+//! Closes a node's data directory to the other accounts of its host. The node's own files are closed at each start. The
+//! folders of services, which earlier releases made world-readable, are closed once. Follows no symbolic link, and does
+//! not descend into a service's folder.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirEntry, FileType, OpenOptions};
@@ -8,14 +8,15 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use quorate_core::ids::SlotId;
+use quorate_guard::find_root_container_slots;
+use quorate_host::file_modes::{
+    OWNER_FILE, OWNER_ONLY, PASS_THROUGH, make_folder, open_private, restrict_mode,
+};
+use quorate_host::layout::{DISK_SUFFIX, parse_slot_dir_name};
+use quorate_model::ids::SlotId;
 
-use crate::file_modes::{OWNER_FILE, OWNER_ONLY, PASS_THROUGH, make_folder, open_private, restrict_mode};
-use crate::guard::find_root_container_slots;
-use crate::layout::{DISK_SUFFIX, parse_slot_dir_name};
-
-/// What the node keeps in files right in its directory. Others that lie there are their operator's.
-const OWN_FILES: [&str; 12] = [
+/// The node's own files at the top of its directory. Other files there belong to the operator.
+const OWN_FILES: [&str; 16] = [
     "identity",
     "secret",
     "secret.other",
@@ -28,13 +29,17 @@ const OWN_FILES: [&str; 12] = [
     "audit.jsonl.1",
     "node.yaml",
     "detours.json",
+    "config_path",
+    "newer_epoch",
+    "pause.lock",
+    "write-test",
 ];
-/// Stands among the folders of services once they were closed: what is opened again later stays open.
+/// Marks that the folders of services were closed once. A folder that is opened again later stays open.
 const CLOSED_MARK: &str = ".closed";
-/// A service's folder with more entries than this is not searched for those of other accounts.
+/// A service's folder with more entries than this is not searched for entries of other accounts, and counts as shared.
 const MAX_SEARCHED_ENTRIES: usize = 4_096;
 
-/// Closes the directory. What cannot be closed is logged, and keeps no node from starting.
+/// Closes the directory. A failure is logged, and does not keep the node from starting.
 pub(super) fn close_data_dir(root: &Path) {
     narrow_mode(root, PASS_THROUGH);
     for entry in list_entries(root, FileType::is_file) {
@@ -48,28 +53,29 @@ pub(super) fn close_data_dir(root: &Path) {
     }
     for entry in list_entries(root, FileType::is_dir) {
         let name = entry.file_name();
-        // A recovery keeps the log of before beside the new one.
+        // A recovery keeps the previous log beside the new one.
         if name == "guard"
             || name == "history"
+            || name == "reserve"
             || name == "raft"
             || name.to_string_lossy().starts_with("raft.")
         {
             close_tree(&entry.path());
         }
     }
-    // A state copy goes to its service as it came.
+    // Close only the top folder: a state copy must reach its service with its modes unchanged.
     narrow_mode(&root.join("staging"), OWNER_ONLY);
     close_logs(&root.join("logs"));
     close_instances(&root.join("instances"), &find_root_container_slots(root));
 }
 
-/// A draft of a file, and a log that was put aside, are what the file is.
+/// True if this is one of the node's own files, including their drafts, copies and rotated logs.
 fn is_own_file(name: &str) -> bool {
     let is_log = name.ends_with(".log") || name.contains(".log.");
-    is_log || OWN_FILES.contains(&name.strip_suffix(".new").unwrap_or(name))
+    is_log || OWN_FILES.contains(&name.strip_suffix(".new").or(name.strip_suffix(".copy")).unwrap_or(name))
 }
 
-/// Logs what went wrong, unless the file is not there, or not any more: the guard works on meanwhile.
+/// Logs an error, unless the file is missing: the guard keeps running and may have removed it.
 fn ok_or_warn<T>(path: &Path, outcome: io::Result<T>) -> Option<T> {
     let failed = |error: &io::Error| {
         if error.kind() != io::ErrorKind::NotFound {
@@ -79,7 +85,7 @@ fn ok_or_warn<T>(path: &Path, outcome: io::Result<T>) -> Option<T> {
     outcome.inspect_err(failed).ok()
 }
 
-/// The mode that a file or folder had, if it was wider.
+/// Restricts a file or folder to at most this mode. Returns the previous mode if that was wider.
 fn narrow_mode(path: &Path, most: u32) -> Option<u32> {
     let there = OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path);
     ok_or_warn(path, there.and_then(|there| restrict_mode(there, most))).flatten()
@@ -90,7 +96,7 @@ fn list_entries(folder: &Path, wanted: impl Fn(&FileType) -> bool) -> Vec<DirEnt
     all.filter(|entry| entry.file_type().is_ok_and(|kind| wanted(&kind))).collect()
 }
 
-/// Closes a folder that is the node's alone, with everything in it.
+/// Closes a folder that only the node uses, with everything in it.
 fn close_tree(folder: &Path) {
     narrow_mode(folder, OWNER_ONLY);
     for entry in list_entries(folder, FileType::is_file) {
@@ -101,8 +107,9 @@ fn close_tree(folder: &Path) {
     }
 }
 
-/// Closes the output of each slot. Nobody passes through a folder that an earlier release made: its guard, which may
-/// run on, leaves rotated parts readable there. The next start by a guard of this release opens the folder.
+/// Closes the output of each slot. A folder that an earlier release made is closed completely, because that release's
+/// guard may still run and leaves rotated logs readable. The next start by a guard of this release opens the folder
+/// again.
 fn close_logs(logs: &Path) {
     ok_or_warn(logs, make_folder(logs, PASS_THROUGH));
     narrow_mode(logs, PASS_THROUGH);
@@ -126,7 +133,7 @@ fn close_instances(instances: &Path, containers: &BTreeSet<SlotId>) {
     }
     for slot in list_entries(instances, FileType::is_dir) {
         let folder = slot.path();
-        // A container's processes get to what their image owns by their mount.
+        // A container's processes reach their files through their mount, so the folder can be closed.
         let mounted = parse_slot_dir_name(&slot.file_name().to_string_lossy())
             .is_some_and(|slot| containers.contains(&slot));
         let most = if !mounted && is_shared(&folder) { PASS_THROUGH } else { OWNER_ONLY };
@@ -135,11 +142,11 @@ fn close_instances(instances: &Path, containers: &BTreeSet<SlotId>) {
     ok_or_warn(&mark, open_private(&mark, OpenOptions::new().write(true).create(true)));
 }
 
-/// Do others than its owner use a service's folder? A service of the node's own account may run parts of itself as
-/// other accounts, and an emulator has its disk there: something right in the folder belongs to them, and they have to
-/// get to it. A folder that was given to another account is that one's alone.
+/// True if accounts other than its owner use a service's folder. A service of the node's account may run parts of
+/// itself as other accounts, and an emulator keeps its disk there. Such an account owns an entry at the top of the
+/// folder and has to reach it. A folder that belongs to another account is never shared.
 fn is_shared(folder: &Path) -> bool {
-    let Some(owner) = ok_or_warn(folder, fs::symlink_metadata(folder)).map(|about| about.uid()) else {
+    let Some(owner) = ok_or_warn(folder, fs::symlink_metadata(folder)).map(|metadata| metadata.uid()) else {
         return false;
     };
     if owner != rustix::process::geteuid().as_raw() {
@@ -151,9 +158,9 @@ fn is_shared(folder: &Path) -> bool {
         if count >= MAX_SEARCHED_ENTRIES {
             return true;
         }
-        let is_others = entry.metadata().is_ok_and(|about| about.uid() != owner);
+        let is_others = entry.metadata().is_ok_and(|metadata| metadata.uid() != owner);
         shared |= is_others;
-        // Made by the node, readable for everybody, with all that the guest has.
+        // A machine's disk holds all of the guest's data, and the node created it world-readable.
         if is_others && entry.file_name().to_string_lossy().ends_with(DISK_SUFFIX) {
             narrow_mode(&entry.path(), OWNER_FILE);
         }

@@ -1,30 +1,31 @@
-//! A node as a member of gossip, if its file says so. Its keys follow from the cluster's secret, and it finds the others
-//! by State. Nothing that gossip believes goes into a decision.
+//! Makes a node a gossip member, if its config file says so. The keys are derived from the cluster's secret, and other
+//! members are found through State. No decision depends on gossip.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_core::config::Config;
-use quorate_core::ids::Endpoint;
 use quorate_gossip::{
     GossipEngine, GossipHandle, GossipKey, Keyring, MemberConfig, MemberStatus, SocketTransport,
 };
+use quorate_host::own_address::find_own_address;
+use quorate_model::config::Config;
+use quorate_model::ids::Endpoint;
+use quorate_proto::GetOwnMemberRequest;
+use quorate_proto::gossip_service_client::GossipServiceClient;
+use quorate_transport::{ClusterSecret, SecretInterceptor, connect_client};
 use rand::seq::IndexedRandom;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::NodeContext;
-use crate::api::proto::GetOwnMemberRequest;
-use crate::api::proto::gossip_service_client::GossipServiceClient;
-use crate::own_address::find_own_address;
-use crate::transport::{ClusterSecret, SecretInterceptor, connect_client};
+use crate::context::peers::Peers;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Nodes without gossip stay unknown for ever, so they are asked less and less often.
+/// Nodes without gossip never become members, so they are asked less and less often.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// A node that has just joined takes itself for removed until its State has caught up, and a goodbye is final.
+/// A node that has just joined seems removed until its State has caught up. Leaving gossip is final, so wait this long.
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 const ASKED_AT_ONCE: usize = 3;
@@ -32,7 +33,7 @@ const ASKED_AT_ONCE: usize = 3;
 /// The open port of gossip, and the address by which others reach it.
 pub(super) struct GossipPort(SocketTransport, SocketAddr);
 
-/// Opens nothing unless the file has the section.
+/// Opens the gossip port, if the config file has a `gossip:` section.
 pub(super) async fn open_port(config: &Config, endpoints: &[Endpoint]) -> anyhow::Result<Option<GossipPort>> {
     let Some(gossip) = &config.gossip else { return Ok(None) };
     let bind = lookup_host((config.bind.host.as_str(), gossip.port))
@@ -53,29 +54,29 @@ pub(super) async fn open_port(config: &Config, endpoints: &[Endpoint]) -> anyhow
     Ok(Some(GossipPort(transport, address)))
 }
 
-/// Has to be called within the runtime that the member is to run on.
+/// Starts the gossip member. Call it within the runtime that the member will run on.
 pub(super) fn start_member(context: &Arc<NodeContext>, port: Option<GossipPort>) -> anyhow::Result<()> {
     let (Some(GossipPort(transport, address)), Some(section)) = (port, &context.options.config.gossip) else {
         return Ok(());
     };
     let profile: quorate_gossip::GossipProfile = section.profile.parse().map_err(anyhow::Error::msg)?;
     let config = MemberConfig {
-        cluster: context.identity.cluster.to_string(),
+        cluster: context.this.identity.cluster.to_string(),
         tags: section.tags.clone(),
         shares_keys: false,
         timing: profile.into(),
-        ..MemberConfig::new(context.node_id().as_str(), address, derive_keyring(&context.secret))
+        ..MemberConfig::new(context.node_id().as_str(), address, derive_keyring(&context.peers.secret))
     };
-    // A handler is no reason to keep a node from its services.
-    for error in section.handlers.iter().filter_map(|it| crate::gossip::check_handler(it).err()) {
+    // A broken handler must not keep a node from running its services.
+    for error in section.handlers.iter().filter_map(|it| crate::gossip_member::check_handler(it).err()) {
         tracing::warn!("{error:#}");
     }
     let (member, running) =
-        crate::gossip::start_member(config, transport, &context.options.data_dir, &section.handlers)?;
+        crate::gossip_member::start_member(config, transport, &context.options.data_dir, &section.handlers)?;
     tokio::spawn(running);
-    tokio::spawn(follow_state(context.clone(), context.gossip.get_or_init(|| member).handle.clone()));
+    tokio::spawn(follow_state(context.clone(), context.peers.gossip.get_or_init(|| member).handle.clone()));
     // The secret may have changed since the keys were derived.
-    follow_secret(context);
+    follow_secret(&context.peers);
     Ok(())
 }
 
@@ -87,28 +88,33 @@ fn derive_keyring(secret: &ClusterSecret) -> Keyring {
     keys
 }
 
-/// Has to be called before the node confirms a step of a change of the secret.
-pub(super) fn follow_secret(context: &NodeContext) {
-    if let Some(member) = context.gossip.get() {
-        member.handle.call_engine(|engine, now| engine.replace_keys(now, derive_keyring(&context.secret)));
+/// Updates the gossip keys from the cluster's secret. Call it before the node confirms a step of a secret rotation.
+pub(super) fn follow_secret(peers: &Peers) {
+    if let Some(member) = peers.gossip.get() {
+        member.handle.call_engine(|engine, now| engine.replace_keys(now, derive_keyring(&peers.secret)));
     }
 }
 
-/// Joins the nodes that State has and gossip has not, and gives up members whose node was removed.
+/// Joins the nodes that are in State but not in gossip, and removes failed members whose node was removed.
 async fn follow_state(context: Arc<NodeContext>, gossip: GossipHandle) {
-    let (mut last_unknown, mut pause, mut ask_at) = (Vec::new(), LOOK_INTERVAL, Instant::now());
+    let mut last_unknown = Vec::new();
+    let mut pause = LOOK_INTERVAL;
+    let mut ask_at = Instant::now();
     let mut belonged_at = Instant::now();
     loop {
-        let (state, members) = (context.applied_state(), gossip.members());
+        let state = context.applied_state();
+        let members = gossip.members();
         if !context.has_left(&state) {
             belonged_at = Instant::now();
         } else if belonged_at.elapsed() > REMOVAL_PATIENCE {
             return gossip.call_engine(GossipEngine::leave);
         }
         // Only the leader's State is sure to have every node.
-        for member in members.iter().filter(|it| it.status == MemberStatus::Failed && context.is_leader()) {
+        for member in
+            members.iter().filter(|it| it.status == MemberStatus::Failed && context.replica.is_leader())
+        {
             if !state.nodes.keys().any(|node| node.as_str() == member.name) {
-                // It may be back by now.
+                // Ignore the error: the member may be back by now.
                 let _ = gossip.call_engine(|engine, now| engine.force_leave(now, &member.name, false));
             }
         }
@@ -121,7 +127,8 @@ async fn follow_state(context: Arc<NodeContext>, gossip: GossipHandle) {
         }
         if ask_at <= Instant::now() {
             let chosen: Vec<_> = unknown.sample(&mut rand::rng(), ASKED_AT_ONCE).collect();
-            let asked = chosen.into_iter().map(|api| timeout(ASK_TIMEOUT, ask_address(&context.secret, api)));
+            let asked =
+                chosen.into_iter().map(|api| timeout(ASK_TIMEOUT, ask_address(&context.peers.secret, api)));
             let found: Vec<_> =
                 futures::future::join_all(asked).await.into_iter().flatten().flatten().collect();
             gossip.call_engine(|engine, now| engine.join(now, &found));
@@ -132,7 +139,7 @@ async fn follow_state(context: Arc<NodeContext>, gossip: GossipHandle) {
     }
 }
 
-/// State has the address of a node's API, and the node knows that of its gossip.
+/// Asks a node for its gossip address. State has only the address of the node's API.
 async fn ask_address(secret: &ClusterSecret, api: &str) -> Option<SocketAddr> {
     let secret = SecretInterceptor::new(secret.clone());
     let channel = connect_client(api, &secret, |endpoint| endpoint).await.ok()?;

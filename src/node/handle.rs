@@ -7,40 +7,38 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
-use quorate_core::access::TokenDigest;
-use quorate_core::catalogue::{self, Catalogue, Listing};
-use quorate_core::command::{Command, NodeAdmission, Proposal};
-use quorate_core::detect::detect;
-use quorate_core::ids::{ClusterId, Endpoint, NodeId, RaftId, Revision, ServiceName};
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{FenceTest, Observed, Verdicts};
-use quorate_core::plan;
-use quorate_core::plan_report::{JointLoss, Preview};
-use quorate_core::session::SessionId;
-use quorate_core::spec::SpecDefaults;
-use quorate_core::state::{Answer, Reply, State};
-use quorate_core::view::{ClusterView, LogProgressView, Outlook, OutlookQuery, request_span};
+use quorate_api::ports::{
+    FenceWithoutQuorum, FenceWithoutQuorumResult, InstanceLogSelection, InstanceLogStream, KvChanges,
+    NodeApi, QuotaUse, RaftMember, RaftView, RecoveryAgreement, SubmitError,
+};
+use quorate_detect::detect;
+use quorate_host::system::boot_now;
+use quorate_model::access::TokenDigest;
+use quorate_model::ids::{ClusterId, Endpoint, NodeId, RaftId, Revision, ServiceName};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{FenceTest, Observed, Verdicts};
+use quorate_model::session::SessionId;
+use quorate_model::spec::SpecDefaults;
+use quorate_state::catalogue::{Catalogue, Listing};
+use quorate_state::command::{Command, NodeAdmission, Proposal};
+use quorate_state::plan_report::{JointLoss, Preview};
+use quorate_state::{Answer, Reply, ReportedData, State, catalogue};
+use quorate_transport::join_token::JoinToken;
+use quorate_view::{ClusterView, LogProgressView, Outlook, OutlookQuery, request_span};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::node::context::replicated_state::hash_tables;
-use crate::node::context::{NodeContext, lock};
-use crate::node::effects::{fencing, instance_logs};
-use crate::node::identity::data_dir::random_hex;
-use crate::node::identity::join_token::JoinToken;
-use crate::node::leader::{lease_server, proposals, sessions, transfer};
-use crate::node::peer_server;
-use crate::node::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
-use crate::node::recovery::{enter_epoch, fence_without_quorum};
-use crate::node::reporting::{audit_trail, notifier, outlook, view_publisher};
-use crate::ports::{
-    FenceWithoutQuorum, FenceWithoutQuorumResult, InstanceLogSelection, InstanceLogStream, KvChanges,
-    NodeApi, RaftMember, RaftView, RecoveryAgreement, SubmitError,
-};
-use crate::raft::{ChangeError, NotLeading};
-use crate::transport;
+use crate::context::NodeContext;
+use crate::effects::{fencing, instance_logs};
+use crate::identity::data_dir::random_hex;
+use crate::leader::{lease_server, proposals, sessions, transfer};
+use crate::lock::lock;
+use crate::peers::protocol::{FromLeader, PeerRefusal, ToLeader, decode_message, encode_message};
+use crate::recovery::{enter_epoch, fence_without_quorum};
+use crate::reporting::{audit_trail, notifier, outlook, view_publisher};
+use crate::{peer_server, quotas};
 
-/// Each preview takes a thread, and in a large cluster for long.
+/// Limits concurrent previews. Each occupies a thread, and for a long time in a large cluster.
 static PREVIEW_TURNS: Semaphore = Semaphore::const_new(2);
 
 /// A handle on a running node.
@@ -51,12 +49,12 @@ impl NodeHandle {
         &self,
         ask: impl FnOnce(&State, &Observed, &Verdicts) -> T + Send + 'static,
     ) -> Result<T, SubmitError> {
-        let turn = PREVIEW_TURNS.acquire().await;
+        let permit = PREVIEW_TURNS.acquire().await;
         self.0.refresh_reports().await;
         let state = self.0.applied_state();
-        let observed = self.0.observe_cluster(&state, self.0.now());
+        let observed = self.0.observe_cluster(&state, boot_now());
         let answer = move || {
-            let _held = turn;
+            let _held = permit;
             ask(&state, &observed, &detect(&observed, &state))
         };
         tokio::task::spawn_blocking(answer).await.map_err(|_| SubmitError::Stopping)
@@ -68,16 +66,17 @@ impl NodeApi for NodeHandle {
         self.0.node_id()
     }
 
-    fn gossip_member(&self) -> Option<crate::ports::LocalMember> {
-        self.0.gossip.get().cloned()
+    fn gossip_member(&self) -> Option<quorate_api::ports::LocalMember> {
+        self.0.peers.gossip.get().cloned()
     }
 
     fn submit(&self, proposal: Proposal, within: Duration) -> BoxFuture<'_, Result<Answer, SubmitError>> {
         async move {
-            let answer = proposals::submit(&self.0, &proposal, within).await?;
+            let proposed_at = proposal.proposed_at;
+            let outcome = quotas::submit_within_quotas(&self.0, vec![proposal], within).await.pop();
+            let answer = outcome.unwrap_or(Err(SubmitError::Stopping))?;
             if let (Some(exporter), Ok(Reply::Began(operation))) = (&self.0.span_exporter, &answer.result) {
-                exporter
-                    .end_span(request_span(&self.0.applied_state(), *operation, proposal.proposed_at), None);
+                exporter.end_span(request_span(&self.0.applied_state(), *operation, proposed_at), None);
             }
             Ok(answer)
         }
@@ -93,12 +92,24 @@ impl NodeApi for NodeHandle {
         proposals: Vec<Proposal>,
         within: Duration,
     ) -> BoxFuture<'_, Vec<Result<Answer, SubmitError>>> {
-        async move { proposals::submit_all(&self.0, &proposals, within).await }.boxed()
+        quotas::submit_within_quotas(&self.0, proposals, within).boxed()
+    }
+
+    fn measure_quotas(&self) -> Vec<QuotaUse> {
+        quotas::measure_quotas(&self.0)
+    }
+
+    fn record_denial(&self, holder: &str, why: &str) {
+        self.0.replica.audit.record_denial(holder, "a change beyond the rules for operators", why);
+    }
+
+    fn list_reported_data(&self, state: &State) -> ReportedData {
+        state.list_reported_data(&self.0.observe_cluster(state, boot_now()))
     }
 
     fn read_linearizable(&self, within: Duration) -> BoxFuture<'_, Result<Arc<State>, SubmitError>> {
         async move {
-            // Its State stands still, and would never catch up with what the leader answers.
+            // A removed node's State no longer advances, and would never reach the leader's read index.
             if self.0.has_left(&self.0.applied_state()) {
                 return Err(SubmitError::NoQuorum {
                     why: format!("{} has left this cluster", self.node_id()),
@@ -114,7 +125,8 @@ impl NodeApi for NodeHandle {
     }
 
     fn wait_for_change(&self, seen: Arc<State>) -> BoxFuture<'_, Result<(), SubmitError>> {
-        let (seen, mut changes) = (hash_tables(&seen), self.0.table_changes.clone());
+        let seen = seen.decision_hash();
+        let mut changes = self.0.replica.table_changes.clone();
         async move { changes.wait_for(|now| *now != seen).await.map(drop).map_err(|_| SubmitError::Stopping) }
             .boxed()
     }
@@ -129,16 +141,14 @@ impl NodeApi for NodeHandle {
 
     fn list_catalogue(&self) -> BoxFuture<'_, Result<Vec<(ServiceName, Listing)>, SubmitError>> {
         self.ask_planner(|state, observed, _| {
-            let (all, names) = (
-                Catalogue::new(state, observed),
-                std::collections::BTreeSet::from_iter(catalogue::list_names(state)),
-            );
+            let all = Catalogue::new(state, observed);
+            let names = std::collections::BTreeSet::from_iter(catalogue::list_names(state));
             names.into_iter().map(|name| (name.clone(), all.list_service(name))).collect()
         })
         .boxed()
     }
 
-    fn assets(&self) -> &dyn crate::ports::AssetApi {
+    fn assets(&self) -> &dyn quorate_api::ports::AssetApi {
         self
     }
 
@@ -147,28 +157,32 @@ impl NodeApi for NodeHandle {
     }
 
     fn watch_views(&self) -> watch::Receiver<Arc<ClusterView>> {
-        let unwatched = self.0.views.receiver_count() == 0;
-        let views = self.0.views.subscribe();
+        let unwatched = self.0.views.latest.receiver_count() == 0;
+        let views = self.0.views.latest.subscribe();
         if unwatched {
             // While nobody watched, the view was not updated.
-            let (context, now, state) = (&self.0, self.0.now(), self.0.applied_state());
+            let context = &self.0;
+            let now = boot_now();
+            let state = self.0.applied_state();
             let observed = context.observe_cluster(&state, now);
             view_publisher::publish_view(context, &state, &observed, &detect(&observed, &state));
-            context.control_wakeup.notify_one();
+            context.wakeups.control.notify_one();
         }
         views
     }
 
     fn staleness_ms(&self) -> u64 {
-        let now = self.0.now();
-        let status = self.0.raft_status.borrow();
+        let now = boot_now();
+        let status = self.0.replica.status.borrow();
         // A leader is as current as its last quorum round.
         let heard = status.quorum_acked.or(status.leader_heard);
         heard.map_or(now.0, |at| now.duration_since(at).0)
     }
 
     fn raft_view(&self) -> RaftView {
-        let (status, state, now) = (self.0.raft_status.borrow(), self.0.applied_state(), self.0.now());
+        let status = self.0.replica.status.borrow();
+        let state = self.0.applied_state();
+        let now = boot_now();
         let member = |id: &u64, voter: bool| {
             let known = state.node_by_raft_id(RaftId(*id));
             RaftMember {
@@ -184,11 +198,11 @@ impl NodeApi for NodeHandle {
         let voters = status.members.voters.iter().map(|id| member(id, true));
         RaftView {
             role: status.role.as_str().to_owned(),
-            epoch: self.0.local_epoch.current(),
+            epoch: self.0.peers.epoch.current(),
             term: status.term,
             leader: status.leader.map(RaftId),
             last_log: status.last_log,
-            last_log_term: self.0.raft.member().map_or(0, |raft| raft.last_log_position().0),
+            last_log_term: self.0.replica.raft.member().map_or(0, |raft| raft.last_log_position().0),
             committed: status.committed,
             applied: status.applied,
             snapshot: status.snapshot,
@@ -202,22 +216,26 @@ impl NodeApi for NodeHandle {
         commands: Vec<Command>,
         checks_losses: bool,
     ) -> BoxFuture<'_, Result<Preview, SubmitError>> {
-        let options = plan::PreviewOptions { at: crate::host::wall_now(), checks_losses };
+        let options = quorate_plan::PreviewOptions { at: quorate_host::system::wall_now(), checks_losses };
+        let over_quota = quotas::check_specs(&self.0, &Vec::from_iter(&commands)).err();
         self.ask_planner(move |state, observed, verdicts| {
-            plan::preview_commands(state, observed, verdicts, &commands, options)
+            let mut preview = quorate_plan::preview_commands(state, observed, verdicts, &commands, options);
+            preview.rejected = preview.rejected.take().or(over_quota);
+            preview
         })
         .boxed()
     }
 
     fn forecast_losses(&self, subjects: Vec<String>) -> BoxFuture<'_, Result<JointLoss, SubmitError>> {
         let forecast = self.ask_planner(move |state, observed, verdicts| {
-            let nodes =
-                plan::select_lost_nodes(state, observed, &subjects).map_err(|why| SubmitError::Refused {
+            let nodes = quorate_plan::select_lost_nodes(state, observed, &subjects).map_err(|why| {
+                SubmitError::Refused {
                     because: why.to_string(),
                     remedy: "name nodes, LABEL=VALUE or segment/NAME".to_owned(),
-                })?;
+                }
+            })?;
             Ok(JointLoss {
-                loss: plan::Planner::default().forecast_losses(state, observed, verdicts, &nodes),
+                loss: quorate_plan::Planner::default().forecast_losses(state, observed, verdicts, &nodes),
                 nodes,
             })
         });
@@ -225,7 +243,7 @@ impl NodeApi for NodeHandle {
     }
 
     fn history_folder(&self) -> std::path::PathBuf {
-        self.0.options.data_dir.join(crate::history::FOLDER)
+        self.0.options.data_dir.join(quorate_history::FOLDER)
     }
 
     fn build_outlook(&self, query: OutlookQuery) -> BoxFuture<'_, Result<Outlook, SubmitError>> {
@@ -261,7 +279,7 @@ impl NodeApi for NodeHandle {
     }
 
     fn watch_kv(&self, after: Revision) -> Result<KvChanges, SubmitError> {
-        self.0.kv_log.changes_after(after)
+        self.0.replica.kv_log.changes_after(after)
     }
 
     fn register_node(
@@ -274,7 +292,7 @@ impl NodeApi for NodeHandle {
                 |because: String, remedy: &str| SubmitError::Refused { because, remedy: remedy.to_owned() };
             let token = JoinToken::parse(&token)
                 .map_err(|error| refused(error.to_string(), "take the token from `quorate join-token`"))?;
-            if token.secret != self.0.secret.text() {
+            if token.secret != self.0.peers.secret.text() {
                 return Err(refused("the join token is of another cluster".to_owned(), "use this cluster's"));
             }
             let admission: NodeAdmission = decode_message(&admission)
@@ -291,7 +309,7 @@ impl NodeApi for NodeHandle {
                     refused(rejection.to_string(), "see `quorate nodes` for what is known of that node")
                 }
             })?;
-            Ok((registered.raft_id, self.0.identity.cluster.clone()))
+            Ok((registered.raft_id, self.0.this.identity.cluster.clone()))
         }
         .boxed()
     }
@@ -302,7 +320,7 @@ impl NodeApi for NodeHandle {
     ) -> BoxFuture<'_, Result<BoxStream<'static, Bytes>, SubmitError>> {
         let (up, from) = mpsc::channel::<ToLeader>(16);
         let (to, down) = mpsc::channel::<FromLeader>(16);
-        let control = self.0.raft.runtime();
+        let control = self.0.replica.raft.runtime();
         control.spawn(lease_server::serve_heartbeat_stream(self.0.clone(), FeatureLevel::NEWEST, from, to));
         control.spawn(async move {
             let mut reports = reports;
@@ -318,58 +336,25 @@ impl NodeApi for NodeHandle {
     }
 
     fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), SubmitError>> {
-        async move {
-            let refused =
-                |because: String, remedy: &str| SubmitError::Refused { because, remedy: remedy.to_owned() };
-            let state = self.0.applied_state();
-            let Some(record) = state.nodes.get(&to) else {
-                return Err(refused(format!("no node {to}"), "see `quorate nodes`"));
-            };
-            if !record.keeps_log() {
-                return Err(refused(format!("{to} is an agent, which has no log"), "choose a voter"));
-            }
-            let outcome = async { self.0.raft.member()?.transfer_leader(record.raft_id.0).await }.await;
-            if let Err(ChangeError::NotLeading(NotLeading::NotLeader { leader: Some(leader) })) = outcome
-                && leader != self.0.raft_id.0
-                && let Some((_, leader)) = state.node_by_raft_id(RaftId(leader))
-            {
-                return transfer::ask_leader_to_hand_over(
-                    &self.0,
-                    &leader.facts.api_address,
-                    &to,
-                    record.raft_id,
-                )
-                .await;
-            }
-            outcome.map_err(|error| match error {
-                ChangeError::NotLeading(NotLeading::NoQuorum | NotLeading::NotLeader { .. }) => {
-                    SubmitError::NoQuorum { why: proposals::describe_quorum(&self.0) }
-                }
-                ChangeError::Busy => refused(error.to_string(), "try again in a moment"),
-                ChangeError::Refused { reason } => refused(reason, "choose a voter"),
-                ChangeError::Unknown => SubmitError::OutcomeUnknown { why: error.to_string(), request: None },
-                ChangeError::NotLeading(NotLeading::Shutdown) => SubmitError::Stopping,
-            })
-        }
-        .boxed()
+        async move { transfer::transfer_leadership(&self.0, &to).await }.boxed()
     }
 
     fn join_token(&self, credential: Option<&str>) -> String {
         let state = self.0.applied_state();
         let heard = |node: &NodeId| lock(&self.0.node_reports).last_heard(node).is_some();
-        let own = self.0.static_facts.endpoints.iter().map(Endpoint::address);
+        let own = self.0.this.static_facts.endpoints.iter().map(Endpoint::address);
         let others = state
             .log_keepers()
             .filter(|(node, record)| *node != self.0.node_id() && !record.is_lost() && heard(node));
         let others = others.flat_map(|(_, record)| record.facts.endpoints.iter().map(Endpoint::address));
         let addresses = own.chain(others).take(8).collect();
-        let secret = credential.map_or_else(|| self.0.secret.text(), str::to_owned);
-        JoinToken { cluster: self.0.identity.cluster.clone(), secret, addresses }.to_text()
+        let secret = credential.map_or_else(|| self.0.peers.secret.text(), str::to_owned);
+        JoinToken { cluster: self.0.this.identity.cluster.clone(), secret, addresses }.to_text()
     }
 
     fn derive_token(&self, request: &str) -> anyhow::Result<(String, TokenDigest)> {
-        let token = transport::derive_token(&self.0.secret, request)?;
-        let digest = transport::token_digest(&token);
+        let token = quorate_transport::derive_token(&self.0.peers.secret, request)?;
+        let digest = quorate_transport::token_digest(&token);
         Ok((token, digest))
     }
 
@@ -385,6 +370,9 @@ impl NodeApi for NodeHandle {
 
     fn draw_secret(&self) -> anyhow::Result<([u8; 32], Vec<u8>)> {
         let new = random_hex(32);
-        Ok((transport::secret_digest(&new), transport::seal_secret(&self.0.secret, &new)?))
+        Ok((
+            quorate_transport::secret_digest(&new),
+            quorate_transport::seal_secret(&self.0.peers.secret, &new)?,
+        ))
     }
 }

@@ -1,17 +1,16 @@
-//! Fills in the home folder at the beginning of a path, as a shell would: no shell reads a node's file.
+//! Expands the home folder at the beginning of a path as a shell would, since no shell reads a node's config file.
 
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use quorate_host::progress::print_progress;
 
-use crate::output_format::print_progress;
-
-/// The path with `~`, `$HOME` or `${HOME}` at its beginning filled in.
+/// Returns the path with a leading `~`, `$HOME` or `${HOME}` expanded.
 pub fn fill_in_home(path: &str) -> anyhow::Result<String> {
     if !path.starts_with(['~', '$']) {
         return Ok(path.to_owned());
     }
-    // Release 0.1 took such a path as it is written. Data that lie there are not left behind.
+    // Release 0.1 took such a path literally. Keep using data that exist there.
     if Path::new(path).exists() {
         print_progress(&format!(
             "warning: {path} is there under this very name, so no home folder is filled in"

@@ -1,11 +1,11 @@
-//! Which feature level the other end of a heartbeat stream has: each says so in the headers of the call. Release 0.1
-//! says nothing, and is sent nothing that it cannot read.
+//! Exchanges feature levels in the headers of a heartbeat stream. Release 0.1 sends no header, and is sent nothing that
+//! it cannot read.
 
-use quorate_core::level::FeatureLevel;
+use quorate_model::level::FeatureLevel;
 use tonic::metadata::MetadataMap;
 
 const LEVEL_HEADER: &str = "quorate-level";
-/// No level stands for this: nothing that is stored depends on it.
+/// This capability has no feature level, because nothing stored depends on it.
 const OMITS_USAGE_HEADER: &str = "quorate-omits-usage";
 
 /// Writes this node's level.
@@ -14,12 +14,12 @@ pub(super) fn write_level(metadata: &mut MetadataMap) {
     metadata.insert(OMITS_USAGE_HEADER, 1.into());
 }
 
-/// Can the other end be told whether this node is watched?
+/// True if the other end understands `Watched` messages.
 pub(super) fn can_omit_usage(metadata: &MetadataMap) -> bool {
     metadata.contains_key(OMITS_USAGE_HEADER)
 }
 
-/// The other end's level, as far as this release knows it.
+/// Returns the other end's level, capped at the newest level of this release.
 pub(super) fn read_level(metadata: &MetadataMap) -> FeatureLevel {
     let level = metadata.get(LEVEL_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
     level.map_or(FeatureLevel::FIRST, |level| FeatureLevel(level).min(FeatureLevel::NEWEST))

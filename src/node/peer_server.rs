@@ -1,47 +1,49 @@
-//! What this node serves to other nodes beside Raft: decodes packets, hands them to the parts that act, and encodes the
-//! answers. Callers were checked before.
+//! The calls that this node serves to other nodes, besides Raft. Decodes packets, passes them to their handlers, and
+//! encodes the answers. Callers are already authenticated.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use quorate_core::command::{Actor, Command, NodeAdmission, Proposal};
-use quorate_core::ids::{ClusterId, NodeId, RaftId};
-use quorate_core::state::Reply;
+use quorate_api::ports::SubmitError;
+use quorate_host::ports::{Caller, InstanceLogStart};
+use quorate_host::system;
+use quorate_model::ids::{ClusterId, NodeId, RaftId};
+use quorate_proto::CallResult;
+use quorate_proto::cluster::Packet;
+use quorate_proto::cluster::bulk_server::Bulk;
+use quorate_proto::cluster::cluster_server::Cluster;
+use quorate_state::Reply;
+use quorate_state::command::{Actor, Command, NodeAdmission, Proposal};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::host;
-use crate::node::agents::leader_search;
-use crate::node::context::NodeContext;
-use crate::node::effects::{instance_logs, live_migration, migration_tunnel, state_transfer};
-use crate::node::leader::{lease_server, proposal_stream, proposals, sessions};
-use crate::node::peers::client::{decode_packet, encode_packet};
-use crate::node::peers::proto::Packet;
-use crate::node::peers::proto::bulk_server::Bulk;
-use crate::node::peers::proto::cluster_server::Cluster;
-use crate::node::peers::protocol::{
+use crate::agents::leader_search;
+use crate::context::NodeContext;
+use crate::effects::{instance_logs, live_migration, migration_tunnel, state_transfer};
+use crate::leader::{lease_server, proposal_stream, proposals, sessions};
+use crate::peers::client::{decode_packet, encode_packet};
+use crate::peers::protocol::{
     AdmissionReply, AdmissionRequest, EnrollmentReply, FromLeader, InstanceLogPiece, InstanceLogRequest,
     LogChunkReply, LogChunkRequest, PeerRefusal, StateFolderRequest, ToLeader, decode_message,
 };
-use crate::node::{peer_level, reach};
-use crate::ports::{Caller, InstanceLogStart, SubmitError};
+use crate::{peer_level, reach};
 
 /// How long admitting a node may take.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest report of a node.
 const MAX_REPORT_BYTES: usize = 4 * 1024 * 1024;
-/// Output streams to other nodes at once.
+/// The most concurrent output streams to other nodes.
 const MAX_LOG_STREAMS: usize = 256;
 static LOG_STREAM_PERMITS: Semaphore = Semaphore::const_new(MAX_LOG_STREAMS);
 
-/// Serves the small and urgent calls.
+/// Serves the small, latency-sensitive calls.
 pub(super) struct UrgentCallServer(pub(super) Arc<NodeContext>);
 
-/// Serves the large and patient calls.
+/// Serves the large, slow calls.
 pub(super) struct BulkCallServer(pub(super) Arc<NodeContext>);
 
 type PacketStream = Pin<Box<dyn Stream<Item = Result<Packet, Status>> + Send>>;
@@ -50,8 +52,8 @@ type PacketStream = Pin<Box<dyn Stream<Item = Result<Packet, Status>> + Send>>;
 impl Cluster for UrgentCallServer {
     type HeartbeatStream = PacketStream;
 
-    async fn heartbeat(&self, request: Request<Streaming<Packet>>) -> Result<Response<PacketStream>, Status> {
-        self.0.local_epoch.check_caller(request.metadata())?;
+    async fn heartbeat(&self, request: Request<Streaming<Packet>>) -> CallResult<PacketStream> {
+        self.0.peers.epoch.check_caller(request.metadata())?;
         let level = peer_level::read_level(request.metadata());
         let mut packets = request.into_inner();
         let (up, from) = mpsc::channel::<ToLeader>(16);
@@ -74,9 +76,11 @@ impl Cluster for UrgentCallServer {
         Ok(response)
     }
 
-    async fn register(&self, request: Request<Packet>) -> Result<Response<Packet>, Status> {
+    async fn register(&self, request: Request<Packet>) -> CallResult<Packet> {
         let register: AdmissionRequest = decode_packet(request.get_ref())?;
-        if let Err(refusal) = reach::address_announcement::check_still_member(&self.0, request.metadata()) {
+        if let Err(refusal) =
+            reach::address_announcement::check_still_member(&self.0.replica, request.metadata())
+        {
             return Ok(Response::new(encode_packet(&Err::<AdmissionReply, _>(refusal))));
         }
         reach::address_announcement::note_new_address(&self.0, request.metadata(), &register);
@@ -84,8 +88,8 @@ impl Cluster for UrgentCallServer {
         Ok(Response::new(encode_packet(&register_node(&self.0, &cluster, admission).await)))
     }
 
-    async fn enroll(&self, request: Request<Packet>) -> Result<Response<Packet>, Status> {
-        // Who knows the secret has no need of it, and has no token to use up.
+    async fn enroll(&self, request: Request<Packet>) -> CallResult<Packet> {
+        // A caller that used the cluster's secret does not need to enroll, and has no token to use up.
         let Some(caller) = Caller::current() else {
             return Err(Status::unauthenticated("denied: this takes a join token"));
         };
@@ -93,29 +97,31 @@ impl Cluster for UrgentCallServer {
         let node = admission.facts.node.clone();
         let command = Command::AdmitByToken { digest: caller.digest, admission };
         let reply = admit_node(&self.0, &cluster, node, command).await;
-        let secret = self.0.secret.text();
+        let secret = self.0.peers.secret.text();
         Ok(Response::new(encode_packet(&reply.map(|admission| EnrollmentReply { admission, secret }))))
     }
 
-    async fn renew_session(&self, request: Request<Packet>) -> Result<Response<Packet>, Status> {
-        self.0.local_epoch.check_caller(request.metadata())?;
+    async fn renew_session(&self, request: Request<Packet>) -> CallResult<Packet> {
+        self.0.peers.epoch.check_caller(request.metadata())?;
         Ok(Response::new(encode_packet(
-            &sessions::renew_as_leader(&self.0, &decode_packet(request.get_ref())?).await,
+            &sessions::renew_as_leader(
+                &self.0.leadership,
+                &self.0.replica,
+                &decode_packet(request.get_ref())?,
+            )
+            .await,
         )))
     }
 
-    async fn find_leader(&self, request: Request<Packet>) -> Result<Response<Packet>, Status> {
+    async fn find_leader(&self, request: Request<Packet>) -> CallResult<Packet> {
         let answer = leader_search::answer_question(&self.0, decode_packet(request.get_ref())?).await;
         Ok(Response::new(encode_packet(&answer)))
     }
 
     type RelayStream = ReceiverStream<Result<Packet, Status>>;
 
-    async fn relay(
-        &self,
-        request: Request<Streaming<Packet>>,
-    ) -> Result<Response<Self::RelayStream>, Status> {
-        self.0.local_epoch.check_caller(request.metadata())?;
+    async fn relay(&self, request: Request<Streaming<Packet>>) -> CallResult<Self::RelayStream> {
+        self.0.peers.epoch.check_caller(request.metadata())?;
         let (answers, out) = mpsc::channel(16);
         tokio::spawn(proposal_stream::serve_leader_requests(self.0.clone(), request.into_inner(), answers));
         Ok(Response::new(ReceiverStream::new(out)))
@@ -123,8 +129,8 @@ impl Cluster for UrgentCallServer {
 
     type ReachStream = PacketStream;
 
-    async fn reach(&self, request: Request<Streaming<Packet>>) -> Result<Response<PacketStream>, Status> {
-        self.0.local_epoch.check_probe(request.metadata())?;
+    async fn reach(&self, request: Request<Streaming<Packet>>) -> CallResult<PacketStream> {
+        self.0.peers.epoch.check_probe(request.metadata())?;
         Ok(Response::new(Box::pin(reach::answer_probes(self.0.clone(), request.into_inner()))))
     }
 }
@@ -146,13 +152,13 @@ async fn admit_node(
     command: Command,
 ) -> Result<AdmissionReply, PeerRefusal> {
     let refused = |because: String, remedy: &str| PeerRefusal::Refused { because, remedy: remedy.to_owned() };
-    if cluster != &context.identity.cluster {
+    if cluster != &context.this.identity.cluster {
         return Err(refused(
-            format!("this is cluster {}, the join token is of {cluster}", context.identity.cluster),
+            format!("this is cluster {}, the join token is of {cluster}", context.this.identity.cluster),
             "use a token of this cluster",
         ));
     }
-    // The founder's number is 1 before anybody asked: nobody is admitted ahead of it.
+    // The founder assumes Raft id 1, so no other node may be admitted before it.
     if context.applied_state().nodes.is_empty() {
         return Err(PeerRefusal::NoQuorum("the cluster is still being made".to_owned()));
     }
@@ -165,7 +171,7 @@ async fn admit_node(
     let proposal = Proposal {
         request_id: None,
         actor: Actor::Node(node),
-        proposed_at: host::wall_now(),
+        proposed_at: system::wall_now(),
         expected_revision: None,
         command,
     };
@@ -188,11 +194,12 @@ async fn admit_node(
     let members = if context.options.config.agent {
         state.log_keepers().map(|(_, record)| (record.raft_id, record.facts.endpoints.clone())).collect()
     } else {
-        let members = &context.raft_status.borrow().members;
+        let members = &context.replica.status.borrow().members;
         members.endpoints.iter().map(|(id, endpoints)| (RaftId(*id), endpoints.clone())).collect()
     };
-    let (settings, warning) = (state.cluster.settings.clone(), state.fault_tolerance().filter(|_| keeps_log));
-    Ok(AdmissionReply { raft_id, members, settings, warning, epoch: context.local_epoch.current() })
+    let settings = state.cluster.settings.clone();
+    let warning = state.fault_tolerance().filter(|_| keeps_log);
+    Ok(AdmissionReply { raft_id, members, settings, warning, epoch: context.peers.epoch.current() })
 }
 
 #[tonic::async_trait]
@@ -204,39 +211,43 @@ impl Bulk for BulkCallServer {
     type MachineStream = PacketStream;
     type DoorStream = PacketStream;
 
-    async fn state_folder(&self, request: Request<Packet>) -> Result<Response<PacketStream>, Status> {
-        self.0.local_epoch.check_caller(request.metadata())?;
+    async fn state_folder(&self, request: Request<Packet>) -> CallResult<PacketStream> {
+        self.0.peers.epoch.check_caller(request.metadata())?;
         let request: StateFolderRequest = decode_packet(request.get_ref())?;
         let pieces = state_transfer::serve_state_folder(&self.0, request)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces).map(|piece| Ok(encode_packet(&piece?))))))
     }
 
-    async fn state_changes(
-        &self,
-        request: Request<Streaming<Packet>>,
-    ) -> Result<Response<PacketStream>, Status> {
-        self.0.local_epoch.check_caller(request.metadata())?;
+    async fn state_changes(&self, request: Request<Streaming<Packet>>) -> CallResult<PacketStream> {
+        self.0.peers.epoch.check_caller(request.metadata())?;
         let pieces = state_transfer::serve_state_changes(&self.0, request.into_inner()).await?;
         Ok(Response::new(Box::pin(ReceiverStream::new(pieces).map(|piece| Ok(encode_packet(&piece?))))))
     }
 
-    async fn chunks(&self, request: Request<Packet>) -> Result<Response<Packet>, Status> {
+    async fn chunks(&self, request: Request<Packet>) -> CallResult<Packet> {
         let answer = super::assets::answer_peer(&self.0, decode_packet(request.get_ref())?).await;
         answer.map(Response::new).map_err(|error| Status::failed_precondition(format!("{error:#}")))
     }
 
-    async fn machine(&self, request: Request<Packet>) -> Result<Response<PacketStream>, Status> {
-        self.0.local_epoch.check_caller(request.metadata())?;
-        let news = live_migration::serve_machine(self.0.clone(), decode_packet(request.get_ref())?).await?;
-        Ok(Response::new(Box::pin(ReceiverStream::new(news).map(|news| Ok(encode_packet(&news))))))
+    async fn old_secret(&self, _: Request<Packet>) -> CallResult<Packet> {
+        Ok(Response::new(encode_packet(&self.0.peers.secret.old_text())))
     }
 
-    async fn door(&self, request: Request<Streaming<Packet>>) -> Result<Response<PacketStream>, Status> {
-        self.0.local_epoch.check_caller(request.metadata())?;
-        Ok(Response::new(Box::pin(migration_tunnel::open_tunnel(&self.0, request.into_inner()).await?)))
+    async fn machine(&self, request: Request<Packet>) -> CallResult<PacketStream> {
+        self.0.peers.epoch.check_caller(request.metadata())?;
+        let statuses =
+            live_migration::serve_machine(self.0.clone(), decode_packet(request.get_ref())?).await?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(statuses).map(|status| Ok(encode_packet(&status))))))
     }
 
-    async fn output(&self, request: Request<Packet>) -> Result<Response<PacketStream>, Status> {
+    async fn door(&self, request: Request<Streaming<Packet>>) -> CallResult<PacketStream> {
+        self.0.peers.epoch.check_caller(request.metadata())?;
+        Ok(Response::new(Box::pin(
+            migration_tunnel::open_tunnel(&self.0.local_work, request.into_inner()).await?,
+        )))
+    }
+
+    async fn output(&self, request: Request<Packet>) -> CallResult<PacketStream> {
         let InstanceLogRequest { slot, tail, follow } = decode_packet(request.get_ref())?;
         let from = InstanceLogStart::from_tail(tail);
         let chunks = self.serve_logs(LogChunkRequest { slot, from, follow })?;
@@ -244,24 +255,24 @@ impl Bulk for BulkCallServer {
         Ok(Response::new(Box::pin(pieces.map(|piece| Ok(encode_packet(&piece))))))
     }
 
-    async fn logs(&self, request: Request<Packet>) -> Result<Response<PacketStream>, Status> {
+    async fn logs(&self, request: Request<Packet>) -> CallResult<PacketStream> {
         let chunks = self.serve_logs(decode_packet(request.get_ref())?)?;
         Ok(Response::new(Box::pin(chunks.map(|chunk| Ok(encode_packet(&chunk))))))
     }
 }
 
 impl BulkCallServer {
-    /// Output of a slot here, for another node.
+    /// Streams the output of a local slot to another node.
     fn serve_logs(
         &self,
         request: LogChunkRequest,
     ) -> Result<impl Stream<Item = LogChunkReply> + Send + use<>, Status> {
-        let place = LOG_STREAM_PERMITS.try_acquire().map_err(|_| {
+        let permit = LOG_STREAM_PERMITS.try_acquire().map_err(|_| {
             Status::resource_exhausted(format!("{MAX_LOG_STREAMS} outputs are already read from here"))
         })?;
         let chunks = ReceiverStream::new(instance_logs::stream_local_logs(self.0.clone(), request));
         Ok(chunks.inspect(move |_| {
-            let _held = &place;
+            let _held = &permit;
         }))
     }
 }

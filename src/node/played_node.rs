@@ -1,33 +1,33 @@
-//! A node that is only played, for benchmarks: it joins a real cluster and sends its leader real heartbeats, but has no
-//! log, no address and runs nothing.
+//! A simulated node for benchmarks. It joins a real cluster and sends real heartbeats, but has no log and no address,
+//! and runs nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use quorate_core::command::NodeAdmission;
-use quorate_core::ids::{ClusterId, InstanceId};
-use quorate_core::observation::{Health, InstancePhase, InstanceReport, InstanceUsage, NodeReport};
-use quorate_core::reach::ReachRow;
-use quorate_core::units::{Millis, WallMs};
+use quorate_model::ids::{ClusterId, InstanceId};
+use quorate_model::observation::{Health, InstancePhase, InstanceReport, InstanceUsage, NodeReport};
+use quorate_model::reach::ReachRow;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::NodeAdmission;
+use quorate_transport::{AddressOverrides, ClusterSecret, Dialer, TlsDialer};
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use crate::node::peer_level;
-use crate::node::peers::client::{PeerClients, decode_packet, encode_packet, member_calls};
-use crate::node::peers::protocol::{
+use crate::peer_level;
+use crate::peers::client::{PeerClients, decode_packet, encode_packet, member_calls};
+use crate::peers::protocol::{
     AdmissionReply, AdmissionRequest, FromLeader, HeartbeatHello, PeerRefusal, ToLeader,
 };
-use crate::transport::{AddressOverrides, ClusterSecret, Dialer, TlsDialer};
 
-/// A busy leader is waited for.
+/// Long, so that a busy leader does not cause a timeout.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
-/// Larger messages are no answers to heartbeats, and are counted without being read.
+/// Larger messages cannot be lease answers, and are counted without being decoded.
 const MAX_ANSWER_BYTES: usize = 256;
 
-/// What is reported of a played instance that has just begun to run, and is healthy.
+/// Returns the report of a simulated instance that has just started and is healthy.
 pub fn play_instance(id: InstanceId, spec: u64, started_at: WallMs) -> InstanceReport {
     InstanceReport {
         id,
@@ -47,16 +47,16 @@ pub fn play_instance(id: InstanceId, spec: u64, started_at: WallMs) -> InstanceR
     }
 }
 
-/// What went over the heartbeat streams of played nodes.
+/// The traffic on the heartbeat streams of simulated nodes.
 #[derive(Debug, Default)]
 pub struct HeartbeatTraffic {
     /// Bytes of the messages to the leader.
     pub to_leader: AtomicU64,
-    /// Bytes of the messages from it.
+    /// Bytes of the messages from the leader.
     pub from_leader: AtomicU64,
 }
 
-/// A node that a cluster has admitted.
+/// A simulated node that a cluster has admitted.
 pub struct PlayedNode {
     hello: HeartbeatHello,
     dialer: Dialer,
@@ -102,7 +102,7 @@ impl PlayedNode {
         })
     }
 
-    /// Sends what `observe` gives with each heartbeat, as a node does that nobody watches. Ends only with an error.
+    /// Sends the result of `observe` with each heartbeat, like an unwatched node. Returns only on an error.
     pub async fn send_heartbeats(
         self,
         observe: impl Fn() -> (NodeReport, ReachRow),
@@ -121,9 +121,11 @@ impl PlayedNode {
         if peer_level::can_omit_usage(answer.metadata()) {
             send(ToLeader::Watched(false))?;
         }
-        let (mut down, mut beats) = (answer.into_inner(), interval(self.heartbeat_interval));
+        let mut down = answer.into_inner();
+        let mut beats = interval(self.heartbeat_interval);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut heartbeat, mut last_answered) = (0, 0);
+        let mut heartbeat = 0;
+        let mut last_answered = 0;
         loop {
             tokio::select! {
                 _ = beats.tick() => {

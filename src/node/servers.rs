@@ -1,29 +1,31 @@
-//! Serves a node's three ports: the one for other nodes on the runtime that must not be delayed, the API and HTTP on the other.
+//! Serves a node's three ports. The node-to-node port runs on the control runtime, which must not be delayed. The API
+//! and HTTP ports run on the work runtime.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::access::Act;
+use quorate_api::ports::NodeApi;
+use quorate_host::ports::PeerInbox;
+use quorate_host::system;
+use quorate_model::access::Act;
+use quorate_proto::cluster::bulk_server::BulkServer as BulkService;
+use quorate_proto::cluster::cluster_server::ClusterServer as ClusterService;
+use quorate_transport::{ClusterSecret, ConnectionLimits, SecretLayer, ServerOptions};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_rustls::rustls::ServerConfig;
 use tonic::service::Routes;
 
-use crate::host;
-use crate::node::agents::api_proxy;
-use crate::node::context::NodeContext;
-use crate::node::context::replicated_state::TokenTable;
-use crate::node::handle::NodeHandle;
-use crate::node::identity::data_dir;
-use crate::node::peer_server::{BulkCallServer, UrgentCallServer};
-use crate::node::peers::proto::bulk_server::BulkServer as BulkService;
-use crate::node::peers::proto::cluster_server::ClusterServer as ClusterService;
-use crate::node::peers::protocol::MAX_MESSAGE_BYTES;
-use crate::node::reporting::audit_trail::AuditTrail;
-use crate::node::reporting::{health_endpoints, http_server};
-use crate::node::token_gate::TokenGate;
-use crate::ports::{NodeApi, PeerInbox};
-use crate::transport::{self, ClusterCa, ClusterSecret, ConnectionLimits, SecretLayer, ServerOptions};
+use crate::agents::api_proxy;
+use crate::context::NodeContext;
+use crate::context::replicated_state::TokenTable;
+use crate::handle::NodeHandle;
+use crate::identity::data_dir;
+use crate::peer_server::{BulkCallServer, UrgentCallServer};
+use crate::peers::protocol::MAX_MESSAGE_BYTES;
+use crate::reporting::audit_trail::AuditTrail;
+use crate::reporting::{health_endpoints, http_server};
+use crate::token_gate::TokenGate;
 
 /// How long a call of the API may take to arrive whole and be answered. Writes take less.
 const API_CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,12 +34,12 @@ const NODE_CALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Paths that need no secret.
 const PUBLIC_PATHS: [&str; 1] = ["/grpc.health.v1.Health/"];
 
-/// The one call between nodes that a join token is good for.
+/// Recognizes the only node-to-node call that a join token permits.
 fn is_enrollment(path: &str) -> Option<Act> {
     (path == "/quorate.cluster.v1.Cluster/Enroll").then_some(Act::Join)
 }
 
-/// `inbox` is Raft's, which an agent does not have.
+/// Starts the three servers. `inbox` is Raft's inbox, and `None` on an agent.
 pub(super) fn start_servers(
     context: &Arc<NodeContext>,
     [node_port, api_port, http_port]: [TcpListener; 3],
@@ -45,15 +47,17 @@ pub(super) fn start_servers(
     tokens: &watch::Receiver<TokenTable>,
     audit: &AuditTrail,
 ) -> anyhow::Result<()> {
-    let (work, control, key) = (&context.local_work.runtime, context.raft.runtime(), context.secret.clone());
-    let gates = [is_enrollment, crate::api::act_of_call].map(|act_of_call| {
-        TokenGate::new(tokens.clone(), act_of_call, audit.clone(), context.applied.clone())
+    let work = &context.local_work.runtime;
+    let control = context.replica.raft.runtime();
+    let key = context.peers.secret.clone();
+    let gates = [is_enrollment, quorate_proto::calls::act_of_call].map(|act_of_call| {
+        TokenGate::new(tokens.clone(), act_of_call, audit.clone(), context.replica.applied.clone())
     });
     gates.iter().for_each(|gate| drop(work.spawn(gate.clone().close_ended())));
     let [node_gate, api_gate] = gates;
-    let guests = ConnectionLimits::from_descriptors(host::raise_descriptor_limit());
+    let connection_limits = ConnectionLimits::from_descriptors(system::raise_descriptor_limit());
     let ended = |context: &Arc<NodeContext>| {
-        let mut stopping = context.stopping.subscribe();
+        let mut stopping = context.wakeups.stopping.subscribe();
         async move {
             // A dropped sender ends it as well.
             drop(stopping.wait_for(|stopping| *stopping).await);
@@ -64,17 +68,17 @@ pub(super) fn start_servers(
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let mut nodes = Routes::new(cluster);
     if let Some(inbox) = inbox {
-        nodes = nodes.add_service(transport::peer_service(inbox, context.local_epoch.clone()));
+        nodes = nodes.add_service(quorate_transport::peer_service(inbox, context.peers.epoch.clone()));
     }
     let tls = make_tls_config(context, &key)?;
-    let serving = ServerOptions {
-        connections: guests,
+    let server_options = ServerOptions {
+        connections: connection_limits,
         answer_timeout: NODE_CALL_TIMEOUT,
         tls: Some(tls.clone()),
-        requires_tls: context.requires_tls.clone(),
+        requires_tls: context.peers.requires_tls.clone(),
     };
     let layer = SecretLayer::new(key.clone()).with_tokens(node_gate);
-    let served = transport::serve(node_port, nodes, layer, serving, ended(context));
+    let served = quorate_transport::serve(node_port, nodes, layer, server_options, ended(context));
     control.spawn(log_server_error("node-to-node", served));
     let bulk = BulkService::new(BulkCallServer(context.clone())).max_encoding_message_size(MAX_MESSAGE_BYTES);
     let (reporter, health_service) = tonic_health::server::health_reporter();
@@ -82,44 +86,52 @@ pub(super) fn start_servers(
     let (public, rest) = if context.options.config.agent {
         (api_proxy::build_routes(context.clone()), api_proxy::build_http_router())
     } else {
-        let port: Arc<dyn NodeApi> = Arc::new(NodeHandle(context.clone()));
+        let node: Arc<dyn NodeApi> = Arc::new(NodeHandle(context.clone()));
         // The layer before the routes has refused callers without the secret.
-        let public = crate::api::build_routes(port.clone(), Ok)?;
-        let check = http_server::check_callers_by(layer.clone(), context.requires_tls.clone());
-        (public.clone(), crate::api::rest::build_router(port, public, check))
+        let public = quorate_api::build_routes(node.clone(), Ok)?;
+        let check = http_server::check_callers_by(layer.clone(), context.peers.requires_tls.clone());
+        (public.clone(), quorate_api::rest::build_router(node, public, check))
     };
     let api = public.add_service(bulk).add_service(health_service);
-    let serving = ServerOptions {
-        connections: guests,
+    let server_options = ServerOptions {
+        connections: connection_limits,
         answer_timeout: API_CALL_TIMEOUT,
         tls: Some(tls.clone()),
-        requires_tls: context.requires_tls.clone(),
+        requires_tls: context.peers.requires_tls.clone(),
     };
-    let served =
-        transport::serve(api_port, api, layer.with_open_paths(&PUBLIC_PATHS), serving, ended(context));
+    let served = quorate_transport::serve(
+        api_port,
+        api,
+        layer.with_open_paths(&PUBLIC_PATHS),
+        server_options,
+        ended(context),
+    );
     work.spawn(log_server_error("API", served));
     work.spawn(http_server::serve_http(
         http_port,
         rest.merge(health_endpoints::health_routes(context.clone())),
-        guests,
+        connection_limits,
         tls,
         ended(context),
     ));
     work.spawn(health_endpoints::report_serving_status(
         context.clone(),
         reporter,
-        crate::api::service_names(),
+        quorate_api::service_names(),
     ));
     Ok(())
 }
 
-/// What this node serves with. Leaves the CA's certificate in the data directory, for clients of other makers.
+/// Builds the TLS config of this node's servers. Also saves the CA certificate in the data directory, for third-party
+/// clients.
 fn make_tls_config(context: &NodeContext, key: &ClusterSecret) -> anyhow::Result<Arc<ServerConfig>> {
-    data_dir::save_ca_certificate(&context.options.data_dir, &ClusterCa::from_secret(key)?.to_pem())?;
-    let facts = &context.static_facts;
+    let root = &context.options.data_dir;
+    quorate_transport::resume_rotation(key, &data_dir::load_ca_certificates(root))?;
+    data_dir::save_ca_certificates(root, key)?;
+    let facts = &context.this.static_facts;
     let mut hosts: Vec<String> = facts.endpoints.iter().map(|endpoint| endpoint.host.clone()).collect();
-    hosts.push(host::name());
-    transport::make_server_config(key, &hosts)
+    hosts.push(system::name());
+    quorate_transport::make_server_config(key, &hosts)
 }
 
 async fn log_server_error(what: &'static str, served: impl Future<Output = anyhow::Result<()>>) {

@@ -1,5 +1,5 @@
-//! Starts and ends a node: takes its data directory, joins the cluster, and starts Raft, the guard, the servers and the
-//! loops, each on the runtime where the others cannot delay it.
+//! Starts and stops a node: locks its data directory, joins the cluster, and starts Raft, the guard, the servers and
+//! the loops. Each runs on a runtime where slower work cannot delay it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicU64;
@@ -7,73 +7,73 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_core::config::{Address, Config};
-use quorate_core::ids::{Endpoint, Segment};
-use quorate_core::lease::{LeaseHolder, LeaseIssuer};
-use quorate_core::spec::Resources;
+use quorate_executors::{Instances, create_executors};
+use quorate_guard::{GuardClient, GuardOptions};
+use quorate_host::layout::DataLayout;
+use quorate_host::local_discovery::NodeLockFile;
+use quorate_host::{own_address, system};
+use quorate_model::config::{Address, Config};
+use quorate_model::ids::{Endpoint, Segment};
+use quorate_model::lease::LeaseHolder;
+use quorate_model::spec::Resources;
+use quorate_raft::{RaftIntervals, RaftLimits, RaftNode, RaftOptions, RaftStatus};
+use quorate_transport::{ClusterSecret, DatagramSocket, Dialer, LocalEpoch};
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
-use super::effects::LocalWork;
 use super::options::NodeOptions;
 use super::{effects, reach};
-use crate::executors::{Instances, create_executors};
-use crate::guard::{GuardClient, GuardOptions};
-use crate::host;
-use crate::host_usage::HostUsageSampler;
-use crate::layout::DataLayout;
-use crate::local_discovery::NodeLockFile;
-use crate::node::agents::cell::{self, CellLeadership};
-use crate::node::agents::own_end::{self, AgentState};
-use crate::node::agents::{link, part_server};
-use crate::node::assets;
-use crate::node::context::NodeContext;
-use crate::node::context::onlookers::Onlookers;
-use crate::node::context::raft_access::RaftAccess;
-use crate::node::context::replicated_state::ReplicatedState;
-use crate::node::control_loop;
-use crate::node::effects::{deleted_data, fencing};
-use crate::node::handle::NodeHandle;
-use crate::node::identity::data_dir;
-use crate::node::identity::data_dir::{DataDir, machine_id, random_hex};
-use crate::node::identity::join;
-use crate::node::identity::join::JoinOutcome;
-use crate::node::leader::{lease_client, lease_server, proposal_stream};
-use crate::node::peers::client::PeerClients;
-use crate::node::recovery::backups;
-use crate::node::reporting::audit_trail::AuditTrail;
-use crate::node::reporting::{host_upkeep, node_facts, notifier, outlook, recorder, traces, view_publisher};
-use crate::node::{secret_keeper, servers};
-use crate::own_address;
-use crate::ports::NodeApi;
-use crate::raft::{RaftIntervals, RaftLimits, RaftNode, RaftOptions, RaftStatus};
-use crate::trace_export::SpanExporter;
-use crate::transport::{self, ClusterSecret, DatagramSocket, Dialer, LocalEpoch};
+use crate::agents::own_end::AgentState;
+use crate::agents::{cell, link, own_end, part_server};
+use crate::context::NodeContext;
+use crate::context::leader_queue::new_leader_queue;
+use crate::context::leadership::{CellLeadership, Leadership};
+use crate::context::leases::Leases;
+use crate::context::local_work::LocalWork;
+use crate::context::node_assets::NodeAssets;
+use crate::context::peers::Peers;
+use crate::context::raft_access::RaftAccess;
+use crate::context::replica::Replica;
+use crate::context::replicated_state::ReplicatedState;
+use crate::context::this_node::ThisNode;
+use crate::context::views::Views;
+use crate::context::wakeups::Wakeups;
+use crate::effects::{deleted_data, fencing};
+use crate::handle::NodeHandle;
+use crate::identity::data_dir::{DataDir, machine_id};
+use crate::identity::join::JoinOutcome;
+use crate::identity::{data_dir, join, stored_copies};
+use crate::leader::{lease_client, lease_server, proposal_stream};
+use crate::recovery::{backups, superseded};
+use crate::reporting::audit_trail::AuditTrail;
+use crate::reporting::host_usage::HostUsageSampler;
+use crate::reporting::trace_export::SpanExporter;
+use crate::reporting::{host_upkeep, node_facts, notifier, outlook, recorder, traces};
+use crate::{assets, control_loop, secret_keeper, servers};
 
 /// How long the guard may take to come up before the node gives up.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A running node. Dropping it ends the node's process; its instances run on under the guard.
+/// A running node. Its instances keep running under the guard when the node stops or is dropped.
 pub struct Node {
     context: Arc<NodeContext>,
     control: Option<ControlThread>,
     work_runtime: Option<tokio::runtime::Runtime>,
-    lock_content: NodeLockFile,
-    _data: DataDir,
+    data: DataDir,
 }
 
-/// Where leases and decisions are made.
+/// The thread that handles leases and runs the control loop.
 enum ControlThread {
     Raft(RaftNode),
     Agent(tokio::runtime::Runtime),
 }
 
-struct NodeListeners {
-    bind: TcpListener,
-    grpc: TcpListener,
-    http: TcpListener,
-    endpoints: Vec<Endpoint>,
-    lock_content: NodeLockFile,
+pub(crate) struct NodeListeners {
+    pub(crate) bind: TcpListener,
+    pub(crate) grpc: TcpListener,
+    pub(crate) http: TcpListener,
+    pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) lock_content: NodeLockFile,
 }
 
 impl Node {
@@ -89,19 +89,25 @@ impl Node {
         let cell = CellLeadership::new(options.config.parent.as_ref())?;
         let mut data = DataDir::open(&options.data_dir)?;
         let options = NodeOptions { data_dir: data.root().to_owned(), ..options };
-        let (machine, boot) = (machine_id(), host::boot_id().context("cannot read the boot id")?);
+        stored_copies::check_files(data.root())?;
+        let machine = machine_id();
+        let boot = system::boot_id().context("cannot read the boot id")?;
         let listeners = work.block_on(open_listeners(&options))?;
         let dns = options
             .config
             .dns
             .as_ref()
-            .map(|config| work.block_on(crate::dns::DnsPort::open(config)))
+            .map(|config| work.block_on(quorate_api::dns::DnsPort::open(config)))
             .transpose()?;
         let gossip = work.block_on(super::gossip::open_port(&options.config, &listeners.endpoints))?;
         data.write_lock_content(&listeners.lock_content)?;
-        crate::plugins::install_plugins(&options.data_dir, &options.config.node, &options.config.plugins)?;
-        let mut probe = HostUsageSampler::new(options.data_dir.clone())?;
-        let usage = probe.sample()?;
+        quorate_host::plugins::install_plugins(
+            &options.data_dir,
+            &options.config.node,
+            &options.config.plugins,
+        )?;
+        let mut sampler = HostUsageSampler::new(options.data_dir.clone())?;
+        let usage = sampler.sample()?;
         let measured = Resources { cpu: usage.cpu_total, memory: usage.memory_total };
         let facts = node_facts::initial_facts(
             &options.config,
@@ -110,35 +116,31 @@ impl Node {
             reachable_address(&listeners.lock_content.http, &listeners.endpoints),
             measured,
         );
-        let place = work.block_on(join::join_or_bootstrap(&options, &data, &machine, &boot, &facts))?;
-        let note = listeners.lock_content.clone();
-        let (context, control) = build_node(&work, &options, place, (boot, facts), cell, listeners, probe)?;
+        let joined = work.block_on(join::join_or_bootstrap(&options, &data, &machine, &boot, &facts))?;
+        let (context, control) =
+            build_node(&work, &options, joined, (boot, facts), cell, listeners, sampler)?;
         work.block_on(async { super::gossip::start_member(&context, gossip) })?;
         if let Some(port) = dns {
             work.spawn(port.serve(Arc::new(NodeHandle(context.clone()))));
         }
-        Ok(Self {
-            context,
-            control: Some(control),
-            work_runtime: Some(work),
-            lock_content: note,
-            _data: data,
-        })
+        Ok(Self { context, control: Some(control), work_runtime: Some(work), data })
     }
 
-    /// The node's interface, as the API, the command line and the cockpit use it.
-    pub fn node_api(&self) -> Arc<dyn NodeApi> {
-        Arc::new(NodeHandle(self.context.clone()))
+    /// Returns once Raft has stopped and a restart of the node can bring it back.
+    pub(crate) async fn wait_for_restart(&self) {
+        self.context.disks.restart.notified().await;
     }
 
-    /// The addresses it listens on.
-    pub fn listen_addresses(&self) -> &NodeLockFile {
-        &self.lock_content
-    }
-
-    /// Ends the node in order; its instances run on under the guard. Blocks; not for async code.
-    pub fn shutdown(mut self) {
-        self.context.stopping.send_replace(true);
+    /// Shuts the node down gracefully. Its instances keep running under the guard. Blocks; not for async code.
+    /// Returns the data directory, which stays locked until it is dropped. If the disk cannot be written, it stays
+    /// locked until the process ends.
+    pub fn shutdown(mut self) -> Option<DataDir> {
+        self.context.wakeups.stopping.send_replace(true);
+        if self.context.disks.own().is_some_and(|trouble| trouble.is_unwritable()) {
+            // Closing the log would wait for the disk. The process is about to exit, which closes everything.
+            std::mem::forget(self);
+            return None;
+        }
         match self.control.take() {
             Some(ControlThread::Raft(raft)) => raft.shutdown(),
             Some(ControlThread::Agent(runtime)) => runtime.shutdown_timeout(Duration::from_secs(1)),
@@ -147,10 +149,20 @@ impl Node {
         if let Some(work) = self.work_runtime.take() {
             work.shutdown_timeout(Duration::from_secs(1));
         }
+        Some(self.data)
     }
 }
 
-/// The address by which others reach a port of this node: its first endpoint's if it listens on every address.
+/// Returns the facts that a node with these options would start with. Its ports must be free.
+pub(crate) async fn survey_facts(options: &NodeOptions) -> anyhow::Result<quorate_state::command::NodeFacts> {
+    let NodeListeners { endpoints, lock_content, .. } = open_listeners(options).await?;
+    let usage = HostUsageSampler::new(options.data_dir.clone())?.sample()?;
+    let measured = Resources { cpu: usage.cpu_total, memory: usage.memory_total };
+    let [grpc, http] = [lock_content.grpc, lock_content.http].map(|own| reachable_address(&own, &endpoints));
+    Ok(node_facts::initial_facts(&options.config, endpoints, grpc, http, measured))
+}
+
+/// Returns the address at which other nodes reach a port. For a wildcard address, uses the host of the first endpoint.
 fn reachable_address(address: &str, endpoints: &[Endpoint]) -> String {
     let open = address.parse::<SocketAddr>().ok().filter(|address| address.ip().is_unspecified());
     match (open, endpoints.first()) {
@@ -159,8 +171,8 @@ fn reachable_address(address: &str, endpoints: &[Endpoint]) -> String {
     }
 }
 
-/// By which address others reach what listens there. One that listens on every address is reached at the one from which
-/// it reaches the others.
+/// Returns the host at which other nodes reach `bind`. For a wildcard address, this is the source address that this
+/// host uses towards `others`.
 async fn dialable_host(bind: &Address, others: &[Address]) -> anyhow::Result<String> {
     if !bind.host.parse::<IpAddr>().is_ok_and(|host| host.is_unspecified()) {
         return Ok(bind.host.clone());
@@ -174,11 +186,11 @@ async fn dialable_host(bind: &Address, others: &[Address]) -> anyhow::Result<Str
         }
     }
     let found = own_address::find_own_address();
-    // A host without a network has a cluster of its own.
+    // A host without a network can still run a single-node cluster.
     Ok(found.map_or_else(|_| "127.0.0.1".to_owned(), |address| address.to_string()))
 }
 
-async fn open_listeners(options: &NodeOptions) -> anyhow::Result<NodeListeners> {
+pub(crate) async fn open_listeners(options: &NodeOptions) -> anyhow::Result<NodeListeners> {
     let config = &options.config;
     let open = async |host: &str, port: u16| -> anyhow::Result<(TcpListener, Address)> {
         let found = tokio::net::lookup_host((host, port)).await;
@@ -186,7 +198,7 @@ async fn open_listeners(options: &NodeOptions) -> anyhow::Result<NodeListeners> 
             .with_context(|| format!("cannot resolve {host}"))?
             .next()
             .with_context(|| format!("{host} has no address"))?;
-        let listener = transport::bind(address).await?;
+        let listener = quorate_transport::bind(address).await?;
         let port = listener.local_addr()?.port();
         Ok((listener, Address { host: host.to_owned(), port }))
     };
@@ -200,33 +212,33 @@ async fn open_listeners(options: &NodeOptions) -> anyhow::Result<NodeListeners> 
         endpoints.push(Endpoint { segment, host, port: bind_at.port });
     }
     for endpoint in &mut endpoints {
-        // Port 0 stands for the port that was found.
+        // Port 0 stands for the port that was actually bound.
         if endpoint.port == 0 {
             endpoint.port = bind_at.port;
         }
     }
-    let note = NodeLockFile {
+    let lock_content = NodeLockFile {
         pid: std::process::id(),
         node: config.node.to_string(),
         bind: bind_at.to_string(),
         grpc: grpc_at.to_string(),
         http: http_at.to_string(),
     };
-    Ok(NodeListeners { bind, grpc, http, endpoints, lock_content: note })
+    Ok(NodeListeners { bind, grpc, http, endpoints, lock_content })
 }
 
 fn build_node(
     work: &tokio::runtime::Runtime,
     options: &NodeOptions,
-    place: JoinOutcome,
-    (boot, facts): (quorate_core::ids::BootId, quorate_core::command::NodeFacts),
+    joined: JoinOutcome,
+    (boot, facts): (quorate_model::ids::BootId, quorate_state::command::NodeFacts),
     cell: CellLeadership,
     listeners: NodeListeners,
-    probe: HostUsageSampler,
+    sampler: HostUsageSampler,
 ) -> anyhow::Result<(Arc<NodeContext>, ControlThread)> {
-    let JoinOutcome { identity, secret, raft_id, members, settings, founder } = place;
-    let kept = data_dir::load_raft_timing(&options.data_dir)?;
-    let timing = kept.or_else(|| settings.map(|s| s.raft)).unwrap_or(options.config.settings.raft);
+    let JoinOutcome { identity, secret, raft_id, members, settings, founder } = joined;
+    let saved_timing = data_dir::load_raft_timing(&options.data_dir)?;
+    let timing = saved_timing.or_else(|| settings.map(|s| s.raft)).unwrap_or(options.config.settings.raft);
     let terms = options.config.settings.terms;
     let key = ClusterSecret::new(&secret)?;
     key.change(&secret, data_dir::load_other_secret(&options.data_dir)?.as_deref())?;
@@ -236,16 +248,17 @@ fn build_node(
         Duration::from_millis(timing.election_max.0 * 4)
     };
     let root = options.data_dir.clone();
-    let keep = move |epoch| data_dir::save_epoch(&root, epoch).map_err(std::io::Error::other);
-    let (epochs, detours) =
-        (LocalEpoch::new(identity.epoch, Box::new(keep)), options.address_overrides.clone());
+    let save_epoch = move |epoch| data_dir::save_epoch(&root, epoch).map_err(std::io::Error::other);
+    let local_epoch = LocalEpoch::new(identity.epoch, Box::new(save_epoch));
+    local_epoch.note_newer_epoch(superseded::load_newer_epoch(&options.data_dir));
+    let address_overrides = options.address_overrides.clone();
     let dialer = Dialer::with_overrides(
         identity.cluster.clone(),
         raft_id.0,
         key.clone(),
         silence,
-        detours,
-        epochs.clone(),
+        address_overrides,
+        local_epoch.clone(),
     );
     if options.is_plain_on_loopback {
         dialer.tls().skip_on_loopback();
@@ -255,14 +268,17 @@ fn build_node(
     }
     let audit = AuditTrail::open(&options.data_dir);
     let machine = ReplicatedState::new(audit.clone());
-    let (tokens, secret_changes) = (machine.tokens(), machine.secret_changes());
-    let (live, changes, kv, hashes) =
-        (machine.applied_state(), machine.table_changes(), machine.kv_log(), machine.state_hashes());
+    let tokens = machine.tokens();
+    let secret_changes = machine.secret_changes();
+    let applied = machine.applied_state();
+    let table_changes = machine.table_changes();
+    let kv_log = machine.kv_log();
+    let state_hashes = machine.state_hashes();
     let (thread, raft, raft_status, agent_state) = if options.config.agent {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("control")
-            .on_thread_start(host::raise_priority)
+            .on_thread_start(system::raise_priority)
             .enable_all()
             .build()
             .context("cannot make a runtime")?;
@@ -281,8 +297,17 @@ fn build_node(
                 election_min_ms: timing.election_min.0,
                 election_max_ms: timing.election_max.0,
             },
-            limits: RaftLimits { snapshot_entries: options.config.snapshot.entries, ..RaftLimits::default() },
+            limits: RaftLimits {
+                snapshot_entries: options.config.snapshot.entries,
+                snapshot_bytes: options.config.snapshot.size.to_bytes(),
+                ..RaftLimits::default()
+            },
         };
+        quorate_raft::log_folder::undo_interrupted_rebuild(&raft_options.dir)?;
+        // A node that has held a lease has had a log.
+        if data_dir::load_lease_epoch(&options.data_dir)?.is_some() {
+            quorate_raft::log_folder::check_log_exists(&raft_options.dir)?;
+        }
         let node = RaftNode::start(raft_options, Box::new(machine), Arc::new(dialer.clone()))?;
         let handle = node.handle();
         (ControlThread::Raft(node), RaftAccess::Member(handle.clone()), handle.subscribe_status(), None)
@@ -310,17 +335,18 @@ fn build_node(
         let node = identity.node.clone();
         let min_uptime = options.config.min_uptime;
         let instances = Instances::new(guard.clone(), create_executors(), layout.clone(), node, min_uptime);
-        // Before the guard was asked, an empty inventory would read as if nothing ran here.
+        // Wait for the guard's first answer. Until then, the empty inventory would claim that nothing runs here.
         if !work.block_on(instances.wait_for_first_survey(GUARD_TIMEOUT)) {
             bail!("the guard did not tell what runs here within {} s", GUARD_TIMEOUT.as_secs());
         }
         Some(instances)
     };
-    let stored = data_dir::load_lease_epoch(&options.data_dir)?;
+    let saved_lease_epoch = data_dir::load_lease_epoch(&options.data_dir)?;
     let (pending_leases, lease_requests) = mpsc::channel(1_024);
-    let (relay, errands) = proposal_stream::new_leader_queue();
+    let (leader_queue, requests) = new_leader_queue();
     let keep_deleted = options.config.keep_deleted;
-    let works = LocalWork::new(layout, instances, guard, work.handle().clone(), keep_deleted);
+    let transfers = effects::state_transfer::leftover_transfers(&layout);
+    let local_work = LocalWork::new(layout, instances, guard, work.handle().clone(), keep_deleted, transfers);
     let datagrams = if options.config.agent {
         None
     } else {
@@ -334,63 +360,42 @@ fn build_node(
             )
             .ok()
     };
-    let peer_clients = PeerClients::new(key.clone(), options.address_overrides.clone(), dialer.tls().clone());
-    let context = Arc::new(NodeContext {
-        options: options.clone(),
-        raft_id,
-        process_nonce: u64::from_str_radix(&random_hex(8), 16).unwrap_or_default(),
-        raft_status,
-        raft,
-        applied: live,
-        table_changes: changes,
-        kv_log: kv,
-        state_hashes: hashes,
-        views: watch::channel(Arc::new(view_publisher::initial_view(&identity.node, options.cluster_kind))).0,
-        view_builder: Mutex::default(),
-        history: Mutex::default(),
-        loss_forecasts: Arc::default(),
-        activity: Notify::new(),
-        onlookers: Onlookers::default(),
-        node_reports: Mutex::default(),
-        planned: watch::Sender::default(),
-        reach: Mutex::default(),
-        lease_holder: Mutex::new(LeaseHolder::new(boot.clone(), stored, held_until, host::boot_now())),
-        lease_issuer: Mutex::new(LeaseIssuer::default()),
-        session_clock: Mutex::default(),
-        listings: Default::default(),
-        assets: Arc::new(assets::NodeAssets::new(&options.data_dir)),
-        gossip: Default::default(),
-        wall_clocks: Mutex::default(),
-        guard_terms: AtomicU64::new(if held_until.is_some() { terms.number } else { 0 }),
-        leading_since: Mutex::default(),
-        following_since: Mutex::default(),
-        started_at: host::boot_now(),
-        local_work: works,
-        dialer,
-        datagrams,
-        peer_clients,
-        leader_queue: relay,
-        pending_leases,
-        agent_streams: Default::default(),
-        cell,
-        link_trouble: Mutex::default(),
-        control_wakeup: Notify::new(),
-        early_heartbeat: Notify::new(),
-        stopping: watch::channel(false).0,
-        boot,
-        own_fence_levels: Mutex::new(facts.fencing.clone()),
-        static_facts: facts,
-        identity,
-        local_epoch: epochs,
-        secret: key.clone(),
-        requires_tls: Arc::default(),
-        plugin_statuses: Mutex::default(),
-        span_exporter: options
-            .config
-            .traces
-            .clone()
-            .map(|collector| SpanExporter::start_on(work.handle(), collector, options.config.node.clone())),
-    });
+    let context =
+        Arc::new(NodeContext {
+            options: options.clone(),
+            replica: Replica {
+                audit: audit.clone(),
+                spec_meter: Mutex::default(),
+                raft,
+                status: raft_status,
+                applied,
+                table_changes,
+                kv_log,
+                state_hashes,
+                following_since: Mutex::default(),
+            },
+            leases: Leases {
+                holder: Mutex::new(LeaseHolder::new(
+                    boot.clone(),
+                    saved_lease_epoch,
+                    held_until,
+                    system::boot_now(),
+                )),
+                guard_terms: AtomicU64::new(if held_until.is_some() { terms.number } else { 0 }),
+            },
+            leadership: Leadership::new(pending_leases, cell),
+            views: Views::new(&identity.node, options.cluster_kind),
+            this: ThisNode::new(identity, raft_id, boot, facts),
+            peers: Peers::new(key, local_epoch, dialer, datagrams, leader_queue, &options.address_overrides),
+            wakeups: Wakeups::default(),
+            disks: Default::default(),
+            node_reports: Mutex::default(),
+            local_work,
+            assets: Arc::new(NodeAssets::new(&options.data_dir)),
+            span_exporter: options.config.traces.clone().map(|collector| {
+                SpanExporter::start_on(work.handle(), collector, options.config.node.clone())
+            }),
+        });
     let inbox = match &thread {
         ControlThread::Raft(raft) => Some(raft.inbox()),
         ControlThread::Agent(_) => None,
@@ -406,21 +411,22 @@ fn build_node(
         control.spawn(own_end::run_agent(context.clone(), state, join::list_agent_addresses(options)?));
     } else {
         control.spawn(lease_server::serve_leases(context.clone(), lease_requests));
-        work.spawn(proposal_stream::forward_to_leader(context.clone(), errands));
+        work.spawn(proposal_stream::forward_to_leader(context.clone(), requests));
         start_member_loops(&context);
     }
-    start_host_loops(&context, probe);
+    start_host_loops(&context, sampler);
     work.spawn(secret_keeper::follow_secret_changes(context.clone(), secret_changes));
-    if let Some(raft) = context.raft.member().ok().filter(|_| founder) {
-        let endpoints = context.static_facts.endpoints.clone();
+    if let Some(raft) = context.replica.raft.member().ok().filter(|_| founder) {
+        let endpoints = context.this.static_facts.endpoints.clone();
         work.block_on(raft.bootstrap(endpoints)).context("cannot found the cluster")?;
     }
     Ok((context, thread))
 }
 
-/// What takes a log, or the whole of State.
+/// Starts the tasks that need a log or the whole State, which an agent does not have.
 fn start_member_loops(context: &Arc<NodeContext>) {
-    let (work, control) = (&context.local_work.runtime, context.raft.runtime());
+    let work = &context.local_work.runtime;
+    let control = context.replica.raft.runtime();
     control.spawn(lease_client::send_heartbeats(context.clone()));
     control.spawn(reach::probe_links(context.clone()));
     work.spawn(part_server::announce_changes(context.clone()));
@@ -436,12 +442,14 @@ fn start_member_loops(context: &Arc<NodeContext>) {
     }
 }
 
-/// What every node does on its host.
-fn start_host_loops(context: &Arc<NodeContext>, probe: HostUsageSampler) {
-    let (work, control) = (&context.local_work.runtime, context.raft.runtime());
+/// Starts the tasks that every node runs, agents included.
+fn start_host_loops(context: &Arc<NodeContext>, sampler: HostUsageSampler) {
+    let work = &context.local_work.runtime;
+    let control = context.replica.raft.runtime();
     control.spawn(effects::forward_renewals(context.clone()));
     control.spawn(control_loop::run(context.clone()));
-    work.spawn(host_upkeep::sample_usage(context.clone(), probe));
+    control.spawn(crate::disk::watch::watch_disk(context.clone()));
+    work.spawn(host_upkeep::sample_usage(context.clone(), sampler));
     for plugin in &context.options.config.plugins {
         work.spawn(node_facts::watch_plugin(context.clone(), plugin.clone()));
     }
@@ -452,7 +460,7 @@ fn start_host_loops(context: &Arc<NodeContext>, probe: HostUsageSampler) {
     work.spawn(deleted_data::tend_deleted_data(context.clone()));
 }
 
-/// The arguments that a new guard is started with. One that runs already keeps its own.
+/// Returns the arguments for a new guard. A guard that is already running keeps its own.
 fn guard_arguments(config: &Config) -> Vec<String> {
     let flags = [("--alone", config.witness), ("--reset-host", config.reset_host)];
     let flags = flags.into_iter().filter(|(_, on)| *on).map(|(flag, _)| flag.to_owned());

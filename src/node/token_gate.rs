@@ -1,24 +1,24 @@
-//! Decides on calls of those who show a token: by its hash in State, by the table of what each call takes, and by the
-//! clock. Closes the connections of a token that has ended, so that no stream outlives it.
+//! Authorizes calls that present a token: by the token's digest in State, the role that each call requires, and the
+//! token's expiry. Closes the connections of an expired or revoked token, so that no stream outlives it.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_core::access::{Act, TokenDigest, TokenPurpose};
+use quorate_host::ports::Caller;
+use quorate_host::system;
+use quorate_model::access::{Act, TokenDigest, TokenPurpose};
+use quorate_transport::{ConnectionAuth, TokenCheck, WeakConnection, token_digest};
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::host;
-use crate::node::context::lock;
-use crate::node::context::replicated_state::{AppliedState, TokenTable};
-use crate::node::reporting::audit_trail::AuditTrail;
-use crate::ports::Caller;
-use crate::transport::{ConnectionAuth, TokenCheck, WeakConnection, token_digest};
+use crate::context::replicated_state::{AppliedState, TokenTable};
+use crate::lock::lock;
+use crate::reporting::audit_trail::AuditTrail;
 
-/// How late the connections of a token may be closed whose time is over.
+/// The longest delay between a token's expiry and the closing of its connections.
 const CLOSE_DELAY: Duration = Duration::from_secs(2);
 
-/// Lets holders of tokens in by one port.
+/// Authorizes token holders on one port.
 pub(super) struct TokenGate {
     tokens: watch::Receiver<TokenTable>,
     act_of_call: fn(&str) -> Option<Act>,
@@ -28,7 +28,7 @@ pub(super) struct TokenGate {
 }
 
 impl TokenGate {
-    /// Calls are the acts that `act_of_call` says; others take the cluster's secret.
+    /// `act_of_call` maps a call's path to the act that it performs. Calls without an act require the cluster's secret.
     pub(super) fn new(
         tokens: watch::Receiver<TokenTable>,
         act_of_call: fn(&str) -> Option<Act>,
@@ -45,7 +45,7 @@ impl TokenGate {
             return Err(("an unknown token".to_owned(), Status::unauthenticated(format!("denied: {why}"))));
         };
         let holder = format!("token {name}");
-        if token.has_ended(host::wall_now()) {
+        if token.has_ended(system::wall_now()) {
             let why = format!("denied: token {name} has ended; ask for another");
             return Err((holder, Status::unauthenticated(why)));
         }
@@ -68,20 +68,20 @@ impl TokenGate {
         }
     }
 
-    /// Closes the connections of tokens that have ended, until the node ends.
+    /// Closes the connections of expired and revoked tokens, until the node ends.
     pub(super) async fn close_ended(self: Arc<Self>) {
         let mut changes = self.tokens.clone();
         loop {
             if let Ok(Err(_)) = tokio::time::timeout(CLOSE_DELAY, changes.changed()).await {
                 return;
             }
-            let now = host::wall_now();
+            let now = system::wall_now();
             let tokens = changes.borrow_and_update().clone();
-            let counts = |digest: &TokenDigest| {
+            let is_valid = |digest: &TokenDigest| {
                 tokens.values().any(|token| token.digest == *digest && !token.has_ended(now))
             };
             lock(&self.connections).retain(|(digest, connection)| {
-                if !counts(digest) {
+                if !is_valid(digest) {
                     connection.close();
                     return false;
                 }
@@ -112,7 +112,7 @@ impl TokenCheck for TokenGate {
         })?;
         if let Some(connection) = connection.filter(|connection| !connection.is_authenticated()) {
             lock(&self.connections).push((digest, connection.make_closable()));
-            if !connection.try_authenticate() {
+            if (!caller.is_admin() && connection.is_only_reserve_left()) || !connection.try_authenticate() {
                 return Err(Status::resource_exhausted(
                     "too many connections are open here; close some, or ask another node",
                 ));

@@ -1,37 +1,33 @@
-//! Where a node that joins gets its token from. The token holds the cluster's secret, and every account of a host can
-//! read the command lines of the others: so there are ways beside the command line, and there it is blanked.
+//! Where a joining node gets its token. The token holds the cluster's secret, and every account on a host can read all
+//! command lines. So a file or a variable can be used instead, and a token on the command line is blanked.
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{BufRead, BufReader, ErrorKind, IsTerminal};
-use std::os::unix::fs::PermissionsExt;
+use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
-use quorate_core::config::{Config, HiddenText};
-
-use crate::output_format::print_progress;
-use crate::{inherited, local_discovery};
+use anyhow::bail;
+use quorate_host::progress::print_progress;
+use quorate_host::token_file::{mode_open_to_others, open_token};
+use quorate_host::{inherited, local_discovery};
+use quorate_model::config::{Config, HiddenText};
 
 /// The variable that may hold the token.
 pub const VARIABLE: &str = "QUORATE_TOKEN";
-/// No token is longer, nor what an editor puts before it.
-const MAX_BYTES: u64 = 64 * 1024;
-
-/// The ways to give a token. The node's file is another, which these come before.
+/// The ways to pass a join token. They take precedence over the node's config file.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct TokenSource {
-    /// The file with what `quorate join-token` printed, for its owner's eyes only; `-` reads standard input
+    /// Read the join token from this file, which must be readable only by its owner; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// The token itself, blanked for others as soon as it was read: prefer --token-file, or the variable QUORATE_TOKEN
+    /// The join token; other users can see it until it is read, so prefer --token-file or the variable QUORATE_TOKEN
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
     token: Option<String>,
 }
 
 impl TokenSource {
-    /// Takes in what [`VARIABLE`] held, and hides the token on the command line. To be called before there are threads.
-    /// An error says why the token is not clear.
+    /// Takes the value of [`VARIABLE`], and hides a token on the command line. Call it before any thread is started.
+    /// Fails if the token is given twice or the variable is empty.
     pub fn take_variable(&mut self, variable: Option<OsString>) -> Result<(), String> {
         if let Some(token) = &self.token {
             inherited::hide_secret(token.as_bytes());
@@ -49,17 +45,17 @@ impl TokenSource {
         Ok(())
     }
 
-    /// Was a token given, in whichever way?
+    /// True if a token was given in any way.
     pub fn is_given(&self) -> bool {
         self.token.is_some() || self.token_file.is_some()
     }
 
-    /// Takes a token that was written without `--token` before it.
+    /// Takes a token that was given as a positional argument, without `--token`.
     pub fn take_argument(&mut self, argument: Option<String>) {
         self.token = argument.or(self.token.take());
     }
 
-    /// The token, from standard input if it is given in no other way. A node that has joined needs none.
+    /// Returns the token, from standard input if it was given in no other way. A node that has joined needs none.
     pub fn read_or_ask(&self, joined: bool) -> anyhow::Result<Option<String>> {
         match (&self.token, &self.token_file) {
             (Some(token), _) => Ok(Some(token.clone())),
@@ -68,7 +64,7 @@ impl TokenSource {
         }
     }
 
-    /// Puts the token into a node's configuration, if one is given. `file` is where that was read.
+    /// Puts the token into a node's config, if one was given. `file` is the path of that config.
     pub(super) fn apply_to(&self, config: &mut Config, file: &Path, data_dir: &Path) -> anyhow::Result<()> {
         let given = match (&self.token, &self.token_file) {
             (Some(token), _) => Some(token.clone()),
@@ -84,28 +80,8 @@ impl TokenSource {
     }
 }
 
-/// The token in a file that no other account may read, or on standard input.
-pub fn read_token(path: &Path) -> anyhow::Result<String> {
-    let (token, name) = open_token(path)?;
-    token.with_context(|| format!("{name} is empty"))
-}
-
-/// What a file or standard input has, and what to call that.
-fn open_token(path: &Path) -> anyhow::Result<(Option<String>, String)> {
-    let (token, name) = if path.as_os_str() == "-" {
-        (read_first_line(std::io::stdin().lock()), "standard input".to_owned())
-    } else {
-        let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-        if let Some(mode) = mode_open_to_others(&file)? {
-            bail!("{} can be read by others (mode {mode:o}); chmod 600 it", path.display());
-        }
-        (read_first_line(BufReader::new(file)), path.display().to_string())
-    };
-    Ok((token.with_context(|| format!("cannot read the token from {name}"))?, name))
-}
-
-/// The token from a file or from standard input. A node that has joined needs none: started again by the same command,
-/// it must not fail because the file was removed or the cluster gives out no tokens now.
+/// Reads the token from a file or from standard input. A node that has joined needs none: when the same command
+/// restarts it, it must not fail because the file was removed or the cluster issues no tokens now.
 fn find_token(path: &Path, joined: bool) -> anyhow::Result<Option<String>> {
     if path.as_os_str() == "-" {
         if std::io::stdin().is_terminal() {
@@ -124,25 +100,6 @@ fn find_token(path: &Path, joined: bool) -> anyhow::Result<Option<String>> {
     Ok(token)
 }
 
-/// The mode of a file that others than its owner can read or write. Pipes are nobody else's.
-fn mode_open_to_others(file: &File) -> std::io::Result<Option<u32>> {
-    let about = file.metadata()?;
-    let mode = about.permissions().mode() & 0o777;
-    Ok(Some(mode).filter(|mode| about.is_file() && mode & 0o077 != 0))
-}
-
-/// The first line that is not blank, without what editors put around it.
-fn read_first_line(reader: impl BufRead) -> std::io::Result<Option<String>> {
-    for line in reader.take(MAX_BYTES).lines() {
-        let line = line?;
-        let token = line.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-        if !token.is_empty() {
-            return Ok(Some(token.to_owned()));
-        }
-    }
-    Ok(None)
-}
-
 fn warn_if_open(file: &Path) {
     let mode = File::open(file).and_then(|file| mode_open_to_others(&file));
     if let Ok(Some(mode)) = mode {
@@ -156,15 +113,6 @@ fn warn_if_open(file: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_token_is_found_among_what_editors_leave_around_it() {
-        for text in ["q1/t", "q1/t\n", "\u{feff}q1/t\r\n", "\r\n \t q1/t \t\r\n\r\n", "q1/t\nmore"] {
-            assert_eq!(read_first_line(text.as_bytes()).unwrap().as_deref(), Some("q1/t"), "{text:?}");
-        }
-        assert_eq!(read_first_line(&b" \r\n\r\n"[..]).unwrap(), None);
-        assert!(read_first_line(&b"\xff\xfeq\0"[..]).is_err());
-    }
 
     #[test]
     fn a_token_has_one_source() {

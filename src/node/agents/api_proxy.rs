@@ -1,5 +1,5 @@
-//! An agent's API port. It knows too little to answer, so it passes each call on to the leader as it came, with the caller's
-//! own credentials.
+//! An agent's API port. An agent knows too little to answer, so it forwards each call to the leader unchanged, with the
+//! caller's own credentials.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,38 +7,39 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode};
-use quorate_core::ids::RaftId;
+use quorate_api::ports::SubmitError;
+use quorate_model::ids::RaftId;
+use quorate_proto::AGENT_HEADER;
+use quorate_proto::error::ApiError;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::service::Routes;
 use tower::ServiceExt;
 
-use crate::api::AGENT_HEADER;
-use crate::api::error::ApiError;
-use crate::node::context::NodeContext;
-use crate::node::leader::proposals::describe_quorum;
-use crate::ports::SubmitError;
+use crate::context::NodeContext;
+use crate::leader::proposals::describe_quorum;
 
-/// How long a call waits for an agent that has just started, or whose leader is just changing.
+/// How long a call waits for a leader, when the agent has just started or the leader is changing.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(1_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Takes every call for which no service is added.
-pub(in crate::node) fn build_routes(context: Arc<NodeContext>) -> Routes {
+/// Builds routes that forward every call for which no other service is added.
+pub(crate) fn build_routes(context: Arc<NodeContext>) -> Routes {
     Router::new().fallback(move |request: Request<Body>| pass_on(context.clone(), request)).into()
 }
 
-/// In the place of REST and metrics.
-pub(in crate::node) fn build_http_router() -> Router {
+/// Builds the router that replaces REST and metrics on an agent.
+pub(crate) fn build_http_router() -> Router {
     let text =
         "this is an agent, which has /healthz and /readyz; REST and metrics are on the nodes with a log\n";
     Router::new().fallback(move || async move { (StatusCode::MISDIRECTED_REQUEST, text) })
 }
 
 fn find_leader_address(context: &NodeContext) -> Option<String> {
-    let (state, leader) = (context.applied_state(), context.raft.other_leader()?);
+    let state = context.applied_state();
+    let leader = context.replica.raft.other_leader()?;
     let address = state.node_by_raft_id(RaftId(leader))?.1.facts.api_address.clone();
-    // Whoever had it leave from here waits to see that done.
+    // Forward after leaving too: an operator who ordered the leave through this agent is waiting for its result.
     (context.is_linked() || context.has_left(&state)).then_some(address)
 }
 
@@ -50,7 +51,7 @@ async fn pass_on(context: Arc<NodeContext>, request: Request<Body>) -> Response<
             found => break found,
         }
     };
-    let Some(channel) = address.and_then(|address| context.peer_clients.bare_channel(&address).ok()) else {
+    let Some(channel) = address.and_then(|address| context.peers.clients.bare_channel(&address).ok()) else {
         return Status::from(ApiError::from(SubmitError::NoQuorum { why: describe_quorum(&context) }))
             .into_http();
     };

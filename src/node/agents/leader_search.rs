@@ -1,4 +1,4 @@
-//! How a node without a log learns who leads: it asks those that have one.
+//! How a node without a log finds the leader: it asks the nodes that have a log.
 
 use std::convert::Infallible;
 use std::sync::Mutex;
@@ -6,67 +6,71 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quorate_core::ids::{ClusterId, Endpoint, Epoch, RaftId};
-use quorate_core::units::Millis;
+use quorate_model::ids::{ClusterId, Endpoint, Epoch, RaftId};
+use quorate_model::units::Millis;
+use quorate_raft::RaftStanding;
+use quorate_transport::{Dialer, TrafficClass};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::node::context::{NodeContext, lock};
-use crate::node::leader::proposals::describe_quorum;
-use crate::node::peers::client::{
+use crate::context::NodeContext;
+use crate::leader::proposals::describe_quorum;
+use crate::lock::lock;
+use crate::peers::client::{
     PeerClients, UrgentCalls, classify_failure, decode_packet, encode_packet, member_calls,
 };
-use crate::raft::RaftStanding;
-use crate::transport::{Dialer, TrafficClass};
 
-/// The longest that a node holds its answer back.
+/// The longest that a node delays its answer while it waits for a new leader.
 const MAX_PATIENCE: Millis = Millis(2_000);
-/// For the connection and the way, beside that.
+/// The time allowed for connecting and for the round trip, in addition to that delay.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Who leads?
+/// Asks which node leads.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(in crate::node) struct LeaderQuestion {
+pub(crate) struct LeaderQuestion {
     pub cluster: ClusterId,
-    /// The term whose leader does not answer the asker.
+    /// The term whose leader does not answer the asking node.
     pub doubted_term: Option<u64>,
-    /// How long the answer may wait for another one.
+    /// How long the answer may be delayed to wait for another leader.
     pub patience: Millis,
 }
 
 /// The leader, as some node knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::node) struct LeaderHint {
+pub(crate) struct LeaderHint {
     pub epoch: Epoch,
     pub term: u64,
     pub leader: RaftId,
     pub endpoints: Vec<Endpoint>,
-    /// Those who may lead next.
+    /// The nodes that may lead next.
     pub voters: Vec<(RaftId, Vec<Endpoint>)>,
 }
 
-/// An error says why no leader is known here.
-pub(in crate::node) async fn answer_question(
+/// Answers with the current leader. An error says why this node knows none.
+pub(crate) async fn answer_question(
     context: &NodeContext,
     question: LeaderQuestion,
 ) -> Result<LeaderHint, String> {
     let me = context.node_id();
-    if question.cluster != context.identity.cluster {
-        return Err(format!("{me} is of cluster {}, not of {}", context.identity.cluster, question.cluster));
+    if question.cluster != context.this.identity.cluster {
+        return Err(format!(
+            "{me} is of cluster {}, not of {}",
+            context.this.identity.cluster, question.cluster
+        ));
     }
-    if context.raft.member().is_err() {
+    if context.replica.raft.member().is_err() {
         return Err(format!("{me} is an agent"));
     }
-    let mut standing = context.raft.subscribe_standing();
+    let mut standing = context.replica.raft.subscribe_standing();
     let is_news = |now: &RaftStanding| {
         now.leader.is_some()
-            && (Some(now.term) != question.doubted_term || now.leader == Some(context.raft_id.0))
+            && (Some(now.term) != question.doubted_term || now.leader == Some(context.this.raft_id.0))
     };
     let patience = Duration::from_millis(question.patience.min(MAX_PATIENCE).0);
     drop(timeout(patience, standing.wait_for(is_news)).await);
     let RaftStanding { term, leader, members, .. } = standing.borrow().clone();
-    let leader = leader.filter(|_| context.local_epoch.newer_epoch().is_none());
+    let leader = leader.filter(|_| context.peers.epoch.newer_epoch().is_none());
     let (leader, endpoints) = leader
         .and_then(|leader| Some((RaftId(leader), members.endpoints.get(&leader)?.clone())))
         .ok_or_else(|| describe_quorum(context))?;
@@ -75,18 +79,19 @@ pub(in crate::node) async fn answer_question(
         .iter()
         .filter_map(|id| Some((RaftId(*id), members.endpoints.get(id)?.clone())))
         .collect();
-    Ok(LeaderHint { epoch: context.local_epoch.current(), term, leader, endpoints, voters })
+    Ok(LeaderHint { epoch: context.peers.epoch.current(), term, leader, endpoints, voters })
 }
 
-/// Asks these addresses in turn, the next beside one that is slow: each costs a handshake. The first plausible hint counts;
-/// an error says what the last one said.
+/// Asks these addresses one after another, since each costs a handshake. A slow address does not hold up the next.
+/// Returns the first plausible hint, or the last error.
 pub(super) async fn ask_for_leader(
     clients: &PeerClients,
     addresses: &[&String],
     question: &LeaderQuestion,
     is_plausible: impl Fn(&LeaderHint) -> bool,
 ) -> Result<LeaderHint, String> {
-    let (mut unasked, mut answers) = (addresses.iter(), FuturesUnordered::new());
+    let mut unasked = addresses.iter();
+    let mut answers = FuturesUnordered::new();
     let head_start = Duration::from_millis(question.patience.0 / 2);
     let mut outcome = Err("no address of the cluster is known".to_owned());
     loop {
@@ -108,8 +113,8 @@ async fn ask_address(
     ask_node(clients.urgent_calls(address).map_err(|error| error.to_string())?, address, question).await
 }
 
-/// Keeps a connection to each voter. When the leader dies, a thousand agents then need no handshake to find the next one
-/// and speak to it; so many would take it longer than a lease.
+/// Keeps a connection to each voter. When the leader dies, agents then need no handshake to find and reach the next
+/// one. A thousand simultaneous handshakes would take the new leader longer than a lease.
 pub(super) struct VoterConnections<'a> {
     dialer: &'a Dialer,
     voters: Mutex<Vec<RaftId>>,
@@ -120,7 +125,7 @@ impl<'a> VoterConnections<'a> {
         Self { dialer, voters: Mutex::default() }
     }
 
-    /// From now on the leader and the voters of this hint are dialled.
+    /// Sets the dial table to the leader and the voters of this hint.
     pub(super) fn follow_hint(&self, hint: &LeaderHint) {
         let others =
             hint.voters.iter().filter(|(id, _)| *id != hint.leader).map(|(id, endpoints)| (*id, endpoints));
@@ -133,7 +138,7 @@ impl<'a> VoterConnections<'a> {
         earlier.iter().filter(|id| !voters.contains(id)).for_each(|id| self.dialer.forget_peer(id.0));
     }
 
-    /// A connection that is silent takes the next segment, if there is one.
+    /// Asks one voter. After a timeout the connection moves to the next segment, if there is one.
     async fn ask_voter(&self, id: RaftId, question: &LeaderQuestion) -> Result<LeaderHint, String> {
         let began = Instant::now();
         let answer = ask_node(member_calls(self.dialer, id.0), "a voter", question).await;
@@ -146,7 +151,7 @@ impl<'a> VoterConnections<'a> {
         answer
     }
 
-    /// Asks all voters but this one at once. The first wanted hint counts.
+    /// Asks all voters but `except` concurrently. Returns the first hint that `is_wanted` accepts.
     pub(super) async fn ask_voters(
         &self,
         except: Option<RaftId>,
@@ -164,7 +169,7 @@ impl<'a> VoterConnections<'a> {
         None
     }
 
-    /// Opens the connections, and now and then those that broke or are to new voters.
+    /// Opens the connections, and periodically reopens broken ones and connects to new voters.
     pub(super) async fn keep_open(
         &self,
         cluster: &ClusterId,

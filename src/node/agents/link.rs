@@ -1,16 +1,19 @@
-//! The link of a node without a log: reports go up to the leader; parts of State and leases come down. Finds the
-//! leader, and the next one. What is reported, and what becomes of parts and leases, is up to the [`LinkEnd`].
+//! The link of a node without a log: it sends reports to the leader, and receives parts of State and leases. The link
+//! finds the leader and follows changes of leader. The [`LinkEnd`] supplies the reports and handles parts and leases.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Fuse, FusedFuture, FutureExt};
-use quorate_core::ids::{ClusterId, Endpoint, LeaseEpoch, NodeId};
-use quorate_core::lease::{LeaseAnswer, LeaseTerms};
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{DeletedData, NodeReport};
-use quorate_core::state::State;
+use quorate_model::disk::DiskTrouble;
+use quorate_model::ids::{ClusterId, Endpoint, LeaseEpoch, NodeId};
+use quorate_model::lease::{LeaseAnswer, LeaseTerms};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{DeletedData, NodeReport};
+use quorate_proto::cluster::Packet;
+use quorate_state::State;
+use quorate_transport::{AddressOverrides, ClusterSecret, Dialer, LocalEpoch, TrafficClass};
 use rand::seq::SliceRandom;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -18,66 +21,67 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::leader_search::{LeaderHint, LeaderQuestion, VoterConnections, ask_for_leader};
-use crate::node::peer_level;
-use crate::node::peers::client::{PeerClients, classify_failure, encode_packet, member_calls};
-use crate::node::peers::proto::Packet;
-use crate::node::peers::protocol::{FromLeader, HeartbeatHello, ToLeader, decode_message};
-use crate::transport::{AddressOverrides, ClusterSecret, Dialer, LocalEpoch, TrafficClass};
+use crate::peer_level;
+use crate::peers::client::{PeerClients, classify_failure, encode_packet, member_calls};
+use crate::peers::protocol::{FromLeader, HeartbeatHello, ToLeader, decode_message};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a change on this node, the early heartbeat waits so long for further changes.
+/// After a change on this node, the early heartbeat waits this long for further changes.
 const GATHER_DELAY: Duration = Duration::from_millis(10);
 /// The first pause after a failure; it doubles up to a heartbeat.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 const ADDRESSES_IN_A_ROUND: usize = 8;
-/// The link finds out by itself that its leader is silent, so the connection seldom has to ping.
-pub(in crate::node) const MAX_SILENCE: Duration = Duration::from_secs(60);
+/// Long, because the link detects a silent leader by itself and the connection seldom has to ping.
+pub(crate) const MAX_SILENCE: Duration = Duration::from_secs(60);
 
-/// What a link tells its end beside parts and leases.
-pub(in crate::node) enum LinkEvent<'a> {
-    /// It turns to this leader.
+/// Events that a link reports to its end, besides parts and leases.
+pub(crate) enum LinkEvent<'a> {
+    /// The link is connecting to this leader.
     Leader(&'a LeaderHint),
-    /// Why it has none.
+    /// Why the link has no leader.
     Trouble(&'a str),
-    /// The leader speaks, but has long given no lease.
+    /// The leader responds, but has granted no lease for a long time.
     NoLease,
     /// The leader does not know this node.
     Removed,
-    /// The size of a message that went up, and of one that came down.
+    /// The size in bytes of a message sent or received.
     Traffic { sent: usize, received: usize },
 }
 
-/// The node at the lower end of a link.
-pub(in crate::node) trait LinkEnd: Sync {
-    /// `None` until it is admitted.
+/// The agent's end of a link.
+pub(crate) trait LinkEnd: Sync {
+    /// Returns `None` until the node is admitted.
     fn build_hello(&self) -> Option<HeartbeatHello>;
-    /// The heartbeat that is sent now; `None` if it has to be silent.
+    /// Returns the heartbeat to send now, or `None` if the node must stay silent.
     fn next_heartbeat(&self) -> Option<NodeReport>;
-    /// Told when the leader should know something before the next heartbeat.
+    /// Notified when the leader should learn of a change before the next regular heartbeat.
     fn early_heartbeat(&self) -> &Notify;
-    /// It may be older than the last, if it is from another leader.
+    /// Handles a part. A part from another leader may be older than the previous one.
     fn accept_part(&self, part: &State);
-    /// Comes after a part of its revision.
+    /// Handles a lease answer. A part of the answer's revision always arrives first.
     fn accept_answer(&self, answer: &LeaseAnswer);
     fn note_event(&self, event: LinkEvent<'_>);
     fn deleted_data(&self) -> Option<Arc<DeletedData>> {
         None
     }
+    fn disk_trouble(&self) -> Option<DiskTrouble> {
+        None
+    }
 }
 
 /// How a cluster is reached.
-pub(in crate::node) struct LinkRoute {
+pub(crate) struct LinkRoute {
     pub cluster: ClusterId,
     pub secret: ClusterSecret,
     pub address_overrides: AddressOverrides,
     pub dialer: Dialer,
-    /// Where to ask for the leader, beside the nodes that parts name.
+    /// Addresses at which to ask for the leader, in addition to the nodes that parts name.
     pub addresses: Vec<String>,
 }
 
 impl LinkRoute {
-    /// With connections of its own.
-    pub(in crate::node) fn new(
+    /// Creates a route with its own connections.
+    pub(crate) fn new(
         cluster: ClusterId,
         secret: ClusterSecret,
         addresses: Vec<String>,
@@ -89,23 +93,19 @@ impl LinkRoute {
         Self { cluster, secret, address_overrides, dialer, addresses }
     }
 
-    /// Connections by address, which end with the value.
-    pub(in crate::node) fn open_clients(&self) -> PeerClients {
+    /// Returns clients that connect by address. Their connections close when the value is dropped.
+    pub(crate) fn open_clients(&self) -> PeerClients {
         PeerClients::new(self.secret.clone(), self.address_overrides.clone(), self.dialer.tls().clone())
     }
 }
 
 /// The node-to-node addresses of the nodes with a log.
-pub(in crate::node) fn list_addresses(part: &State) -> Vec<String> {
+pub(crate) fn list_addresses(part: &State) -> Vec<String> {
     part.log_keepers().flat_map(|(_, record)| &record.facts.endpoints).map(Endpoint::address).collect()
 }
 
-/// Keeps `end` in touch with its leader. `terms` hold until the cluster tells its own.
-pub(in crate::node) async fn run_link(
-    route: &LinkRoute,
-    end: &impl LinkEnd,
-    terms: LeaseTerms,
-) -> Infallible {
+/// Keeps `end` connected to its leader. `terms` apply until the cluster sends its own.
+pub(crate) async fn run_link(route: &LinkRoute, end: &impl LinkEnd, terms: LeaseTerms) -> Infallible {
     let voters = &VoterConnections::new(&route.dialer);
     let mut link =
         Link { voters, route, end, terms, addresses: route.addresses.clone(), standing: None, failures: 0 };
@@ -121,7 +121,7 @@ pub(in crate::node) async fn run_link(
         leader = match outcome {
             Ok(next) => next,
             Err(why) => {
-                // One that is not admitted knows better why.
+                // An end that is not admitted yet has a more precise reason of its own.
                 if end.build_hello().is_some() {
                     end.note_event(LinkEvent::Trouble(&why));
                 }
@@ -140,7 +140,7 @@ struct Link<'a, E> {
     addresses: Vec<String>,
     /// The node's lease epoch in the last part, and whether it was lost.
     standing: Option<(LeaseEpoch, bool)>,
-    /// Streams in a row that brought no lease.
+    /// The number of consecutive streams that yielded no lease.
     failures: u32,
 }
 
@@ -154,17 +154,20 @@ struct LeaderSearch<'a, E> {
 }
 
 impl<E: LinkEnd> LeaderSearch<'_, E> {
-    /// With `wants_other`, goes on until another node leads than the doubted one, which is not asked.
+    /// Searches until it finds a leader. With `wants_other`, that leader must not be the doubted one, which is not
+    /// asked.
     async fn find_leader(mut self, doubted: Option<&LeaderHint>, wants_other: bool) -> LeaderHint {
-        // The doubted one's host may be gone, which takes longest to find out.
+        // Ask the doubted leader last: its host may be gone, which takes longest to detect.
         let is_doubted = |address: &String| {
             doubted.is_some_and(|it| it.endpoints.iter().any(|at| at.address() == *address))
         };
         self.addresses.shuffle(&mut rand::rng());
         self.addresses.sort_by_key(is_doubted);
-        let (cluster, patience) = (self.route.cluster.clone(), self.terms.heartbeat);
+        let cluster = self.route.cluster.clone();
+        let patience = self.terms.heartbeat;
         let question = LeaderQuestion { cluster, doubted_term: doubted.map(|it| it.term), patience };
-        let (clients, mut pause) = (self.route.open_clients(), RETRY_DELAY);
+        let clients = self.route.open_clients();
+        let mut pause = RETRY_DELAY;
         let mut in_turn = self.addresses.iter().cycle();
         let is_plausible = |hint: &LeaderHint| {
             doubted.is_none_or(|known| {
@@ -172,7 +175,7 @@ impl<E: LinkEnd> LeaderSearch<'_, E> {
                     && !(wants_other && hint.leader == known.leader)
             })
         };
-        // With several segments, a silent leader may well be there on the next one.
+        // With several segments, a silent leader may still be reachable on the next one.
         let unasked = doubted.filter(|it| wants_other || it.endpoints.len() == 1).map(|it| it.leader);
         loop {
             if doubted.is_some()
@@ -180,7 +183,8 @@ impl<E: LinkEnd> LeaderSearch<'_, E> {
             {
                 return hint;
             }
-            // While a stream is open, the voters are known; a leader that is only busy must not be flooded with handshakes.
+            // While a stream is open, the voters are known. A leader that is merely busy must not be flooded with
+            // handshakes.
             if wants_other {
                 sleep(RETRY_DELAY.max(Duration::from_millis(patience.0 / 4))).await;
                 continue;
@@ -201,7 +205,7 @@ impl<E: LinkEnd> LeaderSearch<'_, E> {
 struct LinkStream {
     node: NodeId,
     up: mpsc::Sender<Packet>,
-    /// What the updates of this stream have made.
+    /// The part built from the updates of this stream.
     part: State,
     sent_deleted_data: Option<(Arc<DeletedData>, FeatureLevel)>,
 }
@@ -217,8 +221,8 @@ impl<'a, E: LinkEnd> Link<'a, E> {
         }
     }
 
-    /// A thousand agents lose their leader at the same moment, and must not all call at the next. The first ones of a
-    /// cluster do not wait.
+    /// Returns this node's stagger delay. A thousand agents lose their leader at the same moment, and must not all
+    /// connect to the next one at once. The first nodes of a cluster hardly wait.
     fn own_turn(&self) -> Duration {
         let spread = self.terms.heartbeat.0.max(1);
         Duration::from_millis(self.end.build_hello().map_or(0, |hello| hello.raft_id.0 % spread))
@@ -253,7 +257,7 @@ impl<'a, E: LinkEnd> Link<'a, E> {
         Ok((stream, down))
     }
 
-    /// The next connection takes another segment, if there is one.
+    /// Resets the connection, so that the next one uses another segment if there is one. Returns the error message.
     fn give_up_connection(&self, leader: &LeaderHint) -> String {
         self.route.dialer.reset_connection(leader.leader.0, TrafficClass::Heartbeat);
         let addresses: Vec<String> = leader.endpoints.iter().map(Endpoint::address).collect();
@@ -266,31 +270,38 @@ impl<'a, E: LinkEnd> Link<'a, E> {
         stream.up.try_send(packet).map_err(|_| "the leader reads no heartbeats".to_owned())
     }
 
-    /// False if the node has to be silent.
+    /// Sends a heartbeat. Returns false if the node must stay silent.
     fn send_heartbeat(&self, stream: &mut LinkStream) -> Result<bool, String> {
-        // The leader knows at least the level of the part that it has sent.
-        let kept = self.end.deleted_data().map(|kept| (kept, stream.part.level));
-        if let Some((news, level)) = kept.clone().filter(|_| kept != stream.sent_deleted_data) {
-            self.send(stream, &ToLeader::of_stored_data(news, level))?;
-            stream.sent_deleted_data = kept;
+        // The leader supports at least the level of the part that it sent.
+        let deleted_data = self.end.deleted_data().map(|data| (data, stream.part.level));
+        if let Some((data, level)) = deleted_data.clone().filter(|_| deleted_data != stream.sent_deleted_data)
+        {
+            self.send(stream, &ToLeader::of_stored_data(data, level))?;
+            stream.sent_deleted_data = deleted_data;
+        }
+        if let Some(trouble) = self.end.disk_trouble().filter(|_| stream.part.level >= FeatureLevel::DATA) {
+            self.send(stream, &ToLeader::DiskTrouble(trouble))?;
         }
         let Some(report) = self.end.next_heartbeat() else { return Ok(false) };
         self.send(stream, &ToLeader::Heartbeat(Box::new(report))).map(|()| true)
     }
 
-    /// Speaks to one leader until another is known. An error says why the stream ended before.
+    /// Exchanges heartbeats with one leader, and returns the next leader once one is known. An error says why the
+    /// stream ended earlier.
     async fn speak_to(&mut self, leader: &LeaderHint) -> Result<LeaderHint, String> {
         let (mut stream, mut down) = self.open_stream(leader).await?;
-        let (mut next, mut sent_at) = (Instant::now(), None::<Instant>);
-        // Since when a heartbeat waits for its lease, and for any word at all.
-        let (mut unanswered_since, mut unheard_since) = (None::<Instant>, None::<Instant>);
-        // A leader without a quorum still sends parts, so only a lease ends the doubt.
-        let mut doubt = std::pin::pin!(Fuse::terminated());
+        let mut next = Instant::now();
+        let mut sent_at = None::<Instant>;
+        // Since when a heartbeat has waited for its lease, and for any message at all.
+        let mut unanswered_since = None::<Instant>;
+        let mut unheard_since = None::<Instant>;
+        // A leader without a quorum still sends parts, so only a lease cancels the search for another leader.
+        let mut leader_search = std::pin::pin!(Fuse::terminated());
         loop {
             let interval = Duration::from_millis(self.terms.heartbeat.0);
             next = sent_at.map_or(next, |at| next.min(at + interval));
-            let patience = Duration::from_millis(self.terms.lease.0 / 2).max(interval * 2);
-            let give_up_at = unheard_since.map(|since| since + patience);
+            let silence_timeout = Duration::from_millis(self.terms.lease.0 / 2).max(interval * 2);
+            let give_up_at = unheard_since.map(|since| since + silence_timeout);
             tokio::select! {
                 biased;
                 packet = down.message() => {
@@ -298,7 +309,7 @@ impl<'a, E: LinkEnd> Link<'a, E> {
                     match self.read_message(packet)? {
                         FromLeader::LeaseAnswer(answer) => {
                             (unanswered_since, self.failures) = (None, 0);
-                            doubt.set(Fuse::terminated());
+                            leader_search.set(Fuse::terminated());
                             self.end.accept_answer(&answer);
                         }
                         FromLeader::Part(update) => {
@@ -311,17 +322,17 @@ impl<'a, E: LinkEnd> Link<'a, E> {
                         _ => {}
                     }
                 }
-                other = &mut doubt, if !doubt.is_terminated() => return Ok(other),
+                other = &mut leader_search, if !leader_search.is_terminated() => return Ok(other),
                 () = sleep_until(give_up_at.map_or(next, |at| at.min(next))) => {
                     let now = Instant::now();
                     if give_up_at.is_some_and(|at| at <= now) {
                         return Err(self.give_up_connection(leader));
                     }
-                    if unanswered_since.is_some_and(|since| now - since >= patience) {
+                    if unanswered_since.is_some_and(|since| now - since >= silence_timeout) {
                         self.end.note_event(LinkEvent::NoLease);
                     }
-                    if doubt.is_terminated() && unanswered_since.is_some_and(|since| now - since >= interval) {
-                        doubt.set(self.search().find_leader(Some(leader), true).fuse());
+                    if leader_search.is_terminated() && unanswered_since.is_some_and(|since| now - since >= interval) {
+                        leader_search.set(self.search().find_leader(Some(leader), true).fuse());
                     }
                     if self.send_heartbeat(&mut stream)? {
                         unanswered_since.get_or_insert(now);
@@ -348,7 +359,8 @@ impl<'a, E: LinkEnd> Link<'a, E> {
         }
     }
 
-    /// True if the node's standing is another now: no heartbeat that was sent before gets a lease.
+    /// Returns true if the node's lease epoch or lost flag changed. No heartbeat sent before that change will get a
+    /// lease.
     fn accept_part(&mut self, stream: &LinkStream, earlier_nodes: u64) -> bool {
         let part = &stream.part;
         self.terms = part.cluster.settings.terms;

@@ -1,5 +1,5 @@
-//! Nodes without a log. An agent, and the leader of a cell, speak to their cluster's leader over one [`link`]; that serves
-//! them their parts of State.
+//! Nodes without a log. An agent, or the leader of a cell, talks to its cluster's leader over one [`link`]. The leader
+//! sends each of them its part of State.
 
 pub(super) mod api_proxy;
 pub(super) mod cell;

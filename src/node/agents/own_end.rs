@@ -1,25 +1,29 @@
-//! This node as an agent: its parts take the place of State, and what it knows of the leader takes the place of Raft's status.
+//! This node as an agent. Its part replaces State, and its knowledge of the leader replaces Raft's status.
 
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use quorate_core::lease::LeaseAnswer;
-use quorate_core::observation::{DeletedData, NodeReport};
-use quorate_core::state::State;
+use quorate_host::system::boot_now;
+use quorate_model::lease::LeaseAnswer;
+use quorate_model::observation::{DeletedData, NodeReport};
+use quorate_raft::{RaftStanding, RaftStatus};
+use quorate_state::State;
 use tokio::sync::{Notify, watch};
 
 use super::link::{LinkEnd, LinkEvent, LinkRoute, list_addresses, run_link};
-use crate::node::context::replicated_state::ReplicatedState;
-use crate::node::context::{NodeContext, lock};
-use crate::node::identity::data_dir;
-use crate::node::peers::client::{classify_failure, encode_packet, member_calls};
-use crate::node::peers::protocol::{
+use crate::context::NodeContext;
+use crate::context::peers::Peers;
+use crate::context::replica::Replica;
+use crate::context::replicated_state::ReplicatedState;
+use crate::identity::data_dir;
+use crate::lock::lock;
+use crate::peers::client::{classify_failure, encode_packet, member_calls};
+use crate::peers::protocol::{
     HeartbeatHello, LeaderReply, LeaderRequest, PeerRefusal, ProposalResults, decode_message,
 };
-use crate::raft::{RaftStanding, RaftStatus};
 
-/// What an agent publishes in the place of Raft.
-pub(in crate::node) struct AgentState {
+/// The values that an agent publishes instead of Raft.
+pub(crate) struct AgentState {
     pub parts: ReplicatedState,
     pub status: watch::Sender<RaftStatus>,
     pub standing: watch::Sender<RaftStanding>,
@@ -31,20 +35,17 @@ struct OwnEnd {
     saved_addresses: Mutex<Vec<String>>,
 }
 
-/// Keeps this agent in touch with the leader until the node ends.
-pub(in crate::node) async fn run_agent(
-    context: Arc<NodeContext>,
-    published: AgentState,
-    addresses: Vec<String>,
-) {
+/// Keeps this agent connected to the leader until the node ends.
+pub(crate) async fn run_agent(context: Arc<NodeContext>, published: AgentState, addresses: Vec<String>) {
     let route = LinkRoute {
-        cluster: context.identity.cluster.clone(),
-        secret: context.secret.clone(),
+        cluster: context.this.identity.cluster.clone(),
+        secret: context.peers.secret.clone(),
         address_overrides: context.options.address_overrides.clone(),
-        dialer: context.dialer.clone(),
+        dialer: context.peers.dialer.clone(),
         addresses,
     };
-    let (terms, mut stopping) = (context.options.config.settings.terms, context.stopping.subscribe());
+    let terms = context.options.config.settings.terms;
+    let mut stopping = context.wakeups.stopping.subscribe();
     let end = OwnEnd { context, published, saved_addresses: Mutex::default() };
     tokio::select! {
         never = run_link(&route, &end, terms) => match never {},
@@ -54,13 +55,13 @@ pub(in crate::node) async fn run_agent(
 
 impl OwnEnd {
     fn forget_trouble(&self) {
-        if lock(&self.context.link_trouble).take().is_some() {
+        if lock(&self.context.peers.link_trouble).take().is_some() {
             lock(&self.context.node_reports).unmark_removed();
             tracing::info!("the leader answers");
         }
     }
 
-    /// The nodes that it joined by may be gone when it starts next.
+    /// Saves the cluster's current addresses. The nodes that this agent joined through may be gone at its next start.
     fn save_addresses(&self, part: &State) {
         let addresses = list_addresses(part);
         if addresses.is_empty()
@@ -79,7 +80,7 @@ impl OwnEnd {
 
 impl LinkEnd for OwnEnd {
     fn build_hello(&self) -> Option<HeartbeatHello> {
-        Some(self.context.build_hello())
+        Some(self.context.this.build_hello())
     }
 
     fn next_heartbeat(&self) -> Option<NodeReport> {
@@ -87,7 +88,7 @@ impl LinkEnd for OwnEnd {
     }
 
     fn early_heartbeat(&self) -> &Notify {
-        &self.context.early_heartbeat
+        &self.context.wakeups.early_heartbeat
     }
 
     fn accept_part(&self, part: &State) {
@@ -100,7 +101,7 @@ impl LinkEnd for OwnEnd {
             self.save_addresses(part);
         }
         if part.scope != known.scope {
-            self.context.control_wakeup.notify_one();
+            self.context.wakeups.control.notify_one();
         }
     }
 
@@ -112,7 +113,8 @@ impl LinkEnd for OwnEnd {
     fn note_event(&self, event: LinkEvent<'_>) {
         match event {
             LinkEvent::Leader(hint) => {
-                let (term, leader) = (hint.term, Some(hint.leader.0));
+                let term = hint.term;
+                let leader = Some(hint.leader.0);
                 self.published.status.send_modify(|status| (status.term, status.leader) = (term, leader));
                 self.published.standing.send_if_modified(|standing| {
                     let next = RaftStanding { term, leader, ..RaftStanding::default() };
@@ -120,18 +122,22 @@ impl LinkEnd for OwnEnd {
                 });
             }
             LinkEvent::Trouble(why) => {
-                if lock(&self.context.link_trouble).replace(why.to_owned()).is_none() {
+                if lock(&self.context.peers.link_trouble).replace(why.to_owned()).is_none() {
                     tracing::warn!(why, "this agent has no leader");
                 }
             }
             LinkEvent::Traffic { received: 1.., .. } => {
-                self.published.status.send_modify(|status| status.leader_heard = Some(self.context.now()));
+                self.published.status.send_modify(|status| status.leader_heard = Some(boot_now()));
             }
-            LinkEvent::Removed => lock(&self.context.node_reports).mark_removed(self.context.now()),
-            // Calls are passed on again: it is the leader who knows why.
+            LinkEvent::Removed => lock(&self.context.node_reports).mark_removed(boot_now()),
+            // The leader is reachable, so forward API calls again. The leader can explain why there is no lease.
             LinkEvent::NoLease => self.forget_trouble(),
             LinkEvent::Traffic { .. } => {}
         }
+    }
+
+    fn disk_trouble(&self) -> Option<quorate_model::disk::DiskTrouble> {
+        self.context.disks.own()
     }
 
     fn deleted_data(&self) -> Option<Arc<DeletedData>> {
@@ -139,15 +145,16 @@ impl LinkEnd for OwnEnd {
     }
 }
 
-/// Has the leader propose these. An agent seldom does, so it keeps no stream for that.
-pub(in crate::node) async fn propose_by_leader(
-    context: &NodeContext,
+/// Sends proposals to the leader. An agent seldom proposes, so it opens a stream for each call.
+pub(crate) async fn propose_by_leader(
+    peers: &Peers,
+    replica: &Replica,
     proposals: Vec<Bytes>,
 ) -> Result<ProposalResults, PeerRefusal> {
-    let leader = context.raft.other_leader().ok_or(PeerRefusal::NotLeader(None))?;
+    let leader = replica.raft.other_leader().ok_or(PeerRefusal::NotLeader(None))?;
     let mut calls = {
-        let _control = context.raft.runtime().enter();
-        member_calls(&context.dialer, leader)
+        let _control = replica.raft.runtime().enter();
+        member_calls(&peers.dialer, leader)
     };
     let request = futures::stream::iter([encode_packet(&LeaderRequest::Propose { id: 1, proposals })]);
     let answer = async { calls.relay(request).await?.into_inner().message().await };

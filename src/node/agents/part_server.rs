@@ -1,43 +1,26 @@
-//! The leader's side of an agent's stream. The agent gets its part before each lease, and at once when it has something to
-//! do. It is told nothing of the other agents, so a stream costs the same however many there are.
+//! The leader's side of an agent's stream. The agent gets its part before each lease, and immediately when it has work
+//! to do. It learns nothing about other agents, so the cost of a stream does not depend on their number.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use quorate_core::ids::NodeId;
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::DeletedData;
-use quorate_core::state::{PartScope, PartSource, PartUpdate, State};
+use quorate_model::ids::NodeId;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::DeletedData;
+use quorate_state::{PartScope, PartUpdate, State};
 use tokio::sync::{Notify, mpsc};
 
-use crate::node::context::{NodeContext, lock};
-use crate::node::leader::lease_server::take_heartbeat;
-use crate::node::peers::protocol::{FromLeader, HeartbeatHello, ToLeader};
+use crate::context::NodeContext;
+use crate::leader::lease_server::take_heartbeat;
+use crate::lock::lock;
+use crate::peers::protocol::{FromLeader, HeartbeatHello, ToLeader};
 
-/// The agents that speak to this node.
-#[derive(Default)]
-pub(in crate::node) struct AgentStreams {
-    /// Each is told when its part has news.
-    open: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
-    /// Of the revision that was cut last; gone with the last stream.
-    source: Mutex<Option<Arc<PartSource>>>,
-    first_opened: Notify,
-}
-
-impl AgentStreams {
-    fn newest_source(&self, context: &NodeContext) -> Arc<PartSource> {
-        let (mut source, state) = (lock(&self.source), context.applied_state());
-        source.take_if(|source| source.whole().revision != state.revision);
-        source.get_or_insert_with(|| Arc::new(PartSource::new(state))).clone()
-    }
-}
-
-/// Tells the streams whose agents have something to do, until the node ends. Sleeps where there are none.
-pub(in crate::node) async fn announce_changes(context: Arc<NodeContext>) {
-    let (streams, mut changes) = (&context.agent_streams, context.table_changes.clone());
+/// Notifies the streams of agents that a change of State affects, until the node ends. Sleeps while no stream is open.
+pub(crate) async fn announce_changes(context: Arc<NodeContext>) {
+    let streams = &context.leadership.agent_streams;
+    let mut changes = context.replica.table_changes.clone();
     loop {
         streams.first_opened.notified().await;
-        // The first streams may have been sent a State from before this one.
+        // Start from an empty State: the first streams may have been sent a State older than the current one.
         let mut seen = State::empty();
         while !lock(&streams.open).is_empty() {
             changes.mark_unchanged();
@@ -47,9 +30,12 @@ pub(in crate::node) async fn announce_changes(context: Arc<NodeContext>) {
             {
                 let open = lock(&streams.open);
                 match is_for_all {
-                    true => open.values().for_each(|news| news.notify_one()),
+                    true => open.values().for_each(|notify| notify.notify_one()),
                     false => {
-                        affected.iter().filter_map(|node| open.get(node)).for_each(|news| news.notify_one());
+                        affected
+                            .iter()
+                            .filter_map(|node| open.get(node))
+                            .for_each(|notify| notify.notify_one());
                     }
                 }
             }
@@ -61,28 +47,29 @@ pub(in crate::node) async fn announce_changes(context: Arc<NodeContext>) {
     }
 }
 
-/// The leader's memory of one stream.
+/// The leader's record of what it has sent on one agent's stream.
 struct PartFeed<'a> {
     context: &'a NodeContext,
     node: &'a NodeId,
     news: Arc<Notify>,
-    /// `None` until the agent has said what it has on its host.
+    /// `None` until the agent has reported what is on its host.
     scope: Option<Arc<PartScope>>,
     sent: State,
 }
 
 impl<'a> PartFeed<'a> {
     fn open(context: &'a NodeContext, node: &'a NodeId) -> Self {
-        let (streams, news) = (&context.agent_streams, Arc::new(Notify::new()));
+        let streams = &context.leadership.agent_streams;
+        let news = Arc::new(Notify::new());
         lock(&streams.open).insert(node.clone(), news.clone());
         streams.first_opened.notify_one();
         Self { context, node, news, scope: None, sent: State::empty() }
     }
 
-    /// With `is_due`, also where nothing has changed.
+    /// Returns the next update of the part. With `is_due`, returns one even if nothing has changed.
     fn next_update(&mut self, is_due: bool) -> Option<FromLeader> {
         let scope = self.scope.as_ref()?;
-        let source = self.context.agent_streams.newest_source(self.context);
+        let source = self.context.leadership.agent_streams.newest_source(&self.context.replica);
         if !is_due && source.whole().revision == self.sent.revision {
             return None;
         }
@@ -95,7 +82,7 @@ impl<'a> PartFeed<'a> {
 
 impl Drop for PartFeed<'_> {
     fn drop(&mut self) {
-        let streams = &self.context.agent_streams;
+        let streams = &self.context.leadership.agent_streams;
         let mut open = lock(&streams.open);
         // The agent may have opened its next stream already.
         if open.get(self.node).is_some_and(|news| Arc::ptr_eq(news, &self.news)) {
@@ -107,8 +94,8 @@ impl Drop for PartFeed<'_> {
     }
 }
 
-/// Serves an agent that has said who it is, until either end leaves.
-pub(in crate::node) async fn serve_agent(
+/// Serves an agent that has identified itself, until either end closes the stream.
+pub(crate) async fn serve_agent(
     context: &NodeContext,
     (hello, level): (&HeartbeatHello, FeatureLevel),
     mut from: mpsc::Receiver<ToLeader>,
@@ -116,7 +103,10 @@ pub(in crate::node) async fn serve_agent(
 ) {
     let mut feed = PartFeed::open(context, &hello.node);
     let (reply, mut answers) = mpsc::channel(2);
-    let (mut kept, mut is_answered) = (None::<Arc<DeletedData>>, true);
+    let mut deleted = None::<Arc<DeletedData>>;
+    let mut is_answered = true;
+    // The disk problem that precedes the next heartbeat, if there is one.
+    let mut disks = Vec::new();
     loop {
         let messages = tokio::select! {
             biased;
@@ -127,8 +117,9 @@ pub(in crate::node) async fn serve_agent(
             () = feed.news.notified() => [feed.next_update(false), None],
             message = from.recv() => match message {
                 Some(ToLeader::Heartbeat(report)) => {
+                    context.receive_disks(&hello.node, std::mem::take(&mut disks));
                     let mut scope = PartScope::of_report(&report);
-                    scope.slots.extend(kept.iter().flat_map(|kept| &kept.folders).map(|folder| folder.slot.clone()));
+                    scope.slots.extend(deleted.iter().flat_map(|data| &data.folders).map(|folder| folder.slot.clone()));
                     let is_other_scope = feed.scope.as_deref() != Some(&scope);
                     if is_other_scope {
                         feed.scope = Some(Arc::new(scope));
@@ -136,20 +127,24 @@ pub(in crate::node) async fn serve_agent(
                     if let Err(end) = take_heartbeat(context, (hello, level), *report, &reply).await {
                         return drop(to.send(end).await);
                     }
-                    // One that gets no lease has to learn why, and that its connection works.
+                    // An agent that gets no lease is sent its part anyway, to show why and that the connection works.
                     let is_due = !std::mem::take(&mut is_answered) || is_other_scope;
                     [is_due.then(|| feed.next_update(true)).flatten(), None]
                 }
                 Some(ToLeader::DeletedData(data)) => {
                     lock(&context.node_reports).set_deleted_data(&hello.node, data.clone());
-                    kept = Some(data);
+                    deleted = Some(data);
                     continue;
                 }
                 Some(ToLeader::StoredData(stored)) => {
                     let data: Arc<DeletedData> = stored.into();
                     lock(&context.node_reports).set_deleted_data(&hello.node, data.clone());
-                    context.control_wakeup.notify_one();
-                    kept = Some(data);
+                    context.wakeups.control.notify_one();
+                    deleted = Some(data);
+                    continue;
+                }
+                Some(ToLeader::DiskTrouble(trouble)) => {
+                    disks = vec![(hello.node.clone(), trouble)];
                     continue;
                 }
                 _ => return,

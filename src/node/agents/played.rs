@@ -1,41 +1,41 @@
-//! An agent that is only played, for benchmarks: it has a real link, a real lease and real decisions, but its instances are
-//! entries in its report.
+//! A simulated agent for benchmarks. Its link, lease and decisions are real, but its instances are only entries in its
+//! report.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use anyhow::anyhow;
-use quorate_core::command::NodeAdmission;
-use quorate_core::effect::Effect;
-use quorate_core::ids::ClusterId;
-use quorate_core::lease::{LeaseAnswer, LeaseHolder, LeaseTerms};
-use quorate_core::observation::{
+use quorate_host::system;
+use quorate_model::effect::Effect;
+use quorate_model::ids::ClusterId;
+use quorate_model::lease::{LeaseAnswer, LeaseHolder, LeaseTerms};
+use quorate_model::observation::{
     ExitKind, ExitReason, InstancePhase, InstanceReport, NodeReport, SlotReport,
 };
-use quorate_core::reconcile::reconcile;
-use quorate_core::state::{NodeRecord, State};
-use quorate_core::units::{BootMs, Millis};
+use quorate_model::units::{BootMs, Millis};
+use quorate_reconcile::reconcile;
+use quorate_state::command::NodeAdmission;
+use quorate_state::{NodeRecord, State};
+use quorate_transport::ClusterSecret;
 use tokio::sync::Notify;
 
 use super::link::{LinkEnd, LinkEvent, LinkRoute, run_link};
-use crate::host;
-use crate::node::context::lock;
-use crate::node::identity::join::request_admission;
-use crate::node::peers::protocol::{AdmissionRequest, HeartbeatHello};
-use crate::node::played_node::{HeartbeatTraffic, play_instance};
-use crate::transport::ClusterSecret;
+use crate::identity::join::request_admission;
+use crate::lock::lock;
+use crate::peers::protocol::{AdmissionRequest, HeartbeatHello};
+use crate::played_node::{HeartbeatTraffic, play_instance};
 
-/// What all played agents have seen.
+/// Counters shared by all simulated agents.
 #[derive(Debug, Default)]
 pub struct AgentTally {
     /// The bytes of their messages.
     pub traffic: HeartbeatTraffic,
-    /// Leases that ran out before they were renewed.
+    /// Leases that expired before they were renewed.
     pub expired_leases: AtomicU64,
 }
 
-/// An agent that a cluster has admitted.
+/// A simulated agent that a cluster has admitted.
 pub struct PlayedAgent {
     route: LinkRoute,
     hello: HeartbeatHello,
@@ -52,7 +52,7 @@ struct PlayedHost {
 }
 
 impl PlayedAgent {
-    /// Joins the cluster by the first of these node-to-node addresses. `report` is that of the host while nothing runs.
+    /// Joins the cluster through the first of these node-to-node addresses. `report` describes the idle host.
     pub async fn join(
         (cluster, secret, addresses): (ClusterId, ClusterSecret, Vec<String>),
         mut admission: NodeAdmission,
@@ -67,7 +67,7 @@ impl PlayedAgent {
         let reply = reply.map_err(|(_, why)| anyhow!("not admitted: {why}"))?;
         let AdmissionRequest { cluster, admission: NodeAdmission { machine, disk, boot, facts, .. } } =
             request;
-        let lease_holder = LeaseHolder::new(boot.clone(), None, None, host::boot_now());
+        let lease_holder = LeaseHolder::new(boot.clone(), None, None, system::boot_now());
         Ok(Self {
             route,
             hello: HeartbeatHello {
@@ -86,7 +86,7 @@ impl PlayedAgent {
         })
     }
 
-    /// Plays its part for ever. To drop this is to kill it.
+    /// Runs the agent forever. Dropping the future kills the agent.
     pub async fn run(&self) -> Infallible {
         run_link(&self.route, self, self.terms).await
     }
@@ -102,7 +102,7 @@ impl PlayedAgent {
             .count()
     }
 
-    /// When its lease ends, if it ever had one.
+    /// Returns when the agent's lease expires, if it ever had one.
     pub fn lease_end(&self) -> Option<BootMs> {
         lock(&self.host).lease_holder.lease().map(|lease| lease.valid_until)
     }
@@ -110,7 +110,7 @@ impl PlayedAgent {
     fn note_expiry(&self, host: &mut PlayedHost) {
         let is_expired = |holder: &LeaseHolder| holder.lease().is_some_and(|lease| lease.expired);
         let was_expired = is_expired(&host.lease_holder);
-        host.lease_holder.note_expiry(host::boot_now());
+        host.lease_holder.note_expiry(system::boot_now());
         if !was_expired && is_expired(&host.lease_holder) {
             self.tally.expired_leases.fetch_add(1, Ordering::Relaxed);
         }
@@ -118,12 +118,13 @@ impl PlayedAgent {
 
     fn run_effects(&self, host: &mut PlayedHost) {
         host.report.revision = host.part.revision;
-        let effects = reconcile(&host.part, &host.report, host.lease_holder.lease(), host::boot_now());
+        let effects = reconcile(&host.part, &host.report, host.lease_holder.lease(), system::boot_now());
         for effect in effects {
             let slots = &mut host.report.slots;
             match effect {
                 Effect::Start(start) => {
-                    let running = play_instance(start.id.clone(), start.spec.run_digest(), host::wall_now());
+                    let running =
+                        play_instance(start.id.clone(), start.spec.run_digest(), system::wall_now());
                     let instance = InstanceReport { restarts: start.restart, ..running };
                     slots.insert(
                         start.id.slot,
@@ -154,13 +155,14 @@ impl LinkEnd for PlayedAgent {
     }
 
     fn next_heartbeat(&self) -> Option<NodeReport> {
-        let (host, now) = (&mut *lock(&self.host), host::boot_now());
+        let host = &mut *lock(&self.host);
+        let now = system::boot_now();
         self.note_expiry(host);
         let own = host.part.nodes.get(&self.hello.node).map(NodeRecord::lease_standing);
         let beat = host.lease_holder.next_heartbeat(own, now);
-        // Loads move all the time on a real host.
+        // Resource usage changes constantly on a real host.
         for instance in host.report.slots.values_mut().filter_map(|slot| slot.instance.as_mut()) {
-            instance.phase_age = Millis(host::wall_now().0.abs_diff(instance.started_at.0));
+            instance.phase_age = Millis(system::wall_now().0.abs_diff(instance.started_at.0));
             instance.usage.cpu.0 = (now.0 % 97) as u32;
         }
         Some(NodeReport {
@@ -188,7 +190,7 @@ impl LinkEnd for PlayedAgent {
         let host = &mut *lock(&self.host);
         self.note_expiry(host);
         let own = host.part.nodes.get(&self.hello.node).map(NodeRecord::lease_standing);
-        host.lease_holder.accept_answer(answer, own, host::boot_now());
+        host.lease_holder.accept_answer(answer, own, system::boot_now());
         self.run_effects(host);
     }
 

@@ -1,29 +1,30 @@
-//! Fetches the chunks that this node is to hold, and removes the others once their keepers have them.
+//! Fetches the chunks that are assigned to this node, and removes other chunks once their keepers have them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::asset::{Digest, Package};
-use quorate_core::state::State;
+use quorate_model::asset::{Digest, Package};
+use quorate_state::State;
 
 use super::transfer::{fetch_chunks, list_missing, survey_nodes};
 use super::with_store;
-use crate::node::context::NodeContext;
-use crate::node::leader::proposals::read_linearizable;
+use crate::context::NodeContext;
+use crate::leader::proposals::read_linearizable;
 
-/// How long a chunk stays that State does not name: a publication may be under way.
+/// How long a chunk that State does not name is kept, since a publication may be in progress.
 const UNNAMED_AGE: Duration = Duration::from_secs(3_600);
 const INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The chunks that hold the keys of secrets.
-pub(super) fn list_keys(state: &State) -> BTreeSet<Digest> {
+pub(crate) fn list_keys(state: &State) -> BTreeSet<Digest> {
     state.configs.values().filter_map(|version| version.content.sealed_by).collect()
 }
 
-pub(in crate::node) async fn keep_copies(context: Arc<NodeContext>) {
-    let (mut changes, mut failures) = (context.table_changes.clone(), 0_u32);
+pub(crate) async fn keep_copies(context: Arc<NodeContext>) {
+    let mut changes = context.replica.table_changes.clone();
+    let mut failures = 0_u32;
     let inputs = |state: &State| {
         (
             (!state.configs.is_empty())
@@ -54,7 +55,7 @@ pub(in crate::node) async fn keep_copies(context: Arc<NodeContext>) {
     }
 }
 
-/// Returns whether all is here now. `quorate artifacts` tells why not.
+/// Returns true if all assigned chunks are here now. `quorate artifacts` shows why some are not.
 async fn fetch_assigned(context: &NodeContext) -> bool {
     let state = context.applied_state();
     let mut is_whole = !state.holds_assets(context.node_id())
@@ -67,27 +68,27 @@ async fn fetch_assigned(context: &NodeContext) -> bool {
 }
 
 async fn remove_unassigned(context: &NodeContext) -> anyhow::Result<()> {
-    // An old State, as after a restart, would not name what was published since.
+    // A stale State, as after a restart, would not name the chunks published since.
     let state = if context.options.config.agent {
         anyhow::ensure!(context.is_linked(), "this agent has no leader");
         context.applied_state()
     } else {
         read_linearizable(context, RETRY_DELAY).await?
     };
-    let mut kept = list_keys(&state);
+    let mut needed = list_keys(&state);
     for (package, is_assigned) in state.assign_packages(context.node_id()) {
         if is_assigned || is_needed_here(context, &state, &package).await? {
-            kept.extend(&package.chunks);
+            needed.extend(&package.chunks);
         }
     }
     with_store(context, move |store| {
-        store.remove_unused(UNNAMED_AGE, |digest| kept.contains(digest));
+        store.remove_unused(UNNAMED_AGE, |digest| needed.contains(digest));
         Ok(())
     })
     .await
 }
 
-/// Is some of it here, while its keepers lack some?
+/// True if this node has chunks of the package, and fewer than two keepers exist or one of them may lack a chunk.
 async fn is_needed_here(context: &NodeContext, state: &State, package: &Package) -> anyhow::Result<bool> {
     if list_missing(context, &package.chunks).await?.len() == package.chunks.len() {
         return Ok(false);

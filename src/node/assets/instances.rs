@@ -1,25 +1,28 @@
-//! Gives instances their artifact and configurations before they start, and new versions of files while they run.
+//! Places an instance's artifact and configurations before it starts, and updates its files while it runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_core::asset::Package;
-use quorate_core::effect::{Effect, StartInstance};
-use quorate_core::env_file::parse_env_file;
-use quorate_core::ids::{SlotId, Token};
-use quorate_core::observation::{Health, InstancePhase, InstanceReport};
-use quorate_core::reconcile::reconcile;
-use quorate_core::spec::{ConfigUse, OnChange, ServiceSpec};
-use quorate_core::state::{State, codec};
-use quorate_core::units::Millis;
+use quorate_assets::instance_files::{InstanceFiles, read_known_versions, remove_slot_files};
+use quorate_assets::sealing::open_config;
+use quorate_host::system::boot_now;
+use quorate_model::asset::Package;
+use quorate_model::effect::{Effect, StartInstance};
+use quorate_model::env_file::parse_env_file;
+use quorate_model::ids::{SlotId, Token};
+use quorate_model::observation::{Health, InstancePhase, InstanceReport};
+use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
+use quorate_model::units::Millis;
+use quorate_reconcile::reconcile;
+use quorate_state::{State, codec};
 
 use super::transfer::fetch_chunks;
-use super::{NodeAssets, load_key, with_store};
-use crate::assets::instance_files::{InstanceFiles, read_known_versions, remove_slot_files};
-use crate::assets::sealing::open_config;
-use crate::node::context::{NodeContext, lock};
+use super::{load_key, with_store};
+use crate::context::NodeContext;
+use crate::context::node_assets::NodeAssets;
+use crate::lock::lock;
 
 const SIGNAL_SETUP_TIME: Millis = Millis(10_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,8 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 #[error("it is too early")]
 struct Unready;
 
-/// While it is held, nothing else touches the files of a slot.
-pub(in crate::node) struct SlotTurn(Arc<NodeAssets>, SlotId);
+/// Exclusive access to the files of a slot.
+pub(crate) struct SlotTurn(Arc<NodeAssets>, SlotId);
 
 impl SlotTurn {
     async fn wait_for(context: &NodeContext, slot: &SlotId) -> Self {
@@ -56,23 +59,25 @@ impl Drop for SlotTurn {
     }
 }
 
-/// The start as the guard is to get it; `None` if it is not wanted any more. Copying may outlast a lease and a claim, and
-/// the guard would take the old token under a new lease. So the decision is made again afterwards.
-pub(in crate::node) async fn prepare_start(
+/// Places the files for a start. Returns the start to send to the guard, or `None` if it is no longer wanted.
+///
+/// Fetching and unpacking can outlast both the lease and the claim. The slot may then run elsewhere, yet the guard
+/// would accept the old token under a new lease. So `reconcile` is asked again after each slow step.
+pub(crate) async fn prepare_start(
     context: &Arc<NodeContext>,
     start: StartInstance,
 ) -> Option<(StartInstance, Option<SlotTurn>)> {
-    let is_plain = start.spec.assets.is_empty();
-    if is_plain && !lock(&context.assets.slots_with_files).contains(&start.id.slot) {
+    let has_no_assets = start.spec.extras.assets.is_empty();
+    if has_no_assets && !lock(&context.assets.slots_with_files).contains(&start.id.slot) {
         return Some((start, None));
     }
     let require_wanted = || {
         let state = context.applied_state();
         let effects =
-            reconcile(&state, &context.build_report(&state), context.current_lease().as_ref(), context.now());
+            reconcile(&state, &context.build_report(&state), context.leases.current().as_ref(), boot_now());
         effects.iter().any(|effect| matches!(effect, Effect::Start(wanted) if *wanted == start)).then_some(())
     };
-    if is_plain {
+    if has_no_assets {
         remove_files(context, &start.id.slot).await;
         require_wanted()?;
         return Some((start, None));
@@ -83,29 +88,29 @@ pub(in crate::node) async fn prepare_start(
     lock(&context.assets.slots_with_files).insert(start.id.slot.clone());
     let placed = async {
         match loaded?.place_all(context, &start).await {
-            // A chunk may have turned out to be damaged, which another node has whole.
+            // A chunk may have turned out to be damaged. Fetch it again from another node, and retry once.
             Err(_) => LoadedAssets::load(context, &start).await?.place_all(context, &start).await,
             placed => placed,
         }
     };
     let spec = placed.await.unwrap_or_else(|error| {
         let mut failed = start.spec.with_variables([]);
-        failed.assets.failure = Some(format!("{error:#}"));
+        failed.extras.assets.failure = Some(format!("{error:#}"));
         failed
     });
     require_wanted()?;
     Some((StartInstance { spec: Arc::new(spec), ..start }, Some(turn)))
 }
 
-/// Takes back what a slot was given, once nothing runs there.
-pub(in crate::node) async fn remove_files(context: &NodeContext, slot: &SlotId) {
+/// Removes a slot's artifact and configurations. Call it only when nothing runs in the slot.
+pub(crate) async fn remove_files(context: &NodeContext, slot: &SlotId) {
     if let Err(error) = SlotTurn::wait_for(context, slot).await.remove_files(context).await {
         tracing::warn!(%slot, %error, "its artifact and configurations are not removed yet");
     }
 }
 
 fn find_package(state: &State, spec: &ServiceSpec) -> anyhow::Result<Option<Arc<Package>>> {
-    let found = spec.assets.artifact.as_ref().map(|(name, version)| {
+    let found = spec.extras.assets.artifact.as_ref().map(|(name, version)| {
         state
             .find_package(name, version)
             .cloned()
@@ -140,7 +145,7 @@ fn open_files<'a>(
 ) -> anyhow::Result<InstanceFiles<'a>> {
     // Unpacked files are not synced, so those of another boot may be torn.
     let key = (
-        &context.boot,
+        &context.this.boot,
         spec.run_digest(),
         find_package(&context.applied_state(), spec)?.map(|package| package.digest),
     );
@@ -152,7 +157,7 @@ fn open_files<'a>(
     )
 }
 
-/// All that may have to come from other nodes.
+/// The assets of a start that may have to be fetched from other nodes.
 struct LoadedAssets {
     package: Option<Arc<Package>>,
     texts: Vec<Vec<u8>>,
@@ -160,19 +165,22 @@ struct LoadedAssets {
 
 impl LoadedAssets {
     async fn load(context: &Arc<NodeContext>, start: &StartInstance) -> anyhow::Result<Self> {
-        let (node, own, spec) = (context.clone(), start.clone(), &start.spec);
+        let node = context.clone();
+        let own = start.clone();
+        let spec = &start.spec;
         let is_unpacked =
             with_store(context, move |_| Ok(open_files(&node, &own.id.slot, &own.spec)?.is_unpacked()))
                 .await?;
-        let (package, mut texts) = (find_package(&context.applied_state(), spec)?, Vec::new());
+        let package = find_package(&context.applied_state(), spec)?;
+        let mut texts = Vec::new();
         if let Some((package, (name, version))) =
-            package.as_ref().zip(spec.assets.artifact.as_ref()).filter(|_| !is_unpacked)
+            package.as_ref().zip(spec.extras.assets.artifact.as_ref()).filter(|_| !is_unpacked)
         {
             fetch_chunks(context, &package.chunks, Some(&package.origin)).await.with_context(|| {
                 format!("artifact: {name}@{version} cannot be fetched (if it is lost, publish it again)")
             })?;
         }
-        for config in &spec.assets.configs {
+        for config in &spec.extras.assets.configs {
             texts.push(load_config(context, config).await?);
         }
         Ok(Self { package, texts })
@@ -193,12 +201,12 @@ impl LoadedAssets {
                 store.check_room(package.unpacked_bytes).context("artifact")?;
                 files
                     .unpack_artifact(store.join_chunks(&package.chunks))
-                    // Where one chunk is damaged, more may be. Reading them throws all of those away.
+                    // If one chunk is damaged, others may be too. Reading a damaged chunk discards it.
                     .inspect_err(|_| package.chunks.iter().for_each(|digest| drop(store.read_chunk(digest))))
                     .context("artifact: cannot be unpacked")?;
             }
             let mut variables = BTreeMap::new();
-            if spec.assets.sgrid_variables {
+            if spec.extras.assets.sgrid_variables {
                 variables.insert("SGRID_TARGET_HOST".to_owned(), host);
                 variables.extend(
                     spec.workload
@@ -206,7 +214,7 @@ impl LoadedAssets {
                         .map(|port| ("SGRID_TARGET_PORT".to_owned(), port.to_string())),
                 );
             }
-            for (at, (config, text)) in spec.assets.configs.iter().zip(&self.texts).enumerate() {
+            for (at, (config, text)) in spec.extras.assets.configs.iter().zip(&self.texts).enumerate() {
                 match &config.path {
                     Some(path) => files
                         .write_config(at, path, text)
@@ -223,11 +231,13 @@ impl LoadedAssets {
 }
 
 /// Rewrites the files that change under running instances, and removes those of slots that have gone.
-pub(in crate::node) async fn tend_instances(context: Arc<NodeContext>) {
+pub(crate) async fn tend_instances(context: Arc<NodeContext>) {
     let Some(instances) = &context.local_work.instances else { return };
-    let (mut tables, mut runs) = (context.table_changes.clone(), instances.subscribe_changes());
+    let mut tables = context.replica.table_changes.clone();
+    let mut runs = instances.subscribe_changes();
     loop {
-        let (slots, mut has_failed) = (lock(&context.assets.slots_with_files).clone(), false);
+        let slots = lock(&context.assets.slots_with_files).clone();
+        let mut has_failed = false;
         for slot in slots {
             if let Err(error) = tend_slot(&context, &slot).await {
                 if !error.is::<Unready>() {
@@ -252,19 +262,19 @@ fn find_instance(context: &NodeContext, slot: &SlotId) -> Option<InstanceReport>
 async fn tend_slot(context: &Arc<NodeContext>, slot: &SlotId) -> anyhow::Result<()> {
     let turn = SlotTurn::wait_for(context, slot).await;
     let state = context.applied_state();
-    // A State that is still being replayed would bring old versions back.
-    anyhow::ensure!(context.current_lease().is_some_and(|lease| state.revision >= lease.revision), Unready);
+    // A State that is still being replayed would restore old versions.
+    anyhow::ensure!(context.leases.current().is_some_and(|lease| state.revision >= lease.revision), Unready);
     let service = state.services.get(&slot.service);
     let claim = state
         .slots
         .get(slot)
         .and_then(|record| record.claims.iter().find(|claim| claim.node == *context.node_id()));
     match service.zip(claim).map(|(service, claim)| (service.spec_of(claim.version), claim.token)) {
-        Some((spec, token)) if !spec.assets.is_empty() => {
+        Some((spec, token)) if !spec.extras.assets.is_empty() => {
             rewrite_configs(context, slot, token, spec.clone()).await
         }
         // A job keeps its copy for the next run.
-        None if service.is_some_and(|it| it.is_job() && !it.spec.assets.is_empty()) => Ok(()),
+        None if service.is_some_and(|it| it.is_job() && !it.spec.extras.assets.is_empty()) => Ok(()),
         plain
             if find_instance(context, slot).is_some_and(|it| {
                 it.phase.may_run() && plain.is_none_or(|(_, token)| token != it.id.token)
@@ -282,9 +292,10 @@ async fn rewrite_configs(
     token: Token,
     spec: Arc<ServiceSpec>,
 ) -> anyhow::Result<()> {
-    let (known, mut changed, mut signals) =
-        (read_known_versions(&context.local_work.layout, slot), Vec::new(), BTreeSet::new());
-    for (at, config) in spec.assets.configs.iter().enumerate() {
+    let known = read_known_versions(&context.local_work.layout, slot);
+    let mut changed = Vec::new();
+    let mut signals = BTreeSet::new();
+    for (at, config) in spec.extras.assets.configs.iter().enumerate() {
         if let (OnChange::Rewrite(signal), Some(path)) = (config.on_change, &config.path)
             && known.get(at) != Some(&config.version)
         {
@@ -295,7 +306,8 @@ async fn rewrite_configs(
     if changed.is_empty() {
         return Ok(());
     }
-    let (node, slot) = (context.clone(), slot.clone());
+    let node = context.clone();
+    let slot = slot.clone();
     with_store(context, move |_| {
         let find_running = || {
             find_instance(&node, &slot)
@@ -304,8 +316,8 @@ async fn rewrite_configs(
         let Some(instance) = find_running() else { return Ok(()) };
         let files = open_files(&node, &slot, &spec)?;
         changed.iter().try_for_each(|(at, path, text)| files.write_config(*at, path, text))?;
-        // One that has only just begun may not handle the signal yet, and would be ended by it. One that takes longer may be
-        // waiting for this very file.
+        // An instance that has just started may have no signal handler yet, and the signal would kill it. An instance
+        // that is slow to start may be waiting for this very file, so the delay is limited.
         anyhow::ensure!(
             signals.is_empty()
                 || instance.health != Health::Starting
@@ -317,7 +329,7 @@ async fn rewrite_configs(
                 .and_then(|it| rustix::process::Pid::from_raw(it.pid?.cast_signed()))
                 .context("it has no process to signal")?;
             rustix::process::test_kill_process(pid).context("it cannot be signalled")?;
-            crate::guard::signal::send(pid.as_raw_nonzero().get().cast_unsigned(), signal);
+            quorate_host::signal::send(pid.as_raw_nonzero().get().cast_unsigned(), signal);
         }
         tracing::info!(%slot, "it has its new configuration");
         files.note_known_versions()

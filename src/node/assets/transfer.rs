@@ -1,5 +1,5 @@
-//! Copies chunks between nodes. Each node fetches in an order of its own and passes on whatever it has, so the first holder
-//! is asked only for what nobody else has yet.
+//! Copies chunks between nodes. Each node fetches in its own random order and serves whatever it has, so the original
+//! holder is asked only for chunks that no other node has yet.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -8,40 +8,41 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use futures::{StreamExt, stream};
-use quorate_core::asset::{CHUNK_BYTES, Digest};
-use quorate_core::ids::NodeId;
+use quorate_api::ports::HeldChunks;
+use quorate_model::asset::{CHUNK_BYTES, Digest};
+use quorate_model::ids::NodeId;
+use quorate_proto::cluster::Packet;
 use rand::seq::SliceRandom;
 use serde::{Deserialize, Serialize};
 
 use super::with_store;
-use crate::node::context::{NodeContext, lock};
-use crate::node::peers::client::{decode_packet, encode_packet};
-use crate::node::peers::proto::Packet;
-use crate::ports::HeldChunks;
+use crate::context::NodeContext;
+use crate::context::peers::Peers;
+use crate::context::replica::Replica;
+use crate::context::this_node::ThisNode;
+use crate::lock::lock;
+use crate::peers::client::{decode_packet, encode_packet};
 
-/// After so many, the others are asked again what they have.
+/// After this many chunks, the other nodes are surveyed again.
 const CHUNKS_PER_ROUND: usize = 32;
 const CHUNKS_AT_ONCE: usize = 4;
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Known since level 7.
+/// A request about chunks, from another node. Supported since level 7.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::node) enum ChunkRequest {
+pub(crate) enum ChunkRequest {
     /// Answered with [`HeldChunks`].
     Survey(Vec<Digest>),
-    /// Answered with its bare bytes.
+    /// Answered with the chunk's raw bytes.
     Read(Digest),
-    /// This one came damaged: look at yours.
+    /// This chunk arrived damaged, so its holder should verify its own copy.
     Check(Digest),
-    /// Answered once all are on disk.
+    /// Fetch these chunks. Answered once all are on disk.
     Fetch(Vec<Digest>),
 }
 
-pub(in crate::node) async fn answer_peer(
-    context: &NodeContext,
-    request: ChunkRequest,
-) -> anyhow::Result<Packet> {
+pub(crate) async fn answer_peer(context: &NodeContext, request: ChunkRequest) -> anyhow::Result<Packet> {
     match request {
         ChunkRequest::Survey(chunks) => return Ok(encode_packet(&survey_own(context, chunks).await?)),
         ChunkRequest::Read(digest) => {
@@ -85,13 +86,14 @@ async fn survey_own(context: &NodeContext, chunks: Vec<Digest>) -> anyhow::Resul
     .await
 }
 
-async fn call_peer(
-    context: &NodeContext,
+pub(super) async fn call_peer(
+    peers: &Peers,
+    replica: &Replica,
     node: &NodeId,
     request: ChunkRequest,
     within: Duration,
 ) -> anyhow::Result<Packet> {
-    let address = context
+    let address = replica
         .applied_state()
         .nodes
         .get(node)
@@ -99,7 +101,7 @@ async fn call_peer(
         .facts
         .api_address
         .clone();
-    let mut calls = context.peer_clients.bulk_calls(&address)?;
+    let mut calls = peers.clients.bulk_calls(&address)?;
     match tokio::time::timeout(within, calls.chunks(encode_packet(&request))).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) if status.code() == tonic::Code::FailedPrecondition => {
@@ -109,7 +111,7 @@ async fn call_peer(
     }
 }
 
-/// A node that does not answer has an empty list.
+/// Asks nodes which of these chunks they hold. A node that does not answer gets an empty list.
 pub(super) async fn survey_nodes(
     context: &NodeContext,
     nodes: Vec<NodeId>,
@@ -118,9 +120,15 @@ pub(super) async fn survey_nodes(
     let surveys = nodes.into_iter().map(|node| async move {
         let held = match node == *context.node_id() {
             true => survey_own(context, chunks.to_vec()).await,
-            false => call_peer(context, &node, ChunkRequest::Survey(chunks.to_vec()), SURVEY_TIMEOUT)
-                .await
-                .and_then(|answer| Ok(decode_packet(&answer)?)),
+            false => call_peer(
+                &context.peers,
+                &context.replica,
+                &node,
+                ChunkRequest::Survey(chunks.to_vec()),
+                SURVEY_TIMEOUT,
+            )
+            .await
+            .and_then(|answer| Ok(decode_packet(&answer)?)),
         };
         (
             node,
@@ -131,26 +139,38 @@ pub(super) async fn survey_nodes(
 }
 
 /// The other nodes with a log that are not lost, in a random order.
-fn list_peers(context: &NodeContext) -> Vec<NodeId> {
-    let state = context.applied_state();
-    let others = state.log_keepers().filter(|(node, record)| *node != context.node_id() && !record.is_lost());
+pub(super) fn list_peers(replica: &Replica, this_node: &ThisNode) -> Vec<NodeId> {
+    let state = replica.applied_state();
+    let others =
+        state.log_keepers().filter(|(node, record)| *node != this_node.node_id() && !record.is_lost());
     let mut peers: Vec<NodeId> = others.map(|(node, _)| node.clone()).collect();
     peers.shuffle(&mut rand::rng());
     peers
 }
 
-/// Has another node take what is here, if there is one to run anything. Returns who holds it then.
+/// Asks another node that holds assets to copy these chunks, if there is such a node. Returns the nodes that then hold
+/// them.
 pub(super) async fn make_second_copy(
     context: &NodeContext,
     chunks: &[Digest],
 ) -> anyhow::Result<Vec<NodeId>> {
     with_store(context, |store| Ok(store.sync_names()?)).await?;
-    let (state, me, mut failures) = (context.applied_state(), context.node_id().clone(), Vec::new());
-    let hosts = list_peers(context).into_iter().filter(|node| state.holds_assets(node));
+    let state = context.applied_state();
+    let me = context.node_id().clone();
+    let mut failures = Vec::new();
+    let hosts =
+        list_peers(&context.replica, &context.this).into_iter().filter(|node| state.holds_assets(node));
     for node in hosts {
         let copy = async {
             for round in chunks.chunks(CHUNKS_PER_ROUND) {
-                call_peer(context, &node, ChunkRequest::Fetch(round.to_vec()), CHUNK_TIMEOUT).await?;
+                call_peer(
+                    &context.peers,
+                    &context.replica,
+                    &node,
+                    ChunkRequest::Fetch(round.to_vec()),
+                    CHUNK_TIMEOUT,
+                )
+                .await?;
             }
             anyhow::Ok(())
         };
@@ -174,7 +194,7 @@ pub(super) async fn list_missing(context: &NodeContext, chunks: &[Digest]) -> an
     .await
 }
 
-/// Gets those that are not here, from `origin` last. What came stays, also if not all do.
+/// Fetches the chunks that are missing here, asking `origin` last. Fetched chunks are kept even if others fail.
 pub(super) async fn fetch_chunks(
     context: &NodeContext,
     chunks: &[Digest],
@@ -201,7 +221,8 @@ async fn fetch_in_rounds(
 ) -> anyhow::Result<()> {
     let bytes = (missing.len() * CHUNK_BYTES) as u64;
     with_store(context, move |store| Ok(store.check_room(bytes)?)).await?;
-    let (mut peers, mut failure) = (list_peers(context), None);
+    let mut peers = list_peers(&context.replica, &context.this);
+    let mut failure = None;
     for round in missing.chunks(CHUNKS_PER_ROUND) {
         let _turn = context.assets.fetch_turn.lock().await;
         let round = list_missing(context, round).await?;
@@ -227,12 +248,24 @@ async fn fetch_in_rounds(
 
 async fn fetch_chunk(context: &NodeContext, digest: Digest, holders: Vec<NodeId>) -> anyhow::Result<()> {
     for node in holders {
-        let Ok(answer) = call_peer(context, &node, ChunkRequest::Read(digest), CHUNK_TIMEOUT).await else {
+        let Ok(answer) =
+            call_peer(&context.peers, &context.replica, &node, ChunkRequest::Read(digest), CHUNK_TIMEOUT)
+                .await
+        else {
             continue;
         };
         match with_store(context, move |store| Ok(store.write_chunk(&answer.body, Some(digest)))).await? {
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                drop(call_peer(context, &node, ChunkRequest::Check(digest), SURVEY_TIMEOUT).await);
+                drop(
+                    call_peer(
+                        &context.peers,
+                        &context.replica,
+                        &node,
+                        ChunkRequest::Check(digest),
+                        SURVEY_TIMEOUT,
+                    )
+                    .await,
+                );
             }
             written => return Ok(written.map(drop)?),
         }

@@ -1,19 +1,19 @@
-//! The listings of the catalogue that somebody uses through this node. The control loop keeps them current, and a change
-//! wakes only those who watch that service.
+//! The catalogue listings that clients use through this node. The control loop keeps them current, and a change wakes
+//! only the watchers of that service.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate_core::catalogue::{Catalogue, Listing};
-use quorate_core::ids::ServiceName;
-use quorate_core::observation::Observed;
-use quorate_core::state::State;
+use quorate_model::ids::ServiceName;
+use quorate_model::observation::Observed;
+use quorate_state::State;
+use quorate_state::catalogue::{Catalogue, Listing};
 use tokio::sync::watch;
 
-use super::{NodeContext, lock};
+use crate::lock::lock;
 
-/// Callers by DNS hold nothing between two questions.
+/// How long a listing is kept without a watcher. DNS clients hold no subscription between two queries.
 const KEPT_UNWATCHED: Duration = Duration::from_secs(10);
 
 struct UsedListing {
@@ -22,19 +22,34 @@ struct UsedListing {
 }
 
 #[derive(Default)]
-pub(in crate::node) struct UsedListings(Mutex<BTreeMap<ServiceName, UsedListing>>);
+pub(crate) struct UsedListings(Mutex<BTreeMap<ServiceName, UsedListing>>);
 
 impl UsedListings {
     pub fn is_empty(&self) -> bool {
         lock(&self.0).is_empty()
     }
 
+    /// Returns the changes of a listing that is already in use.
+    pub fn subscribe(&self, service: &ServiceName) -> Option<watch::Receiver<Arc<Listing>>> {
+        let mut listings = lock(&self.0);
+        let used = listings.get_mut(service)?;
+        used.last_used = Instant::now();
+        Some(used.current.subscribe())
+    }
+
+    /// Starts keeping a listing current, unless another caller has just done so.
+    pub fn insert(&self, service: ServiceName, first: Listing) -> watch::Receiver<Arc<Listing>> {
+        let used = UsedListing { current: watch::Sender::new(Arc::new(first)), last_used: Instant::now() };
+        lock(&self.0).entry(service).or_insert(used).current.subscribe()
+    }
+
     pub fn update_all(&self, state: &State, observed: &Observed) {
         let mut used = Vec::new();
-        lock(&self.0).retain(|name, it| {
-            used.push((name.clone(), it.current.clone()));
-            it.current.receiver_count() > 0
-                || (it.last_used.elapsed() < KEPT_UNWATCHED && !it.current.borrow().endpoints.is_empty())
+        lock(&self.0).retain(|name, listing| {
+            used.push((name.clone(), listing.current.clone()));
+            listing.current.receiver_count() > 0
+                || (listing.last_used.elapsed() < KEPT_UNWATCHED
+                    && !listing.current.borrow().endpoints.is_empty())
         });
         let catalogue = Catalogue::new(state, observed);
         for (name, current) in used {
@@ -43,21 +58,5 @@ impl UsedListings {
                 current.send_replace(Arc::new(new));
             }
         }
-    }
-}
-
-impl NodeContext {
-    pub(in crate::node) async fn watch_listing(&self, service: ServiceName) -> watch::Receiver<Arc<Listing>> {
-        if let Some(used) = lock(&self.listings.0).get_mut(&service) {
-            used.last_used = Instant::now();
-            return used.current.subscribe();
-        }
-        self.refresh_reports().await;
-        let state = self.applied_state();
-        let first = Catalogue::new(&state, &self.observe_cluster(&state, self.now())).list_service(&service);
-        let used = UsedListing { current: watch::Sender::new(Arc::new(first)), last_used: Instant::now() };
-        let changes = lock(&self.listings.0).entry(service).or_insert(used).current.subscribe();
-        self.control_wakeup.notify_one();
-        changes
     }
 }

@@ -1,30 +1,31 @@
-//! What the death of each node would lead to, worked out while somebody asks and kept until the cluster changes.
+//! Forecasts of what the loss of each node would cause. They are computed on request and cached until the cluster
+//! changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_core::ids::{NodeId, RaftId};
-use quorate_core::observation::{NodeVerdict, Observed, Verdicts};
-use quorate_core::plan::Planner;
-use quorate_core::settings::ClusterSettings;
-use quorate_core::spec::MaxLoss;
-use quorate_core::state::State;
-use quorate_core::units::WallMs;
-use quorate_core::view::{NodeLoss, Outlook};
+use quorate_model::ids::{NodeId, RaftId};
+use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
+use quorate_model::settings::ClusterSettings;
+use quorate_model::spec::MaxLoss;
+use quorate_model::units::WallMs;
+use quorate_plan::Planner;
+use quorate_state::State;
+use quorate_view::{NodeLoss, Outlook};
 
-/// One question begins no further forecast after this; the next question goes on.
+/// A request starts no further forecast after this time. The next request continues the work.
 const TIME_PER_QUESTION: Duration = Duration::from_millis(100);
-/// Engines and fence tools come and go without a trace in State, so each forecast is made again after this.
+/// State does not record every change of engines and fence tools, so each forecast is recomputed after this time.
 const MAX_AGE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(in crate::node) struct LossForecasts {
+pub(crate) struct LossForecasts {
     planner: Planner,
-    /// It rests four times as long as it worked, however many cockpits ask.
+    /// No forecast starts before this time. The pause is four times the work before it, however many cockpits ask.
     rests_until: Option<Instant>,
     known: BTreeMap<NodeId, (Instant, Arc<NodeLoss>)>,
-    /// What they were last made from, and since when that holds.
+    /// The inputs of the latest forecasts, and when those inputs last changed.
     source: Option<(ForecastSource, Instant)>,
 }
 
@@ -35,13 +36,13 @@ struct ForecastSource {
     settings: ClusterSettings,
     voters: Vec<RaftId>,
     doubted: Vec<NodeId>,
-    /// The sides of each trouble between nodes.
+    /// The sides of each link fault between nodes.
     links: Vec<Vec<Vec<NodeId>>>,
     last_fence_test: Option<WallMs>,
 }
 
 impl LossForecasts {
-    /// Adds the forecasts to an outlook. Those of the `wanted` nodes are made first, and given in full.
+    /// Adds the forecasts to an outlook. Forecasts for the `wanted` nodes are computed first and included in full.
     pub fn complete_outlook(
         &mut self,
         outlook: &mut Outlook,

@@ -1,67 +1,70 @@
-//! The reports this node has of itself and the others: soft state, never stored. On the leader they come from
-//! heartbeats, elsewhere from what the leader passes on.
+//! The reports that this node has of itself and of other nodes. They are soft state and never stored. The leader gets
+//! them from heartbeats; other nodes get them from the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use quorate_core::ids::{LeaseEpoch, NodeId, RaftId, SlotId};
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{DeletedData, NodeReport, Observed, RaftObserved, ReceivedReport, StateHash};
-use quorate_core::plan_report::{Subject, Waiting};
-use quorate_core::reach::Reachability;
-use quorate_core::state::State;
-use quorate_core::units::{BootMs, Millis};
+use quorate_model::disk::DiskTrouble;
+use quorate_model::ids::{LeaseEpoch, NodeId, RaftId, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{
+    DeletedData, NodeReport, Observed, RaftObserved, ReceivedReport, StateHash,
+};
+use quorate_model::reach::Reachability;
+use quorate_model::units::{BootMs, Millis};
+use quorate_state::State;
+use quorate_state::plan_report::{Subject, Waiting};
 
-use crate::node::peers::protocol::LeaderReport;
+use crate::peers::protocol::LeaderReport;
 
-/// So long a leader has to go on saying that it does not know this node.
+/// How long the leader has to keep answering that it does not know this node before the removal is believed.
 const REMOVAL_CONFIRMATION_TIME: Millis = Millis(3_000);
 
-/// Of a longer waiting report a node gets the rest when somebody looks there.
+/// The most entries of the waiting report that an unwatched node is sent. It gets the rest once it is watched.
 const MAX_UNWATCHED_WAITING: usize = 200;
 
-/// The leader's waiting report with a number that rises with each change.
+/// The leader's waiting report, with a version that rises with each change.
 #[derive(Debug, Clone, Default)]
 pub struct WaitingReport {
-    /// What waits for what.
+    /// The reasons why each subject waits.
     pub waiting: Arc<BTreeMap<Subject, Vec<Waiting>>>,
     /// Counts changes.
     pub version: u64,
 }
 
-/// All reports, and who sent them.
+/// The latest report of each node, and what else nodes send over their heartbeat streams.
 #[derive(Debug, Default)]
 pub struct NodeReports {
     heard: OrdMap<NodeId, ReceivedReport>,
     versions: BTreeMap<NodeId, ReportVersions>,
     version: u64,
-    /// When each node was first seen in State with its present disk and lease epoch: no answer could reach it
-    /// while it was lost, so nothing before its rejoin counts against it.
+    /// When each node was first seen in State with its current raft id and lease epoch. A lost node gets no answers, so
+    /// the time before its rejoin must not count against it.
     known_since: OrdMap<NodeId, BootMs>,
     incarnations: BTreeMap<NodeId, (RaftId, LeaseEpoch)>,
     /// The hash of State's nodes, the number of reports and whether this node led, when they were last compared.
     checked_nodes: Option<(u64, usize, bool)>,
-    /// The process that speaks for each node, as the leader knows it.
+    /// The nonce of the process that sends each node's heartbeats. Known only on the leader.
     processes: BTreeMap<NodeId, u64>,
-    /// The feature level of that process: it may be of an older release again before State knows.
+    /// The feature level of each such process. A node may have been downgraded before State records it.
     levels: BTreeMap<NodeId, FeatureLevel>,
     /// The hashes of State that other nodes last reported.
     state_hashes: BTreeMap<NodeId, Vec<StateHash>>,
-    /// What nodes keep of deleted services, and how often that changed.
+    /// The data of deleted services that each node keeps. `deleted_version` counts the changes.
     deleted_data: BTreeMap<NodeId, Arc<DeletedData>>,
     deleted_version: u64,
-    /// The leader's waiting report, made here or passed on.
+    /// The leader's waiting report, made here or received from the leader.
     pub waiting: WaitingReport,
     /// When this node last had a message from the leader.
     pub leader_heard: Option<BootMs>,
-    /// Since when the leader says that this node is none of its cluster any more.
+    /// When the leader first answered that this node is no longer a member.
     removed_since: Option<BootMs>,
     /// How old the leader's last quorum acknowledgement was when it last sent a message.
     pub leader_quorum_age: Option<Millis>,
 }
 
-/// When a node's report last changed, by a number that rises with each report.
+/// The values of `NodeReports::version` at which a node's status and its resource usage last changed.
 #[derive(Debug, Default, Clone, Copy)]
 struct ReportVersions {
     status: u64,
@@ -73,28 +76,30 @@ struct ReportVersions {
 pub struct StreamCursor {
     reports: ReportVersions,
     waiting_version: Option<u64>,
-    /// Was the waiting report cut short?
+    /// True if the last waiting report sent was truncated.
     lacks_waiting: bool,
-    /// Counts the nodes whose loads were sent in turn.
+    /// Selects the node whose report is sent next in the round-robin.
     turn: usize,
 }
 
 /// Which reports a node is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReportDetail {
-    /// All that came since the last time.
+    /// All reports received since the last message.
     Everything,
-    /// Those whose status changed.
+    /// Only reports whose status changed.
     Changes,
-    /// Those, and one more in turn: a node that is cut off shows what it last heard, which should not be hours old.
+    /// Reports whose status changed, plus one more by round-robin. A node that is cut off shows its last reports, which
+    /// should not be hours old.
     Unwatched,
 }
 
 impl NodeReports {
-    /// Takes in a report that came from the node itself. True when something but its counters and load changed.
+    /// Stores a report that came from the node itself. Returns true if more than its counters and resource usage
+    /// changed.
     pub fn receive_report(&mut self, report: NodeReport, now: BootMs) -> bool {
         let before = self.heard.get(&report.node);
-        let echo_rose = match before {
+        let answer_advanced_at = match before {
             Some(heard)
                 if heard.report.pid == report.pid && report.last_answered <= heard.report.last_answered =>
             {
@@ -102,13 +107,8 @@ impl NodeReports {
             }
             _ => now,
         };
-        let answered = before.and_then(|heard| heard.answered_at);
-        self.store_report(ReceivedReport {
-            received_at: now,
-            answered_at: answered,
-            answer_advanced_at: echo_rose,
-            report,
-        })
+        let answered_at = before.and_then(|heard| heard.answered_at);
+        self.store_report(ReceivedReport { received_at: now, answered_at, answer_advanced_at, report })
     }
 
     /// Stores a report, to be passed on. True if its status changed.
@@ -118,7 +118,7 @@ impl NodeReports {
         self.version += 1;
         let versions = self.versions.entry(node.clone()).or_default();
         versions.loads = self.version;
-        // What an earlier leader passed on to this node may not have reached the others.
+        // Reports that this node received from an earlier leader may not have reached the other nodes.
         let is_news = !is_same || versions.status == 0;
         if is_news {
             versions.status = self.version;
@@ -127,8 +127,8 @@ impl NodeReports {
         is_news
     }
 
-    /// Notes the process that opens a stream for a node. Refused while another one speaks for it: two processes with
-    /// one identity would both act on its claims.
+    /// Registers the process that opens a stream for a node. Refused if another process of that node was heard within
+    /// two heartbeats: two processes with one identity would both act on its claims.
     pub fn register_process(
         &mut self,
         node: &NodeId,
@@ -137,21 +137,21 @@ impl NodeReports {
         now: BootMs,
         heartbeat: Millis,
     ) -> Result<(), String> {
-        let other = self.processes.get(node).is_some_and(|&speaker| speaker != process);
+        let is_other_process = self.processes.get(node).is_some_and(|&registered| registered != process);
         let heard = self.heard.get(node).map(|heard| now.duration_since(heard.received_at));
-        if let Some(age) = heard.filter(|age| other && age.0 < heartbeat.0 * 2) {
+        if let Some(age) = heard.filter(|age| is_other_process && age.0 < heartbeat.0 * 2) {
             return Err(format!(
                 "another process speaks as {node}, heard {age} ago; one identity has one process"
             ));
         }
         self.processes.insert(node.clone(), process);
         self.levels.insert(node.clone(), level);
-        // The process may be of another release now, so the old hashes say nothing of it.
+        // The process may run another release now, so its old hashes no longer apply.
         self.state_hashes.remove(node);
         Ok(())
     }
 
-    /// A node whose process does not know this feature level yet.
+    /// Returns a node whose process does not support this feature level.
     pub fn find_older_node(&self, level: FeatureLevel) -> Option<&NodeId> {
         self.levels.iter().find(|(_, known)| **known < level).map(|(node, _)| node)
     }
@@ -162,25 +162,25 @@ impl NodeReports {
     }
 
     /// Stores what a node keeps of deleted services.
-    pub fn set_deleted_data(&mut self, node: &NodeId, kept: Arc<DeletedData>) {
-        self.deleted_data.insert(node.clone(), kept);
+    pub fn set_deleted_data(&mut self, node: &NodeId, data: Arc<DeletedData>) {
+        self.deleted_data.insert(node.clone(), data);
         self.deleted_version += 1;
     }
 
-    /// What a node keeps of deleted services, if it said so.
+    /// Returns the data of deleted services that a node has reported.
     pub fn deleted_data_of(&self, node: &NodeId) -> Option<&Arc<DeletedData>> {
         self.deleted_data.get(node)
     }
 
-    /// Takes in what the leader knows of all other nodes.
-    pub fn replace_deleted_data(&mut self, me: &NodeId, kept: BTreeMap<NodeId, Arc<DeletedData>>) {
+    /// Replaces the entries of all other nodes with those that the leader sent.
+    pub fn replace_deleted_data(&mut self, me: &NodeId, from_leader: BTreeMap<NodeId, Arc<DeletedData>>) {
         let own = self.deleted_data.remove_entry(me);
-        self.deleted_data = kept;
+        self.deleted_data = from_leader;
         self.deleted_data.extend(own);
         self.deleted_version += 1;
     }
 
-    /// What all nodes keep of deleted services, if that changed since this version; with the version it has now.
+    /// Returns the current version and all nodes' data of deleted services, if they changed since version `seen`.
     pub fn deleted_data_since(&self, seen: u64) -> Option<(u64, BTreeMap<NodeId, Arc<DeletedData>>)> {
         (self.deleted_version > seen).then(|| (self.deleted_version, self.deleted_data.clone()))
     }
@@ -194,71 +194,67 @@ impl NodeReports {
 
     /// Stores this node's own report, which is never stale.
     pub fn record_own_report(&mut self, report: NodeReport, now: BootMs) {
-        let (answered, received, echo_rose) =
+        let (answered_at, received_at, answer_advanced_at) =
             self.heard.get(&report.node).map_or((None, now, now), |heard| {
                 (heard.answered_at, heard.received_at, heard.answer_advanced_at)
             });
-        self.store_report(ReceivedReport {
-            received_at: received,
-            answered_at: answered,
-            answer_advanced_at: echo_rose,
-            report,
-        });
+        self.store_report(ReceivedReport { received_at, answered_at, answer_advanced_at, report });
     }
 
-    /// Notes that the leader knows this node no more.
+    /// Records that the leader does not know this node.
     pub fn mark_removed(&mut self, now: BootMs) {
         self.removed_since.get_or_insert(now);
     }
 
-    /// Notes that it knows this node after all.
+    /// Records that the leader knows this node again.
     pub fn unmark_removed(&mut self) {
         self.removed_since = None;
     }
 
-    /// Is this node none of its cluster any more? A new leader says so too until it has caught up, so one that was not
-    /// leaving waits for a second word.
+    /// True if this node was removed from the cluster. A new leader also answers "removed" until it has caught up, so a
+    /// node that was not leaving waits `REMOVAL_CONFIRMATION_TIME` before it believes the answer.
     pub fn is_removed(&self, is_leaving: bool, now: BootMs) -> bool {
         self.removed_since
             .is_some_and(|since| is_leaving || now.duration_since(since) > REMOVAL_CONFIRMATION_TIME)
     }
 
-    /// How long ago a quorum acknowledged the leader, by the leader's last message here.
+    /// Returns how long ago a quorum acknowledged the leader, based on the leader's last message.
     pub fn quorum_ack_age(&self, now: BootMs) -> Option<Millis> {
-        let (heard_at, age) = (self.leader_heard?, self.leader_quorum_age?);
+        let heard_at = self.leader_heard?;
+        let age = self.leader_quorum_age?;
         Some(age + now.duration_since(heard_at))
     }
 
-    /// Takes in the reports that the leader passes on. This node's own is newer and stays.
-    pub fn receive_leader_report(&mut self, me: &NodeId, news: LeaderReport, now: BootMs) {
+    /// Stores the reports that the leader forwards. This node's own report is newer and is kept.
+    pub fn receive_leader_report(&mut self, me: &NodeId, leader_report: LeaderReport, now: BootMs) {
         self.leader_heard = Some(now);
         self.removed_since = None;
-        self.leader_quorum_age = news.quorum_ack_age;
+        self.leader_quorum_age = leader_report.quorum_ack_age;
         let ago = |age: Millis| BootMs(now.0.saturating_sub(age.0));
-        for report in news.reports.into_iter().filter(|report| &report.node != me) {
+        for report in leader_report.reports.into_iter().filter(|report| &report.node != me) {
             let node = report.node.clone();
             let heard =
                 ReceivedReport { received_at: now, answered_at: None, answer_advanced_at: now, report };
             self.heard.insert(node, heard);
         }
-        for (node, age, answered) in news.ages {
+        for (node, age, answered) in leader_report.ages {
             if let Some(heard) = self.heard.get_mut(&node) {
                 (heard.received_at, heard.answer_advanced_at) = (ago(age), ago(age));
                 heard.answered_at = answered.map(ago);
             }
         }
-        if let Some(waiting) = news.waiting {
+        if let Some(waiting) = leader_report.waiting {
             self.set_waiting(waiting);
         }
     }
 
-    /// Sets a waiting report that differs from the last.
+    /// Replaces the waiting report and raises its version. Call it only with a report that has changed.
     pub fn set_waiting(&mut self, waiting: BTreeMap<Subject, Vec<Waiting>>) {
         self.waiting = WaitingReport { waiting: Arc::new(waiting), version: self.waiting.version + 1 };
     }
 
-    /// The reports that a stream has not been sent yet. When each node was last heard goes to all: a node that is to fence
-    /// another looks at that first.
+    /// Returns the reports that a stream has not been sent yet. Every node is sent the time since each node was last
+    /// heard, because a node checks that time before it fences another.
     pub fn build_leader_report(
         &self,
         cursor: &mut StreamCursor,
@@ -305,11 +301,11 @@ impl NodeReports {
         detail: ReportDetail,
     ) -> Option<BTreeMap<Subject, Vec<Waiting>>> {
         let WaitingReport { waiting, version } = &self.waiting;
-        let (is_long, is_new) =
-            (waiting.len() > MAX_UNWATCHED_WAITING, Some(*version) > cursor.waiting_version);
+        let is_long = waiting.len() > MAX_UNWATCHED_WAITING;
+        let is_new = Some(*version) > cursor.waiting_version;
         let count = match detail {
             ReportDetail::Everything if is_new || cursor.lacks_waiting => waiting.len(),
-            // A long one waits for the next heartbeat.
+            // A long waiting report is deferred to the next heartbeat.
             ReportDetail::Changes if is_new && !is_long => waiting.len(),
             ReportDetail::Unwatched if is_new => MAX_UNWATCHED_WAITING,
             _ => return None,
@@ -325,11 +321,13 @@ impl NodeReports {
         now: BootMs,
         reach: Reachability,
         raft: RaftObserved,
+        disks: BTreeMap<NodeId, DiskTrouble>,
     ) -> Observed {
-        let (nodes, known_since) = (self.heard.clone(), self.known_since.clone());
+        let nodes = self.heard.clone();
+        let known_since = self.known_since.clone();
         let state_hashes = if raft.leading { self.state_hashes.clone() } else { BTreeMap::new() };
         let deleted_data = self.deleted_data.clone();
-        Observed { me: me.clone(), now, nodes, known_since, reach, raft, state_hashes, deleted_data }
+        Observed { me: me.clone(), now, nodes, known_since, reach, raft, state_hashes, deleted_data, disks }
     }
 
     /// The last report of a node, and when it came.
@@ -341,7 +339,7 @@ impl NodeReports {
         self.heard.get(node).is_some_and(|heard| heard.report.slots.contains_key(slot))
     }
 
-    /// Takes in which nodes State has, and forgets the others.
+    /// Records which nodes are in State, and forgets all others.
     pub fn update_known_nodes(&mut self, me: &NodeId, is_leader: bool, state: &State, now: BootMs) {
         if self.checked_nodes == Some((state.nodes.hash(), self.heard.len(), is_leader)) {
             return;
@@ -354,7 +352,8 @@ impl NodeReports {
             }
         }
         let gone = |node: &&NodeId| *node != me && !state.nodes.contains_key(node);
-        // A follower may hear of a node before its State does, and is sent that report only once.
+        // A follower may receive a node's report before its State has that node, and is sent the report only once. So
+        // only the leader drops the reports of unknown nodes.
         let reported = self.heard.keys().filter(|_| is_leader);
         let gone: Vec<NodeId> = reported.chain(self.incarnations.keys()).filter(gone).cloned().collect();
         for node in gone {
@@ -373,9 +372,10 @@ impl NodeReports {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::{BootId, OperationId, Revision};
+    use quorate_model::observation::{FencingReport, GuardReport, NodeUsage};
+
     use super::*;
-    use quorate_core::ids::{BootId, OperationId, Revision};
-    use quorate_core::observation::{FencingReport, GuardReport, NodeUsage};
 
     const NOW: BootMs = BootMs(10_000);
 

@@ -1,55 +1,50 @@
-//! Whether anybody looks at the cluster through this node. Only then does the leader send it the loads of the others.
+//! Tracks whether a client reads the cluster through this node. Only then does the leader send this node the resource
+//! usage of the other nodes.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::{NodeContext, lock};
+use crate::lock::lock;
 
-/// A node counts as watched for so long after a single look: scripts ask again and again.
+/// A node counts as watched for this long after a single read, because scripts poll.
 const WATCHED_AFTER_LOOK: Duration = Duration::from_secs(10);
-/// The longest that a look waits for the leader; then it takes what is known here.
+/// How long a read waits for the leader before it uses the reports that are already here.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Default)]
-pub(in crate::node) struct Onlookers {
-    /// The first and the last of the looks that came close after one another.
+pub(crate) struct Onlookers {
+    /// The times of the first and the last read in the current series of reads.
     looks: Mutex<Option<(Instant, Instant)>>,
-    /// Does a leader hold back loads that it would send if asked?
+    /// True if the leader withholds resource usage that it would send on request.
     pub is_held_back: watch::Sender<bool>,
 }
 
 impl Onlookers {
-    fn has_recent_look(&self) -> bool {
+    pub fn has_recent_look(&self) -> bool {
         lock(&self.looks).is_some_and(|(_, last)| last.elapsed() < WATCHED_AFTER_LOOK)
     }
 
-    /// Returns when the first of the recent looks came.
-    fn note_look(&self) -> Instant {
-        let (mut looks, now) = (lock(&self.looks), Instant::now());
-        let first =
-            looks.filter(|(_, last)| now - *last < WATCHED_AFTER_LOOK).map_or(now, |(first, _)| first);
-        *looks = Some((first, now));
-        first
-    }
-}
-
-impl NodeContext {
-    /// Does anybody hold a view of this node, or did anybody look just now?
-    pub(in crate::node) fn is_watched(&self) -> bool {
-        self.views.receiver_count() > 0 || self.onlookers.has_recent_look() || !self.listings.is_empty()
-    }
-
-    /// Asks the leader for what it held back, and waits for it. All looks share the deadline of the first: a leader that is
-    /// cut off must not slow down each of them.
-    pub(in crate::node) async fn refresh_reports(&self) {
-        let deadline = self.onlookers.note_look() + REFRESH_TIMEOUT;
-        let mut held_back = self.onlookers.is_held_back.subscribe();
+    /// Asks the leader for the reports that it withheld, and waits for them. All reads of a series share the deadline
+    /// of the first, so that an unreachable leader does not slow down each of them.
+    pub async fn refresh(&self, early_heartbeat: &Notify) {
+        let deadline = self.note_look() + REFRESH_TIMEOUT;
+        let mut held_back = self.is_held_back.subscribe();
         if Instant::now() < deadline && *held_back.borrow() {
-            self.early_heartbeat.notify_one();
+            early_heartbeat.notify_one();
             drop(timeout_at(deadline, held_back.wait_for(|is_held_back| !is_held_back)).await);
         }
+    }
+
+    /// Records a read, and returns when the current series of reads began.
+    fn note_look(&self) -> Instant {
+        let mut reads = lock(&self.looks);
+        let now = Instant::now();
+        let first =
+            reads.filter(|(_, last)| now - *last < WATCHED_AFTER_LOOK).map_or(now, |(first, _)| first);
+        *reads = Some((first, now));
+        first
     }
 }

@@ -1,20 +1,20 @@
 //! Which nodes reach which: the links that this node probes, the rows that all nodes report, and how late this node's
-//! timers run. Does no IO; holds plain values for those who do.
+//! timers fire. Does no IO; the probe tasks store their results here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::ids::{BootId, NodeId, Segment};
-use quorate_core::lease::LeaseTerms;
-use quorate_core::reach::{LinkFault, LinkMonitor, LinkReport, ReachRow, ReachRows, Reachability, SentRows};
-use quorate_core::units::{BootMs, Millis};
+use quorate_model::ids::{BootId, NodeId, Segment};
+use quorate_model::lease::LeaseTerms;
+use quorate_model::reach::{LinkFault, LinkMonitor, LinkReport, ReachRow, ReachRows, Reachability, SentRows};
+use quorate_model::units::{BootMs, Millis};
 
-/// In a larger cluster nodes send one another only their own row; the leader passes on the rest.
+/// In a cluster with more nodes than this, nodes send one another only their own row; the leader forwards the rest.
 const MAX_FULL_GOSSIP: usize = 16;
 
-/// Everything known.
+/// Everything that this node knows about reachability.
 #[derive(Debug, Default)]
-pub(in crate::node) struct ReachState {
+pub(crate) struct ReachState {
     links: BTreeMap<(NodeId, Segment), LinkMonitor>,
     arbiters: BTreeMap<String, LinkMonitor>,
     /// When the newest datagram over each link was sent, on its sender's clock.
@@ -22,12 +22,12 @@ pub(in crate::node) struct ReachState {
     rows: ReachRows,
     /// When this node's own row was last made, and the state of its links then.
     last_own_row: Option<(BootMs, Vec<bool>)>,
-    /// How late its timers were, and when.
+    /// When this node's timers fired late, and by how much.
     delays: Vec<(BootMs, Millis)>,
 }
 
 /// The parts of a row besides its links.
-pub(in crate::node) struct RowHeader<'a> {
+pub(crate) struct RowHeader<'a> {
     pub from: &'a NodeId,
     pub boot: &'a BootId,
     pub leader: Option<NodeId>,
@@ -37,14 +37,14 @@ pub(in crate::node) struct RowHeader<'a> {
 
 /// How a link changed with a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::node) enum LinkChange {
-    /// It did not.
+pub(crate) enum LinkChange {
+    /// The link's state did not change.
     Unchanged,
-    /// It works again.
+    /// The link works again.
     Restored,
-    /// It no longer works.
+    /// The link no longer works.
     Lost {
-        /// Does another link to the same node work? Then connections on this one should move there.
+        /// True if another link to the same node works. Connections on this link should then move there.
         has_alternative: bool,
     },
 }
@@ -59,8 +59,8 @@ impl ReachState {
         self.links.entry((node.clone(), segment.clone())).or_insert_with(|| LinkMonitor::new(now))
     }
 
-    /// A probe came back.
-    pub(in crate::node) fn record_answer(
+    /// Records an answered probe.
+    pub(crate) fn record_answer(
         &mut self,
         node: &NodeId,
         segment: &Segment,
@@ -74,8 +74,8 @@ impl ReachState {
         }
     }
 
-    /// A probe did not come back; one answered within `recent` counts as working.
-    pub(in crate::node) fn record_miss(
+    /// Records an unanswered probe. Another link counts as an alternative if it was answered within `recent`.
+    pub(crate) fn record_miss(
         &mut self,
         node: &NodeId,
         segment: &Segment,
@@ -86,23 +86,25 @@ impl ReachState {
         if !self.link_monitor(node, segment, now).record_miss(now, fault) {
             return LinkChange::Unchanged;
         }
-        let others =
-            self.links.iter().filter(|((to, over), way)| to == node && over != segment && way.is_up());
+        let others = self
+            .links
+            .iter()
+            .filter(|((to, over), monitor)| to == node && over != segment && monitor.is_up());
         let answered = |report: LinkReport| report.last_good.is_some_and(|age| age <= recent);
-        let mut others = others.map(|((to, over), way)| way.link_report(to, over, now));
+        let mut others = others.map(|((to, over), monitor)| monitor.link_report(to, over, now));
         LinkChange::Lost { has_alternative: others.any(answered) }
     }
 
-    /// Something came in from a node over a segment.
-    pub(in crate::node) fn record_contact(&mut self, node: &NodeId, segment: &Segment, now: BootMs) {
+    /// Records that a message arrived from a node over a segment.
+    pub(crate) fn record_contact(&mut self, node: &NodeId, segment: &Segment, now: BootMs) {
         // Links that are not probed are not judged, so nothing is kept for them.
-        if let Some(way) = self.links.get_mut(&(node.clone(), segment.clone())) {
-            way.record_contact(now);
+        if let Some(monitor) = self.links.get_mut(&(node.clone(), segment.clone())) {
+            monitor.record_contact(now);
         }
     }
 
-    /// A datagram came in that needs no answer; one that is no newer than the last says nothing.
-    pub(in crate::node) fn record_datagram(
+    /// Records a one-way datagram. A datagram that is not newer than the last one is ignored.
+    pub(crate) fn record_datagram(
         &mut self,
         node: &NodeId,
         segment: &Segment,
@@ -119,32 +121,27 @@ impl ReachState {
     }
 
     /// The usual round trip of a link.
-    pub(in crate::node) fn rtt_us(&self, node: &NodeId, segment: &Segment) -> Option<u32> {
+    pub(crate) fn rtt_us(&self, node: &NodeId, segment: &Segment) -> Option<u32> {
         self.links.get(&(node.clone(), segment.clone())).and_then(LinkMonitor::rtt_us)
     }
 
-    /// A link is not probed any more.
-    pub(in crate::node) fn forget_link(&mut self, node: &NodeId, segment: &Segment) {
+    /// Forgets a link that is no longer probed.
+    pub(crate) fn forget_link(&mut self, node: &NodeId, segment: &Segment) {
         let key = (node.clone(), segment.clone());
         self.links.remove(&key);
         self.newest_datagrams.remove(&key);
     }
 
-    /// An arbiter was probed.
-    pub(in crate::node) fn record_arbiter(
-        &mut self,
-        name: &str,
-        now: BootMs,
-        outcome: Result<u32, LinkFault>,
-    ) {
-        let way = self.arbiters.entry(name.to_owned()).or_insert_with(|| LinkMonitor::new(now));
+    /// Records the outcome of an arbiter probe.
+    pub(crate) fn record_arbiter(&mut self, name: &str, now: BootMs, outcome: Result<u32, LinkFault>) {
+        let monitor = self.arbiters.entry(name.to_owned()).or_insert_with(|| LinkMonitor::new(now));
         match outcome {
-            Ok(rtt_us) => drop(way.record_answer(now, rtt_us)),
-            Err(fault) => drop(way.record_miss(now, fault)),
+            Ok(rtt_us) => drop(monitor.record_answer(now, rtt_us)),
+            Err(fault) => drop(monitor.record_miss(now, fault)),
         }
     }
 
-    /// Takes in rows that another node sent.
+    /// Stores rows that another node sent.
     pub fn accept_rows(
         &mut self,
         from: &NodeId,
@@ -158,23 +155,23 @@ impl ReachState {
         }
     }
 
-    /// The rows that a neighbour has not been sent: everybody's, or in a large cluster this node's only.
-    pub(in crate::node) fn unsent_rows(
+    /// Returns the rows that a peer has not been sent: those of all nodes, or only this node's in a large cluster.
+    pub(crate) fn unsent_rows(
         &self,
         sent_rows: &mut SentRows,
         me: &NodeId,
         to: &NodeId,
         now: BootMs,
     ) -> Vec<(Arc<ReachRow>, Millis)> {
-        let mut news = self.rows.take_unsent(sent_rows, to, now);
+        let mut unsent = self.rows.take_unsent(sent_rows, to, now);
         if self.rows.len() > MAX_FULL_GOSSIP {
-            news.retain(|(row, _)| row.from == *me);
+            unsent.retain(|(row, _)| row.from == *me);
         }
-        news
+        unsent
     }
 
-    /// The rows that a stream has not been sent, for the leader to pass on. A node gets those of the nodes that it reaches
-    /// with their probes; they are sent again only where somebody watches.
+    /// Returns the rows that the leader has not yet forwarded on a stream. A node already gets the rows of reachable
+    /// nodes with their probes, so those rows are forwarded only to a watched node.
     pub fn rows_to_pass_on(
         &self,
         sent_rows: &mut SentRows,
@@ -196,54 +193,49 @@ impl ReachState {
         self.rows.get(me).filter(|row| row.made_at > after)
     }
 
-    /// Only these nodes are kept.
-    pub(in crate::node) fn retain_nodes(&mut self, keep: impl Fn(&NodeId) -> bool) {
+    /// Forgets all nodes for which `keep` returns false.
+    pub(crate) fn retain_nodes(&mut self, keep: impl Fn(&NodeId) -> bool) {
         self.links.retain(|(node, _), _| keep(node));
         self.rows.retain(keep);
     }
 
-    /// Notes how late a timer of this node was. What is usual on a busy host is no stall.
-    pub(in crate::node) fn record_delay(&mut self, late: Millis, now: BootMs, terms: LeaseTerms) {
+    /// Records how late a timer of this node fired. Short delays are normal on a busy host and do not count as a stall.
+    pub(crate) fn record_delay(&mut self, late: Millis, now: BootMs, terms: LeaseTerms) {
         self.delays.retain(|(at, _)| now.duration_since(*at) <= terms.lease);
         if late.0 > terms.heartbeat.0 / 4 {
             self.delays.push((now, late.min(terms.lease)));
         }
     }
 
-    /// Makes this node's own row anew if a link in it changed or it is a heartbeat old. True if a link changed.
-    pub(in crate::node) fn refresh_own_row(
-        &mut self,
-        about: RowHeader<'_>,
-        now: BootMs,
-        terms: LeaseTerms,
-    ) -> bool {
-        let tried = self.links.iter().filter(|(_, way)| way.has_verdict());
-        let pattern: Vec<bool> = tried.clone().map(|(_, way)| way.is_up()).collect();
-        let turned = self.last_own_row.as_ref().is_none_or(|(_, before)| *before != pattern);
-        // Asked at ticks, which come a moment early or late.
-        let old = self
+    /// Rebuilds this node's own row if a link changed or the row is a heartbeat old. Returns true if a link changed.
+    pub(crate) fn refresh_own_row(&mut self, header: RowHeader<'_>, now: BootMs, terms: LeaseTerms) -> bool {
+        let tried = self.links.iter().filter(|(_, monitor)| monitor.has_verdict());
+        let pattern: Vec<bool> = tried.clone().map(|(_, monitor)| monitor.is_up()).collect();
+        let has_changed = self.last_own_row.as_ref().is_none_or(|(_, before)| *before != pattern);
+        // The caller's timer fires slightly early or late, so allow a tenth of a heartbeat.
+        let is_old = self
             .last_own_row
             .as_ref()
             .is_none_or(|(at, _)| now.duration_since(*at).0 >= terms.heartbeat.0 * 9 / 10);
-        if !turned && !old {
+        if !has_changed && !is_old {
             return false;
         }
         let row = ReachRow {
-            from: about.from.clone(),
-            boot: about.boot.clone(),
+            from: header.from.clone(),
+            boot: header.boot.clone(),
             made_at: now,
-            links: tried.map(|((to, segment), way)| way.link_report(to, segment, now)).collect(),
-            arbiters: self.arbiters.iter().map(|(name, way)| way.arbiter_report(name, now)).collect(),
-            leader: about.leader,
-            term: about.term,
-            lease_left: about.lease_left,
+            links: tried.map(|((to, segment), monitor)| monitor.link_report(to, segment, now)).collect(),
+            arbiters: self.arbiters.iter().map(|(name, monitor)| monitor.arbiter_report(name, now)).collect(),
+            leader: header.leader,
+            term: header.term,
+            lease_left: header.lease_left,
         };
         self.rows.accept_row(row, Millis(0), true, now, terms.lease);
         self.last_own_row = Some((now, pattern));
-        turned
+        has_changed
     }
 
-    /// The links and rows as core decides on them.
+    /// Returns the links and rows in the form that core's decisions take.
     pub fn to_reachability(&self) -> Reachability {
         let stall = self.delays.iter().map(|(_, late)| *late).max().unwrap_or_default();
         self.rows.to_reachability(stall)

@@ -1,29 +1,30 @@
-//! Core's State behind the log, for the whole node to read. Key-value changes are kept for a while, so that a watcher
-//! can go on where it left off; a slow one loses its place and never slows the log.
+//! Core's State as Raft's state machine, readable by the whole node. Key-value changes are kept for a while, so that a
+//! watcher can resume where it left off. A slow watcher loses its position and never slows the log.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use quorate_core::ids::{Revision, TokenName};
-use quorate_core::observation::StateHash;
-use quorate_core::state::{KvChange, RecordTable, SecretChange, State, TokenRecord, codec};
+use quorate_api::ports::{KvChanges, SubmitError};
+use quorate_host::ports::{SnapshotJob, StateMachine};
+use quorate_model::ids::{Revision, TokenName};
+use quorate_model::observation::StateHash;
+use quorate_state::{KvChange, RecordTable, SecretChange, State, TokenRecord, codec};
 use tokio::sync::watch;
 
-use crate::node::context::lock;
-use crate::node::reporting::audit_trail::AuditTrail;
-use crate::ports::{KvChanges, SnapshotJob, StateMachine, SubmitError};
+use crate::lock::lock;
+use crate::reporting::audit_trail::AuditTrail;
 
-/// Entries of key-value changes that are kept, and that a watcher may lag behind.
+/// The most log entries whose key-value changes are kept. A watcher can lag behind by this many.
 const MAX_BATCHES: usize = 1_024;
-/// And at most so many bytes of keys and values: an entry may carry many large ones.
+/// The most bytes of keys and values that are kept, since one entry may carry many large values.
 const MAX_BATCH_BYTES: usize = 8 * 1024 * 1024;
 
 type KvBatch = (Revision, Arc<[KvChange]>);
 
-/// Recent key-value changes. Watchers read from here, so a watcher that does not read keeps no more of them in memory.
-pub(in crate::node) struct KvLog {
+/// Recent key-value changes. All watchers read from this one buffer, so a stalled watcher uses no extra memory.
+pub(crate) struct KvLog {
     recent: Mutex<RecentKvBatches>,
     /// The last revision that changed a key.
     newest: watch::Sender<Revision>,
@@ -42,7 +43,7 @@ fn batch_bytes(batch: &KvBatch) -> usize {
 }
 
 impl RecentKvBatches {
-    /// The first batch after a revision; an error where some between are gone.
+    /// Returns the first batch after a revision, or an error if batches in between were dropped.
     fn next_after(&self, after: Revision) -> Result<Option<KvBatch>, ()> {
         if after < self.since {
             return Err(());
@@ -56,63 +57,65 @@ impl KvLog {
         Self { recent: Mutex::default(), newest: watch::channel(Revision(0)).0 }
     }
 
-    /// Told of each entry that changes a key.
-    pub(in crate::node) fn subscribe_changes(&self) -> watch::Receiver<Revision> {
+    /// Returns a receiver that is notified of each entry that changes a key.
+    pub(crate) fn subscribe_changes(&self) -> watch::Receiver<Revision> {
         self.newest.subscribe()
     }
 
     fn push(&self, batch: KvBatch) {
         let revision = batch.0;
         {
-            let mut kept = lock(&self.recent);
-            kept.bytes += batch_bytes(&batch);
-            kept.batches.push_back(batch);
-            while kept.batches.len() > MAX_BATCHES || (kept.bytes > MAX_BATCH_BYTES && kept.batches.len() > 1)
+            let mut recent = lock(&self.recent);
+            recent.bytes += batch_bytes(&batch);
+            recent.batches.push_back(batch);
+            while recent.batches.len() > MAX_BATCHES
+                || (recent.bytes > MAX_BATCH_BYTES && recent.batches.len() > 1)
             {
-                let Some(oldest) = kept.batches.pop_front() else { break };
-                kept.bytes -= batch_bytes(&oldest);
-                kept.since = oldest.0;
+                let Some(oldest) = recent.batches.pop_front() else { break };
+                recent.bytes -= batch_bytes(&oldest);
+                recent.since = oldest.0;
             }
         }
         self.newest.send_replace(revision);
     }
 
-    /// After a snapshot the changes that led to it are not known.
+    /// Forgets all changes: a snapshot does not include the changes that led to it.
     fn reset_to(&self, since: Revision) {
         *lock(&self.recent) = RecentKvBatches { since, ..RecentKvBatches::default() };
         self.newest.send_replace(since);
     }
 
-    /// Changes after a revision (0: from now on), as [`crate::ports::NodeApi::watch_kv`] promises them.
-    pub(in crate::node) fn changes_after(
-        self: &Arc<Self>,
-        after: Revision,
-    ) -> Result<KvChanges, SubmitError> {
-        let news = self.newest.subscribe();
+    /// Changes after a revision (0: from now on), as [`quorate_api::ports::NodeApi::watch_kv`] promises them.
+    pub(crate) fn changes_after(self: &Arc<Self>, after: Revision) -> Result<KvChanges, SubmitError> {
+        let newest = self.newest.subscribe();
         let from = {
-            let kept = lock(&self.recent);
-            if after > Revision(0) && after < kept.since {
+            let recent = lock(&self.recent);
+            if after > Revision(0) && after < recent.since {
                 return Err(SubmitError::Refused {
                     because: format!("changes after revision {after} are no longer kept"),
-                    remedy: format!("read the keys, then watch from revision {}", kept.since),
+                    remedy: format!("read the keys, then watch from revision {}", recent.since),
                 });
             }
-            if after > Revision(0) { after } else { kept.batches.back().map_or(kept.since, |last| last.0) }
+            if after > Revision(0) {
+                after
+            } else {
+                recent.batches.back().map_or(recent.since, |last| last.0)
+            }
         };
-        // Not the log itself: it ends with its State, and its watchers with it.
+        // A weak reference, so that the log is dropped with its State and the watchers end too.
         let log = Arc::downgrade(self);
-        let changes = futures::stream::unfold(Some((log, news, from)), async |place| {
-            let (log, mut news, from) = place?;
+        let changes = futures::stream::unfold(Some((log, newest, from)), async |position| {
+            let (log, mut newest, from) = position?;
             loop {
-                // Before the read below: a change that comes after it wakes the watcher.
-                news.borrow_and_update();
+                // Mark as seen before the read below, so that a change after the read wakes the watcher.
+                newest.borrow_and_update();
                 let found = lock(&log.upgrade()?.recent).next_after(from);
                 match found {
                     Ok(Some(batch)) => {
                         let from = batch.0;
-                        return Some((Ok(batch), Some((log, news, from))));
+                        return Some((Ok(batch), Some((log, newest, from))));
                     }
-                    Ok(None) => news.changed().await.ok()?,
+                    Ok(None) => newest.changed().await.ok()?,
                     Err(()) => {
                         let lost = SubmitError::Refused {
                             because: "this watch fell too far behind".to_owned(),
@@ -127,39 +130,10 @@ impl KvLog {
     }
 }
 
-/// A hash of each table of State that decisions rest on: all but keys, answers and events.
-pub(in crate::node) type TableHashes = [u64; 19];
-
-/// See [`TableHashes`].
-pub(in crate::node) fn hash_tables(state: &State) -> TableHashes {
-    let settings = state.cluster.settings_changed.0;
-    [
-        state.nodes.hash(),
-        state.services.hash(),
-        state.slots.hash(),
-        state.operations.hash(),
-        state.runs.hash(),
-        state.jobs.hash(),
-        state.open_runs.hash(),
-        state.sessions.hash(),
-        state.configs.hash(),
-        state.artifacts.hash(),
-        state.backups.hash(),
-        state.silences.hash(),
-        state.rollouts.hash(),
-        state.delegated.hash(),
-        state.data.hash(),
-        state.incident.as_ref().map_or(0, |it| it.step),
-        settings,
-        state.level.0.into(),
-        state.requires_encryption.into(),
-    ]
-}
-
-/// State as the rest of the node reads it. A copy is made only once somebody reads it: as long as there is one, a
-/// change has to copy each piece of a table that it touches, which costs busy keys more than the change itself.
+/// State as the rest of the node reads it. A copy is made only on demand. While a copy exists, every change has to
+/// clone the parts of a table that it touches, which costs a busy key-value store more than the change itself.
 #[derive(Clone)]
-pub(in crate::node) struct AppliedState(Arc<Mutex<CachedState>>);
+pub(crate) struct AppliedState(Arc<Mutex<CachedState>>);
 
 struct CachedState {
     state: State,
@@ -167,23 +141,29 @@ struct CachedState {
 }
 
 impl AppliedState {
-    /// State as applied here. Waits for an entry that is just being applied.
-    pub(in crate::node) fn latest(&self) -> Arc<State> {
+    /// Returns State as applied here. Blocks while an entry is being applied.
+    pub(crate) fn latest(&self) -> Arc<State> {
         let CachedState { state, shared_copy: copy } = &mut *lock(&self.0);
         copy.get_or_insert_with(|| Arc::new(state.clone())).clone()
     }
+
+    /// Reads State without making a copy. No entry is applied meanwhile, so `read` has to be quick.
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&lock(&self.0).state)
+    }
 }
 
-/// Revisions at which State's hash is remembered.
+/// The number of revisions for which State's hash is remembered.
 const MAX_HASHES: usize = 4_096;
-/// Busy nodes are seldom at the same revision when they report a hash; multiples of this they all pass.
+/// Busy nodes are seldom at the same revision when they report a hash, so they also report the hashes at multiples of
+/// this interval.
 const MILESTONE_INTERVAL: u64 = 256;
-/// How many of those are reported.
+/// How many of these milestones are reported.
 const REPORTED_MILESTONES: usize = 4;
 
 /// The hashes of State at recent revisions, to be compared with other nodes.
 #[derive(Clone, Default)]
-pub(in crate::node) struct RecentStateHashes(Arc<Mutex<VecDeque<StateHash>>>);
+pub(crate) struct RecentStateHashes(Arc<Mutex<VecDeque<StateHash>>>);
 
 impl RecentStateHashes {
     fn push(&self, state: &State) {
@@ -194,34 +174,34 @@ impl RecentStateHashes {
         }
     }
 
-    /// After a snapshot no earlier hash is known.
+    /// Starts over from a snapshot, which includes no earlier hashes.
     fn reset_to(&self, state: &State) {
         lock(&self.0).clear();
         self.push(state);
     }
 
     /// The hashes that the leader is sent: of the newest revision and of the last milestones.
-    pub(in crate::node) fn hashes_to_report(&self) -> Vec<StateHash> {
+    pub(crate) fn hashes_to_report(&self) -> Vec<StateHash> {
         let all = lock(&self.0);
         let milestones = all.iter().rev().skip(1).filter(|one| one.revision.0 % MILESTONE_INTERVAL == 0);
         all.back().into_iter().chain(milestones.take(REPORTED_MILESTONES)).copied().collect()
     }
 
     /// The hashes at these revisions, as far as they are remembered.
-    pub(in crate::node) fn at_revisions(&self, revisions: impl Iterator<Item = Revision>) -> Vec<StateHash> {
+    pub(crate) fn at_revisions(&self, revisions: impl Iterator<Item = Revision>) -> Vec<StateHash> {
         let all = lock(&self.0);
         let find = |revision| all.binary_search_by_key(&revision, |one| one.revision).ok().map(|at| all[at]);
         revisions.filter_map(find).collect()
     }
 }
 
-/// The tokens by which callers are known.
-pub(in crate::node) type TokenTable = RecordTable<TokenName, TokenRecord>;
+/// The API tokens that identify callers.
+pub(crate) type TokenTable = RecordTable<TokenName, TokenRecord>;
 
-/// State, behind the log.
-pub(in crate::node) struct ReplicatedState {
+/// Raft's state machine: applies log entries to State and publishes the changes.
+pub(crate) struct ReplicatedState {
     applied: AppliedState,
-    table_hashes: watch::Sender<TableHashes>,
+    decision_hash: watch::Sender<u64>,
     kv_log: Arc<KvLog>,
     state_hashes: RecentStateHashes,
     tokens: watch::Sender<TokenTable>,
@@ -232,14 +212,14 @@ pub(in crate::node) struct ReplicatedState {
 }
 
 impl ReplicatedState {
-    /// State before the first entry. What operators do is written to `audit`.
-    pub(in crate::node) fn new(audit: AuditTrail) -> Self {
+    /// Returns State before the first entry. Operators' actions are written to `audit`.
+    pub(crate) fn new(audit: AuditTrail) -> Self {
         let state = State::empty();
-        let (essence, _) = watch::channel(hash_tables(&state));
-        let live = AppliedState(Arc::new(Mutex::new(CachedState { state, shared_copy: None })));
+        let (decision_hash, _) = watch::channel(state.decision_hash());
+        let applied = AppliedState(Arc::new(Mutex::new(CachedState { state, shared_copy: None })));
         Self {
-            applied: live,
-            table_hashes: essence,
+            applied,
+            decision_hash,
             kv_log: Arc::new(KvLog::new()),
             state_hashes: RecentStateHashes::default(),
             tokens: watch::channel(TokenTable::new()).0,
@@ -249,13 +229,13 @@ impl ReplicatedState {
         }
     }
 
-    /// The tokens by which callers are known, as soon as they change.
-    pub(in crate::node) fn tokens(&self) -> watch::Receiver<TokenTable> {
+    /// Subscribes to the API tokens that identify callers.
+    pub(crate) fn tokens(&self) -> watch::Receiver<TokenTable> {
         self.tokens.subscribe()
     }
 
-    /// The change of the cluster's secret that is under way.
-    pub(in crate::node) fn secret_changes(&self) -> watch::Receiver<Option<SecretChange>> {
+    /// Subscribes to the rotation of the cluster's secret that is in progress.
+    pub(crate) fn secret_changes(&self) -> watch::Receiver<Option<SecretChange>> {
         self.secret_changes.subscribe()
     }
 
@@ -272,49 +252,49 @@ impl ReplicatedState {
         }
     }
 
-    /// State as it is applied here from now on.
-    pub(in crate::node) fn applied_state(&self) -> AppliedState {
+    /// Returns a handle that always reads the latest applied State.
+    pub(crate) fn applied_state(&self) -> AppliedState {
         self.applied.clone()
     }
 
-    /// Changes whenever more than keys changed: a busy key-value store wakes nobody.
-    pub(in crate::node) fn table_changes(&self) -> watch::Receiver<TableHashes> {
-        self.table_hashes.subscribe()
+    /// Subscribes to changes outside of the key-value store, so that busy keys wake no task.
+    pub(crate) fn table_changes(&self) -> watch::Receiver<u64> {
+        self.decision_hash.subscribe()
     }
 
     /// Recent key-value changes.
-    pub(in crate::node) fn kv_log(&self) -> Arc<KvLog> {
+    pub(crate) fn kv_log(&self) -> Arc<KvLog> {
         self.kv_log.clone()
     }
 
     /// The hashes of State at recent revisions.
-    pub(in crate::node) fn state_hashes(&self) -> RecentStateHashes {
+    pub(crate) fn state_hashes(&self) -> RecentStateHashes {
         self.state_hashes.clone()
     }
 
-    /// On an agent, which applies nothing.
-    pub(in crate::node) fn replace_part(&self, part: State) {
-        let tables = hash_tables(&part);
+    /// Replaces State with an agent's part. An agent applies no log entries.
+    pub(crate) fn replace_part(&self, part: State) {
+        let decision_hash = part.decision_hash();
         self.publish_access(&part);
         *lock(&self.applied.0) = CachedState { state: part, shared_copy: None };
-        self.publish_table_hashes(tables);
+        self.publish_decision_hash(decision_hash);
     }
 
-    fn publish_table_hashes(&self, now: TableHashes) {
-        self.table_hashes.send_if_modified(|last| std::mem::replace(last, now) != now);
+    fn publish_decision_hash(&self, hash: u64) {
+        self.decision_hash.send_if_modified(|last| std::mem::replace(last, hash) != hash);
     }
 }
 
 impl StateMachine for ReplicatedState {
     fn apply(&mut self, revision: u64, proposals: &[Bytes]) -> Vec<Bytes> {
         let revision = Revision(revision);
-        let (answers, applied, essence) = {
+        let (answers, applied, decision_hash) = {
             let CachedState { state, shared_copy: copy } = &mut *lock(&self.applied.0);
             *copy = None;
             let (answers, applied) = state.apply_encoded(revision, proposals);
             self.state_hashes.push(state);
             self.publish_access(state);
-            (answers, applied, hash_tables(state))
+            (answers, applied, state.decision_hash())
         };
         for event in &applied.events {
             tracing::info!(
@@ -330,7 +310,7 @@ impl StateMachine for ReplicatedState {
         if !applied.kv_changes.is_empty() {
             self.kv_log.push((revision, applied.kv_changes.into()));
         }
-        self.publish_table_hashes(essence);
+        self.publish_decision_hash(decision_hash);
         answers.into_iter().map(Bytes::from).collect()
     }
 
@@ -341,7 +321,8 @@ impl StateMachine for ReplicatedState {
 
     fn restore_snapshot(&mut self, revision: u64, bytes: &[u8]) -> anyhow::Result<()> {
         let state = codec::decode_state(bytes)?;
-        let (applied, essence) = (state.revision, hash_tables(&state));
+        let applied = state.revision;
+        let decision_hash = state.decision_hash();
         self.state_hashes.reset_to(&state);
         self.publish_access(&state);
         if let Some(last) = self.last_applied.replace(applied).filter(|last| *last < applied) {
@@ -350,7 +331,7 @@ impl StateMachine for ReplicatedState {
         *lock(&self.applied.0) = CachedState { state, shared_copy: None };
         self.kv_log.reset_to(applied);
         tracing::info!(revision, state = applied.0, "restored from a snapshot");
-        self.publish_table_hashes(essence);
+        self.publish_decision_hash(decision_hash);
         Ok(())
     }
 }

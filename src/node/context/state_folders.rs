@@ -6,18 +6,18 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use quorate_core::data::{DataFailure, DataMark, DataReport};
-use quorate_core::ids::{SlotId, Token};
-use quorate_core::state::State;
-use quorate_core::units::WallMs;
+use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_host::data_folder::{FoundFolder, inspect, list_aside};
+use quorate_host::layout::{DataLayout, parse_slot_dir_name};
+use quorate_model::data::{DataFailure, DataMark, DataReport};
+use quorate_model::ids::{SlotId, Token};
+use quorate_model::units::WallMs;
+use quorate_state::State;
 use rustix::fs::FileType;
 
-use crate::beneath::{OpenFolder, file_type};
-use crate::data_folder::{FoundFolder, inspect, list_aside};
-use crate::layout::{DataLayout, parse_slot_dir_name};
-use crate::node::context::lock;
+use crate::lock::lock;
 
-/// A folder is measured at most this often, and so that measuring takes at most a small share of a processor.
+/// A folder is measured at most once in this interval, and at most 1/`MEASURE_SHARE` of the time.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 const MEASURE_SHARE: u32 = 200;
 /// While a folder keeps changing, the time of its last write is reported this coarsely.
@@ -38,7 +38,7 @@ struct Measurement {
 
 /// What this node knows of its state folders beyond what their marks say.
 #[derive(Default)]
-pub(in crate::node) struct FolderInventory {
+pub(crate) struct FolderInventory {
     /// As of the last listing.
     found: Mutex<Vec<FoundFolder>>,
     /// By path.
@@ -47,8 +47,8 @@ pub(in crate::node) struct FolderInventory {
 }
 
 impl FolderInventory {
-    /// Records how the last preparation of a slot went.
-    pub(super) fn set_outcome(&self, slot: &SlotId, generation: Token, failure: Option<String>) {
+    /// Records the outcome of the last preparation of a slot.
+    pub(crate) fn set_outcome(&self, slot: &SlotId, generation: Token, failure: Option<String>) {
         let mut failures = lock(&self.failures);
         match failure {
             Some(why) => failures.insert(slot.clone(), DataFailure { slot: slot.clone(), generation, why }),
@@ -57,7 +57,7 @@ impl FolderInventory {
     }
 
     /// Reads the marks of all folders, and adds what was last measured.
-    pub(super) fn build_report(&self, layout: &DataLayout, state: &State) -> DataReport {
+    pub(crate) fn build_report(&self, layout: &DataLayout, state: &State) -> DataReport {
         let found = list_folders(layout, state);
         let measurements = lock(&self.measurements);
         let folders = found.iter().map(|folder| {
@@ -77,18 +77,19 @@ impl FolderInventory {
         DataReport { folders, failures: failures.values().cloned().collect() }
     }
 
-    /// Is there any folder to measure?
-    pub(super) fn has_folders(&self) -> bool {
+    /// True if there is a folder to measure.
+    pub(crate) fn has_folders(&self) -> bool {
         !lock(&self.found).is_empty()
     }
 
-    /// Measures the folders that are due. It takes as long as the disk does, and holds no lock meanwhile.
-    pub(super) fn measure_due(&self) {
+    /// Measures the folders that are due. Blocks on the disk, but holds no lock while it does.
+    pub(crate) fn measure_due(&self) {
         let found = lock(&self.found).clone();
         let paths: std::collections::BTreeSet<&String> = found.iter().map(|it| &it.report.path).collect();
         lock(&self.measurements).retain(|path, _| paths.contains(path));
         for folder in &found {
-            let (begun, mark) = (Instant::now(), folder.report.mark);
+            let begun = Instant::now();
+            let mark = folder.report.mark;
             let known = lock(&self.measurements)
                 .get(&folder.report.path)
                 .filter(|it| it.mark == mark)
@@ -107,7 +108,7 @@ impl FolderInventory {
     }
 }
 
-/// A folder at rest is reported exactly, and one that is being written to within a tenth of its size.
+/// Reports an idle folder exactly, and a folder that is being written to within a tenth of its size.
 fn choose_reported(reported: Extent, last: Extent, now: Extent) -> Extent {
     let is_far_off = now.bytes.abs_diff(reported.bytes) > reported.bytes / 10
         || now.written_at.0.abs_diff(reported.written_at.0) > WRITTEN_ERROR_MS;
@@ -122,7 +123,7 @@ fn list_folders(layout: &DataLayout, state: &State) -> Vec<FoundFolder> {
     let entries = std::fs::read_dir(layout.instances_root()).into_iter().flatten().flatten();
     let in_place = entries.filter_map(|entry| {
         let slot = parse_slot_dir_name(entry.file_name().to_str()?)?;
-        // Most services have no state folder, and their instances need no look.
+        // Most services have no state folder, so their instances need no inspection.
         let dir = dir_of(&slot);
         (dir != Some(None)).then(|| inspect(&entry.path(), &slot, None, dir.flatten()))?
     });
@@ -134,7 +135,7 @@ fn list_folders(layout: &DataLayout, state: &State) -> Vec<FoundFolder> {
     found
 }
 
-/// `None` for a folder that lies behind a link: it may be anywhere, and of any size.
+/// Returns `None` for a folder behind a symbolic link: it may be anywhere, and of any size.
 fn measure(folder: &FoundFolder) -> Option<Extent> {
     let root =
         OpenFolder::open(&folder.holder).and_then(|holder| holder.open_below(Path::new(&folder.dir))).ok()?;

@@ -1,90 +1,66 @@
-//! The data that this node has put aside: those of deleted services, and state folders that other data replaced. They are
-//! erased when their time is over, when State orders it, or when the disk has no room left, but never while State says
-//! that they are needed.
+//! The data that this node has set aside: those of deleted services, and state folders that other data replaced. They
+//! are erased when their retention expires, when an operator orders it, or when the disk is nearly full.
+//!
+//! # Safety
+//!
+//! A folder that was set aside may still hold the newest data of a slot. Only an operator's order erases a folder that
+//! is needed.
+//!
+//! - State says which folders are needed. Such a folder does not age, and is not erased to make room.
+//! - This node's State may be stale, or an agent's part may not cover the slot. A replaced folder then counts as
+//!   needed, until State is as new as a live lease.
+//! - The wall clock may jump forward. Ages therefore count only boot time during which this node runs.
+//! - A start may take a folder back just as it is erased. The folder is first renamed, so only one of the two gets it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
-use quorate_core::data::DataMark;
-use quorate_core::ids::{NodeId, SlotId};
-use quorate_core::observation::{DeletedData, KeptFolder, NodeUsage};
-use quorate_core::state::State;
-use quorate_core::units::{BootMs, Millis, WallMs};
+use quorate_executors::Instances;
+use quorate_host::beneath::OpenFolder;
+use quorate_host::data_folder::inspect;
+use quorate_host::layout::LeftData;
+use quorate_host::ports::{ExecutorError, Guard};
+use quorate_host::system;
+use quorate_host::ticks::aligned_interval;
+use quorate_model::data::DataMark;
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::observation::{DeletedData, KeptFolder, NodeUsage};
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::State;
 use tokio::time::{Instant, sleep};
 
-use super::state_folders::FolderInventory;
-use crate::beneath::OpenFolder;
-use crate::data_folder::inspect;
-use crate::executors::Instances;
-use crate::host;
-use crate::layout::{DataLayout, LeftData};
-use crate::node::context::{NodeContext, lock};
-use crate::ports::{ExecutorError, Guard};
-use crate::ticks::aligned_interval;
+use crate::context::NodeContext;
+use crate::context::deleted_store::KeptRecord;
+use crate::lock::lock;
 
-/// Between two looks at what is kept.
+/// The interval between two scans of the kept folders.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the guard's disk may take to put a folder aside.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The ages are written down this often: so much is counted twice after a crash at most.
+/// How often the ages are saved. A crash loses at most this much age, so data are only kept longer.
 const SAVE_INTERVAL: Millis = Millis(60_000);
-/// If less is free, the oldest data go, one folder in each `ROOM_INTERVAL`, in which the disk is measured again.
+/// With less free space than this, the oldest data are erased: one folder per `ROOM_INTERVAL`, so that the disk is
+/// measured again in between.
 const MIN_FREE_MIB: u64 = 1_024;
 const ROOM_INTERVAL: Millis = Millis(10_000);
-/// A shown time that is off by less stays as it was.
+/// A displayed erase time is not updated while its error is smaller than this.
 const SHOWN_ERROR_MS: u64 = 60_000;
 
-/// Where the ages of all folders are kept. They count only while the node runs: a clock that is set forward erases
-/// nothing.
+/// The file that stores the ages of all folders. Ages advance only while the node runs, so setting the clock forward
+/// erases nothing.
 const AGES_FILE: &str = ".ages";
-/// The beginning of the names of folders that are being erased.
+/// The name prefix of folders that are being erased.
 const ERASED_PREFIX: &str = ".erased.";
 
-/// What is kept, as last seen, and the record behind it.
-pub(in crate::node) struct DeletedDataStore {
-    latest: Mutex<Arc<DeletedData>>,
-    /// Held while state folders are moved, so that a look neither reports nor erases one half-way.
-    record: Mutex<KeptRecord>,
-    pub(super) inventory: FolderInventory,
-    /// A preparation waits for the deletions before it, which would take its folder away.
-    pub(super) folder_turns: tokio::sync::RwLock<()>,
-}
-
-impl DeletedDataStore {
-    pub(super) fn new(layout: &DataLayout, keep_for: Millis) -> Self {
-        let record = KeptRecord {
-            root: layout.deleted_root(),
-            keep_for,
-            ages: None,
-            erased_at: BTreeMap::new(),
-            seen_at: None,
-            unsaved: Millis(0),
-            made_room_at: None,
-        };
-        Self {
-            latest: Mutex::new(Arc::new(DeletedData { keep_for, ..DeletedData::default() })),
-            record: Mutex::new(record),
-            inventory: FolderInventory::default(),
-            folder_turns: tokio::sync::RwLock::default(),
-        }
-    }
-
-    /// What was there when last looked.
-    pub(in crate::node) fn latest(&self) -> Arc<DeletedData> {
-        lock(&self.latest).clone()
-    }
-}
-
-/// Looks after what is kept until the node ends.
-pub(in crate::node) async fn tend_deleted_data(context: Arc<NodeContext>) {
-    let mut every = aligned_interval(LOOK_INTERVAL);
+/// Scans, measures and erases the kept folders until the node ends.
+pub(crate) async fn tend_deleted_data(context: Arc<NodeContext>) {
+    let mut ticker = aligned_interval(LOOK_INTERVAL);
     let mut measuring: Option<tokio::task::JoinHandle<()>> = None;
-    while !*context.stopping.borrow() {
-        every.tick().await;
+    while !*context.wakeups.stopping.borrow() {
+        ticker.tick().await;
         look_once(&context).await;
         if context.local_work.deleted.inventory.has_folders()
             && measuring.as_ref().is_none_or(|it| it.is_finished())
@@ -96,7 +72,8 @@ pub(in crate::node) async fn tend_deleted_data(context: Arc<NodeContext>) {
     }
 }
 
-/// Has the guard put aside what a slot of a deleted service stored. The slot is reported until its data are.
+/// Asks the guard to set aside the data of a deleted service's slot. The slot stays in the report until the data are
+/// reported instead.
 pub(super) async fn put_aside(
     context: &Arc<NodeContext>,
     instances: &Instances,
@@ -117,47 +94,55 @@ async fn look_once(context: &Arc<NodeContext>) {
     change_folders(context, || {}).await;
 }
 
-/// Changes folders on a thread that may block, then looks at all of them and tells the leader what is new.
+/// Runs `change` on a blocking thread, then scans all folders and reports any difference to the leader.
 pub(super) async fn change_folders(context: &Arc<NodeContext>, change: impl FnOnce() + Send + 'static) {
-    let (works, shared) = (&context.local_work, context.clone());
-    let look = move || {
-        let works = &shared.local_work;
-        let mut record = lock(&works.deleted.record);
+    let local_work = &context.local_work;
+    let shared = context.clone();
+    let scan = move || {
+        let local_work = &shared.local_work;
+        let mut record = lock(&local_work.deleted.record);
         change();
-        let (state, usage, me) = (shared.applied_state(), *lock(&works.usage), shared.node_id());
-        // A State that is behind may not know yet that a folder is needed.
+        let state = shared.applied_state();
+        let usage = *lock(&local_work.usage);
+        let me = shared.node_id();
+        // A stale State may not know yet that a folder is needed.
         let is_current = shared
-            .current_lease()
-            .is_some_and(|lease| lease.is_live(shared.now()) && state.revision >= lease.revision);
+            .leases
+            .current()
+            .is_some_and(|lease| lease.is_live(system::boot_now()) && state.revision >= lease.revision);
         let is_needed = |path: &Path, left: &LeftData| {
             let is_unknown = !(is_current && state.covers_slot(&left.slot));
             let find_mark =
                 || inspect(path, &left.slot, Some(left.token), None).map(|found| found.report.mark);
             (left.superseded && is_unknown)
-                || (state.data.contains_key(&left.slot)
+                || ((state.data.contains_key(&left.slot) || state.open_recovery().is_some())
                     && state.must_keep_data(
                         me,
                         &left.slot,
                         find_mark().unwrap_or(DataMark { generation: left.token, base: None }),
                     ))
         };
-        let (mut seen, erased) =
-            record.tend((&state, me), &usage, is_needed, host::boot_now(), host::wall_now());
-        seen.state_folders = Some(works.deleted.inventory.build_report(&works.layout, &state));
-        let seen = Arc::new(seen);
-        (std::mem::replace(&mut *lock(&works.deleted.latest), seen.clone()) != seen, erased)
+        let (mut deleted_data, erased) =
+            record.tend((&state, me), &usage, is_needed, system::boot_now(), system::wall_now());
+        deleted_data.state_folders =
+            Some(local_work.deleted.inventory.build_report(&local_work.layout, &state));
+        let deleted_data = Arc::new(deleted_data);
+        (
+            std::mem::replace(&mut *lock(&local_work.deleted.latest), deleted_data.clone()) != deleted_data,
+            erased,
+        )
     };
-    // A panic there leaves everything as it is.
-    let Ok((changed, erased)) = tokio::task::spawn_blocking(look).await else { return };
+    // If the scan panics, nothing is reported or erased.
+    let Ok((changed, erased)) = tokio::task::spawn_blocking(scan).await else { return };
     let unknown = lock(&context.node_reports).deleted_data_of(context.node_id()).is_none();
     if changed || unknown {
-        lock(&context.node_reports).set_deleted_data(context.node_id(), works.deleted.latest());
-        context.early_heartbeat.notify_one();
-        context.control_wakeup.notify_one();
+        lock(&context.node_reports).set_deleted_data(context.node_id(), local_work.deleted.latest());
+        context.wakeups.early_heartbeat.notify_one();
+        context.wakeups.control.notify_one();
     }
     if !erased.is_empty() {
-        let root = works.layout.deleted_root();
-        // Nobody waits for it: it is out of the way, and what a crash leaves is found at the next start.
+        let root = local_work.layout.deleted_root();
+        // Not awaited: the folders are already renamed, and the next start removes whatever a crash leaves.
         tokio::task::spawn_blocking(move || erase_folders(&root, &erased));
     }
 }
@@ -170,22 +155,9 @@ fn erase_folders(root: &Path, names: &[String]) {
     }
 }
 
-/// The folders that are kept, with their ages.
-struct KeptRecord {
-    root: PathBuf,
-    keep_for: Millis,
-    /// How long each has been kept, by its name; `None` before the first look.
-    ages: Option<BTreeMap<String, Millis>>,
-    /// When each is to be erased, as shown.
-    erased_at: BTreeMap<String, WallMs>,
-    seen_at: Option<BootMs>,
-    /// For how long the ages were not written down.
-    unsaved: Millis,
-    made_room_at: Option<BootMs>,
-}
-
 impl KeptRecord {
-    /// Takes out of the way what is to be erased, and returns the rest with the names of what is to be removed now.
+    /// Renames the folders that are due to be erased. Returns the remaining data, and the new names of the folders to
+    /// remove.
     fn tend(
         &mut self,
         (state, me): (&State, &NodeId),
@@ -194,7 +166,7 @@ impl KeptRecord {
         now: BootMs,
         wall: WallMs,
     ) -> (DeletedData, Vec<String>) {
-        let passed = self.seen_at.replace(now).map_or(Millis(0), |seen| now.duration_since(seen));
+        let elapsed = self.seen_at.replace(now).map_or(Millis(0), |seen| now.duration_since(seen));
         let names: Vec<String> = match fs::read_dir(&self.root) {
             Ok(entries) => {
                 entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
@@ -206,21 +178,22 @@ impl KeptRecord {
                 Vec::new()
             }
         };
-        let first = self.ages.is_none();
+        let is_first_scan = self.ages.is_none();
         let before = self.ages.take().unwrap_or_else(|| self.load_ages());
-        // What an earlier process began to erase.
+        // Folders that an earlier process began to erase.
         let mut erased: Vec<String> =
-            names.iter().filter(|name| first && name.starts_with(ERASED_PREFIX)).cloned().collect();
-        let mut kept: Vec<(LeftData, String, Millis)> = Vec::new();
+            names.iter().filter(|name| is_first_scan && name.starts_with(ERASED_PREFIX)).cloned().collect();
+        let mut remaining: Vec<(LeftData, String, Millis)> = Vec::new();
         let mut needed = BTreeSet::new();
         for name in names {
             let Some(mut left) = LeftData::parse_folder_name(&name) else { continue };
             // Only the time in which a folder is not needed counts.
-            let is_kept = is_needed(&self.root.join(&name), &left);
-            let age = before.get(&name).map_or(Millis(0), |age| if is_kept { *age } else { *age + passed });
+            let must_keep = is_needed(&self.root.join(&name), &left);
+            let age =
+                before.get(&name).map_or(Millis(0), |age| if must_keep { *age } else { *age + elapsed });
             let why = if state.is_purged(&left.slot, left.token) {
                 "an operator ordered it"
-            } else if age >= self.keep_for && !is_kept {
+            } else if age >= self.keep_for && !must_keep {
                 "its time is over"
             } else {
                 let name = if !left.superseded && state.is_superseded(me, &left.slot, left.token) {
@@ -229,48 +202,50 @@ impl KeptRecord {
                 } else {
                     name
                 };
-                if is_kept {
+                if must_keep {
                     needed.insert(name.clone());
                 }
-                kept.push((left, name, age));
+                remaining.push((left, name, age));
                 continue;
             };
             erased.extend(self.take_away(&name, why, now));
         }
-        if let Some(name) = self.find_one_too_many(&kept, &needed, usage, now) {
+        if let Some(name) = self.find_one_too_many(&remaining, &needed, usage, now) {
             erased.extend(self.take_away(&name, "the disk is nearly full", now));
-            kept.retain(|(_, other, _)| *other != name);
+            remaining.retain(|(_, other, _)| *other != name);
         }
-        let ages: BTreeMap<String, Millis> = kept.iter().map(|(_, name, age)| (name.clone(), *age)).collect();
-        self.unsaved = self.unsaved + passed;
+        let ages: BTreeMap<String, Millis> =
+            remaining.iter().map(|(_, name, age)| (name.clone(), *age)).collect();
+        self.unsaved = self.unsaved + elapsed;
         if !ages.keys().eq(before.keys()) || (self.unsaved >= SAVE_INTERVAL && !ages.is_empty()) {
             self.save_ages(&ages);
         }
         self.ages = Some(ages);
-        (self.describe(kept, wall), erased)
+        (self.describe(remaining, wall), erased)
     }
 
     /// The oldest folder that is not needed, if there is too little room on the disk.
     fn find_one_too_many(
         &mut self,
-        kept: &[(LeftData, String, Millis)],
+        remaining: &[(LeftData, String, Millis)],
         needed: &BTreeSet<String>,
         usage: &NodeUsage,
         now: BootMs,
     ) -> Option<String> {
         let free = usage.disk_total.0.saturating_sub(usage.disk_used.0);
-        let short = usage.disk_total.0 > 0 && free < MIN_FREE_MIB.min(usage.disk_total.0 / 20);
-        let waits = self.made_room_at.is_some_and(|at| now.duration_since(at) < ROOM_INTERVAL);
-        if !short || waits {
+        let is_disk_low = usage.disk_total.0 > 0 && free < MIN_FREE_MIB.min(usage.disk_total.0 / 20);
+        let is_too_soon = self.made_room_at.is_some_and(|at| now.duration_since(at) < ROOM_INTERVAL);
+        if !is_disk_low || is_too_soon {
             return None;
         }
         let oldest =
-            kept.iter().filter(|(_, name, _)| !needed.contains(name)).max_by_key(|(_, _, age)| *age)?;
+            remaining.iter().filter(|(_, name, _)| !needed.contains(name)).max_by_key(|(_, _, age)| *age)?;
         self.made_room_at = Some(now);
         Some(oldest.1.clone())
     }
 
-    /// Gives a folder a name by which no start finds it. `None` if one was faster.
+    /// Renames a folder so that no start can find it. Returns `None` if the rename fails, as when a start took it
+    /// first.
     fn take_away(&self, name: &str, why: &str, now: BootMs) -> Option<String> {
         let aside = self.rename(name, &format!("{ERASED_PREFIX}{}.{name}", now.0))?;
         tracing::info!(folder = name, why, "what a deleted service left is erased");
@@ -289,10 +264,10 @@ impl KeptRecord {
         }
     }
 
-    fn describe(&mut self, kept: Vec<(LeftData, String, Millis)>, wall: WallMs) -> DeletedData {
+    fn describe(&mut self, remaining: Vec<(LeftData, String, Millis)>, wall: WallMs) -> DeletedData {
         let shown = std::mem::take(&mut self.erased_at);
         let mut folders = Vec::new();
-        for (left, name, age) in kept {
+        for (left, name, age) in remaining {
             let exact = WallMs(wall.0 + self.keep_for.0.saturating_sub(age.0));
             let at = shown.get(&name).filter(|at| at.0.abs_diff(exact.0) < SHOWN_ERROR_MS);
             let erased_at = at.copied().unwrap_or(exact);
@@ -305,7 +280,16 @@ impl KeptRecord {
     }
 
     fn load_ages(&self) -> BTreeMap<String, Millis> {
-        let text = fs::read_to_string(self.root.join(AGES_FILE)).unwrap_or_default();
+        let file = self.root.join(AGES_FILE);
+        let text = fs::read_to_string(&file).unwrap_or_default();
+        // A damaged age could have data erased early. Older releases wrote no checksum, and skip its line.
+        if text.rsplit_once("checksum ").is_some_and(|(ages, _)| text != with_checksum(ages)) {
+            tracing::warn!(
+                "{} is damaged; data of deleted services are kept for the full time again",
+                file.display()
+            );
+            return BTreeMap::new();
+        }
         let age = |line: &str| {
             let (age, name) = line.split_once(' ')?;
             Some((name.to_owned(), Millis(age.parse().ok()?)))
@@ -316,8 +300,9 @@ impl KeptRecord {
     fn save_ages(&mut self, ages: &BTreeMap<String, Millis>) {
         self.unsaved = Millis(0);
         let text: String = ages.iter().map(|(name, age)| format!("{} {name}\n", age.0)).collect();
-        let (fresh, file) = (self.root.join(".ages.new"), self.root.join(AGES_FILE));
-        let saved = fs::write(&fresh, text).and_then(|()| fs::rename(&fresh, &file));
+        let fresh = self.root.join(".ages.new");
+        let file = self.root.join(AGES_FILE);
+        let saved = fs::write(&fresh, with_checksum(&text)).and_then(|()| fs::rename(&fresh, &file));
         if let Err(error) = saved
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -326,11 +311,17 @@ impl KeptRecord {
     }
 }
 
+fn with_checksum(ages: &str) -> String {
+    format!("{ages}checksum {:016x}\n", xxhash_rust::xxh3::xxh3_64(ages.as_bytes()))
+}
+
 #[cfg(test)]
 mod tests {
-    use quorate_core::units::MemoryMib;
+    use quorate_host::layout::DataLayout;
+    use quorate_model::units::MemoryMib;
 
     use super::*;
+    use crate::context::deleted_store::DeletedDataStore;
 
     fn kept(root: &Path) -> Vec<String> {
         let names =

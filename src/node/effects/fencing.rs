@@ -1,52 +1,60 @@
-//! This node's part in fencing others. Each order is carried out up to its report: the delay, a quorum round, a last
-//! check whether it is still wanted, then the device. What a device would need is looked for in advance. What follows
-//! from an outcome is decided by the planner.
+//! This node's part in fencing other nodes. An order runs through these steps: the configured delay, a quorum round, a
+//! last check that the fencing is still wanted, the device, and the report. The tools that devices need are checked in
+//! advance. The planner decides what follows from an outcome.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::effect::{FenceNode, PowerAction};
-use quorate_core::fencing::FenceTool;
-use quorate_core::ids::NodeId;
-use quorate_core::observation::{FenceAttemptReport, FenceOutcome, FenceTest};
-use quorate_core::plan::{PendingFenceAttempt, explain_withheld_fence};
-use quorate_core::state::State;
-use quorate_core::units::Millis;
+use quorate_api::ports::SubmitError;
+use quorate_fencing::{find_missing_tools, with_agent_timeouts};
+use quorate_host::system;
+use quorate_host::system::boot_now;
+use quorate_host::ticks::aligned_interval;
+use quorate_model::effect::{FenceNode, PowerAction};
+use quorate_model::fencing::FenceTool;
+use quorate_model::ids::NodeId;
+use quorate_model::observation::{FenceAttemptReport, FenceOutcome, FenceTest};
+use quorate_model::units::Millis;
+use quorate_plan::{PendingFenceAttempt, explain_withheld_fence};
+use quorate_state::State;
 use tokio::time::{Instant, sleep};
 
-use crate::fencing::{find_missing_tools, with_agent_timeouts};
-use crate::host;
-use crate::node::context::{NodeContext, lock};
-use crate::node::leader::proposals;
-use crate::ports::SubmitError;
-use crate::ticks::aligned_interval;
+use crate::context::NodeContext;
+use crate::context::local_work::LocalWork;
+use crate::context::replica::Replica;
+use crate::context::this_node::ThisNode;
+use crate::leader::proposals;
+use crate::lock::lock;
 
-/// Fencings that are remembered after they ended.
+/// The most fence attempts that stay in this node's report.
 const MAX_FENCE_REPORTS: usize = 32;
 /// How long the quorum round before a fencing may take.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two checks for what methods need here.
+/// The interval between checks for the tools that fence methods need on this node.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
-/// Tests that are remembered.
+/// The most fence tests that stay in this node's report.
 const MAX_FENCE_TESTS: usize = 64;
 
 /// Fences a node as ordered, or reports why not.
-pub(in crate::node) async fn fence_node(context: &Arc<NodeContext>, order: FenceNode) {
-    let (operation, attempt, target) = (order.operation, order.attempt, order.target.clone());
-    record_report(context, FenceAttemptReport { operation, attempt, outcome: None });
+pub(crate) async fn fence_node(context: &Arc<NodeContext>, order: FenceNode) {
+    let operation = order.operation;
+    let attempt = order.attempt;
+    let target = order.target.clone();
+    record_report(&context.local_work, FenceAttemptReport { operation, attempt, outcome: None });
     tracing::warn!(%target, operation = operation.0, attempt, method = order.method.name, "fencing");
     let outcome = switch_power(context, &order).await;
     tracing::warn!(%target, operation = operation.0, attempt, ?outcome, "fencing ended");
-    record_report(context, FenceAttemptReport { operation, attempt, outcome: Some(outcome) });
-    context.early_heartbeat.notify_one();
+    record_report(&context.local_work, FenceAttemptReport { operation, attempt, outcome: Some(outcome) });
+    context.wakeups.early_heartbeat.notify_one();
 }
 
 async fn switch_power(context: &Arc<NodeContext>, order: &FenceNode) -> FenceOutcome {
     let FenceNode { target, method, power, .. } = order;
     sleep(Duration::from_millis(method.delay.0)).await;
-    // Only the side with a quorum fences, as of a moment right before the device is used; and only what that quorum
-    // still wants fenced then.
+    // In a partition, both sides could fence each other. So only the side with a quorum fences, proven by a round right
+    // before the device is used. The order may also be stale after the delay, so it is checked against that round's
+    // State.
     let state = match proposals::read_linearizable(context, QUORUM_TIMEOUT).await {
         Ok(state) => state,
         Err(error) => return FenceOutcome::Withheld { why: error.to_string() },
@@ -55,15 +63,15 @@ async fn switch_power(context: &Arc<NodeContext>, order: &FenceNode) -> FenceOut
         return FenceOutcome::Withheld { why };
     }
     match power {
-        PowerAction::Off => crate::fencing::power_off(target, method).await,
-        PowerAction::On => crate::fencing::power_on(target, method).await,
+        PowerAction::Off => quorate_fencing::power_off(target, method).await,
+        PowerAction::On => quorate_fencing::power_on(target, method).await,
     }
 }
 
-/// Why this fencing is no longer to be done, if so.
+/// Returns why this fencing must no longer be done, or `None` if it is still wanted.
 fn call_off_reason(context: &NodeContext, state: &State, order: &FenceNode) -> Option<String> {
-    let now = context.now();
-    let heard = lock(&context.node_reports)
+    let now = boot_now();
+    let heard_ago = lock(&context.node_reports)
         .last_heard(&order.target)
         .map(|heard| now.duration_since(heard.received_at));
     let attempt = PendingFenceAttempt {
@@ -72,57 +80,58 @@ fn call_off_reason(context: &NodeContext, state: &State, order: &FenceNode) -> O
         target: &order.target,
         power: order.power,
         by: context.node_id(),
-        heard_ago: heard,
+        heard_ago,
     };
     explain_withheld_fence(state, &attempt)
 }
 
-fn record_report(context: &NodeContext, report: FenceAttemptReport) {
-    let attempts = &mut lock(&context.local_work.fencing).attempts;
+fn record_report(local_work: &LocalWork, report: FenceAttemptReport) {
+    let attempts = &mut lock(&local_work.fencing).attempts;
     attempts.retain(|old| (old.operation, old.attempt) != (report.operation, report.attempt));
     attempts.push(report);
     let surplus = attempts.len().saturating_sub(MAX_FENCE_REPORTS);
     attempts.drain(..surplus);
 }
 
-/// Checks for what the methods of other nodes need here, until the node ends. What this node's own agents say of the time
-/// they take is told to the others with its methods.
-pub(in crate::node) async fn survey_fence_tools(context: Arc<NodeContext>) {
-    let mut every = aligned_interval(SURVEY_INTERVAL);
-    while !*context.stopping.borrow() {
-        every.tick().await;
+/// Checks, until the node ends, that this node has the tools that other nodes' fence methods need. Also publishes the
+/// timeouts that this node's own fence agents report, with its methods.
+pub(crate) async fn survey_fence_tools(context: Arc<NodeContext>) {
+    let mut ticker = aligned_interval(SURVEY_INTERVAL);
+    while !*context.wakeups.stopping.borrow() {
+        ticker.tick().await;
         let own = with_agent_timeouts(context.options.config.fencing.clone()).await;
-        if std::mem::replace(&mut *lock(&context.own_fence_levels), own.clone()) != own {
-            context.control_wakeup.notify_one();
+        if std::mem::replace(&mut *lock(&context.this.fence_levels), own.clone()) != own {
+            context.wakeups.control.notify_one();
         }
-        let missing = find_missing_tools(&needed_tools(&context)).await;
+        let missing = find_missing_tools(&needed_tools(&context.replica, &context.this)).await;
         {
             let fencing = &mut lock(&context.local_work.fencing);
             if fencing.missing == missing {
                 continue;
             }
-            for one in missing.iter().filter(|one| !fencing.missing.contains(one)) {
-                let (why, remedy) = (&one.unavailable.why, &one.unavailable.remedy);
+            for tool in missing.iter().filter(|tool| !fencing.missing.contains(tool)) {
+                let why = &tool.unavailable.why;
+                let remedy = &tool.unavailable.remedy;
                 tracing::warn!(why, remedy, "this node cannot fence others by every method");
             }
             fencing.missing = missing;
         }
-        context.early_heartbeat.notify_one();
-        context.control_wakeup.notify_one();
+        context.wakeups.early_heartbeat.notify_one();
+        context.wakeups.control.notify_one();
     }
 }
 
-fn needed_tools(context: &NodeContext) -> BTreeSet<FenceTool> {
-    let state = context.applied_state();
-    let others = state.nodes.iter().filter(|(node, _)| *node != context.node_id());
+fn needed_tools(replica: &Replica, this_node: &ThisNode) -> BTreeSet<FenceTool> {
+    let state = replica.applied_state();
+    let others = state.nodes.iter().filter(|(node, _)| *node != this_node.node_id());
     others
         .flat_map(|(_, record)| record.facts.fencing.iter().flatten())
         .flat_map(|m| m.required_tools())
         .collect()
 }
 
-/// Asks every device of a node for the power state, from here. Nothing is switched.
-pub(in crate::node) async fn test_fencing(
+/// Asks every fence device of a node for the power state, from this node. Nothing is switched.
+pub(crate) async fn test_fencing(
     context: &Arc<NodeContext>,
     target: &NodeId,
 ) -> Result<Vec<FenceTest>, SubmitError> {
@@ -139,10 +148,10 @@ pub(in crate::node) async fn test_fencing(
     for (level, methods) in (0..).zip(&record.facts.fencing) {
         for (at, method) in (0..).zip(methods) {
             let began = Instant::now();
-            let power = crate::fencing::test_method(target, method).await;
+            let power = quorate_fencing::test_method(target, method).await;
             let took = Millis(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX));
             let target = target.clone();
-            tests.push(FenceTest { target, level, method: at, at: host::wall_now(), took, power });
+            tests.push(FenceTest { target, level, method: at, at: system::wall_now(), took, power });
         }
     }
     let known = &mut lock(&context.local_work.fencing).tests;
@@ -150,6 +159,6 @@ pub(in crate::node) async fn test_fencing(
     known.extend(tests.iter().cloned());
     let surplus = known.len().saturating_sub(MAX_FENCE_TESTS);
     known.drain(..surplus);
-    context.early_heartbeat.notify_one();
+    context.wakeups.early_heartbeat.notify_one();
     Ok(tests)
 }

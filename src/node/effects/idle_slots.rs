@@ -1,18 +1,21 @@
-//! Has the guard leave the slots of jobs out of its reports between their runs. It keeps their tokens and folders.
+//! Asks the guard to omit the slots of jobs from its reports between their runs. The guard keeps their tokens and
+//! folders.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_core::reconcile::list_idle_slots;
+use quorate_reconcile::list_idle_slots;
 
-use crate::node::context::NodeContext;
+use crate::context::NodeContext;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const AGENT_REVEAL_GAP: Duration = Duration::from_secs(60);
 
-pub(in crate::node) async fn hide_idle_slots(context: Arc<NodeContext>) {
-    let (guard, mut changes) = (&context.local_work.guard, context.table_changes.clone());
-    let (mut seen_jobs, mut may_hide_deleted) = (context.applied_state().jobs.clone(), true);
+pub(crate) async fn hide_idle_slots(context: Arc<NodeContext>) {
+    let guard = &context.local_work.guard;
+    let mut changes = context.replica.table_changes.clone();
+    let mut seen_jobs = context.applied_state().jobs.clone();
+    let mut may_hide_deleted = true;
     // A job leaves an agent's part as soon as its slots are hidden, which looks the same as if it were deleted.
     let reveal_gap = if context.options.config.agent { AGENT_REVEAL_GAP } else { Duration::ZERO };
     let mut revealed_at = None;

@@ -1,5 +1,5 @@
-//! A slot's output: read here if it lies here, else fetched from the node that has it, and followed to the next one when
-//! the slot moves.
+//! A slot's output. It is read locally or fetched from the node that has it, and followed to the next node when the
+//! slot moves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,35 +7,35 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use quorate_core::ids::{NodeId, SlotId, Token};
+use quorate_api::ports::{InstanceLogPart, InstanceLogSelection, InstanceLogStream, SubmitError};
+use quorate_host::ports::{InstanceLogChunk, InstanceLogQuery, InstanceLogStart};
+use quorate_model::ids::{NodeId, SlotId, Token};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::node::context::{NodeContext, lock};
-use crate::node::peers::client::encode_packet;
-use crate::node::peers::protocol::{
+use crate::context::NodeContext;
+use crate::context::replica::Replica;
+use crate::lock::lock;
+use crate::peers::client::encode_packet;
+use crate::peers::protocol::{
     InstanceLogPiece, InstanceLogRequest, LogChunkReply, LogChunkRequest, decode_message,
-};
-use crate::ports::{
-    InstanceLogChunk, InstanceLogPart, InstanceLogQuery, InstanceLogSelection, InstanceLogStart,
-    InstanceLogStream, SubmitError,
 };
 
 /// Bytes read at a time.
 const READ_BYTES: usize = 256 * 1024;
-/// Between two looks for new output.
+/// The interval between checks for new output.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
-/// How long another node may take to begin.
+/// How long another node may take to open the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Output that was still for so long may go on at another node.
+/// After this long without output, check whether the slot has moved to another node.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
 type LogChunks = BoxStream<'static, LogChunkReply>;
 
 /// Streams a slot's output from the node that has it.
-pub(in crate::node) async fn stream_logs(
+pub(crate) async fn stream_logs(
     context: &Arc<NodeContext>,
     selection: InstanceLogSelection,
 ) -> Result<InstanceLogStream, SubmitError> {
@@ -47,10 +47,11 @@ pub(in crate::node) async fn stream_logs(
     let mut request = LogChunkRequest { slot, from, follow };
     let chunks = match open_logs(context, &node, request.clone()).await {
         Err(error) if follow => {
-            // Who goes on after that node was lost finds the next one.
-            let moved = find_claim(context, &request.slot).filter(|(now, _)| *now != node);
-            let (now, token) = moved.ok_or(error)?;
-            (node, request.from) = (now, InstanceLogStart::Run(token));
+            // The node may be lost. A follower then continues at the node that has the slot now.
+            let moved =
+                find_claim(&context.replica, &request.slot).filter(|(current_node, _)| *current_node != node);
+            let (current_node, token) = moved.ok_or(error)?;
+            (node, request.from) = (current_node, InstanceLogStart::Run(token));
             open_logs(context, &node, request.clone()).await?
         }
         opened => opened?,
@@ -60,7 +61,7 @@ pub(in crate::node) async fn stream_logs(
     Ok(Box::pin(ReceiverStream::new(receive)))
 }
 
-/// Passes output on; a follower's also from the nodes that the slot moves to, until the slot or the reader is gone.
+/// Forwards output. With `follow`, also from each node that the slot moves to, until the slot or the reader is gone.
 async fn forward_logs(
     context: Arc<NodeContext>,
     request: LogChunkRequest,
@@ -68,9 +69,10 @@ async fn forward_logs(
     chunks: LogChunks,
     send: mpsc::Sender<Result<InstanceLogPart, SubmitError>>,
 ) {
-    let (mut open, mut next) = (Some(chunks), request.from);
+    let mut open = Some(chunks);
+    let mut next = request.from;
     loop {
-        let came = match &mut open {
+        let received = match &mut open {
             Some(chunks) if request.follow => timeout(QUIET_PERIOD, chunks.next()).await,
             Some(chunks) => Ok(chunks.next().await),
             None => {
@@ -78,7 +80,7 @@ async fn forward_logs(
                 Ok(None)
             }
         };
-        match came {
+        match received {
             Ok(Some(Ok(InstanceLogChunk { start, bytes, end, notes }))) => {
                 next = InstanceLogStart::Offset(end);
                 let part = InstanceLogPart { node: node.clone(), start, bytes: Bytes::from(bytes), notes };
@@ -87,21 +89,23 @@ async fn forward_logs(
                 }
                 continue;
             }
-            // A reader that left needs no reason.
+            // A reader that has disconnected needs no error.
             Ok(Some(Err(because))) if !request.follow => {
                 let remedy = "ask again".to_owned();
                 return drop(send.send(Err(SubmitError::Refused { because, remedy })).await);
             }
             Ok(None) if !request.follow => return,
-            // A follower waits for a node that went away, or for the next one.
+            // A follower waits for the node to return, or for the slot to move.
             Ok(_) => open = None,
             Err(_quiet) => {}
         }
         if send.is_closed() || !context.applied_state().slots.contains_key(&request.slot) {
             return;
         }
-        if let Some((now, token)) = find_claim(&context, &request.slot).filter(|(now, _)| *now != node) {
-            (node, next, open) = (now, InstanceLogStart::Run(token), None);
+        if let Some((current_node, token)) =
+            find_claim(&context.replica, &request.slot).filter(|(current_node, _)| *current_node != node)
+        {
+            (node, next, open) = (current_node, InstanceLogStart::Run(token), None);
         }
         if open.is_none() {
             let again = LogChunkRequest { from: next, ..request.clone() };
@@ -130,14 +134,12 @@ async fn open_logs(
     if record.facts.is_cell() {
         return Err(SubmitError::Refused {
             because: format!("the output of {slot} is in the cell {node}"),
-            remedy: format!(
-                "on a node of that cell: quorate logs {}",
-                quorate_core::state::delegated_name(&slot)
-            ),
+            remedy: format!("on a node of that cell: quorate logs {}", quorate_state::delegated_name(&slot)),
         });
     }
     let mut client = context
-        .peer_clients
+        .peers
+        .clients
         .bulk_calls(&record.facts.api_address)
         .map_err(|error| refused(error.to_string()))?;
     match timeout(OPEN_TIMEOUT, client.logs(encode_packet(&request))).await {
@@ -177,9 +179,9 @@ async fn open_logs(
     Ok(Box::pin(chunks))
 }
 
-/// The node that has a slot now, with the token it has it by.
-fn find_claim(context: &NodeContext, slot: &SlotId) -> Option<(NodeId, Token)> {
-    let state = context.applied_state();
+/// Returns the node and token of the slot's newest claim.
+fn find_claim(replica: &Replica, slot: &SlotId) -> Option<(NodeId, Token)> {
+    let state = replica.applied_state();
     let claim = state.slots.get(slot)?.claims.last()?;
     Some((claim.node.clone(), claim.token))
 }
@@ -189,10 +191,10 @@ fn find_log_node(context: &NodeContext, slot: &SlotId) -> Result<NodeId, SubmitE
     let state = context.applied_state();
     let ended = || state.slots.get(slot)?.last_ended.as_ref().map(|ended| ended.node.clone());
     let reported = || {
-        let sightings = lock(&context.node_reports);
-        state.nodes.keys().find(|node| sightings.has_reported_slot(node, slot)).cloned()
+        let node_reports = lock(&context.node_reports);
+        state.nodes.keys().find(|node| node_reports.has_reported_slot(node, slot)).cloned()
     };
-    let claimed = find_claim(context, slot).map(|(node, _)| node);
+    let claimed = find_claim(&context.replica, slot).map(|(node, _)| node);
     claimed.or_else(ended).or_else(reported).ok_or_else(|| SubmitError::Refused {
         because: format!("{slot} has never run"),
         remedy: "see `quorate logs` for what there is".to_owned(),
@@ -200,7 +202,7 @@ fn find_log_node(context: &NodeContext, slot: &SlotId) -> Result<NodeId, SubmitE
 }
 
 /// Reads a slot's output here, and follows it if asked, until the reader leaves.
-pub(in crate::node) fn stream_local_logs(
+pub(crate) fn stream_local_logs(
     context: Arc<NodeContext>,
     request: LogChunkRequest,
 ) -> mpsc::Receiver<LogChunkReply> {
@@ -213,7 +215,7 @@ pub(in crate::node) fn stream_local_logs(
             let mut chunk = match instances.read_logs(request.slot.clone(), query).await {
                 Ok(chunk) => chunk,
                 Err(error) => {
-                    // A reader that left needs no reason.
+                    // A reader that has disconnected needs no error.
                     drop(send.send(Err(error.to_string())).await);
                     break;
                 }
@@ -236,7 +238,8 @@ pub(in crate::node) fn stream_local_logs(
     receive
 }
 
-/// The oldest line that is kept has lost its beginning to the rotation, unless nothing was rotated away.
+/// Drops the oldest retained line, whose beginning was lost to log rotation. Does nothing if no output was rotated
+/// away.
 fn drop_cut_line(chunk: &mut InstanceLogChunk) {
     if chunk.start > 0
         && let Some(end) = chunk.bytes.iter().position(|byte| *byte == b'\n')

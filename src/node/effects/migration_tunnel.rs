@@ -1,9 +1,10 @@
-//! Carries the connections that the engines of two hosts make while a machine migrates: each comes in at a unix socket
-//! here and goes over the other node to the socket that listens there. Understands nothing of what is sent.
+//! Tunnels the connections between the engines of two hosts while a machine migrates. Each connection arrives at a unix
+//! socket here and is forwarded through the other node to a socket there. The bytes are not interpreted.
 
 use std::os::fd::AsRawFd;
 
 use futures::{Stream, StreamExt};
+use quorate_proto::cluster::Packet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc};
@@ -11,76 +12,77 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::node::context::{NodeContext, lock};
-use crate::node::effects::live_migration::local_instances;
-use crate::node::peers::client::{BulkCalls, decode_packet, encode_packet};
-use crate::node::peers::proto::Packet;
-use crate::node::peers::protocol::OpenMigrationSocket;
+use crate::context::local_work::LocalWork;
+use crate::effects::live_migration::local_instances;
+use crate::lock::lock;
+use crate::peers::client::{BulkCalls, decode_packet, encode_packet};
+use crate::peers::protocol::OpenMigrationSocket;
 
 /// Bytes read from a socket at once.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Connections through this node at once; a migration takes a handful.
+/// The most concurrent tunnels to this node. A migration needs a handful.
 const MAX_CONNECTIONS: usize = 64;
 static CONNECTION_PERMITS: Semaphore = Semaphore::const_new(MAX_CONNECTIONS);
 
-/// Carries whatever connects to a socket here to the other host.
-pub(in crate::node) async fn forward_connections(
+/// Forwards every connection to a local socket to the other host.
+pub(crate) async fn forward_connections(
     listener: UnixListener,
     client: BulkCalls,
     open: OpenMigrationSocket,
 ) {
-    let mut visitors = JoinSet::new();
-    while let Ok((visitor, _)) = listener.accept().await {
+    let mut connections = JoinSet::new();
+    while let Ok((connection, _)) = listener.accept().await {
         let mut client = client.clone();
-        visitors.spawn(async move {
+        connections.spawn(async move {
             let (send, packets) = mpsc::channel(8);
             let _ = send.send(encode_packet(&open)).await;
             match client.door(ReceiverStream::new(packets)).await {
-                Ok(back) => drop(copy_both_ways(visitor, back.into_inner(), send, |packet| packet).await),
+                Ok(back) => drop(copy_both_ways(connection, back.into_inner(), send, |packet| packet).await),
                 Err(status) => {
                     tracing::warn!(door = open.socket.file_name(), why = status.message(), "door stays shut");
                 }
             }
         });
-        while visitors.try_join_next().is_some() {}
+        while connections.try_join_next().is_some() {}
     }
 }
 
-/// The other end of such a connection: leads to the engine here, or to the socket it has opened for the machine that
-/// comes.
-pub(in crate::node) async fn open_tunnel(
-    context: &NodeContext,
+/// The receiving end of a tunnel. Connects to the local engine, or to the socket that the engine opened for the
+/// incoming machine.
+pub(crate) async fn open_tunnel(
+    local_work: &LocalWork,
     mut packets: Streaming<Packet>,
 ) -> Result<impl Stream<Item = Result<Packet, Status>> + Send + 'static, Status> {
     let first = packets.next().await.ok_or_else(|| Status::invalid_argument("no door was named"))??;
     let OpenMigrationSocket { operation, socket: wanted } = decode_packet(&first)?;
-    let place = CONNECTION_PERMITS.try_acquire();
-    let place = place.map_err(|_| {
+    let permit = CONNECTION_PERMITS.try_acquire();
+    let permit = permit.map_err(|_| {
         Status::resource_exhausted(format!("{MAX_CONNECTIONS} connections go through doors here"))
     })?;
     let socket = {
-        let all = lock(&context.local_work.incoming_machines);
-        let coming = all.get(&operation).and_then(|coming| Some((coming.executor, coming.target.clone()?)));
+        let all = lock(&local_work.incoming_machines);
+        let incoming =
+            all.get(&operation).and_then(|incoming| Some((incoming.executor, incoming.target.clone()?)));
         drop(all);
-        let (kind, landing) =
-            coming.ok_or_else(|| Status::not_found("no machine is expected by that operation"))?;
-        let mover = local_instances(context).and_then(|instances| instances.live_migrator(kind));
-        let mover = mover.map_err(|error| Status::unavailable(error.to_string()))?;
-        mover.find_target_socket(&landing, wanted).map_err(Status::unavailable)?
+        let (kind, target) =
+            incoming.ok_or_else(|| Status::not_found("no machine is expected by that operation"))?;
+        let migrator = local_instances(local_work).and_then(|instances| instances.live_migrator(kind));
+        let migrator = migrator.map_err(|error| Status::unavailable(error.to_string()))?;
+        migrator.find_target_socket(&target, wanted).map_err(Status::unavailable)?
     };
-    // Its owner may have put something else there by now, so it is reached by the descriptor that was found, not by its
-    // name.
-    let visited = UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd())).await;
-    let visited = visited.map_err(|error| Status::unavailable(format!("{}: {error}", wanted.file_name())))?;
+    // The socket's owner may have replaced it by now, so connect through the descriptor that was found, not by name.
+    let connection = UnixStream::connect(format!("/proc/self/fd/{}", socket.as_raw_fd())).await;
+    let connection =
+        connection.map_err(|error| Status::unavailable(format!("{}: {error}", wanted.file_name())))?;
     let (send, back) = mpsc::channel(8);
     tokio::spawn(async move {
-        let _held = place;
-        drop(copy_both_ways(visited, packets, send, Ok).await);
+        let _held = permit;
+        drop(copy_both_ways(connection, packets, send, Ok).await);
     });
     Ok(ReceiverStream::new(back))
 }
 
-/// Passes on what comes from either side until both have ended, or one broke.
+/// Copies bytes in both directions until both sides have ended or one fails.
 async fn copy_both_ways<T: Send + Sync + 'static>(
     local: UnixStream,
     mut from: Streaming<Packet>,

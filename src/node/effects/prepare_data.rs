@@ -1,41 +1,44 @@
-//! Prepares a slot's state folder for a new generation, and tells the leader at once, which then lets the instance start.
-//! Also finds the folder with the newest data for a copy to another node.
+//! Prepares a slot's state folder for a new generation and reports it to the leader immediately. The instance starts
+//! once the leader has confirmed it. Also finds the folder with the newest data for a copy to another node.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use quorate_core::data::{DataFolder, DataSource, find_generation};
-use quorate_core::effect::{PrepareData, StopInstance};
-use quorate_core::ids::OperationId;
-use quorate_core::state::{OperationKind, State};
-use quorate_core::units::Millis;
+use quorate_guard::take_up;
+use quorate_host::beneath::OpenFolder;
+use quorate_host::data_folder::{SlotFolders, list_slot_folders};
+use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
+use quorate_host::ports::ExecutorError;
+use quorate_model::data::{DataFolder, DataSource, find_generation};
+use quorate_model::effect::{PrepareData, StopInstance};
+use quorate_model::ids::OperationId;
+use quorate_model::units::Millis;
+use quorate_state::{OperationKind, State};
 
 use super::{deleted_data, state_transfer};
-use crate::beneath::OpenFolder;
-use crate::data_folder::{SlotFolders, list_slot_folders};
-use crate::guard::take_up;
-use crate::instance_folder::{InstanceFolder, InstanceOwner};
-use crate::node::context::NodeContext;
-use crate::node::peers::protocol::StateFolderRequest;
-use crate::ports::ExecutorError;
+use crate::context::NodeContext;
+use crate::context::local_work::LocalWork;
+use crate::context::replica::Replica;
+use crate::peers::protocol::StateFolderRequest;
 
-/// `reconcile` asks for a preparation until State has confirmed it. It is carried out again at most this often.
+/// `reconcile` requests a preparation until State has confirmed it. The preparation is repeated at most this often.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Shorter than the time after which the node that asked for a copy gives up.
+/// Shorter than the timeout of the node that requested the copy.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn prepare_data(
     context: &Arc<NodeContext>,
     order: PrepareData,
 ) -> Result<(), ExecutorError> {
-    let mut changes = context.table_changes.clone();
+    let mut changes = context.replica.table_changes.clone();
     announce_slot(context, &order).await?;
-    let turn = context.local_work.deleted.folder_turns.write().await;
-    let (own_context, own_order) = (context.clone(), order.clone());
+    let folder_guard = context.local_work.deleted.folder_turns.write().await;
+    let own_context = context.clone();
+    let own_order = order.clone();
     deleted_data::change_folders(context, move || {
-        // It may have waited for its turn, and State may have moved on meanwhile.
+        // State may have changed while this task waited for the lock.
         if is_pending(&own_context.applied_state(), &own_order) {
             let failure = prepare_folder(&own_context, &own_order).err().map(|error| format!("{error:#}"));
             own_context.local_work.deleted.inventory.set_outcome(
@@ -46,7 +49,7 @@ pub(super) async fn prepare_data(
         }
     })
     .await;
-    drop(turn);
+    drop(folder_guard);
     let confirmed =
         async { while is_pending(&context.applied_state(), &order) && changes.changed().await.is_ok() {} };
     let _repeated_after_timeout = tokio::time::timeout(REPEAT_INTERVAL, confirmed).await;
@@ -58,8 +61,8 @@ fn is_pending(state: &State, order: &PrepareData) -> bool {
     pending.is_some_and(|pending| pending.generation == order.generation)
 }
 
-/// Data that arrive without an instance would be unknown to the guard, which puts folders aside when their service is
-/// deleted. A stop makes the slot known to it, and stops nothing.
+/// Makes a slot known to the guard by sending a stop, which has nothing to stop. The guard sets folders aside when
+/// their service is deleted, and would not know of data that arrive without an instance.
 async fn announce_slot(context: &NodeContext, order: &PrepareData) -> Result<(), ExecutorError> {
     let has_claim =
         context.applied_state().claims_on_node(context.node_id()).any(|(slot, _)| *slot == order.slot);
@@ -67,7 +70,8 @@ async fn announce_slot(context: &NodeContext, order: &PrepareData) -> Result<(),
     let Some(instances) = context.local_work.instances.as_ref().filter(|_| is_moved_here) else {
         return Ok(());
     };
-    let (slot, because) = (order.slot.clone(), "its data are moved here".to_owned());
+    let slot = order.slot.clone();
+    let because = "its data are moved here".to_owned();
     let stop =
         StopInstance { slot, token: order.generation, signal: libc::SIGTERM, grace: Millis(0), because };
     instances.stop_instance(stop).await
@@ -75,7 +79,7 @@ async fn announce_slot(context: &NodeContext, order: &PrepareData) -> Result<(),
 
 fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<()> {
     let layout = &context.local_work.layout;
-    // A missing account is a fault of the service, not of its data. The start will fail for it, which a rollout notices.
+    // A missing account is a fault of the service, not of its data. The start will fail, which a rollout notices.
     let owner =
         state_transfer::state_account(context, &order.slot).map_or(InstanceOwner::Node, |(_, owner)| owner);
     if matches!(order.source, DataSource::Local { .. } | DataSource::Generation(_))
@@ -86,14 +90,14 @@ fn prepare_folder(context: &NodeContext, order: &PrepareData) -> anyhow::Result<
     SlotFolders::open(layout, &order.slot, &order.dir, owner)?.prepare(order)
 }
 
-/// Opens the state folder that another node asks for. If State says that this node has the newest data and they are gone,
-/// that is an error: an empty or an older folder must not arrive elsewhere as the newest.
+/// Opens the state folder that another node requests. Fails if State says that this node has the newest data but they
+/// are gone: an empty or older folder must not arrive elsewhere as the newest.
 pub(super) fn open_state_to_copy(
     context: &NodeContext,
     StateFolderRequest { operation, slot, state_dir: dir, .. }: &StateFolderRequest,
     owner: InstanceOwner,
 ) -> anyhow::Result<Option<OpenFolder>> {
-    let state = await_migration(context, *operation)?;
+    let state = await_migration(&context.local_work, &context.replica, *operation)?;
     let Some(home) = state.data_home(slot) else {
         let own = InstanceFolder::open_if_exists(&context.local_work.layout.instance_dir(slot), owner)?;
         return Ok(own.map(|own| own.open_state(dir)).transpose()?.flatten());
@@ -107,13 +111,17 @@ pub(super) fn open_state_to_copy(
     holder.open_state(&folder.dir)?.with_context(gone).map(Some)
 }
 
-/// Blocks until State knows the target of this migration. An older State may not know yet which data are the newest, and a
-/// node that has lost its disk would send an empty folder.
-fn await_migration(context: &NodeContext, operation: OperationId) -> anyhow::Result<Arc<State>> {
-    let mut changes = context.table_changes.clone();
+/// Blocks until State knows the target of this migration. An older State may not know yet which data are the newest,
+/// and a node that has lost its disk would send an empty folder.
+fn await_migration(
+    local_work: &LocalWork,
+    replica: &Replica,
+    operation: OperationId,
+) -> anyhow::Result<Arc<State>> {
+    let mut changes = replica.table_changes.clone();
     let known = async {
         loop {
-            let state = context.applied_state();
+            let state = replica.applied_state();
             let kind = state.operations.get(&operation).map(|operation| &operation.kind);
             if matches!(kind, Some(OperationKind::Migration(migration)) if migration.target.is_some()) {
                 return Some(state);
@@ -121,7 +129,6 @@ fn await_migration(context: &NodeContext, operation: OperationId) -> anyhow::Res
             changes.changed().await.ok()?;
         }
     };
-    let found =
-        context.local_work.runtime.block_on(async { tokio::time::timeout(CATCH_UP_TIMEOUT, known).await });
+    let found = local_work.runtime.block_on(async { tokio::time::timeout(CATCH_UP_TIMEOUT, known).await });
     found.ok().flatten().with_context(|| format!("this node does not know operation {operation} yet"))
 }

@@ -7,20 +7,20 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quorate_core::config::HandlerConfig;
-use quorate_core::view::clean_line;
+use quorate_api::ports::name_gossip_event;
 use quorate_gossip::limits::MAX_ANSWER_BYTES;
 use quorate_gossip::{GossipEvent, GossipHandle, MemberTags};
+use quorate_host::file_modes::find_entry_open_to_others;
+use quorate_host::layout::DEFAULT_PATH;
+use quorate_host::system;
+use quorate_host::system::Account;
+use quorate_model::config::HandlerConfig;
+use quorate_model::text::clean_line;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
-
-use crate::file_modes::find_entry_open_to_others;
-use crate::host::{self, Account};
-use crate::layout::DEFAULT_PATH;
-use crate::ports::name_gossip_event;
 
 /// Enough for the joins of the largest cluster.
 const MAX_WAITING_RUNS: usize = 4_096;
@@ -32,7 +32,7 @@ struct HandlerRun {
     gossip: GossipHandle,
 }
 
-/// Each handler takes its events one after the other, and holds up no other handler.
+/// The event handlers. Each processes its events in order, and does not block other handlers.
 pub(super) struct EventHandlers(Vec<(HandlerConfig, mpsc::Sender<HandlerRun>)>);
 
 impl EventHandlers {
@@ -64,7 +64,7 @@ impl EventHandlers {
     }
 }
 
-/// `output` is `None` where the handler failed.
+/// Answers the event if it is a query. `output` is `None` if the handler failed.
 fn answer_if_query(event: &GossipEvent, gossip: &GossipHandle, output: Option<Vec<u8>>) {
     let GossipEvent::Query(query) = event else { return };
     let sent = gossip.call_engine(|engine, now| match output {
@@ -92,19 +92,19 @@ async fn serve_runs(config: HandlerConfig, dir: PathBuf, mut runs: mpsc::Receive
     }
 }
 
-/// Kills what a handler has started, on every way out.
+/// Kills a handler's process group when dropped, so on every exit path.
 struct HandlerGroup(Option<Pid>);
 
 impl Drop for HandlerGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // Mostly nothing is left of it.
+            // Usually the group is already empty.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
 }
 
-/// Returns what it wrote to stdout.
+/// Runs a handler and returns its stdout.
 async fn run_handler(config: &HandlerConfig, dir: &Path, run: &HandlerRun) -> anyhow::Result<Vec<u8>> {
     let is_query = matches!(run.event, GossipEvent::Query(_));
     if let GossipEvent::Query(query) = &run.event {
@@ -120,7 +120,9 @@ async fn run_handler(config: &HandlerConfig, dir: &Path, run: &HandlerRun) -> an
     }
     let mut child = command.env("QUORATE_DATA_DIR", dir).spawn().context("it cannot be started")?;
     let group = HandlerGroup(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let stderr = child.stderr.take();
     let write = async {
         if let Some(mut stdin) = stdin {
             // A handler that does not read is no failure.
@@ -129,7 +131,7 @@ async fn run_handler(config: &HandlerConfig, dir: &Path, run: &HandlerRun) -> an
     };
     let wait = async {
         let status = child.wait().await;
-        // What it left behind would keep the pipes open.
+        // Processes that the handler left behind would keep the pipes open.
         drop(group);
         status
     };
@@ -153,8 +155,8 @@ async fn run_handler(config: &HandlerConfig, dir: &Path, run: &HandlerRun) -> an
     Ok(output)
 }
 
-/// Finds what would make each of its runs fail.
-pub(crate) fn check_handler(config: &HandlerConfig) -> anyhow::Result<()> {
+/// Checks for problems that would make every run of this handler fail.
+pub fn check_handler(config: &HandlerConfig) -> anyhow::Result<()> {
     prepare_command(config).map(drop).with_context(|| format!("the handler {} cannot run", config.path))
 }
 
@@ -164,7 +166,7 @@ fn prepare_command(config: &HandlerConfig) -> anyhow::Result<Command> {
         Some(name) => Account::find(name)?.with_context(|| format!("there is no account {name:?}"))?,
         None => own.clone(),
     };
-    // Not the target of a link: a program may choose what it does by its name.
+    // Do not resolve symbolic links: a program may choose its behaviour by the name it is called by.
     let path = std::path::absolute(&config.path)?;
     ensure!(path.metadata()?.permissions().mode() & 0o111 != 0, "it is not executable; use chmod +x");
     if account.uid == 0
@@ -183,11 +185,11 @@ fn prepare_command(config: &HandlerConfig) -> anyhow::Result<Command> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    host::with_original_umask(command.as_std_mut());
+    system::with_original_umask(command.as_std_mut());
     Ok(command)
 }
 
-/// Without their prefix.
+/// Returns the environment variables of an event, without their `QUORATE_` or `SERF_` prefix.
 fn list_variables(event: &GossipEvent, own_name: &str, own_tags: &MemberTags) -> Vec<(String, String)> {
     let mut variables = vec![
         ("EVENT", name_gossip_event(event).unwrap_or_default().0.to_owned()),
@@ -215,7 +217,8 @@ fn list_variables(event: &GossipEvent, own_name: &str, own_tags: &MemberTags) ->
     variables.into_iter().map(|(key, value)| (key.to_owned(), value)).chain(tags).collect()
 }
 
-/// Ends with a newline, since a shell's `read` fails without. Names and tags have no tabs or newlines.
+/// Returns a handler's stdin. It ends with a newline, which a shell's `read` needs. Names and tags have no tabs or
+/// newlines.
 fn format_input(event: &GossipEvent) -> Vec<u8> {
     let mut input = match event {
         GossipEvent::User(event) => event.payload.clone(),
@@ -240,7 +243,7 @@ fn format_input(event: &GossipEvent) -> Vec<u8> {
 async fn read_head(from: Option<impl AsyncRead + Unpin>, most: usize) -> Vec<u8> {
     let mut head = Vec::new();
     if let Some(mut from) = from {
-        // What was read before an error is all that there is.
+        // After a read error, use what was read so far.
         let _ = (&mut from).take(most as u64).read_to_end(&mut head).await;
         let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
     }

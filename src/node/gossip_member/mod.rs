@@ -1,5 +1,5 @@
-//! Runs a member of gossip in this process: its files, its handlers, and the way to those who watch. Does not know
-//! whether it belongs to a node.
+//! Runs a gossip member in this process, with its files, its handlers and its watchers. The member may or may not
+//! belong to a node.
 
 mod handlers;
 
@@ -8,22 +8,22 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use quorate_core::config::HandlerConfig;
+use quorate_api::ports::{LocalMember, name_gossip_event};
 use quorate_gossip::{
     GossipClock, GossipDelegate, GossipEngine, GossipEvent, GossipHandle, Keyring, MemberConfig,
     RejoinSnapshot, SocketTransport, StartValues, TokioClock, drive_engine,
 };
+use quorate_host::file_modes::OWNER_FILE;
+use quorate_model::config::HandlerConfig;
 use tokio::sync::broadcast;
 
 use self::handlers::EventHandlers;
-pub(crate) use self::handlers::check_handler;
-use crate::file_modes::OWNER_FILE;
-use crate::ports::{LocalMember, name_gossip_event};
+pub use self::handlers::check_handler;
 
 const SNAPSHOT_FILE: &str = "gossip.snapshot";
-/// Of a member without a cluster.
-pub(crate) const KEYRING_FILE: &str = "keyring";
-/// A watcher that falls further behind is told how much it has missed.
+/// The keyring file of a member that belongs to no cluster.
+pub const KEYRING_FILE: &str = "keyring";
+/// The events buffered for a watcher. A watcher that falls further behind learns how many it missed.
 const WATCHED_EVENTS: usize = 1_024;
 
 struct MemberReactions {
@@ -33,7 +33,7 @@ struct MemberReactions {
 }
 
 /// Returns the member, and the future that runs it until it has left. Has to be called within a runtime.
-pub(crate) fn start_member(
+pub fn start_member(
     mut config: MemberConfig,
     transport: SocketTransport,
     dir: &Path,
@@ -41,7 +41,8 @@ pub(crate) fn start_member(
 ) -> anyhow::Result<(LocalMember, impl Future<Output = ()> + use<>)> {
     config.snapshot =
         RejoinSnapshot::from_text(&fs::read_to_string(dir.join(SNAPSHOT_FILE)).unwrap_or_default());
-    let (is_node, clock) = (!config.shares_keys, TokioClock::default());
+    let is_node = !config.shares_keys;
+    let clock = TokioClock::default();
     let engine = GossipEngine::new(config, StartValues::from_system()?, clock.now())?;
     let events = broadcast::Sender::new(WATCHED_EVENTS);
     let handlers = EventHandlers::start(handlers, dir);
@@ -63,11 +64,11 @@ impl GossipDelegate for MemberReactions {
             _ => tracing::debug!(name, "gossip: {kind}"),
         }
         self.handlers.enqueue_event(&event, gossip);
-        // Mostly nobody watches.
+        // Usually there is no watcher.
         let _ = self.events.send(event);
     }
 
-    /// Not synced: every event changes it, and after a crash of the host no rumour of before is still going round.
+    /// Not synced: every event changes the snapshot, and after a host crash no earlier rumour is still circulating.
     fn save_snapshot(&mut self, snapshot: &RejoinSnapshot) {
         if let Err(error) = replace_file(&self.dir.join(SNAPSHOT_FILE), &snapshot.to_string(), false) {
             tracing::warn!(%error, "{SNAPSHOT_FILE} cannot be written");
@@ -81,15 +82,16 @@ impl GossipDelegate for MemberReactions {
     }
 }
 
-pub(crate) fn save_keyring(dir: &Path, keys: &Keyring) -> io::Result<()> {
+/// Writes the keyring to [`KEYRING_FILE`] in `dir`, durably and atomically.
+pub fn save_keyring(dir: &Path, keys: &Keyring) -> io::Result<()> {
     replace_file(&dir.join(KEYRING_FILE), &keys.to_text(), true)?;
     File::open(dir)?.sync_all()
 }
 
-/// All or nothing, for this account's eyes only, and through no link.
+/// Replaces a file atomically, readable only by this account, without following a symbolic link.
 fn replace_file(path: &Path, text: &str, is_synced: bool) -> io::Result<()> {
     let draft = path.with_added_extension("new");
-    // If it is there and stays, making it fails.
+    // If an old draft cannot be removed, creating the new one fails below.
     let _ = fs::remove_file(&draft);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(OWNER_FILE).open(&draft)?;
     file.write_all(text.as_bytes())?;

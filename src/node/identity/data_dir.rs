@@ -1,5 +1,14 @@
-//! Who this node is: its data directory with its lock, its identity and the cluster's secret. A copy
-//! of another host's data, another node's or another cluster's is refused before anything is touched.
+//! This node's data directory, with its lock, its identity and the cluster's secret.
+//!
+//! # Safety
+//!
+//! Two processes with one identity would both act on its claims, and a voter with stale data would break its Raft
+//! promises. So these are refused before the data are used:
+//!
+//! - A second process on the same directory, by the lock on `node.lock`.
+//! - A copy or a restored backup of the directory, by its inode and creation time.
+//! - A directory from another host, by the machine id.
+//! - Another node's directory, by the node's name.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, Write};
@@ -8,50 +17,54 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context, bail};
-use quorate_core::ids::{ClusterId, DiskId, Epoch, LeaseEpoch, MachineId, NodeId, RaftId};
-use quorate_core::state::{REJOIN_REMEDY, RaftTiming};
+use quorate_host::bounded_read::{SMALL_FILE_BYTES, read_small_text};
+use quorate_host::closed_folders::make_data_dir;
+use quorate_host::file_modes::{OWNER_FILE, OWNER_ONLY, make_folder, open_private};
+use quorate_host::local_discovery::NodeLockFile;
+use quorate_host::system;
+use quorate_model::ids::{ClusterId, DiskId, Epoch, LeaseEpoch, MachineId, NodeId, RaftId};
+use quorate_model::level::REJOIN_REMEDY;
+use quorate_state::RaftTiming;
 use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
-use crate::file_modes::{OWNER_FILE, OWNER_ONLY, PASS_THROUGH, make_folder, open_private};
-use crate::host;
-use crate::local_discovery::NodeLockFile;
-use crate::node::data_modes;
+use super::stored_copies::{check_file, update_copy};
+use crate::data_modes;
 
-/// What `data_dir/identity` holds: readable, since people look at it when a disk was moved.
+/// The content of `data_dir/identity`. It is readable text, since operators inspect it after a disk was moved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The form of this file.
+    /// The format version of this file.
     pub format: u32,
     /// The node's name.
     pub node: NodeId,
     /// Its cluster.
     pub cluster: ClusterId,
-    /// Its number in Raft; absent until it was admitted.
+    /// The node's Raft id. `None` until the node is admitted.
     pub raft_id: Option<RaftId>,
-    /// Drawn when the directory was made.
+    /// A random id, chosen when the directory was created.
     pub disk: DiskId,
-    /// The host it was made on.
+    /// The host on which the directory was created.
     pub machine: MachineId,
-    /// The recovery epoch that it was last in.
+    /// The recovery epoch that the node was last in.
     #[serde(default = "first_epoch")]
     pub epoch: Epoch,
-    /// The directory itself, as its file system knows it: a copy of it is another one.
+    /// The directory's id in its file system. A copy of the directory has another id.
     #[serde(default)]
     pub folder: Option<String>,
 }
 
-/// What clients of other makers trust, in a data directory.
+/// The CA certificate in a data directory, for third-party clients to trust.
 const CA_FILE: &str = "ca.pem";
 
-/// The form of an identity beside a log that release 0.1 cannot read.
-const FORMAT_SINCE_LEVEL_4: u32 = 2;
+/// The identity format that marks a log which release 0.1 cannot read.
+pub(super) const FORMAT_SINCE_LEVEL_4: u32 = 2;
 
 fn first_epoch() -> Epoch {
     Epoch(1)
 }
 
-/// The data directory of a running node: no other process has it.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
@@ -59,10 +72,9 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Makes the directory where it is missing, takes its lock and closes it to other accounts of the host.
+    /// Creates the directory if it is missing, locks it, and closes it to other accounts of the host.
     pub fn open(root: &Path) -> anyhow::Result<Self> {
-        make_folder(root, PASS_THROUGH)
-            .with_context(|| format!("cannot make data_dir {}", root.display()))?;
+        make_data_dir(root).with_context(|| format!("cannot make data_dir {}", root.display()))?;
         let root = root.canonicalize().with_context(|| format!("cannot find {}", root.display()))?;
         let path = root.join("node.lock");
         let mut options = OpenOptions::new();
@@ -87,18 +99,18 @@ impl DataDir {
     /// Writes which process holds the directory.
     pub fn write_lock_content(&mut self, note: &NodeLockFile) -> anyhow::Result<()> {
         let text = serde_json::to_string(note)?;
-        self.lock.set_len(0)?;
+        // Overwrite in place, because a full disk might not return the block that truncating frees.
+        let width = usize::try_from(self.lock.metadata()?.len()).unwrap_or_default().min(4_096);
         self.lock.rewind()?;
-        self.lock.write_all(text.as_bytes())?;
-        self.lock.flush().context("cannot write node.lock")
+        self.lock.write_all(format!("{text:width$}").as_bytes()).context("cannot write node.lock")?;
+        self.lock.set_len(text.len() as u64).context("cannot write node.lock")
     }
 
-    /// The directory as its file system knows it: its inode, and when that was made. Both go with the
-    /// directory when it is moved, and neither with a copy.
+    /// Returns the directory's inode and creation time. A rename keeps both, and a copy keeps neither.
     pub fn folder_id(&self) -> Option<String> {
-        let about = fs::metadata(&self.root).ok()?;
-        let made = about.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        Some(format!("{}.{}", about.ino(), made.map_or(0, |made| made.as_nanos())))
+        let metadata = fs::metadata(&self.root).ok()?;
+        let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        Some(format!("{}.{}", metadata.ino(), created.map_or(0, |created| created.as_nanos())))
     }
 
     /// The identity, if the directory has one; refused if it is not this node's on this host.
@@ -109,9 +121,10 @@ impl DataDir {
         Ok(Some(found))
     }
 
-    /// Was the data made in this directory, and on this host?
+    /// Checks that the data were created in this directory and on this host.
     pub fn check_origin(&self, found: &Identity, machine: &MachineId) -> anyhow::Result<()> {
-        let (root, node) = (self.root.display(), &found.node);
+        let root = self.root.display();
+        let node = &found.node;
         if self.is_copy(found) {
             bail!(
                 "{root} is a copy of the data of {node}, or came back from a backup: it may lack what {node} has \
@@ -121,25 +134,26 @@ impl DataDir {
         }
         if &found.machine != machine {
             bail!(
-                "{root} is of {node} on another host or container (machine id {}, this one is {machine}). If that one \
-                 runs no more, give --accept-moved-data as well; for containers made anew, give them all one host name",
+                "{root} is of {node} on another host or container (machine id {} in {root}/identity, this one is \
+                 {machine}). If that one runs no more, give --accept-moved-data as well; for containers made anew, give \
+                 them all one host name",
                 found.machine
             );
         }
         Ok(())
     }
 
-    /// Are these the data of another directory?
+    /// True if these data were created in another directory.
     pub fn is_copy(&self, found: &Identity) -> bool {
         found.folder.is_some() && found.folder != self.folder_id()
     }
 
-    /// The identity as it is stored, whichever node's it is.
+    /// Returns the stored identity, without checking which node it belongs to.
     pub fn load_identity(&self) -> anyhow::Result<Option<Identity>> {
         read_identity(&self.root)
     }
 
-    /// Stores the identity, durably, all or nothing.
+    /// Stores the identity durably and atomically.
     pub fn save_identity(&self, identity: &Identity) -> anyhow::Result<()> {
         let text = serde_json::to_string_pretty(identity)? + "\n";
         save_file(&self.root, "identity", text.as_bytes())
@@ -148,16 +162,19 @@ impl DataDir {
     /// The cluster's secret, if it was stored.
     pub fn load_secret(&self) -> anyhow::Result<Option<String>> {
         let path = self.root.join("secret");
+        check_file(&self.root, "secret")?;
         let mut text = String::new();
         match File::open(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("cannot open {}", path.display())),
-            Ok(mut file) => {
+            Ok(file) => {
                 let mode = file.metadata()?.permissions().mode();
                 if mode & 0o077 != 0 {
                     bail!("{} can be read by others (mode {mode:o}); chmod 600 it", path.display());
                 }
-                file.read_to_string(&mut text).with_context(|| format!("cannot read {}", path.display()))?;
+                file.take(SMALL_FILE_BYTES)
+                    .read_to_string(&mut text)
+                    .with_context(|| format!("cannot read {}", path.display()))?;
             }
         }
         Ok(Some(text.trim().to_owned()))
@@ -165,13 +182,16 @@ impl DataDir {
 
     /// Stores the cluster's secret.
     pub fn save_secret(&self, secret: &str) -> anyhow::Result<()> {
-        // Another secret has another CA.
+        // The CA is derived from the secret, so the old certificate is stale.
         let _ = fs::remove_file(self.root.join(CA_FILE));
+        // A rotation that the previous cluster left unfinished must not keep its second secret valid.
+        remove_file(&self.root, OTHER_SECRET)?;
+        update_copy(&self.root, OTHER_SECRET);
         save_file(&self.root, "secret", format!("{secret}\n").as_bytes())
     }
 }
 
-/// Is this the identity of the node of that name?
+/// Checks that this identity belongs to the named node.
 pub fn check_node_name(root: &Path, found: &Identity, node: &NodeId) -> anyhow::Result<()> {
     if &found.node != node {
         bail!(
@@ -184,16 +204,17 @@ pub fn check_node_name(root: &Path, found: &Identity, node: &NodeId) -> anyhow::
     Ok(())
 }
 
-/// The identity in a data directory, whichever node's it is.
+/// Returns the identity in a data directory, without checking which node it belongs to.
 pub fn read_identity(root: &Path) -> anyhow::Result<Option<Identity>> {
     let path = root.join("identity");
-    let text = match fs::read_to_string(&path) {
+    check_file(root, "identity")?;
+    let text = match read_small_text(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
     };
     let found: Identity = serde_json::from_str(&text)
-        .with_context(|| format!("{} is damaged; remove this node and let it join anew", path.display()))?;
+        .with_context(|| format!("{} is damaged, or of a later release", path.display()))?;
     if !(1..=FORMAT_SINCE_LEVEL_4).contains(&found.format) {
         bail!(
             "{} has format {}, this release knows {FORMAT_SINCE_LEVEL_4}; start a later one here",
@@ -204,9 +225,10 @@ pub fn read_identity(root: &Path) -> anyhow::Result<Option<Identity>> {
     Ok(Some(found))
 }
 
-/// Writes a small file durably, all or nothing, for this account's eyes only.
-fn save_file(root: &Path, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
-    let (path, draft) = (root.join(name), root.join(format!("{name}.new")));
+/// Writes a small file durably and atomically, readable only by this account.
+pub(crate) fn save_file(root: &Path, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
+    let path = root.join(name);
+    let draft = root.join(format!("{name}.new"));
     let write = || -> std::io::Result<()> {
         if draft.exists() {
             fs::remove_file(&draft)?;
@@ -217,46 +239,64 @@ fn save_file(root: &Path, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
         fs::rename(&draft, &path)?;
         File::open(root)?.sync_all()
     };
-    write().with_context(|| format!("cannot write {}", path.display()))
+    write().with_context(|| format!("cannot write {}", path.display()))?;
+    update_copy(root, name);
+    Ok(())
 }
 
-/// While the cluster's secret is being changed: the one that is taken beside it.
+/// The file with the second secret that is accepted while the cluster's secret is rotated.
 const OTHER_SECRET: &str = "secret.other";
 
-/// Stores the secret in use and the one that is taken as well.
+/// Stores the secret in use, and the other secret that is also accepted.
 pub fn save_secrets(root: &Path, current: &str, other: Option<&str>) -> anyhow::Result<()> {
-    // A node that ends in between still has the secret that State says the new one by.
+    // Write the other secret first. After a crash in between, the node still has the old secret, with which the new one
+    // is sealed in State.
     if let Some(other) = other {
         save_file(root, OTHER_SECRET, format!("{other}\n").as_bytes())?;
     }
     save_file(root, "secret", format!("{current}\n").as_bytes())?;
-    let gone = [Some(CA_FILE), other.is_none().then_some(OTHER_SECRET)];
-    gone.into_iter().flatten().for_each(|name| drop(fs::remove_file(root.join(name))));
+    if other.is_none() {
+        remove_file(root, OTHER_SECRET)?;
+    }
+    update_copy(root, OTHER_SECRET);
     Ok(())
 }
 
-/// The secret that is taken beside the one in use.
+/// Returns the secret that is accepted in addition to the one in use.
 pub fn load_other_secret(root: &Path) -> anyhow::Result<Option<String>> {
     let path = root.join(OTHER_SECRET);
-    match fs::read_to_string(&path) {
+    match read_small_text(&path) {
         Ok(text) => Ok(Some(text.trim().to_owned())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
 }
 
-/// Stores the certificate of the cluster's CA, unless it is there.
-pub fn save_ca_certificate(root: &Path, pem: &str) -> anyhow::Result<()> {
-    if root.join(CA_FILE).exists() { Ok(()) } else { save_file(root, CA_FILE, pem.as_bytes()) }
+/// Returns the stored CA certificates, or an empty text if there are none.
+pub fn load_ca_certificates(root: &Path) -> String {
+    fs::read_to_string(root.join(CA_FILE)).unwrap_or_default()
 }
 
-/// Puts the membership of a data directory aside, so that its node can join another cluster. Gives the folder that
-/// keeps it. Only for a node that does not run.
+/// Stores the certificates of the CAs that belong to `secret`, unless the file has exactly those. The file is replaced
+/// atomically, because running programs read it.
+pub fn save_ca_certificates(root: &Path, secret: &quorate_transport::ClusterSecret) -> anyhow::Result<()> {
+    let pem = quorate_transport::update_ca_file(secret, &load_ca_certificates(root))?;
+    pem.map_or(Ok(()), |pem| save_file(root, CA_FILE, pem.as_bytes()))
+}
+
+/// Moves the membership files of a data directory aside, so that its node can join another cluster. Returns the folder
+/// that holds them. The node must be stopped.
 pub fn set_membership_aside(root: &Path) -> anyhow::Result<PathBuf> {
     let identity = read_identity(root)?.context("this node belongs to no cluster")?;
-    let kept = root.join(format!("left-{}", identity.cluster));
-    make_folder(&kept, OWNER_ONLY).with_context(|| format!("cannot make {}", kept.display()))?;
-    // The identity last: until it is gone, the directory is the old node's.
+    let aside = root.join(format!("left-{}", identity.cluster));
+    make_folder(&aside, OWNER_ONLY).with_context(|| format!("cannot make {}", aside.display()))?;
+    // Move the identity last: until it is gone, the directory still belongs to the old node.
+    move_membership_files(root, &aside, &["secret", "identity"])?;
+    Ok(aside)
+}
+
+/// Moves the log and the other files that belong to one membership into `aside`, and then the files named in `last`.
+pub(super) fn move_membership_files(root: &Path, aside: &Path, last: &[&str]) -> anyhow::Result<()> {
     let others = [
         "raft",
         "raft_timing",
@@ -264,20 +304,19 @@ pub fn set_membership_aside(root: &Path) -> anyhow::Result<PathBuf> {
         "lease_epoch",
         "audit.jsonl",
         "audit.jsonl.1",
-        crate::history::FOLDER,
+        quorate_history::FOLDER,
         CA_FILE,
         OTHER_SECRET,
     ];
-    for name in others.into_iter().chain(["secret", "identity"]) {
-        match fs::rename(root.join(name), kept.join(name)) {
+    for name in others.into_iter().chain(last.iter().copied()) {
+        match fs::rename(root.join(name), aside.join(name)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(error).with_context(|| format!("cannot move {name} to {}", kept.display()));
+                return Err(error).with_context(|| format!("cannot move {name} to {}", aside.display()));
             }
             Ok(()) | Err(_) => {}
         }
     }
-    File::open(root)?.sync_all()?;
-    Ok(kept)
+    Ok(File::open(root)?.sync_all()?)
 }
 
 /// Stores the recovery epoch that the node of a directory is about to enter.
@@ -285,14 +324,16 @@ pub fn save_epoch(root: &Path, epoch: Epoch) -> anyhow::Result<()> {
     update_identity(root, |identity| identity.epoch = epoch)
 }
 
-/// Makes release 0.1 refuse this directory: it would skip what it cannot read in the log, and act on what is left.
+/// Makes release 0.1 refuse this directory. That release would skip log entries that it cannot read, and act on the
+/// rest.
 pub fn refuse_first_release(root: &Path) -> anyhow::Result<()> {
     update_identity(root, |identity| identity.format = FORMAT_SINCE_LEVEL_4)
 }
 
 fn update_identity(root: &Path, change: impl FnOnce(&mut Identity)) -> anyhow::Result<()> {
     let path = root.join("identity");
-    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    check_file(root, "identity")?;
+    let text = read_small_text(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let mut identity: Identity = serde_json::from_str(&text)?;
     change(&mut identity);
     save_file(root, "identity", (serde_json::to_string_pretty(&identity)? + "\n").as_bytes())
@@ -303,7 +344,7 @@ pub fn remove_lease_epoch(root: &Path) -> anyhow::Result<()> {
     remove_file(root, "lease_epoch")
 }
 
-fn remove_file(root: &Path, name: &str) -> anyhow::Result<()> {
+pub(crate) fn remove_file(root: &Path, name: &str) -> anyhow::Result<()> {
     match fs::remove_file(root.join(name)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(error).with_context(|| format!("cannot remove {name} from {}", root.display()))
@@ -317,7 +358,7 @@ pub fn save_lease_epoch(root: &Path, epoch: LeaseEpoch) -> anyhow::Result<()> {
     save_file(root, "lease_epoch", format!("{epoch}\n").as_bytes())
 }
 
-/// Stores Raft's timing as State has it: it is needed before State can be read again.
+/// Stores Raft's timing from State. Raft needs it at the next start, before State can be read.
 pub fn save_raft_timing(root: &Path, timing: RaftTiming) -> anyhow::Result<()> {
     save_file(root, "raft_timing", (serde_json::to_string(&timing)? + "\n").as_bytes())
 }
@@ -325,14 +366,14 @@ pub fn save_raft_timing(root: &Path, timing: RaftTiming) -> anyhow::Result<()> {
 /// Raft's timing as it was last stored.
 pub fn load_raft_timing(root: &Path) -> anyhow::Result<Option<RaftTiming>> {
     let path = root.join("raft_timing");
-    match fs::read_to_string(&path) {
+    match read_small_text(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         Ok(text) => serde_json::from_str(&text).with_context(|| format!("{} is damaged", path.display())),
     }
 }
 
-/// Where an agent asks for the leader. Only an agent's directory has it.
+/// The file with the addresses at which an agent asks for the leader. Only an agent's directory has it.
 const CLUSTER_ADDRESSES: &str = "cluster_addresses";
 
 /// Stores the node-to-node addresses of the nodes with a log.
@@ -340,17 +381,17 @@ pub fn save_cluster_addresses(root: &Path, addresses: &[String]) -> anyhow::Resu
     save_file(root, CLUSTER_ADDRESSES, (addresses.join("\n") + "\n").as_bytes())
 }
 
-/// `None` in the directory of a node with a log.
+/// Returns the addresses that an agent has stored. `None` in the directory of a node with a log.
 pub fn load_cluster_addresses(root: &Path) -> anyhow::Result<Option<Vec<String>>> {
     let path = root.join(CLUSTER_ADDRESSES);
-    match fs::read_to_string(&path) {
+    match read_small_text(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         Ok(text) => Ok(Some(text.split_whitespace().map(str::to_owned).collect())),
     }
 }
 
-/// Makes the directory that of a node with a log.
+/// Marks the directory as belonging to a node with a log.
 pub fn remove_cluster_addresses(root: &Path) -> anyhow::Result<()> {
     remove_file(root, CLUSTER_ADDRESSES)
 }
@@ -358,7 +399,7 @@ pub fn remove_cluster_addresses(root: &Path) -> anyhow::Result<()> {
 /// The epoch of the last lease ever held with a data directory.
 pub fn load_lease_epoch(root: &Path) -> anyhow::Result<Option<LeaseEpoch>> {
     let path = root.join("lease_epoch");
-    match fs::read_to_string(&path) {
+    match read_small_text(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         Ok(text) => {
@@ -372,10 +413,10 @@ pub fn load_lease_epoch(root: &Path) -> anyhow::Result<Option<LeaseEpoch>> {
 pub fn machine_id() -> MachineId {
     let known = fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let known = known.trim();
-    if known.is_empty() { MachineId(format!("host-{}", host::name())) } else { MachineId(known.to_owned()) }
+    if known.is_empty() { MachineId(format!("host-{}", system::name())) } else { MachineId(known.to_owned()) }
 }
 
-/// A text of `bytes` random bytes, hexadecimal.
+/// Returns `bytes` random bytes as hexadecimal text.
 pub fn random_hex(bytes: usize) -> String {
     (0..bytes).map(|_| format!("{:02x}", rand::random::<u8>())).collect()
 }
@@ -461,8 +502,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
         assert_eq!(data.load_secret().unwrap(), None);
-        data.save_secret("s3cret").unwrap();
-        assert_eq!(data.load_secret().unwrap().as_deref(), Some("s3cret"));
+        data.save_secret("a-secret-of-all-nodes").unwrap();
+        assert_eq!(data.load_secret().unwrap().as_deref(), Some("a-secret-of-all-nodes"));
         fs::set_permissions(dir.path().join("secret"), fs::Permissions::from_mode(0o644)).unwrap();
         assert!(data.load_secret().unwrap_err().to_string().contains("chmod 600"));
     }

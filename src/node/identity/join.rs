@@ -1,53 +1,56 @@
-//! How a node becomes a member: it makes a cluster, joins one by token, or goes on with what its data directory says.
-//! Nothing is stored before it is certain.
+//! How a node becomes a member: it creates a cluster, joins one by token, or resumes from its data directory. An
+//! identity is stored only once the membership is certain.
 
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_core::command::{NodeAdmission, NodeFacts};
-use quorate_core::ids::{BootId, ClusterId, DiskId, Endpoint, Epoch, MachineId, RaftId};
-use quorate_core::view::clean_line;
+use quorate_host::local_discovery::is_node_dir;
+use quorate_host::progress::print_progress;
+use quorate_model::ids::{BootId, ClusterId, DiskId, Endpoint, Epoch, MachineId, RaftId};
+use quorate_model::text::clean_line;
+use quorate_proto::CallResult;
+use quorate_proto::cluster::Packet;
+use quorate_state::command::{NodeAdmission, NodeFacts};
+use quorate_transport::join_token::JoinToken;
+use quorate_transport::{ClusterSecret, TlsDialer, is_token};
 use serde::de::DeserializeOwned;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Response, Status};
 
-use crate::node::identity::data_dir;
-use crate::node::identity::data_dir::{DataDir, Identity, random_hex};
-use crate::node::identity::join_token::JoinToken;
-use crate::node::options::NodeOptions;
-use crate::node::peers::client::{CallError, PeerClients, classify_failure, encode_packet};
-use crate::node::peers::proto::Packet;
-use crate::node::peers::protocol::{
+use crate::identity::data_dir;
+use crate::identity::data_dir::{DataDir, Identity, random_hex};
+use crate::identity::rejoin::{self, Standing};
+use crate::options::NodeOptions;
+use crate::peers::client::{CallError, PeerClients, classify_failure, encode_packet};
+use crate::peers::protocol::{
     AdmissionReply, AdmissionRequest, EnrollmentReply, PeerRefusal, decode_message,
 };
-use crate::output_format::print_progress;
-use crate::transport::{ClusterSecret, TlsDialer, is_token};
+use crate::recovery::superseded;
 
-/// How long joining is tried before it is given up with the last reason.
+/// How long joining is retried before it fails with the last error.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two rounds over all addresses.
+/// The delay between two rounds over all addresses.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
-/// How long a node that goes on waits to hear whether it is still a member.
+/// How long a restarting node waits to learn whether it is still a member.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long one address may take.
-pub(in crate::node) const ADDRESS_TIMEOUT: Duration = Duration::from_secs(6);
+pub(crate) const ADDRESS_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The membership that a node starts with.
-pub(in crate::node) struct JoinOutcome {
-    pub(in crate::node) identity: Identity,
-    pub(in crate::node) secret: String,
-    pub(in crate::node) raft_id: RaftId,
-    /// Members to reach before their log is here.
-    pub(in crate::node) members: Vec<(RaftId, Vec<Endpoint>)>,
-    /// The settings to start with, if the cluster told them.
-    pub(in crate::node) settings: Option<quorate_core::state::ClusterSettings>,
-    /// Does this node make the cluster?
-    pub(in crate::node) founder: bool,
+pub(crate) struct JoinOutcome {
+    pub(crate) identity: Identity,
+    pub(crate) secret: String,
+    pub(crate) raft_id: RaftId,
+    /// The members to dial until this node has received the log.
+    pub(crate) members: Vec<(RaftId, Vec<Endpoint>)>,
+    /// The settings to start with, if the cluster sent them.
+    pub(crate) settings: Option<quorate_state::ClusterSettings>,
+    /// True if this node founds the cluster.
+    pub(crate) founder: bool,
 }
 
-/// Joins or makes a cluster, or reads what the data directory says; waits for the cluster where it joins one.
-pub(in crate::node) async fn join_or_bootstrap(
+/// Joins or creates a cluster, or resumes from the data directory. A join waits for the cluster's answer.
+pub(crate) async fn join_or_bootstrap(
     options: &NodeOptions,
     data: &DataDir,
     machine: &MachineId,
@@ -63,19 +66,31 @@ pub(in crate::node) async fn join_or_bootstrap(
         })?;
         if let Some(token) = token.as_ref().filter(|token| token.cluster != identity.cluster) {
             bail!(
-                "{} holds the data of cluster {}, the join token is of cluster {}; choose another data_dir",
+                "{} holds the data of cluster {}, the join token is of cluster {}. If that cluster was restored from \
+                 this one, or the node is to give this one up: quorate join --rejoin. Otherwise choose another data_dir",
                 data.root().display(),
                 identity.cluster,
                 token.cluster
             );
         }
         if let Some(raft_id) = identity.raft_id {
-            let addresses = join_addresses(options, token.as_ref());
-            if token.is_some()
-                && let Some(reply) = ask_if_left(options, &identity, &secret, &addresses, boot, facts).await
-            {
-                save_role(options, &reply.members)?;
-                return begin_anew(data, identity, secret, reply);
+            if let Some(token) = &token {
+                let known = (&identity, secret.as_str());
+                match rejoin::ask_standing(options, known, token, boot, facts, MEMBERSHIP_TIMEOUT).await {
+                    Standing::Readmitted(reply) => {
+                        return begin_anew(options, data, identity, secret, *reply);
+                    }
+                    Standing::LeftBehind if options.is_token_given => {
+                        match rejoin::join_as_new_node(options, data, machine, token, boot, facts).await {
+                            // The node starts as it is, so that `quorate status` can explain what it needs.
+                            Err(error) if data.load_identity()?.as_ref() == Some(&identity) => {
+                                print_progress(&format!("warning: {}", clean_line(&format!("{error:#}"))));
+                            }
+                            joined => return joined,
+                        }
+                    }
+                    Standing::Member | Standing::LeftBehind | Standing::Refused | Standing::Unknown(_) => {}
+                }
             }
             check_role(options)?;
             let founder = raft_id == RaftId(1);
@@ -91,21 +106,10 @@ pub(in crate::node) async fn join_or_bootstrap(
         let addresses = join_addresses(options, token.as_ref());
         return join_cluster(options, data, identity, secret, addresses, boot, facts).await;
     }
-    let fresh = |cluster| Identity {
-        format: 1,
-        node: config.node.clone(),
-        cluster,
-        raft_id: None,
-        disk: DiskId(random_hex(16)),
-        machine: machine.clone(),
-        epoch: Epoch(1),
-        folder: data.folder_id(),
-    };
     data_dir::remove_lease_epoch(data.root())?;
+    superseded::forget_newer_epoch(data.root())?;
     if let Some(token) = token {
-        let addresses = join_addresses(options, Some(&token));
-        let identity = fresh(token.cluster.clone());
-        return join_cluster(options, data, identity, token.secret.clone(), addresses, boot, facts).await;
+        return rejoin::join_as_new_node(options, data, machine, &token, boot, facts).await;
     }
     if !config.bootstrap {
         bail!(
@@ -115,7 +119,10 @@ pub(in crate::node) async fn join_or_bootstrap(
         );
     }
     check_no_cluster(options).await?;
-    let identity = Identity { raft_id: Some(RaftId(1)), ..fresh(ClusterId(random_hex(8))) };
+    let identity = Identity {
+        raft_id: Some(RaftId(1)),
+        ..new_identity(options, data, machine, ClusterId(random_hex(8)))
+    };
     tracing::warn!(
         "{} makes a new cluster: {} is empty, and its file says bootstrap: true. If it was a member of another one, end \
          it, empty that folder again and let it join with a token",
@@ -124,7 +131,7 @@ pub(in crate::node) async fn join_or_bootstrap(
     );
     save_role(options, &[])?;
     let secret = random_hex(32);
-    // The secret first: an identity is never without one.
+    // Save the secret first, so that an identity never exists without one.
     data.save_secret(&secret)?;
     data.save_identity(&identity)?;
     Ok(JoinOutcome {
@@ -137,7 +144,27 @@ pub(in crate::node) async fn join_or_bootstrap(
     })
 }
 
-/// Before the identity, so that no directory has an agent's without the addresses.
+/// Returns the identity of a node that is not admitted yet, with a new disk id.
+pub(super) fn new_identity(
+    options: &NodeOptions,
+    data: &DataDir,
+    machine: &MachineId,
+    cluster: ClusterId,
+) -> Identity {
+    Identity {
+        format: 1,
+        node: options.config.node.clone(),
+        cluster,
+        raft_id: None,
+        disk: DiskId(random_hex(16)),
+        machine: machine.clone(),
+        epoch: Epoch(1),
+        folder: data.folder_id(),
+    }
+}
+
+/// Records whether this node is an agent. Call it before the identity is saved, so that an agent's identity never
+/// exists without its addresses.
 fn save_role(options: &NodeOptions, members: &[(RaftId, Vec<Endpoint>)]) -> anyhow::Result<()> {
     let addresses: Vec<String> =
         members.iter().flat_map(|(_, endpoints)| endpoints).map(Endpoint::address).collect();
@@ -147,21 +174,22 @@ fn save_role(options: &NodeOptions, members: &[(RaftId, Vec<Endpoint>)]) -> anyh
     }
 }
 
-/// A voter that went on without its log would break its promises, and an agent has none to go on with.
+/// Refuses a change of role. A voter that dropped its log would break its Raft promises, and an agent has no log to
+/// resume.
 fn check_role(options: &NodeOptions) -> anyhow::Result<()> {
-    let (node, was_agent) =
-        (&options.config.node, data_dir::load_cluster_addresses(&options.data_dir)?.is_some());
+    let node = &options.config.node;
+    let was_agent = data_dir::load_cluster_addresses(&options.data_dir)?.is_some();
     let (was, undo) = if was_agent { ("an agent", "set") } else { ("a node with a log", "take out") };
     anyhow::ensure!(
         was_agent == options.config.agent,
-        "{node} joined as {was}; {undo} split_brain.role: agent. To change its role: `quorate leave {node}`, then start \
-         it with a join token"
+        "{node} joined as {was}; {undo} split_brain.role: agent. To change its role, run `quorate leave {node}` on \
+         another node, then `quorate join` here"
     );
     Ok(())
 }
 
-/// Where an agent asks for the leader at its start.
-pub(in crate::node) fn list_agent_addresses(options: &NodeOptions) -> anyhow::Result<Vec<String>> {
+/// Returns the addresses at which an agent asks for the leader at startup.
+pub(crate) fn list_agent_addresses(options: &NodeOptions) -> anyhow::Result<Vec<String>> {
     let mut addresses = data_dir::load_cluster_addresses(&options.data_dir)?.unwrap_or_default();
     let token = options.config.join.token.as_ref().and_then(|token| JoinToken::parse(&token.0).ok());
     addresses.extend(join_addresses(options, token.as_ref()));
@@ -170,39 +198,17 @@ pub(in crate::node) fn list_agent_addresses(options: &NodeOptions) -> anyhow::Re
     Ok(addresses)
 }
 
-/// A node that has left is no member, and a token says that it is to be one again: its admission, with its new number.
-/// `None` for one that goes on as it was, also where nobody answers.
-async fn ask_if_left(
+/// Drops the log of a node that has left, and stores its new identity. Instances that still run stay with the guard, as
+/// on every node that joins.
+pub(super) fn begin_anew(
     options: &NodeOptions,
-    identity: &Identity,
-    secret: &str,
-    addresses: &[String],
-    boot: &BootId,
-    facts: &NodeFacts,
-) -> Option<AdmissionReply> {
-    let key = ClusterSecret::new(secret).ok()?;
-    let clients = PeerClients::new(key.clone(), options.address_overrides.clone(), TlsDialer::new(key));
-    let request = admission_request(options, identity, boot, facts);
-    let ask = async {
-        for address in addresses {
-            if let Ok(reply) = request_admission(&clients, address, &request).await {
-                return Some(reply);
-            }
-        }
-        None
-    };
-    let reply = timeout(MEMBERSHIP_TIMEOUT, ask).await.ok()??;
-    (Some(reply.raft_id) != identity.raft_id).then_some(reply)
-}
-
-/// Drops the log of a node that has left. What still runs here stays with the guard, as for every node that joins.
-fn begin_anew(
     data: &DataDir,
     identity: Identity,
     secret: String,
     reply: AdmissionReply,
 ) -> anyhow::Result<JoinOutcome> {
     tracing::info!(raft_id = %reply.raft_id, "this node had left the cluster, and joins it anew");
+    save_role(options, &reply.members)?;
     data.save_identity(&Identity { raft_id: None, ..identity.clone() })?;
     let log = data.root().join("raft");
     match std::fs::remove_dir_all(&log) {
@@ -218,7 +224,7 @@ fn begin_anew(
     Ok(JoinOutcome { identity, secret, raft_id, members, settings: Some(settings), founder: false })
 }
 
-fn admission_request(
+pub(super) fn admission_request(
     options: &NodeOptions,
     identity: &Identity,
     boot: &BootId,
@@ -235,14 +241,14 @@ fn admission_request(
     AdmissionRequest { cluster: identity.cluster.clone(), admission }
 }
 
-fn join_addresses(options: &NodeOptions, token: Option<&JoinToken>) -> Vec<String> {
+pub(super) fn join_addresses(options: &NodeOptions, token: Option<&JoinToken>) -> Vec<String> {
     let mut all: Vec<String> = options.config.join.addresses.iter().map(ToString::to_string).collect();
     all.extend(token.iter().flat_map(|token| token.addresses.iter().cloned()));
     all.dedup();
     all
 }
 
-/// Refuses to make a cluster beside one that runs: that would split it in two.
+/// Refuses to create a cluster if a join address answers: a second cluster beside a running one would split it in two.
 async fn check_no_cluster(options: &NodeOptions) -> anyhow::Result<()> {
     for address in &options.config.join.addresses {
         let dialled =
@@ -258,7 +264,7 @@ async fn check_no_cluster(options: &NodeOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn join_cluster(
+pub(super) async fn join_cluster(
     options: &NodeOptions,
     data: &DataDir,
     identity: Identity,
@@ -270,29 +276,30 @@ async fn join_cluster(
     if addresses.is_empty() {
         bail!("there is no address to join; give --join ADDRESS or set join.addresses");
     }
-    let register = admission_request(options, &identity, boot, facts);
+    let request = admission_request(options, &identity, boot, facts);
     let key = ClusterSecret::new(&secret)?;
     let tls = TlsDialer::new(key.clone());
-    let ways = PeerClients::new(key, options.address_overrides.clone(), tls);
+    let clients = PeerClients::new(key, options.address_overrides.clone(), tls);
     let deadline = Instant::now() + JOIN_TIMEOUT;
-    let mut told = String::new();
+    let mut printed = String::new();
     loop {
         let mut last = String::new();
         for address in &addresses {
             let answer = match is_token(&secret) {
-                true => request_enrollment(&ways, address, &register).await,
+                true => request_enrollment(&clients, address, &request).await,
                 false => {
-                    request_admission(&ways, address, &register).await.map(|reply| (reply, secret.clone()))
+                    request_admission(&clients, address, &request).await.map(|reply| (reply, secret.clone()))
                 }
             };
             match answer {
                 Ok((AdmissionReply { raft_id, members, settings, warning, epoch }, secret)) => {
                     if let Some(why) = warning {
                         tracing::warn!("{why}");
-                        // Whoever starts a node by hand looks at the terminal, not into its log.
+                        // An operator who starts a node by hand watches the terminal, not the log.
                         print_progress(&format!("warning: {}", clean_line(&why)));
                     }
                     let identity = Identity { raft_id: Some(raft_id), epoch, ..identity };
+                    rejoin::set_old_membership_aside(data, &identity, &secret)?;
                     save_role(options, &members)?;
                     data.save_secret(&secret)?;
                     data.save_identity(&identity)?;
@@ -306,40 +313,48 @@ async fn join_cluster(
         if Instant::now() >= deadline {
             bail!("{} could not join within {} s: {last}", identity.node, JOIN_TIMEOUT.as_secs());
         }
-        if told != last {
+        // The cluster takes an earlier member for a namesake, and its advice to rename the node does not apply.
+        if last.contains("is alive with another data directory") && is_node_dir(data.root()) {
+            last = format!(
+                "the cluster first has to declare the old {} lost, which takes a lease",
+                identity.node
+            );
+        }
+        if printed != last {
             tracing::info!(why = last, "not joined yet");
             print_progress(&format!("not joined yet: {}", clean_line(&last)));
-            told = last;
+            printed = last;
         }
         sleep(RETRY_DELAY).await;
     }
 }
 
-/// Asks one address for admission; an error says whether trying again is of no use.
-pub(in crate::node) async fn request_admission(
-    ways: &PeerClients,
+/// Asks one address for admission. The flag of an error is true if a retry is pointless.
+pub(crate) async fn request_admission(
+    clients: &PeerClients,
     address: &str,
-    register: &AdmissionRequest,
+    request: &AdmissionRequest,
 ) -> Result<AdmissionReply, (bool, String)> {
-    let mut client = ways.urgent_calls(address).map_err(|error| (false, error.to_string()))?;
-    read_answer(address, timeout(ADDRESS_TIMEOUT, client.register(encode_packet(register))).await)
+    let mut client = clients.urgent_calls(address).map_err(|error| (false, error.to_string()))?;
+    read_answer(address, timeout(ADDRESS_TIMEOUT, client.register(encode_packet(request))).await)
 }
 
-/// The same for a node that has a join token in place of the cluster's secret, and is told that.
+/// Like `request_admission`, for a node that has a limited join token instead of the cluster's secret. Also returns
+/// that secret.
 async fn request_enrollment(
-    ways: &PeerClients,
+    clients: &PeerClients,
     address: &str,
-    register: &AdmissionRequest,
+    request: &AdmissionRequest,
 ) -> Result<(AdmissionReply, String), (bool, String)> {
-    let mut client = ways.urgent_calls(address).map_err(|error| (false, error.to_string()))?;
-    let answer = timeout(ADDRESS_TIMEOUT, client.enroll(encode_packet(register))).await;
+    let mut client = clients.urgent_calls(address).map_err(|error| (false, error.to_string()))?;
+    let answer = timeout(ADDRESS_TIMEOUT, client.enroll(encode_packet(request))).await;
     let EnrollmentReply { admission, secret } = read_answer(address, answer)?;
     Ok((admission, secret))
 }
 
 fn read_answer<T: DeserializeOwned>(
     address: &str,
-    answer: Result<Result<Response<Packet>, Status>, Elapsed>,
+    answer: Result<CallResult<Packet>, Elapsed>,
 ) -> Result<T, (bool, String)> {
     let answer = match answer {
         Err(_) => return Err((false, format!("{address} did not answer in time"))),
@@ -353,7 +368,7 @@ fn read_answer<T: DeserializeOwned>(
         decode_message(&answer.into_inner().body).map_err(|error| (true, error.to_string()))?;
     answer.map_err(|refusal| match refusal {
         PeerRefusal::Refused { because, remedy } => (true, format!("{because}; {remedy}")),
-        // A name whose old disk is not lost yet may be free in a moment: the detector decides.
+        // Worth a retry: a name whose old disk is not yet declared lost may become free in a moment.
         PeerRefusal::Rejected(rejection) => (false, rejection.to_string()),
         PeerRefusal::NotLeader(_) => (false, format!("{address} knows no leader")),
         PeerRefusal::NoQuorum(why) | PeerRefusal::OutcomeUnknown(why) => (false, why),

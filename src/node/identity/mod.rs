@@ -1,5 +1,6 @@
-//! Who a node is: its data directory, how it joined its cluster, and the token that others join with.
+//! A node's identity: its data directory, and how it joins its cluster.
 
 pub(super) mod data_dir;
 pub(super) mod join;
-pub(super) mod join_token;
+pub(crate) mod rejoin;
+pub(super) mod stored_copies;

@@ -1,45 +1,48 @@
-//! This node's side of heartbeats: one stream to the leader, even if that is this node itself. Each answer renews the
-//! lease from the moment its heartbeat was sent, here and at the guard.
+//! This node's side of heartbeats: one stream to the leader, even if this node is the leader. Each answer renews the
+//! lease, here and at the guard. The lease counts from when the heartbeat was sent, so a delayed answer cannot extend
+//! it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use quorate_core::level::FeatureLevel;
-use quorate_core::units::BootMs;
+use quorate_host::system::boot_now;
+use quorate_host::ticks::next_tick;
+use quorate_model::level::FeatureLevel;
+use quorate_model::units::BootMs;
+use quorate_transport::TrafficClass;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::node::context::{NodeContext, lock};
-use crate::node::leader::lease_server;
-use crate::node::peer_level;
-use crate::node::peers::client::{classify_failure, encode_packet, member_calls};
-use crate::node::peers::protocol::{FromLeader, ToLeader, decode_message};
-use crate::ticks::next_tick;
-use crate::transport::TrafficClass;
+use crate::context::NodeContext;
+use crate::leader::lease_server;
+use crate::lock::lock;
+use crate::peer_level;
+use crate::peers::client::{classify_failure, encode_packet, member_calls};
+use crate::peers::protocol::{FromLeader, ToLeader, decode_message};
 
 /// How long the leader may take to accept the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// After a change on this node, the early heartbeat waits so long for further changes.
+/// After a change on this node, the early heartbeat waits this long for further changes.
 const GATHER_DELAY: Duration = Duration::from_millis(10);
-/// A leader that cannot be reached is tried again after this.
+/// The delay before an unreachable leader is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A leader that knows this node no more is asked again after this: a new one may not have caught up yet.
+/// The delay before retrying a leader that does not know this node. A new leader may not have caught up yet.
 const REMOVED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Sends heartbeats until the node ends.
-pub(in crate::node) async fn send_heartbeats(context: Arc<NodeContext>) {
-    let beats = LeaseClient { context: context.clone() };
-    let mut standing = context.raft.subscribe_standing();
+pub(crate) async fn send_heartbeats(context: Arc<NodeContext>) {
+    let client = LeaseClient { context: context.clone() };
+    let mut raft_standing = context.replica.raft.subscribe_standing();
     loop {
-        let leader = standing.borrow_and_update().leader;
-        match leader {
-            Some(id) => beats.send_to_leader(id).await,
-            None => drop(timeout(RETRY_DELAY, standing.changed()).await),
+        let leader = raft_standing.borrow_and_update().leader;
+        match leader.or_else(|| context.find_leader_without_raft()) {
+            Some(id) => client.send_to_leader(id).await,
+            None => drop(timeout(RETRY_DELAY, raft_standing.changed()).await),
         }
-        context.onlookers.is_held_back.send_replace(false);
-        if standing.has_changed().is_err() || *context.stopping.borrow() {
+        context.views.onlookers.is_held_back.send_replace(false);
+        if raft_standing.has_changed().is_err() || *context.wakeups.stopping.borrow() {
             return;
         }
     }
@@ -53,13 +56,13 @@ struct LeaderStream {
     can_omit_usage: bool,
 }
 
-/// Has Raft elect another leader at once if the process of this one is gone. A process that ends closes its connections
-/// and its port in any order, so it is looked for more than once.
+/// Triggers an election immediately if the leader's process is gone. An exiting process closes its connections and its
+/// port in any order, so the port is checked more than once.
 async fn check_leader_process(context: Arc<NodeContext>, leader: u64) {
     for wait_ms in [0, 3, 20] {
         tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-        if let Ok(raft) = context.raft.member()
-            && context.dialer.is_refusing(leader).await
+        if let Ok(raft) = context.replica.raft.member()
+            && context.peers.dialer.is_refusing(leader).await
         {
             return raft.give_up_leader(leader).await;
         }
@@ -71,10 +74,10 @@ struct LeaseClient {
 }
 
 impl LeaseClient {
-    /// Sends heartbeats to one leader until another leads or this one no longer answers.
+    /// Sends heartbeats to one leader until the leader changes or stops answering.
     async fn send_to_leader(&self, leader: u64) {
-        let is_own = leader == self.context.raft_id.0;
-        // A founder leads before it is admitted. Asked now, it would tell itself that it was removed.
+        let is_own = leader == self.context.this.raft_id.0;
+        // A founder leads before it is admitted. Until then it would answer its own heartbeat with "removed".
         if is_own && self.context.applied_state().nodes.is_empty() {
             return tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -94,20 +97,22 @@ impl LeaseClient {
         let Some(LeaderStream { up, mut down, level, can_omit_usage }) = opened else {
             return self.doubt_leader(leader).await;
         };
-        if up.send(ToLeader::Hello(Box::new(self.context.build_hello()))).await.is_err() {
+        if up.send(ToLeader::Hello(Box::new(self.context.this.build_hello()))).await.is_err() {
             return;
         }
-        let mut standing = self.context.raft.subscribe_standing();
-        let (mut heard, mut row_sent_at) = (Instant::now(), BootMs(0));
-        let (mut sent, mut next) = (None::<Instant>, Instant::now());
-        // What the leader knows of the data that are kept here.
+        let mut raft_standing = self.context.replica.raft.subscribe_standing();
+        let mut heard_at = Instant::now();
+        let mut row_sent_at = BootMs(0);
+        let mut sent = None::<Instant>;
+        let mut next = Instant::now();
+        // The deleted data last sent to the leader.
         let mut sent_deleted_data = None;
-        let mut told_watched = (!can_omit_usage).then_some(true);
+        let mut sent_watched = (!can_omit_usage).then_some(true);
         loop {
             // Terms change while a stream is open, and a new node does not know its cluster's yet.
             let terms = self.context.applied_state().cluster.settings.terms;
-            let (interval, leader_timeout) =
-                (duration_or_default(terms.heartbeat.0), duration_or_default(terms.lease.0));
+            let interval = duration_or_default(terms.heartbeat.0);
+            let leader_timeout = duration_or_default(terms.lease.0);
             next = sent.map_or(next, |sent| next.min(sent + interval));
             tokio::select! {
                 biased;
@@ -118,63 +123,63 @@ impl LeaseClient {
                         return;
                     }
                     Some(FromLeader::Removed) => {
-                        lock(&self.context.node_reports).mark_removed(self.context.now());
+                        lock(&self.context.node_reports).mark_removed(boot_now());
                         tokio::time::sleep(REMOVED_RETRY_DELAY).await;
                         return;
                     }
                     Some(message) => {
-                        heard = Instant::now();
+                        heard_at = Instant::now();
                         self.receive_message(message);
                     }
                     None => return self.doubt_leader(leader).await,
                 },
-                changed = standing.changed() => {
-                    if changed.is_err() || standing.borrow_and_update().leader.is_some_and(|id| id != leader) {
+                changed = raft_standing.changed() => {
+                    if changed.is_err() || raft_standing.borrow_and_update().leader.is_some_and(|id| id != leader) {
                         return;
                     }
                 }
                 () = sleep_until(next) => {
-                    if heard.elapsed() > leader_timeout {
-                        self.context.dialer.reset_connection(leader, TrafficClass::Heartbeat);
+                    if heard_at.elapsed() > leader_timeout {
+                        self.context.peers.dialer.reset_connection(leader, TrafficClass::Heartbeat);
                         return;
                     }
-                    if *self.context.stopping.borrow() {
+                    if *self.context.wakeups.stopping.borrow() {
                         return;
                     }
-                    // A leader that reads nothing is given up after its silence, not waited for.
-                    let row = lock(&self.context.reach).own_row(self.context.node_id(), row_sent_at);
+                    // A leader that reads nothing must not block this loop: each send below has a timeout.
+                    let row = lock(&self.context.peers.reach).own_row(self.context.node_id(), row_sent_at);
                     row_sent_at = row.as_ref().map_or(row_sent_at, |row| row.made_at);
                     // A leader sends itself no hashes of its State, and the first release could not read them.
                     let hashes = (level > FeatureLevel::FIRST).then(|| {
-                        ToLeader::StateHashes(self.context.state_hashes.hashes_to_report())
+                        ToLeader::StateHashes(self.context.replica.state_hashes.hashes_to_report())
                     });
                     let deleted_data = self.context.local_work.deleted.latest();
-                    let news = (level > FeatureLevel::FIRST && sent_deleted_data.as_ref() != Some(&deleted_data))
+                    let stored_data = (level > FeatureLevel::FIRST && sent_deleted_data.as_ref() != Some(&deleted_data))
                         .then(|| ToLeader::of_stored_data(deleted_data.clone(), level));
                     sent_deleted_data = Some(deleted_data);
                     let beat = ToLeader::Heartbeat(Box::new(self.context.next_heartbeat()));
                     let is_watched = !can_omit_usage || (!is_own && self.context.is_watched());
-                    let watched = (Some(is_watched) != told_watched).then_some(ToLeader::Watched(is_watched));
-                    told_watched = Some(is_watched);
+                    let watched = (Some(is_watched) != sent_watched).then_some(ToLeader::Watched(is_watched));
+                    sent_watched = Some(is_watched);
                     if !is_watched && !is_own {
-                        self.context.onlookers.is_held_back.send_replace(true);
+                        self.context.views.onlookers.is_held_back.send_replace(true);
                     }
                     let has_jobs = !self.context.applied_state().jobs.is_empty();
-                    let clock = has_jobs.then(|| ToLeader::WallClock(crate::host::wall_now()));
+                    let clock = has_jobs.then(|| ToLeader::WallClock(quorate_host::system::wall_now()));
                     let first = clock.into_iter().chain(watched).chain(row.map(ToLeader::ReachRow));
-                    for message in first.chain(hashes).chain(news).chain([beat]) {
+                    for message in first.chain(hashes).chain(stored_data).chain([beat]) {
                         if timeout(leader_timeout, up.send(message)).await.map_or(true, |sent| sent.is_err()) {
                             return;
                         }
                     }
                     (sent, next) = (Some(Instant::now()), next_tick(interval));
                 }
-                () = self.context.early_heartbeat.notified() => next = next.min(Instant::now() + GATHER_DELAY),
+                () = self.context.wakeups.early_heartbeat.notified() => next = next.min(Instant::now() + GATHER_DELAY),
             }
         }
     }
 
-    /// A stream has ended, or none could be opened: looks for the leader's process while it waits for the next attempt.
+    /// Called when a stream ended or could not be opened. Checks for the leader's process during the retry delay.
     async fn doubt_leader(&self, leader: u64) {
         tokio::spawn(check_leader_process(self.context.clone(), leader));
         tokio::time::sleep(RETRY_DELAY).await;
@@ -182,7 +187,7 @@ impl LeaseClient {
 
     /// Opens a stream to another node.
     async fn open_stream(&self, leader: u64) -> Option<LeaderStream> {
-        let mut client = member_calls(&self.context.dialer, leader);
+        let mut client = member_calls(&self.context.peers.dialer, leader);
         let (up, from) = mpsc::channel::<ToLeader>(16);
         let mut packets = tonic::Request::new(ReceiverStream::new(from).map(|up| encode_packet(&up)));
         peer_level::write_level(packets.metadata_mut());
@@ -194,7 +199,7 @@ impl LeaseClient {
             }
             Err(_) => {
                 // Another segment may answer.
-                self.context.dialer.reset_connection(leader, TrafficClass::Heartbeat);
+                self.context.peers.dialer.reset_connection(leader, TrafficClass::Heartbeat);
                 return None;
             }
         };
@@ -216,38 +221,41 @@ impl LeaseClient {
     }
 
     fn receive_message(&self, message: FromLeader) {
-        let now = self.context.now();
+        let now = boot_now();
         match message {
-            FromLeader::Report(news) => {
+            FromLeader::Report(report) => {
                 let me = self.context.node_id().clone();
-                let leads = self.context.is_leader();
-                let mut news = news;
-                let rows = std::mem::take(&mut news.rows);
+                let is_leader = self.context.replica.is_leader();
+                let mut report = report;
+                let rows = std::mem::take(&mut report.rows);
                 let terms = self.context.applied_state().cluster.settings.terms;
-                if !leads {
-                    lock(&self.context.reach).accept_rows(&me, rows, now, terms);
+                if !is_leader {
+                    lock(&self.context.peers.reach).accept_rows(&me, rows, now, terms);
                 }
-                let mut sightings = lock(&self.context.node_reports);
-                // A leader needs no report from itself, only the sign that it speaks.
-                let news = if leads {
-                    crate::node::peers::protocol::LeaderReport {
+                let mut node_reports = lock(&self.context.node_reports);
+                // The leader already has all reports. It only records that it heard a leader.
+                let report = if is_leader {
+                    crate::peers::protocol::LeaderReport {
                         reports: Vec::new(),
                         ages: Vec::new(),
                         waiting: None,
-                        ..*news
+                        ..*report
                     }
                 } else {
-                    *news
+                    *report
                 };
-                sightings.receive_leader_report(&me, news, now);
-                if !leads && (self.context.views.receiver_count() > 0 || !self.context.listings.is_empty()) {
-                    self.context.control_wakeup.notify_one();
+                node_reports.receive_leader_report(&me, report, now);
+                if !is_leader
+                    && (self.context.views.latest.receiver_count() > 0
+                        || !self.context.views.listings.is_empty())
+                {
+                    self.context.wakeups.control.notify_one();
                 }
             }
-            FromLeader::CaughtUp => drop(self.context.onlookers.is_held_back.send_replace(false)),
+            FromLeader::CaughtUp => drop(self.context.views.onlookers.is_held_back.send_replace(false)),
             FromLeader::LeaseAnswer(answer) => self.context.accept_lease(&answer),
             FromLeader::DeletedData(deleted_data) => {
-                if !self.context.is_leader() {
+                if !self.context.replica.is_leader() {
                     let me = self.context.node_id();
                     lock(&self.context.node_reports).replace_deleted_data(me, deleted_data);
                 }

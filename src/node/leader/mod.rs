@@ -1,4 +1,4 @@
-//! What a node asks of the leader, and what the leader does about it: leases, proposals, reads.
+//! Requests from a node to the leader, and the leader's handling of them: leases, proposals and reads.
 
 pub(super) mod lease_client;
 pub(super) mod lease_server;

@@ -1,22 +1,25 @@
-//! What the leader passes on to one node. Every node gets each change of status with its next heartbeat. Loads and
-//! working links change all the time, so they go only to nodes on which somebody watches, and those get changes at once.
+//! The reports that the leader forwards to one node. Every node gets each status change with its next heartbeat.
+//! Resource usage and working links change constantly, so they go mainly to watched nodes, which also get status
+//! changes immediately.
 
-use quorate_core::ids::NodeId;
-use quorate_core::level::FeatureLevel;
-use quorate_core::reach::SentRows;
+use quorate_host::system::boot_now;
+use quorate_model::ids::NodeId;
+use quorate_model::level::FeatureLevel;
+use quorate_model::reach::SentRows;
 
-use crate::node::context::node_reports::{ReportDetail, StreamCursor};
-use crate::node::context::{NodeContext, lock};
-use crate::node::peers::protocol::{FromLeader, LeaderReport};
+use crate::context::NodeContext;
+use crate::context::node_reports::{ReportDetail, StreamCursor};
+use crate::lock::lock;
+use crate::peers::protocol::{FromLeader, LeaderReport};
 
-/// The leader's memory of one heartbeat stream.
+/// The leader's record of what it has sent on one heartbeat stream.
 pub(super) struct ReportFeed {
     node: NodeId,
     level: FeatureLevel,
     cursor: StreamCursor,
     sent_rows: SentRows,
     sent_deleted: u64,
-    /// A release that never says so gets everything, with its heartbeats.
+    /// `None` for a release that never sends `Watched`. Such a node gets everything, with its heartbeats.
     is_watched: Option<bool>,
 }
 
@@ -36,38 +39,46 @@ impl ReportFeed {
         (self.is_watched, self.sent_rows) = (Some(is_watched), SentRows::default());
     }
 
-    /// Is it told of changes between its heartbeats?
+    /// True if the node is sent changes between its heartbeats.
     pub(super) fn wants_changes(&self) -> bool {
         self.is_watched == Some(true)
     }
 
-    /// What goes with the answer to a heartbeat.
+    /// Returns the messages that accompany the answer to a heartbeat.
     pub(super) fn answer_heartbeat(&mut self, context: &NodeContext) -> Vec<FromLeader> {
         let is_watched = self.is_watched.unwrap_or(true);
         let detail = if is_watched { ReportDetail::Everything } else { ReportDetail::Unwatched };
-        let rows =
-            lock(&context.reach).rows_to_pass_on(&mut self.sent_rows, &self.node, is_watched, context.now());
-        let kept = lock(&context.node_reports).deleted_data_since(self.sent_deleted);
-        let kept = kept.filter(|_| self.level > FeatureLevel::FIRST).map(|(version, kept)| {
-            self.sent_deleted = version;
-            if self.level < FeatureLevel::DATA {
-                return FromLeader::DeletedData(kept);
-            }
-            FromLeader::StoredData(kept.into_iter().map(|(node, data)| (node, data.into())).collect())
-        });
+        let rows = lock(&context.peers.reach).rows_to_pass_on(
+            &mut self.sent_rows,
+            &self.node,
+            is_watched,
+            boot_now(),
+        );
+        let deleted_data = lock(&context.node_reports).deleted_data_since(self.sent_deleted);
+        let deleted_data =
+            deleted_data.filter(|_| self.level > FeatureLevel::FIRST).map(|(version, deleted_data)| {
+                self.sent_deleted = version;
+                if self.level < FeatureLevel::DATA {
+                    return FromLeader::DeletedData(deleted_data);
+                }
+                FromLeader::StoredData(
+                    deleted_data.into_iter().map(|(node, data)| (node, data.into())).collect(),
+                )
+            });
         let report = LeaderReport { rows, ..self.build_report(context, detail) };
-        kept.into_iter().chain([FromLeader::Report(Box::new(report))]).collect()
+        deleted_data.into_iter().chain([FromLeader::Report(Box::new(report))]).collect()
     }
 
-    /// What a watched node is told between two heartbeats, if anything is new to it.
+    /// Returns the changes to send to a watched node between two heartbeats, if there are any.
     pub(super) fn take_changes(&mut self, context: &NodeContext) -> Option<FromLeader> {
         let report = self.build_report(context, ReportDetail::Changes);
         (!report.reports.is_empty() || report.waiting.is_some()).then(|| FromLeader::Report(Box::new(report)))
     }
 
     fn build_report(&mut self, context: &NodeContext, detail: ReportDetail) -> LeaderReport {
-        let (now, revision) = (context.now(), context.applied_state().revision);
-        let quorum_ack_age = context.raft_status.borrow().quorum_ack_age(now);
+        let now = boot_now();
+        let revision = context.applied_state().revision;
+        let quorum_ack_age = context.replica.status.borrow().quorum_ack_age(now);
         let report =
             lock(&context.node_reports).build_leader_report(&mut self.cursor, &self.node, detail, now);
         LeaderReport { revision, quorum_ack_age, ..report }

@@ -1,31 +1,32 @@
-//! Renewals of programs' sessions: passed on to the leader, which answers after a quorum round.
+//! Renewals of programs' sessions. They are forwarded to the leader, which answers after a quorum round.
 
 use std::time::Duration;
 
-use quorate_core::session::SessionId;
+use quorate_api::ports::SubmitError;
+use quorate_host::system::boot_now;
+use quorate_model::session::SessionId;
 use tokio::time::timeout;
 
-use crate::node::context::{NodeContext, lock};
-use crate::node::leader::proposals::describe_quorum;
-use crate::node::peers::client::{decode_packet, encode_packet, leader_calls};
-use crate::ports::SubmitError;
+use crate::context::NodeContext;
+use crate::context::leadership::Leadership;
+use crate::context::replica::Replica;
+use crate::leader::proposals::describe_quorum;
+use crate::lock::lock;
+use crate::peers::client::{decode_packet, encode_packet, leader_calls};
 
 /// Long enough for an election.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// False if the session has ended.
-pub(in crate::node) async fn renew_session(
-    context: &NodeContext,
-    id: SessionId,
-) -> Result<bool, SubmitError> {
-    let mut standing = context.raft.subscribe_standing();
+/// Renews a session. Returns false if the session has ended.
+pub(crate) async fn renew_session(context: &NodeContext, id: SessionId) -> Result<bool, SubmitError> {
+    let mut raft_standing = context.replica.raft.subscribe_standing();
     let renewal = async {
         loop {
-            let leader = standing.borrow_and_update().leader;
+            let leader = raft_standing.borrow_and_update().leader;
             let answer = tokio::select! {
                 answer = ask_leader(context, leader, &id) => answer,
-                Ok(()) = standing.changed() => continue,
+                Ok(()) = raft_standing.changed() => continue,
             };
             match answer {
                 Some(is_renewed) => return is_renewed,
@@ -37,16 +38,20 @@ pub(in crate::node) async fn renew_session(
 }
 
 async fn ask_leader(context: &NodeContext, leader: Option<u64>, id: &SessionId) -> Option<bool> {
-    if leader? == context.raft_id.0 {
-        return renew_as_leader(context, id).await;
+    if leader? == context.this.raft_id.0 {
+        return renew_as_leader(&context.leadership, &context.replica, id).await;
     }
-    let answer = leader_calls(&context.dialer, leader?).renew_session(encode_packet(id)).await.ok()?;
+    let answer = leader_calls(&context.peers.dialer, leader?).renew_session(encode_packet(id)).await.ok()?;
     decode_packet(answer.get_ref()).ok()?
 }
 
-/// `None` if this node does not lead a quorum.
-pub(in crate::node) async fn renew_as_leader(context: &NodeContext, id: &SessionId) -> Option<bool> {
-    let is_open = lock(&context.session_clock).note_renewal(&context.applied_state(), id, context.now());
-    context.raft.read_index().await.ok()?;
-    Some(is_open && context.applied_state().sessions.get(id).is_some_and(|session| !session.is_evicted))
+/// Renews a session on the leader. Returns `None` if this node does not lead a quorum.
+pub(crate) async fn renew_as_leader(
+    leadership: &Leadership,
+    replica: &Replica,
+    id: &SessionId,
+) -> Option<bool> {
+    let is_open = lock(&leadership.session_clock).note_renewal(&replica.applied_state(), id, boot_now());
+    replica.raft.read_index().await.ok()?;
+    Some(is_open && replica.applied_state().sessions.get(id).is_some_and(|session| !session.is_evicted))
 }

@@ -1,21 +1,89 @@
-//! Passes a request for another leader on to the present one, by its API, which every release has.
+//! An operator's request to transfer leadership. Writes stop until the successor leads, so a transfer begins only if the
+//! successor can take over at once. A follower forwards the request by the public API, which every release has.
 
 use std::time::Duration;
 
-use quorate_core::ids::{NodeId, RaftId};
+use quorate_api::ports::SubmitError;
+use quorate_model::ids::{NodeId, RaftId};
+use quorate_proto::TransferLeaderRequest;
+use quorate_proto::cluster_service_client::ClusterServiceClient;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_raft::{ChangeError, NotLeading};
+use quorate_state::NodeRecord;
 use tokio::time::timeout;
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::TransferLeaderRequest;
-use crate::api::proto::cluster_service_client::ClusterServiceClient;
-use crate::node::context::NodeContext;
-use crate::ports::SubmitError;
+use crate::context::NodeContext;
+use crate::context::peers::Peers;
+use crate::context::replica::Replica;
+use crate::leader::proposals;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const NEWS_TIMEOUT: Duration = Duration::from_secs(1);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(in crate::node) async fn ask_leader_to_hand_over(
-    context: &NodeContext,
+fn refused(because: String, remedy: &str) -> SubmitError {
+    SubmitError::Refused { because, remedy: remedy.to_owned() }
+}
+
+/// Makes this voter the leader. Does nothing if it is the leader already.
+pub(crate) async fn transfer_leadership(context: &NodeContext, to: &NodeId) -> Result<(), SubmitError> {
+    let state = proposals::read_linearizable(context, QUORUM_TIMEOUT).await?;
+    let record =
+        state.nodes.get(to).ok_or_else(|| refused(format!("no node {to}"), "see `quorate nodes`"))?;
+    let id = record.raft_id.0;
+    let (leader, is_voter) = {
+        let status = context.replica.status.borrow();
+        (status.leader, status.members.voters.contains(&id))
+    };
+    if leader == Some(id) {
+        return Ok(());
+    }
+    if let Some(why) = explain_unfit(record, is_voter) {
+        let remedy = "the leader is unchanged; `quorate raft status` lists the voters";
+        return Err(refused(format!("{to} {why}"), remedy));
+    }
+    if let Some(trouble) = context.disks.list(context.node_id()).remove(to).filter(|it| it.is_serious()) {
+        return Err(refused(trouble.describe(to), &format!("the leader is unchanged; {}", trouble.remedy)));
+    }
+    let other_leader = leader.filter(|leader| *leader != context.this.raft_id.0);
+    if let Some((_, leader)) = other_leader.and_then(|leader| state.node_by_raft_id(RaftId(leader))) {
+        let address = &leader.facts.api_address;
+        return ask_leader_to_hand_over(&context.peers, &context.replica, address, to, record.raft_id).await;
+    }
+    let outcome = async {
+        let raft = context.replica.raft.member()?;
+        raft.check_caught_up(id).await?;
+        raft.transfer_leader(id).await
+    };
+    outcome.await.map_err(|error| match error {
+        ChangeError::NotLeading(NotLeading::NoQuorum | NotLeading::NotLeader { .. }) => {
+            SubmitError::NoQuorum { why: proposals::describe_quorum(context) }
+        }
+        ChangeError::Busy => refused(error.to_string(), "try again in a moment"),
+        ChangeError::Refused { .. } => refused(
+            format!("{to} does not answer, or its log is behind"),
+            "the leader is unchanged; `quorate raft status` shows how many entries each voter lacks",
+        ),
+        ChangeError::Unknown => SubmitError::OutcomeUnknown { why: error.to_string(), request: None },
+        ChangeError::NotLeading(NotLeading::Shutdown) => SubmitError::Stopping,
+    })
+}
+
+/// Explains why a node cannot lead, or would hand leadership back at once.
+fn explain_unfit(record: &NodeRecord, is_voter: bool) -> Option<&'static str> {
+    let reasons = [
+        (!record.keeps_log(), "is an agent, which has no log"),
+        (record.is_lost(), "is lost"),
+        (!is_voter, "is not a voter"),
+        (record.leaving, "is leaving the cluster"),
+        (record.witness, "is a witness, which leads only while no other voter can"),
+    ];
+    reasons.into_iter().find(|(applies, _)| *applies).map(|(_, why)| why)
+}
+
+async fn ask_leader_to_hand_over(
+    peers: &Peers,
+    replica: &Replica,
     leader_address: &str,
     to: &NodeId,
     raft_id: RaftId,
@@ -24,8 +92,7 @@ pub(in crate::node) async fn ask_leader_to_hand_over(
         why: format!("the leader was asked: {why}"),
         request: None,
     };
-    let channel =
-        context.peer_clients.peer_channel(leader_address).map_err(|error| unknown(error.to_string()))?;
+    let channel = peers.clients.peer_channel(leader_address).map_err(|error| unknown(error.to_string()))?;
     let answer = timeout(
         CALL_TIMEOUT,
         ClusterServiceClient::new(channel).transfer_leader(TransferLeaderRequest { node: to.to_string() }),
@@ -39,9 +106,9 @@ pub(in crate::node) async fn ask_leader_to_hand_over(
             other => unknown(other.message),
         }
     })?;
-    // This node's answer is to name the new one.
+    // Wait until this node knows the new leader, so that its own answer names that leader.
     drop(
-        timeout(NEWS_TIMEOUT, context.raft.subscribe_standing().wait_for(|it| it.leader == Some(raft_id.0)))
+        timeout(NEWS_TIMEOUT, replica.raft.subscribe_standing().wait_for(|it| it.leader == Some(raft_id.0)))
             .await,
     );
     Ok(())

@@ -1,29 +1,28 @@
-//! The messages between nodes beside Raft, and their encoding: one version byte, then postcard. A message of an unknown
-//! version or form is an error, never a panic.
+//! The messages between nodes besides Raft, and their encoding: one version byte, then postcard. A message of an
+//! unknown version or form is an error, never a panic.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::command::NodeAdmission;
-use quorate_core::data::DataReport;
-use quorate_core::ids::{
+use quorate_host::file_owners::FileOwner;
+use quorate_host::ports::{InstanceLogChunk, InstanceLogStart, MigrationSocket, MigrationTarget};
+use quorate_model::data::DataReport;
+use quorate_model::ids::{
     BootId, ClusterId, DiskId, Endpoint, Epoch, InstanceId, MachineId, NodeId, OperationId, RaftId, Revision,
     SlotId,
 };
-use quorate_core::lease::LeaseAnswer;
-use quorate_core::level::FeatureLevel;
-use quorate_core::observation::{DeletedData, NodeReport, StateHash};
-use quorate_core::plan_report::{Subject, Waiting};
-use quorate_core::reach::ReachRow;
-use quorate_core::state::{ClusterSettings, PartUpdate, Rejection};
-use quorate_core::units::{Millis, WallMs};
+use quorate_model::lease::LeaseAnswer;
+use quorate_model::level::FeatureLevel;
+use quorate_model::observation::{DeletedData, NodeReport, StateHash};
+use quorate_model::reach::ReachRow;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::NodeAdmission;
+use quorate_state::plan_report::{Subject, Waiting};
+use quorate_state::{ClusterSettings, PartUpdate, Rejection};
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::file_owners::FileOwner;
-use crate::ports::{InstanceLogChunk, InstanceLogStart, MigrationSocket, MigrationTarget};
 
 /// The version of everything in this file.
 const PROTOCOL_VERSION: u8 = 1;
@@ -41,7 +40,7 @@ pub enum DecodeError {
     Damaged(String),
 }
 
-/// A message as bytes.
+/// Encodes a message.
 pub fn encode_message<T: Serialize>(message: &T) -> Vec<u8> {
     // Plain data into memory: postcard cannot fail on it. An empty message would be refused as damaged.
     // `to_extend` would copy byte by byte in a build without optimization.
@@ -70,9 +69,9 @@ pub struct HeartbeatHello {
     pub disk: DiskId,
     /// The id of its host.
     pub machine: MachineId,
-    /// The boot of its host. No receiver reads it, but releases expect it here.
+    /// The boot id of its host. No receiver reads it, but the wire format includes it.
     pub boot: BootId,
-    /// Drawn by each process, so that two with one identity are told apart.
+    /// A random number chosen by each process, to distinguish two processes with one identity.
     pub process_nonce: u64,
 }
 
@@ -81,20 +80,22 @@ pub struct HeartbeatHello {
 pub enum ToLeader {
     /// The first message.
     Hello(Box<HeartbeatHello>),
-    /// Its report, sent again and again.
+    /// The node's report, sent periodically.
     Heartbeat(Box<NodeReport>),
-    /// Which nodes it reaches, whenever that was measured anew.
+    /// Which nodes the sender reaches. Sent whenever its row is rebuilt.
     ReachRow(Arc<ReachRow>),
     /// The hashes of its State at recent revisions. Only for a leader that knows level 4.
     StateHashes(Vec<StateHash>),
-    /// What it keeps of deleted services, whenever that changed. Only for a leader that knows level 4.
+    /// The data of deleted services that the sender keeps. Sent on change, and only to a leader that knows level 4.
     DeletedData(Arc<DeletedData>),
-    /// Whether somebody watches there, whenever that changed. Only for a leader that can hold back loads.
+    /// Whether a client watches the sender. Sent on change, and only to a leader that can withhold resource usage.
     Watched(bool),
     /// What the node's clock shows. Sent only while there are jobs, which no older leader has.
     WallClock(WallMs),
     /// In place of `DeletedData`, for a leader that knows level 8.
     StoredData(StoredData),
+    /// The problem of an agent's disk. Sent before each heartbeat while it lasts, to a leader that knows level 8.
+    DiskTrouble(quorate_model::disk::DiskTrouble),
 }
 
 /// All that a node has on its disk, including the part that the encoding of [`DeletedData`] leaves out.
@@ -128,24 +129,24 @@ pub enum FromLeader {
     LeaseAnswer(LeaseAnswer),
     /// The reports of the other nodes, whether a lease is given or not.
     Report(Box<LeaderReport>),
-    /// This node does not lead, or does not accept the sender: the stream ends.
+    /// The receiver of the stream does not lead, or does not accept the node. The stream ends.
     Refused(String),
-    /// What each node keeps of deleted services, whenever that changed. Only for nodes that know level 4.
+    /// The data of deleted services that each node keeps. Sent on change, and only to nodes that know level 4.
     DeletedData(BTreeMap<NodeId, Arc<DeletedData>>),
-    /// The sender is no node of the cluster any more: the stream ends. Only for nodes that know level 4.
+    /// The node is no longer a member of the cluster. The stream ends. Only for nodes that know level 4.
     Removed,
-    /// All that was held back has been sent: the answer to `Watched(true)`.
+    /// All withheld reports have been sent. This answers `Watched(true)`.
     CaughtUp,
-    /// How an agent's part of State differs from the last of the same stream. Only for agents.
+    /// How an agent's part of State differs from the previous part on this stream. Only for agents.
     Part(Box<PartUpdate>),
     /// In place of `DeletedData`, for nodes that know level 8.
     StoredData(BTreeMap<NodeId, StoredData>),
 }
 
-/// What the leader passes on: only what changed since the last of the same stream.
+/// The reports that the leader forwards: only those that changed since the previous message on this stream.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LeaderReport {
-    /// The revision that the leader has applied. No receiver reads it, but releases expect it here.
+    /// The revision that the leader has applied. No receiver reads it, but the wire format includes it.
     pub revision: Revision,
     /// Reports that changed.
     pub reports: Vec<NodeReport>,
@@ -173,17 +174,17 @@ pub struct AdmissionRequest {
 pub struct AdmissionReply {
     /// The node's raft id.
     pub raft_id: RaftId,
-    /// The members of Raft, to reach them before their log is here.
+    /// The members of Raft, so that the node can dial them before it has the log.
     pub members: Vec<(RaftId, Vec<Endpoint>)>,
     /// The settings in force.
     pub settings: ClusterSettings,
-    /// A warning for the operator who lets it join.
+    /// A warning for the operator who adds the node.
     pub warning: Option<String>,
     /// The epoch the cluster is in.
     pub epoch: Epoch,
 }
 
-/// What a node gets that was admitted by a join token.
+/// The reply to a node that was admitted by a join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrollmentReply {
     /// What every admitted node gets.
@@ -224,12 +225,12 @@ pub enum LeaderReply {
     Read {
         /// The id of the request.
         id: u64,
-        /// What was committed when it began.
+        /// The commit index when the round began.
         index: Result<u64, PeerRefusal>,
     },
 }
 
-/// Proposals in one call. A list may claim more than its bytes could ever hold: it is refused while it is read.
+/// The most proposals in one call. A longer list is refused while it is decoded, whatever length it claims.
 pub const MAX_FORWARDED: usize = 4_096;
 
 fn deserialize_proposals<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Bytes>, D::Error> {
@@ -291,13 +292,13 @@ pub struct StateFolderRequest {
     pub slot: SlotId,
     /// The folder inside the instance's own.
     pub state_dir: String,
-    /// Does the asking node know [`StatePiece::Entry`]? This is the last field, since the messages of earlier releases
-    /// end before it, and they read no further themselves.
+    /// True if the requesting node knows [`StatePiece::Entry`]. This has to be the last field: messages of earlier
+    /// releases end before it, and those releases ignore trailing bytes.
     #[serde(deserialize_with = "deserialize_optional_bool")]
     pub knows_entries: bool,
 }
 
-/// False where a message of an earlier release ends before it.
+/// Returns false if the message, from an earlier release, ends before this field.
 fn deserialize_optional_bool<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
     Ok(bool::deserialize(from).unwrap_or_default())
 }
@@ -351,19 +352,19 @@ pub enum StatePiece {
         /// Hexadecimal SHA-256.
         digest: String,
     },
-    /// Any entry of the folder; a file before its contents. Sent in place of folders, files and links to nodes that
-    /// know it.
+    /// Any entry of the folder; a file's entry precedes its contents. Replaces `Folder`, `File` and `Link` for nodes
+    /// that know it.
     Entry(StateEntry),
-    /// So many bytes more of the current file are zeros that take no place on the disk; as [`StatePiece::Entry`].
+    /// The next this many bytes of the current file are a hole. Sent only to nodes that know [`StatePiece::Entry`].
     Hole(u64),
-    /// Before all others: the pieces change the copy whose manifest was sent. Entries that they do not name stay. This
-    /// and the following kinds are sent only in answer to a [`StateChangesRequest`].
+    /// Sent first: the pieces that follow patch the copy whose manifest was sent. Entries that they do not name are
+    /// kept. This and the following kinds are sent only in answer to a [`StateChangesRequest`].
     Changes,
     /// A file of the earlier pass begins, and is changed in place.
     ChangedFile(StateEntry),
-    /// So many bytes more of the current file stay as they are.
+    /// The next this many bytes of the current file are unchanged.
     Kept(u64),
-    /// Whole files of so many bytes stay as they are. This only reports progress.
+    /// Whole files with this many bytes in total are unchanged. This only reports progress.
     Unchanged(u64),
     /// The entry of the earlier pass at this path is gone.
     Removed(Bytes),
@@ -371,7 +372,7 @@ pub enum StatePiece {
     Manifest(Bytes),
 }
 
-/// A file, or what else lies in a state folder, with all that belongs to it.
+/// A file or other entry of a state folder, with its metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateEntry {
     /// Its path within the state folder; empty for that folder itself.
@@ -384,21 +385,21 @@ pub struct StateEntry {
     pub user: FileOwner,
     /// The group it belongs to.
     pub group: FileOwner,
-    /// When it was last written to, in seconds and nanoseconds; nothing if that was not told.
+    /// The modification time in seconds and nanoseconds. `None` if the sender did not include it.
     pub modified: Option<(i64, u32)>,
 }
 
-/// What lies in a state folder.
+/// The type of an entry in a state folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryKind {
     Folder,
     File,
     /// A symbolic link.
     Link {
-        /// What it points to, as it stands there.
+        /// The link's target, verbatim.
         to: Bytes,
     },
-    /// One more name of a file that was sent before.
+    /// A hard link to a file that was sent before.
     SameFile {
         /// The path of the first one.
         path: Bytes,
@@ -407,24 +408,24 @@ pub enum EntryKind {
     Pipe,
 }
 
-/// Asks for a virtual machine while it runs, or whether it has left.
+/// Requests a running virtual machine, or asks whether it has left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveMigrationRequest {
     /// The operation that moves it.
     pub operation: OperationId,
     /// The instance that the machine is.
     pub instance: InstanceId,
-    /// The node that asks, and is to run it.
+    /// The requesting node, which will run the machine.
     pub to: NodeId,
     /// Where the machine is to arrive there; `None` to ask only whether it has left.
     pub target: Option<MigrationTarget>,
 }
 
-/// How far the sending of a machine is.
+/// The progress of sending a machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LiveMigrationStatus {
     Begun,
-    /// It is under way.
+    /// The transfer is in progress.
     Sent {
         /// Bytes so far.
         done: u64,
@@ -433,7 +434,7 @@ pub enum LiveMigrationStatus {
     },
     /// The machine has left, and is paused on the other host.
     Left,
-    /// The machine could not be sent, and runs on where it was.
+    /// The machine was not sent, and stays on the source.
     Stays(String),
 }
 
@@ -453,7 +454,7 @@ pub struct InstanceLogRequest {
     pub slot: SlotId,
     /// How many of the last lines; 0 for all that is kept.
     pub tail: u32,
-    /// Send new output as it comes?
+    /// True to keep sending new output.
     pub follow: bool,
 }
 
@@ -467,7 +468,7 @@ pub struct LogChunkRequest {
     pub slot: SlotId,
     /// Where to begin.
     pub from: InstanceLogStart,
-    /// Send new output as it comes?
+    /// True to keep sending new output.
     pub follow: bool,
 }
 

@@ -1,56 +1,56 @@
-//! Keeps the addresses of nodes up to date: this node's dial table and Raft's own record of them; and who has to encrypt.
-//! Stores the timing that Raft starts with next time.
+//! Keeps the addresses of nodes up to date in this node's dial table and in Raft's membership, and tracks which nodes
+//! must encrypt. Also stores the timing that Raft uses at its next start.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_core::ids::Endpoint;
-use quorate_core::level::FeatureLevel;
-use quorate_core::state::{RaftTiming, State};
+use quorate_model::ids::Endpoint;
+use quorate_model::level::FeatureLevel;
+use quorate_raft::RaftMembers;
+use quorate_state::{RaftTiming, State};
 use tokio::sync::Mutex;
 
-use crate::node::context::NodeContext;
-use crate::node::identity::data_dir;
-use crate::raft::RaftMembers;
+use crate::context::NodeContext;
+use crate::identity::data_dir;
 
-/// Between two attempts to change an address.
+/// The delay between two attempts to change an address.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The addresses and timing that were last set.
-pub(in crate::node) struct AddressSync {
+pub(crate) struct AddressSync {
     context: Arc<NodeContext>,
     members: Arc<RaftMembers>,
     saved_timing: Option<RaftTiming>,
-    /// The hash of the nodes whose addresses are known to encrypt or not.
+    /// The hash of State's nodes when the encrypting addresses were last computed.
     seen_nodes: Option<u64>,
-    /// Held by the change that is under way.
+    /// Held while an address change is in progress.
     turn: Arc<Mutex<()>>,
 }
 
 impl AddressSync {
-    pub(in crate::node) fn new(context: Arc<NodeContext>) -> Self {
+    pub(crate) fn new(context: Arc<NodeContext>) -> Self {
         Self { context, members: Arc::default(), saved_timing: None, seen_nodes: None, turn: Arc::default() }
     }
 
-    pub(in crate::node) fn sync_addresses(&mut self, state: &State) {
-        let members = self.context.raft_status.borrow().members.clone();
+    pub(crate) fn sync_addresses(&mut self, state: &State) {
+        let members = self.context.replica.status.borrow().members.clone();
         if members != self.members {
             for gone in self.members.endpoints.keys().filter(|id| !members.endpoints.contains_key(id)) {
-                self.context.dialer.forget_peer(*gone);
+                self.context.peers.dialer.forget_peer(*gone);
             }
             for (id, endpoints) in &members.endpoints {
-                self.context.dialer.set_endpoints(*id, endpoints);
+                self.context.peers.dialer.set_endpoints(*id, endpoints);
             }
             self.members = members;
         }
-        self.context.requires_tls.store(state.requires_encryption, Ordering::Relaxed);
+        self.context.peers.requires_tls.store(state.requires_encryption, Ordering::Relaxed);
         self.note_encrypting_nodes(state);
         self.update_member_address(state);
         self.save_raft_timing(state);
     }
 
-    /// Each node since release 0.2 encrypts.
+    /// Updates the addresses that the dialer must reach with TLS: those of all nodes since release 0.2.
     fn note_encrypting_nodes(&mut self, state: &State) {
         if self.seen_nodes.replace(state.nodes.hash()) == Some(state.nodes.hash()) {
             return;
@@ -63,30 +63,30 @@ impl AddressSync {
         let addresses = encrypting.flat_map(|facts| {
             facts.endpoints.iter().map(Endpoint::address).chain([facts.api_address.clone()])
         });
-        self.context.dialer.tls().set_encrypting(addresses.collect());
+        self.context.peers.dialer.tls().set_encrypting(addresses.collect());
     }
 
-    /// As leader: changes the address of a node that listens elsewhere now.
+    /// On the leader, updates Raft's address of one node that has moved.
     fn update_member_address(&self, state: &State) {
-        if !self.context.is_leader() || self.context.raft_status.borrow().members.is_changing() {
+        if !self.context.replica.is_leader() || self.context.replica.status.borrow().members.is_changing() {
             return;
         }
         let moved = state.nodes.values().find_map(|record| {
             let (id, endpoints) = self.members.endpoints.get_key_value(&record.raft_id.0)?;
-            let now = &record.facts.endpoints;
-            (now != endpoints && !now.is_empty()).then(|| (*id, now.clone()))
+            let current = &record.facts.endpoints;
+            (current != endpoints && !current.is_empty()).then(|| (*id, current.clone()))
         });
         let Some((id, endpoints)) = moved else { return };
-        let Ok(turn) = self.turn.clone().try_lock_owned() else { return };
+        let Ok(guard) = self.turn.clone().try_lock_owned() else { return };
         let context = self.context.clone();
         tokio::spawn(async move {
-            if let Ok(raft) = context.raft.member()
+            if let Ok(raft) = context.replica.raft.member()
                 && let Err(error) = raft.set_endpoints(id, endpoints).await
             {
                 tracing::warn!(raft_id = id, %error, "address not changed");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            drop(turn);
+            drop(guard);
         });
     }
 

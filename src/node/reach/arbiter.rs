@@ -1,28 +1,30 @@
-//! Probes of an arbiter: does its host answer a connection? A refusal is an answer too.
+//! Probes an arbiter by opening a TCP connection to its host. A refused connection counts as an answer.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::config::Arbiter;
-use quorate_core::reach::LinkFault;
+use quorate_host::system::boot_now;
+use quorate_model::config::Arbiter;
+use quorate_model::reach::LinkFault;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
-use crate::node::context::{NodeContext, lock};
+use crate::context::NodeContext;
+use crate::lock::lock;
 
-/// Between two probes.
+/// The interval between two probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A probe that takes longer is lost.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Probes until the node ends.
 pub(super) async fn probe_arbiter(context: Arc<NodeContext>, arbiter: Arbiter) {
-    let mut every = tokio::time::interval(PROBE_INTERVAL);
-    every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticker = tokio::time::interval(PROBE_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let address = arbiter.tcp.to_string();
-    while !*context.stopping.borrow() {
-        every.tick().await;
+    while !*context.wakeups.stopping.borrow() {
+        ticker.tick().await;
         let began = Instant::now();
         let outcome = match timeout(PROBE_TIMEOUT, TcpStream::connect(&address)).await {
             Ok(Ok(_)) => Ok(()),
@@ -31,6 +33,6 @@ pub(super) async fn probe_arbiter(context: Arc<NodeContext>, arbiter: Arbiter) {
             Err(_) => Err(LinkFault::Silent),
         };
         let rtt = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
-        lock(&context.reach).record_arbiter(&arbiter.name, context.now(), outcome.map(|()| rtt));
+        lock(&context.peers.reach).record_arbiter(&arbiter.name, boot_now(), outcome.map(|()| rtt));
     }
 }

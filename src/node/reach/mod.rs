@@ -1,5 +1,5 @@
-//! Finds out which links to the other nodes work: every node is probed on every segment over a connection of its own,
-//! arbiters too, and each probe carries what its sender knows of all the others. Judges nothing.
+//! Finds out which links to the other nodes work. Every node is probed on every segment over a separate connection, and
+//! so are arbiters. Each probe carries its sender's reachability rows. `detect` draws the conclusions.
 
 pub(super) mod address_announcement;
 pub(super) mod address_sync;
@@ -13,22 +13,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::ids::{Endpoint, NodeId, RaftId, Segment};
-use quorate_core::state::State;
-use quorate_core::units::Millis;
+use quorate_host::system::boot_now;
+use quorate_host::ticks::next_tick;
+use quorate_model::ids::{Endpoint, NodeId, RaftId, Segment};
+use quorate_model::units::Millis;
+use quorate_state::State;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-pub(super) use crate::node::context::reach_state::ReachState;
-pub(super) use crate::node::reach::probe_server::answer_probes;
-
-use crate::node::context::{NodeContext, lock};
-use crate::ticks::next_tick;
+use crate::context::NodeContext;
+use crate::context::this_node::ThisNode;
+use crate::lock::lock;
+pub(super) use crate::reach::probe_server::answer_probes;
 
 /// The shortest and the longest time between two probes of a link, as long as there are few links.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_INTERVAL: Duration = Duration::from_millis(500);
-/// Where there are many links, each gets so much time: that limits what probing costs.
+/// With many links, the probe interval grows by this much per link, which limits the cost of probing.
 const TIME_PER_LINK: Duration = Duration::from_millis(10);
 
 /// One link: a node and one of its addresses.
@@ -45,17 +46,17 @@ pub(super) async fn probe_links(context: Arc<NodeContext>) {
     for arbiter in &context.options.config.arbiters {
         tokio::spawn(arbiter::probe_arbiter(context.clone(), arbiter.clone()));
     }
-    if let Some(datagrams) = context.datagrams.clone() {
+    if let Some(datagrams) = context.peers.datagrams.clone() {
         tokio::spawn(one_way_probe::receive_datagrams(context.clone(), datagrams));
     }
     let mut due = Instant::now();
-    while !*context.stopping.borrow() {
+    while !*context.wakeups.stopping.borrow() {
         let interval = probe_interval(&context);
         sleep_until(due).await;
         let late = due.elapsed();
         due = next_tick(interval);
         let state = context.applied_state();
-        let targets = link_targets(&context, &state);
+        let targets = link_targets(&context.this, &state);
         tasks.retain(|target, task| {
             let wanted = targets.contains(target);
             if !wanted {
@@ -78,16 +79,17 @@ pub(super) async fn probe_links(context: Arc<NodeContext>) {
 /// The time from one probe of a link to the next.
 fn probe_interval(context: &NodeContext) -> Duration {
     let heartbeat = Duration::from_millis(context.applied_state().cluster.settings.terms.heartbeat.0);
-    let ways = u32::try_from(lock(&context.reach).link_count()).unwrap_or(u32::MAX);
-    (heartbeat / 2).clamp(MIN_INTERVAL, MAX_INTERVAL).max(TIME_PER_LINK * ways)
+    let link_count = u32::try_from(lock(&context.peers.reach).link_count()).unwrap_or(u32::MAX);
+    (heartbeat / 2).clamp(MIN_INTERVAL, MAX_INTERVAL).max(TIME_PER_LINK * link_count)
 }
 
-/// Every other node with a log, on every segment that it shares with this one; on all of its own where they share none.
-fn link_targets(context: &NodeContext, state: &State) -> Vec<LinkTarget> {
+/// Returns a link to every other node with a log, on every segment shared with this node. If they share no segment, all
+/// of the other node's segments are used.
+fn link_targets(this_node: &ThisNode, state: &State) -> Vec<LinkTarget> {
     let own: Vec<&Segment> =
-        context.static_facts.endpoints.iter().map(|endpoint| &endpoint.segment).collect();
-    let others = state.log_keepers().filter(|(node, _)| *node != context.node_id());
-    let of = |(node, record): (&NodeId, &quorate_core::state::NodeRecord)| {
+        this_node.static_facts.endpoints.iter().map(|endpoint| &endpoint.segment).collect();
+    let others = state.log_keepers().filter(|(node, _)| *node != this_node.node_id());
+    let of = |(node, record): (&NodeId, &quorate_state::NodeRecord)| {
         let all = &record.facts.endpoints;
         let shared = all.iter().any(|endpoint| own.contains(&&endpoint.segment));
         let taken = all.iter().filter(|endpoint| !shared || own.contains(&&endpoint.segment));
@@ -101,29 +103,29 @@ fn link_targets(context: &NodeContext, state: &State) -> Vec<LinkTarget> {
     others.flat_map(of).collect()
 }
 
-/// Forgets nodes that are gone, notes how late this node runs, and makes its own row anew when that is due.
+/// Forgets removed nodes, records how late this node's timer fired, and rebuilds its own row when due.
 fn update_reach(context: &NodeContext, state: &State, late: Duration) {
-    let now = context.now();
+    let now = boot_now();
     let terms = state.cluster.settings.terms;
     let (leader, term) = {
-        let status = context.raft_status.borrow();
+        let status = context.replica.status.borrow();
         let leader =
             status.leader.and_then(|id| state.node_by_raft_id(RaftId(id))).map(|(node, _)| node.clone());
         (leader, status.term)
     };
-    let lease_left = context.current_lease().map_or(Millis(0), |lease| lease.time_left(now));
-    let mut known = lock(&context.reach);
-    known.retain_nodes(|node| state.nodes.contains_key(node));
-    known.record_delay(Millis(late.as_millis() as u64), now, terms);
-    let about = crate::node::context::reach_state::RowHeader {
+    let lease_left = context.leases.current().map_or(Millis(0), |lease| lease.time_left(now));
+    let mut reach = lock(&context.peers.reach);
+    reach.retain_nodes(|node| state.nodes.contains_key(node));
+    reach.record_delay(Millis(late.as_millis() as u64), now, terms);
+    let header = crate::context::reach_state::RowHeader {
         from: context.node_id(),
-        boot: &context.boot,
+        boot: &context.this.boot,
         leader,
         term,
         lease_left,
     };
-    if known.refresh_own_row(about, now, terms) {
-        drop(known);
-        context.control_wakeup.notify_one();
+    if reach.refresh_own_row(header, now, terms) {
+        drop(reach);
+        context.wakeups.control.notify_one();
     }
 }

@@ -1,15 +1,18 @@
-//! A datagram beside each ping, once pings go unanswered. It shows that a link works in its direction, where a lost ping
-//! shows only that it does not work in both. It never makes a link good or bad, it only tells more of a bad one.
+//! Once pings go unanswered, a datagram accompanies each ping. Its arrival shows that the link works in that direction,
+//! whereas a lost ping only shows that the round trip failed. Datagrams never mark a link up or down; they only
+//! describe a broken link further.
 
 use std::sync::Arc;
 
-use quorate_core::ids::{BootId, ClusterId, NodeId, RaftId, Segment};
-use quorate_core::units::BootMs;
+use quorate_host::system::boot_now;
+use quorate_model::ids::{BootId, ClusterId, NodeId, RaftId, Segment};
+use quorate_model::units::BootMs;
+use quorate_transport::DatagramSocket;
 use serde::{Deserialize, Serialize};
 
-use crate::node::context::{NodeContext, lock};
-use crate::node::peers::protocol::decode_message;
-use crate::transport::DatagramSocket;
+use crate::context::NodeContext;
+use crate::lock::lock;
+use crate::peers::protocol::decode_message;
 
 /// The content of the datagram.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +25,7 @@ pub(super) struct OneWayProbe {
     pub raft_id: RaftId,
     /// The boot of the sender's host.
     pub boot: BootId,
-    /// When it was sent, on the sender's clock: an old one that arrives again says nothing.
+    /// When the datagram was sent, on the sender's clock. A replayed datagram is ignored.
     pub sent_at: BootMs,
     /// The raft id of the node it is meant for.
     pub to: RaftId,
@@ -30,9 +33,9 @@ pub(super) struct OneWayProbe {
     pub segment: Segment,
 }
 
-/// Takes in datagrams until the node ends.
+/// Receives datagrams until the node ends.
 pub(super) async fn receive_datagrams(context: Arc<NodeContext>, datagrams: DatagramSocket) {
-    let mut stopping = context.stopping.subscribe();
+    let mut stopping = context.wakeups.stopping.subscribe();
     loop {
         let body = tokio::select! {
             body = datagrams.receive() => body,
@@ -53,9 +56,9 @@ fn receive_probe(context: &NodeContext, body: &[u8]) {
     };
     let state = context.applied_state();
     let Some(record) = state.nodes.get(&from) else { return };
-    // The node's present boot is known from its connections.
+    // Accept only datagrams from the node's current Raft id and boot, as State records them.
     let present = record.raft_id == raft_id && record.boot == boot;
-    if cluster == context.identity.cluster && to == context.raft_id && present {
-        lock(&context.reach).record_datagram(&from, &segment, (boot, at), context.now());
+    if cluster == context.this.identity.cluster && to == context.this.raft_id && present {
+        lock(&context.peers.reach).record_datagram(&from, &segment, (boot, at), boot_now());
     }
 }

@@ -1,5 +1,5 @@
-//! Probes of one link: a persistent connection to one address of one node, a ping at each interval, and a new
-//! connection once no answer comes. An answer that is late because this node itself ran late counts against nobody.
+//! Probes one link: a persistent connection to one address of one node, a ping at each interval, and a new connection
+//! once answers stop. An answer that is late because this node itself stalled does not count as a miss.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -8,33 +8,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use quorate_core::reach::{LinkFault, MISSES_UNTIL_DOWN, SentRows};
-use quorate_core::units::Millis;
+use quorate_host::system::boot_now;
+use quorate_host::ticks::next_tick;
+use quorate_model::reach::{LinkFault, MISSES_UNTIL_DOWN, SentRows};
+use quorate_model::units::Millis;
+use quorate_proto::cluster::Packet;
+use quorate_proto::cluster::cluster_client::ClusterClient;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::LinkTarget;
-use crate::node::context::reach_state::LinkChange;
-use crate::node::context::{NodeContext, lock};
-use crate::node::peers::client::encode_packet;
-use crate::node::peers::proto::Packet;
-use crate::node::peers::proto::cluster_client::ClusterClient;
-use crate::node::peers::protocol::{decode_message, encode_message};
-use crate::node::reach::one_way_probe::OneWayProbe;
-use crate::node::reach::protocol::{Ping, Pong};
-use crate::ticks::next_tick;
+use crate::context::NodeContext;
+use crate::context::reach_state::LinkChange;
+use crate::lock::lock;
+use crate::peers::client::encode_packet;
+use crate::peers::protocol::{decode_message, encode_message};
+use crate::reach::one_way_probe::OneWayProbe;
+use crate::reach::protocol::{Ping, Pong};
 
 /// The longest wait for an answer, however slow the link.
 const MAX_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// After so many lost probes in a row a node counts as gone and is probed half as often.
+/// After this many consecutive lost probes, a node counts as gone and is probed half as often.
 const GONE_AFTER: u32 = 20;
 
 /// Probes until the task is aborted.
 pub(super) async fn probe_link(context: Arc<NodeContext>, target: LinkTarget) {
     let forget = ForgetLinkOnDrop { context: context.clone(), target: target.clone() };
-    let (sent_rows, opened) = (SentRows::default(), Instant::now());
+    let sent_rows = SentRows::default();
+    let opened = Instant::now();
     let mut probe = LinkProbe {
         context,
         target,
@@ -68,7 +71,7 @@ struct ForgetLinkOnDrop {
 
 impl Drop for ForgetLinkOnDrop {
     fn drop(&mut self) {
-        lock(&self.context.reach).forget_link(&self.target.node, &self.target.endpoint.segment);
+        lock(&self.context.peers.reach).forget_link(&self.target.node, &self.target.endpoint.segment);
     }
 }
 
@@ -87,35 +90,38 @@ struct LinkProbe {
 impl LinkProbe {
     /// How long an answer is waited for: one interval, or more where the round trip is long.
     fn answer_timeout(&self) -> Duration {
-        let rtt = lock(&self.context.reach).rtt_us(&self.target.node, &self.target.endpoint.segment);
+        let rtt = lock(&self.context.peers.reach).rtt_us(&self.target.node, &self.target.endpoint.segment);
         let usual = Duration::from_micros(u64::from(rtt.unwrap_or_default())) * 8 + Duration::from_millis(50);
         usual.min(MAX_ANSWER_TIMEOUT).max(super::probe_interval(&self.context))
     }
 
     async fn open_stream(&mut self) -> Result<(mpsc::Sender<Ping>, Streaming<Packet>), LinkFault> {
         (self.sent_rows, self.opened_at) = (SentRows::default(), Instant::now());
-        if let Some(datagrams) = &self.context.datagrams {
-            // The name may stand for another address by now.
+        if let Some(datagrams) = &self.context.peers.datagrams {
+            // The host name may resolve to another address by now.
             let resolved = timeout(self.answer_timeout(), datagrams.resolve(&self.target.endpoint)).await;
             self.datagram_address = resolved.ok().and_then(Result::ok);
         }
-        let channel = self.context.dialer.probe_channel(&self.target.endpoint);
+        let channel = self.context.peers.dialer.probe_channel(&self.target.endpoint);
         let (up, pings) = mpsc::channel::<Ping>(4);
         let hello = Ping::Hello {
-            cluster: self.context.identity.cluster.clone(),
+            cluster: self.context.this.identity.cluster.clone(),
             from: self.context.node_id().clone(),
-            raft_id: self.context.raft_id,
+            raft_id: self.context.this.raft_id,
             to: self.target.raft_id,
             segment: self.target.endpoint.segment.clone(),
         };
-        // There is room: nothing was sent yet. The first ping goes along, whether an answer will come or not.
+        // The channel is still empty, so this cannot fail. The first ping follows without waiting for an answer.
         drop(up.try_send(hello));
         self.send_datagram();
         self.send_ping(&up);
         let packets = ReceiverStream::new(pings).map(|ping| encode_packet(&ping));
         match timeout(self.answer_timeout() * 2, ClusterClient::new(channel).reach(packets)).await {
             Ok(Ok(answer)) => Ok((up, answer.into_inner())),
-            Ok(Err(status)) => Err(fault_from_status(&status)),
+            Ok(Err(status)) => {
+                self.context.receive_disk_in_status(&self.target.node, &status);
+                Err(fault_from_status(&status))
+            }
             Err(_) => Err(LinkFault::Silent),
         }
     }
@@ -128,7 +134,8 @@ impl LinkProbe {
         loop {
             match timeout_at(due, pongs.next()).await {
                 Ok(Some(Ok(packet))) => match decode_message::<Pong>(&packet.body) {
-                    Ok(Pong::Pong { number, rows }) => {
+                    Ok(Pong::Pong { number, rows, disks }) => {
+                        self.context.receive_disks(&self.target.node, disks);
                         self.accept_rows(rows);
                         if let Some(sent) = waiting.get(&number) {
                             self.record_answer(sent.elapsed());
@@ -145,13 +152,15 @@ impl LinkProbe {
                 Ok(Some(Err(status))) => return self.record_broken_stream(fault_from_status(&status)),
                 Ok(None) => return self.record_broken_stream(LinkFault::Silent),
                 Err(_) => {
-                    let (interval, within) = (super::probe_interval(&self.context), self.answer_timeout());
+                    let interval = super::probe_interval(&self.context);
+                    let within = self.answer_timeout();
                     let late = due.elapsed();
                     if late > interval / 2 {
-                        // The answers may have come and not been read: no node is blamed for that.
+                        // This node stalled, so answers may have arrived unread. The other node is not blamed for that.
                         waiting.values_mut().for_each(|sent| *sent += late);
                     }
-                    // A ping leaves a moment after its tick, and is overdue at a later one all the same.
+                    // A ping is sent slightly after its tick. Allow for that, so that it is overdue at the intended
+                    // later tick.
                     let within = within.saturating_sub(interval / 10);
                     let overdue =
                         waiting.iter().find(|(_, sent)| sent.elapsed() >= within).map(|(at, _)| *at);
@@ -178,43 +187,46 @@ impl LinkProbe {
 
     fn send_ping(&mut self, up: &mpsc::Sender<Ping>) -> bool {
         self.last_number += 1;
-        let (context, to) = (&self.context, &self.target.node);
+        let context = &self.context;
+        let to = &self.target.node;
         let rows =
-            lock(&context.reach).unsent_rows(&mut self.sent_rows, context.node_id(), to, context.now());
+            lock(&context.peers.reach).unsent_rows(&mut self.sent_rows, context.node_id(), to, boot_now());
         // If the queue is full, nothing leaves: the ping counts as lost, like one without an answer.
         let sent = up.try_send(Ping::Ping { number: self.last_number, rows });
         !matches!(sent, Err(mpsc::error::TrySendError::Closed(_)))
     }
 
-    /// A lost datagram is not repeated: it only ever shows that it arrived.
+    /// Sends one datagram. It is never retried, since only its arrival means anything.
     fn send_datagram(&self) {
-        let (Some(datagrams), Some(address)) = (&self.context.datagrams, self.datagram_address) else {
+        let (Some(datagrams), Some(address)) = (&self.context.peers.datagrams, self.datagram_address) else {
             return;
         };
         let context = &self.context;
-        let whisper = OneWayProbe {
-            cluster: context.identity.cluster.clone(),
+        let probe = OneWayProbe {
+            cluster: context.this.identity.cluster.clone(),
             from: context.node_id().clone(),
-            raft_id: context.raft_id,
-            boot: context.boot.clone(),
-            sent_at: context.now(),
+            raft_id: context.this.raft_id,
+            boot: context.this.boot.clone(),
+            sent_at: boot_now(),
             to: self.target.raft_id,
             segment: self.target.endpoint.segment.clone(),
         };
-        drop(datagrams.send(address, &encode_message(&whisper)));
+        drop(datagrams.send(address, &encode_message(&probe)));
     }
 
-    fn accept_rows(&self, rows: Vec<(Arc<quorate_core::reach::ReachRow>, Millis)>) {
+    fn accept_rows(&self, rows: Vec<(Arc<quorate_model::reach::ReachRow>, Millis)>) {
         let terms = self.context.applied_state().cluster.settings.terms;
-        lock(&self.context.reach).accept_rows(&self.target.node, rows, self.context.now(), terms);
+        lock(&self.context.peers.reach).accept_rows(&self.target.node, rows, boot_now(), terms);
     }
 
     fn record_answer(&mut self, rtt: Duration) {
         self.lost_in_a_row = 0;
-        let (node, segment) = (&self.target.node, &self.target.endpoint.segment);
+        let node = &self.target.node;
+        let segment = &self.target.endpoint.segment;
         let rtt_us = u32::try_from(rtt.as_micros()).unwrap_or(u32::MAX);
-        let turn = lock(&self.context.reach).record_answer(node, segment, self.context.now(), rtt_us);
-        self.apply_link_change(turn);
+        let change = lock(&self.context.peers.reach).record_answer(node, segment, boot_now(), rtt_us);
+        self.apply_link_change(change);
+        self.context.peers.dialer.mark_answered(self.target.raft_id.0, segment);
     }
 
     fn record_broken_stream(&mut self, fault: LinkFault) -> LinkFault {
@@ -224,20 +236,22 @@ impl LinkProbe {
 
     fn record_miss(&mut self, fault: LinkFault) {
         self.lost_in_a_row = self.lost_in_a_row.saturating_add(1);
-        let (node, segment) = (&self.target.node, &self.target.endpoint.segment);
+        let node = &self.target.node;
+        let segment = &self.target.endpoint.segment;
         let recent = Millis(self.answer_timeout().as_millis() as u64);
-        let turn = lock(&self.context.reach).record_miss(node, segment, self.context.now(), fault, recent);
-        self.apply_link_change(turn);
+        let change = lock(&self.context.peers.reach).record_miss(node, segment, boot_now(), fault, recent);
+        self.apply_link_change(change);
     }
 
-    fn apply_link_change(&self, turn: LinkChange) {
-        let (peer, segment) = (self.target.raft_id.0, &self.target.endpoint.segment);
-        match turn {
+    fn apply_link_change(&self, change: LinkChange) {
+        let peer = self.target.raft_id.0;
+        let segment = &self.target.endpoint.segment;
+        match change {
             LinkChange::Unchanged => {}
-            LinkChange::Restored => self.context.dialer.mark_working(peer, segment),
+            LinkChange::Restored => self.context.peers.dialer.mark_working(peer, segment),
             LinkChange::Lost { has_alternative: elsewhere } => {
                 tracing::info!(to = %self.target.node, %segment, elsewhere, "a link is down");
-                self.context.dialer.mark_broken(peer, segment, elsewhere);
+                self.context.peers.dialer.mark_broken(peer, segment, elsewhere);
             }
         }
     }

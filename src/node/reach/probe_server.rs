@@ -1,28 +1,30 @@
-//! The other end of a probe: answers each ping at once, takes in its rows and sends its own.
+//! The server side of a probe: answers each ping immediately, stores its rows, and sends rows back.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use quorate_core::reach::SentRows;
+use quorate_host::system::boot_now;
+use quorate_model::reach::SentRows;
+use quorate_proto::cluster::Packet;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::node::context::{NodeContext, lock};
-use crate::node::peers::client::encode_packet;
-use crate::node::peers::proto::Packet;
-use crate::node::peers::protocol::decode_message;
-use crate::node::reach::protocol::{Ping, Pong};
+use crate::context::NodeContext;
+use crate::lock::lock;
+use crate::peers::client::encode_packet;
+use crate::peers::protocol::decode_message;
+use crate::reach::protocol::{Ping, Pong};
 
-/// A stream that was silent for so long is ended.
+/// A stream that is silent for this long is closed.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The largest message taken in.
+/// The largest message that is accepted.
 const MAX_BYTES: usize = 1024 * 1024;
 
 /// Serves one stream until either end leaves.
-pub(in crate::node) fn answer_probes(
+pub(crate) fn answer_probes(
     context: Arc<NodeContext>,
     pings: Streaming<Packet>,
 ) -> impl Stream<Item = Result<Packet, Status>> + Send + 'static {
@@ -43,36 +45,36 @@ async fn serve_pings(context: Arc<NodeContext>, mut pings: Streaming<Packet>, to
     let Some(Ping::Hello { cluster, from, raft_id, to: meant, segment }) = next_ping(&mut pings).await else {
         return;
     };
-    let mine = &context.identity.cluster;
+    let mine = &context.this.identity.cluster;
     let refusal = if cluster != *mine {
         Some(format!("this is cluster {mine}, not {cluster}"))
-    } else if meant != context.raft_id {
-        Some(format!("this is node {}, not {meant}", context.raft_id))
+    } else if meant != context.this.raft_id {
+        Some(format!("this is node {}, not {meant}", context.this.raft_id))
     } else {
         None
     };
     if let Some(why) = refusal {
-        // Whoever left already needs no reason.
+        // A caller that has disconnected needs no reason.
         drop(to.send(Pong::Refused(why)).await);
         return;
     }
-    // Even a greeting shows that its link works; it may be all that ever arrives.
-    lock(&context.reach).record_contact(&from, &segment, context.now());
+    // Even the hello shows that the link works in this direction, and it may be the only message that arrives.
+    lock(&context.peers.reach).record_contact(&from, &segment, boot_now());
     let mut sent_rows = SentRows::default();
     while let Some(Ping::Ping { number, rows }) = next_ping(&mut pings).await {
         let state = context.applied_state();
         // A node that has another raft id in State is no longer heard under its old one.
-        let member = state.nodes.get(&from).is_some_and(|record| record.raft_id == raft_id);
+        let is_member = state.nodes.get(&from).is_some_and(|record| record.raft_id == raft_id);
         let rows = {
-            let now = context.now();
-            let mut known = lock(&context.reach);
-            if member {
-                known.record_contact(&from, &segment, now);
-                known.accept_rows(&from, rows, now, state.cluster.settings.terms);
+            let now = boot_now();
+            let mut reach = lock(&context.peers.reach);
+            if is_member {
+                reach.record_contact(&from, &segment, now);
+                reach.accept_rows(&from, rows, now, state.cluster.settings.terms);
             }
-            known.unsent_rows(&mut sent_rows, context.node_id(), &from, now)
+            reach.unsent_rows(&mut sent_rows, context.node_id(), &from, now)
         };
-        if to.send(Pong::Pong { number, rows }).await.is_err() {
+        if to.send(Pong::Pong { number, rows, disks: context.list_disks_to_send() }).await.is_err() {
             return;
         }
     }

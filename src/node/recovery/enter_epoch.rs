@@ -1,18 +1,31 @@
-//! A survivor's part in a forced quorum: when its operator says so it leaves its recovery epoch for a later one, which
-//! another survivor begins from the longest log. From then on it has no part in any earlier quorum.
+//! A survivor's part in a forced quorum. On an operator's order it enters a later recovery epoch, which another
+//! survivor begins from the longest log.
+//!
+//! # Safety
+//!
+//! A forced quorum must not leave two clusters that both decide, or drop entries needlessly.
+//!
+//! - The old quorum may still exist. A node that reaches one refuses.
+//! - The lost majority may return. The new epoch is stored on disk, and from then on this node takes no part in a
+//!   quorum of an earlier epoch.
+//! - Two recoveries may race. A node agrees only to an epoch above its current one, so to each epoch at most once.
+//! - This node's log may be longer than the one that the new epoch begins with. It then refuses. The check is repeated
+//!   after the epoch is entered, since entries can arrive until then.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_api::ports::{RecoveryAgreement, SubmitError};
+use quorate_host::system;
 use serde_json::json;
 
-use crate::host;
-use crate::node::context::NodeContext;
-use crate::node::leader::proposals;
-use crate::node::recovery::audit_log;
-use crate::ports::{RecoveryAgreement, SubmitError};
+use crate::context::NodeContext;
+use crate::context::replica::Replica;
+use crate::context::this_node::ThisNode;
+use crate::leader::proposals;
+use crate::recovery::audit_log;
 
-/// How long a quorum is looked for before it is believed gone.
+/// How long to look for a quorum before it counts as lost.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn refused_error(because: String, remedy: impl Into<String>) -> SubmitError {
@@ -20,7 +33,7 @@ fn refused_error(because: String, remedy: impl Into<String>) -> SubmitError {
 }
 
 /// Agrees to the new epoch, or says why not. Once the agreement is on disk it cannot be taken back.
-pub(in crate::node) async fn agree_to_recovery(
+pub(crate) async fn agree_to_recovery(
     context: &Arc<NodeContext>,
     agreement: RecoveryAgreement,
 ) -> Result<(), SubmitError> {
@@ -32,13 +45,14 @@ pub(in crate::node) async fn agree_to_recovery(
         ));
     }
     let context = context.clone();
-    // Once begun it goes on to its end, whether or not the caller waits.
+    // Once started, this runs to completion even if the caller disconnects.
     let done = tokio::task::spawn_blocking(move || enter_epoch(&context, &agreement)).await;
     done.unwrap_or_else(|error| Err(SubmitError::OutcomeUnknown { why: error.to_string(), request: None }))
 }
 
 fn check_agreement(context: &NodeContext, agreement: &RecoveryAgreement) -> Result<(), SubmitError> {
-    let (state, me) = (context.applied_state(), context.node_id());
+    let state = context.applied_state();
+    let me = context.node_id();
     let name = &state.cluster.name;
     if agreement.confirmed_name != *name {
         let remedy = format!("if it is the one you mean: --confirm {name}");
@@ -53,21 +67,27 @@ fn check_agreement(context: &NodeContext, agreement: &RecoveryAgreement) -> Resu
     if !agreement.survivors.contains(me) {
         return Err(refused_error(format!("{me} is not among the survivors"), "name it too"));
     }
-    let mine = context.local_epoch.current();
+    let mine = context.peers.epoch.current();
     if agreement.epoch <= mine {
         let because = format!("{me} has agreed to epoch {mine} already, and this is {}", agreement.epoch);
-        return Err(refused_error(because, "look again: quorate raft recover takes the next one"));
+        return Err(refused_error(because, "run the command again: it takes the next epoch"));
     }
-    check_log_length(context, agreement)
+    check_log_length(&context.replica, &context.this, agreement)
 }
 
-/// Refuses if this node's log goes further than the one that the new epoch begins with: nothing is lost without need.
-fn check_log_length(context: &NodeContext, agreement: &RecoveryAgreement) -> Result<(), SubmitError> {
-    let (me, first) = (context.node_id(), &agreement.begun_by);
-    if context.raft.member().is_ok_and(|raft| raft.last_log_position() > agreement.last_log_position) {
+/// Refuses if this node's log is longer than the log that the new epoch begins with, so that no entry is lost
+/// needlessly.
+fn check_log_length(
+    replica: &Replica,
+    this_node: &ThisNode,
+    agreement: &RecoveryAgreement,
+) -> Result<(), SubmitError> {
+    let me = this_node.node_id();
+    let first = &agreement.begun_by;
+    if replica.raft.member().is_ok_and(|raft| raft.last_log_position() > agreement.last_log_position) {
         return Err(refused_error(
             format!("the log of {me} is longer than that of {first}: going on from there would lose its end"),
-            format!("run it on the data of {me}, with {me} stopped and {first} running"),
+            format!("run it on the host of {me}, while {first} is running"),
         ));
     }
     Ok(())
@@ -77,7 +97,7 @@ fn enter_epoch(context: &NodeContext, agreement: &RecoveryAgreement) -> Result<(
     let RecoveryAgreement { reason, epoch, begun_by, last_log_position: last, survivors, by, from, .. } =
         agreement;
     let record = json!({
-        "at_ms": host::wall_now().0,
+        "at_ms": system::wall_now().0,
         "action": "agree_to_recovery",
         "by": by,
         "from": from,
@@ -92,9 +112,10 @@ fn enter_epoch(context: &NodeContext, agreement: &RecoveryAgreement) -> Result<(
         .map_err(|error| no_room(format!("it cannot be audited: {error:#}")))?;
     tracing::warn!(by, reason, epoch = epoch.0, begun_by = %begun_by, "going on without the lost majority");
     context
-        .local_epoch
+        .peers
+        .epoch
         .enter(*epoch)
         .map_err(|error| no_room(format!("the epoch cannot be kept: {error}")))?;
-    // Entries may have come meanwhile from nodes that are left behind now.
-    check_log_length(context, agreement)
+    // Entries may have arrived since the first check, from nodes that are now left behind.
+    check_log_length(&context.replica, &context.this, agreement)
 }

@@ -1,33 +1,35 @@
-//! Fencing without a quorum: the one thing that the survivor of two nodes may do when its operator says so. It changes
-//! no State, since nothing can; it is recorded in this node's audit file, and the operator is told what to do next.
+//! Fencing without a quorum, which the survivor of two nodes may do on an operator's order. It changes no State, since
+//! nothing can be committed. It is recorded in this node's audit file, and the answer names the operator's next step.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::fencing::{FenceLevels, FenceMethod};
-use quorate_core::ids::NodeId;
-use quorate_core::observation::FenceOutcome;
-use quorate_core::plan::heard_by;
+use quorate_api::ports::{FenceWithoutQuorum, FenceWithoutQuorumResult, SubmitError};
+use quorate_host::system;
+use quorate_host::system::boot_now;
+use quorate_model::fencing::{FenceLevels, FenceMethod};
+use quorate_model::ids::NodeId;
+use quorate_model::observation::FenceOutcome;
+use quorate_plan::heard_by;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::host;
-use crate::node::context::NodeContext;
-use crate::node::leader::proposals;
-use crate::node::recovery::audit_log;
-use crate::ports::{FenceWithoutQuorum, FenceWithoutQuorumResult, SubmitError};
+use crate::config_path::shell_word;
+use crate::context::NodeContext;
+use crate::leader::proposals;
+use crate::recovery::audit_log;
 
-/// How long a quorum is looked for before it is believed gone.
+/// How long to look for a quorum before it counts as lost.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fences a node that this one does not reach. Refused where a quorum could do it.
-pub(in crate::node) async fn fence_without_quorum(
+/// Fences a node that this node cannot reach. Refused if this side has a quorum, or still hears that node.
+pub(crate) async fn fence_without_quorum(
     context: &Arc<NodeContext>,
     order: FenceWithoutQuorum,
 ) -> Result<FenceWithoutQuorumResult, SubmitError> {
     let levels = check_order(context, &order).await?;
     let context = context.clone();
-    // Once begun it goes on to its end, whether or not the caller waits.
+    // Once started, this runs to completion even if the caller disconnects.
     let done = tokio::spawn(async move { run_fence_levels(&context, &order, &levels).await }).await;
     done.unwrap_or_else(|error| Err(SubmitError::OutcomeUnknown { why: error.to_string(), request: None }))
 }
@@ -56,14 +58,14 @@ async fn check_order(
         return Err(refused_error(format!("no node {node:?}"), "see quorate nodes --local".to_owned()));
     };
     if record.facts.fencing.is_empty() {
-        let remedy = "switch it off by hand".to_owned();
+        let remedy = format!("switch it off by hand, then {}", describe_recovery_step(context, node));
         return Err(refused_error(format!("{node} has no fence method"), remedy));
     }
     if proposals::read_linearizable(context, QUORUM_TIMEOUT).await.is_ok() {
         let remedy = format!("quorate fence {node} --reason WHY");
         return Err(refused_error("this side has a quorum".to_owned(), remedy));
     }
-    let observed = context.observe_cluster(&state, context.now());
+    let observed = context.observe_cluster(&state, boot_now());
     if let Some(by) = heard_by(&observed, &state, node) {
         let remedy = format!("it is not gone: look at {node}, or stop it there");
         return Err(refused_error(format!("{by} hears {node}"), remedy));
@@ -92,40 +94,54 @@ async fn run_fence_levels(
     Ok(FenceWithoutQuorumResult {
         proven,
         method_outputs: said,
-        next_step: describe_next_step(context.node_id(), node, proven),
+        next_step: describe_next_step(context, node, proven),
     })
 }
 
 /// All methods of a level have to succeed, each within its attempts.
-async fn switch_off_by_level(node: &NodeId, level: &[FenceMethod], said: &mut Vec<String>) -> bool {
+async fn switch_off_by_level(node: &NodeId, level: &[FenceMethod], outputs: &mut Vec<String>) -> bool {
     for method in level {
-        let mut off = false;
+        let mut is_off = false;
         for _ in 0..method.attempts.max(1) {
             sleep(Duration::from_millis(method.delay.0)).await;
-            match crate::fencing::power_off(node, method).await {
+            match quorate_fencing::power_off(node, method).await {
                 FenceOutcome::ProvenOff { output } => {
-                    said.push(output);
-                    off = true;
+                    outputs.push(output);
+                    is_off = true;
                     break;
                 }
                 FenceOutcome::Failed { output }
                 | FenceOutcome::SwitchedOn { output }
-                | FenceOutcome::Withheld { why: output } => said.push(output),
+                | FenceOutcome::Withheld { why: output } => outputs.push(output),
             }
         }
-        if !off {
+        if !is_off {
             return false;
         }
     }
     true
 }
 
-fn describe_next_step(me: &NodeId, node: &NodeId, proven: bool) -> String {
+/// Names the command that previews a forced quorum of this node and the other nodes with a log that are heard.
+fn describe_recovery_step(context: &NodeContext, fenced: &NodeId) -> String {
+    let state = context.applied_state();
+    let observed = context.observe_cluster(&state, boot_now());
+    let survives = |node: &&NodeId| {
+        *node == context.node_id() || (*node != fenced && heard_by(&observed, &state, node).is_some())
+    };
+    let nodes = state.log_keepers().map(|(node, _)| node);
+    let survivors: Vec<&str> = nodes.filter(survives).map(NodeId::as_str).collect();
+    format!(
+        "continue without it, on the host of {}: quorate raft recover --survivors {} --data-dir {}",
+        context.node_id(),
+        survivors.join(","),
+        shell_word(&context.options.data_dir)
+    )
+}
+
+fn describe_next_step(context: &NodeContext, node: &NodeId, proven: bool) -> String {
     if proven {
-        format!(
-            "{node} was read back as off: leave it off, then let this side go on without it: quorate raft \
-             recover --survivors {me}"
-        )
+        format!("{node} was read back as off: leave it off, then {}", describe_recovery_step(context, node))
     } else {
         format!("{node} is not proven off: switch it off by hand and look at it before anything else")
     }
@@ -134,21 +150,21 @@ fn describe_next_step(me: &NodeId, node: &NodeId, proven: bool) -> String {
 fn write_audit_record(
     context: &NodeContext,
     order: &FenceWithoutQuorum,
-    what: &str,
-    said: &[String],
+    outcome: &str,
+    outputs: &[String],
 ) -> Result<(), SubmitError> {
     let state = context.applied_state();
     let record = json!({
-        "at_ms": host::wall_now().0,
+        "at_ms": system::wall_now().0,
         "action": "fence_without_quorum",
-        "outcome": what,
+        "outcome": outcome,
         "node": order.node,
         "by": order.by,
         "from": order.from,
         "reason": order.reason,
         "epoch": state.cluster.epoch,
         "revision": state.revision,
-        "said": said,
+        "said": outputs,
     });
     audit_log::append_record(&context.options.data_dir, &record).map_err(|error| {
         refused_error(

@@ -1,8 +1,13 @@
-//! What an operator can have a node do without a quorum, or after one was lost.
+//! Operator actions on a node that has no quorum, or after a quorum was lost.
 
 pub(super) mod audit_log;
+mod backup_files;
+mod backup_folder;
 pub(super) mod backups;
 pub(super) mod enter_epoch;
 pub(super) mod fence_without_quorum;
 pub mod offline_recovery;
-pub(crate) mod trial_restore;
+pub mod restored_access;
+pub mod restored_assets;
+pub(crate) mod superseded;
+pub mod trial_restore;

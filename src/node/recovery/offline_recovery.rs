@@ -1,33 +1,35 @@
-//! Recovery in a data directory while no node runs there: a forced quorum, a restore. Each writes a State that records
-//! it, in a higher recovery epoch; the old log is kept. Does not ask for confirmation; the caller did. Data that were
-//! moved to another host are taken over here too.
+//! Recovery in the data directory of a stopped node: a forced quorum, or a restore. Each writes a State that records
+//! the recovery, in a higher recovery epoch, and keeps the old log. The caller has already asked for confirmation. Data
+//! that were moved to another host are accepted here too.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use quorate_core::command::{Actor, Command, NodeAdmission, Proposal, Recovery, RecoveryCause};
-use quorate_core::config::Config;
-use quorate_core::ids::{ClusterId, DiskId, Endpoint, Epoch, NodeId, RaftId, Revision, Segment};
-use quorate_core::spec::Resources;
-use quorate_core::state::{REJOIN_REMEDY, RecoveryRecord, Reply, State, codec};
+use quorate_history::snapshot_file::SnapshotHeader;
+use quorate_host::local_discovery::is_node_dir;
+use quorate_host::system;
+use quorate_model::config::Config;
+use quorate_model::ids::{ClusterId, DiskId, Endpoint, Epoch, NodeId, RaftId, Revision, Segment};
+use quorate_model::level::REJOIN_REMEDY;
+use quorate_model::spec::Resources;
+use quorate_raft::offline_recovery;
+use quorate_raft::offline_recovery::{InitialRaftState, LogContents, LogPosition};
+use quorate_state::command::{Actor, Command, NodeAdmission, Proposal, Recovery, RecoveryCause};
+use quorate_state::{RecoveryRecord, Reply, State, codec};
 use serde_json::json;
 
-use crate::host;
-use crate::host_usage::HostUsageSampler;
-use crate::local_discovery::is_node_dir;
-use crate::node::context::replicated_state::ReplicatedState;
-use crate::node::identity::data_dir;
-use crate::node::identity::data_dir::{DataDir, Identity, machine_id, random_hex};
-use crate::node::recovery::audit_log;
-use crate::node::reporting::audit_trail::AuditTrail;
-use crate::node::reporting::node_facts;
-use crate::raft::offline_recovery;
-use crate::raft::offline_recovery::{InitialRaftState, LogContents, LogPosition};
-use crate::snapshot_file::SnapshotHeader;
+use crate::context::replicated_state::ReplicatedState;
+use crate::identity::data_dir;
+use crate::identity::data_dir::{DataDir, Identity, machine_id, random_hex};
+use crate::recovery::restored_access::RestoredAccess;
+use crate::recovery::{audit_log, superseded};
+use crate::reporting::audit_trail::AuditTrail;
+use crate::reporting::host_usage::HostUsageSampler;
+use crate::reporting::node_facts;
 
-/// The data directory of a node that does not run, with everything that is in its log.
+/// The data directory of a stopped node, with its whole log replayed.
 pub struct StoppedNode {
     data: DataDir,
     identity: Identity,
@@ -49,8 +51,8 @@ pub struct Recovered {
 }
 
 impl StoppedNode {
-    /// Opens the directory of a node that was stopped, and brings its State to the end of its log. A copy is good enough
-    /// only where no other node can follow it.
+    /// Opens the directory of a stopped node, and replays its log to the end. A copied or moved directory is accepted
+    /// only if the cluster has no other node.
     pub fn open(root: &Path) -> anyhow::Result<Self> {
         let stopped = Self::open_moved(root)?;
         if !stopped.is_only_node() {
@@ -59,7 +61,7 @@ impl StoppedNode {
         Ok(stopped)
     }
 
-    /// The same, wherever the data come from.
+    /// Like [`Self::open`], but does not check where the data come from.
     fn open_moved(root: &Path) -> anyhow::Result<Self> {
         if !is_node_dir(root) {
             bail!("{} is no data directory of a node", root.display());
@@ -70,7 +72,7 @@ impl StoppedNode {
             bail!("{} was never admitted to its cluster: there is nothing to go on from", identity.node);
         };
         let mut machine = ReplicatedState::new(AuditTrail::open(data.root()));
-        let held = offline_recovery::replay_log(
+        let log_contents = offline_recovery::replay_log(
             &data.root().join("raft"),
             &identity.cluster,
             raft_id.0,
@@ -80,10 +82,10 @@ impl StoppedNode {
         if state.cluster.id.0.is_empty() {
             bail!("{} has nothing of its cluster in its log yet", identity.node);
         }
-        Ok(Self { data, identity, log_contents: held, state })
+        Ok(Self { data, identity, log_contents, state })
     }
 
-    /// Is there no other node in its cluster?
+    /// True if the cluster has no other node.
     fn is_only_node(&self) -> bool {
         self.log_contents.voters.len() == 1 && self.state.nodes.keys().all(|node| node == self.node_id())
     }
@@ -103,29 +105,23 @@ impl StoppedNode {
         &self.log_contents
     }
 
-    /// The cluster's secret, for calls to other nodes.
-    pub fn load_secret(&self) -> anyhow::Result<Option<String>> {
-        self.data.load_secret()
-    }
-
-    /// The voters that the last membership in the log names, lost ones included.
-    pub fn log_voters(&self) -> Vec<(RaftId, Option<NodeId>)> {
-        let named =
-            |id: &u64| (RaftId(*id), self.state.node_by_raft_id(RaftId(*id)).map(|(node, _)| node.clone()));
-        self.log_contents.voters.iter().map(named).collect()
-    }
-
+    /// Returns the highest recovery epoch that this node has entered or agreed to.
     pub fn agreed_epoch(&self) -> Epoch {
         self.identity.epoch.max(self.state.recovery_epoch())
     }
 
-    /// The recovery epoch that a forced quorum begins, if no survivor has agreed to a later one than `above`.
+    /// Returns the recovery epoch for a forced quorum. `above` is the highest epoch that another survivor has agreed
+    /// to.
     pub fn next_epoch(&self, above: Epoch) -> Epoch {
-        Epoch(self.agreed_epoch().max(self.state.cluster.epoch).max(above).0 + 1)
+        let known = superseded::load_newer_epoch(self.data.root());
+        Epoch(self.agreed_epoch().max(self.state.cluster.epoch).max(above).max(known).0 + 1)
     }
 
-    /// Goes on with these voters alone, in a recovery epoch that all of them have agreed to. One of them knows
-    /// everything up to `kept` to be committed; what follows may differ from what the lost majority had.
+    /// Continues the cluster with only these nodes, in a recovery epoch that all of them have agreed to. One of them
+    /// knows that everything up to `kept` is committed. Later entries may differ from those of the lost majority.
+    ///
+    /// This node need not be a voter. The log of a voter in a minority may be just as far behind, and the rules of a
+    /// recovery rely on no entry being in it.
     pub fn force_quorum(
         self,
         survivors: &[NodeId],
@@ -137,8 +133,12 @@ impl StoppedNode {
         for node in survivors {
             let record = self.state.nodes.get(node).with_context(|| format!("no node {node}"))?;
             let id = record.raft_id.0;
-            if !self.log_contents.voters.contains(&id) {
-                bail!("{node} did not vote: only a voter can go on");
+            if node == self.node_id() && self.identity.raft_id != Some(record.raft_id) {
+                bail!("the log of {node} ends before it was last admitted; restore a snapshot instead");
+            }
+            // The other survivors without a vote get the log as learners, and their votes as any other node does.
+            if node != self.node_id() && !self.log_contents.voters.contains(&id) {
+                continue;
             }
             let known = self.log_contents.members.get(&id).cloned().unwrap_or_default();
             let endpoints =
@@ -184,8 +184,8 @@ impl StoppedNode {
     }
 }
 
-/// Lets the data of a cluster's only node go on under this host or container. Their operator has said that nothing runs
-/// under the old one. Data of this host's own stay as they are.
+/// Assigns the data of a cluster's only node to this host or container. The operator has stated that nothing runs on
+/// the old one. Data that already belong to this host are unchanged.
 pub fn accept_moved_data(root: &Path) -> anyhow::Result<()> {
     let machine = machine_id();
     let identity = data_dir::read_identity(root)?;
@@ -200,7 +200,7 @@ pub fn accept_moved_data(root: &Path) -> anyhow::Result<()> {
         );
     }
     let record = json!({
-        "at_ms": host::wall_now().0,
+        "at_ms": system::wall_now().0,
         "action": "accept_moved_data",
         "what": format!("the data of {} go on under machine id {machine}", identity.node),
         "from": identity.machine,
@@ -219,7 +219,7 @@ fn write_audit_record(
 ) -> anyhow::Result<()> {
     let what = state.cluster.recovery.as_ref().map(RecoveryRecord::describe_cause);
     let record = json!({
-        "at_ms": host::wall_now().0,
+        "at_ms": system::wall_now().0,
         "action": action,
         "what": what,
         "by": by,
@@ -230,7 +230,7 @@ fn write_audit_record(
     audit_log::append_record(root, &record)
 }
 
-/// Applies a recovery command to a State on disk. Nothing else changes one there.
+/// Applies a recovery command to a stored State. No other command is applied outside of the log.
 fn apply_recovery(
     state: &State,
     at: Revision,
@@ -241,7 +241,7 @@ fn apply_recovery(
     let proposal = Proposal {
         request_id: None,
         actor: by,
-        proposed_at: host::wall_now(),
+        proposed_at: system::wall_now(),
         expected_revision: None,
         command,
     };
@@ -250,10 +250,12 @@ fn apply_recovery(
     Ok((state, answer.result?))
 }
 
-/// Makes the node of this file the one voter of a new cluster that begins with a saved State. Its directory may
-/// hold that node's earlier data: what runs there, and its state, stay.
+/// Makes the node of this config the only voter of a new cluster that begins with a saved State. The directory may hold
+/// that node's earlier data; its running instances and their state are kept. `copy_assets` runs once the directory is
+/// locked and checked, and before its log is replaced.
 pub fn restore_snapshot(
     (header, state): (&SnapshotHeader, &State),
+    (access, copy_assets): (&RestoredAccess, impl FnOnce(&Path) -> anyhow::Result<()>),
     config: &Config,
     root: &Path,
     by: Actor,
@@ -266,13 +268,16 @@ pub fn restore_snapshot(
         if earlier.node != config.node {
             bail!("{} holds the data of {}, not of {}", root.display(), earlier.node, config.node);
         }
-        data.check_origin(earlier, &machine)?;
+        // The usual remedies need the directory's log, which may be the very reason for the restore.
+        data.check_origin(earlier, &machine).context(
+            "a snapshot cannot be restored over data from elsewhere, so give this node an empty data_dir",
+        )?;
     }
     let endpoints = node_endpoints(config)?;
     let founder = NodeAdmission {
         machine: machine.clone(),
         disk: DiskId(random_hex(16)),
-        boot: host::boot_id().context("cannot read the boot id")?,
+        boot: system::boot_id().context("cannot read the boot id")?,
         witness: config.witness,
         weight: config.weight,
         facts: estimate_facts(config, endpoints.clone(), data.root())?,
@@ -287,9 +292,12 @@ pub fn restore_snapshot(
         epoch: Epoch(1),
         folder: data.folder_id(),
     };
+    // A node that remembers a later epoch than its own gives no lease, so the restored cluster begins above that one.
+    // An interrupted restore may have used an epoch that the identity does not record yet.
+    let newer_epoch = superseded::load_newer_epoch(data.root()).max(find_last_rebuilt_epoch(data.root()));
     let recovery = Recovery {
         cause: RecoveryCause::Restored { saved_at: header.saved_at },
-        latest_epoch: earlier.map_or(Epoch(0), |earlier| earlier.epoch),
+        latest_epoch: earlier.map_or(Epoch(0), |earlier| earlier.epoch).max(newer_epoch),
         last_revision: header.revision,
         new_cluster_id: Some(identity.cluster.clone()),
         skips_operation_numbers: true,
@@ -297,28 +305,43 @@ pub fn restore_snapshot(
         reason: reason.to_owned(),
     };
     let at = LogPosition { term: 1, index: state.revision.0 + 1 };
-    let (state, reply) = apply_recovery(state, Revision(at.index), by.clone(), recovery)?;
+    let (mut state, reply) = apply_recovery(state, Revision(at.index), by.clone(), recovery)?;
     let Reply::Admitted(raft_id) = reply else { bail!("the node was not admitted: {reply:?}") };
-    let (cluster, epoch) = (identity.cluster.clone(), state.recovery_epoch());
+    // The recovery removes all tokens. This State begins a new log, so no replay depends on the ones put back here.
+    for (name, token) in &access.tokens {
+        state.tokens.insert(name.clone(), token.clone());
+    }
+    copy_assets(data.root())?;
+    let cluster = identity.cluster.clone();
+    let epoch = state.recovery_epoch();
     write_audit_record(data.root(), "restore", &by, reason, &state)?;
     let voters = BTreeMap::from([(raft_id.0, endpoints)]);
     let body = codec::encode_state(&state);
     let begin =
         InitialRaftState { cluster: cluster.clone(), id: raft_id.0, position: at, voters, state: body };
-    let kept = offline_recovery::rebuild_folder(&data.root().join("raft"), &begin, epoch.0)?;
+    let old_log = offline_recovery::rebuild_folder(&data.root().join("raft"), &begin, epoch.0)?;
     data_dir::remove_lease_epoch(data.root())?;
     data_dir::save_raft_timing(data.root(), state.cluster.settings.raft)?;
     // With a new secret, members and clients of the old cluster are refused.
-    data.save_secret(&random_hex(32))?;
+    data.save_secret(&quorate_transport::inherit_ca_keys(&random_hex(32), &access.ca_keys))?;
     data.save_identity(&Identity { raft_id: Some(raft_id), epoch, ..identity })?;
-    Ok(Recovered { cluster, epoch, revision: state.revision, old_log: kept })
+    Ok(Recovered { cluster, epoch, revision: state.revision, old_log })
+}
+
+/// Returns the highest epoch for which a log was moved aside in this directory, or 0 if there is none.
+fn find_last_rebuilt_epoch(root: &Path) -> Epoch {
+    let names = std::fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let epochs =
+        names.filter_map(|name| name.to_str()?.strip_prefix("raft.before-epoch-")?.parse().ok().map(Epoch));
+    epochs.max().unwrap_or(Epoch(0))
 }
 
 /// The addresses in a node's file, without listening on any.
 fn node_endpoints(config: &Config) -> anyhow::Result<Vec<Endpoint>> {
     let mut endpoints = config.addresses.clone();
     if endpoints.is_empty() {
-        let (segment, host) = (Segment::new("default")?, config.bind.host.clone());
+        let segment = Segment::new("default")?;
+        let host = config.bind.host.clone();
         endpoints.push(Endpoint { segment, host, port: config.bind.port });
     }
     for endpoint in endpoints.iter_mut().filter(|endpoint| endpoint.port == 0) {
@@ -327,12 +350,12 @@ fn node_endpoints(config: &Config) -> anyhow::Result<Vec<Endpoint>> {
     Ok(endpoints)
 }
 
-/// The node's facts as far as they are known before it runs; it corrects them itself.
+/// Returns the node's facts as far as they are known before it starts. The running node corrects them.
 fn estimate_facts(
     config: &Config,
     endpoints: Vec<Endpoint>,
     root: &Path,
-) -> anyhow::Result<quorate_core::command::NodeFacts> {
+) -> anyhow::Result<quorate_state::command::NodeFacts> {
     let usage = HostUsageSampler::new(root.to_owned())?.sample()?;
     let measured = Resources { cpu: usage.cpu_total, memory: usage.memory_total };
     let address = |port: u16| format!("{}:{port}", config.bind.host);

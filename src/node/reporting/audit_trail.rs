@@ -1,47 +1,49 @@
-//! What operators did, written into the node's audit file as the log is applied. The log itself is the record, on a quorum
-//! before anything happens; this is its readable copy, with what this node denied. A gap is named as one.
+//! Writes operators' actions to the node's audit file as the log is applied. The log is the authoritative record,
+//! committed before anything happens. This file is a readable copy, plus the calls that this node denied. Gaps are
+//! marked.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::fs::{self, File};
+use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use quorate_core::ids::Revision;
-use quorate_core::state::AuditRecord;
+use quorate_host::system;
+use quorate_model::ids::Revision;
+use quorate_state::AuditRecord;
 use serde_json::{Value, json};
 
-use crate::file_modes::open_private;
-use crate::host;
-use crate::node::context::lock;
-use crate::node::recovery::audit_log::AUDIT_FILE;
+use crate::lock::lock;
+use crate::recovery::audit_log::{AUDIT_FILE, append_lines, format_line, lock_audit_file, parse_records};
 
-/// Lines that may wait for a slow disk.
+/// The most lines that can wait for a slow disk.
 const MAX_WAITING: usize = 10_000;
-/// Beyond this size the file is put aside, and the one that was put aside before is gone.
+/// Beyond this size the file is rotated, which replaces the previous rotated file.
 const MAX_FILE_BYTES: u64 = 64 * 1024 * 1024;
 /// How much of the end of the file is read for its newest lines.
 const TAIL_BYTES: u64 = 1024 * 1024;
-/// The same denial is written down no more often than this.
+/// How long to wait before lines that could not be written are tried again.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The same denial is recorded at most once in this interval.
 const DENIAL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The way into the file. Clones share it.
+/// A handle for writing to the audit file. Clones share the file.
 #[derive(Clone)]
-pub(in crate::node) struct AuditTrail {
+pub(crate) struct AuditTrail {
     lines: SyncSender<Value>,
     denials: Arc<Mutex<BTreeMap<(String, String), Instant>>>,
     written: Revision,
 }
 
 impl AuditTrail {
-    /// Goes on where the file of this data directory ends.
-    pub(in crate::node) fn open(root: &Path) -> Self {
+    /// Opens the audit file of this data directory, and continues after its last revision.
+    pub(crate) fn open(root: &Path) -> Self {
         let path = root.join(AUDIT_FILE);
         let newest = read_tail(&path).unwrap_or_default();
-        let revision = |line: &String| serde_json::from_str::<Value>(line).ok()?["revision"].as_u64();
+        let revision = |record: &Value| record["revision"].as_u64();
         let written = Revision(newest.iter().rev().find_map(revision).unwrap_or(0));
         let (lines, waiting) = sync_channel(MAX_WAITING);
         let writer = std::thread::Builder::new().name("audit".to_owned());
@@ -51,36 +53,36 @@ impl AuditTrail {
         Self { lines, denials: Arc::default(), written }
     }
 
-    /// Writes down what an entry of the log did. Entries that a restarted node applies again are there already.
-    pub(in crate::node) fn record_entry(&self, records: &[AuditRecord]) {
+    /// Records the actions of one log entry. Skips entries that were recorded before a restart.
+    pub(crate) fn record_entry(&self, records: &[AuditRecord]) {
         for record in records.iter().filter(|record| record.revision > self.written) {
             self.push(json!(record));
         }
     }
 
-    /// Notes that entries are not known one by one: a snapshot of the leader's took their place.
-    pub(in crate::node) fn record_gap(&self, after: Revision, until: Revision) {
+    /// Records that a range of entries is missing, because a snapshot from the leader replaced them.
+    pub(crate) fn record_gap(&self, after: Revision, until: Revision) {
         let what = format!("entries {} to {until} came as a snapshot; other nodes have them", after.0 + 1);
-        self.push(json!({ "revision": until, "at": host::wall_now(), "gap": what }));
+        self.push(json!({ "revision": until, "at": system::wall_now(), "gap": what }));
     }
 
     /// Notes a call that was refused.
-    pub(in crate::node) fn record_denial(&self, holder: &str, path: &str, why: &str) {
+    pub(crate) fn record_denial(&self, holder: &str, path: &str, why: &str) {
         {
-            let mut told = lock(&self.denials);
-            told.retain(|_, at| at.elapsed() < DENIAL_INTERVAL);
-            if told.len() >= MAX_WAITING || told.contains_key(&(holder.to_owned(), path.to_owned())) {
+            let mut denials = lock(&self.denials);
+            denials.retain(|_, at| at.elapsed() < DENIAL_INTERVAL);
+            if denials.len() >= MAX_WAITING || denials.contains_key(&(holder.to_owned(), path.to_owned())) {
                 return;
             }
-            told.insert((holder.to_owned(), path.to_owned()), Instant::now());
+            denials.insert((holder.to_owned(), path.to_owned()), Instant::now());
         }
-        self.push(json!({ "at": host::wall_now(), "by": holder, "what": path, "denied": why }));
+        self.push(json!({ "at": system::wall_now(), "by": holder, "what": path, "denied": why }));
     }
 
     fn push(&self, line: Value) {
-        // A disk that takes nothing for so long has the node stopped by others.
+        // Drop the line rather than wait: applying the log must not block on this file.
         if self.lines.try_send(line).is_err() {
-            tracing::warn!("the audit file lacks a line: its disk is too slow");
+            tracing::warn!("the audit file lacks a line: its disk is full or too slow");
         }
     }
 }
@@ -88,18 +90,23 @@ impl AuditTrail {
 fn write_lines(path: &Path, waiting: &Receiver<Value>) {
     while let Ok(first) = waiting.recv() {
         let lines: String =
-            [first].into_iter().chain(waiting.try_iter()).map(|line| format!("{line}\n")).collect();
-        if let Err(error) = append_lines(path, &lines) {
-            tracing::error!(%error, "the audit file {} cannot be written", path.display());
+            [first].into_iter().chain(waiting.try_iter()).map(|line| format_line(&line)).collect();
+        // The lines are kept until the disk has room again. Later ones wait in the channel.
+        let mut has_failed = false;
+        while let Err(error) = rotate_file(path).and_then(|()| append_lines(path, &lines)) {
+            if !std::mem::replace(&mut has_failed, true) {
+                tracing::error!(%error, "the audit file {} cannot be written", path.display());
+            }
+            std::thread::sleep(RETRY_DELAY);
         }
     }
 }
 
-fn append_lines(path: &Path, lines: &str) -> std::io::Result<()> {
+fn rotate_file(path: &Path) -> std::io::Result<()> {
     if fs::metadata(path).is_ok_and(|about| about.len() > MAX_FILE_BYTES) {
         fs::rename(path, older_file(path))?;
     }
-    open_private(path, OpenOptions::new().create(true).append(true))?.write_all(lines.as_bytes())
+    Ok(())
 }
 
 fn older_file(path: &Path) -> PathBuf {
@@ -107,14 +114,15 @@ fn older_file(path: &Path) -> PathBuf {
 }
 
 /// The newest lines, oldest first.
-pub(in crate::node) fn read_newest(root: &Path, limit: usize) -> anyhow::Result<Vec<String>> {
+pub(crate) fn read_newest(root: &Path, limit: usize) -> anyhow::Result<Vec<String>> {
     let path = root.join(AUDIT_FILE);
     let mut lines = read_tail(&older_file(&path))?;
     lines.extend(read_tail(&path)?);
-    Ok(lines.split_off(lines.len().saturating_sub(limit)))
+    Ok(lines[lines.len().saturating_sub(limit)..].iter().map(Value::to_string).collect())
 }
 
-fn read_tail(path: &Path) -> anyhow::Result<Vec<String>> {
+fn read_tail(path: &Path) -> anyhow::Result<Vec<Value>> {
+    let in_use = lock_audit_file();
     let mut file = match File::open(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         opened => opened.with_context(|| format!("cannot read {}", path.display()))?,
@@ -122,15 +130,16 @@ fn read_tail(path: &Path) -> anyhow::Result<Vec<String>> {
     let from = file.metadata()?.len().saturating_sub(TAIL_BYTES);
     file.seek(SeekFrom::Start(from))?;
     let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
+    file.read_to_end(&mut bytes).with_context(|| format!("cannot read {}", path.display()))?;
+    drop(in_use);
     // The first line may be cut off.
-    Ok(text.lines().skip(usize::from(from > 0)).map(str::to_owned).collect())
+    let start = if from > 0 { bytes.iter().position(|byte| *byte == b'\n').unwrap_or(0) } else { 0 };
+    Ok(parse_records(path, &bytes[start..]))
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::units::WallMs;
+    use quorate_model::units::WallMs;
 
     use super::*;
 

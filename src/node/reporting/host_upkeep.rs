@@ -1,37 +1,38 @@
-//! Samples the host's load, and gives memory that the node no longer needs back to the host.
+//! Samples the host's load, and returns memory that the node no longer needs to the host.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_host::system;
+use quorate_host::ticks::aligned_interval;
 use tokio::time::timeout;
 
-use crate::host;
-use crate::host_usage::HostUsageSampler;
-use crate::node::context::{NodeContext, lock};
-use crate::ticks::aligned_interval;
+use crate::context::NodeContext;
+use crate::lock::lock;
+use crate::reporting::host_usage::HostUsageSampler;
 
-/// Between two samples of the host's load.
+/// The interval between two samples of the host's load.
 const LOAD_INTERVAL: Duration = Duration::from_secs(4);
-/// Between two times that freed memory is given back: a start, a snapshot or a copy needs much for a moment.
+/// How often freed memory is returned to the host. A start, a snapshot or a copy briefly needs a lot of it.
 const MEMORY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Samples the host's load until the node ends.
-pub(in crate::node) async fn sample_usage(context: Arc<NodeContext>, mut probe: HostUsageSampler) {
-    let mut every = aligned_interval(LOAD_INTERVAL);
-    while !*context.stopping.borrow() {
-        every.tick().await;
-        match probe.sample() {
+pub(crate) async fn sample_usage(context: Arc<NodeContext>, mut sampler: HostUsageSampler) {
+    let mut ticker = aligned_interval(LOAD_INTERVAL);
+    while !*context.wakeups.stopping.borrow() {
+        ticker.tick().await;
+        match sampler.sample() {
             Ok(usage) => *lock(&context.local_work.usage) = usage,
             Err(error) => tracing::warn!("{error:#}"),
         }
     }
 }
 
-/// Gives freed memory back until the node ends.
-pub(in crate::node) async fn release_freed_memory(context: Arc<NodeContext>) {
-    let mut stopping = context.stopping.subscribe();
+/// Returns freed memory to the host, until the node ends.
+pub(crate) async fn release_freed_memory(context: Arc<NodeContext>) {
+    let mut stopping = context.wakeups.stopping.subscribe();
     while timeout(MEMORY_INTERVAL, stopping.wait_for(|stopping| *stopping)).await.is_err() {
-        // It takes the allocator's locks for some milliseconds: on no thread that others wait for.
-        drop(tokio::task::spawn_blocking(host::release_memory).await);
+        // This holds the allocator's locks for some milliseconds, so run it on a blocking thread.
+        drop(tokio::task::spawn_blocking(system::release_memory).await);
     }
 }

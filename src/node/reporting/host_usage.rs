@@ -4,11 +4,10 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use quorate_core::observation::NodeUsage;
-use quorate_core::units::{BootMs, CpuMillis, MemoryMib};
+use quorate_host::system::boot_now;
+use quorate_model::observation::NodeUsage;
+use quorate_model::units::{BootMs, CpuMillis, MemoryMib};
 use sysinfo::{Networks, System};
-
-use crate::host::boot_now;
 
 /// Samples one host. Rates are taken between two samples, so the first one has none.
 #[derive(Debug)]
@@ -21,12 +20,12 @@ pub struct HostUsageSampler {
 
 impl HostUsageSampler {
     /// Samples the host of this data directory.
-    pub fn new(data: PathBuf) -> anyhow::Result<Self> {
+    pub fn new(data_dir: PathBuf) -> anyhow::Result<Self> {
         let system = System::new()?;
         let networks = Networks::new_with_refreshed_list()?;
-        let mut probe = Self { system, networks, data_dir: data, last_sample: None };
-        probe.sample().context("cannot read the host's load")?;
-        Ok(probe)
+        let mut sampler = Self { system, networks, data_dir, last_sample: None };
+        sampler.sample().context("cannot read the host's load")?;
+        Ok(sampler)
     }
 
     /// The load now.

@@ -1,20 +1,16 @@
-//! Posts JSON to a server that a node's file names. No error repeats the URL, which may be a secret.
+//! Posts JSON to a server named in a node's config file. Errors never include the URL, which may be a secret.
 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, USER_AGENT};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
-use quorate_core::config::HttpTarget;
+use quorate_host::host_tls::{connect_tls, verifying_config};
+use quorate_host::http_request::{Connection, send_http_request};
+use quorate_model::config::HttpTarget;
 use tokio::net::TcpStream;
-use tokio_util::either::Either;
-use tokio_util::task::AbortOnDropHandle;
 use url::{Position, Url};
-
-use crate::host_tls::{connect_tls, verifying_config};
 
 /// Succeeds on a status of 2xx. Follows no redirect.
 pub async fn post_json(target: &HttpTarget, body: String, limit: Duration) -> Result<(), String> {
@@ -42,13 +38,11 @@ async fn send_request(target: &HttpTarget, body: String) -> anyhow::Result<()> {
     }
     let host = url.host_str().context("its URL has no host")?.trim_matches(['[', ']']);
     let stream = TcpStream::connect((host, url.port_or_known_default().unwrap_or_default())).await?;
-    let stream = match url.scheme() {
-        "https" => Either::Right(connect_tls(stream, host, verifying_config()?).await?),
-        _ => Either::Left(stream),
+    let stream: Box<dyn Connection> = match url.scheme() {
+        "https" => Box::new(connect_tls(stream, host, verifying_config()?).await?),
+        _ => Box::new(stream),
     };
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let status = sender.send_request(request).await?.status();
+    let status = send_http_request(stream, request).await?.0.status();
     ensure!(status.is_success(), "it answered {status}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The HTTP port: health for anyone, REST and metrics for those whom the API would let in.
+//! The HTTP port: health checks for anyone, REST and metrics for callers that the API would accept.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,17 +7,21 @@ use axum::Router;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use quorate_api::rest::CallerCheck;
+use quorate_transport::{ConnectionAuth, ConnectionLimits, LimitedConnection, LimitedListener, SecretLayer};
 use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio_rustls::rustls::ServerConfig;
+use tokio_util::io::InspectReader;
 use tonic::Status;
 use tonic::transport::server::Connected;
 use tower::ServiceExt;
 
-use crate::api::rest::CallerCheck;
-use crate::transport::{ConnectionAuth, ConnectionLimits, LimitedListener, SecretLayer};
+use super::http_head::{HeadMeter, refuse_head};
 
-/// Encryption is demanded by the request and not by the port, since load balancers ask for health without it.
-pub(in crate::node) fn check_callers_by(layer: SecretLayer, requires_tls: Arc<AtomicBool>) -> CallerCheck {
+/// Returns the check for REST callers. Encryption is required per request and not for the whole port, since load
+/// balancers check health without it.
+pub(crate) fn check_callers_by(layer: SecretLayer, requires_tls: Arc<AtomicBool>) -> CallerCheck {
     Box::new(move |call, request| {
         let connection = request.extensions.get::<ConnectionAuth>();
         if requires_tls.load(Ordering::Relaxed) && connection.is_some_and(ConnectionAuth::is_exposed) {
@@ -27,8 +31,8 @@ pub(in crate::node) fn check_callers_by(layer: SecretLayer, requires_tls: Arc<At
     })
 }
 
-/// Serves until `end`. A connection carries one request, so none stays idle and each has one token.
-pub(in crate::node) async fn serve_http(
+/// Serves until `end` completes. Each connection carries one request, so none stays idle and each uses one token.
+pub(crate) async fn serve_http(
     listener: TcpListener,
     routes: Router,
     limits: ConnectionLimits,
@@ -44,13 +48,27 @@ pub(in crate::node) async fn serve_http(
             connection = listener.accept() => connection,
             () = &mut end => return,
         };
-        let (auth, routes) = (connection.connect_info(), routes.clone());
-        let answer = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
-            request.extensions_mut().insert(auth.clone());
-            routes.clone().oneshot(request)
-        });
-        tokio::spawn(
-            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(connection), answer),
-        );
+        tokio::spawn(serve_request(connection, routes.clone()));
     }
+}
+
+async fn serve_request(mut connection: LimitedConnection, routes: Router) {
+    let auth = connection.connect_info();
+    let answer = service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(auth.clone());
+        routes.clone().oneshot(request)
+    });
+    let (refuse, mut refusals) = mpsc::channel(1);
+    let mut head = HeadMeter::default();
+    let metered = InspectReader::new(&mut connection, move |bytes: &[u8]| {
+        if let Some(status) = head.count(bytes) {
+            let _ = refuse.try_send(status);
+        }
+    });
+    let status = tokio::select! {
+        _ = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(metered), answer) => return,
+        Some(status) = refusals.recv() => status,
+    };
+    // A caller that has gone needs no answer.
+    drop(refuse_head(connection, status).await);
 }

@@ -3,10 +3,15 @@
 pub(super) mod audit_trail;
 pub(super) mod health_endpoints;
 pub(super) mod host_upkeep;
+pub(crate) mod host_usage;
+mod http_client;
+mod http_head;
 pub(super) mod http_server;
 pub(super) mod node_facts;
+pub(crate) mod notifications;
 pub(super) mod notifier;
 pub(super) mod outlook;
 pub(super) mod recorder;
+pub(crate) mod trace_export;
 pub(super) mod traces;
 pub(super) mod view_publisher;

@@ -1,24 +1,24 @@
-//! Sends the notification of an incident to webhooks, programs and mailboxes. Does not know when one is due.
+//! Sends the notification of an incident to webhooks, programs and mailboxes. The caller decides when one is due.
 
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::join_all;
-use quorate_core::config::NotifyReceiver;
-use quorate_core::ids::NodeId;
-use quorate_core::incident::{Incident, IncidentStatus};
-use quorate_core::plugin::plugin_name;
-use quorate_core::state::ClusterRecord;
-use quorate_core::view::Severity;
+use quorate_host::plugins::call_plugin;
+use quorate_host::subprocess::{ProgramCall, find_program, run_program};
+use quorate_model::config::NotifyReceiver;
+use quorate_model::ids::NodeId;
+use quorate_model::plugin::plugin_name;
+use quorate_state::ClusterRecord;
+use quorate_state::incident::{Incident, IncidentStatus};
+use quorate_view::Severity;
 use serde_json::{Value, json};
 
-use crate::http_client::post_json;
-use crate::plugins::call_plugin;
-use crate::subprocess::{ProgramCall, find_program, run_program};
+use crate::reporting::http_client::post_json;
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends it to all receivers that lack it, at once. Gives the outcome for each.
+/// Sends the notification concurrently to all receivers that have not had it. Returns the outcome for each.
 pub async fn notify_receivers(
     receivers: &[(String, NotifyReceiver)],
     cluster: &ClusterRecord,
@@ -35,34 +35,34 @@ pub async fn notify_receivers(
 }
 
 fn build_message(cluster: &ClusterRecord, node: &NodeId, incident: &Incident) -> Value {
-    let news = &incident.notification;
-    let word = match news.status {
-        IncidentStatus::Firing if news.level == Severity::Critical => "CRITICAL",
+    let notification = &incident.notification;
+    let word = match notification.status {
+        IncidentStatus::Firing if notification.level == Severity::Critical => "CRITICAL",
         IncidentStatus::Firing => "WARNING",
-        IncidentStatus::Worse if news.level == Severity::Critical => "CRITICAL, WORSE",
+        IncidentStatus::Worse if notification.level == Severity::Critical => "CRITICAL, WORSE",
         IncidentStatus::Worse => "WORSE",
         IncidentStatus::Better => "BETTER",
         IncidentStatus::Resolved => "RESOLVED",
         IncidentStatus::Test => "TEST",
     };
-    let title = format!("[{}] {word}: {}", cluster.name, news.summary);
+    let title = format!("[{}] {word}: {}", cluster.name, notification.summary);
     json!({
         "incident": format!("{}-{}", cluster.id, incident.number),
-        "sequence": news.sequence,
-        "status": news.status,
-        "level": news.level,
+        "sequence": notification.sequence,
+        "status": notification.status,
+        "level": notification.level,
         "cluster": cluster.name,
         "node": node,
         "began_at": incident.began_at,
-        "at": news.at,
+        "at": notification.at,
         "alerts": incident.told,
-        "text": quote_for_chat(&format!("{title}\n{}", news.details)),
+        "text": quote_for_chat(&format!("{title}\n{}", notification.details)),
         "title": title,
-        "details": news.details,
+        "details": notification.details,
     })
 }
 
-/// What a service printed becomes no link and no mention in Slack or Mattermost.
+/// Quotes text, so that a service's output cannot become a link or a mention in Slack or Mattermost.
 fn quote_for_chat(text: &str) -> String {
     format!(
         "```\n{}\n```",
@@ -103,13 +103,13 @@ async fn send_message(receiver: &NotifyReceiver, message: &Value) -> Result<(), 
         input,
         max_output_bytes: ProgramCall::MAX_MESSAGE_BYTES,
     };
-    let ran = run_program(&call, SEND_TIMEOUT).await.map_err(|error| error.to_string())?;
-    if ran.status.success() {
+    let output = run_program(&call, SEND_TIMEOUT).await.map_err(|error| error.to_string())?;
+    if output.status.success() {
         return Ok(());
     }
-    // What it says may hold credentials, and the error is shown to viewers.
-    tracing::error!("{program} says: {}", ran.describe_output());
-    Err(format!("{program} failed ({}); the node's log has its output", ran.status))
+    // The program's output may hold credentials, and the error is shown to viewers.
+    tracing::error!("{program} says: {}", output.describe_output());
+    Err(format!("{program} failed ({}); the node's log has its output", output.status))
 }
 
 /// Subject and text are encoded, so that no line is too long and nothing in them becomes a header.

@@ -1,47 +1,49 @@
-//! Looks for alerts and carries out what the tracker of incidents says, on a node that has receivers.
+//! Watches for alerts and carries out the incident tracker's steps, on a node that has notification receivers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::command::{Actor, Command, Proposal};
-use quorate_core::incident::{Delivery, Incident, IncidentStatus, Notification};
-use quorate_core::view::{IncidentStep, IncidentTracker, Severity};
+use quorate_host::system::{boot_now, wall_now};
+use quorate_host::ticks::aligned_interval;
+use quorate_state::command::{Actor, Command, Proposal};
+use quorate_state::incident::{Delivery, Incident, IncidentStatus, Notification};
+use quorate_view::{IncidentStep, IncidentTracker, Severity};
 
 use super::view_publisher::QuietViewer;
-use crate::host::wall_now;
-use crate::node::context::NodeContext;
-use crate::node::leader::proposals;
-use crate::notifications::notify_receivers;
-use crate::ticks::aligned_interval;
+use crate::context::NodeContext;
+use crate::leader::proposals;
+use crate::reporting::notifications::notify_receivers;
 
 const UNRECORDED_FILE: &str = "incident.json";
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs until the node ends.
-pub(in crate::node) async fn watch_alerts(context: Arc<NodeContext>) {
+pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
     let config = &context.options.config.notify;
     let file = context.options.data_dir.join(UNRECORDED_FILE);
-    let mut kept: Option<Incident> =
+    let mut unrecorded: Option<Incident> =
         tokio::fs::read(&file).await.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    let (mut tracker, mut viewer) = (IncidentTracker::new(config, kept.clone()), QuietViewer::default());
-    let mut every = aligned_interval(Duration::from_millis((config.after.0 / 10).min(1_000)));
-    while !config.receivers.is_empty() && !*context.stopping.borrow() {
-        if kept.as_ref() != tracker.unrecorded_change() {
-            kept = tracker.unrecorded_change().cloned();
-            if let Err(error) = tokio::fs::write(&file, serde_json::json!(kept).to_string()).await {
+    let mut tracker = IncidentTracker::new(config, unrecorded.clone());
+    let mut viewer = QuietViewer::default();
+    let mut ticker = aligned_interval(Duration::from_millis((config.after.0 / 10).min(1_000)));
+    while !config.receivers.is_empty() && !*context.wakeups.stopping.borrow() {
+        if unrecorded.as_ref() != tracker.unrecorded_change() {
+            unrecorded = tracker.unrecorded_change().cloned();
+            if let Err(error) = tokio::fs::write(&file, serde_json::json!(unrecorded).to_string()).await {
                 tracing::warn!(%error, "a restart may repeat the last notification");
             }
         }
         let shared = context.clone();
-        let Ok((view, back)) = tokio::task::spawn_blocking(move || (viewer.take_look(&shared), viewer)).await
+        let Ok((view, returned_viewer)) =
+            tokio::task::spawn_blocking(move || (viewer.take_look(&shared), viewer)).await
         else {
             tracing::error!("no view to look for alerts in");
             viewer = QuietViewer::default();
-            every.tick().await;
+            ticker.tick().await;
             continue;
         };
-        viewer = back;
-        match tracker.next_step(&view, context.now()) {
+        viewer = returned_viewer;
+        match tracker.next_step(&view, boot_now()) {
             Some(IncidentStep::Record(incident)) => {
                 let proposal = Proposal {
                     request_id: None,
@@ -50,18 +52,19 @@ pub(in crate::node) async fn watch_alerts(context: Arc<NodeContext>) {
                     expected_revision: None,
                     command: Command::RecordIncident(incident.into()),
                 };
-                // The next view says what became of it.
+                // The next view shows whether the proposal was committed.
                 drop(proposals::submit(&context, &proposal, SUBMIT_TIMEOUT).await);
             }
             Some(IncidentStep::Deliver(incident)) => {
                 let outcomes = send_notification(&context, &incident).await;
                 tracker.note_delivery(&view, incident, outcomes);
-                // Until that is in the log, the death of this node has another one send it again.
+                // Record the delivery without delay. If this node dies before that, another node sends the notification
+                // again.
                 continue;
             }
             None => {}
         }
-        every.tick().await;
+        ticker.tick().await;
     }
 }
 
@@ -80,8 +83,8 @@ async fn send_notification(context: &NodeContext, incident: &Incident) -> Vec<(S
     outcomes
 }
 
-/// Sends a notification of no incident to every receiver of this node.
-pub(in crate::node) async fn test_receivers(context: &NodeContext) -> Vec<(String, Result<(), String>)> {
+/// Sends a test notification to every receiver of this node.
+pub(crate) async fn test_receivers(context: &NodeContext) -> Vec<(String, Result<(), String>)> {
     let notification = Notification {
         status: IncidentStatus::Test,
         sequence: 1,

@@ -1,30 +1,32 @@
-//! Records the history that the cockpit draws, and answers its questions about that and about the loss of nodes.
+//! Records the history that the cockpit draws, and answers its queries for that history and for loss forecasts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::detect::detect;
-use quorate_core::units::BootMs;
-use quorate_core::view::{Outlook, OutlookQuery, SAMPLE_INTERVAL};
+use quorate_api::ports::SubmitError;
+use quorate_detect::detect;
+use quorate_host::system::boot_now;
+use quorate_host::ticks::aligned_interval;
+use quorate_model::units::BootMs;
+use quorate_view::{Outlook, OutlookQuery, SAMPLE_INTERVAL};
 
-use crate::node::context::{NodeContext, lock};
-use crate::ports::SubmitError;
-use crate::ticks::aligned_interval;
+use crate::context::NodeContext;
+use crate::lock::lock;
 
-/// With more slots than this, a sample takes too long for a thread that others wait for.
+/// With more slots than this, a sample is slow enough to need a blocking thread.
 const MAX_INLINE_SLOTS: usize = 200;
 
 /// Takes samples until the node ends.
-pub(in crate::node) async fn record_history(context: Arc<NodeContext>) {
-    let mut every = aligned_interval(Duration::from_millis(SAMPLE_INTERVAL.0));
-    while !*context.stopping.borrow() {
-        let late = every.tick().await.elapsed();
+pub(crate) async fn record_history(context: Arc<NodeContext>) {
+    let mut ticker = aligned_interval(Duration::from_millis(SAMPLE_INTERVAL.0));
+    while !*context.wakeups.stopping.borrow() {
+        let late = ticker.tick().await.elapsed();
         let (context, state) = (context.clone(), context.applied_state());
         let is_small = state.slots.len() <= MAX_INLINE_SLOTS;
         let record = move || {
-            let observed = context.observe_cluster(&state, context.now());
+            let observed = context.observe_cluster(&state, boot_now());
             let due = BootMs(observed.now.0.saturating_sub(late.as_millis() as u64));
-            lock(&context.history).record_sample(due, &state, &observed, &detect(&observed, &state));
+            lock(&context.views.history).record_sample(due, &state, &observed, &detect(&observed, &state));
         };
         if is_small {
             record();
@@ -34,20 +36,20 @@ pub(in crate::node) async fn record_history(context: Arc<NodeContext>) {
     }
 }
 
-/// Questions take turns.
-pub(in crate::node) async fn build_outlook(
+/// Answers a query of the cockpit. Queries run one at a time.
+pub(crate) async fn build_outlook(
     context: Arc<NodeContext>,
     query: OutlookQuery,
 ) -> Result<Outlook, SubmitError> {
-    let mut forecasts = context.loss_forecasts.clone().lock_owned().await;
+    let mut forecasts = context.views.loss_forecasts.clone().lock_owned().await;
     let build = move || {
         let state = context.applied_state();
-        let observed = context.observe_cluster(&state, context.now());
+        let observed = context.observe_cluster(&state, boot_now());
         let verdicts = detect(&observed, &state);
         if state.slots.len() <= MAX_INLINE_SLOTS {
-            lock(&context.history).complete_sample(&state, &observed, &verdicts);
+            lock(&context.views.history).complete_sample(&state, &observed, &verdicts);
         }
-        let mut outlook = lock(&context.history).look_back(&query);
+        let mut outlook = lock(&context.views.history).look_back(&query);
         forecasts.complete_outlook(&mut outlook, &query.nodes, &state, &observed, &verdicts);
         outlook
     };

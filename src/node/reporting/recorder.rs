@@ -1,26 +1,27 @@
-//! Records this node's view: often while anything happens, seldom while all is calm. It makes views of its own, so the
-//! node does not count as watched, and it rests for as long as its share of a core requires.
+//! Records this node's view: often while anything happens, seldom while the cluster is calm. The recorder builds its
+//! own views, so the node does not count as watched. It sleeps as needed to stay within its share of a core.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::view::{ClusterView, Severity, has_news};
+use quorate_history::{FOLDER, HistoryWriter};
+use quorate_view::{ClusterView, Severity, has_news};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::view_publisher::QuietViewer;
-use crate::history::{FOLDER, HistoryWriter};
-use crate::node::context::NodeContext;
+use crate::context::NodeContext;
 
-/// Between two looks; in a large cluster so long for each slot.
+/// The minimum gap between two views. In a large cluster the gap is `GAP_PER_SLOT` for each slot.
 const MIN_GAP: Duration = Duration::from_millis(500);
 const GAP_PER_SLOT: Duration = Duration::from_micros(200);
-/// It goes on looking for so long after the last sign of activity.
+/// Views are built for this long after the last activity.
 const AFTERMATH: Duration = Duration::from_secs(5);
-/// Views without news are stored this far apart.
+/// Views without significant changes are stored this far apart.
 const CALM_INTERVAL: Duration = Duration::from_secs(30);
 const TROUBLE_INTERVAL: Duration = Duration::from_secs(5);
-/// It takes one part in so many of a core, and may use at once what it saved for an incident.
+/// The recorder uses 1/`CORE_SHARE` of a core on average. It may spend the budget of `SAVING_TIME` at once, for an
+/// incident.
 const CORE_SHARE: u32 = 125;
 const SAVING_TIME: Duration = Duration::from_secs(120);
 
@@ -32,7 +33,7 @@ struct ViewRecorder {
 }
 
 /// Records until the node ends.
-pub(in crate::node) async fn record_views(context: Arc<NodeContext>) {
+pub(crate) async fn record_views(context: Arc<NodeContext>) {
     let max_bytes = context.options.config.history_size.0 << 20;
     let writer = match HistoryWriter::open(&context.options.data_dir.join(FOLDER), max_bytes) {
         _ if max_bytes == 0 => return,
@@ -41,22 +42,23 @@ pub(in crate::node) async fn record_views(context: Arc<NodeContext>) {
     };
     let mut recorder =
         ViewRecorder { context: context.clone(), viewer: QuietViewer::default(), writer, has_failed: false };
-    let (mut active_at, mut paid_off_at) = (Instant::now(), Instant::now());
-    while !*context.stopping.borrow() {
+    let mut active_at = Instant::now();
+    let mut paid_off_at = Instant::now();
+    while !*context.wakeups.stopping.borrow() {
         let wait = if active_at.elapsed() < AFTERMATH { Duration::ZERO } else { CALM_INTERVAL };
-        if timeout(wait, context.activity.notified()).await.is_ok() {
+        if timeout(wait, context.wakeups.activity.notified()).await.is_ok() {
             active_at = Instant::now();
         }
         let woken = Instant::now();
         sleep(MIN_GAP).await;
         sleep_until(woken + GAP_PER_SLOT * context.applied_state().slots.len() as u32).await;
-        let look = move || {
+        let record = move || {
             let began = read_thread_time();
             recorder.take_look();
             (recorder, read_thread_time().saturating_sub(began))
         };
-        let Ok((back, cost)) = tokio::task::spawn_blocking(look).await else { return };
-        (recorder, paid_off_at) = (back, paid_off_at.max(Instant::now()) + cost * CORE_SHARE);
+        let Ok((returned_recorder, cost)) = tokio::task::spawn_blocking(record).await else { return };
+        (recorder, paid_off_at) = (returned_recorder, paid_off_at.max(Instant::now()) + cost * CORE_SHARE);
         sleep((paid_off_at - Instant::now()).saturating_sub(SAVING_TIME)).await;
     }
 }

@@ -1,31 +1,32 @@
-//! Sends spans to an OpenTelemetry collector, as OTLP's JSON over HTTP. A collector that is slow or gone costs spans, and
-//! holds up nothing.
+//! Sends spans to an OpenTelemetry collector, as OTLP JSON over HTTP. If the collector is slow or gone, spans are
+//! dropped and nothing blocks.
 
 use std::time::Duration;
 
-use quorate_core::config::HttpTarget;
-use quorate_core::ids::NodeId;
-use quorate_core::view::TraceSpan;
+use quorate_host::system::wall_now;
+use quorate_model::config::HttpTarget;
+use quorate_model::ids::NodeId;
+use quorate_view::TraceSpan;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::host::wall_now;
-use crate::http_client::post_json;
+use crate::reporting::http_client::post_json;
 
 const MAX_WAITING: usize = 4_096;
 const MAX_BATCH: usize = 512;
 const BATCH_INTERVAL: Duration = Duration::from_millis(500);
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Takes the spans of one node.
+/// Exports the spans of one node.
 pub struct SpanExporter(mpsc::Sender<TraceSpan>);
 
 impl SpanExporter {
-    /// Sends from a task of that runtime until it is dropped.
+    /// Starts a task on this runtime, which sends spans until the exporter is dropped.
     pub fn start_on(runtime: &tokio::runtime::Handle, collector: HttpTarget, node: NodeId) -> Self {
         let (sender, mut waiting) = mpsc::channel(MAX_WAITING);
         runtime.spawn(async move {
-            let (mut batch, mut has_failed) = (Vec::new(), false);
+            let mut batch = Vec::new();
+            let mut has_failed = false;
             while waiting.recv_many(&mut batch, MAX_BATCH).await > 0 {
                 let sent =
                     post_json(&collector, encode_batch(&node, &std::mem::take(&mut batch)), SEND_TIMEOUT)
@@ -42,12 +43,12 @@ impl SpanExporter {
         Self(sender)
     }
 
-    /// Takes one that is complete.
+    /// Queues a completed span.
     pub fn export_span(&self, span: TraceSpan) {
         let _ = self.0.try_send(span);
     }
 
-    /// Takes one that ends now.
+    /// Ends a span now and queues it.
     pub fn end_span(&self, span: TraceSpan, error: Option<String>) {
         self.export_span(TraceSpan { end: wall_now(), error, ..span });
     }

@@ -1,19 +1,20 @@
-//! Hands the operations that end under this leader to the collector of traces.
+//! Exports the spans of operations that end while this node leads.
 
 use std::sync::Arc;
 
-use quorate_core::view::operation_spans;
+use quorate_view::operation_spans;
 
-use crate::node::context::NodeContext;
+use crate::context::NodeContext;
 
 /// Runs until the node ends.
-pub(in crate::node) async fn trace_operations(context: Arc<NodeContext>) {
+pub(crate) async fn trace_operations(context: Arc<NodeContext>) {
     let Some(exporter) = &context.span_exporter else { return };
-    let (mut changes, mut before) = (context.table_changes.clone(), context.applied_state());
+    let mut changes = context.replica.table_changes.clone();
+    let mut before = context.applied_state();
     while changes.changed().await.is_ok() {
         let state = context.applied_state();
-        // Without a lease it may be replaying its log.
-        if context.is_leader() && context.current_lease().is_some() {
+        // A node that has had no lease yet may still be replaying its log.
+        if context.replica.is_leader() && context.leases.current().is_some() {
             operation_spans(&before, &state).into_iter().for_each(|span| exporter.export_span(span));
         }
         before = state;

@@ -1,29 +1,27 @@
-//! Publishes the view: made only while somebody watches, at most about ten times a second, and only sent when it
+//! Publishes the view. It is built only while a client watches, at most about ten times a second, and sent only if it
 //! changed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imbl::OrdMap;
-use quorate_core::detect::detect;
-use quorate_core::ids::NodeId;
-use quorate_core::observation::{Observed, RaftObserved, Verdicts};
-use quorate_core::reach::Reachability;
-use quorate_core::state::State;
-use quorate_core::units::Millis;
-use quorate_core::view::{ClusterKind, ClusterView, ViewBuilder, ViewInput, view};
+use quorate_detect::detect;
+use quorate_host::system;
+use quorate_host::system::boot_now;
+use quorate_model::observation::{Observed, Verdicts};
+use quorate_model::units::Millis;
+use quorate_state::State;
+use quorate_view::{ClusterView, ViewBuilder, ViewInput};
 use tokio::time::Instant;
 
-use crate::host;
-use crate::node::context::{NodeContext, lock};
+use crate::context::NodeContext;
+use crate::lock::lock;
 
 /// Two views are at least this far apart.
 const MIN_VIEW_GAP: Duration = Duration::from_millis(100);
 
 /// Says when a view is due.
 #[derive(Default)]
-pub(in crate::node) struct ViewPace {
+pub(crate) struct ViewPace {
     last_published: Option<Instant>,
     /// A change came too soon after the last view, so the next one is due.
     postponed: bool,
@@ -31,13 +29,13 @@ pub(in crate::node) struct ViewPace {
 
 impl ViewPace {
     /// The time until a postponed view is due.
-    pub(in crate::node) fn time_until_due(&self) -> Option<Duration> {
+    pub(crate) fn time_until_due(&self) -> Option<Duration> {
         self.last_published.filter(|_| self.postponed).map(|last| MIN_VIEW_GAP.saturating_sub(last.elapsed()))
     }
 
     /// True if a view is to be made now.
-    pub(in crate::node) fn take_turn(&mut self, context: &NodeContext) -> bool {
-        let watched = context.views.receiver_count() > 0;
+    pub(crate) fn take_turn(&mut self, context: &NodeContext) -> bool {
+        let watched = context.views.latest.receiver_count() > 0;
         self.postponed = watched && self.last_published.is_some_and(|last| last.elapsed() < MIN_VIEW_GAP);
         let is_due = watched && !self.postponed;
         if is_due {
@@ -47,52 +45,21 @@ impl ViewPace {
     }
 }
 
-/// The view before anything is known.
-pub(crate) fn initial_view(me: &NodeId, kind: ClusterKind) -> ClusterView {
-    let observed = Observed {
-        me: me.clone(),
-        now: host::boot_now(),
-        nodes: OrdMap::new(),
-        known_since: OrdMap::new(),
-        reach: Reachability::default(),
-        raft: RaftObserved::default(),
-        state_hashes: BTreeMap::new(),
-        deleted_data: BTreeMap::new(),
-    };
-    view(&ViewInput {
-        state: &State::empty(),
-        observed: &observed,
-        verdicts: &Verdicts::default(),
-        waiting: &BTreeMap::new(),
-        waiting_age: Millis(0),
-        removed: false,
-        lease: None,
-        at: host::wall_now(),
-        kind,
-        previous: None,
-    })
-}
-
 /// Publishes the view from this node at this moment.
-pub(in crate::node) fn publish_view(
-    context: &NodeContext,
-    state: &State,
-    observed: &Observed,
-    verdicts: &Verdicts,
-) {
-    let mut builder = lock(&context.view_builder);
-    let previous = context.views.borrow().clone();
+pub(crate) fn publish_view(context: &NodeContext, state: &State, observed: &Observed, verdicts: &Verdicts) {
+    let mut builder = lock(&context.views.builder);
+    let previous = context.views.latest.borrow().clone();
     if previous.revision > state.revision && previous.cluster.epoch == state.cluster.epoch {
         // Another thread was quicker, with a newer State.
         return;
     }
     let next = build_view(context, &mut builder, Some(&previous), state, observed, verdicts);
     if *previous != next {
-        context.views.send_replace(Arc::new(next));
+        context.views.latest.send_replace(Arc::new(next));
     }
 }
 
-/// Makes views that do not have the node count as watched.
+/// Builds views without making the node count as watched.
 #[derive(Default)]
 pub(super) struct QuietViewer {
     builder: ViewBuilder,
@@ -102,7 +69,7 @@ pub(super) struct QuietViewer {
 impl QuietViewer {
     pub(super) fn take_look(&mut self, context: &NodeContext) -> Arc<ClusterView> {
         let state = context.applied_state();
-        let observed = context.observe_cluster(&state, context.now());
+        let observed = context.observe_cluster(&state, boot_now());
         let view = build_view(
             context,
             &mut self.builder,
@@ -123,14 +90,14 @@ fn build_view(
     observed: &Observed,
     verdicts: &Verdicts,
 ) -> ClusterView {
-    let (waiting, heard) = {
-        let sightings = lock(&context.node_reports);
-        (sightings.waiting.clone(), sightings.leader_heard)
+    let (waiting, leader_heard) = {
+        let node_reports = lock(&context.node_reports);
+        (node_reports.waiting.clone(), node_reports.leader_heard)
     };
-    let waiting_age = if context.is_leader() {
+    let waiting_age = if context.replica.is_leader() {
         Millis(0)
     } else {
-        observed.now.duration_since(heard.unwrap_or(context.started_at))
+        observed.now.duration_since(leader_heard.unwrap_or(context.this.started_at))
     };
     builder.next_view(&ViewInput {
         state,
@@ -138,9 +105,9 @@ fn build_view(
         verdicts,
         waiting: &waiting.waiting,
         waiting_age,
-        removed: context.has_left(state),
-        lease: context.current_lease().as_ref(),
-        at: host::wall_now(),
+        removed: context.has_left(state) || context.peers.epoch.newer_epoch().is_some(),
+        lease: context.leases.current().as_ref(),
+        at: system::wall_now(),
         kind: context.options.cluster_kind,
         previous,
     })

@@ -10,17 +10,17 @@ use bytes::Bytes;
 use rustix::fs::{SeekFrom, seek};
 use sha2::{Digest as _, Sha256};
 
-use super::state_manifest::{BLOCK_BYTES, BlockHashes};
-use crate::node::peers::protocol::StatePiece;
+use crate::peers::protocol::StatePiece;
+use crate::state_copy::manifest::{BLOCK_BYTES, BlockHashes};
 
 const PIECE_BYTES: usize = 256 * 1024;
 
 /// Reads one file from its beginning to its end.
-pub(super) struct BlockReader<'a> {
+pub(crate) struct BlockReader<'a> {
     file: &'a File,
-    /// The file's length when it was opened: a file that grows all the time would have no end.
+    /// The file's length when it was opened. Without this limit, a growing file would never end.
     length: u64,
-    /// The range of data that was found last. Finding its end can take as long as the range is.
+    /// The range of data that was found last. Cached, because finding its end takes time in proportion to its length.
     extent: Range<u64>,
 }
 
@@ -32,17 +32,18 @@ struct Block {
 
 impl<'a> BlockReader<'a> {
     /// Without `finds_holes`, holes are sent as zeros.
-    pub(super) fn new(file: &'a File, length: u64, finds_holes: bool) -> Self {
+    pub(crate) fn new(file: &'a File, length: u64, finds_holes: bool) -> Self {
         Self { file, length, extent: if finds_holes { 0..0 } else { 0..length } }
     }
 
     /// Sends the file. With `earlier`, it skips the blocks that still have those hashes, and returns the new hashes.
-    pub(super) fn send_blocks(
+    pub(crate) fn send_blocks(
         mut self,
         earlier: Option<&BlockHashes>,
         send: &mut impl FnMut(StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<BlockHashes> {
-        let (mut at, mut hashes) = (0, BlockHashes::new());
+        let mut at = 0;
+        let mut hashes = BlockHashes::new();
         while at < self.length {
             let data = self.find_data(at).start;
             let start = if data == self.length { data } else { data - data % BLOCK_BYTES };
@@ -71,7 +72,7 @@ impl<'a> BlockReader<'a> {
     /// The next range of data from this offset on; an empty one at the file's end if only a hole follows.
     fn find_data(&mut self, at: u64) -> Range<u64> {
         if at >= self.extent.end {
-            // Where a file system knows no holes everything is data.
+            // On a file system without holes, everything is data.
             let start = match seek(self.file, SeekFrom::Data(at)) {
                 Err(rustix::io::Errno::NXIO) => self.length,
                 found => found.unwrap_or(at),
@@ -86,7 +87,9 @@ impl<'a> BlockReader<'a> {
     fn read_block(&mut self, start: u64) -> io::Result<Block> {
         let end = self.length.min(start + BLOCK_BYTES);
         let within = |offset: u64| (offset.min(end) - start) as usize;
-        let (mut bytes, mut data, mut at) = (vec![0; within(end)], Vec::new(), start);
+        let mut bytes = vec![0; within(end)];
+        let mut data = Vec::new();
+        let mut at = start;
         while at < end {
             let found = self.find_data(at);
             if found.start >= end {
@@ -108,7 +111,8 @@ impl<'a> BlockReader<'a> {
 
 impl Block {
     fn send_pieces(&self, send: &mut impl FnMut(StatePiece) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let (mut at, end) = (0, self.bytes.len());
+        let mut at = 0;
+        let end = self.bytes.len();
         for range in self.data.iter().chain([&(end..end)]) {
             if range.start > at {
                 send(StatePiece::Hole((range.start - at) as u64))?;

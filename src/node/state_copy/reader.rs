@@ -1,5 +1,6 @@
-//! Reads a state folder piece by piece for another node. Its service may change it meanwhile, and may have put anything
-//! there: only what is the service's own is read, and everything else is named. Does not know who asks.
+//! Reads a state folder piece by piece for another node. The service may change the folder meanwhile, and may have put
+//! anything there. Only entries that the service owns are read; a device or another account's file is an error that
+//! names it.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -8,32 +9,32 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use quorate_host::beneath::{OpenFolder, file_type, is_gone};
+use quorate_host::file_owners::{FileOwner, FileOwners};
+use quorate_host::system::{Account, boot_id};
 use rustix::fs::{FileType, Stat, fstat, readlinkat};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::state_blocks::BlockReader;
-use super::state_manifest::{BlockHashes, FileStamp, ManifestEntry, StateManifest, split_manifest};
-use crate::beneath::{OpenFolder, file_type, is_gone};
-use crate::file_owners::{FileOwner, FileOwners};
-use crate::host::{Account, boot_id};
-use crate::node::effects::state_transfer::StateDigest;
-use crate::node::peers::protocol::{EntryKind, StateEntry, StatePiece};
+use crate::peers::protocol::{EntryKind, StateEntry, StatePiece};
+use crate::state_copy::blocks::BlockReader;
+use crate::state_copy::digest::StateDigest;
+use crate::state_copy::manifest::{BlockHashes, FileStamp, ManifestEntry, StateManifest, split_manifest};
 
-/// Progress is reported after so many unchanged entries, so that the stream does not seem to stall.
+/// Progress is reported after this many unchanged entries, so that the stream does not seem to stall.
 const UNCHANGED_PER_PIECE: u32 = 1_000;
-/// A state folder may have at most so many entries.
-pub(super) const MAX_ENTRIES: u64 = 1_000_000;
-/// Names are held in memory until they are copied, so they may be at most so long together.
+/// The most entries that a state folder may have.
+pub(crate) const MAX_ENTRIES: u64 = 1_000_000;
+/// The limit on the total length of all names, which are held in memory until they are copied.
 const MAX_NAME_BYTES: usize = 256 << 20;
 
 /// Reads one state folder, for a node that asked.
-pub(super) struct StateReader<'a> {
+pub(crate) struct StateReader<'a> {
     /// The account that the state belongs to.
-    pub(super) account: &'a Account,
+    pub(crate) account: &'a Account,
     /// Who may own files there.
-    pub(super) owners: &'a FileOwners,
-    /// Does the other node know whole entries?
-    pub(super) knows_entries: bool,
+    pub(crate) owners: &'a FileOwners,
+    /// True if the other node knows [`StatePiece::Entry`].
+    pub(crate) knows_entries: bool,
 }
 
 /// An entry that is to be sent.
@@ -45,16 +46,16 @@ struct ListedEntry {
 
 /// How a pass relates to the one before it and the one after it. By default it stands alone.
 #[derive(Default)]
-pub(super) struct PassOptions {
+pub(crate) struct PassOptions {
     /// The manifest of the copy that the other node has.
-    pub(super) earlier: Option<StateManifest>,
+    pub(crate) earlier: Option<StateManifest>,
     /// Set if a manifest is wanted: the second in which this pass began, by the clock that gives files their times.
-    pub(super) began: Option<i64>,
+    pub(crate) began: Option<i64>,
 }
 
 impl PassOptions {
     /// The options of a pass that begins now. A manifest that cannot be read counts as none.
-    pub(super) fn new(manifest: &[u8], wants_manifest: bool) -> Self {
+    pub(crate) fn new(manifest: &[u8], wants_manifest: bool) -> Self {
         let began = wants_manifest.then(|| clock_gettime(ClockId::Realtime).tv_sec);
         Self { earlier: StateManifest::decode(manifest), began }
     }
@@ -90,18 +91,18 @@ impl Comparison {
         &mut self,
         entry: StateEntry,
         file: Option<&File>,
-        about: &Stat,
+        stat: &Stat,
         send: &mut impl FnMut(StatePiece) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let length = file.map_or(0, |_| about.st_size.cast_unsigned());
+        let length = file.map_or(0, |_| stat.st_size.cast_unsigned());
         let known = self.earlier.remove(&entry.path).filter(|known| known.entry.kind == entry.kind);
         let is_unchanged = |known: &ManifestEntry| {
             known.entry == entry
                 && match entry.kind {
-                    EntryKind::File => known.stamp == Some(FileStamp::of_stat(about)),
+                    EntryKind::File => known.stamp == Some(FileStamp::of_stat(stat)),
                     EntryKind::Link { .. } | EntryKind::Pipe => true,
-                    // A change inside a folder changes the times of its copy, and the file behind a second name may
-                    // have been replaced.
+                    // A change inside a folder changes the times of its copy, and the file behind a hard link may have
+                    // been replaced.
                     EntryKind::Folder | EntryKind::SameFile { .. } => false,
                 }
         };
@@ -115,7 +116,7 @@ impl Comparison {
             }
             (known, Some(file)) => {
                 self.report_unchanged(send)?;
-                let stamp = self.began.and_then(|began| FileStamp::take_if_reliable(file, about, began));
+                let stamp = self.began.and_then(|began| FileStamp::take_if_reliable(file, stat, began));
                 let piece = if known.is_some() { StatePiece::ChangedFile } else { StatePiece::Entry };
                 send(piece(entry.clone()))?;
                 let hashes = known.map(|known| known.blocks).or(self.began.map(|_| BlockHashes::new()));
@@ -146,7 +147,7 @@ impl Comparison {
     /// Names the entries that are gone, and sends the next manifest if one is wanted.
     fn finish(mut self, send: &mut impl FnMut(StatePiece) -> anyhow::Result<()>) -> anyhow::Result<()> {
         self.report_unchanged(send)?;
-        // A folder goes before its entries, which are then gone already.
+        // Sorted, so that a folder is removed before its entries, which are then gone already.
         let mut gone: Vec<Bytes> = self.earlier.into_keys().collect();
         gone.sort_unstable();
         gone.into_iter().try_for_each(|path| send(StatePiece::Removed(path)))?;
@@ -158,8 +159,8 @@ impl Comparison {
 }
 
 impl StateReader<'_> {
-    /// Sends a folder; one that was never made is an empty one.
-    pub(super) fn send_folder(
+    /// Sends a folder. A folder that does not exist is sent as an empty one.
+    pub(crate) fn send_folder(
         &self,
         root: Option<&OpenFolder>,
         options: PassOptions,
@@ -188,20 +189,23 @@ impl StateReader<'_> {
     }
 
     fn list_entries(&self, root: &OpenFolder) -> anyhow::Result<Vec<ListedEntry>> {
-        let (mut found, mut linked, mut names) = (Vec::new(), HashSet::new(), 0);
-        root.visit_tree(|_, path, about| {
-            if !self.is_copied(path, about)? {
+        let mut found = Vec::new();
+        let mut linked = HashSet::new();
+        let mut name_bytes = 0;
+        root.visit_tree(|_, path, stat| {
+            if !self.is_copied(path, stat)? {
                 return Ok(());
             }
             if found.len() as u64 >= MAX_ENTRIES {
                 bail!("the state folder has more than {MAX_ENTRIES} entries");
             }
-            let kind = file_type(about);
-            let once =
-                !self.knows_entries || about.st_nlink == 1 || linked.insert((about.st_dev, about.st_ino));
-            let bytes = if kind == FileType::RegularFile && once { about.st_size.cast_unsigned() } else { 0 };
-            names += path.as_os_str().len();
-            if names > MAX_NAME_BYTES {
+            let kind = file_type(stat);
+            let is_first_name =
+                !self.knows_entries || stat.st_nlink == 1 || linked.insert((stat.st_dev, stat.st_ino));
+            let bytes =
+                if kind == FileType::RegularFile && is_first_name { stat.st_size.cast_unsigned() } else { 0 };
+            name_bytes += path.as_os_str().len();
+            if name_bytes > MAX_NAME_BYTES {
                 bail!("the names in the state folder are longer than {} MiB together", MAX_NAME_BYTES >> 20);
             }
             found.push(ListedEntry { path: path.to_owned(), kind, bytes });
@@ -210,24 +214,25 @@ impl StateReader<'_> {
         Ok(found)
     }
 
-    /// Does this go to the other node? An error if the service cannot have made it.
-    fn is_copied(&self, path: &Path, about: &Stat) -> anyhow::Result<bool> {
-        let (path, name) = (path.display(), &self.account.name);
-        match file_type(about) {
-            // The process that listens at a socket makes it anew.
+    /// True if this entry is sent to the other node. Fails if the service cannot have created it.
+    fn is_copied(&self, path: &Path, stat: &Stat) -> anyhow::Result<bool> {
+        let path = path.display();
+        let name = &self.account.name;
+        match file_type(stat) {
+            // The process that listens on a socket creates it again.
             FileType::Socket => return Ok(false),
             FileType::Fifo if !self.knows_entries => return Ok(false),
-            // A link is no more than what stands in it.
+            // A symbolic link is only its target text, so its owner does not matter.
             FileType::Symlink => return Ok(true),
             FileType::RegularFile | FileType::Directory | FileType::Fifo => {}
             FileType::CharacterDevice | FileType::BlockDevice | FileType::Unknown => bail!(
                 "{path} in the state folder is a device, which is never copied to another node; remove it there"
             ),
         }
-        if self.owners.portable_user(about.st_uid).is_none() {
+        if self.owners.portable_user(stat.st_uid).is_none() {
             bail!(
                 "{path} in the state folder belongs to account {}, not to {name}: give it to {name}, or move it elsewhere",
-                about.st_uid
+                stat.st_uid
             );
         }
         Ok(true)
@@ -243,14 +248,15 @@ impl StateReader<'_> {
         let mut at = (PathBuf::new(), root.open_below(Path::new(""))?);
         let mut linked: HashMap<(u64, u64), Bytes> = HashMap::new();
         for ListedEntry { path, kind: expected, .. } in found {
-            let (Some(above), Some(name)) = (path.parent(), path.file_name()) else { continue };
-            // While the workload runs things may go, or change, between listing and reading: the next pass tells.
-            if above != at.0 {
-                at = match root.open_below(above) {
+            let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { continue };
+            // While the workload runs, entries may vanish or change between listing and reading. The next pass catches
+            // up.
+            if parent != at.0 {
+                at = match root.open_below(parent) {
                     Err(error) if is_gone(&error) => continue,
                     folder => (
-                        above.to_owned(),
-                        folder.with_context(|| format!("cannot open {}", above.display()))?,
+                        parent.to_owned(),
+                        folder.with_context(|| format!("cannot open {}", parent.display()))?,
                     ),
                 };
             }
@@ -262,36 +268,35 @@ impl StateReader<'_> {
                 },
                 _ => None,
             };
-            let about = match &file {
+            let stat = match &file {
                 Some(file) => fstat(file)?,
                 None => match folder.stat_entry(name) {
                     Err(error) if is_gone(&error) => continue,
-                    about => about?,
+                    stat => stat?,
                 },
             };
-            if file_type(&about) != expected || !self.is_copied(&path, &about)? {
+            if file_type(&stat) != expected || !self.is_copied(&path, &stat)? {
                 continue;
             }
-            let what = match expected {
+            let entry_kind = match expected {
                 FileType::Directory => EntryKind::Folder,
                 FileType::Symlink => match readlinkat(folder, name, Vec::new()) {
                     Ok(to) => EntryKind::Link { to: Bytes::copy_from_slice(to.as_bytes()) },
                     Err(_) => continue,
                 },
                 FileType::Fifo => EntryKind::Pipe,
-                _ if self.knows_entries && about.st_nlink > 1 => {
+                _ if self.knows_entries && stat.st_nlink > 1 => {
                     let own = path_bytes(&path);
-                    let first = linked.entry((about.st_dev, about.st_ino)).or_insert_with(|| own.clone());
+                    let first = linked.entry((stat.st_dev, stat.st_ino)).or_insert_with(|| own.clone());
                     if *first == own { EntryKind::File } else { EntryKind::SameFile { path: first.clone() } }
                 }
                 _ => EntryKind::File,
             };
-            let file = file.as_ref().filter(|_| what == EntryKind::File);
-            let sent = match self.entry_piece(&path, what, &about)? {
-                StatePiece::Entry(entry) => comparison.send_entry(entry, file, &about, send),
+            let file = file.as_ref().filter(|_| entry_kind == EntryKind::File);
+            let sent = match self.entry_piece(&path, entry_kind, &stat)? {
+                StatePiece::Entry(entry) => comparison.send_entry(entry, file, &stat, send),
                 plain => send(plain).and_then(|()| {
-                    let blocks =
-                        file.map(|file| BlockReader::new(file, about.st_size.cast_unsigned(), false));
+                    let blocks = file.map(|file| BlockReader::new(file, stat.st_size.cast_unsigned(), false));
                     blocks.map_or(Ok(()), |blocks| blocks.send_blocks(None, send).map(drop))
                 }),
             };
@@ -300,31 +305,31 @@ impl StateReader<'_> {
         Ok(())
     }
 
-    /// An entry in the form that the other node knows.
-    fn entry_piece(&self, path: &Path, what: EntryKind, about: &Stat) -> anyhow::Result<StatePiece> {
-        // Nobody on the target node may get the owner's rights by running the file. On folders the bit for the group
-        // only says which group new files belong to.
-        let mode = about.st_mode & if what == EntryKind::Folder { 0o3777 } else { 0o777 };
+    /// Returns an entry in the form that the other node knows.
+    fn entry_piece(&self, path: &Path, entry_kind: EntryKind, stat: &Stat) -> anyhow::Result<StatePiece> {
+        // Drop setuid and setgid, so that running the file on the target grants nobody the owner's rights. On a folder,
+        // setgid only selects the group of new files.
+        let mode = stat.st_mode & if entry_kind == EntryKind::Folder { 0o3777 } else { 0o777 };
         if self.knows_entries {
-            // Links may be somebody else's; the copy is the account's all the same.
-            let (user, group) = match self.owners.portable_user(about.st_uid) {
-                Some(user) => (user, self.owners.portable_group(about.st_gid)),
+            // A symbolic link may belong to another account. Its copy belongs to the service's account anyway.
+            let (user, group) = match self.owners.portable_user(stat.st_uid) {
+                Some(user) => (user, self.owners.portable_group(stat.st_gid)),
                 None => (FileOwner::Inside(0), FileOwner::Inside(0)),
             };
             return Ok(StatePiece::Entry(StateEntry {
                 path: path_bytes(path),
-                kind: what,
+                kind: entry_kind,
                 mode,
                 user,
                 group,
-                modified: Some((about.st_mtime, u32::try_from(about.st_mtime_nsec).unwrap_or(0))),
+                modified: Some((stat.st_mtime, u32::try_from(stat.st_mtime_nsec).unwrap_or(0))),
             }));
         }
         let text = path
             .to_str()
             .with_context(|| format!("{} is no text; upgrade the other node", path.display()))?;
         let path = text.to_owned();
-        Ok(match what {
+        Ok(match entry_kind {
             EntryKind::Folder => StatePiece::Folder { path, mode },
             EntryKind::Link { to } => {
                 StatePiece::Link { path, to: String::from_utf8_lossy(&to).into_owned() }

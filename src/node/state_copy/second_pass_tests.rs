@@ -7,20 +7,20 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use quorate_core::ids::BootId;
+use quorate_host::beneath::OpenFolder;
+use quorate_host::file_owners::FileOwners;
+use quorate_host::system::Account;
+use quorate_model::ids::BootId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::sync::mpsc;
 
-use super::effects::state_transfer::CopyProgress;
-use super::state_manifest::{CALM_SECONDS, StateManifest, has_reliable_times};
-use super::state_reader::{PassOptions, StateReader};
-use super::state_writer::write_state;
-use crate::beneath::OpenFolder;
-use crate::file_owners::FileOwners;
-use crate::host::Account;
-use crate::node::peers::protocol::StatePiece;
+use crate::effects::state_transfer::CopyProgress;
+use crate::peers::protocol::StatePiece;
+use crate::state_copy::manifest::{CALM_SECONDS, StateManifest, has_reliable_times};
+use crate::state_copy::reader::{PassOptions, StateReader};
+use crate::state_copy::writer::write_state;
 
 const MIB: u64 = 1 << 20;
 

@@ -7,17 +7,17 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use quorate_core::ids::{OperationId, SlotId};
+use quorate_host::beneath::OpenFolder;
+use quorate_host::file_owners::FileOwners;
+use quorate_host::system::Account;
+use quorate_model::ids::{OperationId, SlotId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
-use super::state_reader::{PassOptions, StateReader};
-use super::state_writer;
-use crate::beneath::OpenFolder;
-use crate::file_owners::FileOwners;
-use crate::host::Account;
-use crate::node::peers::protocol::{StateFolderRequest, StatePiece, decode_message, encode_message};
+use crate::peers::protocol::{StateFolderRequest, StatePiece, decode_message, encode_message};
+use crate::state_copy::reader::{PassOptions, StateReader};
+use crate::state_copy::writer;
 
 /// The request of the first release.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -82,13 +82,8 @@ fn write(folder: &Path, account: &Account, pieces: Vec<StatePiece>) -> anyhow::R
     let (send, receive) = mpsc::channel(pieces.len().max(1));
     pieces.into_iter().for_each(|piece| send.try_send(piece).unwrap());
     drop(send);
-    state_writer::write_state(
-        &OpenFolder::open(&folder.join("staging"))?,
-        "7",
-        &FileOwners::load(account),
-        receive,
-    )
-    .map(|written| written.digest)
+    writer::write_state(&OpenFolder::open(&folder.join("staging"))?, "7", &FileOwners::load(account), receive)
+        .map(|written| written.digest)
 }
 
 fn copy(root: &Path, folder: &Path) -> anyhow::Result<String> {
@@ -180,9 +175,7 @@ fn nothing_escapes_the_staging_folder_and_damage_is_told() {
 
 #[test]
 fn only_what_an_account_may_have_made_is_read_for_it_and_the_rest_is_named() {
-    if !rustix::process::getuid().is_root() {
-        return;
-    }
+    quorate_rig::parts::require_root();
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("state");
     let account = Account::find("60001").unwrap().unwrap();

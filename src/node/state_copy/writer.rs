@@ -1,6 +1,11 @@
-//! Writes a state folder from the pieces that another node sends, into a draft that takes the place of an earlier pass
-//! once it is whole. A pass that brings only changes makes the earlier copy its draft. No piece reaches anything outside
-//! of the draft. Does not know where they come from.
+//! Writes a state folder from the pieces that another node sends. No piece can reach anything outside of the draft.
+//!
+//! # Safety
+//!
+//! An instance must never start from a partial or damaged copy. So the pieces go into a draft, `NAME.part`, which gets
+//! its final name only after the digest has matched and the data are synced. A pass that sends only changes first
+//! renames the earlier copy to the draft's name, so an interrupted pass leaves no half-patched copy under the final
+//! name.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -12,6 +17,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use quorate_host::beneath::{OpenFolder, file_type, is_gone};
+use quorate_host::file_owners::{FileOwner, FileOwners};
 use rustix::fs::{
     AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT, Uid, chmodat,
     chownat, fallocate, fchmod, fchown, fstat, fsync, futimens, linkat, mkfifoat, openat, symlinkat,
@@ -19,26 +26,24 @@ use rustix::fs::{
 };
 use tokio::sync::mpsc;
 
-use super::state_manifest::append_manifest_part;
-use super::state_reader::MAX_ENTRIES;
-use crate::beneath::{OpenFolder, file_type, is_gone};
-use crate::file_owners::{FileOwner, FileOwners};
-use crate::node::effects::state_transfer::StateDigest;
-use crate::node::peers::protocol::{EntryKind, StateEntry, StatePiece};
+use crate::peers::protocol::{EntryKind, StateEntry, StatePiece};
+use crate::state_copy::digest::StateDigest;
+use crate::state_copy::manifest::append_manifest_part;
+use crate::state_copy::reader::MAX_ENTRIES;
 
-/// A large file is synced piece by piece: Raft's log is on the same disk, and would wait behind all of it.
+/// A large file is synced after this many bytes. Raft's log is on the same disk, and would wait behind one large sync.
 const SYNC_BYTES: usize = 8 << 20;
 
 /// The attributes that an entry gets once it is written.
 struct Attributes {
     mode: u32,
-    /// None where this node may give nothing away.
+    /// `None` if this node is not root and cannot change owners.
     owner: Option<(Uid, Gid)>,
     times: Timestamps,
 }
 
 impl Attributes {
-    /// Sets the owner first: a change of owner takes permissions away.
+    /// Sets the owner first, because a change of owner clears permission bits.
     fn apply_to(&self, on: impl AsFd) -> rustix::io::Result<()> {
         if let Some((user, group)) = self.owner {
             fchown(&on, Some(user), Some(group))?;
@@ -47,7 +52,7 @@ impl Attributes {
         futimens(&on, &self.times)
     }
 
-    /// Sets them on an entry that cannot be opened.
+    /// Sets the attributes on an entry that cannot be opened.
     fn apply_to_entry(&self, at: &OpenFolder, name: &OsStr) -> rustix::io::Result<()> {
         if let Some((user, group)) = self.owner {
             chownat(at, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
@@ -67,7 +72,7 @@ struct DraftFile {
 }
 
 impl DraftFile {
-    /// Moves on by so many bytes, and returns the offset before that.
+    /// Advances the offset by `count` bytes, and returns the previous offset.
     fn advance(&mut self, count: u64) -> anyhow::Result<u64> {
         let start = self.at;
         self.at = start.checked_add(count).context("a file is too long")?;
@@ -90,7 +95,8 @@ impl DraftFile {
 
     /// Leaves a hole, and erases what an earlier pass wrote there.
     fn write_hole(&mut self, count: u64) -> anyhow::Result<()> {
-        let (mut start, end) = (self.advance(count)?, self.at.min(self.earlier_length));
+        let mut start = self.advance(count)?;
+        let end = self.at.min(self.earlier_length);
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         if start < end && fallocate(&self.file, punch, start, end - start).is_err() {
             // Not every file system can make holes.
@@ -127,16 +133,16 @@ struct StateDraft<'a> {
     current_folder: Option<(PathBuf, OpenFolder)>,
 }
 
-/// What a finished pass leaves beside its copy.
+/// The result of a finished pass.
 #[derive(Debug)]
-pub(super) struct WrittenState {
-    pub(super) digest: String,
+pub(crate) struct WrittenState {
+    pub(crate) digest: String,
     /// Empty if the other node sent none.
-    pub(super) manifest: Bytes,
+    pub(crate) manifest: Bytes,
 }
 
-/// Writes a copy, and moves it to `folder` under that name once all of it came.
-pub(super) fn write_state(
+/// Writes a copy, and gives it this name in `folder` once it is complete.
+pub(crate) fn write_state(
     folder: &OpenFolder,
     name: &str,
     owners: &FileOwners,
@@ -149,7 +155,7 @@ pub(super) fn write_state(
     let mut digest = StateDigest::default();
     let root = if is_patched {
         digest.add_piece(&StatePiece::Changes);
-        // A copy that is half patched must never be taken for a whole one.
+        // A half-patched copy must never be mistaken for a complete one.
         let taken = folder.rename(name, folder, &part).and_then(|()| folder.open_folder(&part));
         taken.context("cannot open the copy of the earlier pass")?
     } else {
@@ -166,7 +172,8 @@ pub(super) fn write_state(
     };
     // Earlier releases send nothing about the state folder itself.
     draft.add_entry(plain_entry("", EntryKind::Folder, 0o755))?;
-    let (mut manifest, mut unsynced) = (Vec::new(), 0);
+    let mut manifest = Vec::new();
+    let mut unsynced = 0;
     for piece in pieces {
         digest.add_piece(&piece);
         match piece {
@@ -218,7 +225,7 @@ pub(super) fn write_state(
     bail!("the copy ended early")
 }
 
-/// Makes a whole draft the staged copy.
+/// Renames a complete draft to the staged copy.
 fn keep_draft(folder: &OpenFolder, part: &str, name: &str) -> anyhow::Result<()> {
     folder.remove_all(name).context("cannot clear an earlier pass")?;
     folder.rename(part, folder, name).context("cannot keep the copy")?;
@@ -243,30 +250,29 @@ impl StateDraft<'_> {
     /// Opens a file of the earlier pass, to change it in place.
     fn reopen_file(&mut self, path: &Path, entry: &StateEntry) -> anyhow::Result<()> {
         self.close_file()?;
-        let (above, name) = split_path(path)?;
-        let folder = self.root.open_below(above)?;
+        let (parent, name) = split_path(path)?;
+        let folder = self.root.open_below(parent)?;
         let found = folder.open_file(name)?;
-        let about = fstat(&found)?;
-        ensure!(file_type(&about) == FileType::RegularFile, "the earlier pass left no file there");
+        let stat = fstat(&found)?;
+        ensure!(file_type(&stat) == FileType::RegularFile, "the earlier pass left no file there");
         // A node without root's rights could not write to a read-only file.
         fchmod(&found, Mode::RUSR | Mode::WUSR)?;
         let file =
             openat(&folder, name, OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?.into();
         let attributes = self.entry_attributes(entry)?;
-        self.file =
-            Some(DraftFile { file, attributes, at: 0, earlier_length: about.st_size.cast_unsigned() });
+        self.file = Some(DraftFile { file, attributes, at: 0, earlier_length: stat.st_size.cast_unsigned() });
         Ok(())
     }
 
-    /// Removes an entry of the earlier pass, unless it went with its folder.
+    /// Removes an entry of the earlier pass, unless it was removed with its folder.
     fn remove_entry(&mut self, path: &Path) -> anyhow::Result<()> {
-        let (above, name) = split_path(path)?;
+        let (parent, name) = split_path(path)?;
         self.current_folder = None;
-        match self.root.open_below(above) {
+        match self.root.open_below(parent) {
             Err(error) if is_gone(&error) => {}
             folder => {
                 folder?.remove_all(name)?;
-                self.changed_folders.insert(above.to_owned());
+                self.changed_folders.insert(parent.to_owned());
             }
         }
         Ok(())
@@ -282,23 +288,24 @@ impl StateDraft<'_> {
             self.folders.insert(0, (PathBuf::new(), attributes));
             return Ok(());
         }
-        let (above, name) = split_path(path)?;
-        if self.current_folder.as_ref().is_none_or(|(at, _)| at != above) {
-            self.current_folder = Some((above.to_owned(), self.root.open_below(above).with_context(failed)?));
+        let (parent, name) = split_path(path)?;
+        if self.current_folder.as_ref().is_none_or(|(at, _)| at != parent) {
+            self.current_folder =
+                Some((parent.to_owned(), self.root.open_below(parent).with_context(failed)?));
         }
         let Some((_, folder)) = &self.current_folder else { return Ok(()) };
         if self.is_patched {
             if entry.kind == EntryKind::Folder
-                && let Ok(kept) = folder.open_folder(name)
+                && let Ok(existing) = folder.open_folder(name)
             {
                 // A node without root's rights could change nothing in a read-only folder.
-                kept.set_mode(0o700).with_context(failed)?;
+                existing.set_mode(0o700).with_context(failed)?;
                 self.folders.push((path.to_owned(), attributes));
                 return Ok(());
             }
             folder.remove_all(name).with_context(failed)?;
         }
-        self.changed_folders.insert(above.to_owned());
+        self.changed_folders.insert(parent.to_owned());
         match entry.kind {
             EntryKind::Folder => {
                 folder.create_folder(name, 0o700).with_context(failed)?;
@@ -313,9 +320,9 @@ impl StateDraft<'_> {
                 attributes.apply_to_entry(folder, name).with_context(failed)?;
             }
             EntryKind::SameFile { path: first } => {
-                let (above, first) = split_path(Path::new(OsStr::from_bytes(&first)))?;
-                let there = self.root.open_below(above).with_context(failed)?;
-                linkat(there, first, folder, name, AtFlags::empty()).with_context(failed)?;
+                let (parent, first) = split_path(Path::new(OsStr::from_bytes(&first)))?;
+                let first_folder = self.root.open_below(parent).with_context(failed)?;
+                linkat(first_folder, first, folder, name, AtFlags::empty()).with_context(failed)?;
             }
             EntryKind::Pipe => {
                 mkfifoat(folder, name, Mode::RUSR).with_context(failed)?;
@@ -368,7 +375,8 @@ impl StateDraft<'_> {
     }
 }
 
-/// A path within the draft as its folder and its name there. What else stands in it is refused where it is opened.
+/// Splits a path within the draft into its folder and its name. Unsafe components are refused when the folder is
+/// opened.
 fn split_path(path: &Path) -> anyhow::Result<(&Path, &OsStr)> {
     let parts = path.parent().zip(path.file_name());
     parts.with_context(|| format!("{} leaves the state folder", path.display()))

@@ -1,0 +1,136 @@
+//! The guard and the executors with which this node carries out effects, and the work that is in progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use quorate_executors::Instances;
+use quorate_guard::GuardClient;
+use quorate_host::layout::DataLayout;
+use quorate_host::ports::MigrationTarget;
+use quorate_model::ids::{OperationId, SlotId};
+use quorate_model::lease::{LeaseRenewal, LeaseTerms};
+use quorate_model::observation::{
+    ExecutorFact, FencingReport, GuardReport, NodeUsage, SlotReport, TransferReport, Unavailable,
+};
+use quorate_model::spec::ExecutorKind;
+use quorate_model::units::Millis;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::deleted_store::DeletedDataStore;
+use crate::lock::lock;
+
+/// This node's own observations.
+pub(crate) struct LocalReport {
+    pub(crate) guard: GuardReport,
+    pub(crate) usage: NodeUsage,
+    pub(crate) executors: Vec<ExecutorFact>,
+    pub(crate) slots: BTreeMap<SlotId, SlotReport>,
+    pub(crate) transfers: Vec<TransferReport>,
+    pub(crate) fencing: FencingReport,
+}
+
+/// A lease renewal to pass to the guard.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct GuardRenewal {
+    pub(crate) lease: LeaseRenewal,
+    pub(crate) terms: LeaseTerms,
+    /// True if instances keep running when the lease expires.
+    pub(crate) lifts_deadlines: bool,
+}
+
+/// The guard, executors and folders with which this node carries out effects, and the effects in progress.
+pub(crate) struct LocalWork {
+    pub(crate) layout: DataLayout,
+    /// `None` on a witness, which runs no instances.
+    pub(crate) instances: Option<Instances>,
+    pub(crate) guard: Arc<GuardClient>,
+    pub(crate) lease_renewals: watch::Sender<Option<GuardRenewal>>,
+    /// True if the guard's deadlines are lifted, or may be: the flag is set before the guard is asked to lift them.
+    pub(crate) deadlines_lifted: AtomicBool,
+    /// The data of deleted services that this node still keeps.
+    pub(crate) deleted: DeletedDataStore,
+    pub(crate) usage: Mutex<NodeUsage>,
+    pub(crate) transfers: Mutex<BTreeMap<OperationId, TransferReport>>,
+    pub(crate) staged_manifests: StagedManifests,
+    pub(crate) incoming_machines: Mutex<BTreeMap<OperationId, IncomingMachine>>,
+    pub(crate) fencing: Mutex<FencingReport>,
+    pub(crate) running_effects: Mutex<BTreeSet<String>>,
+    /// The runtime for work that may take long.
+    pub(crate) runtime: tokio::runtime::Handle,
+}
+
+impl LocalWork {
+    pub(crate) fn new(
+        layout: DataLayout,
+        instances: Option<Instances>,
+        guard: Arc<GuardClient>,
+        runtime: tokio::runtime::Handle,
+        keep_deleted: Millis,
+        leftover_transfers: BTreeMap<OperationId, TransferReport>,
+    ) -> Self {
+        let deadlines_lifted = AtomicBool::new(guard.subscribe_status().borrow().deadlines_lifted);
+        let deleted = DeletedDataStore::new(&layout, keep_deleted);
+        Self {
+            layout,
+            instances,
+            guard,
+            lease_renewals: watch::channel(None).0,
+            deadlines_lifted,
+            deleted,
+            usage: Mutex::default(),
+            transfers: Mutex::new(leftover_transfers),
+            staged_manifests: Mutex::default(),
+            incoming_machines: Mutex::default(),
+            fencing: Mutex::default(),
+            running_effects: Mutex::default(),
+            runtime,
+        }
+    }
+
+    /// Returns this node's current observations of itself.
+    pub(crate) fn local_report(&self) -> LocalReport {
+        let mut guard = self.guard.guard_report();
+        if self.deadlines_lifted.load(Ordering::SeqCst) {
+            guard.armed = false;
+            guard.unarmed.get_or_insert_with(|| Unavailable {
+                why: "split_brain.autonomous_shutdown was off: what runs here is not stopped yet when the lease ends"
+                    .to_owned(),
+                remedy: "wait for the next heartbeat".to_owned(),
+            });
+        }
+        LocalReport {
+            guard,
+            usage: *lock(&self.usage),
+            executors: self.instances.as_ref().map(Instances::executor_facts).unwrap_or_default(),
+            slots: self.instances.as_ref().map(Instances::list_slots).unwrap_or_default(),
+            transfers: lock(&self.transfers).values().cloned().collect(),
+            fencing: lock(&self.fencing).clone(),
+        }
+    }
+
+    /// Queues a renewal for the guard, which sets its deadlines from this lease and these terms, or lifts them.
+    pub(crate) fn renew_lease(&self, lease: LeaseRenewal, terms: LeaseTerms, lifts_deadlines: bool) {
+        self.lease_renewals.send_replace(Some(GuardRenewal { lease, terms, lifts_deadlines }));
+    }
+}
+
+/// For each operation, the manifest of the copy that its first pass staged here; empty if there is none. A pass holds
+/// the inner lock while it writes. Manifests are kept in memory only: after a restart of this node, the next pass
+/// copies everything.
+pub(crate) type StagedManifests = Mutex<BTreeMap<OperationId, Arc<tokio::sync::Mutex<Bytes>>>>;
+
+/// A virtual machine that is migrating to this node. The entry is kept until the migration's staging is dropped.
+pub(crate) struct IncomingMachine {
+    pub(crate) executor: ExecutorKind,
+    /// Where the machine will arrive. `None` while the target is being prepared.
+    pub(crate) target: Option<MigrationTarget>,
+    pub(crate) called_off: CancellationToken,
+    /// When the source began to send the machine.
+    pub(crate) sending_since: Option<Instant>,
+    /// When the machine was paused.
+    pub(crate) paused_since: Option<Instant>,
+}

@@ -1,0 +1,32 @@
+//! What this node shows to operators and programs, and who is watching.
+
+use std::sync::{Arc, Mutex};
+
+use quorate_host::system::{boot_now, wall_now};
+use quorate_model::ids::NodeId;
+use quorate_view::{ClusterHistory, ClusterKind, ClusterView, ViewBuilder, initial_view};
+use tokio::sync::watch;
+
+/// The views, history, forecasts and listings that this node serves to clients.
+pub(crate) struct Views {
+    pub(crate) latest: watch::Sender<Arc<ClusterView>>,
+    /// Held while a view is built.
+    pub(crate) builder: Mutex<ViewBuilder>,
+    pub(crate) history: Mutex<ClusterHistory>,
+    pub(crate) loss_forecasts: Arc<tokio::sync::Mutex<super::loss_forecasts::LossForecasts>>,
+    pub(crate) onlookers: super::onlookers::Onlookers,
+    pub(crate) listings: super::listings::UsedListings,
+}
+
+impl Views {
+    pub(crate) fn new(node: &NodeId, kind: ClusterKind) -> Self {
+        Self {
+            latest: watch::Sender::new(Arc::new(initial_view(node, kind, boot_now(), wall_now()))),
+            builder: Mutex::default(),
+            history: Mutex::default(),
+            loss_forecasts: Arc::default(),
+            onlookers: Default::default(),
+            listings: Default::default(),
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The signals by which the tasks of a node wake one another.
+
+use tokio::sync::{Notify, watch};
+
+/// The signals that wake or stop the tasks of a node.
+#[derive(Default)]
+pub(crate) struct Wakeups {
+    /// Wakes the control loop: something changed.
+    pub(crate) control: Notify,
+    /// Signalled by each pass of the control loop that finds a change, or anything unhealthy or waiting.
+    pub(crate) activity: Notify,
+    /// Asks for an early heartbeat: something on this node changed that the leader should know.
+    pub(crate) early_heartbeat: Notify,
+    /// Set when the node shuts down.
+    pub(crate) stopping: watch::Sender<bool>,
+}

@@ -1,0 +1,44 @@
+//! The digest that both ends of a state copy compute.
+
+use sha2::{Digest as _, Sha256};
+
+use crate::peers::protocol::{StatePiece, encode_message};
+
+/// The digest of a state copy, which shows whether the copy was damaged in transit.
+#[derive(Default)]
+pub(crate) struct StateDigest(Sha256);
+
+impl StateDigest {
+    /// Adds a piece. Both the sender and the receiver call this for each piece.
+    pub(crate) fn add_piece(&mut self, piece: &StatePiece) {
+        match piece {
+            StatePiece::Total { .. } | StatePiece::End { .. } => {}
+            StatePiece::Folder { path, .. } => self.add_entry(b'd', path),
+            StatePiece::File { path, .. } => self.add_entry(b'f', path),
+            StatePiece::Link { path, to } => {
+                self.add_entry(b'l', path);
+                self.0.update(to);
+            }
+            StatePiece::Bytes(bytes) => self.0.update(bytes),
+            StatePiece::Entry(_)
+            | StatePiece::Hole(_)
+            | StatePiece::Changes
+            | StatePiece::ChangedFile(_)
+            | StatePiece::Kept(_)
+            | StatePiece::Unchanged(_)
+            | StatePiece::Removed(_)
+            | StatePiece::Manifest(_) => self.0.update(encode_message(piece)),
+        }
+    }
+
+    pub(crate) fn add_entry(&mut self, kind: u8, path: &str) {
+        self.0.update([kind]);
+        self.0.update((path.len() as u64).to_le_bytes());
+        self.0.update(path);
+    }
+
+    /// The digest as text.
+    pub(crate) fn to_hex(&self) -> String {
+        self.0.clone().finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+}
