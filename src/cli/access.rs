@@ -1,20 +1,22 @@
-//! Who may call the cluster, and who did what.
+//! The commands for access tokens, the cluster's secret and the audit trail.
 
 use std::time::Duration;
 
 use clap::Subcommand;
-use quorate_core::units::Millis;
-use quorate_core::view::clean_line;
+use quorate_model::text::clean_line;
+use quorate_model::units::Millis;
+use quorate_proto as proto;
+use quorate_proto::access_service_client::AccessServiceClient;
+use quorate_proto::error::ApiError;
 use serde_json::{Value, json};
 
-use super::table::{TextTable, format_time};
-use crate::api::error::ApiError;
-use crate::api::proto;
-use crate::api::proto::access_service_client::AccessServiceClient;
-use crate::cli::client::ApiClient;
+use crate::args::parse_count;
+use crate::client::{ApiClient, write_call};
+use crate::fetch::fetch_view;
 use crate::output_format::{OutputFormat, print, print_json, print_note};
+use crate::table::{TextTable, format_time};
 
-/// How often the change of the secret is looked at by who follows it.
+/// How often `secret change --wait` polls the status.
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
@@ -22,45 +24,50 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(200);
   quorate token create ann --role operator --for 90d
   quorate token create dashboard --role viewer
   quorate token list
-  quorate token revoke ann            its connections are closed at once
+  quorate token revoke ann            also closes the token's open connections
 
-Roles: viewer sees everything but secrets; program also holds sessions; operator also runs services, moves them, and
-uses the key-value store; admin may do everything.")]
-pub(super) enum TokenCommand {
-    /// Give out a token; its text is printed once
+Roles:
+  viewer      read everything except secrets
+  program     as viewer, and hold sessions
+  operator    as program, and run and move services and use the key-value store
+  admin       do everything
+
+An operator can act as root on every node whose config file has no `operators` section.")]
+pub enum TokenCommand {
+    /// Create a token; its text is printed only once
     Create {
-        /// By which it is listed and revoked: whose it is, or what for
+        /// Name of the token, such as its owner or purpose
         name: String,
-        /// What its holder may do
-        #[arg(long, value_parser = quorate_core::access::Role::ALL.map(|(name, _)| name))]
+        /// Role that the token grants
+        #[arg(long, value_parser = quorate_model::access::Role::ALL.map(|(name, _)| name))]
         role: String,
-        /// How long it is good for, such as 90d; until it is revoked if not given
+        /// Lifetime of the token, such as 90d; by default it is valid until revoked
         #[arg(long = "for", value_name = "TIME")]
         valid: Option<Millis>,
     },
-    /// Every token with its role and end
+    /// List all tokens with their roles and expiry times
     List,
-    /// Take a token back
+    /// Revoke a token
     Revoke {
-        /// Its name
+        /// Name of the token
         name: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
-  quorate secret change --wait        nothing restarts, and no call fails
-  quorate secret end-old              once every client has the new one, or a token")]
-pub(super) enum SecretCommand {
-    /// Give the cluster a new secret, and with it new certificates, while it runs
+  quorate secret change --wait        rotate without restarts or failed requests
+  quorate secret end-old              once every client has the new ca.pem, and the new secret or a new token")]
+pub enum SecretCommand {
+    /// Replace the cluster's secret and certificates while the cluster runs
     Change {
-        /// Follow it until every node uses the new one
+        /// Wait until every node uses the new secret
         #[arg(long)]
         wait: bool,
     },
-    /// How far a change of the secret is
+    /// Show the progress of a secret rotation
     Status,
-    /// Take the old secret no more, nor tokens that were given out before the change
+    /// Finish a rotation: reject the old secret and retire the old CA, which old tokens and old ca.pem files rely on
     EndOld,
 }
 
@@ -69,48 +76,35 @@ pub(super) enum SecretCommand {
   quorate audit
   quorate audit --last 20
   quorate audit -o json | jq 'select(.denied)'")]
-pub(super) struct AuditArgs {
-    /// Only the newest so many
-    #[arg(long, value_name = "NUMBER", default_value = "1000", value_parser = super::parse_count)]
+pub struct AuditArgs {
+    /// Show only this many of the newest records
+    #[arg(long, value_name = "NUMBER", default_value = "1000", value_parser = parse_count)]
     last: u32,
 }
 
-pub(super) async fn run_token_command(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    command: TokenCommand,
-) -> Result<(), ApiError> {
+pub(super) async fn run_token_command(client: &mut ApiClient, command: TokenCommand) -> Result<(), ApiError> {
     match command {
-        TokenCommand::Create { name, role, valid } => create_token(client, output, name, role, valid).await,
-        TokenCommand::List => list_tokens(client, output).await,
-        TokenCommand::Revoke { name } => revoke_token(client, output, name).await,
+        TokenCommand::Create { name, role, valid } => create_token(client, name, role, valid).await,
+        TokenCommand::List => list_tokens(client).await,
+        TokenCommand::Revoke { name } => revoke_token(client, name).await,
     }
 }
 
 pub(super) async fn run_secret_command(
     client: &mut ApiClient,
-    output: OutputFormat,
     command: SecretCommand,
 ) -> Result<(), ApiError> {
     let options = Some(client.write_options());
     let status = match command {
         SecretCommand::EndOld => {
-            let request = &proto::EndOldSecretRequest { options };
-            client
-                .call(|connection| async move {
-                    AccessServiceClient::new(connection).end_old_secret(request.clone()).await
-                })
-                .await?;
+            let request = proto::EndOldSecretRequest { options };
+            write_call!(client, AccessServiceClient::end_old_secret, request)?;
             secret_status(client).await?
         }
         SecretCommand::Status => secret_status(client).await?,
         SecretCommand::Change { wait } => {
-            let request = &proto::ChangeSecretRequest { options };
-            let mut status = client
-                .call(|connection| async move {
-                    AccessServiceClient::new(connection).change_secret(request.clone()).await
-                })
-                .await?;
+            let request = proto::ChangeSecretRequest { options };
+            let mut status = write_call!(client, AccessServiceClient::change_secret, request)?;
             while wait && status.phase != "switched" {
                 tokio::time::sleep(STATUS_INTERVAL).await;
                 status = secret_status(client).await?;
@@ -118,21 +112,23 @@ pub(super) async fn run_secret_command(
             status
         }
     };
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         let proto::SecretStatus { phase, waits_for, revision } = status;
         return print_json(&json!({"phase": phase, "waits_for": waits_for, "revision": revision}));
     }
     print(&match status.phase.as_str() {
         "settled" => "the cluster has one secret\n".to_owned(),
         "switched" => {
-            let view = super::show::fetch_view(client, true).await?.view;
+            let view = fetch_view(client, true).await?.view;
             let cells = view.nodes.values().filter(|node| node.cell).map(|node| {
                 format!(
                     "before that, the cell {} needs a new `quorate join-token` in its parent.token_file\n",
                     node.name
                 )
             });
-            "every node uses the new secret; the old one is taken until `quorate secret end-old`\n".to_owned()
+            "every node uses the new secret; the old one is taken until `quorate secret end-old`\n\
+             before that, give programs a new copy of ca.pem, which has both CAs, and give people new tokens\n"
+                .to_owned()
                 + &cells.collect::<String>()
         }
         _ => format!("the secret is being changed; it waits for {}\n", status.waits_for.join(", ")),
@@ -140,48 +136,55 @@ pub(super) async fn run_secret_command(
 }
 
 async fn secret_status(client: &mut ApiClient) -> Result<proto::SecretStatus, ApiError> {
-    client
-        .call(|connection| async move {
-            AccessServiceClient::new(connection).get_secret_status(proto::GetSecretStatusRequest {}).await
-        })
-        .await
+    write_call!(client, AccessServiceClient::get_secret_status, proto::GetSecretStatusRequest {})
 }
 
 async fn create_token(
     client: &mut ApiClient,
-    output: OutputFormat,
     name: String,
     role: String,
     valid: Option<Millis>,
 ) -> Result<(), ApiError> {
-    let (valid_ms, options) = (valid.map_or(0, |valid| valid.0), Some(client.write_options()));
-    let request = &proto::CreateTokenRequest { name, role, valid_ms, options };
-    let made =
-        client
-            .call(|connection| async move {
-                AccessServiceClient::new(connection).create_token(request.clone()).await
-            })
-            .await?;
-    if output == OutputFormat::Json {
-        let ends_at = (made.ends_at_ms > 0).then_some(made.ends_at_ms);
-        return print_json(&json!({"token": made.token, "ends_at": ends_at, "revision": made.revision}));
+    let valid_ms = valid.map_or(0, |valid| valid.0);
+    let options = Some(client.write_options());
+    let request = proto::CreateTokenRequest { name, role, valid_ms, options };
+    let created = write_call!(client, AccessServiceClient::create_token, request)?;
+    if client.output == OutputFormat::Json {
+        let ends_at = (created.ends_at_ms > 0).then_some(created.ends_at_ms);
+        return print_json(
+            &json!({"token": created.token, "ends_at": ends_at, "revision": created.revision, "unrestricted_nodes": created.unrestricted_nodes}),
+        );
     }
-    print(&format!("{}\n", made.token))?;
+    print(&format!("{}\n", created.token))?;
     print_note(&format!(
         "\nit is shown this once. Its holder types, and pastes it when asked:\n  quorate login {}",
         client.endpoint()
     ));
+    if !created.unrestricted_nodes.is_empty() {
+        print_note(&format!("\n{};\n{RESTRICT_REMEDY}", describe_unrestricted(&created.unrestricted_nodes)));
+    }
     Ok(())
 }
 
-async fn list_tokens(client: &mut ApiClient, output: OutputFormat) -> Result<(), ApiError> {
-    let known = client
-        .call(|connection| async move {
-            AccessServiceClient::new(connection).list_tokens(proto::ListTokensRequest {}).await
-        })
-        .await?;
+/// How to keep operators from being root.
+pub const RESTRICT_REMEDY: &str = "to prevent that, list the accounts that operators may use in the file of each node: operators: {users: [app]}";
+
+/// Explains what an operator can do on these nodes, which have no rules for operators.
+pub fn describe_unrestricted(nodes: &[String]) -> String {
+    const MAX_NAMED: usize = 5;
+    let mut names = nodes[..nodes.len().min(MAX_NAMED)].join(", ");
+    if nodes.len() > MAX_NAMED {
+        names.push_str(&format!(" and {} more", nodes.len() - MAX_NAMED));
+    }
+    format!(
+        "on {names}, an operator can run anything as the node's account, usually root, and read the cluster's secret"
+    )
+}
+
+async fn list_tokens(client: &mut ApiClient) -> Result<(), ApiError> {
+    let response = write_call!(client, AccessServiceClient::list_tokens, proto::ListTokensRequest {})?;
     let time = |ms: u64| if ms > 0 { format_time(ms) } else { String::new() };
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         let item = |token: &proto::Token| {
             json!({
                 "name": token.name, "role": token.role, "created_at": token.created_at_ms,
@@ -189,51 +192,40 @@ async fn list_tokens(client: &mut ApiClient, output: OutputFormat) -> Result<(),
                 "ended": token.ended, "joins_left": token.joins_left,
             })
         };
-        let items: Vec<Value> = known.tokens.iter().map(item).collect();
-        return print_json(&json!({"revision": known.revision, "items": items}));
+        let items: Vec<Value> = response.tokens.iter().map(item).collect();
+        return print_json(&json!({"revision": response.revision, "items": items}));
     }
     let mut table = TextTable::new(["NAME", "ROLE", "CREATED", "BY", "ENDS", ""]);
-    for token in known.tokens {
-        let more = match (token.ended, token.joins_left) {
+    for token in response.tokens {
+        let note = match (token.ended, token.joins_left) {
             (true, _) => "has ended".to_owned(),
             (false, Some(0)) => "used up".to_owned(),
             (false, Some(left)) => format!("for {left} more"),
             (false, None) => String::new(),
         };
-        let (created, ends) = (time(token.created_at_ms), time(token.ends_at_ms));
-        table.add_row([token.name, token.role, created, token.created_by, ends, more]);
+        let created = time(token.created_at_ms);
+        let ends = time(token.ends_at_ms);
+        table.add_row([token.name, token.role, created, token.created_by, ends, note]);
     }
     print(&table.render("no tokens; `quorate token create NAME --role ROLE` makes one"))
 }
 
-async fn revoke_token(client: &mut ApiClient, output: OutputFormat, name: String) -> Result<(), ApiError> {
-    let request = &proto::RevokeTokenRequest { name, options: Some(client.write_options()) };
-    let done =
-        client
-            .call(|connection| async move {
-                AccessServiceClient::new(connection).revoke_token(request.clone()).await
-            })
-            .await?;
-    match output {
-        OutputFormat::Json => print_json(&json!({"revision": done.revision})),
+async fn revoke_token(client: &mut ApiClient, name: String) -> Result<(), ApiError> {
+    let request = proto::RevokeTokenRequest { name, options: Some(client.write_options()) };
+    let response = write_call!(client, AccessServiceClient::revoke_token, request.clone())?;
+    match client.output {
+        OutputFormat::Json => print_json(&json!({"revision": response.revision})),
         OutputFormat::Table => print(&format!("token {} is revoked\n", request.name)),
     }
 }
 
-/// What operators did, as the node asked has written it down.
-pub(super) async fn print_audit(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &AuditArgs,
-) -> Result<(), ApiError> {
+/// Prints the audit trail as the connected node recorded it.
+pub(super) async fn print_audit(client: &mut ApiClient, args: &AuditArgs) -> Result<(), ApiError> {
+    let output = client.output;
     let limit = args.last;
-    let known = client
-        .call(|connection| async move {
-            AccessServiceClient::new(connection).read_audit(proto::ReadAuditRequest { limit }).await
-        })
-        .await?;
+    let response = write_call!(client, AccessServiceClient::read_audit, proto::ReadAuditRequest { limit })?;
     let mut table = TextTable::new(["TIME", "WHO", "FROM", "WHAT", "OUTCOME"]);
-    for line in &known.records {
+    for line in &response.records {
         let record: Value =
             serde_json::from_str(line).map_err(|error| ApiError::from_error(&error.into()))?;
         if output == OutputFormat::Json {
@@ -247,7 +239,7 @@ pub(super) async fn print_audit(
             (_, _, outcome) => outcome,
         };
         let what = ["what", "gap", "action"].map(&text).into_iter().find(|what| !what.is_empty());
-        // Recoveries, which no log has, are written down by another key.
+        // Recoveries are not in the Raft log, and their records use another key for the time.
         let at = ["at", "at_ms"].iter().find_map(|key| record[*key].as_u64());
         let at = at.map(format_time).unwrap_or_default();
         table.add_row([at, text("by"), text("from"), what.unwrap_or_default(), outcome]);

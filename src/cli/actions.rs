@@ -1,21 +1,43 @@
-//! An operator's actions: one call each, a message about the result and, with `--wait`, the progress.
+//! The commands that make one change: each makes one call, prints the result and, with `--wait`, shows the progress.
 
-use clap::Args;
-use serde_json::{Value, json};
+use clap::{Args, Subcommand};
+use quorate_proto as proto;
+use quorate_proto::error::ApiError;
+use quorate_proto::planned_change::Change;
 
-use crate::api::error::ApiError;
-use crate::api::proto;
-use crate::api::proto::node_service_client::NodeServiceClient;
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::cli::client::ApiClient;
-use crate::cli::deploy::report_deploy;
-use crate::cli::wait;
-use crate::cli::wait::{WaitArgs, WaitGoal};
-use crate::cli::{parse_count, parse_service_name};
-use crate::output_format::{OutputFormat, print, print_json};
+use crate::args::{parse_count, parse_service_name};
+use crate::client::ApiClient;
+use crate::fetch::fetch_view;
+use crate::report::{report_deploy, report_write};
+use crate::wait::{WaitArgs, WaitGoal};
+
+/// The commands that make one change and report it.
+#[derive(Debug, Subcommand)]
+pub enum ActionCommand {
+    /// Stop all instances of a service and keep its definition
+    Stop(ServiceArgs),
+    /// Replace a service's instances one by one
+    Restart(ServiceArgs),
+    /// Change the number of instances
+    Scale(ScaleArgs),
+    /// Move one instance to another node, or only its data if it is not running
+    Migrate(MigrateArgs),
+    /// Move all instances off a node, one by one
+    Drain(DrainArgs),
+    /// Stop placing new instances on a node
+    Cordon(NodeNameArgs),
+    /// Allow new instances on a node again, and cancel its drain
+    Uncordon(NodeNameArgs),
+    /// Drain a node and remove it from the cluster
+    Leave(LeaveArgs),
+    /// Cancel an operation, and undo its steps where possible
+    Cancel(CancelArgs),
+    /// Declare a node dead manually, when no fence device can confirm that it is off
+    Attest(AttestArgs),
+}
 
 #[derive(Debug, Args)]
-pub(super) struct ServiceArgs {
+pub struct ServiceArgs {
     /// Name of the service
     #[arg(value_parser = parse_service_name)]
     pub(super) service: String,
@@ -26,11 +48,11 @@ pub(super) struct ServiceArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate scale web 5 --wait")]
-pub(super) struct ScaleArgs {
+pub struct ScaleArgs {
     /// Name of the service
     #[arg(value_parser = parse_service_name)]
     pub(super) service: String,
-    /// How many instances it is to have
+    /// Desired number of instances
     #[arg(value_parser = parse_count)]
     pub(super) replicas: u32,
     #[command(flatten)]
@@ -39,10 +61,10 @@ pub(super) struct ScaleArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate migrate db               the planner chooses where to
+  quorate migrate db               let the scheduler choose the node
   quorate migrate web/2 --to n3 --wait
-  quorate migrate backup --to n2   the data of a job between its runs, or of a stopped service")]
-pub(super) struct MigrateArgs {
+  quorate migrate backup --to n2   move the data of an idle job or a stopped service")]
+pub struct MigrateArgs {
     /// A service or job with one instance, or SERVICE/ORDINAL
     pub(super) slot: String,
     /// Name of the target node
@@ -56,41 +78,41 @@ pub(super) struct MigrateArgs {
 #[command(after_help = "Examples:
   quorate drain n2 --wait
   quorate uncordon n2              undo")]
-pub(super) struct DrainArgs {
+pub struct DrainArgs {
     /// Name of the node
     pub(super) node: String,
-    /// Moves at a time
-    #[arg(long, default_value_t = 2, value_parser = parse_count)]
+    /// Number of instances to move at the same time
+    #[arg(long, default_value_t = quorate_state::command::DEFAULT_IN_FLIGHT, value_parser = parse_count)]
     pub(super) max_in_flight: u32,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct NodeNameArgs {
+pub struct NodeNameArgs {
     /// Name of the node
     pub(super) node: String,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate leave            the node asked leaves
+  quorate leave            remove the node you are connected to
   quorate leave n3 --wait")]
-pub(super) struct LeaveArgs {
-    /// Name of the node; the one asked by default
+pub struct LeaveArgs {
+    /// Name of the node; by default the node you are connected to
     pub(super) node: Option<String>,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct CancelArgs {
+pub struct CancelArgs {
     /// The operation's number, as `quorate operations` shows it
     #[arg(value_parser = parse_operation)]
     pub(super) operation: u64,
 }
 
-/// An operation's number, alone or as `quorate why` names it.
+/// Parses an operation's number, either alone or as `operation/NUMBER`.
 fn parse_operation(text: &str) -> Result<u64, String> {
     let number = text.strip_prefix("operation/").unwrap_or(text);
     number.parse().map_err(|_| "write its number, as `quorate operations` shows it".to_owned())
@@ -99,235 +121,92 @@ fn parse_operation(text: &str) -> Result<u64, String> {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate attest n2 --dead --reason 'pulled its power cord myself'")]
-pub(super) struct AttestArgs {
+pub struct AttestArgs {
     /// Name of the node
     pub(super) node: String,
-    /// It is dead: powered off, nothing of it runs or will run by itself
+    /// Confirm that the node is powered off, runs nothing and will not start again by itself
     #[arg(long, required = true)]
     dead: bool,
-    /// How you know, for the audit trail
+    /// How you know that the node is dead, for the audit trail
     #[arg(long)]
     pub(super) reason: String,
 }
 
-/// Calls one of a service's methods with a request that carries write options.
-macro_rules! write_call {
-    ($client:expr, $service:ident :: $method:ident, $request:expr) => {{
-        let request = $request;
-        $client
-            .call(|connection| {
-                let request = request.clone();
-                async move { $service::new(connection).$method(request).await }
-            })
-            .await
-    }};
-}
-pub(super) use write_call;
-
-/// What a write did, for people and for scripts.
-pub(super) struct WriteReport<'a> {
-    /// Such as `deployed web`.
-    pub(super) what: &'a str,
-    /// Lines below.
-    pub(super) details: Vec<String>,
-    /// Further keys of the JSON.
-    pub(super) json: Vec<(&'static str, Value)>,
-}
-
-impl<'a> From<&'a String> for WriteReport<'a> {
-    fn from(what: &'a String) -> Self {
-        Self { what, details: Vec::new(), json: Vec::new() }
-    }
-}
-
-/// Prints the result of a write, then waits for its end if that was asked for.
-pub(super) async fn report_write(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    report: impl Into<WriteReport<'_>>,
-    answer: proto::WriteResponse,
-    wait: Option<(&WaitArgs, WaitGoal)>,
-) -> Result<(), ApiError> {
-    let WriteReport { what, details, json } = report.into();
-    let operation = (answer.operation > 0).then_some(answer.operation);
-    if output == OutputFormat::Json {
-        let mut told = json!({
-            "revision": answer.revision,
-            "changed": answer.changed,
-            "operation": operation,
-            "notes": answer.notes,
-        });
-        for (key, value) in json {
-            told[key] = value;
-        }
-        print_json(&told)?;
-    } else {
-        let by = operation.map(|id| format!(", operation {id}")).unwrap_or_default();
-        let same = if answer.changed { "" } else { " (it was so already)" };
-        let lines: String = details.iter().chain(&answer.notes).map(|line| format!("  {line}\n")).collect();
-        print(&format!("{what}{same}: revision {}{by}\n{lines}", answer.revision))?;
-    }
-    match wait {
-        Some((args, goal)) if args.wait => {
-            let goal = match (goal, operation) {
-                (WaitGoal::None, Some(id)) => WaitGoal::Operation(id),
-                (goal, _) => goal,
-            };
-            wait::wait_for_goal(client, output, args, goal, answer.revision).await
-        }
-        _ => Ok(()),
-    }
-}
-
-pub(super) async fn stop_service(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: ServiceArgs,
-) -> Result<(), ApiError> {
-    let request = service_request(client, &args);
-    let answer = write_call!(client, ServiceServiceClient::stop_service, request.clone())?;
-    let goal = WaitGoal::Stopped(args.service.clone());
-    report_write(client, output, &format!("stopping {}", args.service), answer, Some((&args.wait, goal)))
-        .await
-}
-
-pub(super) async fn start_service(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: ServiceArgs,
-) -> Result<(), ApiError> {
-    let request = service_request(client, &args);
-    let answer = write_call!(client, ServiceServiceClient::start_service, request.clone())?;
+pub(super) async fn start_service(client: &mut ApiClient, args: ServiceArgs) -> Result<(), ApiError> {
+    let answer = client.submit(Change::Start(service_request(&args.service))).await?;
     let what = format!("starting {}", args.service);
-    report_deploy(client, output, &what, vec![args.service], answer, &args.wait).await
+    report_deploy(client, &what, vec![args.service], answer, &args.wait).await
 }
 
-pub(super) async fn restart_service(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: ServiceArgs,
-) -> Result<(), ApiError> {
-    let request = service_request(client, &args);
-    let answer = write_call!(client, ServiceServiceClient::restart_service, request.clone())?;
-    let goal = WaitGoal::Services(vec![args.service.clone()]);
-    report_write(client, output, &format!("restarting {}", args.service), answer, Some((&args.wait, goal)))
-        .await
+pub(super) fn service_request(service: &str) -> proto::ServiceRequest {
+    proto::ServiceRequest { service: service.to_owned(), options: None }
 }
 
-fn service_request(client: &mut ApiClient, args: &ServiceArgs) -> proto::ServiceRequest {
-    proto::ServiceRequest { service: args.service.clone(), options: Some(client.write_options()) }
+/// A change, the sentence that reports it, and what `--wait` waits for.
+pub(super) type Action = (Change, String, Option<(WaitArgs, WaitGoal)>);
+
+/// Returns the action of a command. Its dry run plans the same change that the command itself submits.
+pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand) -> Result<Action, ApiError> {
+    let options = None;
+    Ok(match command {
+        ActionCommand::Stop(ServiceArgs { service, wait }) => {
+            let change = Change::Stop(service_request(&service));
+            (change, format!("stopping {service}"), Some((wait, WaitGoal::Stopped(service))))
+        }
+        ActionCommand::Restart(ServiceArgs { service, wait }) => {
+            let change = Change::Restart(service_request(&service));
+            (change, format!("restarting {service}"), Some((wait, WaitGoal::Services(vec![service]))))
+        }
+        ActionCommand::Scale(ScaleArgs { service, replicas, wait }) => {
+            let change =
+                Change::Scale(proto::ScaleServiceRequest { service: service.clone(), replicas, options });
+            (
+                change,
+                format!("scaled {service} to {replicas}"),
+                Some((wait, WaitGoal::Services(vec![service]))),
+            )
+        }
+        ActionCommand::Migrate(MigrateArgs { slot, to, wait }) => {
+            let done = format!("migrating {slot}");
+            let request = proto::MigrateServiceRequest { slot, to: to.unwrap_or_default(), options };
+            (Change::Migrate(request), done, Some((wait, WaitGoal::None)))
+        }
+        ActionCommand::Drain(DrainArgs { node, max_in_flight, wait }) => {
+            let done = format!("draining {node} (undo: quorate uncordon {node})");
+            let request = proto::DrainNodeRequest { node, max_in_flight, options };
+            (Change::Drain(request), done, Some((wait, WaitGoal::None)))
+        }
+        ActionCommand::Cordon(NodeNameArgs { node }) => {
+            let done = format!("cordoned {node}");
+            (Change::Cordon(proto::CordonNodeRequest { node, on: true, options }), done, None)
+        }
+        ActionCommand::Uncordon(NodeNameArgs { node }) => {
+            let done = format!("uncordoned {node}");
+            (Change::Uncordon(proto::UncordonNodeRequest { node, options }), done, None)
+        }
+        ActionCommand::Leave(LeaveArgs { node, wait }) => {
+            let node = match node {
+                Some(node) => node,
+                None => fetch_view(client, true).await?.asked_node().to_string(),
+            };
+            let change = Change::Leave(proto::LeaveNodeRequest { node: node.clone(), options });
+            (change, format!("{node} is leaving"), Some((wait, WaitGoal::Left(node))))
+        }
+        ActionCommand::Cancel(CancelArgs { operation }) => {
+            let change = Change::Cancel(proto::CancelOperationRequest { operation, options });
+            (change, format!("cancelling operation {operation}"), None)
+        }
+        // clap requires `--dead`, so that the operator has to type it.
+        ActionCommand::Attest(AttestArgs { node, dead: _, reason }) => {
+            let done = format!("attested that {node} is dead");
+            (Change::Attest(proto::AttestNodeRequest { node, reason, options }), done, None)
+        }
+    })
 }
 
-pub(super) async fn scale_service(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: ScaleArgs,
-) -> Result<(), ApiError> {
-    let request = proto::ScaleServiceRequest {
-        service: args.service.clone(),
-        replicas: args.replicas,
-        options: Some(client.write_options()),
-    };
-    let answer = write_call!(client, ServiceServiceClient::scale_service, request.clone())?;
-    let what = format!("scaled {} to {}", args.service, args.replicas);
-    let goal = WaitGoal::Services(vec![args.service.clone()]);
-    report_write(client, output, &what, answer, Some((&args.wait, goal))).await
-}
-
-pub(super) async fn migrate_instance(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: MigrateArgs,
-) -> Result<(), ApiError> {
-    let request = proto::MigrateServiceRequest {
-        slot: args.slot.clone(),
-        to: args.to.clone().unwrap_or_default(),
-        options: Some(client.write_options()),
-    };
-    let answer = write_call!(client, ServiceServiceClient::migrate_service, request.clone())?;
-    report_write(
-        client,
-        output,
-        &format!("migrating {}", args.slot),
-        answer,
-        Some((&args.wait, WaitGoal::None)),
-    )
-    .await
-}
-
-pub(super) async fn drain_node(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: DrainArgs,
-) -> Result<(), ApiError> {
-    let request = proto::DrainNodeRequest {
-        node: args.node.clone(),
-        max_in_flight: args.max_in_flight,
-        options: Some(client.write_options()),
-    };
-    let answer = write_call!(client, NodeServiceClient::drain_node, request.clone())?;
-    let what = format!("draining {} (undo: quorate uncordon {})", args.node, args.node);
-    report_write(client, output, &what, answer, Some((&args.wait, WaitGoal::None))).await
-}
-
-pub(super) async fn cordon_node(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: NodeNameArgs,
-) -> Result<(), ApiError> {
-    let options = Some(client.write_options());
-    let request = proto::CordonNodeRequest { node: args.node.clone(), on: true, options };
-    let answer = write_call!(client, NodeServiceClient::cordon_node, request.clone())?;
-    report_write(client, output, &format!("cordoned {}", args.node), answer, None).await
-}
-
-pub(super) async fn uncordon_node(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: NodeNameArgs,
-) -> Result<(), ApiError> {
-    let request =
-        proto::UncordonNodeRequest { node: args.node.clone(), options: Some(client.write_options()) };
-    let answer = write_call!(client, NodeServiceClient::uncordon_node, request.clone())?;
-    report_write(client, output, &format!("uncordoned {}", args.node), answer, None).await
-}
-
-pub(super) async fn leave_cluster(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: LeaveArgs,
-) -> Result<(), ApiError> {
-    let node = match args.node {
-        Some(node) => node,
-        None => crate::cli::show::fetch_view(client, true).await?.asked_node().to_string(),
-    };
-    let request = proto::LeaveNodeRequest { node: node.clone(), options: Some(client.write_options()) };
-    let answer = write_call!(client, NodeServiceClient::leave_node, request.clone())?;
-    let goal = WaitGoal::Left(node.clone());
-    let wait = Some((&args.wait, goal));
-    report_write(client, output, &format!("{node} is leaving"), answer, wait).await
-}
-
-pub(super) async fn cancel_operation(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: CancelArgs,
-) -> Result<(), ApiError> {
-    let options = Some(client.write_options());
-    let request = proto::CancelOperationRequest { operation: args.operation, options };
-    let answer = write_call!(client, ServiceServiceClient::cancel_operation, request.clone())?;
-    report_write(client, output, &format!("cancelling operation {}", args.operation), answer, None).await
-}
-
-pub(super) async fn attest_node(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: AttestArgs,
-) -> Result<(), ApiError> {
-    // `--dead` is required by the arguments, so that it has to be typed.
-    let AttestArgs { node, dead: _, reason } = args;
-    let request =
-        proto::AttestNodeRequest { node: node.clone(), reason, options: Some(client.write_options()) };
-    let answer = write_call!(client, NodeServiceClient::attest_node, request.clone())?;
-    report_write(client, output, &format!("attested that {node} is dead"), answer, None).await
+pub(super) async fn run_action(client: &mut ApiClient, command: ActionCommand) -> Result<(), ApiError> {
+    let (change, done, wait) = build_action(client, command).await?;
+    let answer = client.submit(change).await?;
+    let (wait_args, goal) = wait.unzip();
+    report_write(client, &done, answer, wait_args.as_ref().zip(goal)).await
 }

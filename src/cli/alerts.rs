@@ -1,18 +1,18 @@
-//! What is worth waking somebody, who was told, and what is silenced.
+//! The commands that list alerts, test their receivers and silence them.
 
 use clap::Args;
-use quorate_core::units::Millis;
-use quorate_core::view::{ClusterView, Severity, find_alerts};
+use quorate_model::units::Millis;
+use quorate_proto::cluster_service_client::ClusterServiceClient;
+use quorate_proto::error::ApiError;
+use quorate_proto::{SilenceRequest, TestReceiversRequest, TestReceiversResponse};
+use quorate_view::{ClusterView, Severity, find_alerts};
 use serde_json::json;
 
-use super::actions::{report_write, write_call};
-use super::client::ApiClient;
-use super::show::{ListArgs, ListFormat, print_list};
-use super::table::{TextTable, format_time};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::cluster_service_client::ClusterServiceClient;
-use crate::api::proto::{SilenceRequest, TestReceiversRequest, TestReceiversResponse};
+use crate::client::{ApiClient, write_call};
+use crate::list::{ListArgs, ListFormat, print_list};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::report::report_write;
+use crate::table::{TextTable, format_time};
 
 const RECEIVER_REMEDY: &str = "write `notify: {receivers: [{webhook: URL}]}` into the file of each node";
 
@@ -20,10 +20,10 @@ const RECEIVER_REMEDY: &str = "write `notify: {receivers: [{webhook: URL}]}` int
 #[command(after_help = "Examples:
   quorate alerts
   quorate alerts --test")]
-pub(super) struct AlertsArgs {
+pub struct AlertsArgs {
     #[command(flatten)]
     pub(super) list: ListArgs,
-    /// Send a test notification to each receiver of the node that is asked
+    /// Send a test notification to each receiver of the node you are connected to
     #[arg(long, conflicts_with_all = ["watch", "filter"])]
     pub(super) test: bool,
 }
@@ -33,22 +33,18 @@ pub(super) struct AlertsArgs {
   quorate silence web --for 2h --reason 'schema change'
   quorate silence backup/n1 --for 1d
   quorate silence all --for 30m")]
-pub(super) struct SilenceArgs {
-    /// A node, a service, a key of `quorate alerts` or its beginning, or `all`
+pub struct SilenceArgs {
+    /// Alerts to silence: a node, a service, an alert key or key prefix from `quorate alerts`, or `all`
     pub(super) key: String,
-    /// From now on; at most 30d
+    /// Duration of the silence, starting now; at most 30d
     #[arg(long = "for", value_name = "TIME", default_value = "1h")]
     pub(super) span: Millis,
-    /// For those who find it
+    /// Reason for the silence, shown to other operators
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(super) reason: String,
 }
 
-pub(super) async fn set_silence(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: SilenceArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn set_silence(client: &mut ApiClient, args: SilenceArgs) -> Result<(), ApiError> {
     let SilenceArgs { key, span, reason } = args;
     let done = if span.0 == 0 {
         format!("ended the silence of {key}")
@@ -58,33 +54,29 @@ pub(super) async fn set_silence(
     let request =
         SilenceRequest { key, for_ms: span.0, comment: reason, options: Some(client.write_options()) };
     let answer = write_call!(client, ClusterServiceClient::silence, request)?;
-    report_write(client, output, &done, answer, None).await
+    report_write(client, &done, answer, None).await
 }
 
-pub(super) async fn show_alerts(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    mut args: AlertsArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn show_alerts(client: &mut ApiClient, mut args: AlertsArgs) -> Result<(), ApiError> {
     if args.test {
-        return test_receivers(client, output).await;
+        return test_receivers(client).await;
     }
-    // A lost quorum is one of them.
+    // Read locally, because a lost quorum is itself an alert.
     args.list.local = true;
     let rows = |view: &ClusterView| find_alerts(view).iter().map(|alert| json!(alert)).collect();
-    print_list(client, output, &args.list, ListFormat { rows, table: alerts_table }).await
+    print_list(client, &args.list, ListFormat { rows, table: alerts_table }).await
 }
 
-async fn test_receivers(client: &mut ApiClient, output: OutputFormat) -> Result<(), ApiError> {
+async fn test_receivers(client: &mut ApiClient) -> Result<(), ApiError> {
     let TestReceiversResponse { node, errors } =
         write_call!(client, ClusterServiceClient::test_receivers, TestReceiversRequest {})?;
     if errors.is_empty() {
-        return Err(ApiError::new(ErrorCode::NotFound, format!("{node} has no receivers"), RECEIVER_REMEDY));
+        return Err(ApiError::not_found(format!("{node} has no receivers"), RECEIVER_REMEDY));
     }
     let mut all = Vec::from_iter(errors);
     all.sort();
     let reached = all.iter().filter(|(_, why)| why.is_empty()).map(|(name, _)| name);
-    match output {
+    match client.output {
         OutputFormat::Json => print_json(&json!({"node": node, "reached": reached.collect::<Vec<_>>()}))?,
         OutputFormat::Table => {
             print(&reached.map(|name| format!("{node} reached {name}\n")).collect::<String>())?;
@@ -95,11 +87,7 @@ async fn test_receivers(client: &mut ApiClient, output: OutputFormat) -> Result<
         .filter(|(_, why)| !why.is_empty())
         .map(|(name, why)| format!("{node} did not reach {name}: {why}"))
         .collect();
-    if failed.is_empty() {
-        Ok(())
-    } else {
-        Err(ApiError::new(ErrorCode::Failed, failed.join("\n       "), ""))
-    }
+    if failed.is_empty() { Ok(()) } else { Err(ApiError::failed(failed.join("\n       "), "")) }
 }
 
 fn alerts_table(view: &ClusterView, filter: &str) -> String {
@@ -123,7 +111,7 @@ fn alerts_table(view: &ClusterView, filter: &str) -> String {
     text
 }
 
-/// For `status`: the incident, a notification that has not arrived, and silences.
+/// Returns the lines for `status`: the open incident, failed notifications and silences.
 pub(super) fn status_lines(view: &ClusterView) -> String {
     let mut text = String::new();
     if let Some(incident) = &view.cluster.incident {

@@ -1,26 +1,27 @@
-//! Publishes artifacts, and tells which node holds them.
+//! The commands that publish artifacts and show which nodes hold them.
 
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_core::asset::{CHUNK_BYTES, check_version_name};
-use quorate_core::ids::AssetName;
-use serde_json::json;
-
-use super::actions::{report_write, write_call};
-use super::client::ApiClient;
-use super::table::{TextTable, format_time};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::artifact_service_client::ArtifactServiceClient;
-use crate::api::proto::{
+use quorate_assets::archive::pack_path;
+use quorate_assets::chunk_store::digest_bytes;
+use quorate_host::progress::print_progress;
+use quorate_model::asset::{CHUNK_BYTES, check_version_name};
+use quorate_model::ids::AssetName;
+use quorate_proto::artifact_service_client::ArtifactServiceClient;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::{
     ArtifactName, ChunkList, DeleteArtifactRequest, ListCopiesRequest, PublishArtifactRequest,
     PutChunkRequest,
 };
-use crate::assets::archive::pack_path;
-use crate::assets::chunk_store::digest_bytes;
-use crate::output_format::{OutputFormat, print, print_json, print_progress};
+use serde_json::json;
+
+use crate::client::{ApiClient, write_call};
+use crate::output_format::{OutputFormat, print, print_json};
+use crate::report::report_write;
+use crate::table::{TextTable, format_size, format_time};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -31,34 +32,27 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
   quorate publish ./build --name shop
   quorate publish shop.jar --name shop --version 1.4.2
 
-A service names it as `artifact: shop`, and takes it with its next deploy."
+To use the artifact, set `artifact: shop` in the service file and deploy the service."
 )]
-pub(super) struct PublishArgs {
-    /// A folder, a single file, or a .tar or .tar.gz to be unpacked; up to 4 GiB
+pub struct PublishArgs {
+    /// A folder, a single file, or a .tar or .tar.gz to be unpacked; `-` reads such an archive from stdin; up to 4 GiB
     path: PathBuf,
     /// The artifact's name
     #[arg(long)]
     name: AssetName,
-    /// The next number by default
+    /// Name of the version; by default the next number
     #[arg(long, value_parser = |text: &str| check_version_name(text).map(|()| text.to_owned()))]
     version: Option<String>,
 }
 
-pub(super) fn format_size(bytes: u64) -> String {
-    match bytes {
-        0..10_240 => format!("{bytes} B"),
-        10_240..10_485_760 => format!("{} KiB", bytes >> 10),
-        _ => format!("{} MiB", bytes >> 20),
-    }
-}
-
-/// Sends the chunks that the node lacks, so that a second try goes on where the first ended.
+/// Uploads only the chunks that the node lacks, so that a retry continues where the first attempt stopped.
 async fn upload_chunks(client: &mut ApiClient, path: &Path) -> Result<Vec<String>, ApiError> {
-    let usage = |error: anyhow::Error| ApiError::new(ErrorCode::Usage, format!("{error:#}"), "");
+    let usage = |error: anyhow::Error| ApiError::usage(format!("{error:#}"), "");
     let ((mut archive, writer), path) =
         (std::io::pipe().map_err(|error| usage(error.into()))?, path.to_owned());
     let packer = tokio::task::spawn_blocking(move || pack_path(&path, writer));
-    let (mut chunks, mut last_told) = (Vec::new(), Instant::now());
+    let mut chunks = Vec::new();
+    let mut last_progress = Instant::now();
     loop {
         let mut bytes = Vec::with_capacity(CHUNK_BYTES);
         if archive
@@ -82,18 +76,14 @@ async fn upload_chunks(client: &mut ApiClient, path: &Path) -> Result<Vec<String
             write_call!(client, ArtifactServiceClient::put_chunk, PutChunkRequest { value: bytes.into() })?;
         }
         chunks.push(digest);
-        if last_told.elapsed() > PROGRESS_INTERVAL && std::io::stderr().is_terminal() {
+        if last_progress.elapsed() > PROGRESS_INTERVAL && std::io::stderr().is_terminal() {
             print_progress(&format!("{} MiB sent", chunks.len()));
-            last_told = Instant::now();
+            last_progress = Instant::now();
         }
     }
 }
 
-pub(super) async fn publish_artifact(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: PublishArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn publish_artifact(client: &mut ApiClient, args: PublishArgs) -> Result<(), ApiError> {
     let chunks = upload_chunks(client, &args.path).await?;
     let request = PublishArtifactRequest {
         artifact: args.name.to_string(),
@@ -107,11 +97,11 @@ pub(super) async fn publish_artifact(
             answer => break answer?,
         }
     };
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         return print_json(&answer);
     }
-    let (it, done) =
-        (answer.published.unwrap_or_default(), if answer.changed { "published" } else { "unchanged:" });
+    let it = answer.published.unwrap_or_default();
+    let done = if answer.changed { "published" } else { "unchanged:" };
     print(&format!(
         "{done} {}@{} ({}, sha256 {:.12}), held by {}\n",
         it.name,
@@ -124,34 +114,26 @@ pub(super) async fn publish_artifact(
 
 fn split_version(text: &str) -> Result<(String, String), ApiError> {
     match text.split_once(['@', ':']) {
-        // An empty variable in a script must not stand for every version.
+        // An empty variable in a script must not select every version.
         Some((_, "") | ("", _)) => {
-            Err(ApiError::new(ErrorCode::Usage, format!("{text:?} is neither NAME nor NAME@VERSION"), ""))
+            Err(ApiError::usage(format!("{text:?} is neither NAME nor NAME@VERSION"), ""))
         }
         Some((name, version)) => Ok((name.to_owned(), version.to_owned())),
         None => Ok((text.to_owned(), String::new())),
     }
 }
 
-pub(super) async fn unpublish_artifact(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    name: &str,
-) -> Result<(), ApiError> {
+pub(super) async fn unpublish_artifact(client: &mut ApiClient, name: &str) -> Result<(), ApiError> {
     let ((artifact, version), options) = (split_version(name)?, Some(client.write_options()));
     let answer = write_call!(
         client,
         ArtifactServiceClient::delete_artifact,
         DeleteArtifactRequest { artifact, options, version }
     )?;
-    report_write(client, output, &format!("unpublished {name}"), answer, None).await
+    report_write(client, &format!("unpublished {name}"), answer, None).await
 }
 
-pub(super) async fn list_artifacts(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    name: &str,
-) -> Result<(), ApiError> {
+pub(super) async fn list_artifacts(client: &mut ApiClient, name: &str) -> Result<(), ApiError> {
     let (artifact, version) = split_version(name)?;
     let items = write_call!(
         client,
@@ -168,7 +150,7 @@ pub(super) async fn list_artifacts(
             ListCopiesRequest { artifact, version }
         )?)
     };
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         return print_json(&json!({"items": items, "copies": copies}));
     }
     let mut table = TextTable::new(["ARTIFACT", "VERSION", "SIZE", "SHA256", "PUBLISHED", "BY", "USED BY"]);

@@ -1,34 +1,39 @@
-//! Shows how the nodes' backups stand, and tries a file.
+//! `quorate backups`: the status of each node's backups.
 
-use std::path::Path;
-
-use quorate_core::view::ClusterView;
+use quorate_model::backup::BackupStatus;
+use quorate_model::ids::NodeId;
+use quorate_model::level::FeatureLevel;
+use quorate_proto::error::ApiError;
+use quorate_view::ClusterView;
 use serde_json::{Value, json};
 
-use super::client::ApiClient;
-use super::show::{ListArgs, ListFormat, print_list};
-use super::table::{TextTable, format_duration, format_time};
-use crate::api::error::ApiError;
-use crate::node::recovery::trial_restore::try_restore;
-use crate::output_format::{OutputFormat, print, print_json};
+use crate::client::ApiClient;
+use crate::list::{ListArgs, ListFormat, print_list};
+use crate::table::{TextTable, format_duration};
 
-pub(super) async fn list_backups(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    print_list(client, output, args, ListFormat { rows: backup_rows, table: backups_table }).await
+pub(super) async fn list_backups(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    print_list(client, args, ListFormat { rows: backup_rows, table: backups_table }).await
+}
+
+/// Names what a restore from this node's newest backup would not bring back.
+fn list_missing(view: &ClusterView, node: &NodeId, status: &BackupStatus) -> Vec<&'static str> {
+    let level =
+        view.nodes.get(node).map_or(FeatureLevel::NEWEST, |row| FeatureLevel::of_release(&row.release));
+    status.newest.as_ref().map(|saved| saved.list_missing(level)).unwrap_or_default()
 }
 
 fn backup_rows(view: &ClusterView) -> Vec<Value> {
     let rows = view.cluster.backups.iter().map(|(node, it)| {
-        json!({"node": node, "every_ms": it.every.0, "newest": it.newest, "trouble": it.describe_trouble(view.at)})
+        json!({
+            "node": node, "every_ms": it.every.0, "newest": it.newest, "trouble": it.describe_trouble(view.at),
+            "missing": list_missing(view, node, it),
+        })
     });
     rows.collect()
 }
 
 fn backups_table(view: &ClusterView, filter: &str) -> String {
-    let mut table = TextTable::new(["NODE", "EVERY", "AGE", "REVISION", "FILE", "TROUBLE"]);
+    let mut table = TextTable::new(["NODE", "EVERY", "AGE", "REVISION", "FILE", "TROUBLE", "MISSING"]);
     for (node, it) in view.cluster.backups.iter().filter(|(node, _)| node.as_str().contains(filter)) {
         let newest = it.newest.as_ref().map(|saved| {
             [
@@ -45,18 +50,21 @@ fn backups_table(view: &ClusterView, filter: &str) -> String {
             revision,
             file,
             it.describe_trouble(view.at).unwrap_or_default(),
+            list_missing(view, node, it).join(", "),
         ]);
     }
     table.render("no node makes backups: write `backup: {dir: /mnt/backup}` into a node's file")
 }
 
-/// For `status`: the age of the newest backup, and whatever is wrong.
+/// Returns the lines for `status`: the age of the newest backup, and any problems.
 pub(super) fn status_lines(view: &ClusterView) -> String {
     let all = || view.cluster.backups.iter();
     let newest = all().filter_map(|(node, it)| Some((it.newest.as_ref()?.at, node))).max();
     let newest = newest.map(|(at, node)| {
+        let missing = list_missing(view, node, &view.cluster.backups[node]).join(", ");
+        let lacks = if missing.is_empty() { missing } else { format!("; it lacks {missing}") };
         format!(
-            "-- the newest verified backup is {} old, by {node}\n",
+            "-- the newest verified backup is {} old, by {node}{lacks}\n",
             format_duration(view.at.0.saturating_sub(at.0))
         )
     });
@@ -68,17 +76,4 @@ pub(super) fn status_lines(view: &ClusterView) -> String {
             }),
         )
         .collect()
-}
-
-pub(super) fn verify_snapshot(output: OutputFormat, file: &Path) -> Result<(), ApiError> {
-    let header = try_restore(file, &std::env::temp_dir()).map_err(|error| ApiError::from_error(&error))?;
-    match output {
-        OutputFormat::Json => print_json(&header),
-        OutputFormat::Table => print(&format!(
-            "it can be restored: {} at revision {}, saved {}\n",
-            header.name,
-            header.revision,
-            format_time(header.saved_at.0)
-        )),
-    }
 }

@@ -1,34 +1,30 @@
-//! Who offers which service.
+//! `quorate catalogue`: the endpoints of each service.
 
 use clap::Args;
-use quorate_core::state::format_address;
+use quorate_proto::catalogue_service_client::CatalogueServiceClient;
+use quorate_proto::error::ApiError;
+use quorate_proto::{GetListingRequest, ListCatalogueRequest, Listing};
+use quorate_state::format_address;
 use serde_json::json;
 
-use super::actions::write_call;
-use super::client::ApiClient;
-use super::table::{TextTable, format_duration};
-use crate::api::error::ApiError;
-use crate::api::proto::catalogue_service_client::CatalogueServiceClient;
-use crate::api::proto::{GetListingRequest, ListCatalogueRequest, Listing};
+use crate::client::{ApiClient, write_call};
 use crate::output_format::{OutputFormat, print, print_json, print_note};
+use crate::table::{TextTable, format_duration};
 
 #[derive(Debug, Args)]
-pub(super) struct CatalogueArgs {
-    /// Only this service
+pub struct CatalogueArgs {
+    /// Show only this service
     service: Option<String>,
-    /// Only its endpoints with this tag, such as leader
+    /// Show only the endpoints with this tag, such as leader
     #[arg(long, requires = "service")]
     tag: Option<String>,
-    /// Show it again whenever its endpoints change
+    /// Print the service again whenever its endpoints change
     #[arg(short, long, requires = "service")]
     watch: bool,
 }
 
-pub(super) async fn show_catalogue(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: CatalogueArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn show_catalogue(client: &mut ApiClient, args: CatalogueArgs) -> Result<(), ApiError> {
+    let output = client.output;
     let Some(service) = args.service else {
         let items =
             write_call!(client, CatalogueServiceClient::list_catalogue, ListCatalogueRequest {})?.items;

@@ -1,26 +1,23 @@
-//! Finds the cluster and keeps a connection to one of its nodes: the endpoints and the secret come from options, from a
-//! node's data directory, or from a running demo. A node that does not answer is skipped.
+//! Keeps a connection to one of a cluster's nodes, and switches to the next node when one does not answer.
 
 use std::future::Future;
-use std::path::Path;
 use std::time::Duration;
 
-use quorate_core::ids::NodeId;
-use quorate_core::view::ClusterView;
+use futures::FutureExt;
+use quorate_host::system;
+use quorate_model::ids::NodeId;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::planned_change::Change;
+use quorate_proto::{WriteOptions, WriteResponse};
+use quorate_transport::{ClusterSecret, SecretInterceptor, WrongSecret, connect_client};
+use quorate_view::ClusterView;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::WriteOptions;
-use crate::cli::GlobalArgs;
-use crate::cli::login::KnownCluster;
-use crate::cli::past::PastArgs;
-use crate::host;
-use crate::local_discovery::{
-    DemoFile, NodeLockFile, default_data_dir, default_demo_dir, unreadable_dir_error,
-};
-use crate::transport::{ClusterSecret, SecretInterceptor, WrongSecret, connect_client};
+use crate::args::{GlobalArgs, PastArgs};
+use crate::discovery::resolve_access;
+use crate::output_format::OutputFormat;
 
 /// How long one node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,113 +26,128 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) type ClientConnection = InterceptedService<Channel, SecretInterceptor>;
 
 /// A connection to whichever of the known nodes answers.
-pub(super) struct ApiClient {
+pub struct ApiClient {
     endpoints: Vec<String>,
     bearer: SecretInterceptor,
     connection: Option<ClientConnection>,
     client_id: String,
     sequence: u64,
-    /// The digest that writes are bound to; empty for none.
+    /// The plan digest from `--expect` that writes must match; empty if there is none.
     expected_plan: String,
-    /// Which recorded view takes the place of the present one.
+    /// The recorded view to show instead of the present one, if any.
     pub(super) past: PastArgs,
+    /// How commands print their results.
+    pub output: OutputFormat,
 }
 
 impl ApiClient {
     /// Finds the endpoints and the secret; connects only at the first call.
-    pub(super) fn from_options(global: &GlobalArgs) -> Result<Self, ApiError> {
+    pub fn from_options(global: &GlobalArgs) -> Result<Self, ApiError> {
         let (endpoints, secret) =
             if global.past.replay.is_some() { Default::default() } else { resolve_access(global)? };
         Ok(Self {
             expected_plan: global.expect.clone().unwrap_or_default(),
             past: global.past.clone(),
+            output: global.output,
             ..Self::new(endpoints, secret)?
         })
     }
 
-    /// A client of this one node of the view, with the same secret. The view's own node is asked as before: the address
-    /// that it tells others may not work from here.
+    /// Returns a client for one node of the view, with the same secret. The node that produced the view keeps its
+    /// current endpoint, because the address that it advertises may not be reachable from here.
     pub(super) fn for_node(&self, view: &ClusterView, node: &NodeId) -> Result<Self, ApiError> {
-        let told = view.nodes.get(node).and_then(|node| node.endpoints.get("grpc"));
-        let endpoint = if *node == view.me { self.endpoints.first() } else { told };
-        let endpoint = endpoint.ok_or_else(|| {
-            ApiError::new(ErrorCode::NotFound, format!("no node {node}"), "see `quorate nodes`")
-        })?;
-        Ok(Self { bearer: self.bearer.clone(), ..Self::new(vec![endpoint.clone()], None)? })
+        let advertised = view.nodes.get(node).and_then(|node| node.endpoints.get("grpc"));
+        let endpoint = if *node == view.me { self.endpoints.first() } else { advertised };
+        let endpoint =
+            endpoint.ok_or_else(|| ApiError::not_found(format!("no node {node}"), "see `quorate nodes`"))?;
+        Ok(Self {
+            bearer: self.bearer.clone(),
+            output: self.output,
+            ..Self::new(vec![endpoint.clone()], None)?
+        })
     }
 
-    /// A client of these nodes, with this secret.
-    pub(super) fn new(endpoints: Vec<String>, secret: Option<String>) -> Result<Self, ApiError> {
-        let secret = secret.map(|text| ClusterSecret::new(&text)).transpose().map_err(|error| {
-            ApiError::new(ErrorCode::Usage, error.to_string(), "name the file as the node made it")
-        })?;
+    /// Creates a client for these endpoints and this secret.
+    pub fn new(endpoints: Vec<String>, secret: Option<String>) -> Result<Self, ApiError> {
+        let secret = secret
+            .map(|text| ClusterSecret::new(&text))
+            .transpose()
+            .map_err(|error| ApiError::usage(error.to_string(), "name the file as the node made it"))?;
         Ok(Self {
             endpoints,
             bearer: SecretInterceptor::with_optional(secret),
             connection: None,
-            client_id: random_client_id(),
+            client_id: format!("cli-{:016x}", rand::random::<u64>()),
             sequence: 0,
             expected_plan: String::new(),
             past: PastArgs::default(),
+            output: OutputFormat::Table,
         })
     }
 
-    /// The node that is asked first.
-    pub(super) fn endpoint(&self) -> &str {
+    /// The endpoint that is tried first.
+    pub fn endpoint(&self) -> &str {
         self.endpoints.first().map_or("HOST:PORT", String::as_str)
     }
 
-    /// The options of every write: who asks, and an id by which a retry is known.
-    pub(super) fn write_options(&mut self) -> WriteOptions {
+    /// Returns the options for a new write: the operator, and a request id that identifies retries.
+    pub fn write_options(&mut self) -> WriteOptions {
         self.sequence += 1;
         WriteOptions {
-            request: Some(crate::api::proto::RequestId {
+            request: Some(quorate_proto::RequestId {
                 client: self.client_id.clone(),
                 sequence: self.sequence,
                 settled: 0,
             }),
             operator: user_name(),
-            from: format!("cli@{}", host::name()),
+            from: format!("cli@{}", system::name()),
             expected_revision: 0,
             expected_plan: self.expected_plan.clone(),
         }
     }
 
-    /// Calls one node after the other until one can be reached. Safe for writes: their request id makes
-    /// a repeat harmless.
-    pub(super) async fn call<T, F>(&mut self, call: impl Fn(ClientConnection) -> F) -> Result<T, ApiError>
+    /// Tries each node in turn until one is reachable. This is safe for writes, because their request id makes a retry
+    /// harmless.
+    pub async fn call<T, F>(&mut self, call: impl Fn(ClientConnection) -> F) -> Result<T, ApiError>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let mut last = None;
-        for _ in 0..self.endpoints.len().max(1) {
-            let connection = self.connect_any().await?;
-            match call(connection).await {
+        // This body is compiled once for each call, so everything else is in functions that are not generic.
+        let mut attempts_left = self.endpoints.len();
+        loop {
+            match call(self.connect_any().boxed().await?).await {
                 Ok(response) => return Ok(response.into_inner()),
-                Err(status) if status.code() == tonic::Code::Unimplemented && status.message().is_empty() => {
-                    let message =
-                        format!("{} runs an older release, which does not know this", self.endpoint());
-                    return Err(ApiError { message, ..ApiError::from_status(&status) });
-                }
-                Err(status) => {
-                    let mut error = ApiError::from_status(&status);
-                    // A connection that broke has a cause; what a node answers has none.
-                    let cause = root_cause(&status);
-                    if error.code != ErrorCode::Unreachable && cause.is_none() {
-                        return Err(error);
-                    }
-                    if let Some(cause) = cause {
-                        error.code = ErrorCode::Unreachable;
-                        let asked = self.endpoints.first().map_or("the node", String::as_str);
-                        error.message = format!("{asked} does not answer: {cause}");
-                        "name another node with --endpoint HOST:PORT".clone_into(&mut error.remedy);
-                    }
-                    self.drop_current();
-                    last = Some(error);
-                }
+                Err(status) => self.prepare_retry(&status, &mut attempts_left)?,
             }
         }
-        Err(last.unwrap_or_else(|| no_node_error(&self.endpoints)))
+    }
+
+    /// Submits a change with new write options.
+    pub(super) async fn submit(&mut self, change: Change) -> Result<WriteResponse, ApiError> {
+        let options = self.write_options();
+        self.call(|connection| change.clone().send(connection, options.clone())).await
+    }
+
+    /// Switches to the next node if this one was unreachable and another is left to try. Otherwise returns the error.
+    fn prepare_retry(&mut self, status: &Status, attempts_left: &mut usize) -> Result<(), ApiError> {
+        let mut error = ApiError::from_status(status);
+        if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
+            error.message = format!("{} runs an older release, which does not know this", self.endpoint());
+            return Err(error);
+        }
+        // A transport error has an underlying cause; an error returned by the node has none.
+        if let Some(cause) = root_cause(status) {
+            let endpoint = self.endpoints.first().map_or("the node", String::as_str);
+            error.code = ErrorCode::Unreachable;
+            error.message = format!("{endpoint} does not answer: {cause}");
+            "name another node with --endpoint HOST:PORT".clone_into(&mut error.remedy);
+        }
+        if error.code != ErrorCode::Unreachable {
+            return Err(error);
+        }
+        self.switch_endpoint();
+        *attempts_left = attempts_left.saturating_sub(1);
+        if *attempts_left == 0 { Err(error) } else { Ok(()) }
     }
 
     async fn connect_any(&mut self) -> Result<ClientConnection, ApiError> {
@@ -158,16 +170,12 @@ impl ApiClient {
                 }
                 Err(error) => {
                     if let Some(wrong) = WrongSecret::find(error.as_ref()) {
-                        return Err(ApiError::new(
-                            ErrorCode::Denied,
-                            wrong.to_string(),
-                            "use this cluster's",
-                        ));
+                        return Err(ApiError::denied(wrong.to_string(), "use this cluster's"));
                     }
                     let cause = error.root_cause().to_string();
                     let silent = cause.contains("deadline has elapsed");
                     why = if silent { format!("nothing for {} s", CONNECT_TIMEOUT.as_secs()) } else { cause };
-                    self.drop_current();
+                    self.switch_endpoint();
                 }
             }
         }
@@ -180,19 +188,29 @@ impl ApiClient {
         Err(error)
     }
 
-    /// Moves on to the next node, for example when a stream of this one ended.
+    /// Closes the connection and moves its endpoint to the end of the list, so that the next call uses another node.
     pub(super) fn switch_endpoint(&mut self) {
-        self.drop_current();
-    }
-
-    /// Puts the node asked last behind the others.
-    fn drop_current(&mut self) {
         self.connection = None;
         if !self.endpoints.is_empty() {
             self.endpoints.rotate_left(1);
         }
     }
 }
+
+/// Calls one method of a gRPC service through an [`ApiClient`], cloning the request for each attempt.
+#[macro_export]
+macro_rules! write_call {
+    ($client:expr, $service:ident :: $method:ident, $request:expr) => {{
+        let request = $request;
+        $client
+            .call(|connection| {
+                let request = request.clone();
+                async move { $service::new(connection).$method(request).await }
+            })
+            .await
+    }};
+}
+pub use write_call;
 
 /// The innermost cause of a broken connection.
 fn root_cause(status: &Status) -> Option<String> {
@@ -218,80 +236,7 @@ fn no_node_error(endpoints: &[String]) -> ApiError {
     ApiError::new(ErrorCode::Unreachable, message, remedy)
 }
 
-/// Endpoints and secret, as a directory has them.
-#[derive(Default)]
-struct ClusterAccess {
-    endpoints: Vec<String>,
-    secret: Option<String>,
-}
-
-impl From<KnownCluster> for ClusterAccess {
-    fn from(known: KnownCluster) -> Self {
-        Self { endpoints: known.endpoints, secret: Some(known.token) }
-    }
-}
-
-/// The endpoints to call, and the secret.
-pub(super) fn resolve_access(global: &GlobalArgs) -> Result<(Vec<String>, Option<String>), ApiError> {
-    let place = match &global.context {
-        Some(name) => ClusterAccess::from(KnownCluster::load(name)?),
-        None => find_access(global)?,
-    };
-    let endpoints = if global.endpoint.is_empty() { place.endpoints } else { global.endpoint.clone() };
-    let secret = match &global.secret_file {
-        Some(file) => Some(read_secret(file)?),
-        None => place.secret,
-    };
-    Ok((endpoints, secret))
-}
-
-/// The first of these that has something: the named directory, the default node's, the default demo's, the last login.
-fn find_access(global: &GlobalArgs) -> Result<ClusterAccess, ApiError> {
-    if let Some(dir) = &global.data_dir {
-        return read_access(dir)?.ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::Unreachable,
-                format!("{} is neither a node's data directory nor a demo's", dir.display()),
-                "name the directory the node or the demo was started with",
-            )
-        });
-    }
-    for dir in [default_data_dir(), default_demo_dir()] {
-        // A directory of another account is no mistake as long as an endpoint is given.
-        if let Ok(Some(place)) = read_access(&dir) {
-            return Ok(place);
-        }
-    }
-    Ok(KnownCluster::newest().map(ClusterAccess::from).unwrap_or_default())
-}
-
-fn read_access(dir: &Path) -> Result<Option<ClusterAccess>, ApiError> {
-    let failed = |error: anyhow::Error| unreadable_dir_error(&error);
-    if let Some(demo) = DemoFile::read(dir).map_err(failed)? {
-        let nodes = demo.nodes.iter().map(|node| DemoFile::node_dir(dir, &node.name).join("secret"));
-        let secret = nodes.filter(|file| file.exists()).map(|file| read_secret(&file)).next().transpose()?;
-        return Ok(Some(ClusterAccess { endpoints: demo.endpoints, secret }));
-    }
-    let Some(lock) = NodeLockFile::read(dir).map_err(failed)? else { return Ok(None) };
-    Ok(Some(ClusterAccess { endpoints: vec![lock.grpc], secret: Some(read_secret(&dir.join("secret"))?) }))
-}
-
-fn read_secret(file: &Path) -> Result<String, ApiError> {
-    match std::fs::read_to_string(file) {
-        Ok(text) => Ok(text.trim().to_owned()),
-        Err(error) => Err(ApiError::new(
-            ErrorCode::Denied,
-            format!("the secret in {} cannot be read: {error}", file.display()),
-            "run as the account the node runs as, or name a copy with --secret-file",
-        )),
-    }
-}
-
-fn random_client_id() -> String {
-    format!("cli-{:016x}", rand::random::<u64>())
-}
-
-/// The user who runs this, for the audit trail.
-pub(super) fn user_name() -> String {
+/// The name of the current user, for the audit trail.
+pub fn user_name() -> String {
     std::env::var("USER").or_else(|_| std::env::var("LOGNAME")).unwrap_or_else(|_| "root".to_owned())
 }

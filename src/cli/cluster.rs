@@ -1,32 +1,35 @@
-//! Settings, Raft and joining from the command line.
+//! The commands for settings, Raft and join tokens.
 
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
-use quorate_core::units::Millis;
-use quorate_core::view::clean_line;
+use quorate_model::text::clean_line;
+use quorate_model::units::Millis;
+use quorate_proto as proto;
+use quorate_proto::cluster_service_client::ClusterServiceClient;
+use quorate_proto::error::ApiError;
+use quorate_proto::planned_change::Change;
+use quorate_transport::join_token::JoinToken;
 use serde_json::{Value, json};
 
-use super::table::{TextTable, format_duration};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto;
-use crate::api::proto::cluster_service_client::ClusterServiceClient;
-use crate::cli::client::ApiClient;
-use crate::node::JoinToken;
+use crate::args::{parse_assignments, parse_count};
+use crate::client::{ApiClient, write_call};
 use crate::output_format::{OutputFormat, print, print_json, print_note};
+use crate::table::{TextTable, format_duration};
 
+/// The subcommands of `quorate settings`.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   quorate settings get
   quorate settings set fencing.auto=off
   quorate settings set heartbeat.interval=250ms heartbeat.timeout=1s")]
-pub(super) enum SettingsCommand {
+pub enum SettingsCommand {
     /// Print settings
     Get {
-        /// Only this setting
+        /// Print only this setting
         name: Option<String>,
     },
-    /// Change settings, all or none
+    /// Change settings atomically
     Set {
         /// NAME=VALUE
         #[arg(required = true, value_name = "NAME=VALUE")]
@@ -34,69 +37,59 @@ pub(super) enum SettingsCommand {
     },
 }
 
+/// The subcommands of `quorate raft`.
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   quorate raft status
   quorate raft transfer n2
-  quorate raft recover --survivors n1,n2      a lost majority: shows what may be gone")]
-pub(super) enum RaftCommand {
-    /// Role, term, log and members as the node asked sees them
+  quorate raft recover --survivors n1,n2      after losing a majority: preview the data loss")]
+pub enum RaftCommand {
+    /// Show the role, term, log and members as seen by the node you are connected to
     Status,
-    /// Hand leadership to another voter
+    /// Transfer leadership to another voter
     Transfer {
         /// Name of the voter
         node: String,
     },
-    /// Go on without a majority that is gone for good, in a higher epoch
-    Recover(crate::cli::recovery::RecoverArgs),
+    /// Restore quorum after a majority of the voters is permanently lost; starts a new epoch
+    Recover(crate::snapshots::RecoverArgs),
 }
 
+/// Arguments of `quorate join-token`.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 #[command(after_help = "Examples:
-  quorate join-token                       never ends, and holds the cluster's secret: keep it as such
-  quorate join-token --for 1h              ends by itself
-  quorate join-token --nodes 1             serves one node, within a day")]
-pub(super) struct JoinTokenArgs {
-    /// How long it is good for; a day if only --nodes is given
+  quorate join-token                       never expires; protect it: it holds the cluster's secret
+  quorate join-token --for 1h              expires after one hour
+  quorate join-token --nodes 1             valid for one node; expires after one day")]
+pub struct JoinTokenArgs {
+    /// Lifetime of the token; one day if only --nodes is given
     #[arg(long = "for", value_name = "TIME")]
-    pub(super) valid: Option<Millis>,
-    /// How many nodes may join by it; any number if not given
-    #[arg(long, value_name = "NUMBER", value_parser = super::parse_count)]
-    pub(super) nodes: Option<u32>,
+    pub valid: Option<Millis>,
+    /// Number of nodes that may join with the token; unlimited by default
+    #[arg(long, value_name = "NUMBER", value_parser = parse_count)]
+    pub nodes: Option<u32>,
 }
 
-/// How long a join token is good for if nobody says.
-pub(super) const JOIN_TOKEN_TIME: Millis = Millis(24 * 3_600_000);
+/// The default lifetime of a limited join token.
+pub const JOIN_TOKEN_TIME: Millis = Millis(24 * 3_600_000);
 
 pub(super) async fn run_settings_command(
     client: &mut ApiClient,
-    output: OutputFormat,
     command: SettingsCommand,
 ) -> Result<(), ApiError> {
     match command {
-        SettingsCommand::Get { name } => print_settings(client, output, name).await,
-        SettingsCommand::Set { changes } => change_settings(client, output, &changes).await,
+        SettingsCommand::Get { name } => print_settings(client, name).await,
+        SettingsCommand::Set { changes } => change_settings(client, &changes).await,
     }
 }
 
-async fn print_settings(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    name: Option<String>,
-) -> Result<(), ApiError> {
-    let settings = client
-        .call(|connection| async move {
-            ClusterServiceClient::new(connection).get_settings(proto::GetSettingsRequest {}).await
-        })
-        .await?;
+async fn print_settings(client: &mut ApiClient, name: Option<String>) -> Result<(), ApiError> {
+    let output = client.output;
+    let settings = write_call!(client, ClusterServiceClient::get_settings, proto::GetSettingsRequest {})?;
     let mut values: BTreeMap<String, String> = settings.values.into_iter().collect();
     if let Some(name) = name {
         let value = values.remove(&name).ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::NotFound,
-                format!("no setting {name:?}"),
-                "list them with `quorate settings get`",
-            )
+            ApiError::not_found(format!("no setting {name:?}"), "list them with `quorate settings get`")
         })?;
         return match output {
             OutputFormat::Json => print_json(&json!({ name: value })),
@@ -115,68 +108,31 @@ async fn print_settings(
     }
 }
 
-/// Arguments of the form `NAME=VALUE`.
-pub(super) fn parse_assignments<C: FromIterator<(String, String)>>(
-    changes: &[String],
-    example: &str,
-) -> Result<C, ApiError> {
-    let parse = |change: &String| match change.split_once('=') {
-        Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
-        None => Err(ApiError::new(
-            ErrorCode::Usage,
-            format!("{change:?} is not NAME=VALUE"),
-            format!("such as {example}"),
-        )),
-    };
-    changes.iter().map(parse).collect()
-}
-
-async fn change_settings(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    changes: &[String],
-) -> Result<(), ApiError> {
-    let values = parse_assignments(changes, "fencing.auto=off")?;
-    let options = Some(client.write_options());
-    let request = proto::SetSettingsRequest { values, options };
-    let request = &request;
-    let done = client
-        .call(|connection| async move {
-            ClusterServiceClient::new(connection).set_settings(request.clone()).await
-        })
-        .await?;
-    match output {
-        OutputFormat::Json => print_json(&json!({"revision": done.revision, "changed": done.changed})),
-        OutputFormat::Table => print(&format!("settings changed: revision {}\n", done.revision)),
+async fn change_settings(client: &mut ApiClient, changes: &[String]) -> Result<(), ApiError> {
+    let response = client.submit(settings_change(changes)?).await?;
+    match client.output {
+        OutputFormat::Json => {
+            print_json(&json!({"revision": response.revision, "changed": response.changed}))
+        }
+        OutputFormat::Table if !response.changed => {
+            print(&format!("the settings have these values already: revision {}\n", response.revision))
+        }
+        OutputFormat::Table => print(&format!("settings changed: revision {}\n", response.revision)),
     }
 }
 
-pub(super) async fn run_raft_command(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    command: RaftCommand,
-) -> Result<(), ApiError> {
+pub(super) async fn run_raft_command(client: &mut ApiClient, command: RaftCommand) -> Result<(), ApiError> {
     let status = match command {
         RaftCommand::Status => {
-            client
-                .call(|connection| async move {
-                    ClusterServiceClient::new(connection).raft_status(proto::RaftStatusRequest {}).await
-                })
-                .await?
+            write_call!(client, ClusterServiceClient::raft_status, proto::RaftStatusRequest {})?
         }
-        // Handled before a connection is made.
+        // The binary runs this itself, because it works on this host's files.
         RaftCommand::Recover(_) => return Ok(()),
         RaftCommand::Transfer { node } => {
-            let node = &node;
-            client
-                .call(|connection| async move {
-                    let request = proto::TransferLeaderRequest { node: node.clone() };
-                    ClusterServiceClient::new(connection).transfer_leader(request).await
-                })
-                .await?
+            write_call!(client, ClusterServiceClient::transfer_leader, proto::TransferLeaderRequest { node })?
         }
     };
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         let value: Value =
             serde_json::from_str(&status.json).map_err(|error| ApiError::from_error(&error.into()))?;
         return print_json(&value);
@@ -198,7 +154,7 @@ pub(super) async fn run_raft_command(
     ))
 }
 
-/// The members, formatted for people.
+/// Formats the Raft members as a table.
 fn format_members(json: &str) -> String {
     let value: Value = serde_json::from_str(json).unwrap_or_default();
     let leader = value["leader"].as_str().unwrap_or_default();
@@ -225,35 +181,27 @@ fn format_members(json: &str) -> String {
     table.render("no members")
 }
 
-/// A token for other hosts, with the command that uses it.
-pub(super) async fn request_join_token(
+/// Requests a join token, together with the command that uses it.
+pub async fn request_join_token(
     client: &mut ApiClient,
     args: &JoinTokenArgs,
 ) -> Result<proto::JoinTokenResponse, ApiError> {
     let valid = args.valid.or(args.nodes.map(|_| JOIN_TOKEN_TIME)).map(|valid| valid.0);
     let options = Some(client.write_options());
-    let request = &proto::JoinTokenRequest { valid_ms: valid, joins: args.nodes, options };
-    client
-        .call(|connection| async move {
-            ClusterServiceClient::new(connection).create_join_token(request.clone()).await
-        })
-        .await
+    let request = proto::JoinTokenRequest { valid_ms: valid, joins: args.nodes, options };
+    write_call!(client, ClusterServiceClient::create_join_token, request)
 }
 
-pub(super) async fn create_join_token(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &JoinTokenArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn create_join_token(client: &mut ApiClient, args: &JoinTokenArgs) -> Result<(), ApiError> {
     let answer = request_join_token(client, args).await?;
-    match output {
+    match client.output {
         OutputFormat::Json => print_json(&json!({"token": answer.token, "command": answer.command})),
         OutputFormat::Table => {
             print(&format!("{}\n", answer.token))?;
-            // Scripts get the whole command. People are shown one without the token in it, since every account of the
-            // other host could read it there.
+            // Scripts get the whole command. People get one without the token, because every account on the other host
+            // could read the token from the command line.
             let command = answer.command.replace(&format!("--token {}", answer.token), "--token-file -");
-            // Not shown to a caller that puts the token into a variable or a file.
+            // Printed to stderr, so that a caller who captures the token does not capture this too.
             print_note(&format!(
                 "\non the other host, where it asks for this token:\n  quorate join\nor, with a file of its own:\n  {}",
                 clean_line(&command)
@@ -266,4 +214,9 @@ pub(super) async fn create_join_token(
             Ok(())
         }
     }
+}
+
+pub(super) fn settings_change(assignments: &[String]) -> Result<Change, ApiError> {
+    let values = parse_assignments(assignments, "fencing.auto=off")?;
+    Ok(Change::Settings(proto::SetSettingsRequest { values, options: None }))
 }

@@ -5,88 +5,85 @@ use std::path::{Path, PathBuf};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Subcommand;
-use quorate_core::asset::MAX_CONFIG_BYTES;
-use serde_json::json;
-
-use super::actions::{report_write, write_call};
-use super::artifacts::format_size;
-use super::client::ApiClient;
-use super::deploy::report_deploy;
-use super::dry_run::print_plan;
-use super::table::{TextTable, format_time};
-use super::terminal::UntrustedOutput;
-use super::wait::WaitArgs;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::config_service_client::ConfigServiceClient;
-use crate::api::proto::{
+use quorate_model::asset::MAX_CONFIG_BYTES;
+use quorate_proto::config_service_client::ConfigServiceClient;
+use quorate_proto::error::ApiError;
+use quorate_proto::{
     ConfigName, DeleteConfigRequest, DiffConfigRequest, GetConfigRequest, PutConfigRequest,
     RollBackConfigRequest,
 };
+use serde_json::json;
+
+use crate::client::{ApiClient, write_call};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::report::{print_plan, report_deploy, report_write};
+use crate::table::{TextTable, format_size, format_time};
+use crate::terminal::UntrustedOutput;
+use crate::wait::WaitArgs;
 
 pub(super) const EXAMPLES: &str = "Examples:
-  quorate config put shop.yaml -f shop.yaml --dry-run    what changes, and what would restart
+  quorate config put shop.yaml -f shop.yaml --dry-run    preview changes and restarts
   quorate config put passwords -f .env --secret
   quorate config rollback shop.yaml --wait";
 
 #[derive(Debug, Subcommand)]
-pub(super) enum ConfigCommand {
-    /// Store a new version; the services that follow it take it
+pub enum ConfigCommand {
+    /// Store a new version, and roll it out to the services that follow this configuration
     #[command(alias = "set")]
     Put {
-        /// Its name
+        /// Name of the configuration
         name: String,
-        /// What it is to hold, byte for byte; - reads standard input
+        /// File with the content, stored byte for byte; - reads standard input
         #[arg(short, long)]
         file: PathBuf,
-        /// Seal it and all later versions; only instances get to read them
+        /// Encrypt this and all later versions; only instances can read them
         #[arg(long)]
         secret: bool,
-        /// Let no service take it before its next deploy
+        /// Keep every service on its current version until its next deploy
         #[arg(long)]
         hold: bool,
-        /// Only if this is the newest version
+        /// Fail unless this version is currently the newest
         #[arg(long, value_name = "VERSION")]
         replaces: Option<u64>,
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// What it holds
+    /// Print the content of a configuration
     Get {
-        /// Its name
+        /// Name of the configuration
         name: String,
-        /// The newest by default
+        /// Version number; by default the newest
         #[arg(id = "VERSION")]
         version: Option<u64>,
     },
-    /// What changed between two versions
+    /// Show the differences between two versions
     Diff {
-        /// Its name
+        /// Name of the configuration
         name: String,
-        /// By default the one before the other
+        /// Older version; by default the one before TO
         from: Option<u64>,
-        /// The newest by default
+        /// Version number; by default the newest
         to: Option<u64>,
     },
-    /// Put what an earlier version held
+    /// Store the content of an earlier version as a new version
     Rollback {
-        /// Its name
+        /// Name of the configuration
         name: String,
-        /// By default the one before the newest
+        /// Version to restore; by default the one before the newest
         #[arg(long, value_name = "VERSION")]
         to: Option<u64>,
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Forget every version
+    /// Delete a configuration with all its versions
     Delete {
-        /// Its name
+        /// Name of the configuration
         name: String,
     },
-    /// As `quorate configs`
+    /// List configurations, like `quorate configs`
     #[command(aliases = ["ls", "versions"])]
     List {
-        /// The versions of this one
+        /// List the versions of this configuration
         name: Option<String>,
     },
 }
@@ -97,25 +94,19 @@ impl ConfigCommand {
     }
 }
 
-/// One byte more than is taken, so that the node says so.
+/// Reads up to one byte more than the limit, so that the node rejects content that is too large.
 fn read_body(file: &Path) -> Result<Vec<u8>, ApiError> {
-    let (mut bytes, most) = (Vec::new(), MAX_CONFIG_BYTES as u64 + 1);
+    let mut bytes = Vec::new();
+    let limit = MAX_CONFIG_BYTES as u64 + 1;
     let is_piped = file.as_os_str() == "-";
-    let read = if is_piped {
-        std::io::stdin().take(most).read_to_end(&mut bytes)
-    } else {
-        std::fs::File::open(file).and_then(|file| file.take(most).read_to_end(&mut bytes))
-    };
+    let source = quorate_host::standard_streams::open_input(file);
+    let read = source.and_then(|source| source.take(limit).read_to_end(&mut bytes));
     match read {
-        Err(error) => {
-            Err(ApiError::new(ErrorCode::Usage, format!("{} cannot be read: {error}", file.display()), ""))
+        Err(error) => Err(ApiError::usage(format!("{} cannot be read: {error}", file.display()), "")),
+        // The previous command in the pipeline has probably failed.
+        Ok(0) if is_piped => {
+            Err(ApiError::usage("nothing came on standard input", "to put nothing, write -f /dev/null"))
         }
-        // Most likely the command before it in the pipe has failed.
-        Ok(0) if is_piped => Err(ApiError::new(
-            ErrorCode::Usage,
-            "nothing came on standard input",
-            "to put nothing, write -f /dev/null",
-        )),
         Ok(_) => Ok(bytes),
     }
 }
@@ -128,10 +119,10 @@ fn print_untrusted(bytes: &[u8]) -> Result<(), ApiError> {
 
 pub(super) async fn run_config_command(
     client: &mut ApiClient,
-    output: OutputFormat,
     command: ConfigCommand,
     is_dry_run: bool,
 ) -> Result<(), ApiError> {
+    let output = client.output;
     let options = Some(client.write_options());
     let (what, answer, mut wait) = match command {
         ConfigCommand::Put { name, file, secret, hold, replaces, wait } => {
@@ -199,27 +190,23 @@ pub(super) async fn run_config_command(
                 ConfigServiceClient::delete_config,
                 DeleteConfigRequest { config: name.clone(), options }
             )?;
-            return report_write(client, output, &format!("deleted {name}"), answer, None).await;
+            return report_write(client, &format!("deleted {name}"), answer, None).await;
         }
-        ConfigCommand::List { name } => return list_configs(client, output, name).await,
+        ConfigCommand::List { name } => return list_configs(client, name).await,
     };
     let services: Vec<String> = answer.services.iter().map(|service| service.name.clone()).collect();
     wait.wait &= !services.is_empty();
-    report_deploy(client, output, &what, services, answer, &wait).await
+    report_deploy(client, &what, services, answer, &wait).await
 }
 
-pub(super) async fn list_configs(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    name: Option<String>,
-) -> Result<(), ApiError> {
+pub(super) async fn list_configs(client: &mut ApiClient, name: Option<String>) -> Result<(), ApiError> {
     let items = write_call!(
         client,
         ConfigServiceClient::list_configs,
         ConfigName { config: name.unwrap_or_default() }
     )?
     .items;
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         return print_json(&json!({"items": items}));
     }
     let mut table = TextTable::new(["CONFIG", "VERSION", "SIZE", "PUT", "BY", "USED BY"]);

@@ -1,73 +1,76 @@
-//! `quorate delete`, and what the nodes keep: the data of deleted services, and state folders that were put aside.
+//! `quorate delete` and `quorate deleted`, which lists the data of deleted services and the state folders that were put
+//! aside.
 
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 
 use clap::Args;
-use quorate_core::ids::{NodeId, ServiceName};
-use quorate_core::units::Millis;
-use quorate_core::view::{
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_model::units::Millis;
+use quorate_proto::error::ApiError;
+use quorate_proto::planned_change::Change;
+use quorate_view::{
     ClusterView, DataCopyKind, DataCopyView, KeptFolder, describe_deletion, format_days, left_data,
 };
 use serde_json::{Value, json};
 
-use super::table::TextTable;
-use super::wait::{self, WaitArgs, WaitGoal};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto;
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::cli::actions::{report_write, write_call};
-use crate::cli::client::ApiClient;
-use crate::cli::parse_service_name;
-use crate::cli::show::{self, ListArgs, ListFormat};
+use crate::args::parse_service_name;
+use crate::client::ApiClient;
+use crate::fetch::fetch_view;
+use crate::list::{ListArgs, ListFormat, print_list};
 use crate::output_format::{OutputFormat, print};
+use crate::report::report_write;
+use crate::table::TextTable;
+use crate::wait;
+use crate::wait::{WaitArgs, WaitGoal};
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "The nodes keep what the service stored for 30 days, or as long as service.keep_deleted in their \
-files says. A service deployed by the same name goes on with it.
+#[command(after_help = "Nodes keep a deleted service's data for 30 days, or for the time set by
+service.keep_deleted in their config files. A service deployed with the same name reuses the data.
 
 Examples:
   quorate delete db --wait
-  quorate deleted                  what is kept, where and until when
-  quorate delete db --purge        erase its data at once, also those of a service that was deleted before"
-)]
-pub(super) struct DeleteArgs {
+  quorate deleted                  list retained data, their nodes and expiry times
+  quorate delete db --purge        erase the data now; also works on an already deleted service")]
+pub struct DeleteArgs {
     /// Name of the service
     #[arg(value_parser = parse_service_name)]
     pub(super) service: String,
-    /// Erase its data on all nodes, which nobody can undo
+    /// Erase the service's data on all nodes; this cannot be undone
     #[arg(long)]
     pub(super) purge: bool,
-    /// Do not ask before data are erased
+    /// Do not ask for confirmation before erasing data
     #[arg(long, requires = "purge")]
     yes: bool,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-pub(super) async fn delete_service(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: DeleteArgs,
-) -> Result<(), ApiError> {
+impl DeleteArgs {
+    pub(super) fn to_change(&self) -> Change {
+        let request = crate::actions::service_request(&self.service);
+        if self.purge { Change::Purge(request) } else { Change::Delete(request) }
+    }
+}
+
+pub(super) async fn delete_service(client: &mut ApiClient, args: DeleteArgs) -> Result<(), ApiError> {
+    let output = client.output;
+    let change = args.to_change();
     let DeleteArgs { service, purge, yes, wait } = args;
     let name: ServiceName = service.parse().map_err(ApiError::from)?;
-    let before = show::fetch_view(client, true).await.map(|seen| seen.view);
-    let request = proto::ServiceRequest { service: service.clone(), options: Some(client.write_options()) };
-    let answer = if purge {
+    let before = fetch_view(client, true).await.map(|seen| seen.view);
+    if purge {
         let view = before.as_ref().map_err(Clone::clone)?;
         require_data(view, &name)?;
         if !yes {
             confirm_purge(view, &name)?;
         }
-        write_call!(client, ServiceServiceClient::purge_service, request.clone())?
-    } else {
-        write_call!(client, ServiceServiceClient::delete_service, request.clone())?
-    };
-    let (revision, changed) = (answer.revision, answer.changed);
+    }
+    let answer = client.submit(change).await?;
+    let revision = answer.revision;
+    let changed = answer.changed;
     let data = if purge { " with all its data" } else { "" };
-    report_write(client, output, &format!("deleting {service}{data}"), answer, None).await?;
+    report_write(client, &format!("deleting {service}{data}"), answer, None).await?;
     if let Ok(view) = &before
         && !purge
         && changed
@@ -77,7 +80,7 @@ pub(super) async fn delete_service(
         print(&format!("{data}; `quorate delete {service} --purge` erases it\n"))?;
     }
     if wait.wait {
-        wait::wait_for_goal(client, output, &wait, WaitGoal::Gone(service), revision).await?;
+        wait::wait_for_goal(client, &wait, WaitGoal::Gone(service), revision).await?;
     }
     Ok(())
 }
@@ -86,21 +89,16 @@ fn require_data(view: &ClusterView, name: &ServiceName) -> Result<(), ApiError> 
     if view.services.contains_key(name) || view.jobs.contains_key(name) || !left_data(view, name).is_empty() {
         return Ok(());
     }
-    Err(ApiError::new(
-        ErrorCode::NotFound,
+    Err(ApiError::not_found(
         format!("there is no service {name}, and no node that is heard keeps data of one"),
         "see `quorate services` and `quorate deleted`",
     ))
 }
 
-/// Has the name typed, since nobody can undo it.
+/// Asks the operator to type the service's name, because a purge cannot be undone.
 fn confirm_purge(view: &ClusterView, name: &ServiceName) -> Result<(), ApiError> {
     let not_confirmed = |message: &str| {
-        ApiError::new(
-            ErrorCode::Usage,
-            message,
-            format!("`quorate delete {name} --purge --yes` does not ask"),
-        )
+        ApiError::usage(message, format!("`quorate delete {name} --purge --yes` does not ask"))
     };
     if !std::io::stdin().is_terminal() {
         return Err(not_confirmed("nobody is there to confirm that the data are to be erased"));
@@ -111,32 +109,28 @@ fn confirm_purge(view: &ClusterView, name: &ServiceName) -> Result<(), ApiError>
     nodes.dedup();
     let place = if nodes.is_empty() { "all nodes".to_owned() } else { nodes.join(", ") };
     let mut stderr = std::io::stderr().lock();
-    let asked =
+    let prompted =
         write!(stderr, "the data of {name} on {place} will be gone for good; type {name} to erase them: ");
     let mut typed = String::new();
-    let read = asked.and_then(|()| stderr.flush()).and_then(|()| std::io::stdin().read_line(&mut typed));
+    let read = prompted.and_then(|()| stderr.flush()).and_then(|()| std::io::stdin().read_line(&mut typed));
     match read {
         Ok(_) if typed.trim() == name.as_str() => Ok(()),
         _ => Err(not_confirmed("not confirmed: nothing was erased")),
     }
 }
 
-/// Before a deploy: where a service finds what an earlier one of its name left.
-pub(super) async fn tell_left_data(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    names: &[String],
-) -> Result<(), ApiError> {
-    if output != OutputFormat::Table {
+/// Before a deploy, warns about data left by an earlier service of the same name.
+pub(super) async fn tell_left_data(client: &mut ApiClient, names: &[String]) -> Result<(), ApiError> {
+    if client.output != OutputFormat::Table {
         return Ok(());
     }
-    // Nothing is held up by it: the write says what is wrong.
-    let Ok(seen) = show::fetch_view(client, true).await else { return Ok(()) };
+    // An error here must not block the deploy, which reports its own errors.
+    let Ok(fetched) = fetch_view(client, true).await else { return Ok(()) };
     for name in names.iter().filter_map(|name| name.parse::<ServiceName>().ok()) {
-        if seen.view.find_deployments(&name).is_some() {
+        if fetched.view.find_deployments(&name).is_some() {
             continue;
         }
-        if let Some((node, kept)) = left_data(&seen.view, &name).first() {
+        if let Some((node, kept)) = left_data(&fetched.view, &name).first() {
             print(&format!(
                 "{name}: an earlier service of that name left data on {node}, in {}; it goes on with them if it \
                  starts there, as it does where it can\n",
@@ -147,15 +141,11 @@ pub(super) async fn tell_left_data(
     Ok(())
 }
 
-pub(super) async fn list_deleted(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    show::print_list(client, output, args, ListFormat { rows: deleted_rows, table: deleted_table }).await
+pub(super) async fn list_deleted(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    print_list(client, args, ListFormat { rows: deleted_rows, table: deleted_table }).await
 }
 
-/// The copy of an existing instance's data that lies in a kept folder.
+/// Finds the copy of an existing instance's data that is stored in a kept folder.
 fn find_copy<'a>(view: &'a ClusterView, node: &NodeId, kept: &KeptFolder) -> Option<&'a DataCopyView> {
     let is_inside = |path: &String| Path::new(path).starts_with(&kept.path);
     let mut copies = view.data.get(&kept.slot.to_string())?.copies.iter();

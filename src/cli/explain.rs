@@ -1,29 +1,31 @@
 //! `quorate explain`: the keys of service files and of nodes' files, from the tables that their parsers use.
 
 use clap::Args;
-use quorate_core::config::NODE_KEYS;
-use quorate_core::document::{KeyDoc, nearest_word};
-use quorate_core::spec::SERVICE_KEYS;
+use quorate_model::config::NODE_KEYS;
+use quorate_model::document::{KeyDoc, nearest_word};
+use quorate_model::spec::SERVICE_KEYS;
+use quorate_proto::error::ApiError;
 use serde_json::json;
 
-use crate::api::error::{ApiError, ErrorCode};
 use crate::output_format::{OutputFormat, print, print_json};
 
+/// Arguments of `quorate explain`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate explain                      every key, in a line each
-  quorate explain health               all that belongs under health
+  quorate explain                      list all keys, one per line
+  quorate explain health               describe all keys under health
   quorate explain spec.memory_limit
   quorate explain data_dir")]
-pub(super) struct ExplainArgs {
-    /// A key of a service file or of a node's file; all of them by default
+pub struct ExplainArgs {
+    /// Key of a service file or a node file; by default all keys are listed
     key: Option<String>,
 }
 
-/// A key, and the kind of file it stands in.
+/// The kind of file that a key belongs to, and the key's documentation.
 type FoundKey = (&'static str, &'static KeyDoc);
 
-pub(super) fn explain_keys(args: &ExplainArgs, output: OutputFormat) -> Result<(), ApiError> {
+/// Prints the documentation of one key and the keys below it, or a summary of all keys.
+pub fn explain_keys(args: &ExplainArgs, output: OutputFormat) -> Result<(), ApiError> {
     let found = match &args.key {
         None => all_keys().collect(),
         Some(key) => find_keys(key)?,
@@ -52,10 +54,11 @@ fn all_keys() -> impl Iterator<Item = FoundKey> {
     service.chain(NODE_KEYS.keys.iter().map(|doc| ("node", doc)))
 }
 
-/// The key with everything below it. People also write only its end, or put `spec` before what stands at the top.
+/// Finds a key and all keys below it. Also accepts the last part of a path alone, and a top-level key prefixed with
+/// `spec.`.
 fn find_keys(given: &str) -> Result<Vec<FoundKey>, ApiError> {
-    let without_places = given.split('[').map(|part| part.split_once(']').map_or(part, |(_, rest)| rest));
-    let key = without_places.collect::<String>().trim_matches('.').to_lowercase().replace('-', "_");
+    let without_indexes = given.split('[').map(|part| part.split_once(']').map_or(part, |(_, rest)| rest));
+    let key = without_indexes.collect::<String>().trim_matches('.').to_lowercase().replace('-', "_");
     let is_under = |doc: &KeyDoc, key: &str| {
         doc.path.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     };
@@ -76,10 +79,10 @@ fn find_keys(given: &str) -> Result<Vec<FoundKey>, ApiError> {
         Some(near) => format!("did you mean {near}?"),
         None => "`quorate explain` lists every key".to_owned(),
     };
-    Err(ApiError::new(ErrorCode::NotFound, format!("no file has the key {given:?}"), remedy))
+    Err(ApiError::not_found(format!("no file has the key {given:?}"), remedy))
 }
 
-/// Without the marks that the documentation needs.
+/// Removes the Markdown backticks.
 fn plain(text: &str) -> String {
     text.replace('`', "")
 }
@@ -109,6 +112,8 @@ fn describe_key(doc: &KeyDoc) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::error::ErrorCode;
+
     use super::*;
 
     #[test]

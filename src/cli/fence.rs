@@ -1,80 +1,64 @@
 //! `quorate fence`: fencing a node, its dry run, a test of the devices, and fencing by the survivor of a lost quorum.
 
 use clap::Args;
+use quorate_proto as proto;
+use quorate_proto::error::ApiError;
+use quorate_proto::node_service_client::NodeServiceClient;
 use serde_json::{Value, json};
 
-use super::table::{TextTable, format_duration, indent_lines};
-use super::wait::{WaitArgs, WaitGoal};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto;
-use crate::api::proto::node_service_client::NodeServiceClient;
-use crate::cli::actions::{report_write, write_call};
-use crate::cli::client::ApiClient;
+use crate::client::{ApiClient, write_call};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::report::{describe_binding, report_write};
+use crate::table::{TextTable, format_duration, indent_lines};
+use crate::wait::{WaitArgs, WaitGoal};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate fence n2 --dry-run       what stops, what starts where, what waits, and what happens otherwise
-  quorate fence n2 --test          ask its devices for the power state; nothing is switched
+  quorate fence n2 --dry-run       preview which instances would stop, move or wait
+  quorate fence n2 --test          only query the fence devices for the power state
   quorate fence n2 --reason 'kernel stuck, pager 4711' --wait
   quorate fence n2 --without-quorum --confirm n2 --reason 'n1 is the survivor of two'")]
-pub(super) struct FenceArgs {
+pub struct FenceArgs {
     /// Name of the node
     pub(super) node: String,
-    /// Why, for the audit trail
+    /// Reason, for the audit trail
     #[arg(long, required_unless_present_any = ["dry_run", "test"])]
     reason: Option<String>,
-    /// Only ask its devices for the power state, from the node that is asked
+    /// Only query the node's fence devices for the power state, from the node you are connected to
     #[arg(long, conflicts_with_all = ["without_quorum", "wait"])]
     pub(super) test: bool,
-    /// As the survivor of a lost quorum: the node asked fences by itself, and records it
+    /// Fence without a quorum: the node you are connected to powers the target off and records the action
     #[arg(long, requires = "confirm", conflicts_with = "wait")]
     pub(super) without_quorum: bool,
-    /// The node's name once more, for what nobody can undo
+    /// Repeat the node's name, to confirm an action that cannot be undone
     #[arg(long, value_name = "NODE")]
     confirm: Option<String>,
     #[command(flatten)]
     wait: WaitArgs,
 }
 
-pub(super) async fn fence_node(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: FenceArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn fence_node(client: &mut ApiClient, args: FenceArgs) -> Result<(), ApiError> {
     if args.test {
-        return test_fence_devices(client, output, args.node).await;
+        return test_fence_devices(client, args.node).await;
     }
     let reason = args.reason.unwrap_or_default();
     if args.without_quorum {
-        return fence_without_quorum(client, output, args.node, args.confirm.unwrap_or_default(), reason)
-            .await;
+        return fence_without_quorum(client, args.node, args.confirm.unwrap_or_default(), reason).await;
     }
     let request =
         proto::FenceNodeRequest { node: args.node.clone(), reason, options: Some(client.write_options()) };
     let answer = write_call!(client, NodeServiceClient::fence_node, request.clone())?;
-    report_write(
-        client,
-        output,
-        &format!("fencing {}", args.node),
-        answer,
-        Some((&args.wait, WaitGoal::None)),
-    )
-    .await
+    report_write(client, &format!("fencing {}", args.node), answer, Some((&args.wait, WaitGoal::None))).await
 }
 
-pub(super) async fn print_fence_plan(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    node: String,
-) -> Result<(), ApiError> {
+pub(super) async fn print_fence_plan(client: &mut ApiClient, node: String) -> Result<(), ApiError> {
     let request = proto::FenceNodeRequest { node: node.clone(), reason: String::new(), options: None };
     let plan = write_call!(client, NodeServiceClient::plan_fence, request.clone())?;
     let terms = plan.fence.clone().unwrap_or_default();
-    if output == OutputFormat::Json {
-        let mut told = fence_plan_json(&node, plan.clone(), &terms);
-        (told["digest"], told["worst_case_ms"]) = (json!(plan.digest), json!(plan.worst_case_ms));
-        return print_json(&told);
+    if client.output == OutputFormat::Json {
+        let mut object = fence_plan_json(&node, plan.clone(), &terms);
+        (object["digest"], object["worst_case_ms"]) = (json!(plan.digest), json!(plan.worst_case_ms));
+        return print_json(&object);
     }
     let mut text = match terms.allowed {
         true => format!("ALLOWED: {}\n", terms.allowance),
@@ -109,7 +93,7 @@ pub(super) async fn print_fence_plan(
     add("what would wait", plan.waiting, "nothing");
     add("if you do nothing", plan.otherwise, "nothing happens by itself");
     add("undo", vec![terms.undo], "");
-    print(&(text + &super::dry_run::describe_binding(&plan.digest)))
+    print(&(text + &describe_binding(&plan.digest)))
 }
 
 fn fence_plan_json(node: &str, plan: proto::PlanResponse, terms: &proto::FenceTerms) -> Value {
@@ -145,14 +129,10 @@ fn fence_plan_json(node: &str, plan: proto::PlanResponse, terms: &proto::FenceTe
     })
 }
 
-async fn test_fence_devices(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    node: String,
-) -> Result<(), ApiError> {
+async fn test_fence_devices(client: &mut ApiClient, node: String) -> Result<(), ApiError> {
     let request = proto::TestFenceRequest { node: node.clone() };
     let answer = write_call!(client, NodeServiceClient::test_fence, request.clone())?;
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         let tests = answer.tests.iter().map(|test| {
             json!({
                 "level": test.level + 1,
@@ -176,16 +156,15 @@ async fn test_fence_devices(
         }
         print(&table.render("no methods"))?;
     }
-    // All methods of a level have to work for it to prove anything.
+    // A level proves that the node is off only if all its methods work.
     let levels: std::collections::BTreeSet<u32> = answer.tests.iter().map(|test| test.level).collect();
-    let whole = |level: &u32| {
+    let is_working = |level: &u32| {
         answer.tests.iter().filter(|test| test.level == *level).all(|test| test.error.is_empty())
     };
-    if levels.iter().any(whole) {
+    if levels.iter().any(is_working) {
         return Ok(());
     }
-    Err(ApiError::new(
-        ErrorCode::Failed,
+    Err(ApiError::failed(
         format!("no level of {node} can be relied on, as {} sees it", answer.by),
         "fix what each method reports, and test again",
     ))
@@ -193,7 +172,6 @@ async fn test_fence_devices(
 
 async fn fence_without_quorum(
     client: &mut ApiClient,
-    output: OutputFormat,
     node: String,
     confirm: String,
     reason: String,
@@ -205,7 +183,7 @@ async fn fence_without_quorum(
         options: Some(client.write_options()),
     };
     let answer = write_call!(client, NodeServiceClient::fence_without_quorum, request.clone())?;
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         print_json(&json!({
             "node": node,
             "proven": answer.proven,
@@ -221,5 +199,5 @@ async fn fence_without_quorum(
     if answer.proven {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::Failed, format!("{node} is not proven off"), answer.next))
+    Err(ApiError::failed(format!("{node} is not proven off"), answer.next))
 }

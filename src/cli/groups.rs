@@ -1,60 +1,52 @@
-//! Groups of services: one row for each, and their rules.
+//! The commands that list groups of services and change their rules.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use clap::Subcommand;
-use quorate_core::group::{GroupDemand, GroupRules};
-use quorate_core::ids::GroupName;
-use quorate_core::view::{ClusterView, ServiceView, Severity};
+use quorate_model::group::{GroupDemand, GroupRules};
+use quorate_model::ids::GroupName;
+use quorate_proto::SetGroupRequest;
+use quorate_proto::error::ApiError;
+use quorate_proto::planned_change::Change;
+use quorate_view::{ClusterView, ServiceView, Severity};
 use serde::Serialize;
 use serde_json::json;
 
-use super::actions::{report_write, write_call};
-use super::client::ApiClient;
-use super::cluster::parse_assignments;
-use super::show::{ListArgs, ListFormat, print_list};
-use super::table::TextTable;
-use crate::api::error::ApiError;
-use crate::api::proto::cluster_service_client::ClusterServiceClient;
-use crate::api::proto::{SetGroupRequest, WriteOptions};
-use crate::output_format::OutputFormat;
+use crate::args::parse_assignments;
+use crate::client::ApiClient;
+use crate::list::{ListArgs, ListFormat, print_list};
+use crate::report::report_write;
+use crate::table::TextTable;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum GroupCommand {
-    /// Change rules of a group; the others stay
+pub enum GroupCommand {
+    /// Change the given rules of a group, and keep the others
     #[command(after_help = "Examples:
   quorate group set shop cpu=4 memory=8g instances=20
   quorate group set shop windows='Mon-Fri 22:00-02:00; Sat 08:00-12:00'     in UTC
   quorate group set shop memory=none")]
     Set {
-        /// As `group:` in service files has it
+        /// Name of the group, as in `group:` in service files
         group: String,
-        /// cpu, memory, instances, windows, or max_running for its jobs
+        /// Rules to set: cpu, memory, instances, windows, or max_running for the group's jobs
         #[arg(required = true, value_name = "NAME=VALUE")]
         changes: Vec<String>,
     },
 }
 
 impl GroupCommand {
-    pub(super) fn to_request(&self, options: Option<WriteOptions>) -> Result<SetGroupRequest, ApiError> {
+    pub(super) fn to_change(&self) -> Result<Change, ApiError> {
         let Self::Set { group, changes } = self;
-        Ok(SetGroupRequest {
-            group: group.clone(),
-            values: parse_assignments(changes, "memory=8g")?,
-            options,
-        })
+        let values = parse_assignments(changes, "memory=8g")?;
+        Ok(Change::Group(SetGroupRequest { group: group.clone(), values, options: None }))
     }
 }
 
-pub(super) async fn set_group(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    command: &GroupCommand,
-) -> Result<(), ApiError> {
-    let request = command.to_request(Some(client.write_options()))?;
-    let answer = write_call!(client, ClusterServiceClient::set_group, request.clone())?;
-    report_write(client, output, &format!("changed group {}", request.group), answer, None).await
+pub(super) async fn set_group(client: &mut ApiClient, command: &GroupCommand) -> Result<(), ApiError> {
+    let answer = client.submit(command.to_change()?).await?;
+    let GroupCommand::Set { group, .. } = command;
+    report_write(client, &format!("changed group {group}"), answer, None).await
 }
 
 #[derive(Serialize)]
@@ -67,7 +59,7 @@ struct GroupRow<'a> {
     rules: GroupRules,
     jobs: Vec<&'a str>,
     max_running: Option<u32>,
-    /// Of the service that is worst off, unless all are well.
+    /// The explanation for the least healthy service; `None` if all are healthy.
     why: Option<String>,
 }
 
@@ -110,23 +102,15 @@ fn group_rows(view: &ClusterView) -> impl Iterator<Item = GroupRow<'_>> {
     })
 }
 
-pub(super) async fn list_groups(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    print_list(
-        client,
-        output,
-        args,
-        ListFormat { rows: |view| group_rows(view).map(|row| json!(row)).collect(), table: groups_table },
-    )
-    .await
+pub(super) async fn list_groups(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    let list =
+        ListFormat { rows: |view| group_rows(view).map(|row| json!(row)).collect(), table: groups_table };
+    print_list(client, args, list).await
 }
 
 fn groups_table(view: &ClusterView, filter: &str) -> String {
-    fn format_share<T: Display>(used: T, most: Option<T>) -> String {
-        most.map_or_else(|| used.to_string(), |most| format!("{used} of {most}"))
+    fn format_share<T: Display>(used: T, limit: Option<T>) -> String {
+        limit.map_or_else(|| used.to_string(), |limit| format!("{used} of {limit}"))
     }
     let mut table = TextTable::new([
         "GROUP",
@@ -151,7 +135,7 @@ fn groups_table(view: &ClusterView, filter: &str) -> String {
             rules.describe_windows(),
             row.max_running.map_or_else(
                 || row.jobs.len().to_string(),
-                |most| format!("{}, {most} at once", row.jobs.len()),
+                |limit| format!("{}, {limit} at once", row.jobs.len()),
             ),
             row.why.unwrap_or_default(),
         ]);

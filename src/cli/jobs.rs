@@ -1,109 +1,107 @@
-//! Jobs: their list, their next times, and what operators do with them.
+//! The commands that list, run, pause, resume and cancel jobs, and show their upcoming runs.
 
 use clap::{Args, Subcommand};
-use quorate_core::job::{Timetable, check_schedule, describe_next_times, format_in_zone, parse_time_zone};
-use quorate_core::spec::JobPolicy;
-use quorate_core::view::{ClusterView, Severity};
+use quorate_host::system::wall_now;
+use quorate_model::job::{Timetable, check_schedule, describe_next_times, format_in_zone, parse_time_zone};
+use quorate_model::spec::JobPolicy;
+use quorate_proto::error::ApiError;
+use quorate_proto::job_service_client::JobServiceClient;
+use quorate_proto::{CancelRunsRequest, JobRequest, ResumeJobRequest, RunLogsRequest};
+use quorate_view::{ClusterView, Severity};
 use serde_json::json;
 
-use super::actions::{report_write, write_call};
-use super::client::ApiClient;
-use super::runs;
-use super::show::{ListArgs, ListFormat, fetch_any_view, print_list};
-use super::table::{TextTable, format_duration, format_time};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::job_service_client::JobServiceClient;
-use crate::api::proto::{CancelRunsRequest, JobRequest, ResumeJobRequest, RunLogsRequest};
-use crate::host::wall_now;
+use crate::args::parse_moment;
+use crate::client::{ApiClient, write_call};
+use crate::fetch::fetch_any_view;
+use crate::list::{ListArgs, ListFormat, print_list};
 use crate::output_format::{OutputFormat, print, print_json, print_note};
+use crate::report::report_write;
+use crate::runs;
+use crate::table::{TextTable, format_duration, format_time};
 
 pub(super) const EXAMPLES: &str = "Examples:
-  quorate deploy -f backup.yaml          makes or changes a job; `quorate delete` forgets it
-  quorate job run backup --wait          shows its output, and fails if the run does
+  quorate deploy -f backup.yaml          create or update a job; `quorate delete` removes it
+  quorate job run backup --wait          show the output, and fail if the run fails
   quorate job logs backup 12
-  quorate why backup                     how it is, and what it waits for
+  quorate why backup                     explain the job's state and why it is waiting
   quorate job next '30 2 * * *' --zone Europe/Berlin";
 
 #[derive(Debug, Subcommand)]
-pub(super) enum JobCommand {
-    /// Run a job now, paused or not
+pub enum JobCommand {
+    /// Run a job now, even if it is paused
     #[command(alias = "trigger")]
     Run {
-        /// Its name
+        /// Name of the job
         job: String,
-        /// Show its output until it has ended; exit with 1 unless it has succeeded
+        /// Show the run's output until it ends; exit with 1 unless it succeeds
         #[arg(long)]
         wait: bool,
     },
-    /// Leave its ticks out; what is under way goes on
+    /// Pause the schedule; active runs continue
     #[command(alias = "suspend")]
     Pause {
-        /// Its name
+        /// Name of the job
         job: String,
     },
-    /// Let its ticks come again, from now on
+    /// Resume the schedule from now on
     Resume {
-        /// Its name
+        /// Name of the job
         job: String,
-        /// Even if later times were fired already, by clocks that were wrong
+        /// Reset the schedule to the current time, even if a wrong clock has already triggered future runs
         #[arg(long)]
         rewind: bool,
     },
-    /// Stop its runs; they are not tried again
+    /// Stop a job's runs without retrying them
     Cancel {
-        /// Its name
+        /// Name of the job
         job: String,
-        /// Only this run
+        /// Cancel only this run
         run: Option<u64>,
     },
-    /// The output of a run
+    /// Print the output of a run
     Logs {
-        /// The job's name
+        /// Name of the job
         job: String,
-        /// By default the newest that has started
+        /// Number of the run; by default the newest that has started
         run: Option<u64>,
-        /// Only this shard
+        /// Print only this shard
         #[arg(long)]
         shard: Option<u32>,
-        /// Go on until the run has ended
+        /// Keep printing until the run ends
         #[arg(short, long)]
         follow: bool,
     },
-    /// The next times of a job, or of a schedule
+    /// Show the upcoming run times of a job or a schedule
     Next(NextTimesArgs),
-    /// As `quorate jobs`
+    /// List jobs, like `quorate jobs`
     #[command(alias = "ls")]
     List(ListArgs),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct NextTimesArgs {
-    /// A job's name, or a schedule in quotes, which needs no cluster
+pub struct NextTimesArgs {
+    /// A job's name, or a schedule in quotes; a schedule works without a cluster
     what: String,
-    /// The time zone of that schedule
+    /// Time zone of the schedule
     #[arg(long, default_value = "UTC", value_parser = parse_time_zone)]
     zone: String,
-    /// How many
+    /// Number of times to show
     #[arg(short = 'n', long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     count: u16,
-    /// After this time, in place of now
+    /// Start from this time instead of now
     #[arg(long, value_name = "TIME")]
     after: Option<String>,
 }
 
-pub(super) async fn run_job_command(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    command: JobCommand,
-) -> Result<(), ApiError> {
+pub(super) async fn run_job_command(client: &mut ApiClient, command: JobCommand) -> Result<(), ApiError> {
     let options = Some(client.write_options());
     let (what, answer) = match command {
         JobCommand::Run { job, wait } => {
             let answer =
                 write_call!(client, JobServiceClient::run_job, JobRequest { job: job.clone(), options })?;
             let run = answer.run;
-            return match output {
-                _ if wait => runs::follow_run(client, output, job, run).await,
+            return match client.output {
+                _ if wait => runs::follow_run(client, job, run).await,
                 OutputFormat::Json => {
                     print_json(&json!({"revision": answer.revision, "job": job, "run": run}))
                 }
@@ -131,24 +129,17 @@ pub(super) async fn run_job_command(
             )
         }
         JobCommand::Logs { job, run, shard, follow } => {
-            return runs::print_run_logs(client, output, RunLogsRequest { job, run, shard, follow }).await;
+            return runs::print_run_logs(client, RunLogsRequest { job, run, shard, follow }).await;
         }
-        JobCommand::Next(args) => return show_next_times(client, output, args).await,
-        JobCommand::List(args) => return list_jobs(client, output, &args).await,
+        JobCommand::Next(args) => return show_next_times(client, args).await,
+        JobCommand::List(args) => return list_jobs(client, &args).await,
     };
-    report_write(client, output, &what, answer, None).await
+    report_write(client, &what, answer, None).await
 }
 
-async fn show_next_times(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: NextTimesArgs,
-) -> Result<(), ApiError> {
-    let usage = |why| ApiError::new(ErrorCode::Usage, why, "");
-    let after = args
-        .after
-        .map_or(Ok(wall_now()), |text| super::moment::parse_moment(&text, wall_now()))
-        .map_err(usage)?;
+async fn show_next_times(client: &mut ApiClient, args: NextTimesArgs) -> Result<(), ApiError> {
+    let usage = |why| ApiError::usage(why, "");
+    let after = args.after.map_or(Ok(wall_now()), |text| parse_moment(&text, wall_now())).map_err(usage)?;
     let (name, policy) = if let Ok(name) = args.what.parse() {
         let view = fetch_any_view(client, false).await?.view;
         let job = view.jobs.get(&name);
@@ -157,11 +148,11 @@ async fn show_next_times(
                 "{name} is paused, so these times pass without a run: quorate job resume {name}"
             ));
         }
-        let policy = job.and_then(|job| job.spec.job.clone());
+        let policy = job.and_then(|job| job.spec.extras.job.clone());
         (
             name,
             policy.ok_or_else(|| {
-                ApiError::new(ErrorCode::NotFound, format!("no job {:?}", args.what), "see `quorate jobs`")
+                ApiError::not_found(format!("no job {:?}", args.what), "see `quorate jobs`")
             })?,
         )
     } else {
@@ -171,7 +162,7 @@ async fn show_next_times(
             JobPolicy { schedules: vec![args.what], time_zone: args.zone, ..JobPolicy::default() }.into(),
         )
     };
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         let table = Timetable::of_job(&name, &policy);
         let times = table
             .times_after(after)
@@ -183,18 +174,10 @@ async fn show_next_times(
     print(&if lines.is_empty() { "no time is to come\n".to_owned() } else { lines.join("\n") + "\n" })
 }
 
-pub(super) async fn list_jobs(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    print_list(
-        client,
-        output,
-        args,
-        ListFormat { rows: |view| view.jobs.values().map(|row| json!(row)).collect(), table: jobs_table },
-    )
-    .await
+pub(super) async fn list_jobs(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    let list =
+        ListFormat { rows: |view| view.jobs.values().map(|row| json!(row)).collect(), table: jobs_table };
+    print_list(client, args, list).await
 }
 
 fn jobs_table(view: &ClusterView, filter: &str) -> String {

@@ -1,47 +1,46 @@
-//! The key-value store from the command line.
+//! `quorate kv`: reads, writes and watches the key-value store.
 
-use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use quorate_core::units::Millis;
+use quorate_model::units::Millis;
+use quorate_proto as proto;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::kv_client::KvClient;
 use serde_json::{Value, json};
 
-use super::table::{TextTable, format_duration};
-use super::terminal::UntrustedOutput;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto;
-use crate::api::proto::kv_client::KvClient;
-use crate::cli::client::ApiClient;
+use crate::client::{ApiClient, write_call};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::table::{TextTable, format_duration};
+use crate::terminal::UntrustedOutput;
 
-/// No request may be larger, whatever the settings say.
+/// The maximum size of a request, regardless of the cluster's settings.
 const MAX_VALUE_BYTES: u64 = 2 * 1024 * 1024;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   quorate kv put config/color blue
   quorate kv put lock me --ttl 10s --if-revision 0     only if it does not exist
-  quorate kv put db/password -f password               what others must not read on the command line
+  quorate kv put db/password -f password               keep the value off the command line
   quorate kv get config/color
   quorate kv list config/
   quorate kv watch config/ --prefix")]
-pub(super) enum KvCommand {
+pub enum KvCommand {
     /// Set a key
     Put {
         /// The key
         key: String,
-        /// Its value
+        /// The value
         #[arg(required_unless_present = "file")]
         value: Option<String>,
-        /// A file with its value, byte for byte; `-` reads stdin
+        /// Read the value from this file, byte for byte; `-` reads stdin
         #[arg(short, long, conflicts_with = "value")]
         file: Option<PathBuf>,
-        /// Gone after this long unless put again
+        /// Expire the key after this time unless it is written again
         #[arg(long, value_name = "TIME")]
         ttl: Option<Millis>,
-        /// Only if last changed at this revision; 0 means only if it does not exist
+        /// Write only if the key was last changed at this revision; with 0, write only if the key does not exist
         #[arg(long, value_name = "REVISION")]
         if_revision: Option<u64>,
     },
@@ -49,19 +48,19 @@ pub(super) enum KvCommand {
     Get {
         /// The key
         key: String,
-        /// Answer from the node's own State
+        /// Read the node's local state, which may be stale
         #[arg(long)]
         local: bool,
     },
     /// List keys with a prefix
     List {
-        /// The prefix; every key by default
+        /// Key prefix; by default all keys are listed
         #[arg(default_value = "")]
         prefix: String,
-        /// Print at most this many
+        /// Print at most this many keys
         #[arg(long, default_value_t = 1_000)]
         limit: u32,
-        /// Answer from the node's own State
+        /// Read the node's local state, which may be stale
         #[arg(long)]
         local: bool,
     },
@@ -69,24 +68,24 @@ pub(super) enum KvCommand {
     Delete {
         /// The key
         key: String,
-        /// Take KEY as a prefix, and remove all its keys
+        /// Treat KEY as a prefix, and remove all matching keys
         #[arg(long)]
         prefix: bool,
     },
-    /// Print changes as they come
+    /// Print changes as they happen
     Watch {
         /// The key
         key: String,
-        /// Take KEY as a prefix, and watch all its keys
+        /// Treat KEY as a prefix, and watch all matching keys
         #[arg(long)]
         prefix: bool,
-        /// Changes after this revision first
+        /// Start with the changes after this revision
         #[arg(long, default_value_t = 0)]
         after: u64,
     },
 }
 
-/// The first key that does not begin with `prefix`.
+/// Returns the first key that sorts after all keys with this prefix.
 fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -95,7 +94,7 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
             return end;
         }
     }
-    // Every key begins with the empty prefix; the longest key of the highest bytes is still below this.
+    // The prefix is empty or all 0xff bytes, so return a key that sorts after every valid key.
     vec![u8::MAX; 4_096]
 }
 
@@ -114,11 +113,8 @@ fn key_value_json(kv: &proto::KeyValue) -> Value {
     })
 }
 
-pub(super) async fn run_kv_command(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    command: KvCommand,
-) -> Result<(), ApiError> {
+pub(super) async fn run_kv_command(client: &mut ApiClient, command: KvCommand) -> Result<(), ApiError> {
+    let output = client.output;
     match command {
         KvCommand::Put { key, value, file, ttl, if_revision } => {
             let value = match &file {
@@ -132,20 +128,17 @@ pub(super) async fn run_kv_command(
                 if_revision,
                 options: Some(client.write_options()),
             };
-            let request = &request;
-            let done = client
-                .call(|connection| async move { KvClient::new(connection).put(request.clone()).await })
-                .await?;
-            print_result(output, json!({"revision": done.revision}), &format!("revision {}\n", done.revision))
+            let reply = write_call!(client, KvClient::put, request)?;
+            print_result(
+                output,
+                json!({"revision": reply.revision}),
+                &format!("revision {}\n", reply.revision),
+            )
         }
         KvCommand::Get { key, local } => {
             let found = read_range(client, key.clone().into_bytes(), Vec::new(), 1, local).await?;
             let kv = found.kvs.first().ok_or_else(|| {
-                ApiError::new(
-                    ErrorCode::NotFound,
-                    format!("no key {key:?}"),
-                    "list them with `quorate kv list`",
-                )
+                ApiError::not_found(format!("no key {key:?}"), "list them with `quorate kv list`")
             })?;
             match output {
                 OutputFormat::Json => print_json(&range_json(&found, vec![key_value_json(kv)])),
@@ -171,31 +164,23 @@ pub(super) async fn run_kv_command(
             let range_end = if prefix { prefix_end(key.as_bytes()) } else { Vec::new() };
             let options = Some(client.write_options());
             let request = proto::DeleteRequest { key: key.into(), range_end: range_end.into(), options };
-            let request = &request;
-            let done = client
-                .call(|connection| async move { KvClient::new(connection).delete(request.clone()).await })
-                .await?;
-            let value = json!({"revision": done.revision, "deleted": done.deleted});
-            print_result(output, value, &format!("deleted {}: revision {}\n", done.deleted, done.revision))
+            let reply = write_call!(client, KvClient::delete, request)?;
+            let value = json!({"revision": reply.revision, "deleted": reply.deleted});
+            print_result(output, value, &format!("deleted {}: revision {}\n", reply.deleted, reply.revision))
         }
-        KvCommand::Watch { key, prefix, after } => watch_keys(client, output, key, prefix, after).await,
+        KvCommand::Watch { key, prefix, after } => watch_keys(client, key, prefix, after).await,
     }
 }
 
 /// Reads a value. The cluster's settings decide whether it is too large.
 fn read_value(file: &Path) -> Result<Vec<u8>, ApiError> {
     let mut value = Vec::new();
-    let source: std::io::Result<Box<dyn Read>> = match file.to_str() {
-        Some("-") => Ok(Box::new(std::io::stdin())),
-        _ => File::open(file).map(|file| -> Box<dyn Read> { Box::new(file) }),
-    };
+    let source = quorate_host::standard_streams::open_input(file);
     let read = source.and_then(|source| source.take(MAX_VALUE_BYTES + 1).read_to_end(&mut value));
-    read.map_err(|error| {
-        ApiError::new(ErrorCode::Usage, format!("{} cannot be read: {error}", file.display()), "")
-    })?;
+    read.map_err(|error| ApiError::usage(format!("{} cannot be read: {error}", file.display()), ""))?;
     if value.len() as u64 > MAX_VALUE_BYTES {
         let message = format!("{} is larger than {MAX_VALUE_BYTES} bytes", file.display());
-        return Err(ApiError::new(ErrorCode::Usage, message, "no value may be so large: keep it elsewhere"));
+        return Err(ApiError::usage(message, "no value may be so large: keep it elsewhere"));
     }
     Ok(value)
 }
@@ -215,8 +200,7 @@ async fn read_range(
     local: bool,
 ) -> Result<proto::RangeResponse, ApiError> {
     let request = proto::RangeRequest { key: key.into(), range_end: range_end.into(), limit, local };
-    let request = &request;
-    client.call(|connection| async move { KvClient::new(connection).range(request.clone()).await }).await
+    write_call!(client, KvClient::range, request)
 }
 
 fn range_json(found: &proto::RangeResponse, items: Vec<Value>) -> Value {
@@ -245,13 +229,8 @@ fn format_range(found: &proto::RangeResponse) -> String {
     table.render("no such keys") + more
 }
 
-async fn watch_keys(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    key: String,
-    prefix: bool,
-    after: u64,
-) -> Result<(), ApiError> {
+async fn watch_keys(client: &mut ApiClient, key: String, prefix: bool, after: u64) -> Result<(), ApiError> {
+    let output = client.output;
     let range_end = if prefix { prefix_end(key.as_bytes()) } else { Vec::new() };
     let mut after_revision = after;
     loop {
@@ -260,10 +239,7 @@ async fn watch_keys(
             range_end: range_end.clone().into(),
             after_revision,
         };
-        let request = &request;
-        let mut stream = client
-            .call(|connection| async move { KvClient::new(connection).watch(request.clone()).await })
-            .await?;
+        let mut stream = write_call!(client, KvClient::watch, request)?;
         loop {
             match stream.message().await {
                 Ok(Some(change)) => {
@@ -282,7 +258,7 @@ async fn watch_keys(
                 }
             }
         }
-        // That node is gone; another goes on from the same revision.
+        // The node is unreachable. Resume from the same revision on another node.
         client.switch_endpoint();
     }
 }

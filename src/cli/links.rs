@@ -1,28 +1,26 @@
-//! `quorate links`: which node reaches which as a matrix for each segment, what the detector concludes, and the sides
-//! of a partition. Every node has its own view of that, so no quorum is asked.
+//! `quorate links`: a connectivity matrix for each segment, the detector's verdicts, and the sides of a partition. Each
+//! node has its own view of these, so no quorum is needed.
 
-use quorate_core::ids::NodeId;
-use quorate_core::view::{ClusterView, LinkRow, LinkVerdictView, LinksView, Rtt, SideView};
+use quorate_model::ids::NodeId;
+use quorate_proto::error::ApiError;
+use quorate_view::{ClusterView, LinkRow, LinkVerdictView, LinksView, Rtt, SideView};
 use serde_json::{Value, json};
 
-use super::show::{FetchedView, ListArgs, fetch_view, watch_view};
-use super::table::{Grid, format_duration};
-use crate::api::error::ApiError;
-use crate::cli::client::ApiClient;
+use crate::client::ApiClient;
+use crate::fetch::{FetchedView, fetch_view, watch_view};
+use crate::list::{ListArgs, contains_text};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::table::{Grid, format_duration};
 
-/// A row this old no longer shows the present.
+/// A row older than this is marked as stale.
 const STALE_MS: u64 = 3_000;
 
-pub(super) async fn show_links(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn show_links(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    let output = client.output;
     let filter = args.filter.as_deref().unwrap_or_default().to_owned();
-    let show = move |seen: &FetchedView| match output {
-        OutputFormat::Json => print_json(&links_json(&seen.view, &filter)),
-        OutputFormat::Table => print(&format_links(&seen.view, &filter)),
+    let show = move |fetched: &FetchedView| match output {
+        OutputFormat::Json => print_json(&links_json(&fetched.view, &filter)),
+        OutputFormat::Table => print(&format_links(&fetched.view, &filter)),
     };
     if args.watch { watch_view(client, show).await } else { show(&fetch_view(client, true).await?) }
 }
@@ -37,10 +35,6 @@ fn links_json(view: &ClusterView, filter: &str) -> Value {
         map.insert("revision".to_owned(), json!(view.revision));
     }
     value
-}
-
-fn contains_text(row: &LinkRow, filter: &str) -> bool {
-    filter.is_empty() || serde_json::to_string(row).is_ok_and(|text| text.contains(filter))
 }
 
 fn format_links(view: &ClusterView, filter: &str) -> String {

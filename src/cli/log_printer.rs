@@ -1,28 +1,28 @@
-//! Prints lines of services' output: on a terminal with the colours they have, names and marks between runs; elsewhere
-//! the bytes as they were written, with nothing but what was asked for.
+//! Prints the output of services line by line. A terminal gets colours and a marker between runs. A file or pipe gets
+//! the original bytes, with only the requested prefixes.
 
 use std::io::IsTerminal;
 
-use quorate_core::view::OutputLine;
+use quorate_proto::error::ApiError;
+use quorate_proto::log_lines::LogRecord;
+use quorate_view::OutputLine;
 use serde_json::{Value, json};
 use unicode_width::UnicodeWidthChar;
 
-use super::table::format_time;
-use crate::api::error::ApiError;
-use crate::api::log_lines::LogRecord;
 use crate::output_format::{print_bytes, print_json};
+use crate::table::format_time;
 
-/// The colours of names, by turns.
+/// The colours of instance names, used in rotation.
 const NAME_COLOURS: [u8; 6] = [36, 33, 32, 35, 34, 31];
 
 /// How lines are printed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LineFormat {
-    /// Each as a JSON object of its own?
+    /// True to print each line as a JSON object.
     pub(super) is_json: bool,
-    /// With their times?
+    /// True to print each line's time.
     pub(super) timestamps: bool,
-    /// So wide is the longest name; 0 where only one instance is read.
+    /// The width of the longest instance name; 0 if only one instance is read.
     pub(super) name_width: usize,
 }
 
@@ -30,7 +30,7 @@ pub(super) struct LineFormat {
 pub(super) struct LogPrinter {
     format: LineFormat,
     is_terminal: bool,
-    /// Is a line on the screen that is not finished?
+    /// True if an unfinished line is on the screen.
     shows_unfinished: bool,
 }
 
@@ -39,7 +39,7 @@ impl LogPrinter {
         Self { format, is_terminal: std::io::stdout().is_terminal(), shows_unfinished: false }
     }
 
-    /// Prints a line of the instance that has this number and name. `follows` says that others of it came before.
+    /// Prints a line of the instance with this number and name. `follows` is true if earlier lines of it were printed.
     pub(super) fn print_record(
         &mut self,
         number: usize,
@@ -87,7 +87,7 @@ impl LogPrinter {
         prefix
     }
 
-    /// Shows what was written so far of a line that has no end yet, such as progress or a question.
+    /// Shows a line that has no newline yet, such as a progress bar or a prompt.
     pub(super) fn show_unfinished(&mut self, bytes: &[u8]) -> Result<(), ApiError> {
         if !self.is_terminal || self.format.is_json || self.format.name_width > 0 || bytes.is_empty() {
             return Ok(());
@@ -95,7 +95,7 @@ impl LogPrinter {
         let columns = rustix::termios::tcgetwinsize(std::io::stdout()).map_or(80, |size| size.ws_col.max(2));
         let text = OutputLine::parse(&String::from_utf8_lossy(bytes)).text;
         let mut room = usize::from(columns) - 1;
-        // A longer one would wrap, and could not be written over.
+        // A longer line would wrap, and could not be overwritten.
         let fits = |c: &char| {
             let width = c.width().unwrap_or(1);
             room.checked_sub(width).inspect(|left| room = *left).is_some()
@@ -105,13 +105,13 @@ impl LogPrinter {
         print_bytes(format!("\r\x1b[K{shown}").as_bytes())
     }
 
-    /// Leaves the terminal on a line of its own.
+    /// Ends an unfinished line, so that the shell's prompt starts on a new one.
     pub(super) fn finish(self) -> Result<(), ApiError> {
         if self.shows_unfinished { print_bytes(b"\n") } else { Ok(()) }
     }
 }
 
-/// A line for scripts; the first one of a run says when that began, and after what.
+/// Converts a line to JSON. The first line of a run also has the run's start time and the reason for a restart.
 fn describe_record(slot: &str, record: &LogRecord) -> Value {
     let mut described = json!({
         "slot": slot,
@@ -124,7 +124,7 @@ fn describe_record(slot: &str, record: &LogRecord) -> Value {
     described
 }
 
-/// A time to the thousandth of a second; as wide where it is not known.
+/// Formats a time with milliseconds. An unknown time is padded to the same width.
 fn format_log_time(at_ms: Option<u64>) -> String {
     match at_ms {
         Some(at) => format!("{}.{:03}Z", format_time(at).trim_end_matches('Z'), at % 1_000),

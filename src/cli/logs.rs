@@ -1,4 +1,4 @@
-//! The output of instances, wherever they run: one byte for byte, or several line by line, in the order of their times.
+//! `quorate logs`: prints the output of one instance byte for byte, or merges the lines of several instances by time.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::IsTerminal;
@@ -7,71 +7,71 @@ use std::time::Duration;
 use clap::Args;
 use futures::stream::{BoxStream, SelectAll};
 use futures::{StreamExt, stream};
-use quorate_core::ids::SlotId;
-use quorate_core::view::{ClusterView, OutputLine};
+use quorate_host::system::wall_now;
+use quorate_model::ids::SlotId;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::log_lines::{LineCutter, LogRecord};
+use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_proto::{LogsRequest, LogsResponse};
+use quorate_view::{ClusterView, OutputLine};
 use serde_json::json;
 use tonic::{Status, Streaming};
 
-use super::log_printer::{LineFormat, LogPrinter};
-use super::show::fetch_view;
-use super::table::TextTable;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::log_lines::{LineCutter, LogRecord};
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::api::proto::{LogsRequest, LogsResponse};
-use crate::cli::client::ApiClient;
-use crate::cli::parse_count;
-use crate::host::wall_now;
+use crate::args::{parse_count, parse_moment};
+use crate::client::{ApiClient, write_call};
+use crate::fetch::fetch_view;
+use crate::log_printer::{LineFormat, LogPrinter};
 use crate::output_format::{OutputFormat, print, print_bytes, print_json};
+use crate::table::TextTable;
 
-/// A line that never ends is cut here.
+/// Longer lines are split at this length.
 const MAX_LINE_BYTES: usize = 1 << 20;
 
-/// Before output is asked for again after its node, or the node asked, went away.
+/// The delay before reconnecting after the instance's node or the connected node became unreachable.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate logs                           what there is
+  quorate logs                           list the instances that have logs
   quorate logs web/0 -n 100
   quorate logs web -f                    all instances of web, with their names
   quorate logs web --since 10m --grep timeout
   quorate logs web -o json               a JSON object for each line
-  quorate logs db > db.log               byte for byte; a terminal gets text and colours alone")]
-pub(super) struct LogsArgs {
+  quorate logs db > db.log               save raw bytes; terminals get only text and colours")]
+pub struct LogsArgs {
     /// SERVICE for all its instances, or SERVICE/ORDINAL
     #[arg(value_name = "INSTANCE")]
     slots: Vec<String>,
-    /// Print new output as it comes, over restarts and moves
+    /// Keep printing new output, across restarts and migrations
     #[arg(short, long)]
     follow: bool,
-    /// Only this many of the last lines of each instance; 0 prints all that is kept
+    /// Print only this many recent lines per instance; 0 prints all stored lines
     #[arg(short = 'n', long, default_value_t = 0, value_name = "LINES", value_parser = parse_count)]
     tail: u32,
-    /// Only what was written since then: 10m ago, or a time in UTC such as 14:30 or 2026-02-28T14:30
+    /// Print only output since this time: 10m ago, or a time in UTC such as 14:30 or 2026-02-28T14:30
     #[arg(long, value_name = "WHEN", value_parser = parse_since)]
     since: Option<u64>,
     /// Print when each line was written, in UTC
     #[arg(short, long)]
     timestamps: bool,
-    /// Only lines that contain this; in small letters it finds capitals too
+    /// Print only lines that contain this text; lower-case text matches any case
     #[arg(short, long, value_name = "TEXT")]
     grep: Option<String>,
-    /// What the instance wrote on this node, before it moved
+    /// Print the output that the instance wrote on this node before it moved
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
 }
 
-/// Milliseconds since 1970 of a time, or of so long ago.
+/// Parses an absolute or relative time into milliseconds since 1970.
 fn parse_since(text: &str) -> Result<u64, String> {
-    super::moment::parse_moment(text, wall_now()).map(|at| at.0)
+    parse_moment(text, wall_now()).map(|at| at.0)
 }
 
 impl LogsArgs {
     fn request(&self, slot: &str) -> LogsRequest {
         LogsRequest {
             slot: slot.to_owned(),
-            // Lines that are filtered, or counted from a time on, are counted here.
+            // With `--grep` or `--since`, the client applies `--tail` itself.
             tail: if self.counts_here() { 0 } else { self.tail },
             follow: false,
             since_ms: self.since.unwrap_or(0),
@@ -87,18 +87,15 @@ impl LogsArgs {
     fn is_wanted(&self, record: &LogRecord) -> bool {
         let Some(wanted) = &self.grep else { return true };
         let text = OutputLine::parse(&String::from_utf8_lossy(&record.bytes)).text;
-        let is_small = !wanted.contains(char::is_uppercase);
-        if is_small { text.to_lowercase().contains(wanted) } else { text.contains(wanted) }
+        let ignores_case = !wanted.contains(char::is_uppercase);
+        if ignores_case { text.to_lowercase().contains(wanted) } else { text.contains(wanted) }
     }
 }
 
-pub(super) async fn print_logs(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &LogsArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn print_logs(client: &mut ApiClient, args: &LogsArgs) -> Result<(), ApiError> {
+    let output = client.output;
     if args.slots.is_empty() {
-        return list_logs(client, output).await;
+        return list_logs(client).await;
     }
     let slots = find_slots(client, &args.slots).await?;
     let is_plain =
@@ -109,7 +106,7 @@ pub(super) async fn print_logs(
     {
         return copy_output(client, LogsRequest { follow: args.follow, ..args.request(slot) }).await;
     }
-    // One instance alone is followed from the beginning: an older release cannot go on from an offset.
+    // A single instance is followed in one stream, because older releases cannot resume from an offset.
     let is_followed = args.follow && slots.len() == 1 && !args.counts_here();
     let mut readers = if is_followed {
         slots.into_iter().map(|slot| SlotReader::new(slot, None)).collect()
@@ -136,7 +133,7 @@ pub(super) async fn print_logs(
     printer.finish()
 }
 
-/// Passes the bytes on as they were written.
+/// Copies the output to stdout byte for byte.
 async fn copy_output(client: &mut ApiClient, mut request: LogsRequest) -> Result<(), ApiError> {
     let mut stream = call_logs(client, &request).await?;
     loop {
@@ -168,13 +165,11 @@ async fn call_logs(
     client: &mut ApiClient,
     request: &LogsRequest,
 ) -> Result<Streaming<LogsResponse>, ApiError> {
-    client
-        .call(|connection| async move { ServiceServiceClient::new(connection).logs(request.clone()).await })
-        .await
+    write_call!(client, ServiceServiceClient::logs, request.clone())
 }
 
-/// Which instances have output, and where.
-async fn list_logs(client: &mut ApiClient, output: OutputFormat) -> Result<(), ApiError> {
+/// Lists the instances that have output, with their nodes.
+async fn list_logs(client: &mut ApiClient) -> Result<(), ApiError> {
     let view = fetch_view(client, true).await?.view;
     let mut rows = Vec::new();
     for instance in view.instances.values() {
@@ -183,7 +178,7 @@ async fn list_logs(client: &mut ApiClient, output: OutputFormat) -> Result<(), A
         let state = state.as_ref().and_then(serde_json::Value::as_str).unwrap_or_default().to_owned();
         rows.push((instance.slot.clone(), node, state));
     }
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         let item = |(slot, node, state): &(String, String, String)| json!({"slot": slot, "node": node, "state": state});
         return print_json(&json!({ "items": rows.iter().map(item).collect::<Vec<_>>() }));
     }
@@ -193,7 +188,7 @@ async fn list_logs(client: &mut ApiClient, output: OutputFormat) -> Result<(), A
     print(&text)
 }
 
-/// The instances that are meant: a service stands for all it has, or had before it was stopped.
+/// Expands each service name to its instances. A stopped service expands to the instances that it had.
 async fn find_slots(client: &mut ApiClient, wanted: &[String]) -> Result<Vec<String>, ApiError> {
     if wanted.iter().all(|name| name.contains('/')) {
         return Ok(wanted.to_vec());
@@ -212,14 +207,14 @@ async fn find_slots(client: &mut ApiClient, wanted: &[String]) -> Result<Vec<Str
 
 fn slots_of(view: &ClusterView, name: &str) -> Vec<String> {
     let service = view.services.iter().find(|(service, _)| service.as_str() == name);
-    let Some((service, about)) = service.filter(|_| !name.contains('/')) else {
+    let Some((service, service_view)) = service.filter(|_| !name.contains('/')) else {
         return vec![name.to_owned()];
     };
     let known = view.instances.values().filter(|instance| &instance.service == service);
     let known = known.filter_map(|instance| instance.slot.parse::<SlotId>().ok().map(|slot| slot.ordinal));
     let mut ordinals: BTreeSet<u32> = known.collect();
     if ordinals.is_empty() {
-        ordinals.extend(0..about.spec.replicas.max(1));
+        ordinals.extend(0..service_view.spec.replicas.max(1));
     }
     ordinals.into_iter().map(|ordinal| SlotId { service: service.clone(), ordinal }.to_string()).collect()
 }
@@ -227,14 +222,14 @@ fn slots_of(view: &ClusterView, name: &str) -> Vec<String> {
 /// One instance whose output is read.
 struct SlotReader {
     slot: String,
-    /// What was written before now.
+    /// The stream of past output, until it ends.
     history: Option<Streaming<LogsResponse>>,
     cutter: LineCutter,
-    /// Lines that wait for their turn.
+    /// Lines that were read but not printed yet.
     ready: VecDeque<LogRecord>,
     last_at: u64,
     has_printed: bool,
-    /// The node and the offset at which it goes on.
+    /// The node and the offset from which to resume.
     next: Option<(String, u64)>,
 }
 
@@ -256,7 +251,7 @@ impl SlotReader {
         self.cutter.cut(part)
     }
 
-    /// Reads on until there is a line that is wanted, or all of them where only the last count.
+    /// Reads until a matching line is ready. If the client applies `--tail`, reads everything and keeps the last lines.
     async fn fill(&mut self, args: &LogsArgs) -> Result<(), ApiError> {
         let counted = if args.counts_here() { args.tail as usize } else { usize::MAX };
         while let Some(history) = &mut self.history
@@ -275,19 +270,20 @@ impl SlotReader {
         Ok(())
     }
 
-    /// When its next line was written; one without a time stays where it stands.
+    /// The time of the next line. A line without a time inherits that of the previous line.
     fn next_at(&self) -> Option<u64> {
         self.ready.front().map(|record| record.at_ms.unwrap_or(self.last_at))
     }
 }
 
-/// Opens all; of several, those that have never run are left out.
+/// Opens a reader for each instance. Skips instances whose output is unavailable, and fails only if all are.
 async fn open_readers(
     client: &mut ApiClient,
     args: &LogsArgs,
     slots: Vec<String>,
 ) -> Result<Vec<SlotReader>, ApiError> {
-    let (mut readers, mut refused) = (Vec::new(), None);
+    let mut readers = Vec::new();
+    let mut refused = None;
     for slot in slots {
         match call_logs(client, &args.request(&slot)).await {
             Ok(stream) => readers.push(SlotReader::new(slot, Some(stream))),
@@ -300,7 +296,7 @@ async fn open_readers(
     }
 }
 
-/// Prints what there is, oldest first over all instances.
+/// Prints the past output of all instances, oldest line first.
 async fn print_history(
     readers: &mut [SlotReader],
     args: &LogsArgs,
@@ -321,10 +317,10 @@ async fn print_history(
     }
 }
 
-/// An answer of the instance with that number; none at its end.
+/// A message from the reader with this index; `None` marks the end of its stream.
 type NumberedAnswer = (usize, Option<Result<LogsResponse, Status>>);
 
-/// Follows an instance from where it was read to.
+/// Follows an instance's output from the reader's current position.
 async fn follow_reader(
     client: &mut ApiClient,
     number: usize,
@@ -339,7 +335,7 @@ async fn follow_reader(
     Ok(items.map(move |item| (number, item)).boxed())
 }
 
-/// Prints what comes, until the instances are gone for good.
+/// Prints new output until all streams have ended.
 async fn follow_readers(
     client: &mut ApiClient,
     readers: &mut [SlotReader],
@@ -391,7 +387,7 @@ async fn follow_readers(
     }
 }
 
-/// May the same question be answered later? A node that is not there comes back, or another has the instance then.
+/// True if a retry may succeed, because the node may come back or the instance may move to another node.
 fn is_passing(error: &ApiError) -> bool {
     !matches!(error.code, ErrorCode::Usage | ErrorCode::NotFound | ErrorCode::Denied)
 }

@@ -1,19 +1,21 @@
-//! How commands print: for people or for scripts, to a pipe that may be closed. Does not know what is printed.
+//! Prints text or JSON to stdout, which may be a closed pipe.
 
-use std::io::Write;
+use std::fs::File;
+use std::io::{IsTerminal, Write};
+use std::path::Path;
 
 use clap::ValueEnum;
-use quorate_core::view::{clean_lines, is_unsafe_in_terminal};
+use quorate_host::standard_streams::{is_standard_stream, open_standard_output};
+use quorate_model::text::{clean_lines, is_unsafe_in_terminal};
+use quorate_proto::error::ApiError;
 use serde::Serialize;
 
-use crate::api::error::ApiError;
-
-/// How to print.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OutputFormat {
-    /// Aligned columns.
+    /// Print aligned columns.
     Table,
-    /// One JSON object.
+    /// Print JSON.
     Json,
 }
 
@@ -22,7 +24,7 @@ pub fn print(text: &str) -> Result<(), ApiError> {
     print_bytes(clean_lines(text).as_bytes())
 }
 
-/// Writes bytes to stdout as they are; a closed pipe ends the command quietly, as `head` would want.
+/// Writes bytes to stdout unchanged. A closed pipe ends the command quietly, as in `quorate logs web | head`.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), ApiError> {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
@@ -32,17 +34,12 @@ pub fn print_bytes(bytes: &[u8]) -> Result<(), ApiError> {
     }
 }
 
-/// Tells people something beside the result, on stderr; a closed pipe ends the command quietly there too.
+/// Writes a note for people to stderr. A closed pipe ends the command quietly here too.
 pub fn print_note(text: &str) {
     let written = writeln!(std::io::stderr().lock(), "{}", clean_lines(text));
     if written.is_err_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe) {
         std::process::exit(0);
     }
-}
-
-/// Tells people on stderr how far something is. Where nobody reads that, what was begun goes on.
-pub fn print_progress(text: &str) {
-    let _ = writeln!(std::io::stderr().lock(), "{}", clean_lines(text));
 }
 
 /// Writes a value as one line of JSON to stdout.
@@ -51,7 +48,40 @@ pub fn print_json<T: Serialize>(value: &T) -> Result<(), ApiError> {
     print_bytes(format!("{text}\n").as_bytes())
 }
 
-/// A value as one line of JSON. JSON has to escape only some of the characters that a terminal obeys; here all are.
+/// Opens stdout if a binary file is to be written to `-`. Refuses a terminal.
+pub fn open_binary_output(file: &Path) -> Result<Option<File>, ApiError> {
+    if !is_standard_stream(file) {
+        return Ok(None);
+    }
+    if std::io::stdout().is_terminal() {
+        return Err(ApiError::usage(
+            "binary data are not written to a terminal",
+            "redirect standard output to a file or a pipe, or name a file in place of `-`",
+        ));
+    }
+    open_standard_output().map(Some).map_err(|error| ApiError::from_error(&error.into()))
+}
+
+/// Reports that a file was written. If the file is `-`, stdout holds its data, so the report goes to stderr.
+pub fn report_written(
+    file: &Path,
+    output: OutputFormat,
+    value: &serde_json::Value,
+    text: &str,
+) -> Result<(), ApiError> {
+    match (output, is_standard_stream(file)) {
+        (OutputFormat::Json, false) => return print_json(value),
+        (OutputFormat::Table, false) => return print(text),
+        (OutputFormat::Json, true) => {
+            print_note(&json_line(value).map_err(|error| ApiError::from_error(&error.into()))?);
+        }
+        (OutputFormat::Table, true) => print_note(text.trim_end()),
+    }
+    Ok(())
+}
+
+/// Serializes a value as one line of JSON. Escapes every character that a terminal would interpret, not only those that
+/// JSON requires.
 pub fn json_line<T: Serialize>(value: &T) -> serde_json::Result<String> {
     let text = serde_json::to_string(value)?;
     if !text.contains(is_unsafe_in_terminal) {

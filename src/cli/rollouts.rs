@@ -1,23 +1,23 @@
-//! Versions of a service, the way back to one, and what is done with a running rollout.
+//! The commands that list a service's versions, roll it back, and control a rollout in progress.
 
 use clap::{Args, Subcommand};
-use quorate_core::command::RolloutAction;
-use quorate_core::spec::{FieldChange, ServiceSpec, diff_services};
-use quorate_core::view::{ClusterView, VersionView};
+use quorate_model::spec::{FieldChange, ServiceSpec, diff_services};
+use quorate_proto::error::ApiError;
+use quorate_proto::planned_change::Change;
+use quorate_proto::{RollBackServiceRequest, SteerRolloutRequest};
+use quorate_state::command::RolloutAction;
+use quorate_view::{ClusterView, VersionView};
 use serde_json::{Value, json};
 
-use super::actions::{report_write, write_call};
-use super::client::ApiClient;
-use super::deploy::report_deploy;
-use super::table::{TextTable, format_time};
-use super::wait::{WaitArgs, WaitGoal};
-use super::{parse_service_name, show};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::api::proto::{RollBackServiceRequest, SteerRolloutRequest, WriteOptions};
+use crate::args::parse_service_name;
+use crate::client::ApiClient;
+use crate::fetch::fetch_any_view;
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::report::{report_deploy, report_write};
+use crate::table::{TextTable, format_time};
+use crate::wait::{WaitArgs, WaitGoal};
 
-/// Longer changes are named in the list, and shown by `--diff`.
+/// If the changes are longer than this, the list shows only their keys; `--diff` shows the values.
 const MAX_CHANGES_WIDTH: usize = 70;
 
 #[derive(Debug, Args)]
@@ -25,11 +25,11 @@ const MAX_CHANGES_WIDTH: usize = 70;
   quorate versions web
   quorate versions web --diff 3 5
   quorate versions web --show 3 > web.yaml")]
-pub(super) struct VersionsArgs {
+pub struct VersionsArgs {
     /// Name of the service
     #[arg(value_parser = parse_service_name)]
     service: String,
-    /// What differs between two versions, or between one and the newest
+    /// Compare two versions, or one version with the newest
     #[arg(long, value_name = "VERSION", num_args = 1..=2, action = clap::ArgAction::Set, value_parser = parse_version)]
     diff: Vec<u64>,
     /// Print one version as a service file
@@ -42,11 +42,12 @@ pub(super) struct VersionsArgs {
   quorate rollback web --wait
   quorate rollback web --to 3 --dry-run
 
-The number of instances stays. The way back waits for no canary, approval or maintenance window.")]
-pub(super) struct RollbackArgs {
+A rollback keeps the current number of instances. It does not wait for canaries, approval or a
+maintenance window.")]
+pub struct RollbackArgs {
     #[command(flatten)]
     target: RolloutTarget,
-    /// As `quorate versions` shows it; the last good one by default
+    /// Version to roll back to, from `quorate versions`; by default the last good one
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     to: Option<u64>,
 }
@@ -55,23 +56,23 @@ pub(super) struct RollbackArgs {
 #[command(after_help = "Examples:
   quorate rollout promote web --wait
   quorate rollout undo web --dry-run")]
-pub(super) enum RolloutCommand {
-    /// Replace no further instance
+pub enum RolloutCommand {
+    /// Pause the rollout; no more instances are replaced
     Pause {
         /// Name of the service
         #[arg(value_parser = parse_service_name)]
         service: String,
     },
-    /// Go on after a pause
+    /// Resume a paused rollout
     Resume(RolloutTarget),
-    /// Wait no longer: for the maintenance window, for its turn in the group, or for the canaries
+    /// Continue the rollout without waiting for canaries, a maintenance window or other services in the group
     Promote(RolloutTarget),
-    /// Go back to the last good version, with all of its group that were deployed with it
+    /// Roll back to the last good version; services of the same group that were deployed with it roll back too
     Undo(RolloutTarget),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct RolloutTarget {
+pub struct RolloutTarget {
     /// Name of the service
     #[arg(value_parser = parse_service_name)]
     service: String,
@@ -86,53 +87,47 @@ fn parse_version(text: &str) -> Result<u64, String> {
 }
 
 impl RollbackArgs {
-    pub(super) fn to_request(&self, options: Option<WriteOptions>) -> RollBackServiceRequest {
-        RollBackServiceRequest { service: self.target.service.clone(), to: self.to, options }
+    pub(super) fn to_change(&self) -> Change {
+        Change::RollBack(RollBackServiceRequest {
+            service: self.target.service.clone(),
+            to: self.to,
+            options: None,
+        })
     }
 }
 
 impl RolloutCommand {
-    pub(super) fn to_request(&self, options: Option<WriteOptions>) -> SteerRolloutRequest {
+    pub(super) fn to_change(&self) -> Change {
         let (action, service) = match self {
             Self::Pause { service } => (RolloutAction::Pause, service),
             Self::Resume(it) => (RolloutAction::Resume, &it.service),
             Self::Promote(it) => (RolloutAction::Promote, &it.service),
             Self::Undo(it) => (RolloutAction::Undo, &it.service),
         };
-        SteerRolloutRequest { service: service.clone(), action: action.name().to_owned(), options }
+        Change::Steer(SteerRolloutRequest {
+            service: service.clone(),
+            action: action.name().to_owned(),
+            options: None,
+        })
     }
 }
 
-pub(super) async fn roll_back_service(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &RollbackArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn roll_back_service(client: &mut ApiClient, args: &RollbackArgs) -> Result<(), ApiError> {
     let RolloutTarget { service, wait } = &args.target;
-    let answer = write_call!(
-        client,
-        ServiceServiceClient::roll_back_service,
-        args.to_request(Some(client.write_options()))
-    )?;
-    report_deploy(client, output, &format!("rolling {service} back"), vec![service.clone()], answer, wait)
-        .await
+    let answer = client.submit(args.to_change()).await?;
+    report_deploy(client, &format!("rolling {service} back"), vec![service.clone()], answer, wait).await
 }
 
-pub(super) async fn steer_rollout(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    command: &RolloutCommand,
-) -> Result<(), ApiError> {
-    let request = command.to_request(Some(client.write_options()));
-    let answer = write_call!(client, ServiceServiceClient::steer_rollout, request.clone())?;
-    let (done, target) = match command {
-        RolloutCommand::Pause { .. } => ("paused", None),
-        RolloutCommand::Resume(it) => ("resumed", Some(it)),
-        RolloutCommand::Promote(it) => ("promoted", Some(it)),
-        RolloutCommand::Undo(it) => ("undoing", Some(it)),
+pub(super) async fn steer_rollout(client: &mut ApiClient, command: &RolloutCommand) -> Result<(), ApiError> {
+    let answer = client.submit(command.to_change()).await?;
+    let (done, service, target) = match command {
+        RolloutCommand::Pause { service } => ("paused", service, None),
+        RolloutCommand::Resume(it) => ("resumed", &it.service, Some(it)),
+        RolloutCommand::Promote(it) => ("promoted", &it.service, Some(it)),
+        RolloutCommand::Undo(it) => ("undoing", &it.service, Some(it)),
     };
     let wait = target.map(|it| (&it.wait, WaitGoal::Services(vec![it.service.clone()])));
-    report_write(client, output, &format!("{done} the rollout of {}", request.service), answer, wait).await
+    report_write(client, &format!("{done} the rollout of {service}"), answer, wait).await
 }
 
 fn spec_of<'a>(service: &'a ServiceSpec, version: &'a VersionView) -> &'a ServiceSpec {
@@ -143,22 +138,17 @@ fn changes_json(changes: &[FieldChange]) -> Value {
     changes.iter().map(|it| json!({"path": it.path, "old": it.old, "new": it.new})).collect()
 }
 
-pub(super) async fn show_versions(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &VersionsArgs,
-) -> Result<(), ApiError> {
-    let (view, name) = (show::fetch_any_view(client, false).await?.view, &args.service);
+pub(super) async fn show_versions(client: &mut ApiClient, args: &VersionsArgs) -> Result<(), ApiError> {
+    let view = fetch_any_view(client, false).await?.view;
+    let name = &args.service;
     let service = name.parse().ok().and_then(|name| view.find_deployments(&name));
-    let (service, versions) = service.ok_or_else(|| {
-        ApiError::new(ErrorCode::NotFound, format!("no service {name:?}"), "see `quorate services`")
-    })?;
+    let (service, versions) = service
+        .ok_or_else(|| ApiError::not_found(format!("no service {name:?}"), "see `quorate services`"))?;
     let find_spec = |number: u64| {
         let found =
             versions.iter().find(|known| known.version.0 == number).map(|known| spec_of(service, known));
         found.ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::NotFound,
+            ApiError::not_found(
                 format!("version {number} of {name} is not remembered"),
                 format!("see `quorate versions {name}`"),
             )
@@ -178,17 +168,17 @@ pub(super) async fn show_versions(
     } else {
         list_versions(&view, service, versions)
     };
-    if output == OutputFormat::Json { print_json(&json) } else { print(&text) }
+    if client.output == OutputFormat::Json { print_json(&json) } else { print(&text) }
 }
 
-/// For people and for scripts.
+/// Returns the list of versions as a table and as JSON.
 fn list_versions(view: &ClusterView, service: &ServiceSpec, versions: &[VersionView]) -> (String, Value) {
-    let (mut table, mut items) =
-        (TextTable::new(["VERSION", "INSTANCES", "TIME", "BY", "CAUSE", "CHANGES"]), Vec::new());
+    let mut table = TextTable::new(["VERSION", "INSTANCES", "TIME", "BY", "CAUSE", "CHANGES"]);
+    let mut items = Vec::new();
     for (at, it) in versions.iter().enumerate() {
         let before = versions.get(at + 1).map(|before| spec_of(service, before));
         let changes = before.map(|before| diff_services(before, spec_of(service, it))).unwrap_or_default();
-        // Scaling makes a row of the same number.
+        // Scaling adds a row with the same version number.
         let is_newest = at == 0 || versions[at - 1].version != it.version;
         let placed = view.instances.values().filter(|one| one.service == service.name && one.node.is_some());
         let instances = placed.filter(|one| is_newest && one.version == it.version).count();

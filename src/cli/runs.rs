@@ -1,20 +1,20 @@
-//! The runs of jobs: their history, their output, and waiting for one.
+//! Lists the runs of jobs, prints their output, and waits for a run to end.
 
 use std::time::Duration;
 
 use clap::Args;
-use quorate_core::view::{RunOutcome, RunView};
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::job_service_client::JobServiceClient;
+use quorate_proto::log_lines::LineCutter;
+use quorate_proto::{ListRunsRequest, Origin, RunLogsRequest};
+use quorate_view::{RunOutcome, RunView};
 use serde_json::json;
 
-use super::actions::write_call;
-use super::client::ApiClient;
-use super::log_printer::{LineFormat, LogPrinter};
-use super::table::{TextTable, format_duration, format_time};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::log_lines::LineCutter;
-use crate::api::proto::job_service_client::JobServiceClient;
-use crate::api::proto::{ListRunsRequest, Origin, RunLogsRequest};
+use crate::args::parse_moment;
+use crate::client::{ApiClient, write_call};
+use crate::log_printer::{LineFormat, LogPrinter};
 use crate::output_format::{OutputFormat, print, print_json, print_note};
+use crate::table::{TextTable, format_duration, format_time};
 
 const MAX_LINE_BYTES: usize = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,26 +22,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate runs backup
-  quorate runs backup 12                     its attempts, shard by shard
+  quorate runs backup 12                     show the attempts of run 12 for each shard
   quorate runs --state failed,lost --since 24h")]
-pub(super) struct RunsArgs {
-    /// Only those of this job
+pub struct RunsArgs {
+    /// Show only the runs of this job
     job: Option<String>,
-    /// Only this run, with its attempts
+    /// Show only this run, with its attempts
     run: Option<u64>,
-    /// waiting, running, stopping, succeeded, failed, timed_out, lost, missed, skipped or cancelled
+    /// Show only runs in these states: waiting, running, stopping, succeeded, failed, timed_out, lost, missed, skipped
+    /// or cancelled
     #[arg(long, value_delimiter = ',')]
     state: Vec<String>,
-    /// Only those with an attempt on this node or worker
+    /// Show only runs with an attempt on this node or worker
     #[arg(long, value_name = "NAME", alias = "node")]
     on: Option<String>,
-    /// Only those due since then: 2h, 14:30, 2026-02-28
+    /// Show only runs that were due since this time: 2h, 14:30, 2026-02-28
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// At most so many
+    /// Show at most this many runs
     #[arg(short = 'n', long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
-    /// Answer from this node's own copy, also without a quorum
+    /// Read the node's local state, which works without a quorum
     #[arg(long)]
     local: bool,
 }
@@ -62,17 +63,10 @@ async fn fetch_runs(
     Ok((answer.origin.unwrap_or_default(), runs.map_err(|error| ApiError::from_error(&error.into()))?))
 }
 
-pub(super) async fn list_runs(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: RunsArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn list_runs(client: &mut ApiClient, args: RunsArgs) -> Result<(), ApiError> {
     let RunsArgs { job, run, state, on, since, limit, local } = args;
-    let since = since.map(|text| super::moment::parse_moment(&text, crate::host::wall_now())).transpose();
-    let since_ms = since
-        .map_err(|why| ApiError::new(ErrorCode::Usage, "--since is no time", why))?
-        .unwrap_or_default()
-        .0;
+    let since = since.map(|text| parse_moment(&text, quorate_host::system::wall_now())).transpose();
+    let since_ms = since.map_err(|why| ApiError::usage("--since is no time", why))?.unwrap_or_default().0;
     let states = state.iter().map(|word| word.trim().to_lowercase().replace(['-', ' '], "_")).collect();
     let request = ListRunsRequest {
         job: job.unwrap_or_default(),
@@ -84,7 +78,7 @@ pub(super) async fn list_runs(
         local,
     };
     let (origin, runs) = fetch_runs(client, &request).await?;
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         return print_json(
             &json!({"revision": origin.revision, "source": if local { "local" } else { "linearizable" }, "age_ms": origin.age_ms, "items": runs}),
         );
@@ -132,18 +126,17 @@ fn attempts_table(run: &RunView) -> String {
     table.render("it has made no attempt")
 }
 
-pub(super) async fn print_run_logs(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    request: RunLogsRequest,
-) -> Result<(), ApiError> {
+pub(super) async fn print_run_logs(client: &mut ApiClient, request: RunLogsRequest) -> Result<(), ApiError> {
+    let output = client.output;
     let mut parts = write_call!(client, JobServiceClient::run_logs, request)?;
     let mut printer = LogPrinter::new(LineFormat {
         is_json: output == OutputFormat::Json,
         timestamps: false,
         name_width: 0,
     });
-    let (mut cutter, mut shard, mut follows) = (LineCutter::new(MAX_LINE_BYTES), String::new(), false);
+    let mut cutter = LineCutter::new(MAX_LINE_BYTES);
+    let mut shard = String::new();
+    let mut follows = false;
     while let Some(part) = parts.message().await.map_err(|status| ApiError::from_status(&status))? {
         for record in cutter.cut(&part) {
             printer.print_record(0, &part.slot, &record, std::mem::replace(&mut follows, true))?;
@@ -154,15 +147,12 @@ pub(super) async fn print_run_logs(
     printer.finish()
 }
 
-/// Says what it waits for, shows its output, and ends as the run does.
-pub(super) async fn follow_run(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    job: String,
-    number: u64,
-) -> Result<(), ApiError> {
+/// Follows a run: reports why it is waiting, prints its output, and fails unless the run succeeds.
+pub(super) async fn follow_run(client: &mut ApiClient, job: String, number: u64) -> Result<(), ApiError> {
+    let output = client.output;
     let request = ListRunsRequest { job: job.clone(), run: Some(number), ..ListRunsRequest::default() };
-    let (mut owes_output, mut looks) = (output == OutputFormat::Table, 0);
+    let mut needs_output = output == OutputFormat::Table;
+    let mut polls = 0;
     let (run, outcome) = loop {
         let run = fetch_runs(client, &request).await?.1.pop();
         let run = run.ok_or_else(|| {
@@ -172,14 +162,14 @@ pub(super) async fn follow_run(
                 "raise its history",
             )
         })?;
-        looks += 1;
-        if owes_output && run.started_at.is_some() {
-            owes_output = false;
+        polls += 1;
+        if needs_output && run.started_at.is_some() {
+            needs_output = false;
             let logs = RunLogsRequest { job: job.clone(), run: Some(number), shard: None, follow: true };
-            print_run_logs(client, output, logs).await.unwrap_or_else(|error| print_note(&error.message));
+            print_run_logs(client, logs).await.unwrap_or_else(|error| print_note(&error.message));
         } else if let Some(outcome) = run.outcome {
             break (run, outcome);
-        } else if owes_output && looks == 10 {
+        } else if needs_output && polls == 10 {
             print_note(&format!("run {number} waits: {}; see `quorate why {job}`", run.detail));
         } else {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -193,9 +183,5 @@ pub(super) async fn follow_run(
         }
         OutputFormat::Table => {}
     }
-    if outcome == RunOutcome::Succeeded {
-        Ok(())
-    } else {
-        Err(ApiError::new(ErrorCode::Failed, sentence, ""))
-    }
+    if outcome == RunOutcome::Succeeded { Ok(()) } else { Err(ApiError::failed(sentence, "")) }
 }

@@ -1,37 +1,32 @@
-//! The sessions of programs.
+//! The commands that list and evict the sessions of programs.
 
 use clap::Args;
-use quorate_core::state::format_address;
-use quorate_core::view::ClusterView;
+use quorate_proto::EvictMemberRequest;
+use quorate_proto::error::ApiError;
+use quorate_proto::session_service_client::SessionServiceClient;
+use quorate_state::format_address;
+use quorate_view::ClusterView;
 use serde_json::json;
 
-use super::actions::{report_write, write_call};
-use super::client::ApiClient;
-use super::show::{ListArgs, ListFormat, print_list};
-use super::table::{TextTable, format_duration, format_time};
-use crate::api::error::ApiError;
-use crate::api::proto::EvictMemberRequest;
-use crate::api::proto::session_service_client::SessionServiceClient;
-use crate::output_format::OutputFormat;
+use crate::client::{ApiClient, write_call};
+use crate::list::{ListArgs, ListFormat, print_list};
+use crate::report::report_write;
+use crate::table::{TextTable, format_duration, format_time};
 
 #[derive(Debug, Args)]
-pub(super) struct EvictArgs {
-    /// Its group
+pub struct EvictArgs {
+    /// Name of the session's group
     group: String,
-    /// Its name in `quorate sessions`
+    /// Name of the member, as `quorate sessions` shows it
     member: String,
 }
 
-pub(super) async fn list_sessions(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn list_sessions(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
     let format = ListFormat {
         rows: |view| view.sessions.values().map(|row| json!(row)).collect(),
         table: sessions_table,
     };
-    print_list(client, output, args, format).await
+    print_list(client, args, format).await
 }
 
 fn sessions_table(view: &ClusterView, filter: &str) -> String {
@@ -52,11 +47,7 @@ fn sessions_table(view: &ClusterView, filter: &str) -> String {
     table.render("no program holds a session")
 }
 
-pub(super) async fn evict_member(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: EvictArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn evict_member(client: &mut ApiClient, args: EvictArgs) -> Result<(), ApiError> {
     let what =
         format!("evicted {} from {}; its session ends once it must have noticed", args.member, args.group);
     let request = EvictMemberRequest {
@@ -65,5 +56,5 @@ pub(super) async fn evict_member(
         options: Some(client.write_options()),
     };
     let answer = write_call!(client, SessionServiceClient::evict_member, request)?;
-    report_write(client, output, &what, answer, None).await
+    report_write(client, &what, answer, None).await
 }

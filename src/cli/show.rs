@@ -1,166 +1,29 @@
-//! Prints what there is to see: lists and the status. Tables for people, the published JSON for scripts.
+//! `quorate status`, and the lists of nodes, services, instances, operations and events.
 
 use std::sync::Arc;
 
-use clap::Args;
-use quorate_core::ids::NodeId;
-use quorate_core::view::delta::ViewAssembler;
-use quorate_core::view::{ClusterView, InstanceView, NodeView, Severity, unencrypted_nodes};
+use quorate_model::ids::NodeId;
+use quorate_proto::error::ApiError;
+use quorate_view::{ClusterView, InstanceView, NodeView, Severity, unencrypted_nodes};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::table::{TextTable, format_duration, format_time};
-use super::what_if::{LossTolerance, fetch_outlook};
-use super::{alerts, backups, past, state};
-use crate::api::AGENT_HEADER;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto;
-use crate::api::proto::view_service_client::ViewServiceClient;
-use crate::cli::client::ApiClient;
+use crate::args::GlobalArgs;
+use crate::client::ApiClient;
+use crate::fetch::{FetchedView, fetch_any_view, fetch_view, watch_view};
+use crate::list::{ListArgs, ListFormat, contains_text, print_list};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::table::{TextTable, format_duration, format_time};
+use crate::what_if::{LossTolerance, fetch_outlook};
+use crate::{alerts, backups, state};
 
-/// The view is one message; a large cluster's does not fit the usual 4 MiB.
-pub(super) const MAX_VIEW_BYTES: usize = 256 * 1024 * 1024;
-
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  quorate nodes
-  quorate instances -o json | jq '.items[] | select(.state != \"running\")'
-  quorate services --watch -o json     one object a change
-  quorate status --local               this node's own picture, without quorum too")]
-pub(super) struct ListArgs {
-    /// Only rows that contain this
-    pub(super) filter: Option<String>,
-    /// Answer from the node's own State, with its age, instead of after a quorum round
-    #[arg(long)]
-    pub(super) local: bool,
-    /// Print again at every change until interrupted
-    #[arg(short, long)]
-    pub(super) watch: bool,
-}
-
-/// The view and its origin.
-pub(super) struct FetchedView {
-    pub(super) view: ClusterView,
-    pub(super) source: &'static str,
-    pub(super) age_ms: u64,
-    /// The agent that passed the question on to the view's node.
-    pub(super) agent: Option<NodeId>,
-}
-
-impl FetchedView {
-    /// The node that was asked.
-    pub(super) fn asked_node(&self) -> &NodeId {
-        self.agent.as_ref().unwrap_or(&self.view.me)
-    }
-}
-
-/// One kind of list: its rows in JSON and as a table.
-pub(super) struct ListFormat {
-    pub(super) rows: fn(&ClusterView) -> Vec<Value>,
-    pub(super) table: fn(&ClusterView, &str) -> String,
-}
-
-/// The present view, or the recorded one that the options ask for.
-pub(super) async fn fetch_view(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
-    if client.past.is_asked() {
-        Box::pin(past::fetch_asked_view(client)).await
-    } else {
-        fetch_present(client, local).await
-    }
-}
-
-/// The same; without a quorum it is the node's own view, and marked as such.
-pub(super) async fn fetch_any_view(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
-    match fetch_view(client, local).await {
-        Err(error) if error.code == ErrorCode::NoQuorum => fetch_view(client, true).await,
-        other => other,
-    }
-}
-
-pub(super) async fn fetch_present(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
-    let (view, agent) = client
-        .call(|connection| async move {
-            let mut client = ViewServiceClient::new(connection).max_decoding_message_size(MAX_VIEW_BYTES);
-            let answer = client.get(proto::GetViewRequest { local }).await?;
-            let agent = answer.metadata().get(AGENT_HEADER).and_then(|name| name.to_str().ok()?.parse().ok());
-            Ok(answer.map(|view| (view, agent)))
-        })
-        .await?;
-    let origin = view.origin.unwrap_or_default();
-    let source = if origin.source == i32::from(proto::Source::Local) { "local" } else { "linearizable" };
-    Ok(FetchedView { view: parse_answer(&view.json)?, source, age_ms: origin.age_ms, agent })
-}
-
-pub(super) fn parse_answer<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {
-    serde_json::from_slice(json).map_err(|error| {
-        ApiError::new(
-            ErrorCode::Failed,
-            format!("the node's view cannot be read: {error}"),
-            "use the same release here and there",
-        )
-    })
-}
-
-/// A screen of the cockpit as lines. Like the cockpit it works without a quorum, and without an outlook.
-pub(super) async fn print_plain(global: &super::GlobalArgs, screen: &str) -> Result<(), ApiError> {
+/// Prints a screen of the cockpit as plain lines. Like the cockpit, this works without a quorum or an outlook.
+pub async fn print_plain(global: &GlobalArgs, screen: &str) -> Result<(), ApiError> {
     let client = &mut ApiClient::from_options(global)?;
     let view = fetch_view(client, true).await?.view;
     let nodes = view.nodes.keys().take(quorate_tui::PLAIN_LOSSES).map(ToString::to_string).collect();
     let outlook = if client.past.is_asked() { None } else { fetch_outlook(client, nodes).await.ok() };
     print(&quorate_tui::plain_text(screen, &view, &outlook.unwrap_or_default()))
-}
-
-pub(super) async fn print_list(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-    list: ListFormat,
-) -> Result<(), ApiError> {
-    let filter = args.filter.as_deref().unwrap_or_default().to_owned();
-    let show = move |seen: &FetchedView| match output {
-        OutputFormat::Json => print_json(&json!({
-            "revision": seen.view.revision,
-            "source": seen.source,
-            "age_ms": seen.age_ms,
-            "items": filter_rows((list.rows)(&seen.view), &filter),
-        })),
-        OutputFormat::Table => print(&(list.table)(&seen.view, &filter)),
-    };
-    if args.watch { watch_view(client, show).await } else { show(&fetch_view(client, args.local).await?) }
-}
-
-/// Calls `show` for every new view until the caller is interrupted; moves on when a node does not answer.
-pub(super) async fn watch_view(
-    client: &mut ApiClient,
-    show: impl Fn(&FetchedView) -> Result<(), ApiError>,
-) -> Result<(), ApiError> {
-    let mut assembler = ViewAssembler::default();
-    loop {
-        let mut stream = client
-            .call(|connection| async move {
-                ViewServiceClient::new(connection).watch(proto::WatchViewRequest {}).await
-            })
-            .await?;
-        while let Ok(Some(change)) = stream.message().await {
-            let view = change.apply_to(&mut assembler);
-            if let Some(view) =
-                view.map_err(|error| ApiError::new(ErrorCode::Failed, error.to_string(), ""))?
-            {
-                let age_ms = view.standing.data_age_ms;
-                show(&FetchedView { view, source: "local", age_ms, agent: None })?;
-            }
-        }
-        client.switch_endpoint();
-    }
-}
-
-fn filter_rows(rows: Vec<Value>, filter: &str) -> Vec<Value> {
-    rows.into_iter().filter(|row| filter.is_empty() || row.to_string().contains(filter)).collect()
-}
-
-fn contains_text<T: Serialize>(row: &T, filter: &str) -> bool {
-    filter.is_empty() || serde_json::to_string(row).is_ok_and(|text| text.contains(filter))
 }
 
 fn json_rows<'a, T: Serialize + 'a>(items: impl IntoIterator<Item = &'a Arc<T>>) -> Vec<Value> {
@@ -174,18 +37,9 @@ fn serialized_name<T: Serialize>(value: &T) -> String {
     }
 }
 
-pub(super) async fn list_nodes(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    print_list(
-        client,
-        output,
-        args,
-        ListFormat { rows: |view| json_rows(view.nodes.values()), table: nodes_table },
-    )
-    .await
+pub(super) async fn list_nodes(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    let list = ListFormat { rows: |view| json_rows(view.nodes.values()), table: nodes_table };
+    print_list(client, args, list).await
 }
 
 fn nodes_table(view: &ClusterView, filter: &str) -> String {
@@ -204,6 +58,7 @@ fn nodes_table(view: &ClusterView, filter: &str) -> String {
         let notes = [
             (!node.schedulable).then_some("nothing new"),
             node.drained.then_some("drained"),
+            node.disk.as_ref().map(quorate_view::name_disk_trouble),
             node.isolated.then_some("isolated"),
             node.witness.then_some("witness"),
             (node.fence_methods.is_empty() && !node.cell).then_some("no fence method"),
@@ -225,30 +80,21 @@ fn nodes_table(view: &ClusterView, filter: &str) -> String {
     table.render("no nodes: this one has not joined a cluster yet")
 }
 
-/// The executors that the node can use now. Why it cannot use the others is in its JSON and in the cockpit.
+/// Lists the executors that the node can use now. The JSON and the cockpit explain why others are unavailable.
 fn usable_executors(node: &NodeView) -> String {
     let usable = node.executors.iter().filter(|one| one.unavailable.is_none());
     usable.map(|one| one.kind.to_string()).collect::<Vec<_>>().join(",")
 }
 
-/// Is there a fence method for which every node lacks something?
+/// True if this node has a fence method that no node is able to run.
 fn has_unusable_fence_method(node: &NodeView) -> bool {
     let mut methods = node.fencing.levels.iter().flatten();
     methods.any(|method| method.able.is_empty() && !method.missing.is_empty())
 }
 
-pub(super) async fn list_services(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    print_list(
-        client,
-        output,
-        args,
-        ListFormat { rows: |view| json_rows(view.services.values()), table: services_table },
-    )
-    .await
+pub(super) async fn list_services(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    let list = ListFormat { rows: |view| json_rows(view.services.values()), table: services_table };
+    print_list(client, args, list).await
 }
 
 fn services_table(view: &ClusterView, filter: &str) -> String {
@@ -269,18 +115,9 @@ fn services_table(view: &ClusterView, filter: &str) -> String {
     table.render("no services: deploy one with `quorate deploy -f FILE`")
 }
 
-pub(super) async fn list_instances(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    print_list(
-        client,
-        output,
-        args,
-        ListFormat { rows: |view| json_rows(view.instances.values()), table: instances_table },
-    )
-    .await
+pub(super) async fn list_instances(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    let list = ListFormat { rows: |view| json_rows(view.instances.values()), table: instances_table };
+    print_list(client, args, list).await
 }
 
 fn instances_table(view: &ClusterView, filter: &str) -> String {
@@ -304,7 +141,7 @@ fn instances_table(view: &ClusterView, filter: &str) -> String {
     }
 }
 
-/// Work that has ended well is no instance that somebody stopped.
+/// Shows an instance that completed its work as finished rather than stopped.
 fn describe_state(instance: &InstanceView) -> String {
     match &instance.finished {
         Some(finished) if finished.well => "finished".to_owned(),
@@ -321,18 +158,9 @@ fn describe_waiting(instance: &InstanceView) -> String {
     lines.collect::<Vec<_>>().join("; ")
 }
 
-pub(super) async fn list_operations(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    print_list(
-        client,
-        output,
-        args,
-        ListFormat { rows: |view| json_rows(view.operations.values()), table: operations_table },
-    )
-    .await
+pub(super) async fn list_operations(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    let list = ListFormat { rows: |view| json_rows(view.operations.values()), table: operations_table };
+    print_list(client, args, list).await
 }
 
 fn operations_table(view: &ClusterView, filter: &str) -> String {
@@ -359,13 +187,8 @@ fn operations_table(view: &ClusterView, filter: &str) -> String {
     table.render("no operations: nothing is being drained, moved, rolled out or fenced")
 }
 
-pub(super) async fn list_events(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    print_list(client, output, args, ListFormat { rows: |view| json_rows(&view.events), table: events_table })
-        .await
+pub(super) async fn list_events(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    print_list(client, args, ListFormat { rows: |view| json_rows(&view.events), table: events_table }).await
 }
 
 pub(super) fn events_table(view: &ClusterView, filter: &str) -> String {
@@ -383,31 +206,28 @@ pub(super) fn events_table(view: &ClusterView, filter: &str) -> String {
     table.render("no events")
 }
 
-pub(super) async fn show_status(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &ListArgs,
-) -> Result<(), ApiError> {
-    let show = move |seen: &FetchedView, tolerance: Option<LossTolerance>| match output {
+pub(super) async fn show_status(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
+    let output = client.output;
+    let show = move |fetched: &FetchedView, tolerance: Option<LossTolerance>| match output {
         OutputFormat::Json => print_json(&json!({
-            "revision": seen.view.revision,
-            "source": seen.source,
-            "age_ms": seen.age_ms,
+            "revision": fetched.view.revision,
+            "source": fetched.source,
+            "age_ms": fetched.age_ms,
             "tolerance": tolerance,
-            "me": seen.view.me,
-            "cluster": seen.view.cluster,
-            "standing": seen.view.standing,
-            "verdict": seen.view.verdict,
-            "countdowns": seen.view.countdowns,
-            "endangered": seen.view.list_endangered_services(),
-            "unencrypted": unencrypted_nodes(&seen.view),
-            "nodes": json_rows(seen.view.nodes.values()),
-            "services": json_rows(seen.view.services.values()),
+            "me": fetched.view.me,
+            "cluster": fetched.view.cluster,
+            "standing": fetched.view.standing,
+            "verdict": fetched.view.verdict,
+            "countdowns": fetched.view.countdowns,
+            "endangered": fetched.view.list_endangered_services(),
+            "unencrypted": unencrypted_nodes(&fetched.view),
+            "nodes": json_rows(fetched.view.nodes.values()),
+            "services": json_rows(fetched.view.services.values()),
         })),
-        OutputFormat::Table => print(&status_text(&seen.view, tolerance.and_then(|it| it.sentence))),
+        OutputFormat::Table => print(&status_text(&fetched.view, tolerance.and_then(|it| it.sentence))),
     };
     if args.watch {
-        return watch_view(client, |seen| show(seen, None)).await;
+        return watch_view(client, |fetched| show(fetched, None)).await;
     }
     let found = fetch_any_view(client, args.local).await?;
     let outlook =

@@ -3,35 +3,37 @@
 use std::io::{IsTerminal, Write};
 
 use clap::{ArgGroup, Args};
-use quorate_core::command::DataChange;
-use quorate_core::ids::{NodeId, ServiceName, SlotId, Token};
-use quorate_core::plan_report::{format_bytes, format_data_age};
-use quorate_core::view::{ClusterView, DataCopyView, DataView, describe_data, list_ways_out};
+use quorate_model::ids::{NodeId, ServiceName, SlotId, Token};
+use quorate_proto::ChooseDataRequest;
+use quorate_proto::error::ApiError;
+use quorate_proto::planned_change::Change;
+use quorate_state::command::DataChange;
+use quorate_state::plan_report::{format_bytes, format_data_age};
+use quorate_view::{ClusterView, DataCopyView, DataView, describe_data, list_ways_out};
 
-use super::actions::{report_write, write_call};
-use super::client::ApiClient;
-use super::show;
-use super::table::TextTable;
-use super::wait::{WaitArgs, WaitGoal};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::ChooseDataRequest;
-use crate::api::proto::service_service_client::ServiceServiceClient;
+use crate::client::ApiClient;
+use crate::fetch::{fetch_any_view, fetch_view};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::report::report_write;
+use crate::table::TextTable;
+use crate::wait::{WaitArgs, WaitGoal};
 
-/// `status` names so many services, and counts the others.
+/// `status` names this many services, and only counts the rest.
 const MAX_NAMED: usize = 10;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("decision").args(["use_copy", "empty", "keep"]).requires("subject")))]
-#[command(after_help = "No decision erases anything: a folder that is in the way is put aside.
+#[command(
+    after_help = "This command never erases data. A replaced folder is kept, and `quorate deleted` lists it.
 
 Examples:
-  quorate state                          where the data of each instance are
-  quorate state db/0                     every copy on every node, and what you can do
-  quorate state db/0 --use-copy n2       start on the copy that n2 has
+  quorate state                          show which nodes hold each instance's data
+  quorate state db/0                     list all copies of the data, and your options
+  quorate state db/0 --use-copy n2       start the instance with the copy on n2
   quorate state db/0 --empty --confirm db/0
-  quorate state db/0 --keep              keep the current data, and clear the mark")]
-pub(super) struct StateArgs {
+  quorate state db/0 --keep              keep the current data, and clear the alert"
+)]
+pub struct StateArgs {
     /// A service or job, or one instance as SERVICE/ORDINAL
     subject: Option<String>,
     /// Start the instance on this copy instead of its newest data
@@ -40,10 +42,10 @@ pub(super) struct StateArgs {
     /// Start the instance with an empty state folder
     #[arg(long)]
     empty: bool,
-    /// Keep the current data and clear the mark, or withdraw a choice that is not carried out yet
+    /// Keep the current data and clear the alert about them, or cancel a pending --use-copy or --empty
     #[arg(long)]
     keep: bool,
-    /// Confirm --use-copy or --empty with the instance's name, instead of being asked
+    /// Skip the prompt of --use-copy or --empty by repeating the instance's name
     #[arg(long, value_name = "INSTANCE", requires = "decision")]
     confirm: Option<String>,
     /// Print JSON, as -o json does
@@ -61,7 +63,7 @@ fn parse_copy(text: &str) -> Result<(NodeId, Option<Token>), String> {
 }
 
 impl StateArgs {
-    /// Does it change anything, or only show?
+    /// True if the command changes something instead of only showing data.
     pub(super) fn is_decision(&self) -> bool {
         self.use_copy.is_some() || self.empty || self.keep
     }
@@ -71,23 +73,20 @@ impl StateArgs {
     }
 }
 
-pub(super) async fn run_state_command(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &StateArgs,
-) -> Result<(), ApiError> {
-    let output = args.choose_output(output);
+pub(super) async fn run_state_command(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError> {
+    client.output = args.choose_output(client.output);
+    let output = client.output;
     if args.is_decision() {
-        return decide(client, output, args).await;
+        return decide(client, args).await;
     }
-    let seen = show::fetch_any_view(client, false).await?;
-    let view = &seen.view;
+    let fetched = fetch_any_view(client, false).await?;
+    let view = &fetched.view;
     let rows = select_rows(view, args.subject.as_deref())?;
     match (output, &rows[..]) {
         (OutputFormat::Json, _) => print_json(&serde_json::json!({
             "revision": view.revision,
-            "source": seen.source,
-            "age_ms": seen.age_ms,
+            "source": fetched.source,
+            "age_ms": fetched.age_ms,
             "items": rows,
         })),
         (OutputFormat::Table, [one]) if args.subject.is_some() => print(&instance_text(view, one)),
@@ -98,7 +97,7 @@ pub(super) async fn run_state_command(
 fn select_rows<'a>(view: &'a ClusterView, subject: Option<&str>) -> Result<Vec<&'a DataView>, ApiError> {
     if view.cluster.max_loss.is_none() {
         let message = format!("{} runs a release before 0.6, which does not report where data are", view.me);
-        return Err(ApiError::new(ErrorCode::Failed, message, "upgrade it, or ask another node"));
+        return Err(ApiError::failed(message, "upgrade it, or ask another node"));
     }
     let Some(subject) = subject else { return Ok(view.data.values().map(AsRef::as_ref).collect()) };
     let slot = subject.contains('/').then(|| subject.parse::<SlotId>()).transpose()?;
@@ -117,7 +116,7 @@ fn select_rows<'a>(view: &'a ClusterView, subject: Option<&str>) -> Result<Vec<&
         Some(_) if slot.is_none() => return Ok(rows),
         Some(_) => (format!("{subject} has no data: it has never started"), "see `quorate state`"),
     };
-    Err(ApiError::new(ErrorCode::NotFound, message, remedy))
+    Err(ApiError::not_found(message, remedy))
 }
 
 fn size_and_age(view: &ClusterView, copy: Option<&DataCopyView>) -> (String, String) {
@@ -163,18 +162,28 @@ fn describe_trouble(copy: &DataCopyView) -> Option<&'static str> {
     }
 }
 
+/// Removes a closing sentence that refers to `quorate state INSTANCE`, because that is the command being run.
+fn without_referral<'a>(reason: &'a str, instance: &str) -> &'a str {
+    let referral = format!(": quorate state {instance}");
+    reason.rsplit_once(". ").filter(|(_, last)| last.ends_with(&referral)).map_or(reason, |(rest, _)| rest)
+}
+
 fn instance_text(view: &ClusterView, data: &DataView) -> String {
     let instance = &data.instance;
-    let wait = data.wait_reason.iter().map(|why| format!("{instance} waits for its data: {why}"));
+    let wait = data
+        .wait_reason
+        .iter()
+        .map(|why| format!("{instance} waits for its data: {}", without_referral(why, instance)));
     let lines =
         wait.chain(describe_data(data, view.at)).chain([format!("state.max_loss is {}", data.max_loss)]);
-    let mut text: String = lines.map(|line| quorate_core::view::clean_line(&line) + "\n").collect();
+    let mut text: String = lines.map(|line| quorate_model::text::clean_line(&line) + "\n").collect();
     let mut table = TextTable::new(["NODE", "GENERATION", "KIND", "SIZE", "WRITTEN", "NOTES", "FOLDER"]);
     for copy in &data.copies {
         let (size, age) = size_and_age(view, Some(copy));
         let notes: Vec<&str> =
             copy.aside.then_some("put aside").into_iter().chain(describe_trouble(copy)).collect();
-        let (kind, path) = (copy.kind.name().to_owned(), copy.path.clone().unwrap_or_default());
+        let kind = copy.kind.name().to_owned();
+        let path = copy.path.clone().unwrap_or_default();
         table.add_row([
             copy.node.to_string(),
             copy.generation.clone(),
@@ -194,7 +203,8 @@ fn instance_text(view: &ClusterView, data: &DataView) -> String {
     text
 }
 
-/// For `status`: the services that only the cluster's setting lets start without their data.
+/// Returns the line for `status` that names the services which may start without their data only because of the
+/// cluster-wide setting.
 pub(super) fn status_lines(view: &ClusterView) -> String {
     let endangered = view.list_endangered_services();
     let mut names: Vec<String> = endangered.iter().take(MAX_NAMED).map(ToString::to_string).collect();
@@ -209,11 +219,11 @@ pub(super) fn status_lines(view: &ClusterView) -> String {
     )
 }
 
-/// A decision with the data that it is about.
+/// An operator's decision, and the data that it applies to.
 struct Decision<'a> {
     data: &'a DataView,
     change: DataChange,
-    /// What the instance will start on, unless it keeps its data.
+    /// Describes the data that the instance will start on; `None` if it keeps its current data.
     start: Option<String>,
 }
 
@@ -222,14 +232,10 @@ impl<'a> Decision<'a> {
         let subject = args.subject.as_deref().unwrap_or_default();
         let data = match select_rows(view, Some(subject))?[..] {
             [one] => one,
-            [] => return Err(ApiError::new(ErrorCode::NotFound, format!("{subject} has no data yet"), "")),
+            [] => return Err(ApiError::not_found(format!("{subject} has no data yet"), "")),
             [first, ..] => {
                 let message = format!("{subject} has the data of several instances");
-                return Err(ApiError::new(
-                    ErrorCode::Usage,
-                    message,
-                    format!("name one, such as {}", first.instance),
-                ));
+                return Err(ApiError::usage(message, format!("name one, such as {}", first.instance)));
             }
         };
         let (change, start) = match &args.use_copy {
@@ -245,11 +251,11 @@ impl<'a> Decision<'a> {
     }
 
     fn to_request(&self) -> ChooseDataRequest {
-        ChooseDataRequest::for_change(self.data.instance.clone(), &self.change, None).unwrap_or_default()
+        quorate_cockpit::messages::data_request(self.data.instance.clone(), &self.change).unwrap_or_default()
     }
 }
 
-/// Without a generation, the node's most valuable copy is meant.
+/// Finds a copy on this node. Without a generation, returns the node's most valuable copy.
 fn find_copy<'a>(
     data: &'a DataView,
     node: &NodeId,
@@ -274,22 +280,23 @@ fn find_copy<'a>(
             true => format!("no other copy is known; see `quorate state {instance}`"),
             false => format!("name one of: {}", others.join(", ")),
         };
-        ApiError::new(ErrorCode::NotFound, message, remedy)
+        ApiError::not_found(message, remedy)
     })
 }
 
-/// The request that a dry run asks about.
+/// Builds the request for a dry run.
 pub(super) async fn build_request(
     client: &mut ApiClient,
     args: &StateArgs,
 ) -> Result<ChooseDataRequest, ApiError> {
-    Ok(Decision::read(&show::fetch_view(client, false).await?.view, args)?.to_request())
+    Ok(Decision::read(&fetch_view(client, false).await?.view, args)?.to_request())
 }
 
-async fn decide(client: &mut ApiClient, output: OutputFormat, args: &StateArgs) -> Result<(), ApiError> {
-    let view = show::fetch_view(client, false).await?.view;
+async fn decide(client: &mut ApiClient, args: &StateArgs) -> Result<(), ApiError> {
+    let view = fetch_view(client, false).await?.view;
     let decision = Decision::read(&view, args)?;
-    let (data, instance) = (decision.data, &decision.data.instance);
+    let data = decision.data;
+    let instance = &decision.data.instance;
     let what = match &decision.start {
         Some(start) => {
             let instead = data.newest_copy().map(|copy| format!(" instead of {}", copy.describe(view.at)));
@@ -300,29 +307,45 @@ async fn decide(client: &mut ApiClient, output: OutputFormat, args: &StateArgs) 
         None if data.choice.is_some() => format!("withdrew the choice of other data for {instance}"),
         None => format!("{instance} keeps its current data"),
     };
-    let request = ChooseDataRequest { options: Some(client.write_options()), ..decision.to_request() };
-    let answer = write_call!(client, ServiceServiceClient::choose_data, request)?;
+    let answer = client.submit(Change::ChooseData(decision.to_request())).await?;
     let goal = if args.keep { WaitGoal::None } else { WaitGoal::DataChosen(instance.clone()) };
-    report_write(client, output, &what, answer, Some((&args.wait, goal))).await
+    report_write(client, &what, answer, Some((&args.wait, goal))).await
 }
 
-/// Has the instance's name typed, since what it wrote last will be missing.
+/// Requires the operator to type the instance's name, because the instance will start without its latest writes.
 fn confirm(instance: &str, given: Option<&str>, what: &str) -> Result<(), ApiError> {
     let refuse = |why: String| {
         let remedy = format!("to confirm it without being asked, add --confirm {instance}");
-        Err(ApiError::new(ErrorCode::Usage, format!("{why}; nothing was changed"), remedy))
+        Err(ApiError::usage(format!("{why}; nothing was changed"), remedy))
     };
     match given {
         Some(name) if name == instance => return Ok(()),
         Some(name) => return refuse(format!("--confirm names {name}, but the instance is {instance}")),
-        None if !std::io::stdin().is_terminal() => return refuse(format!("not confirmed that {what}")),
+        None if !std::io::stdin().is_terminal() => {
+            return refuse(format!("confirmation is required, because {what}"));
+        }
         None => {}
     }
-    let (mut stderr, mut typed) = (std::io::stderr().lock(), String::new());
-    let asked =
+    let mut stderr = std::io::stderr().lock();
+    let mut typed = String::new();
+    let prompted =
         write!(stderr, "{what}.\nA running instance is stopped for that. Type {instance} to confirm: ");
-    match asked.and_then(|()| stderr.flush()).and_then(|()| std::io::stdin().read_line(&mut typed)) {
+    match prompted.and_then(|()| stderr.flush()).and_then(|()| std::io::stdin().read_line(&mut typed)) {
         Ok(_) if typed.trim() == instance => Ok(()),
-        _ => refuse("not confirmed".to_owned()),
+        _ => refuse(format!("not confirmed: you did not type {instance}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_does_not_refer_to_itself() {
+        let lost = "its newest data are on n2, which is lost";
+        let reason = format!("{lost}. To start it on an older copy or empty instead: quorate state db/0");
+        assert_eq!(without_referral(&reason, "db/0"), lost);
+        let with_option = format!("{lost}. To give them up: quorate state db/0 --empty");
+        assert_eq!(without_referral(&with_option, "db/0"), with_option);
     }
 }

@@ -1,29 +1,29 @@
-//! Aligned columns for people. Knows only widths.
+//! Formats tables, durations, sizes and times for people.
 
-use quorate_core::view::clean_line;
+use quorate_model::text::clean_line;
 use unicode_width::UnicodeWidthStr;
 
-/// Rows under a heading known when the program is written.
-pub(super) struct TextTable(Grid);
+/// A table with fixed column headings.
+pub struct TextTable(Grid);
 
 impl TextTable {
     /// An empty table.
-    pub(super) fn new<const N: usize>(heading: [&'static str; N]) -> Self {
+    pub fn new<const N: usize>(heading: [&'static str; N]) -> Self {
         Self(Grid::new(heading.map(str::to_owned).to_vec()))
     }
 
     /// Adds a row; an empty cell shows as a dash.
-    pub(super) fn add_row<const N: usize>(&mut self, cells: [String; N]) {
+    pub fn add_row<const N: usize>(&mut self, cells: [String; N]) {
         self.0.add_row(cells.to_vec());
     }
 
-    /// The table as text; `empty` says why there is nothing.
-    pub(super) fn render(&self, empty: &str) -> String {
+    /// Renders the table, or the message `empty` if there are no rows.
+    pub fn render(&self, empty: &str) -> String {
         if self.0.rows.is_empty() { format!("{empty}\n") } else { self.0.render() }
     }
 }
 
-/// Rows under any heading, each column as wide as its widest cell.
+/// A table whose headings are computed at run time. Each column is as wide as its widest cell.
 pub(super) struct Grid {
     heading: Vec<String>,
     rows: Vec<Vec<String>>,
@@ -41,7 +41,7 @@ impl Grid {
         self.rows.push(shown.collect());
     }
 
-    /// The whole table.
+    /// Renders the table.
     pub(super) fn render(&self) -> String {
         let widths: Vec<usize> = (0..self.heading.len())
             .map(|column| {
@@ -63,13 +63,13 @@ impl Grid {
     }
 }
 
-/// Indents a text of several lines: all but the first are aligned with its first word.
-pub(super) fn indent_lines(text: &str, columns: usize) -> String {
+/// Indents every line of a text except the first.
+pub fn indent_lines(text: &str, columns: usize) -> String {
     text.trim_end().lines().collect::<Vec<_>>().join(&format!("\n{}", " ".repeat(columns)))
 }
 
-/// A length of time for people: `0.4s`, `12s`, `3m20s`, `5h12m`.
-pub(super) fn format_duration(ms: u64) -> String {
+/// Formats a duration: `0.4s`, `12s`, `3m20s`, `5h12m`.
+pub fn format_duration(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
         0..=9 => format!("{}.{}s", seconds, ms % 1_000 / 100),
@@ -79,13 +79,18 @@ pub(super) fn format_duration(ms: u64) -> String {
     }
 }
 
-/// A time in UTC, to the second.
-pub(super) fn format_time(ms: u64) -> String {
+pub(super) fn format_size(bytes: u64) -> String {
+    match bytes {
+        0..10_240 => format!("{bytes} B"),
+        10_240..10_485_760 => format!("{} KiB", bytes >> 10),
+        _ => format!("{} MiB", bytes >> 20),
+    }
+}
+
+/// Formats a time in UTC, to the second.
+pub fn format_time(ms: u64) -> String {
     let seconds = i64::try_from(ms / 1_000).unwrap_or(i64::MAX);
-    let moment = time::OffsetDateTime::from_unix_timestamp(seconds).ok();
-    moment
-        .and_then(|moment| moment.format(&time::format_description::well_known::Rfc3339).ok())
-        .unwrap_or_default()
+    jiff::Timestamp::from_second(seconds).map(|moment| moment.to_string()).unwrap_or_default()
 }
 
 #[cfg(test)]

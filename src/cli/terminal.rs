@@ -1,23 +1,23 @@
-//! Prints what a service or a caller wrote: byte for byte into a file or a pipe; on a terminal only text, tabs and
-//! colours, and nothing else that a terminal would obey. Does not know where the bytes come from.
+//! Prints untrusted bytes, such as a stored value. A file or pipe gets them unchanged. A terminal gets only text, tabs
+//! and colours; all other control sequences are removed.
 
 use std::io::IsTerminal;
 
-use quorate_core::view::{EscapeFilter, OutputItem};
+use quorate_proto::error::ApiError;
+use quorate_view::{EscapeFilter, OutputItem};
 
-use crate::api::error::ApiError;
 use crate::output_format::print_bytes;
 
-/// Standard output for bytes that others wrote.
+/// Standard output for untrusted bytes.
 pub(super) struct UntrustedOutput(Option<TerminalFilter>);
 
 impl UntrustedOutput {
-    /// Filters if stdout is a terminal now.
+    /// Enables the filter if stdout is a terminal.
     pub(super) fn to_stdout() -> Self {
         Self(std::io::stdout().is_terminal().then(TerminalFilter::default))
     }
 
-    /// Writes what comes next.
+    /// Writes the next bytes.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), ApiError> {
         match &mut self.0 {
             None => print_bytes(bytes),
@@ -25,25 +25,25 @@ impl UntrustedOutput {
         }
     }
 
-    /// Writes what has to follow the last byte.
+    /// Resets the terminal's colours, if any were set.
     pub(super) fn finish(self) -> Result<(), ApiError> {
         self.0.map_or(Ok(()), |text| print_bytes(text.closing_sequence().as_bytes()))
     }
 }
 
-/// Takes in bytes and gives back the part that may be shown.
+/// Removes unsafe control sequences from a stream of bytes.
 #[derive(Debug, Default)]
 struct TerminalFilter {
     escapes: EscapeFilter,
-    /// Bytes of a character that is not whole yet.
+    /// The bytes of an incomplete UTF-8 character.
     partial: Vec<u8>,
-    /// The last character went back to the start of its line.
+    /// True if the last character was a carriage return.
     after_carriage_return: bool,
     coloured: bool,
 }
 
 impl TerminalFilter {
-    /// The part of the next bytes that may be shown.
+    /// Returns the part of these bytes that is safe to show.
     fn filter(&mut self, bytes: &[u8]) -> String {
         self.partial.extend_from_slice(bytes);
         let bytes = std::mem::take(&mut self.partial);
@@ -63,13 +63,13 @@ impl TerminalFilter {
         shown
     }
 
-    /// What has to follow the last byte: the end of any colour.
+    /// Returns the sequence that resets colours, if any were set.
     fn closing_sequence(&self) -> &'static str {
         if self.coloured { "\u{1b}[0m" } else { "" }
     }
 
     fn filter_char(&mut self, c: char, shown: &mut String) {
-        // A line that is written over and over, as progress is, becomes several.
+        // A line that is overwritten repeatedly, such as a progress bar, becomes several lines.
         if std::mem::replace(&mut self.after_carriage_return, c == '\r') && c != '\n' && c != '\r' {
             shown.push('\n');
         }
@@ -84,7 +84,7 @@ impl TerminalFilter {
     }
 }
 
-/// Could more bytes make a character of these?
+/// True if these bytes are the start of a valid UTF-8 character.
 fn is_incomplete_char(bytes: &[u8]) -> bool {
     std::str::from_utf8(bytes).is_err_and(|error| error.error_len().is_none())
 }

@@ -1,27 +1,27 @@
-//! Releases: this program's own, and an upgrade of the whole cluster.
+//! `quorate version`: this program's release, and the progress of a cluster upgrade.
 
 use clap::Args;
-use quorate_core::view::upgrade_status;
+use quorate_proto as proto;
+use quorate_proto::cluster_service_client::ClusterServiceClient;
+use quorate_proto::error::ApiError;
+use quorate_view::upgrade_status;
 use serde_json::json;
 
-use super::show::fetch_view;
-use super::table::TextTable;
-use crate::api::error::ApiError;
-use crate::api::proto;
-use crate::api::proto::cluster_service_client::ClusterServiceClient;
-use crate::cli::client::ApiClient;
+use crate::client::{ApiClient, write_call};
+use crate::fetch::fetch_view;
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::table::TextTable;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate version                      this program's release
   quorate version --cluster            every node's release, and which one to upgrade next
-  quorate version --finish-upgrade     settle on the new release: no older one comes back")]
-pub(super) struct VersionArgs {
-    /// Which release every node runs, and what to do next
+  quorate version --finish-upgrade     finalize the upgrade; no downgrade is possible afterwards")]
+pub struct VersionArgs {
+    /// Show every node's release, and the next upgrade step
     #[arg(long)]
     cluster: bool,
-    /// End an upgrade: what the new release brings may be used, and no node can go back to an older one
+    /// Finish an upgrade: enable the new release's features; no node can be downgraded afterwards
     #[arg(long, conflicts_with = "cluster")]
     finish_upgrade: bool,
 }
@@ -40,17 +40,13 @@ pub(super) fn print_own_version(output: OutputFormat) -> Result<(), ApiError> {
     }
 }
 
-pub(super) async fn run_cluster_version(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &VersionArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn run_cluster_version(client: &mut ApiClient, args: &VersionArgs) -> Result<(), ApiError> {
     if args.finish_upgrade {
-        return finish_upgrade(client, output).await;
+        return finish_upgrade(client).await;
     }
     let view = fetch_view(client, true).await?.view;
     let releases = upgrade_status(&view);
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         let nodes: Vec<_> =
             view.nodes.values().map(|node| json!({ "name": node.name, "release": node.release })).collect();
         return print_json(&json!({ "nodes": nodes, "upgrade": releases }));
@@ -63,15 +59,10 @@ pub(super) async fn run_cluster_version(
     print(&format!("{}\nnext: {}\n", table.render("no node is known here"), releases.next))
 }
 
-async fn finish_upgrade(client: &mut ApiClient, output: OutputFormat) -> Result<(), ApiError> {
-    let options = client.write_options();
-    let answer = client
-        .call(|connection| {
-            let request = proto::FinishUpgradeRequest { options: Some(options.clone()) };
-            async move { ClusterServiceClient::new(connection).finish_upgrade(request).await }
-        })
-        .await?;
-    match output {
+async fn finish_upgrade(client: &mut ApiClient) -> Result<(), ApiError> {
+    let request = proto::FinishUpgradeRequest { options: Some(client.write_options()) };
+    let answer = write_call!(client, ClusterServiceClient::finish_upgrade, request)?;
+    match client.output {
         OutputFormat::Json => print_json(&json!({ "revision": answer.revision })),
         OutputFormat::Table => {
             print(&format!("the cluster uses release {} now\n", env!("CARGO_PKG_VERSION")))

@@ -1,40 +1,40 @@
-//! Waits until what was asked for is done: a line on stderr for every change, how runs ended that nobody ended, a
-//! deadline, and an error that names what is still missing.
+//! `--wait`: waits for a change to finish. Prints progress and unexpected exits to stderr. On timeout, the error names
+//! what is still pending.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_core::ids::{OperationId, Revision};
-use quorate_core::units::Millis;
-use quorate_core::view::{
+use quorate_model::ids::{OperationId, Revision};
+use quorate_model::units::Millis;
+use quorate_proto as proto;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_view::{
     ClusterView, FollowedRun, InstanceState, NodeState, NodeView, OperationKindView, OperationView,
     ServiceFollower, ServiceProgress, has_left_cluster,
 };
 
-use super::show;
-use super::table::format_duration;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto;
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::cli::client::ApiClient;
+use crate::client::{ApiClient, write_call};
+use crate::fetch::fetch_view;
 use crate::output_format::{OutputFormat, print_note};
+use crate::table::format_duration;
 
-/// How often the cluster is looked at while waiting.
+/// How often the cluster is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Lines of its output that are shown of a run that failed.
+/// The number of output lines shown for a failed run.
 const OUTPUT_LINES: u32 = 5;
-/// How long that output may take to come.
+/// The timeout for fetching that output.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Reasons of one operation that are shown at a time.
+/// The number of waiting reasons shown for one operation.
 const MAX_REASONS: usize = 3;
 
 #[derive(Debug, Clone, Args)]
-pub(super) struct WaitArgs {
-    /// Wait until it is done
+pub struct WaitArgs {
+    /// Wait until the change is complete
     #[arg(long)]
     pub(super) wait: bool,
-    /// Give up waiting after this long; what was asked for goes on
+    /// Stop waiting after this time; the change itself continues
     #[arg(long, default_value = "5m", value_name = "TIME", requires = "wait")]
     pub(super) timeout: Millis,
 }
@@ -42,11 +42,11 @@ pub(super) struct WaitArgs {
 /// What to wait for.
 #[derive(Debug, Clone)]
 pub(super) enum WaitGoal {
-    /// Nothing beyond the operation that the write may have begun.
+    /// Only the operation that the write started, if any.
     None,
     /// The end of an operation.
     Operation(u64),
-    /// Every wanted instance of these services is of the newest version, and healthy or done with its work.
+    /// Every desired instance of these services has the newest version, and is healthy or has finished its work.
     Services(Vec<String>),
     /// No instance of the service runs.
     Stopped(String),
@@ -54,54 +54,56 @@ pub(super) enum WaitGoal {
     Gone(String),
     /// The node is gone.
     Left(String),
-    /// The instance has the data that an operator chose, and is healthy if it is to run.
+    /// The instance has the data that an operator chose, and is healthy if it should run.
     DataChosen(String),
 }
 
 /// Waits until the goal is reached, and prints every change.
 pub(super) async fn wait_for_goal(
     client: &mut ApiClient,
-    output: OutputFormat,
     args: &WaitArgs,
     goal: WaitGoal,
     revision: u64,
 ) -> Result<(), ApiError> {
+    let output = client.output;
     let until = Instant::now() + Duration::from_millis(args.timeout.0);
-    let mut told = String::new();
+    let mut last_printed = String::new();
     let mut follower = match &goal {
         WaitGoal::Services(names) => Some(ServiceFollower::new(names.clone(), Revision(revision))),
         _ => None,
     };
     loop {
-        let progress = match show::fetch_view(client, false).await {
-            Ok(seen) if seen.view.revision.0 < revision => ServiceProgress::Doing("catching up".to_owned()),
-            Ok(seen) => match &mut follower {
+        let progress = match fetch_view(client, false).await {
+            Ok(fetched) if fetched.view.revision.0 < revision => {
+                ServiceProgress::Doing("catching up".to_owned())
+            }
+            Ok(fetched) => match &mut follower {
                 Some(follower) => {
-                    let (runs, progress) = follower.follow(&seen.view);
-                    report_runs(client, output, runs, progress).await
+                    let (runs, progress) = follower.follow(&fetched.view);
+                    report_runs(client, runs, progress).await
                 }
-                None => goal_progress(&seen.view, &goal),
+                None => goal_progress(&fetched.view, &goal),
             },
-            // A leader change in between is no reason to give up before the deadline.
+            // A leader change is no reason to give up before the deadline.
             Err(error) if matches!(error.code, ErrorCode::NoQuorum | ErrorCode::Unreachable) => match &goal {
                 WaitGoal::Left(name) if has_left(client, name).await => {
                     ServiceProgress::Done(format!("{name} has left"))
                 }
-                // It is the look that failed, not the change.
+                // Only this read failed; the change itself was accepted.
                 _ => ServiceProgress::Doing(error.message.replace("; nothing was changed", "")),
             },
             Err(error) => return Err(error),
         };
         match progress {
             ServiceProgress::Done(text) => {
-                print_change(output, &mut told, &text);
+                print_change(output, &mut last_printed, &text);
                 return Ok(());
             }
             ServiceProgress::Failed { because, remedy } => {
-                return Err(ApiError::new(ErrorCode::Failed, because, remedy));
+                return Err(ApiError::failed(because, remedy));
             }
             ServiceProgress::Doing(text) => {
-                print_change(output, &mut told, &text);
+                print_change(output, &mut last_printed, &text);
                 if Instant::now() >= until {
                     return Err(ApiError::new(
                         ErrorCode::Unknown,
@@ -115,27 +117,27 @@ pub(super) async fn wait_for_goal(
     }
 }
 
-/// Is the node asked the one that leaves, and out of the cluster?
+/// True if the connected node is the one that is leaving, and it has left the cluster.
 async fn has_left(client: &mut ApiClient, name: &str) -> bool {
-    let own = show::fetch_view(client, true).await;
-    own.is_ok_and(|seen| seen.view.me.as_str() == name && has_left_cluster(&seen.view))
+    let own = fetch_view(client, true).await;
+    own.is_ok_and(|fetched| fetched.view.me.as_str() == name && has_left_cluster(&fetched.view))
 }
 
-fn print_change(output: OutputFormat, told: &mut String, text: &str) {
-    if output == OutputFormat::Table && told != text {
+fn print_change(output: OutputFormat, last_printed: &mut String, text: &str) {
+    if output == OutputFormat::Table && last_printed != text {
         print_note(&format!("  {text}"));
-        text.clone_into(told);
+        text.clone_into(last_printed);
     }
 }
 
-/// Tells how runs ended: of each service the first one, and the one that decided, with the last lines that it wrote.
-/// Scripts get those lines with the error.
+/// Reports how runs ended. The first run of each service and the run that caused a failure include their last lines of
+/// output. With JSON output, those lines are added to the error instead.
 async fn report_runs(
     client: &mut ApiClient,
-    output: OutputFormat,
     runs: Vec<FollowedRun>,
     mut progress: ServiceProgress,
 ) -> ServiceProgress {
+    let output = client.output;
     for run in runs {
         let has_failed = matches!(progress, ServiceProgress::Failed { .. });
         let lines = match run.output {
@@ -153,18 +155,12 @@ async fn report_runs(
     progress
 }
 
-/// The last lines that an instance wrote; none if they cannot be had.
+/// Fetches an instance's last lines of output. Returns no lines on failure.
 async fn fetch_output(client: &mut ApiClient, slot: &str) -> Vec<String> {
     let read = async {
         let request =
             proto::LogsRequest { slot: slot.to_owned(), tail: OUTPUT_LINES, ..proto::LogsRequest::default() };
-        let request = &request;
-        let mut stream = client
-            .call(
-                |connection| async move { ServiceServiceClient::new(connection).logs(request.clone()).await },
-            )
-            .await
-            .ok()?;
+        let mut stream = write_call!(client, ServiceServiceClient::logs, request).ok()?;
         let mut bytes = Vec::new();
         while let Ok(Some(part)) = stream.message().await {
             bytes.extend_from_slice(&part.chunk);
@@ -180,7 +176,7 @@ async fn fetch_output(client: &mut ApiClient, slot: &str) -> Vec<String> {
 
 fn goal_progress(view: &ClusterView, goal: &WaitGoal) -> ServiceProgress {
     match goal {
-        // Services are followed from view to view.
+        // `ServiceFollower` tracks services, because it has to compare successive views.
         WaitGoal::None | WaitGoal::Services(_) => ServiceProgress::Done("done".to_owned()),
         WaitGoal::Operation(id) => match view.operations.get(&OperationId(*id)) {
             None => ServiceProgress::Done(format!("operation {id} ended long ago")),
@@ -211,7 +207,7 @@ fn choice_progress(view: &ClusterView, instance: &str) -> ServiceProgress {
         return ServiceProgress::Done(format!("{instance} is gone"));
     };
     let row = view.instances.values().rfind(|row| row.slot == instance && row.finished.is_none());
-    // A job's run ends on the data that it has.
+    // A job's active run finishes on its current data, so do not wait for it.
     let row = row.filter(|row| !view.jobs.contains_key(&row.service) || row.state != InstanceState::Running);
     match (row, &data.choice) {
         (Some(row), None) if row.state == InstanceState::Running && row.health.is_good() => {
@@ -244,17 +240,21 @@ fn leave_progress(view: &ClusterView, name: &str) -> ServiceProgress {
             node.instances,
             describe_waits(drain)
         )),
-        // Nobody can move them: only proof that they do not run frees them.
+        // The instances of a lost node cannot be moved without proof that they have stopped.
         _ if node.state == NodeState::Lost && node.instances > 0 => ServiceProgress::Doing(format!(
-            "instances left on {name}: {}; it is lost, so they wait for its return or for proof: quorate fence {name}, or \
-             if you know that it is dead, quorate attest {name} --dead --reason WHY",
-            node.instances
+            "instances left on {name}: {}; it is lost, so they wait for its return or for proof: {}if you know that it \
+             is dead, quorate attest {name} --dead --reason WHY",
+            node.instances,
+            match node.fencing.levels.is_empty() {
+                true => String::new(),
+                false => format!("quorate fence {name} --reason WHY, or "),
+            }
         )),
         _ => ServiceProgress::Doing(format!("instances left on {name}: {}", node.instances)),
     }
 }
 
-/// Instances that may still run.
+/// Returns one item for each instance that may still be running.
 fn running_instances<'a>(view: &'a ClusterView, name: &'a str) -> impl Iterator<Item = ()> + 'a {
     let all = view.instances.values().filter(move |instance| instance.service.as_str() == name);
     all.filter(|instance| {
@@ -290,11 +290,11 @@ fn operation_progress(view: &ClusterView, operation: &OperationView) -> ServiceP
     }
 }
 
-/// What its steps wait for. Most of it is simply under way, so it is not called blocked.
+/// Describes what an operation's steps are waiting for. Most waits are normal progress, so they are not called blocked.
 fn describe_waits(operation: &OperationView) -> String {
     let mut reasons: Vec<String> = Vec::new();
     for wait in &operation.blocked {
-        // The reason often names what waits.
+        // The reason often names its subject already.
         let reason = if wait.what == operation.target || wait.why.contains(&wait.what) {
             wait.why.clone()
         } else {

@@ -1,42 +1,42 @@
-//! What the loss of nodes, of a zone or of a segment would lead to, and whether any one node may die.
+//! `quorate what-if`: the effect of losing nodes, a zone or a segment, and whether the cluster survives the loss of any
+//! one node.
 
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_core::ids::NodeId;
-use quorate_core::plan_report::JointLoss;
-use quorate_core::view::{ClusterView, Outlook};
+use quorate_model::ids::NodeId;
+use quorate_proto::error::ApiError;
+use quorate_proto::view_service_client::ViewServiceClient;
+use quorate_proto::{ForecastLossRequest, GetOutlookRequest};
+use quorate_state::plan_report::JointLoss;
+use quorate_view::{ClusterView, Outlook};
 use serde::Serialize;
 use serde_json::json;
 
-use super::actions::write_call;
-use super::client::ApiClient;
-use super::show::{self, parse_answer};
-use super::table::TextTable;
-use crate::api::error::ApiError;
-use crate::api::proto::view_service_client::ViewServiceClient;
-use crate::api::proto::{ForecastLossRequest, GetOutlookRequest};
+use crate::client::{ApiClient, write_call};
+use crate::fetch::{fetch_present, parse_answer};
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::table::TextTable;
 
-/// A node works out some losses for each question, and rests in between.
+/// A node computes only some forecasts per request and pauses in between, so the client polls.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate what-if                  may any one node die?
-  quorate what-if n2 n3            both at once
+  quorate what-if                  check the loss of each node, one at a time
+  quorate what-if n2 n3            lose both nodes at the same time
   quorate what-if zone=a           all nodes with this label
   quorate what-if segment/main     one of the networks between the nodes")]
-pub(super) struct WhatIfArgs {
+pub struct WhatIfArgs {
     /// NODE, LABEL=VALUE or segment/NAME
     subjects: Vec<String>,
 }
 
-/// May any one node die? Scripts rely on the field names.
+/// Whether the cluster survives the loss of any one node. Scripts rely on the field names.
 #[derive(Debug, Serialize)]
 pub(super) struct LossTolerance {
-    /// `None` while it is not worked out for all nodes.
+    /// `None` while no loss is known to be fatal and some forecasts are still missing.
     any_node_may_die: Option<bool>,
     must_not_die: Vec<NodeId>,
     pub(super) sentence: Option<String>,
@@ -70,14 +70,10 @@ pub(super) async fn fetch_outlook(client: &mut ApiClient, nodes: Vec<String>) ->
     )
 }
 
-pub(super) async fn show_losses(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &WhatIfArgs,
-) -> Result<(), ApiError> {
-    let view = show::fetch_present(client, false).await?.view;
+pub(super) async fn show_losses(client: &mut ApiClient, args: &WhatIfArgs) -> Result<(), ApiError> {
+    let view = fetch_present(client, false).await?.view;
     if args.subjects.is_empty() {
-        return show_single_losses(client, output, &view).await;
+        return show_single_losses(client, &view).await;
     }
     let answer = write_call!(
         client,
@@ -85,7 +81,7 @@ pub(super) async fn show_losses(
         ForecastLossRequest { subjects: args.subjects.clone() }
     )?;
     let JointLoss { nodes, loss } = parse_answer(&answer.json)?;
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         return print_json(&json!({"nodes": nodes, "survived": loss.is_survived(), "loss": loss}));
     }
     let verdict = match loss.describe_harm() {
@@ -94,26 +90,23 @@ pub(super) async fn show_losses(
         None if loss.instances.is_empty() => "nothing stops".to_owned(),
         None => "everything starts again by itself".to_owned(),
     };
-    let fates: String =
+    let instance_lines: String =
         loss.instances.iter().map(|it| format!("  {}\n", quorate_tui::describe_lost_instance(it))).collect();
     print(&format!(
-        "without {}: {verdict}\n{fates}",
+        "without {}: {verdict}\n{instance_lines}",
         nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
     ))
 }
 
-async fn show_single_losses(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    view: &ClusterView,
-) -> Result<(), ApiError> {
-    let (mut outlook, began) = (fetch_outlook(client, Vec::new()).await?, Instant::now());
+async fn show_single_losses(client: &mut ApiClient, view: &ClusterView) -> Result<(), ApiError> {
+    let mut outlook = fetch_outlook(client, Vec::new()).await?;
+    let began = Instant::now();
     while !outlook.outdated_losses.is_empty() && began.elapsed() < ASK_TIMEOUT {
         tokio::time::sleep(ASK_INTERVAL).await;
         outlook = fetch_outlook(client, Vec::new()).await?;
     }
     let tolerance = LossTolerance::of_outlook(&outlook, view);
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         return print_json(&tolerance);
     }
     let mut table = TextTable::new(["NODE", "MAY DIE", "AT WORST"]);

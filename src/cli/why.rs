@@ -1,17 +1,18 @@
-//! Prints why a node, service, instance or operation is as it is.
+//! `quorate why`: explains the state of a node, service, instance or operation.
 
 use clap::Args;
-use quorate_core::view::{Explanation, explain_subjects};
+use quorate_proto as proto;
+use quorate_proto::ListMembersRequest;
+use quorate_proto::error::ApiError;
+use quorate_proto::gossip_service_client::GossipServiceClient;
+use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_view::{Explanation, explain_subjects};
 use serde_json::json;
 
-use super::actions::write_call;
-use super::client::ApiClient;
-use super::show::fetch_view;
-use super::table::{format_duration, indent_lines};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto;
-use crate::api::proto::service_service_client::ServiceServiceClient;
+use crate::client::{ApiClient, write_call};
+use crate::fetch::fetch_view;
 use crate::output_format::{OutputFormat, print, print_json};
+use crate::table::{format_duration, indent_lines};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -19,36 +20,32 @@ use crate::output_format::{OutputFormat, print, print_json};
   quorate why web/0          one instance of it
   quorate why n2             a node
   quorate why 17             an operation
-  quorate why cluster        the whole
+  quorate why cluster        the whole cluster
 
-Everything of that name is explained. node/n2, service/n2 and operation/17 mean one thing each.")]
-pub(super) struct WhyArgs {
+If a name matches several objects, all are explained. To select one, add its type: node/n2,
+service/n2 or operation/17.")]
+pub struct WhyArgs {
     /// A node, a service, SERVICE/ORDINAL, an operation's number or `cluster`; or node/NAME, service/NAME,
     /// operation/NUMBER
     subject: String,
 }
 
-pub(super) async fn show_why(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: &WhyArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn show_why(client: &mut ApiClient, args: &WhyArgs) -> Result<(), ApiError> {
     let subject = &args.subject;
     let mut others = fetch_explanations(client, subject).await?;
     if others.is_empty() {
-        return Err(ApiError::new(
-            ErrorCode::NotFound,
+        return Err(ApiError::not_found(
             format!("there was no node, service, instance or operation {subject:?} then"),
             "",
         ));
     }
     let first = others.remove(0);
-    match output {
+    match client.output {
         OutputFormat::Json if others.is_empty() => print_json(&first),
         OutputFormat::Json => {
-            let mut told = serde_json::to_value(&first).unwrap_or_default();
-            told["others"] = json!(others);
-            print_json(&told)
+            let mut object = serde_json::to_value(&first).unwrap_or_default();
+            object["others"] = json!(others);
+            print_json(&object)
         }
         OutputFormat::Table => {
             let texts: Vec<String> = std::iter::once(&first).chain(&others).map(why_text).collect();
@@ -68,7 +65,7 @@ async fn fetch_explanations(client: &mut ApiClient, subject: &str) -> Result<Vec
     let mut all: Vec<_> = [answer].into_iter().chain(others).map(explanation_from_proto).collect();
     for why in &mut all {
         if let Some(node) = why.subject.strip_prefix("node ") {
-            why.because.extend(super::gossip::fetch_hint(client, node).await);
+            why.because.extend(fetch_hint(client, node).await);
         }
     }
     Ok(all)
@@ -82,7 +79,7 @@ fn explanation_from_proto(answer: proto::WhyResponse) -> Explanation {
         evidence: answer
             .evidence
             .into_iter()
-            .map(|item| quorate_core::view::EvidenceView {
+            .map(|item| quorate_view::EvidenceView {
                 kind: item.kind,
                 holds: item.holds,
                 detail: item.detail,
@@ -92,7 +89,7 @@ fn explanation_from_proto(answer: proto::WhyResponse) -> Explanation {
         next: answer
             .next
             .into_iter()
-            .map(|step| quorate_core::view::NextStepView {
+            .map(|step| quorate_view::NextStepView {
                 what: step.what,
                 when_ms: step.when_ms,
                 condition: Some(step.condition).filter(|condition| !condition.is_empty()),
@@ -126,4 +123,18 @@ fn why_text(why: &Explanation) -> String {
         text.push_str(&format!("  next: {}{when}{condition}\n", indent_lines(&step.what, 8)));
     }
     text
+}
+
+/// Describes why gossip suspects a node. Returns `None` if the node is alive or gossip is off.
+async fn fetch_hint(client: &mut ApiClient, node: &str) -> Option<String> {
+    let members = vec![node.to_owned()];
+    let status = "suspect|failed".to_owned();
+    let request = ListMembersRequest { members, status, ..Default::default() };
+    let member = write_call!(client, GossipServiceClient::list_members, request).ok()?.items.pop()?;
+    let accusers = if member.accusers.is_empty() { "others".to_owned() } else { member.accusers.join(", ") };
+    let status = member.status;
+    let age = format_duration(member.age_ms);
+    Some(format!(
+        "gossip has listed it as {status} for {age}: {accusers} got no answer; that is a hint, and decides nothing"
+    ))
 }

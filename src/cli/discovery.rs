@@ -1,0 +1,171 @@
+//! Finds a cluster's endpoints and secret: in the options, a node's data directory, a running demo or a saved login.
+
+use std::fs::{self, OpenOptions};
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use anyhow::Context;
+use quorate_cockpit::contexts::clusters_folder;
+use quorate_host::bounded_read::{read_small_file, read_small_text};
+use quorate_host::file_modes::{OWNER_ONLY, make_folder, open_private};
+use quorate_host::local_discovery::{DemoFile, NodeLockFile, default_data_dir, default_demo_dir};
+use quorate_host::standard_streams::is_standard_stream;
+use quorate_host::token_file::read_token;
+use quorate_model::ids::TokenName;
+use quorate_proto::error::{ApiError, ErrorCode};
+use serde::{Deserialize, Serialize};
+
+use crate::args::GlobalArgs;
+
+/// The endpoints and the secret found in a data directory or a saved login.
+#[derive(Default)]
+struct ClusterAccess {
+    endpoints: Vec<String>,
+    secret: Option<String>,
+}
+
+impl From<KnownCluster> for ClusterAccess {
+    fn from(known: KnownCluster) -> Self {
+        Self { endpoints: known.endpoints, secret: Some(known.token) }
+    }
+}
+
+/// Returns the endpoints to call and the secret. Explicit options override discovered values.
+pub fn resolve_access(global: &GlobalArgs) -> Result<(Vec<String>, Option<String>), ApiError> {
+    let access = match &global.context {
+        Some(name) => ClusterAccess::from(KnownCluster::load(name)?),
+        None => find_access(global)?,
+    };
+    let endpoints = if global.endpoint.is_empty() { access.endpoints } else { global.endpoint.clone() };
+    let secret = match &global.secret_file {
+        Some(file) if is_standard_stream(file) => Some(read_piped_secret(file)?),
+        Some(file) => Some(read_secret(file)?),
+        None => access.secret,
+    };
+    Ok((endpoints, secret))
+}
+
+/// Uses the first source that exists: `--data-dir`, the default node directory, the default demo directory, the latest
+/// login.
+fn find_access(global: &GlobalArgs) -> Result<ClusterAccess, ApiError> {
+    if let Some(dir) = &global.data_dir {
+        return read_access(dir)?.ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::Unreachable,
+                format!("{} is neither a node's data directory nor a demo's", dir.display()),
+                "name the directory the node or the demo was started with",
+            )
+        });
+    }
+    for dir in [default_data_dir(), default_demo_dir()] {
+        // Ignore a directory that belongs to another account: the user may have given an endpoint instead.
+        if let Ok(Some(access)) = read_access(&dir) {
+            return Ok(access);
+        }
+    }
+    Ok(KnownCluster::newest().map(ClusterAccess::from).unwrap_or_default())
+}
+
+fn read_access(dir: &Path) -> Result<Option<ClusterAccess>, ApiError> {
+    let failed = |error: anyhow::Error| unreadable_dir_error(&error);
+    if let Some(demo) = DemoFile::read(dir).map_err(failed)? {
+        let nodes = demo.nodes.iter().map(|node| DemoFile::node_dir(dir, &node.name).join("secret"));
+        let secret = nodes.filter(|file| file.exists()).map(|file| read_secret(&file)).next().transpose()?;
+        return Ok(Some(ClusterAccess { endpoints: demo.endpoints, secret }));
+    }
+    let Some(lock) = NodeLockFile::read(dir).map_err(failed)? else { return Ok(None) };
+    Ok(Some(ClusterAccess { endpoints: vec![lock.grpc], secret: Some(read_secret(&dir.join("secret"))?) }))
+}
+
+fn read_secret(file: &Path) -> Result<String, ApiError> {
+    match read_small_text(file) {
+        Ok(text) => Ok(text.trim().to_owned()),
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(ApiError::usage(
+            format!("the secret in {} cannot be read: {error}", file.display()),
+            "name a file that holds only the cluster's secret or a token",
+        )),
+        Err(error) => Err(ApiError::denied(
+            format!("the secret in {} cannot be read: {error}", file.display()),
+            "run as the account the node runs as, or name a copy with --secret-file",
+        )),
+    }
+}
+
+/// Remembers the secret, because a command may resolve its access more than once.
+fn read_piped_secret(stream: &Path) -> Result<String, ApiError> {
+    static SECRET: OnceLock<Result<String, ApiError>> = OnceLock::new();
+    let read = || read_token(stream).map_err(|error| ApiError::usage(format!("{error:#}"), ""));
+    SECRET.get_or_init(read).clone()
+}
+
+/// Converts the error from reading a data directory, whose files only the node's account may open.
+pub fn unreadable_dir_error(error: &anyhow::Error) -> ApiError {
+    let is_denied = |cause: &(dyn std::error::Error + 'static)| {
+        let error = cause.downcast_ref::<std::io::Error>();
+        error.is_some_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+    if error.chain().any(is_denied) {
+        let remedy = "run as the account the node runs as, or name --endpoint and --secret-file in its place";
+        return ApiError::denied(format!("{error:#}"), remedy);
+    }
+    ApiError::from_error(error)
+}
+
+/// A cluster saved by `quorate login`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownCluster {
+    pub(super) endpoints: Vec<String>,
+    pub(super) token: String,
+}
+
+impl KnownCluster {
+    /// Loads the cluster saved under this name.
+    fn load(name: &TokenName) -> Result<Self, ApiError> {
+        let file = cluster_file(name).map_err(|error| ApiError::from_error(&error))?;
+        Self::read(&file)
+            .map_err(|error| ApiError::from_error(&error))?
+            .ok_or_else(|| unknown_cluster_error(name))
+    }
+
+    /// Returns the cluster of the most recent login.
+    pub fn newest() -> Option<Self> {
+        let files = fs::read_dir(clusters_folder()?).ok()?.filter_map(Result::ok);
+        let files = files.filter(|file| file.path().extension().is_some_and(|kind| kind == "json"));
+        let newest = files.max_by_key(|file| file.metadata().and_then(|about| about.modified()).ok())?;
+        Self::read(&newest.path()).ok()?
+    }
+
+    fn read(file: &Path) -> anyhow::Result<Option<Self>> {
+        match read_small_file(file) {
+            Ok(text) => Ok(Some(
+                serde_json::from_slice(&text)
+                    .with_context(|| format!("{} is damaged; log in again", file.display()))?,
+            )),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
+        }
+    }
+
+    pub(super) fn save(&self, file: &Path) -> anyhow::Result<()> {
+        let write = || -> std::io::Result<()> {
+            make_folder(file.parent().unwrap_or(Path::new(".")), OWNER_ONLY)?;
+            let draft = file.with_extension("new");
+            let mut open = OpenOptions::new();
+            open_private(&draft, open.write(true).create(true).truncate(true))?
+                .write_all(format!("{}\n", serde_json::to_string(self)?).as_bytes())?;
+            fs::rename(&draft, file)
+        };
+        write().with_context(|| format!("cannot write {}", file.display()))
+    }
+}
+
+pub(super) fn unknown_cluster_error(name: &TokenName) -> ApiError {
+    let message = format!("no cluster is called {name} here");
+    ApiError::not_found(message, format!("quorate login ENDPOINT --name {name}"))
+}
+
+pub(super) fn cluster_file(name: &TokenName) -> anyhow::Result<PathBuf> {
+    let folder = clusters_folder().context("this account has no home folder to keep a token in")?;
+    Ok(folder.join(format!("{name}.json")))
+}

@@ -1,0 +1,173 @@
+//! Fetches the view of the cluster: the present one, a stream of its changes, or a recorded one.
+
+use std::sync::Arc;
+
+use quorate_history::Bundle;
+use quorate_host::system::wall_now;
+use quorate_model::ids::NodeId;
+use quorate_model::units::WallMs;
+use quorate_proto as proto;
+use quorate_proto::AGENT_HEADER;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::view_service_client::ViewServiceClient;
+use quorate_view::delta::ViewAssembler;
+use quorate_view::{ClusterView, HistoryStep, PastView};
+
+use crate::args::{PastArgs, parse_moment};
+use crate::client::{ApiClient, write_call};
+use crate::output_format::print_note;
+use crate::table::{format_duration, format_time};
+
+/// The view is sent as one message, and that of a large cluster exceeds the default limit of 4 MiB.
+const MAX_VIEW_BYTES: usize = 256 * 1024 * 1024;
+
+/// A running node records more often than this, so a longer interval is a gap in the recording.
+const MAX_GAP_MS: u64 = 90_000;
+
+/// The view and its origin.
+pub struct FetchedView {
+    /// The view itself.
+    pub view: ClusterView,
+    pub(super) source: &'static str,
+    pub(super) age_ms: u64,
+    /// The agent that forwarded the request to the view's node.
+    pub(super) agent: Option<NodeId>,
+}
+
+impl FetchedView {
+    /// The node that the client is connected to.
+    pub fn asked_node(&self) -> &NodeId {
+        self.agent.as_ref().unwrap_or(&self.view.me)
+    }
+}
+
+/// Fetches the present view, or the recorded one that the options select.
+pub async fn fetch_view(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
+    if client.past.is_asked() {
+        Box::pin(fetch_asked_view(client)).await
+    } else {
+        fetch_present(client, local).await
+    }
+}
+
+/// Like [`fetch_view`], but falls back to the node's local view if there is no quorum.
+pub(super) async fn fetch_any_view(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
+    match fetch_view(client, local).await {
+        Err(error) if error.code == ErrorCode::NoQuorum => fetch_view(client, true).await,
+        other => other,
+    }
+}
+
+pub(super) async fn fetch_present(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
+    let (view, agent) = client
+        .call(|connection| async move {
+            let mut client = ViewServiceClient::new(connection).max_decoding_message_size(MAX_VIEW_BYTES);
+            let answer = client.get(proto::GetViewRequest { local }).await?;
+            let agent = answer.metadata().get(AGENT_HEADER).and_then(|name| name.to_str().ok()?.parse().ok());
+            Ok(answer.map(|view| (view, agent)))
+        })
+        .await?;
+    let origin = view.origin.unwrap_or_default();
+    let source = if origin.source == i32::from(proto::Source::Local) { "local" } else { "linearizable" };
+    Ok(FetchedView { view: parse_answer(&view.json)?, source, age_ms: origin.age_ms, agent })
+}
+
+pub(super) fn parse_answer<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(json).map_err(|error| {
+        ApiError::failed(
+            format!("the node's view cannot be read: {error}"),
+            "use the same release here and there",
+        )
+    })
+}
+
+/// Calls `show` for every new view until the process is interrupted. Switches to the next node when a stream ends.
+pub(super) async fn watch_view(
+    client: &mut ApiClient,
+    show: impl Fn(&FetchedView) -> Result<(), ApiError>,
+) -> Result<(), ApiError> {
+    let mut assembler = ViewAssembler::default();
+    loop {
+        let mut stream = write_call!(client, ViewServiceClient::watch, proto::WatchViewRequest {})?;
+        while let Ok(Some(change)) = stream.message().await {
+            let view = quorate_cockpit::messages::apply_view_change(change, &mut assembler);
+            if let Some(view) = view.map_err(|error| ApiError::failed(error.to_string(), ""))? {
+                let age_ms = view.standing.data_age_ms;
+                show(&FetchedView { view, source: "local", age_ms, agent: None })?;
+            }
+        }
+        client.switch_endpoint();
+    }
+}
+
+pub(super) enum PastSource {
+    Node(Box<ApiClient>),
+    Bundle(Bundle, Option<NodeId>),
+}
+
+impl PastSource {
+    pub(super) async fn open(client: &mut ApiClient) -> Result<Self, ApiError> {
+        let PastArgs { replay, seen_by, .. } = client.past.clone();
+        if let Some(file) = replay {
+            let bundle =
+                Bundle::read_file(&file).map_err(|error| ApiError::usage(format!("{error:#}"), ""))?;
+            return Ok(Self::Bundle(bundle, seen_by));
+        }
+        let view = fetch_present(client, true).await?.view;
+        Ok(Self::Node(Box::new(client.for_node(&view, seen_by.as_ref().unwrap_or(&view.me))?)))
+    }
+
+    /// Fetches the view at the given time, or the newest. In a bundle, relative times count from the bundle's creation.
+    pub(super) async fn fetch_view(&mut self, time: Option<&str>) -> Result<PastView, ApiError> {
+        let now = if let Self::Bundle(bundle, _) = self { bundle.made_at } else { wall_now() };
+        let parse = |text| {
+            parse_moment(text, now).map_err(|remedy| ApiError::usage(format!("{text:?} is no time"), remedy))
+        };
+        let asked = time.map(parse).transpose()?;
+        // Screens show whole seconds, so a time without a fraction includes that entire second.
+        let at = WallMs(asked.map_or(u64::MAX, |at| at.0 + if at.0 % 1_000 == 0 { 999 } else { 0 }));
+        let past: PastView = match self {
+            Self::Bundle(bundle, node) => bundle
+                .find_view(node.as_ref(), at, HistoryStep::At)
+                .map_err(|error| ApiError::from_error(&error))?,
+            Self::Node(client) => {
+                let call = |connection| async move {
+                    ViewServiceClient::new(connection)
+                        .max_decoding_message_size(MAX_VIEW_BYTES)
+                        .get_past(quorate_cockpit::messages::past_request(at, HistoryStep::At))
+                        .await
+                };
+                parse_answer(&client.call(call).await?.json)?
+            }
+        };
+        let node = &past.view.me;
+        let recorded = past.view.at;
+        if recorded > at {
+            let message = format!(
+                "{node} has no recording of {}; its oldest is of {}",
+                format_time(at.0),
+                format_time(past.oldest.0)
+            );
+            return Err(ApiError::not_found(message, "times are in UTC; --seen-by asks another node"));
+        }
+        if asked.is_some() && at.0 - recorded.0 > MAX_GAP_MS {
+            print_note(&format!(
+                "GAP: {node} recorded nothing in the {} before that time",
+                format_duration(at.0 - recorded.0)
+            ));
+        }
+        Ok(past)
+    }
+}
+
+/// Fetches the recorded view that the options select.
+async fn fetch_asked_view(client: &mut ApiClient) -> Result<FetchedView, ApiError> {
+    let view = PastSource::open(client).await?.fetch_view(client.past.at.as_deref()).await?.view;
+    print_note(&format!("PAST: as {} saw it at {}", view.me, format_time(view.at.0)));
+    Ok(FetchedView {
+        agent: None,
+        source: "past",
+        age_ms: wall_now().0.saturating_sub(view.at.0),
+        view: Arc::unwrap_or_clone(view),
+    })
+}

@@ -1,0 +1,57 @@
+//! The commands that call a cluster. Every command has `--help` with examples, tables for people, `-o json` for
+//! scripts, and the documented exit codes. Commands that work on this host belong to the binary, in `src/commands/`.
+
+mod access;
+mod actions;
+mod alerts;
+mod args;
+mod artifacts;
+mod backups;
+mod bundle;
+mod catalogue;
+pub mod client;
+pub mod cluster;
+pub mod cluster_commands;
+mod configs;
+mod deleted;
+pub mod deploy;
+pub mod discovery;
+pub mod dry_run;
+pub mod explain;
+mod fence;
+pub mod fetch;
+mod groups;
+mod jobs;
+mod kv;
+mod links;
+mod list;
+mod lock;
+mod log_printer;
+pub mod login;
+mod logs;
+pub mod output_format;
+pub mod past;
+mod report;
+mod rollouts;
+mod runs;
+mod sessions;
+pub mod show;
+pub mod snapshots;
+mod state;
+pub mod table;
+mod terminal;
+mod version;
+mod wait;
+mod what_if;
+mod why;
+
+use quorate_proto::error::ApiError;
+
+pub use self::access::{RESTRICT_REMEDY, describe_unrestricted};
+pub use self::args::GlobalArgs;
+
+/// Runs a call to completion on a new single-threaded runtime.
+pub fn block_on<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| ApiError::from_error(&error.into()))?.block_on(call)
+}
