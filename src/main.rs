@@ -1,7 +1,9 @@
-//! The `quorate` binary: everything is in the library.
+//! The `quorate` binary: a cluster node, the cockpit and the command line.
+
+mod commands;
 
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    quorate::cli::run()
+    commands::run()
 }

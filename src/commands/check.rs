@@ -1,25 +1,24 @@
-//! `quorate check`: reads service files and nodes' files, and says what they mean and what in them is surely not meant.
-//! Starts nothing, calls nobody and changes nothing.
+//! `quorate check`: validates service files and node files, summarises them, and points out likely mistakes. Starts
+//! nothing, contacts no node and changes nothing.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_core::config::Config;
-use quorate_core::document::{ErrorCollector, Field, parse_documents};
-use quorate_core::spec::{
+use quorate_cli::deploy::read_spec;
+use quorate_cli::output_format::{OutputFormat, print, print_json};
+use quorate_host::local_discovery::{NodeLockFile, default_data_dir, is_node_dir};
+use quorate_model::config::Config;
+use quorate_model::document::{ErrorCollector, Field, parse_documents};
+use quorate_model::spec::{
     EXECUTORS, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, parse_services,
 };
+use quorate_node::{check_node_name, read_identity};
+use quorate_proto::error::ApiError;
 use serde::Serialize;
 
-use super::deploy::read_spec;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::local_discovery::{NodeLockFile, default_data_dir, is_node_dir};
-use crate::node::{check_node_name, read_identity};
-use crate::output_format::{OutputFormat, print, print_json};
-
-/// Keys at the top of a node's file that no service has.
+/// Top-level keys that distinguish a node's file from a service file.
 const KEYS_OF_NODES: [&str; 5] = ["node_id", "bind_addr", "grpc_port", "data_dir", "bootstrap"];
 
 #[derive(Debug, Args)]
@@ -27,15 +26,15 @@ const KEYS_OF_NODES: [&str; 5] = ["node_id", "bind_addr", "grpc_port", "data_dir
   quorate check web.yaml
   quorate check /etc/quorate/node.yaml
 
-Ends with 0 if the files can be used, and with 2 if one of them is wrong. What only the cluster knows, such as the
-labels of its nodes, is judged by `quorate plan -f FILE`.")]
+Exits with 0 if all files are valid, and with 2 otherwise. To also check a service against the
+cluster, such as its node labels, run `quorate plan -f FILE`.")]
 pub(super) struct CheckArgs {
-    /// Service files and nodes' files; `-` reads a service from stdin
+    /// Service files and node config files; `-` reads one from stdin
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }
 
-/// What one file means.
+/// The summary of one valid file.
 #[derive(Debug, Serialize)]
 struct FileReport {
     file: String,
@@ -47,27 +46,27 @@ struct FileReport {
 
 pub(super) fn check_files(args: &CheckArgs, output: OutputFormat) -> Result<(), ApiError> {
     let mut reports = Vec::new();
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     for file in &args.files {
         match check_file(file) {
             Ok(report) => reports.push(report),
-            Err(error) => wrong.push(error),
+            Err(error) => errors.push(error),
         }
     }
     print_reports(&reports, output)?;
-    match wrong.len() {
+    match errors.len() {
         0 => Ok(()),
-        1 => Err(wrong.remove(0)),
+        1 => Err(errors.remove(0)),
         _ => {
-            let messages: Vec<String> = wrong.into_iter().map(|error| error.message).collect();
-            Err(ApiError::new(ErrorCode::Usage, messages.join("\n"), ""))
+            let messages: Vec<String> = errors.into_iter().map(|error| error.message).collect();
+            Err(ApiError::usage(messages.join("\n"), ""))
         }
     }
 }
 
 /// `quorate node --check`.
 pub(super) fn check_node(file: &Path, output: OutputFormat) -> Result<(), ApiError> {
-    print_reports(&[check_node_file(file)?], output)
+    print_reports(&[check_node_file(file, quorate_node::read_config(file))?], output)
 }
 
 fn print_reports(reports: &[FileReport], output: OutputFormat) -> Result<(), ApiError> {
@@ -87,14 +86,14 @@ fn check_file(file: &Path) -> Result<FileReport, ApiError> {
     let text = read_spec(file)?;
     let errors = ErrorCollector::default();
     let documents = parse_documents(&text, &errors);
-    let is_of_node = documents.iter().any(|document| {
+    let is_node_file = documents.iter().any(|document| {
         Field::root(document, &errors).entries().iter().any(|(key, _)| KEYS_OF_NODES.contains(key))
     });
-    if is_of_node {
-        return check_node_file(file);
+    if is_node_file {
+        return check_node_file(file, quorate_node::parse_config(&text, file));
     }
     let (specs, executor) = parse_with_any_executor(&text)
-        .map_err(|errors| ApiError::new(ErrorCode::Usage, format!("{}: {errors}", file.display()), ""))?;
+        .map_err(|errors| ApiError::usage(format!("{}: {errors}", file.display()), ""))?;
     let mut notes: Vec<String> = specs.iter().flat_map(notes_on).collect();
     notes.extend(notes_on_names(&specs.iter().collect::<Vec<_>>(), std::iter::empty()));
     if executor != EXECUTORS[0] {
@@ -106,7 +105,8 @@ fn check_file(file: &Path) -> Result<FileReport, ApiError> {
     Ok(FileReport { file: file.display().to_string(), kind: "service", means, notes })
 }
 
-/// The executor of services that name none is in the file of the node that will be asked.
+/// Parses with each possible default executor, because the real default is in the file of the node that will receive
+/// the deploy.
 fn parse_with_any_executor(text: &str) -> Result<(Vec<ServiceSpec>, &'static str), SpecErrors> {
     let parse = |executor: &'static str| {
         let defaults = SpecDefaults { executor: executor.to_owned(), ..SpecDefaults::default() };
@@ -121,17 +121,16 @@ fn describe_service(spec: &ServiceSpec) -> String {
     format!("{}: {} x{}, {}{health}", spec.name, spec.workload.executor_kind(), spec.replicas, spec.priority)
 }
 
-fn check_node_file(file: &Path) -> Result<FileReport, ApiError> {
-    let config = crate::node::read_config(file)
-        .map_err(|error| ApiError::new(ErrorCode::Usage, format!("{error:#}"), ""))?;
+fn check_node_file(file: &Path, config: anyhow::Result<Config>) -> Result<FileReport, ApiError> {
+    let config = config.map_err(|error| ApiError::usage(format!("{error:#}"), ""))?;
     let dir = config.data_dir.as_ref().map_or_else(default_data_dir, PathBuf::from);
     let has_data = is_node_dir(&dir);
-    // What this account may not read is left to the node.
+    // If this account cannot read the identity, skip the check. The node repeats it at startup.
     if let Ok(Some(identity)) = read_identity(&dir) {
         check_node_name(&dir, &identity, &config.node)
-            .map_err(|error| ApiError::new(ErrorCode::Usage, format!("{}: {error:#}", file.display()), ""))?;
+            .map_err(|error| ApiError::usage(format!("{}: {error:#}", file.display()), ""))?;
     }
-    let begins = match (has_data, config.bootstrap, config.join.addresses.is_empty()) {
+    let startup = match (has_data, config.bootstrap, config.join.addresses.is_empty()) {
         (true, ..) => "goes on with the data there".to_owned(),
         (false, true, _) => "creates a new cluster, since the folder holds no data of a node".to_owned(),
         (false, false, false) => "joins a cluster".to_owned(),
@@ -140,7 +139,7 @@ fn check_node_file(file: &Path) -> Result<FileReport, ApiError> {
     let means = vec![
         format!("node {}: it listens at {}", config.node, config.bind),
         format!("API at port {}, REST and health at port {}", config.grpc_port, config.http_port),
-        format!("data in {}: {begins}", std::path::absolute(&dir).unwrap_or_else(|_| dir.clone()).display()),
+        format!("data in {}: {startup}", std::path::absolute(&dir).unwrap_or_else(|_| dir.clone()).display()),
     ];
     let mut notes = config.notes();
     if config.data_dir.is_none() {
@@ -150,18 +149,18 @@ fn check_node_file(file: &Path) -> Result<FileReport, ApiError> {
     Ok(FileReport { file: file.display().to_string(), kind: "node", means, notes })
 }
 
-/// Ports that the node could not listen at now.
+/// Returns a note for each port that the node could not listen on now.
 fn notes_on_ports(config: &Config, dir: &Path) -> Vec<String> {
-    // A name may lead anywhere; only addresses of this host are tried.
+    // A host name could resolve to anything, so only IP addresses are checked.
     let host = if config.bind.host == "localhost" { "127.0.0.1" } else { &config.bind.host };
     let Ok(address) = host.parse::<IpAddr>() else { return Vec::new() };
     let own = NodeLockFile::read(dir).ok().flatten();
-    let runs = own.filter(|lock| Path::new(&format!("/proc/{}", lock.pid)).exists());
+    let running_node = own.filter(|lock| Path::new(&format!("/proc/{}", lock.pid)).exists());
     let named =
         [("bind_addr", config.bind.port), ("grpc_port", config.grpc_port), ("http_port", config.http_port)];
-    let taken =
+    let check_port =
         |(key, port): (&str, u16)| match TcpListener::bind((address, port)).map_err(|error| error.kind()) {
-            Err(ErrorKind::AddrInUse) => Some(match &runs {
+            Err(ErrorKind::AddrInUse) => Some(match &running_node {
                 Some(lock) => {
                     format!("{key}: port {port} is in use; node {} runs here (pid {})", lock.node, lock.pid)
                 }
@@ -175,7 +174,7 @@ fn notes_on_ports(config: &Config, dir: &Path) -> Vec<String> {
             }
             Ok(_) | Err(_) => None,
         };
-    named.into_iter().filter(|(_, port)| *port != 0).filter_map(taken).collect()
+    named.into_iter().filter(|(_, port)| *port != 0).filter_map(check_port).collect()
 }
 
 #[cfg(test)]
@@ -194,7 +193,7 @@ mod tests {
         let begun = now();
         let _ = parse_services(text, &SpecDefaults::default());
         let between = now();
-        let _ = quorate_core::config::parse(text);
+        let _ = quorate_model::config::parse(text);
         (between - begun).max(now() - between)
     }
 

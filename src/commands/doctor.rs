@@ -1,44 +1,46 @@
-//! `quorate doctor`: looks at this host and its node for what keeps them from serving well, and says what to do. Changes
-//! nothing.
+//! `quorate doctor`: checks this host and its node for problems, and suggests remedies. Changes nothing.
 
 use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_core::ids::NodeId;
-use quorate_core::observation::NodeUsage;
-use quorate_core::units::MemoryMib;
-use quorate_core::view::{ClusterView, FenceMethodView, NodeView};
+use quorate_cli::client::{ApiClient, write_call};
+use quorate_cli::discovery::unreadable_dir_error;
+use quorate_cli::fetch::fetch_view;
+use quorate_cli::output_format::{OutputFormat, print, print_json};
+use quorate_cli::table::{format_duration, indent_lines};
+use quorate_cli::{GlobalArgs, RESTRICT_REMEDY, block_on, describe_unrestricted};
+use quorate_host::closed_folders::{describe_opening, find_closed_folder};
+use quorate_host::local_discovery::is_node_dir;
+use quorate_host::system::wall_now;
+use quorate_model::ids::NodeId;
+use quorate_model::observation::NodeUsage;
+use quorate_model::units::MemoryMib;
+use quorate_node::background::find_running_node;
+use quorate_node::find_disk_trouble;
+use quorate_proto::ListTokensRequest;
+use quorate_proto::access_service_client::AccessServiceClient;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_view::{ClusterView, FenceMethodView, NodeView};
 use serde::Serialize;
 use serde_json::json;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::client::ApiClient;
 use super::init::{node_dir, own_client};
 use super::install::is_unit_installed;
-use super::show::fetch_view;
-use super::table::{format_duration, indent_lines};
-use crate::api::error::{ApiError, ErrorCode};
-use crate::cli::{GlobalArgs, block_on};
-use crate::host::wall_now;
-use crate::local_discovery::{is_node_dir, unreadable_dir_error};
-use crate::node::background::find_running_node;
-use crate::output_format::{OutputFormat, print, print_json};
 
 /// How long a port of another node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Clocks that are further apart than this make times in logs and events misleading.
 const MAX_CLOCK_DIFFERENCE_MS: u64 = 1_000;
-/// An answer without a body is shorter.
+/// The most that is read of a health check's response, which is enough for the headers.
 const MAX_ANSWER_BYTES: u64 = 16 * 1024;
 /// With less than this part of the disk free, a node may soon be unable to write.
 const MIN_FREE_PERCENT: u64 = 10;
 
-pub(super) const EXAMPLES: &str = "Ends with 0 if nothing is wrong, and with 1 if something is.
+pub(super) const EXAMPLES: &str = "Exits with 0 if no check fails, and with 1 otherwise.
 
 Examples:
   quorate doctor
@@ -48,12 +50,12 @@ Examples:
 #[serde(rename_all = "lowercase")]
 enum Level {
     Ok,
-    /// Can be so, but may not be meant.
+    /// Acceptable, but possibly unintended.
     Note,
     Wrong,
 }
 
-/// What was looked at, and what to do about it.
+/// The result of one check, with a remedy.
 #[derive(Debug, Clone, Serialize)]
 struct Finding {
     level: Level,
@@ -67,7 +69,7 @@ fn found(level: Level, about: &'static str, text: impl Into<String>, remedy: imp
     Finding { level, about, text: text.into(), remedy: remedy.into() }
 }
 
-/// Prints what was found; the exit code says whether something is wrong.
+/// Runs all checks and prints the findings. Returns exit code 1 if something is wrong.
 pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
     let dir = node_dir(global);
     let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
@@ -77,9 +79,18 @@ pub(super) fn examine_host(global: &GlobalArgs) -> Result<u8, ApiError> {
         Some(node) => {
             let text = format!("{} runs (pid {}), with its data in {}", node.node, node.pid, dir.display());
             findings.push(found(Level::Ok, "node", text, ""));
-            findings.extend(check_start_at_boot());
+            findings.extend(check_start_at_boot(&dir));
+            findings.extend(check_accounts(&dir));
             findings.extend(block_on(async { examine_node(&mut own_client(global, &dir)?).await })?);
         }
+    }
+    // The node's own finding says more, but a node that cannot write may not run or answer.
+    if is_node_dir(&dir)
+        && findings.iter().all(|finding| finding.about != "disk" || finding.level == Level::Ok)
+        && let Some(trouble) = find_disk_trouble(&dir)
+    {
+        findings.retain(|finding| finding.about != "disk");
+        findings.push(found(Level::Wrong, "disk", format!("this node: {}", trouble.cause), trouble.remedy));
     }
     match global.output {
         OutputFormat::Json => print_json(&json!({ "items": findings }))?,
@@ -101,26 +112,39 @@ fn format_finding(finding: &Finding) -> String {
 
 fn explain_missing_node(dir: &Path) -> Finding {
     if is_node_dir(dir) {
-        let remedy = "start it: `systemctl start quorate`, or `quorate` where it was started by that";
+        let remedy = format!("start it: {}", super::rejoin::start_command(dir));
         return found(Level::Wrong, "node", format!("the node of {} does not run", dir.display()), remedy);
     }
     let remedy = "begin a cluster by `quorate init`, or join one by `quorate join TOKEN`";
     found(Level::Wrong, "node", format!("there is no node in {}", dir.display()), remedy)
 }
 
-fn check_start_at_boot() -> Option<Finding> {
-    // Elsewhere something else starts programs, and there is no way to ask it.
+fn check_accounts(dir: &Path) -> Option<Finding> {
+    // Only a node that runs as root starts services under other accounts.
+    let is_of_root = std::os::unix::fs::MetadataExt::uid(&dir.metadata().ok()?) == 0;
+    let closed = find_closed_folder(dir, None).filter(|_| is_of_root)?;
+    let text = format!("a service with spec.user cannot reach its folder: {} is closed", closed.display());
+    Some(found(Level::Note, "accounts", text, describe_opening(&closed)))
+}
+
+fn check_start_at_boot(dir: &Path) -> Option<Finding> {
+    // Without systemd, there is no way to ask whether the node starts at boot.
     let installed = is_unit_installed()?;
     Some(match installed {
         true => found(Level::Ok, "boot", "systemd starts the node with this host", ""),
         false => {
-            found(Level::Note, "boot", "nothing of systemd starts the node with this host", "quorate install")
+            let remedy = super::rejoin::start_at_boot_advice(dir);
+            found(Level::Note, "boot", "nothing of systemd starts the node with this host", remedy)
         }
     })
 }
 
-async fn examine_node(own: &mut ApiClient) -> Result<Vec<Finding>, ApiError> {
-    let seen = match fetch_view(own, true).await {
+async fn examine_node(client: &mut ApiClient) -> Result<Vec<Finding>, ApiError> {
+    let seen = match fetch_view(client, true).await {
+        // A node that waits for its disk has no view.
+        Err(error) if error.code == ErrorCode::NoQuorum && error.message.contains(" cannot write: ") => {
+            return Ok(vec![found(Level::Wrong, "disk", error.message, error.remedy)]);
+        }
         // An agent has no view of its own.
         Err(error) if error.code == ErrorCode::NoQuorum => {
             let remedy = "see that this host reaches the nodes with a log, and run `quorate status` there";
@@ -128,9 +152,10 @@ async fn examine_node(own: &mut ApiClient) -> Result<Vec<Finding>, ApiError> {
         }
         seen => seen?,
     };
-    let (view, me) = (&seen.view, seen.asked_node());
+    let view = &seen.view;
+    let own_name = seen.asked_node();
     let mut findings = vec![check_quorum(view)];
-    if let Some(node) = view.nodes.get(me) {
+    if let Some(node) = view.nodes.get(own_name) {
         findings.push(check_deadlines(node));
         findings.extend(node.executors.iter().map(|executor| match &executor.unavailable {
             None => found(Level::Ok, "executor", format!("{} {}", executor.kind, executor.version), ""),
@@ -138,13 +163,32 @@ async fn examine_node(own: &mut ApiClient) -> Result<Vec<Finding>, ApiError> {
                 found(Level::Note, "executor", format!("{}: {}", executor.kind, why.why), &*why.remedy)
             }
         }));
-        findings.extend(check_disk(&node.resources.usage));
+        findings.extend(check_reported_disk(node).or_else(|| check_disk(&node.resources.usage)));
         findings.extend(check_fencing(view, node));
     }
-    let others = view.nodes.values().filter(|node| node.name != *me && !node.agent);
+    findings.extend(
+        view.nodes
+            .values()
+            .filter(|node| node.name != *own_name)
+            .filter_map(|node| check_reported_disk(node)),
+    );
+    if view.standing.quorum {
+        findings.extend(check_operators(client).await);
+    }
+    let others = view.nodes.values().filter(|node| node.name != *own_name && !node.agent);
     let checks = others.map(|node| examine_other(node));
     findings.extend(join_all(checks).await.into_iter().flatten());
     Ok(findings)
+}
+
+/// Says nothing while no operator has a token.
+async fn check_operators(client: &mut ApiClient) -> Option<Finding> {
+    let listed = write_call!(client, AccessServiceClient::list_tokens, ListTokensRequest {}).ok()?;
+    listed.tokens.iter().find(|token| token.role == "operator" && !token.ended)?;
+    Some(match listed.unrestricted_nodes.as_slice() {
+        [] => found(Level::Ok, "operators", "every node restricts what operators may run", ""),
+        nodes => found(Level::Note, "operators", describe_unrestricted(nodes), RESTRICT_REMEDY),
+    })
 }
 
 fn check_quorum(view: &ClusterView) -> Finding {
@@ -167,6 +211,12 @@ fn check_deadlines(node: &NodeView) -> Finding {
     }
 }
 
+fn check_reported_disk(node: &NodeView) -> Option<Finding> {
+    node.disk
+        .as_ref()
+        .map(|trouble| found(Level::Wrong, "disk", trouble.describe(&node.name), &*trouble.remedy))
+}
+
 fn check_disk(usage: &NodeUsage) -> Option<Finding> {
     let total = usage.disk_total.0;
     let free = total.saturating_sub(usage.disk_used.0);
@@ -180,7 +230,7 @@ fn check_disk(usage: &NodeUsage) -> Option<Finding> {
 fn check_fencing(view: &ClusterView, node: &NodeView) -> Vec<Finding> {
     let methods: Vec<&FenceMethodView> = node.fencing.levels.iter().flatten().collect();
     if methods.is_empty() {
-        // Alone, there is nobody who could fence it.
+        // A single node has no peer that could fence it.
         let text =
             "no other node can switch this host off: what is critical waits for a person if it is lost";
         let remedy = "name its power switch or BMC under fencing in the node's file";
@@ -205,7 +255,7 @@ fn check_fencing(view: &ClusterView, node: &NodeView) -> Vec<Finding> {
     methods.iter().map(check).collect()
 }
 
-/// Is another node reached at all its addresses, and what does its clock say?
+/// Checks that another node is reachable at all its addresses, and compares its clock.
 async fn examine_other(node: &NodeView) -> Vec<Finding> {
     let peers = node.segments.iter().map(|endpoint| ("node-to-node", endpoint.address()));
     let api = node.endpoints.get("grpc").map(|address| ("API", address.clone()));
@@ -229,27 +279,27 @@ async fn check_port(node: &NodeId, what: &str, address: String) -> Finding {
     )
 }
 
-/// Nothing here depends on clocks, but people compare times.
+/// Compares another node's wall clock with this one. Leases do not depend on it, but people compare timestamps.
 async fn check_clock(node: &NodeView) -> Option<Finding> {
     let address = node.endpoints.get("http")?;
     let before = wall_now().0;
-    let theirs = timeout(CONNECT_TIMEOUT, fetch_time(address)).await.ok()??;
+    let remote = timeout(CONNECT_TIMEOUT, fetch_time(address)).await.ok()??;
     let after = wall_now().0;
-    // It was told at some time between the question and the answer, without the part of the second.
-    let apart = before.saturating_sub(theirs + 999).max(theirs.saturating_sub(after));
+    // The remote time was taken between `before` and `after`, and is truncated to whole seconds.
+    let difference = before.saturating_sub(remote + 999).max(remote.saturating_sub(after));
     let name = &node.name;
-    Some(match apart > MAX_CLOCK_DIFFERENCE_MS {
+    Some(match difference > MAX_CLOCK_DIFFERENCE_MS {
         true => found(
             Level::Wrong,
             "clock",
-            format!("the clock of {name} is {} off this one's", format_duration(apart)),
+            format!("the clock of {name} is {} off this one's", format_duration(difference)),
             "have both set by NTP; leases do not depend on it, but times in logs and events do",
         ),
         false => found(Level::Ok, "clock", format!("{name} has the same time"), ""),
     })
 }
 
-/// The time in milliseconds since 1970, as the HTTP port of a node dates its answers.
+/// Returns a node's Unix time in milliseconds, from the `Date` header of its HTTP port.
 async fn fetch_time(address: &str) -> Option<u64> {
     let mut stream = TcpStream::connect(address).await.ok()?;
     let request = format!("GET /healthz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
@@ -262,10 +312,8 @@ async fn fetch_time(address: &str) -> Option<u64> {
 fn read_date(answer: &str) -> Option<u64> {
     let fields = answer.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
     let (_, date) = fields.into_iter().find(|(name, _)| name.eq_ignore_ascii_case("date"))?;
-    // HTTP says GMT, where the format for mails has an offset.
-    let date = date.trim().replace("GMT", "+0000");
-    let date = OffsetDateTime::parse(&date, &Rfc2822).ok()?;
-    u64::try_from(date.unix_timestamp()).ok().map(|seconds| seconds * 1_000)
+    let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date.trim()).ok()?;
+    u64::try_from(date.as_millisecond()).ok()
 }
 
 #[cfg(test)]

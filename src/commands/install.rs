@@ -1,26 +1,27 @@
-//! `quorate install`: has the host's systemd start the node at boot, and again when it ends. Each step is printed before
-//! it is done.
+//! `quorate install`: makes systemd start the node at boot and restart it when it exits. Each step is printed before it
+//! runs.
 
-use std::fmt;
-use std::fs;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fmt, fs};
 
 use anyhow::{Context, ensure};
+use quorate_cli::GlobalArgs;
+use quorate_cli::output_format::print;
+use quorate_host::local_discovery::is_node_dir;
+use quorate_node::background::{config_file, find_running_node, stop_node};
+use quorate_proto::error::ApiError;
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::cli::GlobalArgs;
-use crate::cli::init::node_dir;
-use crate::local_discovery::is_node_dir;
-use crate::node::background::{config_file, find_running_node, stop_node};
-use crate::output_format::print;
+use crate::commands::init::node_dir;
 
 const UNIT: &str = "quorate.service";
 const UNIT_DIR: &str = "/etc/systemd/system";
-/// There while systemd is the host's first process.
+/// This folder exists if systemd is the host's init process.
 const SYSTEMD: &str = "/run/systemd/system";
-/// Where the program is copied to if it lies in nobody's care, such as in a home folder.
+/// Where the executable is copied unless it is already in one of `KEPT_FOLDERS`. A home folder, for example, is not a
+/// stable location.
 const PROGRAM: &str = "/usr/local/bin/quorate";
 const KEPT_FOLDERS: [&str; 2] = ["/usr", "/opt"];
 
@@ -28,7 +29,7 @@ const KEPT_FOLDERS: [&str; 2] = ["/usr", "/opt"];
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct InstallArgs {}
 
-/// One thing to do.
+/// One step of an install or uninstall.
 enum Step {
     CopyProgram {
         from: PathBuf,
@@ -37,7 +38,7 @@ enum Step {
         text: String,
     },
     RemoveUnit,
-    /// A node that runs in the background makes room.
+    /// Stop a node that runs in the background, so that systemd can start it instead.
     StopNode {
         dir: PathBuf,
         pid: u32,
@@ -67,7 +68,7 @@ impl Step {
         let unit = Path::new(UNIT_DIR).join(UNIT);
         match self {
             Self::CopyProgram { from } => {
-                // A program that runs cannot be written to; its place can be taken.
+                // A running executable cannot be overwritten, but it can be replaced by a rename.
                 let draft = format!("{PROGRAM}.new");
                 fs::copy(from, &draft).with_context(|| format!("cannot write {draft}"))?;
                 fs::set_permissions(&draft, fs::Permissions::from_mode(0o755))?;
@@ -83,22 +84,24 @@ impl Step {
             Self::Systemctl(arguments) => {
                 let output = Command::new("systemctl").args(*arguments).output();
                 let output = output.context("cannot run systemctl")?;
-                let said = String::from_utf8_lossy(&output.stderr);
-                ensure!(output.status.success(), "systemctl {}: {}", arguments.join(" "), said.trim());
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                ensure!(output.status.success(), "systemctl {}: {}", arguments.join(" "), stderr.trim());
                 Ok(())
             }
         }
     }
 }
 
-/// The unit of the node with this file. The node alone is ended with it: its guard keeps what runs for as long as the
-/// lease lasts, and the next node adopts that.
+/// Returns the unit file for the node with this configuration file. Stopping the unit kills only the node process: the
+/// guard keeps the instances running while the lease lasts, and the next node process adopts them. Without
+/// `StartLimitIntervalSec=0`, systemd would give up after five quick failures, such as while an address is late at boot.
 fn unit_text(program: &Path, file: &Path) -> String {
     format!(
         "[Unit]
 Description=Quorate node
 Wants=network-online.target
 After=network-online.target
+StartLimitIntervalSec=0
 
 [Service]
 Type=notify
@@ -118,14 +121,26 @@ WantedBy=multi-user.target
     )
 }
 
-/// A path as systemd reads it back, whatever is in it.
+/// Quotes and escapes a path for a command line in a unit file, as systemd.syntax(7) describes. The result is ASCII.
 fn quote(path: &Path) -> String {
-    let text = path.display().to_string();
-    let text = text.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$");
-    format!("\"{text}\"")
+    let escape = |byte: &u8| match char::from(*byte) {
+        special @ ('\\' | '"') => format!("\\{special}"),
+        doubled @ ('%' | '$') => format!("{doubled}{doubled}"),
+        plain @ ' '..='~' => plain.to_string(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    format!("\"{}\"", path.as_os_str().as_bytes().iter().map(escape).collect::<String>())
 }
 
-/// Has systemd run this host's node from now on.
+/// True if a unit can run the executable where it is. However they are escaped, systemd refuses control characters,
+/// quotes and backslashes in the path of a program, and it does not turn `$$` back into `$` there.
+fn can_stay(executable: &Path) -> bool {
+    let is_refused = |c: char| c.is_control() || "\"'\\$".contains(c);
+    KEPT_FOLDERS.iter().any(|folder| executable.starts_with(folder))
+        && executable.to_str().is_some_and(|path| !path.contains(is_refused))
+}
+
+/// Installs and starts a systemd unit for this host's node.
 pub(super) fn install_unit(global: &GlobalArgs) -> Result<(), ApiError> {
     check_host(global)?;
     let dir = node_dir(global);
@@ -133,15 +148,17 @@ pub(super) fn install_unit(global: &GlobalArgs) -> Result<(), ApiError> {
     if !is_node_dir(&dir) || !file.exists() {
         let message = format!("there is no node in {}", dir.display());
         let remedy = "first begin a cluster by `quorate init`, or join one by `quorate join TOKEN`";
-        return Err(ApiError::new(ErrorCode::NotFound, message, remedy));
+        return Err(ApiError::not_found(message, remedy));
     }
     let steps = (|| {
-        let here = std::env::current_exe().context("cannot find this program")?;
-        let is_kept = KEPT_FOLDERS.iter().any(|folder| here.starts_with(folder));
-        let program = if is_kept { here.clone() } else { PROGRAM.into() };
+        let executable = std::env::current_exe().context("cannot find this program")?;
+        let is_installed = can_stay(&executable);
+        let program = if is_installed { executable.clone() } else { PROGRAM.into() };
+        // systemd starts the node in another working directory.
+        let file = std::path::absolute(&file).with_context(|| format!("cannot find {}", file.display()))?;
         let mut steps = Vec::new();
-        if !is_kept {
-            steps.push(Step::CopyProgram { from: here });
+        if !is_installed {
+            steps.push(Step::CopyProgram { from: executable });
         }
         steps.push(Step::WriteUnit { text: unit_text(&program, &file) });
         steps.push(Step::Systemctl(&["daemon-reload"]));
@@ -162,12 +179,12 @@ pub(super) fn install_unit(global: &GlobalArgs) -> Result<(), ApiError> {
     print("\nthe node runs, and starts with this host from now on\n  systemctl status quorate\n")
 }
 
-/// Takes the node out of systemd's hands.
+/// Stops the node and removes its systemd unit.
 pub(super) fn uninstall_unit(global: &GlobalArgs) -> Result<(), ApiError> {
     check_host(global)?;
     if !Path::new(UNIT_DIR).join(UNIT).exists() {
         let message = format!("there is no {UNIT_DIR}/{UNIT}");
-        return Err(ApiError::new(ErrorCode::NotFound, message, "nothing is installed"));
+        return Err(ApiError::not_found(message, "nothing is installed"));
     }
     let steps =
         [Step::Systemctl(&["disable", "--now", UNIT]), Step::RemoveUnit, Step::Systemctl(&["daemon-reload"])];
@@ -179,23 +196,23 @@ pub(super) fn uninstall_unit(global: &GlobalArgs) -> Result<(), ApiError> {
 fn check_host(global: &GlobalArgs) -> Result<(), ApiError> {
     if !Path::new(SYSTEMD).is_dir() {
         let remedy = "have what starts programs here run `quorate node --config FILE` at boot";
-        return Err(ApiError::new(ErrorCode::Rejected, "this host does not run systemd", remedy));
+        return Err(ApiError::rejected("this host does not run systemd", remedy));
     }
     if !global.dry_run && !rustix::process::getuid().is_root() {
-        return Err(ApiError::new(ErrorCode::Denied, "only root may install a unit", "run it by sudo"));
+        return Err(ApiError::denied("only root may install a unit", "run it by sudo"));
     }
     Ok(())
 }
 
-/// Does systemd start the node with this host? `None` where there is no systemd.
+/// Returns whether systemd starts the node at boot, or `None` if the host has no systemd.
 pub(super) fn is_unit_installed() -> Option<bool> {
     Path::new(SYSTEMD).is_dir().then(|| {
-        let asked = Command::new("systemctl").args(["is-enabled", "--quiet", UNIT]).status();
-        asked.is_ok_and(|status| status.success())
+        let result = Command::new("systemctl").args(["is-enabled", "--quiet", UNIT]).status();
+        result.is_ok_and(|status| status.success())
     })
 }
 
-/// Does systemd run the node of this host?
+/// True if systemd is currently running this host's node.
 pub(super) fn is_unit_active() -> bool {
     Command::new("systemctl")
         .args(["is-active", "--quiet", UNIT])
@@ -224,5 +241,15 @@ mod tests {
             text.contains(r#"ExecStart="/opt/a b/quorate" node --config "/data/100%%/$$x/\"q\".yaml""#),
             "{text}"
         );
+        let odd = Path::new(std::ffi::OsStr::from_bytes(b"/a\nExecStartPre=/b\r\t\xff\\"));
+        assert_eq!(quote(odd), r#""/a\x0aExecStartPre=/b\x0d\x09\xff\\""#);
+    }
+
+    #[test]
+    fn a_program_is_copied_if_systemd_would_refuse_its_path() {
+        assert!(can_stay(Path::new("/opt/a b%/quorate")));
+        for path in ["/home/me/quorate", "/opt/a\nb/quorate", "/opt/it's/quorate", "/opt/$x/quorate"] {
+            assert!(!can_stay(Path::new(path)), "{path}");
+        }
     }
 }

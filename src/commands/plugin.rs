@@ -1,35 +1,32 @@
-//! `quorate plugin`: a call by hand, and the two ways in which node and guard make one.
+//! `quorate plugin`: calls a plugin by hand, and provides the hidden commands through which node and guard call one.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
-use quorate_core::config::{Config, PluginConfig};
+use quorate_cli::output_format::print_json;
+use quorate_host::plugins::supervisor::supervise_call;
+use quorate_host::plugins::{CALLS, PluginCall, START_VARIABLE};
+use quorate_model::config::{Config, PluginConfig};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::supervisor::supervise_call;
-use super::{PluginCall, START_VARIABLE};
-use crate::output_format::print_json;
-
-pub(super) const CALLS: [&str; 6] = ["version", "check_node", "check", "notify", "start", "fence"];
-
-/// What is done with a plugin.
+/// The subcommands of `quorate plugin`.
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
-    /// Call a plugin of a node's file as the node would, and print its answer
+    /// Call a plugin from a node's config file as the node would, and print the response
     #[command(after_help = "Examples:
   quorate plugin call network version --config node.yaml
   quorate plugin call network check --config node.yaml --data '{\"arguments\": [\"db:5432\"]}'")]
     Call {
-        /// Its name in the file
+        /// The plugin's name in the node's config file
         name: String,
-        /// What it is asked
+        /// The call to make
         #[arg(value_parser = CALLS)]
         call: String,
-        /// The node's file
+        /// The node's config file; `-` reads stdin
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
         /// The call's data
@@ -49,14 +46,11 @@ struct StartAnswer {
     environment: BTreeMap<String, String>,
 }
 
-/// Runs it in this process, which must have no other children.
-pub fn run_plugin_command(
-    command: PluginCommand,
-    read_config: fn(&Path) -> anyhow::Result<Config>,
-) -> anyhow::Result<()> {
+/// Runs a plugin command in this process, which must have no other children: the supervisor kills all descendants.
+pub fn run_plugin_command(command: PluginCommand) -> anyhow::Result<()> {
     match command {
         PluginCommand::Call { name, call, config, data } => {
-            let Config { node, plugins, .. } = read_config(&config)?;
+            let Config { node, plugins, .. } = quorate_node::read_config(&config)?;
             let plugin = plugins.into_iter().find(|it| it.name.as_str() == name);
             let plugin = plugin.with_context(|| {
                 format!("{} has no plugin {name}, or not plugin.enable: true", config.display())
@@ -73,7 +67,8 @@ pub fn run_plugin_command(
     }
 }
 
-/// Plugin and program run in the instance's control group and under its deadline.
+/// Asks the plugin what to run, then replaces this process with that program. Both run in the instance's control group
+/// and under its deadline.
 fn become_instance(arguments: &[String]) -> anyhow::Result<()> {
     let mut environment: BTreeMap<String, String> = std::env::vars().collect();
     let plugin =
@@ -89,7 +84,7 @@ fn become_instance(arguments: &[String]) -> anyhow::Result<()> {
     let name = &call.plugin.name;
     let (program, arguments) =
         answer.command.split_first().with_context(|| format!("plugin {name} names no command"))?;
-    // The guard knows an instance by these.
+    // The guard identifies an instance by its `QUORATE_` variables, so a plugin may not override them.
     let added = answer.environment.iter().filter(|(key, _)| !key.starts_with("QUORATE_"));
     let error =
         std::process::Command::new(program).args(arguments).env_remove(START_VARIABLE).envs(added).exec();

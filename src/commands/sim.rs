@@ -1,4 +1,4 @@
-//! `quorate sim`: whole clusters under faults on virtual time, drawn from a seed. The same seed gives the
+//! `quorate sim`: simulates clusters under faults in virtual time, generated from a seed. The same seed produces the
 //! same run, byte for byte.
 
 use std::fmt::Write;
@@ -9,44 +9,45 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use clap::Args;
-use quorate_core::document;
-use quorate_core::sim::report::SeedsReport;
-use quorate_core::sim::{self, Scenario, ShrunkWorld, SimOptions, SimOutcome, Violation};
+use quorate_cli::output_format::{OutputFormat, print, print_json};
+use quorate_host::standard_streams::{is_standard_stream, open_input};
+use quorate_model::document;
+use quorate_proto::error::ApiError;
+use quorate_sim::report::SeedsReport;
+use quorate_sim::{Scenario, ShrunkWorld, SimOptions, SimOutcome, Violation};
 use serde_json::json;
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::cockpit::simulation;
-use crate::output_format::{OutputFormat, print, print_json};
+use crate::commands::sim_cockpit;
 
 /// The exit code for a violated invariant.
 const VIOLATION_EXIT_CODE: u8 = 10;
-/// Violations that are printed whole; more are only counted.
+/// The most violations that are printed in full. Further ones are only counted.
 const MAX_PRINTED_VIOLATIONS: usize = 5;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate sim --seeds 1..300            300 clusters, both ends included
-  quorate sim --seed 4711               one, played in the cockpit
-  quorate sim --seed 4711 --transcript  everything that happened in one
-  quorate sim --seed 4711 --shrink      the fewest faults that still break it, as a scenario
-  quorate sim --scenario split.yaml     a written world: played in the cockpit, or its story
+  quorate sim --seeds 1..300            simulate 300 clusters
+  quorate sim --seed 4711               play one simulation in the cockpit
+  quorate sim --seed 4711 --transcript  print its full log
+  quorate sim --seed 4711 --shrink      reduce a failure to a minimal scenario
+  quorate sim --scenario split.yaml     run a scenario from a file
   quorate sim --seeds 1..300 -o json
 
-Exit code 10 means that an invariant was violated or that a scenario went otherwise than it expects.")]
+Exits with 10 if an invariant was violated or a scenario did not have its expected result.")]
 pub(super) struct SimArgs {
-    /// One seed
+    /// Simulate the cluster generated from this seed
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Seeds from A to B, both included
+    /// Simulate every seed from A to B, inclusive
     #[arg(long, value_name = "A..B", value_parser = parse_seeds)]
     seeds: Option<RangeInclusive<u64>>,
-    /// Print every line of what happened
+    /// Print the full log of the simulation
     #[arg(long, requires = "seed")]
     transcript: bool,
-    /// A written world: its file, or a folder with a scenario.yaml
+    /// Run a scenario: a file, a folder with a scenario.yaml, or `-` for stdin
     #[arg(long, value_name = "PATH", conflicts_with_all = ["seed", "seeds", "faults"])]
     scenario: Option<PathBuf>,
-    /// Take away every fault that is not needed to break it, and print the rest as a scenario
+    /// Find a minimal set of faults that reproduces the violation, and print it as a scenario
     #[arg(long, requires = "seed", conflicts_with = "transcript")]
     shrink: bool,
     /// Print the outcome instead of playing it in the cockpit
@@ -55,19 +56,19 @@ pub(super) struct SimArgs {
     /// How many faults each run has
     #[arg(long, value_name = "N")]
     faults: Option<u32>,
-    /// No faults: preview every kind of act, do it, and compare
+    /// Test dry runs: without faults, preview each kind of command, run it, and compare the results
     #[arg(long, conflicts_with_all = ["faults", "shrink", "scenario"])]
     previews: bool,
-    /// Two clusters for each seed: a cell and its parent, and a link between them that is cut
+    /// Simulate a cell and its parent for each seed, and cut the link between them
     #[arg(long, conflicts_with_all = ["previews", "shrink", "scenario"])]
     cells: bool,
 }
 
 fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
-    let wrong = || format!("{text:?} is not two numbers such as 1..300");
-    let (first, last) = text.split_once("..").ok_or_else(wrong)?;
-    let first: u64 = first.parse().map_err(|_| wrong())?;
-    let last: u64 = last.trim_start_matches('=').parse().map_err(|_| wrong())?;
+    let invalid = || format!("{text:?} is not two numbers such as 1..300");
+    let (first, last) = text.split_once("..").ok_or_else(invalid)?;
+    let first: u64 = first.parse().map_err(|_| invalid())?;
+    let last: u64 = last.trim_start_matches('=').parse().map_err(|_| invalid())?;
     if first > last {
         return Err(format!("{first}..{last} is empty; the smaller seed comes first"));
     }
@@ -82,8 +83,7 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
         (Some(seed), _) => *seed..=*seed,
         (None, Some(seeds)) => seeds.clone(),
         (None, None) => {
-            return Err(ApiError::new(
-                ErrorCode::Usage,
+            return Err(ApiError::usage(
                 "no seed given",
                 "use --seed N for one run, --seeds A..B for many, or --scenario PATH",
             ));
@@ -96,13 +96,13 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
             return shrink_seed(seed, &options, output);
         }
         if !args.transcript && should_play(args, output) {
-            return report_outcome(simulation::play_simulation(seed, &options, &format!("seed {seed}"))?);
+            return report_outcome(sim_cockpit::play_simulation(seed, &options, &format!("seed {seed}"))?);
         }
     }
     let run = |seed| match (args.previews, args.cells) {
-        (true, _) => sim::try_previews(seed, args.transcript),
-        (_, true) => sim::run_cell(seed, &options),
-        _ => sim::run(seed, &options),
+        (true, _) => quorate_sim::try_previews(seed, args.transcript),
+        (_, true) => quorate_sim::run_cell(seed, &options),
+        _ => quorate_sim::run(seed, &options),
     };
     let mode =
         [(args.previews, "--previews "), (args.cells, "--cells ")].into_iter().find(|(is_on, _)| *is_on);
@@ -124,13 +124,13 @@ pub(super) fn run_sim(args: &SimArgs, output: OutputFormat) -> Result<u8, ApiErr
     Ok(if violated { VIOLATION_EXIT_CODE } else { 0 })
 }
 
-/// Play it in the cockpit? Only on a terminal.
+/// True if the simulation should be played in the cockpit, which needs a terminal.
 fn should_play(args: &SimArgs, output: OutputFormat) -> bool {
     let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     !args.headless && output == OutputFormat::Table && terminal
 }
 
-/// A scenario's short name: that of its folder if the file has the usual name, else the file's.
+/// Returns a scenario's short name: its folder's name for a `scenario.yaml`, and otherwise the file's stem.
 fn scenario_name(file: &Path) -> String {
     let usual = file.file_name().is_some_and(|name| name == "scenario.yaml");
     let folder = file.parent().and_then(Path::file_name).filter(|_| usual);
@@ -138,7 +138,7 @@ fn scenario_name(file: &Path) -> String {
     name.to_string_lossy().into_owned()
 }
 
-/// Prints the outcome of a world that was played to its end.
+/// Prints the outcome of a simulation that was played to its end, and returns the exit code.
 fn report_outcome(outcome: Option<SimOutcome>) -> Result<u8, ApiError> {
     let Some(SimOutcome { violations, unmet, .. }) = outcome else { return Ok(0) };
     for violation in &violations {
@@ -152,27 +152,28 @@ fn report_outcome(outcome: Option<SimOutcome>) -> Result<u8, ApiError> {
 }
 
 fn run_scenario(path: &Path, args: &SimArgs, output: OutputFormat) -> Result<u8, ApiError> {
-    let file = if path.is_dir() { path.join("scenario.yaml") } else { path.to_owned() };
+    let file =
+        if !is_standard_stream(path) && path.is_dir() { path.join("scenario.yaml") } else { path.to_owned() };
     let shown = file.display();
-    let wrong = |message: String, remedy: &str| ApiError::new(ErrorCode::Usage, message, remedy);
+    let usage_error = |message: String, remedy: &str| ApiError::usage(message, remedy);
     let mut bytes = Vec::new();
-    let read = std::fs::File::open(&file)
+    let read = open_input(&file)
         .and_then(|opened| opened.take(document::MAX_DOCUMENT_BYTES as u64 + 1).read_to_end(&mut bytes));
     read.map_err(|error| {
-        wrong(format!("{shown} cannot be read: {error}"), "name a scenario's file or folder")
+        usage_error(format!("{shown} cannot be read: {error}"), "name a scenario's file or folder")
     })?;
-    let refused = |errors: String| wrong(format!("{shown}: {errors}"), "fix the file; nothing was run");
+    let refused = |errors: String| usage_error(format!("{shown}: {errors}"), "fix the file; nothing was run");
     let text = document::decode_text(&bytes).map_err(|error| refused(error.to_string()))?;
     let scenario = Scenario::parse(&text).map_err(|errors| refused(errors.to_string()))?;
     if should_play(args, output) {
-        return report_outcome(simulation::play_simulation(
+        return report_outcome(sim_cockpit::play_simulation(
             scenario.seed,
             &scenario.to_options(),
             &scenario_name(&file),
         )?);
     }
-    let outcome = sim::run(scenario.seed, &scenario.to_options());
-    let well = outcome.violations.is_empty() && outcome.unmet.is_empty();
+    let outcome = quorate_sim::run(scenario.seed, &scenario.to_options());
+    let passed = outcome.violations.is_empty() && outcome.unmet.is_empty();
     match output {
         OutputFormat::Json => print_json(&json!({
             "about": scenario.about,
@@ -183,12 +184,13 @@ fn run_scenario(path: &Path, args: &SimArgs, output: OutputFormat) -> Result<u8,
         }))?,
         OutputFormat::Table => print(&scenario.format_log(&outcome))?,
     }
-    Ok(if well { 0 } else { VIOLATION_EXIT_CODE })
+    Ok(if passed { 0 } else { VIOLATION_EXIT_CODE })
 }
 
-/// Finds the smallest world that breaks as this seed's does.
+/// Finds the smallest scenario that reproduces this seed's violation.
 fn shrink_seed(seed: u64, options: &SimOptions, output: OutputFormat) -> Result<u8, ApiError> {
-    let Some(ShrunkWorld { scenario, violation, drawn, runs }) = sim::shrink_world(seed, options) else {
+    let Some(ShrunkWorld { scenario, violation, drawn, runs }) = quorate_sim::shrink_world(seed, options)
+    else {
         match output {
             OutputFormat::Json => print_json(&json!({ "seed": seed, "scenario": null, "violations": [] }))?,
             OutputFormat::Table => {
@@ -225,7 +227,7 @@ fn run_seeds(
     let next = AtomicU64::new(first);
     let outcomes = Mutex::new(Vec::new());
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
-    let tell = output == OutputFormat::Table && std::io::stderr().is_terminal();
+    let shows_progress = output == OutputFormat::Table && std::io::stderr().is_terminal();
     std::thread::scope(|scope| {
         for _ in 0..workers {
             scope.spawn(|| {
@@ -235,17 +237,17 @@ fn run_seeds(
                         break;
                     }
                     let outcome = run(seed);
-                    // A worker that panicked took its seed with it; the others go on.
+                    // If a worker panics, the others still finish their seeds.
                     let mut outcomes = outcomes.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                     outcomes.push(outcome);
-                    if tell && outcomes.len() % 10 == 0 {
+                    if shows_progress && outcomes.len() % 10 == 0 {
                         show_progress(&format!("\r{} of {} seeds", outcomes.len(), last - first + 1));
                     }
                 }
             });
         }
     });
-    if tell {
+    if shows_progress {
         show_progress("\r\x1b[K");
     }
     let mut outcomes = outcomes.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -257,7 +259,7 @@ fn format_report(report: &SeedsReport) -> String {
     let SeedsReport { seeds, steps, virtual_ms, violations, counts } = report;
     let mut text = format!(
         "{seeds} seeds, {steps} steps, {} of virtual time, {} violations\n",
-        super::table::format_duration(*virtual_ms),
+        quorate_cli::table::format_duration(*virtual_ms),
         violations.len()
     );
     for (count, number) in counts {
@@ -277,7 +279,7 @@ fn format_report(report: &SeedsReport) -> String {
     text
 }
 
-/// Writes over what was shown before.
+/// Overwrites the progress line.
 fn show_progress(text: &str) {
     let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
 }
@@ -298,7 +300,7 @@ mod tests {
     #[test]
     fn outcomes_come_in_the_order_of_their_seeds() {
         let options = SimOptions { faults: 1, faults_ms: 1_000, ..SimOptions::default() };
-        let outcomes = run_seeds(4..=9, |seed| sim::run(seed, &options), OutputFormat::Json);
+        let outcomes = run_seeds(4..=9, |seed| quorate_sim::run(seed, &options), OutputFormat::Json);
         let order: Vec<u64> = outcomes.iter().map(|outcome| outcome.seed).collect();
         assert_eq!(order, [4, 5, 6, 7, 8, 9]);
     }

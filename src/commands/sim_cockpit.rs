@@ -1,25 +1,22 @@
-//! The cockpit over a simulated cluster: a simulation is played in real time, faster or slower, and the cockpit shows
-//! the view of one of its nodes. Requests of the operator do not reach the simulation, so that a seed always gives the
-//! same run.
+//! Shows a simulated cluster in the cockpit: plays the simulation at an adjustable speed, and shows the view of one
+//! node. The operator's commands do not reach the simulation, so that a seed always produces the same run.
 
-use std::sync::mpsc as threads;
+use std::sync::{Arc, mpsc as threads};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use quorate_core::sim::{Playback, SimOptions, SimOutcome};
-use quorate_core::view::ClusterView;
+use quorate_cockpit::attach::{check_terminal, wait_for_end_signal};
+use quorate_cockpit::{CockpitTerminal, desktop, load_settings};
+use quorate_proto::error::ApiError;
+use quorate_sim::{Playback, SimOptions, SimOutcome};
 use quorate_tui::{
     ClusterConnection, Cockpit, CockpitExit, CockpitRequest, Feed, LogRequest, Msg, SimAction,
 };
-use std::sync::Arc;
+use quorate_view::ClusterView;
 
-use crate::api::error::ApiError;
-use crate::cockpit::local_node::{check_terminal, wait_for_end_signal};
-use crate::cockpit::{CockpitTerminal, desktop, load_settings};
-
-/// Between two views.
+/// The interval between frames.
 const FRAME_INTERVAL: Duration = Duration::from_millis(50);
-/// An unchanged view is sent this often, so that it does not seem old while the simulation stands still.
+/// An unchanged view is resent at this interval, so that it does not look stale while the simulation is paused.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 /// Speeds, in hundredths of real time.
 const SPEED_PERCENTS: [u64; 8] = [5, 10, 25, 50, 100, 200, 500, 2_000];
@@ -27,43 +24,44 @@ const SPEED_PERCENTS: [u64; 8] = [5, 10, 25, 50, 100, 200, 500, 2_000];
 const NORMAL_SPEED: usize = 4;
 /// How far a jump goes, in milliseconds.
 const JUMP_MS: u64 = 2_000;
-/// No step plays more than this at once, in milliseconds, however late it comes.
+/// The most real time, in milliseconds, that one frame catches up on after a delay.
 const MAX_ADVANCE_MS: u64 = 2_000;
 
-/// Plays a simulation until the operator leaves. Gives its outcome, if it was played to its end.
-pub fn play_simulation(seed: u64, options: &SimOptions, what: &str) -> Result<Option<SimOutcome>, ApiError> {
+/// Plays a simulation until the operator quits. Returns its outcome if it was played to the end.
+pub fn play_simulation(seed: u64, options: &SimOptions, title: &str) -> Result<Option<SimOutcome>, ApiError> {
     check_terminal()?;
-    let shown = || -> anyhow::Result<Option<SimOutcome>> {
-        let (outs, wanted) = threads::channel();
-        let cockpit = Cockpit::start(load_settings(what)?, outs).context("cannot take the terminal")?;
-        let player = SimulationPlayer::new(Playback::new(seed, options), what, cockpit.feed());
+    let show = || -> anyhow::Result<Option<SimOutcome>> {
+        let (request_sender, requests) = threads::channel();
+        let cockpit =
+            Cockpit::start(load_settings(title)?, request_sender).context("cannot take the terminal")?;
+        let player = SimulationPlayer::new(Playback::new(seed, options), title, cockpit.feed());
         let mut screen = CockpitTerminal { cockpit: Some(cockpit) };
-        let (done, mut over) = tokio::sync::oneshot::channel();
+        let (done_sender, mut done_receiver) = tokio::sync::oneshot::channel();
         let driver = std::thread::Builder::new().name("sim".to_owned()).spawn(move || {
-            let play = player.run(&wanted);
-            // Nobody waits for it once the process was told to end.
-            let _ = done.send(());
-            play
+            let playback = player.run(&requests);
+            // The receiver may be gone if the process was asked to terminate.
+            let _ = done_sender.send(());
+            playback
         })?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let ended = runtime.block_on(async {
+        let exit = runtime.block_on(async {
             tokio::select! {
-                _ = &mut over => screen.wait_for_end().await,
-                told = wait_for_end_signal() => told.map(|()| CockpitExit::Stopped),
+                _ = &mut done_receiver => screen.wait_for_end().await,
+                signal = wait_for_end_signal() => signal.map(|()| CockpitExit::Stopped),
             }
         })?;
-        // Restores the terminal, and so ends the player.
+        // Restores the terminal, which also ends the player.
         drop(screen);
         runtime.shutdown_background();
-        let play = driver.join().map_err(|_| anyhow::anyhow!("the simulator broke off"))?;
-        match ended {
+        let playback = driver.join().map_err(|_| anyhow::anyhow!("the simulator broke off"))?;
+        match exit {
             CockpitExit::Panicked(why) => {
                 anyhow::bail!("the cockpit broke off and gave the terminal back: {why}")
             }
-            _ => Ok(play.has_ended().then(|| play.into_outcome())),
+            _ => Ok(playback.has_ended().then(|| playback.into_outcome())),
         }
     };
-    shown().map_err(|error| ApiError::from_error(&error))
+    show().map_err(|error| ApiError::from_error(&error))
 }
 
 /// A simulation that is shown in the cockpit.
@@ -77,16 +75,16 @@ struct SimulationPlayer {
     /// Simulated time that was not played yet, in hundredths of a microsecond.
     owed: u64,
     view: Option<Arc<ClusterView>>,
-    /// Was the node's view available the last time?
+    /// True if the node's view was available in the previous frame.
     was_visible: bool,
 }
 
 impl SimulationPlayer {
-    fn new(play: Playback, what: &str, feed: Feed) -> Self {
-        let what = what.to_owned();
+    fn new(playback: Playback, title: &str, feed: Feed) -> Self {
+        let title = title.to_owned();
         Self {
-            playback: play,
-            title: what,
+            playback,
+            title,
             feed,
             node_index: 0,
             paused: false,
@@ -97,36 +95,38 @@ impl SimulationPlayer {
         }
     }
 
-    fn run(mut self, wanted: &threads::Receiver<CockpitRequest>) -> Playback {
+    fn run(mut self, requests: &threads::Receiver<CockpitRequest>) -> Playback {
         self.playback.play_until(1);
         self.send_view();
-        let (mut last, mut shown) = (Instant::now(), Instant::now());
+        let mut last = Instant::now();
+        let mut last_shown = Instant::now();
         loop {
-            let asked = match wanted.recv_timeout(FRAME_INTERVAL) {
-                Ok(out) => {
-                    self.answer_request(out);
+            let had_request = match requests.recv_timeout(FRAME_INTERVAL) {
+                Ok(request) => {
+                    self.answer_request(request);
                     true
                 }
                 Err(threads::RecvTimeoutError::Timeout) => false,
                 Err(threads::RecvTimeoutError::Disconnected) => return self.playback,
             };
             let now = Instant::now();
-            let moved = self.advance_by(now - last);
+            let advanced = self.advance_by(now - last);
             last = now;
-            if asked || moved || now - shown >= REFRESH_INTERVAL {
-                shown = now;
+            if had_request || advanced || now - last_shown >= REFRESH_INTERVAL {
+                last_shown = now;
                 self.send_view();
             }
         }
     }
 
-    /// Plays as much as has passed in real time; true if anything may have changed.
+    /// Advances the simulation by the elapsed real time, scaled by the speed. Returns true if anything may have
+    /// changed.
     fn advance_by(&mut self, passed: Duration) -> bool {
         if self.paused || self.playback.has_ended() {
             return false;
         }
         let passed = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX).min(MAX_ADVANCE_MS * 1_000);
-        // In hundredths of a microsecond times the speed, so that slow simulations move at all.
+        // Carry over fractions of a millisecond, so that a slow simulation still advances.
         self.owed += passed * SPEED_PERCENTS[self.speed_index];
         let ms = self.owed / 100_000;
         self.owed %= 100_000;
@@ -134,11 +134,12 @@ impl SimulationPlayer {
         ms > 0
     }
 
-    fn answer_request(&mut self, out: CockpitRequest) {
-        match out {
+    fn answer_request(&mut self, request: CockpitRequest) {
+        match request {
             CockpitRequest::ControlSimulation(action) => self.apply_action(action),
             CockpitRequest::Submit { id, .. }
             | CockpitRequest::TestFence { id, .. }
+            | CockpitRequest::SaveFile { id, .. }
             | CockpitRequest::ControlDemoNode { id, .. } => {
                 let outcome =
                     Err("this cluster is simulated: nothing that is asked here reaches it".to_owned());
@@ -161,9 +162,15 @@ impl SimulationPlayer {
             }
             CockpitRequest::Copy(text) => desktop::copy_through_tmux(text, self.feed.clone()),
             CockpitRequest::Remember(memory) => desktop::save_memory(&memory),
-            // The cockpit ends by itself, and draws on its own terminal.
+            // The cockpit handles quitting and repainting itself. The other requests do not apply to a simulation.
             CockpitRequest::Logs(LogRequest::Close { .. })
             | CockpitRequest::Repaint
+            | CockpitRequest::List(_)
+            | CockpitRequest::Run { .. }
+            | CockpitRequest::PreviewProgram { .. }
+            | CockpitRequest::LendTerminal(_)
+            | CockpitRequest::Attach(_)
+            | CockpitRequest::SwitchCluster(_)
             | CockpitRequest::Past { .. }
             | CockpitRequest::Leave
             | CockpitRequest::StopNode => {}
@@ -222,7 +229,7 @@ impl SimulationPlayer {
                 format!("playing x{}", speed as f64 / 100.0)
             }
         };
-        let last = self.playback.story().last().map(|told| format!(" | {}: {}", told.who, told.what));
+        let last = self.playback.story().last().map(|event| format!(" | {}: {}", event.who, event.what));
         format!(
             "{} at {}.{:02} s, {state}{}",
             self.title,
@@ -235,8 +242,9 @@ impl SimulationPlayer {
 
 #[cfg(test)]
 mod tests {
+    use quorate_sim::Scenario;
+
     use super::*;
-    use quorate_core::sim::Scenario;
 
     /// A simulation in which nothing goes wrong.
     fn player() -> SimulationPlayer {

@@ -1,105 +1,103 @@
-//! The keys of gossip. A key travels in a file and is named by its id, so that it never stands on a command line.
+//! Manages gossip keys. A key is passed in a file and referred to by its id, so that it never appears on a command
+//! line.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::Subcommand;
+use quorate_cli::client::{ApiClient, write_call};
+use quorate_cli::output_format::{OutputFormat, print, print_json, report_written};
+use quorate_cli::table::TextTable;
 use quorate_gossip::{GossipKey, KeyId, Keyring};
+use quorate_host::file_modes::OWNER_FILE;
+use quorate_host::standard_streams::{describe_input, is_standard_stream, open_input, open_standard_output};
+use quorate_proto::error::ApiError;
+use quorate_proto::gossip_service_client::GossipServiceClient;
+use quorate_proto::{ChangeKeysRequest, ListKeysRequest};
 use serde_json::json;
-
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::gossip_service_client::GossipServiceClient;
-use crate::api::proto::{ChangeKeysRequest, ListKeysRequest};
-use crate::cli::actions::write_call;
-use crate::cli::client::ApiClient;
-use crate::cli::table::TextTable;
-use crate::file_modes::OWNER_FILE;
-use crate::output_format::{OutputFormat, print, print_json};
 
 pub(super) const EXAMPLES: &str = "Examples:
   quorate gossip key new next.key          prints its id
   quorate gossip key install next.key
   quorate gossip key use 1f0c77ab
-  quorate gossip key remove 9e02d4c1       refused while a member that is away still needs it
+  quorate gossip key remove 9e02d4c1       fails while an offline member still needs the key
 
-The keys of nodes follow from the cluster's secret: see `quorate secret change`.";
+Cluster nodes derive their gossip keys from the cluster's secret. To rotate those keys, use
+`quorate secret change`.";
 
 const MAX_KEY_FILE_BYTES: u64 = 4_096;
 
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum KeyCommand {
+pub(crate) enum KeyCommand {
     /// Write a new key to a file that only this account can read
     New {
-        /// It must not exist yet
+        /// The file to create, which must not exist yet; `-` writes to stdout
         file: PathBuf,
     },
-    /// Have all members take this key as well
+    /// Install a key on all members, in addition to their current keys
     Install {
-        /// The file with the key
+        /// The file with the key; `-` reads stdin
         file: PathBuf,
     },
-    /// Have all members seal with this key
+    /// Make all members encrypt with this key
     Use {
-        /// As `list` shows it
+        /// The key's id, as shown by `list`
         id: KeyId,
     },
-    /// Have all members drop this key
+    /// Remove this key from all members
     Remove {
-        /// As `list` shows it
+        /// The key's id, as shown by `list`
         id: KeyId,
     },
-    /// Which members have which key
+    /// List the keys and the members that have them
     List,
 }
 
 pub(super) fn make_key(file: &Path, output: OutputFormat) -> Result<(), ApiError> {
     let write = || {
         let key = GossipKey::generate()?;
-        writeln!(
-            OpenOptions::new().write(true).create_new(true).mode(OWNER_FILE).open(file)?,
-            "{}",
-            key.to_base64()
-        )?;
+        let mut out = match is_standard_stream(file) {
+            true => open_standard_output()?,
+            false => OpenOptions::new().write(true).create_new(true).mode(OWNER_FILE).open(file)?,
+        };
+        writeln!(out, "{}", key.to_base64())?;
         std::io::Result::Ok(key.id().to_string())
     };
     let id = write().with_context(|| format!("cannot make {}", file.display()));
     let id = id.map_err(|error| ApiError::from_error(&error))?;
-    match output {
-        OutputFormat::Json => print_json(&json!({ "id": id })),
-        OutputFormat::Table => print(&format!("{id}\n")),
-    }
+    report_written(file, output, &json!({ "id": id }), &format!("{id}\n"))
 }
 
-/// Whoever knows a key can have handlers run, so nobody else may read or have written the file.
+/// Reads a keyring. Anyone who knows a key can trigger handlers, so the file must be private and owned by root or this
+/// account.
 pub(super) fn read_keyring(path: &Path) -> Result<Keyring, ApiError> {
     let read = || {
-        let (file, mut text) = (File::open(path)?, String::new());
-        let about = file.metadata()?;
-        ensure!(about.mode() & 0o077 == 0, "others can read or change it; chmod 600 it");
-        ensure!(
-            [0, rustix::process::geteuid().as_raw()].contains(&about.uid()),
-            "it belongs to another account"
-        );
+        let file = open_input(path)?;
+        let mut text = String::new();
+        let metadata = file.metadata()?;
+        // The mode and owner of a pipe say nothing about who can read it.
+        if metadata.is_file() || !is_standard_stream(path) {
+            ensure!(metadata.mode() & 0o077 == 0, "others can read or change it; chmod 600 it");
+            ensure!(
+                [0, rustix::process::geteuid().as_raw()].contains(&metadata.uid()),
+                "it belongs to another account"
+            );
+        }
         file.take(MAX_KEY_FILE_BYTES).read_to_string(&mut text)?;
         Ok(text.parse()?)
     };
     read().map_err(|error: anyhow::Error| {
-        ApiError::new(
-            ErrorCode::Usage,
-            format!("{}: {error:#}", path.display()),
+        ApiError::usage(
+            format!("{}: {error:#}", describe_input(path)),
             "`quorate gossip key new FILE` makes a key",
         )
     })
 }
 
-pub(super) async fn run_key_command(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    command: KeyCommand,
-) -> Result<(), ApiError> {
+pub(super) async fn run_key_command(client: &mut ApiClient, command: KeyCommand) -> Result<(), ApiError> {
     let change = match command {
         KeyCommand::Install { file } => {
             read_keyring(&file)?.keys().next().map(|key| ("install", key.to_base64()))
@@ -112,7 +110,7 @@ pub(super) async fn run_key_command(
         Some(request) => write_call!(client, GossipServiceClient::change_keys, request)?,
         None => write_call!(client, GossipServiceClient::list_keys, ListKeysRequest {})?,
     };
-    if output == OutputFormat::Json {
+    if client.output == OutputFormat::Json {
         return print_json(&json!({ "items": keys.items }));
     }
     let mut table = TextTable::new(["KEY", "INSTALLED ON", "USED BY", "MISSING ON"]);

@@ -3,16 +3,15 @@
 use std::collections::{BTreeMap, HashMap};
 
 use clap::Args;
+use quorate_cli::client::{ApiClient, write_call};
+use quorate_cli::output_format::{OutputFormat, print, print_json};
+use quorate_cli::table::{TextTable, format_duration};
+use quorate_proto as proto;
+use quorate_proto::error::ApiError;
+use quorate_proto::gossip_service_client::GossipServiceClient;
+use quorate_proto::{ListMembersRequest, MemberRow};
 use serde::Serialize;
 use serde_json::json;
-
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::gossip_service_client::GossipServiceClient;
-use crate::api::proto::{self, ListMembersRequest, MemberRow};
-use crate::cli::actions::write_call;
-use crate::cli::client::ApiClient;
-use crate::cli::table::{TextTable, format_duration};
-use crate::output_format::{OutputFormat, print, print_json};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -20,9 +19,9 @@ use crate::output_format::{OutputFormat, print, print_json};
   quorate members 'web-*' --tag zone=a
   quorate members --status 'suspect|failed' -o json
 
-In a pattern * stands for any characters, and | separates alternatives. What gossip believes is a hint:
-only the lease decides that a node is lost.")]
-pub(in crate::cli) struct MembersArgs {
+In a pattern, * matches any characters and | separates alternatives. Gossip status is only a hint:
+the cluster uses leases, not gossip, to decide that a node is lost.")]
+pub(crate) struct MembersArgs {
     /// Only members whose name matches one of these
     #[arg(value_name = "PATTERN")]
     names: Vec<String>,
@@ -49,43 +48,31 @@ fn format_rtt(micros: u64) -> String {
 
 fn print_members(output: OutputFormat, items: &[MemberRow]) -> Result<(), ApiError> {
     let mut table = TextTable::new(["NAME", "ADDRESS", "STATUS", "FOR", "RTT", "ACCUSED BY", "TAGS"]);
-    for it in items {
+    for member in items {
         table.add_row([
-            it.name.clone(),
-            it.address.clone(),
-            it.status.clone(),
-            format_duration(it.age_ms),
-            it.rtt_us.filter(|micros| *micros > 0).map(format_rtt).unwrap_or_default(),
-            it.accusers.join(","),
-            format_tags(&it.tags),
+            member.name.clone(),
+            member.address.clone(),
+            member.status.clone(),
+            format_duration(member.age_ms),
+            member.rtt_us.filter(|micros| *micros > 0).map(format_rtt).unwrap_or_default(),
+            member.accusers.join(","),
+            format_tags(&member.tags),
         ]);
     }
     print_either(output, &json!({ "items": items }), &table.render("no member matches"))
 }
 
-pub(super) async fn list_members(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: MembersArgs,
-) -> Result<(), ApiError> {
-    let (members, tags, status) = (args.names, args.tag, args.status.unwrap_or_default());
+pub(super) async fn list_members(client: &mut ApiClient, args: MembersArgs) -> Result<(), ApiError> {
+    let output = client.output;
+    let members = args.names;
+    let tags = args.tag;
+    let status = args.status.unwrap_or_default();
     let request = ListMembersRequest { members, tags, status, near: String::new() };
     print_members(output, &write_call!(client, GossipServiceClient::list_members, request)?.items)
 }
 
-/// What gossip holds against a node, for `why`. Nothing if it is alive, or if gossip is off.
-pub(in crate::cli) async fn fetch_hint(client: &mut ApiClient, node: &str) -> Option<String> {
-    let (members, status) = (vec![node.to_owned()], "suspect|failed".to_owned());
-    let request = ListMembersRequest { members, status, ..Default::default() };
-    let member = write_call!(client, GossipServiceClient::list_members, request).ok()?.items.pop()?;
-    let accusers = if member.accusers.is_empty() { "others".to_owned() } else { member.accusers.join(", ") };
-    let (status, age) = (member.status, format_duration(member.age_ms));
-    Some(format!(
-        "gossip has listed it as {status} for {age}: {accusers} got no answer; that is a hint, and decides nothing"
-    ))
-}
-
-pub(super) async fn show_own_member(client: &mut ApiClient, output: OutputFormat) -> Result<(), ApiError> {
+pub(super) async fn show_own_member(client: &mut ApiClient) -> Result<(), ApiError> {
+    let output = client.output;
     let own = write_call!(client, GossipServiceClient::get_own_member, proto::GetOwnMemberRequest {})?;
     let lines = [
         format!("member    {} at {}", own.name, own.address),
@@ -106,26 +93,20 @@ pub(super) async fn show_own_member(client: &mut ApiClient, output: OutputFormat
     print_either(output, &own, &lines.join("\n"))
 }
 
-pub(super) async fn join_members(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    addresses: Vec<String>,
-) -> Result<(), ApiError> {
+pub(super) async fn join_members(client: &mut ApiClient, addresses: Vec<String>) -> Result<(), ApiError> {
+    let output = client.output;
     let request = proto::JoinMembersRequest { addresses };
     print_members(output, &write_call!(client, GossipServiceClient::join_members, request)?.items)
 }
 
-pub(super) async fn leave_members(client: &mut ApiClient, output: OutputFormat) -> Result<(), ApiError> {
+pub(super) async fn leave_members(client: &mut ApiClient) -> Result<(), ApiError> {
+    let output = client.output;
     let own = write_call!(client, GossipServiceClient::leave_members, proto::LeaveMembersRequest {})?;
     print_either(output, &json!({ "left": own.name }), &format!("{} leaves\n", own.name))
 }
 
-pub(super) async fn force_leave(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    member: String,
-    prune: bool,
-) -> Result<(), ApiError> {
+pub(super) async fn force_leave(client: &mut ApiClient, member: String, prune: bool) -> Result<(), ApiError> {
+    let output = client.output;
     write_call!(
         client,
         GossipServiceClient::force_leave,
@@ -137,10 +118,10 @@ pub(super) async fn force_leave(
 
 pub(super) async fn change_tags(
     client: &mut ApiClient,
-    output: OutputFormat,
     set: Vec<(String, String)>,
     remove: Vec<String>,
 ) -> Result<(), ApiError> {
+    let output = client.output;
     let own = if set.is_empty() && remove.is_empty() {
         write_call!(client, GossipServiceClient::get_own_member, proto::GetOwnMemberRequest {})?
     } else {
@@ -154,18 +135,19 @@ pub(super) async fn change_tags(
 
 pub(super) async fn show_rtt(
     client: &mut ApiClient,
-    output: OutputFormat,
     member: String,
     other: Option<String>,
 ) -> Result<(), ApiError> {
+    let output = client.output;
     let request = ListMembersRequest { near: other.unwrap_or_default(), ..Default::default() };
     let items = write_call!(client, GossipServiceClient::list_members, request)?.items;
     let row = items.iter().find(|row| row.name == member);
-    let row =
-        row.ok_or_else(|| ApiError::from(quorate_gossip::GossipError::UnknownMember(member.clone())))?;
+    let row = row.ok_or_else(|| {
+        quorate_api::gossip_error(quorate_gossip::GossipError::UnknownMember(member.clone()))
+    })?;
     let micros = row.rtt_us.ok_or_else(|| {
         let remedy = "only members that are alive have coordinates, and they spread with the probes";
-        ApiError::new(ErrorCode::NotFound, "the coordinates of the two are not both known here", remedy)
+        ApiError::not_found("the coordinates of the two are not both known here", remedy)
     })?;
     print_either(output, &json!({ "rtt_us": micros }), &format!("{}\n", format_rtt(micros)))
 }

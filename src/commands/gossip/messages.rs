@@ -1,32 +1,33 @@
-//! Sends events and queries by gossip, and prints what others send. Their bytes reach a terminal only as harmless text.
+//! Sends gossip events and queries, and prints those of other members. Received bytes are sanitised before they reach a
+//! terminal.
 
 use std::io::Read;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
-use quorate_core::units::Millis;
-use quorate_core::view::clean_line;
+use quorate_cli::client::{ApiClient, write_call};
+use quorate_cli::output_format::{OutputFormat, json_line, print, print_bytes, print_json, print_note};
+use quorate_cli::table::{format_time, indent_lines};
 use quorate_gossip::limits::MAX_PAYLOAD_BYTES;
+use quorate_host::system;
+use quorate_model::text::clean_line;
+use quorate_model::units::Millis;
+use quorate_proto as proto;
+use quorate_proto::GossipNotice;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::gossip_service_client::GossipServiceClient;
 use serde_json::{Value, json};
 use tonic::Streaming;
-
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::gossip_service_client::GossipServiceClient;
-use crate::api::proto::{self, GossipNotice};
-use crate::cli::actions::write_call;
-use crate::cli::client::ApiClient;
-use crate::cli::table::{format_time, indent_lines};
-use crate::host;
-use crate::output_format::{OutputFormat, json_line, print, print_bytes, print_json, print_note};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate event deploy v42
   quorate event reload - < settings.json
 
-Each member gets it at most once, with quorum or without. `quorate events` shows what happened in a cluster.")]
-pub(in crate::cli) struct EventArgs {
-    /// What kind of event it is; handlers choose by it
+Each member receives the event at most once. No quorum is needed. To list the cluster's own events,
+use `quorate events`.")]
+pub(crate) struct EventArgs {
+    /// The event's name, which selects the handlers
     name: String,
     /// Up to 1,024 bytes; - reads them from stdin
     payload: Option<String>,
@@ -35,11 +36,11 @@ pub(in crate::cli) struct EventArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate query load --tag role=web
-  quorate query ping                   without a handler: who can be reached
+  quorate query ping                   list reachable members; needs no handler
 
-Ends with 8 if a member that was asked is silent, or has not finished in time.")]
-pub(in crate::cli) struct QueryArgs {
-    /// What kind of question it is; handlers choose by it
+Exits with 8 if a queried member does not respond or does not finish before the timeout.")]
+pub(crate) struct QueryArgs {
+    /// The query's name, which selects the handlers
     name: String,
     /// Up to 1,024 bytes; - reads them from stdin
     payload: Option<String>,
@@ -49,7 +50,7 @@ pub(in crate::cli) struct QueryArgs {
     /// Only members with this tag
     #[arg(long, value_name = "KEY=PATTERN")]
     tag: Vec<String>,
-    /// How long answers are waited for; on a LAN 3s for up to 9 members, 6s for up to 99
+    /// How long to wait for answers [default on a LAN: 3s for up to 9 members, 6s for up to 99]
     #[arg(long, value_name = "TIME")]
     timeout: Option<Millis>,
 }
@@ -61,11 +62,7 @@ fn read_payload(argument: Option<String>) -> Result<Vec<u8>, ApiError> {
     let mut payload = Vec::new();
     let read = std::io::stdin().take(MAX_PAYLOAD_BYTES as u64 + 1).read_to_end(&mut payload);
     if read.map_err(|error| ApiError::from_error(&error.into()))? > MAX_PAYLOAD_BYTES {
-        return Err(ApiError::new(
-            ErrorCode::Usage,
-            format!("stdin has more than {MAX_PAYLOAD_BYTES} bytes"),
-            "",
-        ));
+        return Err(ApiError::usage(format!("stdin has more than {MAX_PAYLOAD_BYTES} bytes"), ""));
     }
     Ok(payload)
 }
@@ -77,25 +74,18 @@ async fn read_next<T>(stream: &mut Streaming<T>) -> Result<Option<T>, ApiError> 
     })
 }
 
-pub(super) async fn send_event(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: EventArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn send_event(client: &mut ApiClient, args: EventArgs) -> Result<(), ApiError> {
     let request =
         proto::SendEventRequest { name: args.name.clone(), payload: read_payload(args.payload)?.into() };
     let time = write_call!(client, GossipServiceClient::send_event, request)?.time;
-    match output {
+    match client.output {
         OutputFormat::Json => print_json(&json!({ "name": args.name, "time": time })),
         OutputFormat::Table => print(&format!("sent {}\n", args.name)),
     }
 }
 
-pub(super) async fn ask_members(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    args: QueryArgs,
-) -> Result<(), ApiError> {
+pub(super) async fn ask_members(client: &mut ApiClient, args: QueryArgs) -> Result<(), ApiError> {
+    let output = client.output;
     let request = proto::AskMembersRequest {
         name: args.name,
         payload: read_payload(args.payload)?.into(),
@@ -104,8 +94,10 @@ pub(super) async fn ask_members(
         timeout_ms: args.timeout.map_or(0, |timeout| timeout.0),
     };
     let mut replies = write_call!(client, GossipServiceClient::ask_members, request)?;
-    let (mut acks, mut answers, mut silent, mut unfinished) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut acks = Vec::new();
+    let mut answers = Vec::new();
+    let mut silent = Vec::new();
+    let mut unfinished = Vec::new();
     while let Some(proto::MemberReply { kind, member, answer }) = read_next(&mut replies).await? {
         match kind.as_str() {
             "ack" => acks.push(member),
@@ -114,7 +106,7 @@ pub(super) async fn ask_members(
             "answer" => {
                 let text = String::from_utf8_lossy(&answer);
                 if output == OutputFormat::Table {
-                    // Indented, so that no line of an answer passes for another member's.
+                    // Indent continuation lines, so that an answer cannot imitate another member's.
                     print(&format!("{member}: {}\n", indent_lines(&text, member.len() + 2)))?;
                 }
                 answers.push(
@@ -147,10 +139,11 @@ pub(super) async fn ask_members(
     }
 }
 
-/// One line, harmless on a terminal.
+/// Formats a notice as one line that is safe to print on a terminal.
 pub(super) fn format_notice(notice: &GossipNotice, output: OutputFormat) -> String {
     let GossipNotice { kind, name, detail, member, from, time, payload } = notice;
-    let (at, text) = (host::wall_now().0, String::from_utf8_lossy(payload));
+    let at = system::wall_now().0;
+    let text = String::from_utf8_lossy(payload);
     if output == OutputFormat::Table {
         let payload = if text.is_empty() { String::new() } else { format!(": {text}") };
         return clean_line(format!("{} {kind} {name} {detail}{payload}", format_time(at)).trim_end()) + "\n";
@@ -168,7 +161,8 @@ pub(super) fn format_notice(notice: &GossipNotice, output: OutputFormat) -> Stri
     json_line(&line).unwrap_or_default() + "\n"
 }
 
-pub(super) async fn follow_notices(client: &mut ApiClient, output: OutputFormat) -> Result<(), ApiError> {
+pub(super) async fn follow_notices(client: &mut ApiClient) -> Result<(), ApiError> {
+    let output = client.output;
     let mut notices = write_call!(client, GossipServiceClient::watch_gossip, proto::WatchGossipRequest {})?;
     print_note(&format!("following gossip at {}", client.endpoint()));
     while let Some(notice) = read_next(&mut notices).await? {

@@ -1,4 +1,4 @@
-//! The commands of gossip. They ask a node that has it switched on, or a member that `quorate gossip run` started.
+//! The gossip commands. They call a node that has gossip enabled, or a member started by `quorate gossip run`.
 
 mod keys;
 mod members;
@@ -7,26 +7,24 @@ mod run;
 
 use clap::Subcommand;
 use futures::FutureExt;
-
-pub(super) use self::members::fetch_hint;
-use super::client::ApiClient;
-use super::{GlobalArgs, block_on};
-use crate::api::error::ApiError;
-use crate::local_discovery::{NodeLockFile, default_data_dir, default_gossip_dir, is_node_dir};
-use crate::output_format::OutputFormat;
+use quorate_cli::client::ApiClient;
+use quorate_cli::{GlobalArgs, block_on};
+use quorate_host::local_discovery::{NodeLockFile, default_data_dir, default_gossip_dir, is_node_dir};
+use quorate_model::config::Address;
+use quorate_proto::error::ApiError;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GossipCommand {
-    /// The members of gossip: who is alive, who is suspect or has failed, and who says so
+    /// List gossip members, their status, and which members suspect them of having failed
     Members(members::MembersArgs),
-    /// Send an event to all members of gossip
+    /// Send an event to all gossip members
     Event(messages::EventArgs),
-    /// Ask members of gossip, and print what their handlers answer
+    /// Query gossip members and print the answers of their handlers
     Query(messages::QueryArgs),
-    /// Follow what happens in gossip: to members, and events and queries
+    /// Follow gossip membership changes, events and queries
     #[command(after_help = "Examples:\n  quorate monitor\n  quorate monitor -o json")]
     Monitor,
-    /// Run a member of gossip without a cluster; tags, keys, round trips, joining and leaving
+    /// Run and manage a gossip member: tags, keys, round trips, joining and leaving
     #[command(subcommand, after_help = EXAMPLES)]
     Gossip(MemberCommand),
 }
@@ -39,27 +37,27 @@ const EXAMPLES: &str = "Examples:
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {
-    /// Run a member without a cluster, and print what happens
+    /// Run a member without a cluster, and print its events
     Run(Box<run::RunMemberArgs>),
-    /// This member: its address, how much it doubts itself, what it sent and refused
+    /// Show this member's address, health score and packet counts
     Info,
     /// Join the members at these addresses
     Join {
-        /// HOST:PORT of their gossip
-        #[arg(required = true)]
-        addresses: Vec<String>,
+        /// The members' gossip addresses, as HOST or HOST:PORT
+        #[arg(required = true, value_parser = parse_member_address)]
+        addresses: Vec<Address>,
     },
-    /// Say goodbye and end this member
+    /// Leave gracefully and stop this member
     Leave,
-    /// Say goodbye for a member that has failed
+    /// Mark a failed member as having left
     ForceLeave {
-        /// Its name
+        /// The member's name
         member: String,
-        /// Forget it at once, too
+        /// Also remove it from the member list at once
         #[arg(long)]
         prune: bool,
     },
-    /// Show or change this member's tags, until it is started again
+    /// Show or change this member's tags; changes last until it restarts
     Tags {
         /// Tags to set
         #[arg(value_name = "KEY=VALUE", value_parser = parse_tag)]
@@ -68,14 +66,14 @@ pub(super) enum MemberCommand {
         #[arg(long, value_name = "KEY")]
         remove: Vec<String>,
     },
-    /// The estimated round trip between two members
+    /// Estimate the round-trip time between two members
     Rtt {
         /// One member
         member: String,
-        /// The other; by default the one that is asked
+        /// The other member [default: the member that answers this command]
         other: Option<String>,
     },
-    /// Make, install, use, remove and list keys
+    /// Create, install, activate, remove or list gossip encryption keys
     #[command(subcommand, after_help = keys::EXAMPLES)]
     Key(keys::KeyCommand),
 }
@@ -100,46 +98,47 @@ pub(super) fn run_gossip_command(mut global: GlobalArgs, command: GossipCommand)
             if !is_named && is_default_member_meant() {
                 global.data_dir = Some(default_gossip_dir());
             }
-            block_on(call_member(&mut ApiClient::from_options(&global)?, output, command).boxed_local())
+            block_on(call_member(&mut ApiClient::from_options(&global)?, command).boxed_local())
         }
     }
 }
 
-/// This account's own node comes first, as for every command, unless only the member runs.
+/// True if the command should go to the default standalone member: it is running, and this account's node is not.
 fn is_default_member_meant() -> bool {
     let is_running = |dir: &std::path::Path| {
         NodeLockFile::read(dir)
             .ok()
             .flatten()
-            .is_some_and(|lock| crate::host::resident_kib(lock.pid).is_some())
+            .is_some_and(|lock| quorate_host::system::resident_kib(lock.pid).is_some())
     };
     is_running(&default_gossip_dir())
         && !(is_node_dir(&default_data_dir()) && is_running(&default_data_dir()))
 }
 
-async fn call_member(
-    client: &mut ApiClient,
-    output: OutputFormat,
-    command: GossipCommand,
-) -> Result<(), ApiError> {
+async fn call_member(client: &mut ApiClient, command: GossipCommand) -> Result<(), ApiError> {
     let command = match command {
-        GossipCommand::Members(args) => return members::list_members(client, output, args).await,
-        GossipCommand::Event(args) => return messages::send_event(client, output, args).await,
-        GossipCommand::Query(args) => return messages::ask_members(client, output, args).await,
-        GossipCommand::Monitor => return messages::follow_notices(client, output).await,
+        GossipCommand::Members(args) => return members::list_members(client, args).await,
+        GossipCommand::Event(args) => return messages::send_event(client, args).await,
+        GossipCommand::Query(args) => return messages::ask_members(client, args).await,
+        GossipCommand::Monitor => return messages::follow_notices(client).await,
         GossipCommand::Gossip(command) => command,
     };
     match command {
-        MemberCommand::Info => members::show_own_member(client, output).await,
-        MemberCommand::Join { addresses } => members::join_members(client, output, addresses).await,
-        MemberCommand::Leave => members::leave_members(client, output).await,
-        MemberCommand::ForceLeave { member, prune } => {
-            members::force_leave(client, output, member, prune).await
+        MemberCommand::Info => members::show_own_member(client).await,
+        MemberCommand::Join { addresses } => {
+            members::join_members(client, addresses.iter().map(ToString::to_string).collect()).await
         }
-        MemberCommand::Tags { set, remove } => members::change_tags(client, output, set, remove).await,
-        MemberCommand::Rtt { member, other } => members::show_rtt(client, output, member, other).await,
-        MemberCommand::Key(command) => keys::run_key_command(client, output, command).await,
+        MemberCommand::Leave => members::leave_members(client).await,
+        MemberCommand::ForceLeave { member, prune } => members::force_leave(client, member, prune).await,
+        MemberCommand::Tags { set, remove } => members::change_tags(client, set, remove).await,
+        MemberCommand::Rtt { member, other } => members::show_rtt(client, member, other).await,
+        MemberCommand::Key(command) => keys::run_key_command(client, command).await,
         // Needs no client, and was handled before.
         MemberCommand::Run(_) => Ok(()),
     }
+}
+
+/// Parses the address of a member, which listens on 7946 unless another port is named.
+fn parse_member_address(text: &str) -> Result<Address, String> {
+    Address::parse_with_port(text, 7946).map_err(|error| error.to_string())
 }

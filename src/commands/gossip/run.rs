@@ -1,5 +1,5 @@
-//! `quorate gossip run`: a member without a cluster. Its directory has a lock and a secret as a node's has, so the same
-//! options find it.
+//! `quorate gossip run`: a gossip member without a cluster. Its directory has a lock file and a secret like a node's,
+//! so the same options find it.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -10,78 +10,81 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
-use quorate_core::config::{Address, HandlerConfig, HandlerEvents};
-use quorate_core::units::Millis;
+use quorate_api::ports::LocalMember;
+use quorate_api::{build_gossip_routes, event_to_notice};
+use quorate_cli::output_format::OutputFormat;
 use quorate_gossip::{
     GossipEngine, GossipEvent, GossipKey, GossipProfile, Keyring, MemberConfig, SocketTransport,
 };
+use quorate_host::local_discovery::{NodeLockFile, is_node_dir};
+use quorate_host::progress::print_progress;
+use quorate_host::telemetry::LogFormat;
+use quorate_host::{own_address, system, telemetry};
+use quorate_model::config::{Address, HandlerConfig, HandlerEvents};
+use quorate_model::units::Millis;
+use quorate_node::DataDir;
+use quorate_node::gossip_member::{KEYRING_FILE, save_keyring, start_member};
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_transport::{ClusterSecret, ConnectionLimits, SecretLayer, ServerOptions};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::broadcast::{self};
 use tokio::time::{sleep, timeout};
 
 use super::keys::read_keyring;
 use super::messages::format_notice;
 use super::parse_tag;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::{build_gossip_routes, event_to_notice};
-use crate::gossip::{KEYRING_FILE, save_keyring, start_member};
-use crate::local_discovery::{NodeLockFile, is_node_dir};
-use crate::node::DataDir;
-use crate::output_format::{OutputFormat, print_progress};
-use crate::ports::LocalMember;
-use crate::telemetry::{self, LogFormat};
-use crate::transport::{self, ClusterSecret, ConnectionLimits, SecretLayer, ServerOptions};
-use crate::{host, own_address};
 
 const API_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(5);
-/// For the answer to `gossip leave` and the last lines to get out.
+/// The delay before exit, so that the reply to `gossip leave` and the last output lines are sent.
 const LINGER: Duration = Duration::from_millis(200);
-/// After so long alone, the operator is told what that may mean.
+/// A member that has not joined after this long prints the likely causes.
 const JOIN_PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate gossip run --bind 0.0.0.0:7946                  the first member; it makes a key
+  quorate gossip run --bind 0.0.0.0:7946                  start the first member and generate a key
   quorate gossip run --bind 0.0.0.0:7946 --key-file gossip.key --join 10.0.0.1:7946 --tag role=web \\
       --handler user:deploy=/usr/local/bin/deploy --handler query:load=/usr/bin/uptime
 
-Ctrl-c leaves. After SIGTERM or a crash the others list it as failed, and it rejoins when started again.")]
-pub(in crate::cli) struct RunMemberArgs {
-    /// No other member may have it; by default the host's name
+Ctrl-C leaves the gossip group gracefully. After SIGTERM or a crash, the other members list this
+member as failed, and it rejoins when it is started again.")]
+pub(crate) struct RunMemberArgs {
+    /// The member's unique name [default: the host's name]
     #[arg(long)]
     name: Option<String>,
-    /// Where it listens, on UDP and TCP; 0.0.0.0:7946 means every address
+    /// The address to listen on, for UDP and TCP; 0.0.0.0:7946 means every address
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7946")]
     bind: Address,
-    /// Where others reach it, if not there
+    /// The address at which others reach this member, if it differs from --bind
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<Address>,
     /// Members to join; they are tried until one answers
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',', value_parser = super::parse_member_address)]
     join: Vec<Address>,
-    /// The key of the members; needed at the first start only
+    /// The file with the members' shared key, or `-` for stdin; needed only at the first start
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Members with another text here are refused, even with the same key
+    /// A cluster name; members with a different one are refused, even with the same key
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     cluster: String,
-    /// What it says of itself
+    /// A tag to advertise for this member
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_tag)]
     tag: Vec<(String, String)>,
-    /// The network: local, lan or wan
+    /// Timing profile for the type of network: local, lan or wan
     #[arg(long, default_value = "lan")]
     profile: GossipProfile,
-    /// A program to run for all events, or for those named: member-join,user:deploy=PATH
+    /// A program to run for every event (PATH), or only for some events (member-join,user:deploy=PATH)
     #[arg(long, value_name = "[EVENTS=]PATH", value_parser = parse_handler)]
     handler: Vec<(HandlerEvents, String)>,
-    /// After so long a handler is killed
+    /// Kill a handler that runs longer than this
     #[arg(long, value_name = "TIME", default_value = "30s")]
     handler_timeout: Millis,
     /// Run handlers as this account
     #[arg(long, value_name = "NAME")]
     handler_user: Option<String>,
-    /// Where commands reach it; they need the secret in its directory
+    /// The address of the member's API; clients need the secret in its directory
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0")]
     api: Address,
 }
@@ -105,7 +108,8 @@ async fn resolve_first(address: &Address) -> anyhow::Result<SocketAddr> {
     resolve_address(address).await?.first().copied().with_context(|| format!("{address} has no address"))
 }
 
-/// The keyring of the directory comes first: the key in the file may have been replaced long ago.
+/// Loads the keys. The directory's keyring takes precedence over `--key-file`, whose key may have been rotated out long
+/// ago.
 fn load_keys(args: &RunMemberArgs, dir: &Path) -> Result<Keyring, ApiError> {
     let kept = dir.join(KEYRING_FILE);
     if kept.exists() {
@@ -132,7 +136,7 @@ fn load_keys(args: &RunMemberArgs, dir: &Path) -> Result<Keyring, ApiError> {
         None => {
             let remedy =
                 "copy the file keyring from the directory of one of them, and name it with --key-file";
-            return Err(ApiError::new(ErrorCode::Usage, "joining takes the members' key", remedy));
+            return Err(ApiError::usage("joining takes the members' key", remedy));
         }
     };
     save_keyring(dir, &keys).map_err(failed)?;
@@ -146,18 +150,14 @@ pub(super) async fn run_member(
 ) -> Result<(), ApiError> {
     if is_node_dir(dir) {
         let remedy = "write gossip: {port: 7946} into the node's file, or name another --data-dir";
-        return Err(ApiError::new(
-            ErrorCode::Usage,
-            format!("{} is a node's directory", dir.display()),
-            remedy,
-        ));
+        return Err(ApiError::usage(format!("{} is a node's directory", dir.display()), remedy));
     }
     let data = DataDir::open(dir).map_err(|error| ApiError::from_error(&error))?;
-    host::set_private_umask();
+    system::set_private_umask();
     let keys = load_keys(&args, data.root())?;
     serve_member(args, data, keys, output).await.map_err(|error| {
         match error.downcast::<quorate_gossip::GossipError>() {
-            Ok(refusal) => ApiError { code: ErrorCode::Usage, ..refusal.into() },
+            Ok(refusal) => ApiError { code: ErrorCode::Usage, ..quorate_api::gossip_error(refusal) },
             Err(error) => ApiError::from_error(&error),
         }
     })
@@ -170,7 +170,8 @@ async fn serve_member(
     output: OutputFormat,
 ) -> anyhow::Result<()> {
     let _logs = telemetry::log_to_file(&data.root().join("quorate.log"), "info", LogFormat::Text)?;
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let mut seeds = Vec::new();
     for address in &args.join {
         seeds.extend(resolve_address(address).await?);
@@ -187,29 +188,31 @@ async fn serve_member(
     if let Some(seed) = seeds.iter().find(|seed| address.ip().is_loopback() && !seed.ip().is_loopback()) {
         anyhow::bail!("{seed} cannot reach this member at {address}; add --bind 0.0.0.0:{}", bind.port());
     }
-    let name = args.name.unwrap_or_else(host::name);
+    let name = args.name.unwrap_or_else(system::name);
     let config = MemberConfig {
         cluster: args.cluster,
         tags: args.tag.into_iter().collect(),
         timing: args.profile.into(),
         ..MemberConfig::new(name.clone(), address, keys)
     };
-    let (timeout_of_run, user) = (args.handler_timeout, args.handler_user);
+    let handler_timeout = args.handler_timeout;
+    let user = args.handler_user;
     let handlers = args.handler.into_iter();
     let handlers: Vec<_> = handlers
-        .map(|(events, path)| HandlerConfig { events, path, timeout: timeout_of_run, user: user.clone() })
+        .map(|(events, path)| HandlerConfig { events, path, timeout: handler_timeout, user: user.clone() })
         .collect();
-    handlers.iter().try_for_each(crate::gossip::check_handler)?;
+    handlers.iter().try_for_each(quorate_node::gossip_member::check_handler)?;
     let (member, running) = start_member(config, transport, data.root(), &handlers)?;
     let events = member.events.subscribe();
-    // A terminal or a pipe that takes nothing must not hold up the probes.
+    // Print on a separate thread, so that a blocked terminal or pipe does not delay probes.
     std::thread::Builder::new().name("print".to_owned()).spawn(move || print_events(events, output))?;
     member.handle.call_engine(|engine, now| engine.join(now, &seeds));
 
     let grpc = start_api(&args.api, &data, &member).await?.to_string();
-    let (pid, bind) = (std::process::id(), address.to_string());
+    let pid = std::process::id();
+    let bind = address.to_string();
     data.write_lock_content(&NodeLockFile { pid, node: name, bind, grpc, http: String::new() })?;
-    if let Err(error) = host::notify_service_manager("READY=1") {
+    if let Err(error) = system::notify_service_manager("READY=1") {
         tracing::warn!(%error, "systemd was not told that the member is up");
     }
     if !seeds.is_empty() {
@@ -228,7 +231,7 @@ async fn serve_member(
     Ok(())
 }
 
-/// Returns where it listens.
+/// Starts the member's API server and returns its address.
 async fn start_api(address: &Address, data: &DataDir, member: &LocalMember) -> anyhow::Result<SocketAddr> {
     let secret = match data.load_secret()? {
         Some(secret) => secret,
@@ -239,17 +242,20 @@ async fn start_api(address: &Address, data: &DataDir, member: &LocalMember) -> a
         }
     };
     let secret = ClusterSecret::new(&secret)?;
-    let listener = transport::bind(resolve_first(address).await?).await?;
+    let listener = quorate_transport::bind(resolve_first(address).await?).await?;
     let bound = listener.local_addr()?;
     let options = ServerOptions {
-        connections: ConnectionLimits::from_descriptors(host::raise_descriptor_limit()),
+        connections: ConnectionLimits::from_descriptors(system::raise_descriptor_limit()),
         answer_timeout: API_CALL_TIMEOUT,
-        tls: Some(transport::make_server_config(&secret, &[address.host.clone(), host::name()])?),
+        tls: Some(quorate_transport::make_server_config(&secret, &[address.host.clone(), system::name()])?),
         requires_tls: Arc::new(AtomicBool::new(true)),
     };
-    let (routes, layer) = (build_gossip_routes(member.clone()), SecretLayer::new(secret));
+    let routes = build_gossip_routes(member.clone());
+    let layer = SecretLayer::new(secret);
     tokio::spawn(async {
-        if let Err(error) = transport::serve(listener, routes, layer, options, std::future::pending()).await {
+        if let Err(error) =
+            quorate_transport::serve(listener, routes, layer, options, std::future::pending()).await
+        {
             tracing::error!("the API ended: {error:#}");
         }
     });
@@ -269,7 +275,7 @@ async fn warn_if_alone(member: LocalMember) {
 fn print_events(mut events: broadcast::Receiver<GossipEvent>, output: OutputFormat) {
     loop {
         match events.blocking_recv() {
-            // A member runs on when nobody reads its output.
+            // Write errors are ignored: the member keeps running if nobody reads its output.
             Ok(event) => {
                 drop(std::io::stdout().write_all(format_notice(&event_to_notice(&event), output).as_bytes()));
             }

@@ -1,0 +1,171 @@
+//! Every command line that a message, a help text or a page advises is one that this program accepts.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::CommandFactory;
+use clap::error::ErrorKind;
+
+use super::Cli;
+
+/// What a placeholder such as `{node}` or `FILE` may stand for. One of these fits each argument.
+const VALUES: [&str; 6] = ["n1", "1", "1h", "127.0.0.1:7000", "viewer", "1f0c77ab"];
+/// Mentions that cannot be checked: two names of formats, an option that is filled in, and a file that has to exist.
+const UNCHECKED: [&str; 4] = ["snapshot 1", "gossip 1", "state {} {option}", "gossip run --handler"];
+/// Stands in a command's words where it has a placeholder.
+const HOLE: char = '\u{1}';
+
+/// Lists the pages and the sources of the product below a folder. Tests and the simulator advise nobody.
+fn list_files(folder: &Path, found: &mut Vec<PathBuf>) {
+    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+        let name = path.file_name().unwrap().to_string_lossy().into_owned();
+        if name.starts_with('.') || name == "target" || name == "sim" || name.contains("tests") {
+            continue;
+        }
+        if path.is_dir() {
+            list_files(&path, found);
+        } else if name.ends_with(".rs") || name.ends_with(".md") {
+            found.push(path);
+        }
+    }
+}
+
+/// Returns a source file without its unit tests, with continued string literals joined and their escapes resolved.
+fn read_source(text: &str) -> String {
+    let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let mut parts = product.split("\\\n");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |joined, part| joined + part.trim_start()).replace("\\n", "\n")
+}
+
+/// Splits the text after `quorate ` into words, up to where the command ends and punctuation or a comment begins.
+fn split_command(text: &str) -> Vec<String> {
+    let mut words = vec![String::new()];
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        let ends_word = chars.peek().is_none_or(|next| " \n\"`".contains(*next));
+        let word = words.last_mut().unwrap();
+        match c {
+            ' ' if word.is_empty() => break,
+            ' ' => words.push(String::new()),
+            '\'' if word.is_empty() || word.ends_with('=') => {
+                word.extend(chars.by_ref().take_while(|c| *c != '\'').filter(|c| *c != '\\'));
+            }
+            '{' | '$' => {
+                let is_long = c == '{' || chars.peek() == Some(&'(');
+                chars.by_ref().take_while(|c| is_long && !"})".contains(*c)).for_each(drop);
+                word.push(HOLE);
+            }
+            '.' | ',' | ':' if ends_word && !word.is_empty() && !word.ends_with('.') => break,
+            '\n' | '"' | '`' | ';' | '|' | '<' | '>' | '#' | '(' | ')' | '\\' | '&' | '[' => break,
+            _ => word.push(c),
+        }
+    }
+    let is_placeholder = |word: &str| word.chars().all(|c| c.is_ascii_uppercase() || "_:".contains(c));
+    words.retain(|word| !word.is_empty());
+    words.into_iter().map(|word| if is_placeholder(&word) { HOLE.to_string() } else { word }).collect()
+}
+
+/// Parses the words, trying each of [`VALUES`] for each placeholder.
+fn parse(cli: &mut clap::Command, words: &[String]) -> Result<(), clap::Error> {
+    let Some(at) = words.iter().position(|word| word.contains(HOLE)) else {
+        let line = std::iter::once("quorate").chain(words.iter().map(String::as_str));
+        return match cli.try_get_matches_from_mut(line) {
+            Err(error) if !matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
+                Err(error)
+            }
+            _ => Ok(()),
+        };
+    };
+    let mut outcome = Ok(());
+    for value in VALUES {
+        let mut filled = words.to_vec();
+        filled[at] = filled[at].replace(HOLE, value);
+        outcome = parse(cli, &filled);
+        if !outcome
+            .as_ref()
+            .is_err_and(|error| matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue))
+        {
+            break;
+        }
+    }
+    outcome
+}
+
+/// Checks one mention of the program. Returns `None` if it is no command line, such as a command's bare name.
+fn check_mention(cli: &mut clap::Command, before: &str, after: &str) -> Option<Result<(), String>> {
+    let words = split_command(after);
+    let mut command = &*cli;
+    let names =
+        words.iter().take_while(|word| command.find_subcommand(word).map(|it| command = it).is_some());
+    let depth = names.count();
+    let is_quoted = before.ends_with('`');
+    let is_command = depth > 0 || words.first()?.starts_with("--");
+    // A command's name is no advice, and a placeholder for a subcommand or an option cannot be filled.
+    let is_open = command.has_subcommands() && words.get(depth).is_some_and(|word| word.starts_with(HOLE));
+    let is_unchecked = UNCHECKED.iter().any(|start| after.starts_with(start));
+    if !is_command || is_open || is_unchecked || (is_quoted && depth == words.len()) {
+        return None;
+    }
+    // Nor is the bare name of an option, as in a sentence about `--check`, though it has to exist.
+    let names_options = is_quoted && words[depth..].iter().all(|word| word.starts_with("--"));
+    let error = parse(cli, &words).err();
+    let error = error.filter(|error| !names_options || error.kind() != ErrorKind::MissingRequiredArgument);
+    // Outside of backticks, the sentence may continue after the command.
+    let is_prose = |word: &&String| !is_quoted && word.chars().all(|c| c.is_ascii_lowercase());
+    let shortest = (words.len() - words.iter().rev().take_while(is_prose).count()).max(depth);
+    Some(match error {
+        Some(error) if (shortest..words.len()).all(|end| parse(cli, &words[..end]).is_err()) => {
+            let why = error.to_string();
+            let why: Vec<&str> = why.lines().take(2).map(str::trim).collect();
+            Err(format!("quorate {}: {}", words.join(" ").replace(HOLE, "_"), why.join(" ")))
+        }
+        _ => Ok(()),
+    })
+}
+
+fn check_text(cli: &mut clap::Command, text: &str) -> Vec<Result<(), String>> {
+    let is_in_name = |c: char| c.is_alphanumeric() || "/.-_".contains(c);
+    let mentions = text.match_indices("quorate ").map(|(at, name)| (&text[..at], &text[at + name.len()..]));
+    // The default name of a cluster is that of the program.
+    let mentions =
+        mentions.filter(|(before, _)| !before.ends_with(is_in_name) && !before.ends_with("--confirm "));
+    mentions.filter_map(|(before, after)| check_mention(cli, before, after)).collect()
+}
+
+#[test]
+fn every_advised_command_line_parses() {
+    let mut cli = Cli::command();
+    let mut files = Vec::new();
+    list_files(Path::new(env!("CARGO_MANIFEST_DIR")), &mut files);
+    let (mut checked, mut wrong) = (0, Vec::new());
+    for file in files {
+        let text = fs::read_to_string(&file).unwrap();
+        let is_source = file.extension().is_some_and(|extension| extension == "rs");
+        // Byte strings name keys and formats, not commands.
+        let text = if is_source { read_source(&text).replace("b\"quorate ", "") } else { text };
+        for outcome in check_text(&mut cli, &text) {
+            checked += 1;
+            wrong.extend(outcome.err().map(|why| format!("{}: {why}", file.display())));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(checked > 300, "only {checked} command lines were found");
+}
+
+#[test]
+fn advice_that_lacks_an_option_or_names_an_unknown_one_is_found() {
+    let mut cli = Cli::command();
+    for (text, is_right) in [
+        ("it can be fenced: quorate fence {node}", false),
+        ("quorate fence {node} tries again", false),
+        ("quorate fence {node} --reason WHY tries again", true),
+        ("if they are lost for good: quorate raft recover\"", false),
+        ("see `quorate nodes --everything`", false),
+        ("the cockpit as text: `quorate --plain [SCREEN]`", true),
+        ("give it instances: quorate scale {name} {count}. It is stopped", true),
+    ] {
+        let outcomes: Vec<bool> = check_text(&mut cli, text).iter().map(Result::is_ok).collect();
+        assert_eq!(outcomes, [is_right], "{text}");
+    }
+}

@@ -1,0 +1,378 @@
+//! `quorate init` and `quorate join`: set up a cluster on several hosts without writing a configuration file.
+
+use std::ffi::OsString;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use quorate_cli::client::ApiClient;
+use quorate_cli::cluster::JoinTokenArgs;
+use quorate_cli::discovery::unreadable_dir_error;
+use quorate_cli::output_format::{OutputFormat, print, print_json, print_note};
+use quorate_cli::{GlobalArgs, block_on, cluster, fetch};
+use quorate_host::local_discovery::{NodeLockFile, default_data_dir, is_node_dir};
+use quorate_host::own_address::{address_towards, find_own_address, interface_address};
+use quorate_model::ids::NodeId;
+use quorate_model::text::clean_line;
+use quorate_node::background::{NewNode, change_bind_host, config_file, find_running_node, stop_node};
+use quorate_node::{TokenSource, read_config, read_identity, set_membership_aside};
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_transport::join_token::JoinToken;
+use quorate_view::format_count;
+use serde_json::json;
+
+use crate::commands::install::is_unit_active;
+use crate::commands::rejoin::{self, RejoinOutcome, RejoinRequest};
+use crate::commands::start_error;
+
+/// How long a node that already listens may take to create its cluster.
+const FOUNDING_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The name and address of a new node.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct NewNodeArgs {
+    /// The address at which other hosts reach this one [default: detected]
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "interface")]
+    address: Option<IpAddr>,
+    /// Listen on the address of this network interface
+    #[arg(long, value_name = "NAME")]
+    interface: Option<String>,
+    /// The node's name [default: this host's name]
+    #[arg(long, value_name = "NAME")]
+    name: Option<NodeId>,
+}
+
+/// Arguments of `quorate init`.
+#[derive(Debug, Clone, clap::Args)]
+#[command(after_help = "Examples:
+  quorate init
+  quorate init --interface eth1 --name n1")]
+pub(super) struct InitArgs {
+    #[command(flatten)]
+    node: NewNodeArgs,
+}
+
+/// Arguments of `quorate join`.
+#[derive(Debug, Clone, clap::Args)]
+#[command(after_help = "Examples:
+  quorate join q2/6f1d../..
+  quorate join                    prompt for the token, to keep it out of shell history
+  quorate join --token-file /run/token --interface eth1
+  quorate join --rejoin           after a restore, or with a damaged log
+
+Use the same command to rejoin a node that left the cluster or was excluded by a recovery. The node
+may be running or stopped.")]
+pub(super) struct JoinArgs {
+    /// The token that `quorate init` or `quorate join-token` printed on another host
+    #[arg(value_name = "TOKEN", conflicts_with_all = ["token", "token_file"])]
+    text: Option<String>,
+    #[command(flatten)]
+    token: TokenSource,
+    /// Join as an agent, which runs instances but has no Raft log or vote; for clusters of more than 50 nodes
+    #[arg(long)]
+    agent: bool,
+    /// Give up this node's membership and join as a new member; its instances and their data are kept
+    #[arg(long)]
+    rejoin: bool,
+    /// The node's config file [default: the one it was last started with]
+    #[arg(long, value_name = "FILE", requires = "rejoin")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    node: NewNodeArgs,
+}
+
+impl NewNodeArgs {
+    fn choose_host(&self, detect: impl FnOnce() -> anyhow::Result<IpAddr>) -> anyhow::Result<IpAddr> {
+        match (self.address, &self.interface) {
+            (Some(address), _) => Ok(address),
+            (None, Some(interface)) => interface_address(interface),
+            (None, None) => detect(),
+        }
+    }
+
+    fn new_node(&self, host: IpAddr, token: Option<String>) -> NewNode {
+        NewNode { name: self.name.clone(), host, token, is_agent: false }
+    }
+
+    /// True if `--address` or `--interface` was given.
+    fn names_host(&self) -> bool {
+        self.address.is_some() || self.interface.is_some()
+    }
+}
+
+/// Creates a cluster that other hosts can join, or opens this host's cluster to them. Prints the join command.
+pub(super) fn init_cluster(args: &InitArgs, global: &GlobalArgs) -> Result<(), ApiError> {
+    let dir = node_dir(global);
+    let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
+    let started = (|| {
+        let host = args.node.choose_host(find_own_address)?;
+        let file = config_file(&dir);
+        if !is_node_dir(&dir) {
+            return args.node.new_node(host, None).start(&dir);
+        }
+        anyhow::ensure!(
+            file.exists(),
+            "the node of {} has a file of its own elsewhere; set its bind_addr to {host} there and start it again",
+            dir.display()
+        );
+        let config = read_config(&file)?;
+        if let Some(name) = args.node.name.as_ref().filter(|name| **name != config.node) {
+            anyhow::bail!("the node here is {}, and keeps its name; leave out --name {name}", config.node);
+        }
+        let bind = config.bind;
+        let old = bind.host.parse::<IpAddr>().ok();
+        let opens = old.is_some_and(|old| old.is_loopback()) && !host.is_loopback();
+        if opens || (args.node.names_host() && old != Some(host)) {
+            // The node's instances keep running under its guard during the restart.
+            running.iter().try_for_each(|node| stop_node(&dir, node.pid))?;
+            change_bind_host(&file, host, bind.port)?;
+        } else if let Some(running) = running {
+            return Ok(running);
+        }
+        args.node.new_node(host, None).start(&dir)
+    })()
+    .map_err(|error| ApiError::from_error(&error))?;
+    tell_how_to_join(global, &dir, &started)
+}
+
+/// Starts a node here that joins the cluster of a token.
+pub(super) fn join_cluster(
+    mut args: JoinArgs,
+    global: &GlobalArgs,
+    variable: Option<OsString>,
+) -> Result<(), ApiError> {
+    let config = args.config.as_deref().map(read_config).transpose().map_err(|error| start_error(&error))?;
+    let configured_dir =
+        config.as_ref().and_then(|config| config.data_dir.clone()).filter(|_| global.data_dir.is_none());
+    let dir = configured_dir.map_or_else(|| node_dir(global), PathBuf::from);
+    let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
+    let usage = |why: String| ApiError::usage(why, "give what `quorate join-token` printed");
+    args.token.take_argument(args.text.take());
+    args.token.take_variable(variable).map_err(usage)?;
+    let member_view = running.as_ref().filter(|_| is_node_dir(&dir));
+    let member_view = member_view.and_then(|_| rejoin::fetch_member_view(global, &dir));
+    if let Some(running) =
+        running.as_ref().filter(|_| member_view.is_some() && !args.token.is_given() && !args.rejoin)
+    {
+        return Err(already_member(running, &dir));
+    }
+    let text = args.token.read_or_ask(running.is_none() && is_node_dir(&dir) && !args.rejoin);
+    let text = text.map_err(|error| start_error(&error))?;
+    let join_token = text.as_deref().map(JoinToken::parse).transpose();
+    let join_token = join_token.map_err(|error| start_error(&error.into()))?;
+    // A node that has lost its identity file still has its log, and does not start until that is moved aside.
+    let was_member = is_node_dir(&dir) || (args.rejoin && dir.join("raft").exists());
+    if let Some(token) = join_token.as_ref().filter(|_| was_member || args.config.is_some()) {
+        let host = args.node.names_host().then(|| args.node.choose_host(find_own_address));
+        let request = RejoinRequest {
+            is_forced: args.rejoin,
+            config: args.config.clone().zip(config),
+            name: args.node.name.clone(),
+            host: host.transpose().map_err(|error| start_error(&error))?,
+            is_agent: args.agent,
+        };
+        if let Some(outcome) = rejoin::rejoin_cluster(global, &dir, token, &request, member_view.as_ref())? {
+            return report_rejoin(global.output, &dir, outcome);
+        }
+    }
+    match &running {
+        Some(running) if is_node_dir(&dir) => leave_own_cluster(global, &dir, running, join_token.as_ref())?,
+        // An earlier join is still waiting for its cluster.
+        Some(running) => stop_node(&dir, running.pid).map_err(|error| start_error(&error))?,
+        None => {}
+    }
+    let started = (|| {
+        let members: Vec<SocketAddr> = join_token
+            .iter()
+            .flat_map(|token| &token.addresses)
+            .filter_map(|address| address.to_socket_addrs().ok()?.next())
+            .collect();
+        let detect = || members.iter().find_map(|member| address_towards(*member)).map_or_else(find_own_address, Ok);
+        let node = args.node.new_node(args.node.choose_host(detect)?, text);
+        let started = NewNode { is_agent: args.agent, ..node }.start(&dir);
+        let is_loopback_only = join_token.as_ref().is_some_and(JoinToken::is_for_one_host);
+        started.with_context(|| match is_loopback_only {
+            true => "the token is of a cluster that listens on loopback alone; `quorate init` on its host opens it",
+            false => "this host did not join",
+        })
+    })()
+    .map_err(|error| start_error(&error))?;
+    match global.output {
+        OutputFormat::Json => print_json(&describe(&dir, &started)),
+        OutputFormat::Table => print(&format!(
+            "{}\n\n  {}    opens the cockpit\n",
+            summarize(&dir, &started),
+            cockpit_command(&dir)
+        )),
+    }
+}
+
+fn report_rejoin(output: OutputFormat, dir: &Path, outcome: RejoinOutcome) -> Result<(), ApiError> {
+    match (outcome, output) {
+        (RejoinOutcome::Running(node, file), OutputFormat::Json) => {
+            let mut all = describe(dir, &node);
+            all["file"] = json!(file);
+            print_json(&all)
+        }
+        (RejoinOutcome::Running(node, file), OutputFormat::Table) => print(&format!(
+            "node {} runs at {} (pid {}); its file is {}\n",
+            node.node,
+            node.bind,
+            node.pid,
+            file.display()
+        )),
+        (RejoinOutcome::Stopped(start), OutputFormat::Json) => {
+            print_json(&json!({"data_dir": dir, "next": start}))
+        }
+        (RejoinOutcome::Stopped(start), OutputFormat::Table) => {
+            print(&format!("the node is a member of the cluster, and is not running\nstart it: {start}\n"))
+        }
+    }
+}
+
+/// Abandons this host's own cluster in order to join another, provided that it has no services and no other nodes. This
+/// helps an operator who ran `quorate init` on every host.
+fn leave_own_cluster(
+    global: &GlobalArgs,
+    dir: &Path,
+    running: &NodeLockFile,
+    token: Option<&JoinToken>,
+) -> Result<(), ApiError> {
+    let failed = |error: anyhow::Error| ApiError::from_error(&error);
+    let own_cluster = read_identity(dir).map_err(failed)?.map(|identity| identity.cluster);
+    if own_cluster.is_none() || token.is_none_or(|token| Some(&token.cluster) == own_cluster.as_ref()) {
+        return Err(already_member(running, dir));
+    }
+    let view = block_on(async { fetch::fetch_view(&mut own_client(global, dir)?, true).await })?.view;
+    if view.nodes.len() > 1 || !view.services.is_empty() {
+        let nodes = format!(
+            "{} and {}",
+            format_count(view.nodes.len(), "node", "nodes"),
+            format_count(view.services.len(), "service", "services")
+        );
+        let mut error = already_runs(running, dir, &format!(", in another cluster of {nodes}"));
+        "if the token's cluster was restored from this one: quorate join --rejoin. Otherwise delete its services and \
+         have its other nodes leave, then join; or name another --data-dir for a second node"
+            .clone_into(&mut error.remedy);
+        return Err(error);
+    }
+    if is_unit_active() {
+        let mut error = already_runs(running, dir, ", and systemd would start it again");
+        "`quorate uninstall` takes it out of systemd's hands; then join".clone_into(&mut error.remedy);
+        return Err(error);
+    }
+    stop_node(dir, running.pid).map_err(failed)?;
+    let backup_dir = set_membership_aside(dir).map_err(failed)?;
+    print_note(&format!(
+        "{} leaves the cluster that it had alone, without a service; what was stored of it is in {}",
+        running.node,
+        backup_dir.display()
+    ));
+    Ok(())
+}
+
+fn already_member(running: &NodeLockFile, dir: &Path) -> ApiError {
+    let mut error = already_runs(running, dir, ", and is a member of its cluster; nothing was changed");
+    "if it is leaving, wait until it has left; for a second node name another --data-dir"
+        .clone_into(&mut error.remedy);
+    error
+}
+
+fn already_runs(running: &NodeLockFile, dir: &Path, more: &str) -> ApiError {
+    let message =
+        format!("node {} runs here already, with its data in {}{more}", running.node, dir.display());
+    ApiError::rejected(message, "for a second one name another --data-dir")
+}
+
+/// Returns a client that calls only this host's node.
+pub(super) fn own_client(global: &GlobalArgs, dir: &Path) -> Result<ApiClient, ApiError> {
+    ApiClient::from_options(&GlobalArgs {
+        data_dir: Some(dir.to_owned()),
+        endpoint: Vec::new(),
+        ..global.clone()
+    })
+}
+
+/// Returns the data directory of this host's node.
+pub(super) fn node_dir(global: &GlobalArgs) -> PathBuf {
+    global.data_dir.clone().unwrap_or_else(default_data_dir)
+}
+
+/// Returns the command that opens this node's cockpit. Without `--data-dir`, `quorate` would open or start the default
+/// node.
+fn cockpit_command(dir: &Path) -> String {
+    if dir == default_data_dir() {
+        "quorate".to_owned()
+    } else {
+        format!("quorate --data-dir {}", dir.display())
+    }
+}
+
+fn describe(dir: &Path, node: &NodeLockFile) -> serde_json::Value {
+    json!({"node": node.node, "address": node.bind, "pid": node.pid, "file": config_file(dir), "data_dir": dir})
+}
+
+fn summarize(dir: &Path, node: &NodeLockFile) -> String {
+    let file = config_file(dir);
+    format!("node {} runs at {} (pid {}); its file is {}", node.node, node.bind, node.pid, file.display())
+}
+
+/// Requests a join token that expires after a day. The permanent token holds the cluster's secret, so it is never
+/// returned: output ends up in logs and terminals' histories.
+async fn request_expiring_token(client: &mut ApiClient, node: &str) -> Result<String, ApiError> {
+    let for_a_day = JoinTokenArgs { valid: Some(cluster::JOIN_TOKEN_TIME), nodes: None };
+    let deadline = Instant::now() + FOUNDING_TIMEOUT;
+    loop {
+        // A new node listens before it has created its cluster, and rejects changes until it has admitted itself.
+        let seen = fetch::fetch_view(client, true).await;
+        let is_member = seen.is_ok_and(|seen| seen.view.nodes.values().any(|one| one.name.as_str() == node));
+        match cluster::request_join_token(client, &for_a_day).await {
+            Ok(answer) if JoinToken::parse(&answer.token).is_ok_and(|token| token.is_limited()) => {
+                return Ok(answer.token);
+            }
+            Ok(_) => {
+                return Err(ApiError::rejected("the node's release has no tokens that expire", "upgrade it"));
+            }
+            Err(error) if error.code == ErrorCode::Rejected && !is_member && Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn tell_how_to_join(global: &GlobalArgs, dir: &Path, node: &NodeLockFile) -> Result<(), ApiError> {
+    let token = match block_on(async {
+        request_expiring_token(&mut own_client(global, dir)?, &node.node).await
+    }) {
+        // For example, some node runs a release without expiring tokens. The node here runs all the same.
+        Err(error) if error.code == ErrorCode::Rejected => {
+            print_note(&format!(
+                "no join token was made: {}\n`quorate join-token` prints the permanent one, which holds the cluster's secret",
+                clean_line(&error.message)
+            ));
+            None
+        }
+        token => Some(token?),
+    };
+    let command = token.as_ref().map(|token| format!("quorate join {}", clean_line(token)));
+    match global.output {
+        OutputFormat::Json => {
+            let mut all = describe(dir, node);
+            all["token"] = json!(token);
+            all["command"] = json!(command);
+            print_json(&all)
+        }
+        OutputFormat::Table => {
+            let joining = command
+                .map(|command| format!("on each other host:\n  {command}\nthe token is valid for a day\n\n"));
+            print(&format!(
+                "{}\n\n{}here:\n  {}    opens the cockpit\n",
+                summarize(dir, node),
+                joining.unwrap_or_default(),
+                cockpit_command(dir)
+            ))
+        }
+    }
+}
