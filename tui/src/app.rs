@@ -1,97 +1,59 @@
-//! All that the cockpit remembers: the newest view, the current screen, tables, popups, the log. Changed by `update`
-//! and what it calls; read by `draw`.
+//! The cockpit's state: the newest view, the current screen, tables, popups and the log. Changed by `update` and the
+//! functions that it calls; read by `draw`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::access::Role;
-use quorate_core::ids::{NodeId, ServiceName};
-use quorate_core::spec::SpecDefaults;
-use quorate_core::view::{
+use quorate_model::access::Role;
+use quorate_model::ids::{NodeId, ServiceName, Version};
+use quorate_model::spec::SpecDefaults;
+use quorate_view::{
     ClusterKind, ClusterView, InstanceView, NodeState, NodeView, OperationView, Outlook, PastView,
     ServiceView, Severity,
 };
-use serde::{Deserialize, Serialize};
 
 use crate::board::Board;
 use crate::keymap::{Chord, Keymap};
+use crate::location::{Location, Pane, ScreenId};
 use crate::log_pane::LogPane;
 use crate::memory::CockpitMemory;
 use crate::msg::ClusterConnection;
 use crate::past::PastPosition;
-use crate::popups::Popup;
+use crate::popup_state::Popup;
+use crate::popup_state::picker::Picker;
 use crate::preferences::Preferences;
 use crate::queries::QueryState;
-use crate::rows::{self, CellContext, RowSubject};
+use crate::rollouts::explain_failed_deploy;
+use crate::rows;
+use crate::rows::{CellContext, RowSubject};
 use crate::table_model::{TableId, TableModel, TableScope};
 use crate::theme::{TerminalEnv, Theme, ThemeError};
 
-/// What the cockpit is started with.
+/// The settings with which the cockpit starts.
 #[derive(Debug, Clone, Default)]
 pub struct CockpitSettings {
-    /// What the terminal can do.
+    /// The terminal's capabilities.
     pub terminal_env: TerminalEnv,
-    /// What the operator's file says.
+    /// The contents of the operator's preferences file.
     pub preferences: Preferences,
-    /// Where that file is, for the help.
+    /// The path of the preferences file, shown in the help.
     pub preferences_path: String,
-    /// What the last cockpit left.
+    /// The state saved by the previous cockpit session.
     pub memory: CockpitMemory,
-    /// Is nothing to be changed from here, whatever the cluster would allow?
+    /// True if this cockpit must change nothing, even if the cluster would allow it.
     pub is_read_only: bool,
-    /// The node that views will come from, as the first screen names it.
+    /// The name of the node that will send views, shown until the first view arrives.
     pub attached_to: String,
-    /// Does leaving stop the node and all it started, as in a demo?
+    /// True if leaving stops the node and everything that it started, as in a demo.
     pub leaving_ends_all: bool,
-    /// The defaults for a spec that is typed.
+    /// The defaults for specs written in the editor.
     pub spec_defaults: SpecDefaults,
     /// A recorded view to begin with.
     pub past: Option<PastView>,
-    /// Is there only a bundle, and no cluster?
+    /// True if the views come from a bundle, and there is no live cluster.
     pub is_replay: bool,
-}
-
-/// Where the operator is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ScreenId {
-    Overview,
-    Nodes,
-    Node(NodeId),
-    Services,
-    Service(ServiceName),
-    Operations,
-    Events,
-    Logs,
-    Links,
-    Fencing,
-    Raft,
-    Jobs,
-    Job(ServiceName),
-}
-
-/// A part of a screen that can have the focus.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pane {
-    Table(TableId),
-    Facts,
-    Fences,
-    Spec,
-    Versions,
-    Log,
-}
-
-/// A screen with what was focused and scrolled there.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Location {
-    pub screen: ScreenId,
-    pub focus: usize,
-    pub scroll: usize,
-}
-
-impl Location {
-    pub fn new(screen: ScreenId) -> Location {
-        Location { screen, focus: 0, scroll: 0 }
-    }
+    /// The names of the clusters that `quorate login` has saved.
+    pub contexts: Vec<String>,
 }
 
 /// A message for the operator, in a row of its own above the keys.
@@ -102,16 +64,16 @@ pub(crate) struct Notice {
     pub since_ms: u64,
 }
 
-/// Everything the cockpit remembers.
+/// The complete state of the cockpit.
 #[derive(Debug)]
 pub struct App {
     pub(crate) view: Option<Arc<ClusterView>>,
-    /// A view that arrived while the picture was paused.
+    /// The newest live view that is held back while the display is frozen or shows the past.
     pub(crate) held_view: Option<Arc<ClusterView>>,
     pub(crate) frozen: bool,
-    /// Set while a recorded view is shown or asked for.
+    /// Set while a recorded view is shown or requested.
     pub(crate) past: Option<PastPosition>,
-    /// When the last view of the present came.
+    /// When the last live view arrived.
     pub(crate) last_live_ms: u64,
     pub(crate) received_ms: u64,
     pub(crate) now_ms: u64,
@@ -124,7 +86,7 @@ pub struct App {
     pub(crate) pending_keys: Vec<Chord>,
     pub(crate) keymap: Keymap,
     pub(crate) theme: Theme,
-    /// A line above every screen, set by whoever started the cockpit.
+    /// A line above every screen, set by the program that started the cockpit.
     pub(crate) banner: String,
     pub(crate) notice: Option<Notice>,
     pub(crate) logs: LogPane,
@@ -135,36 +97,43 @@ pub struct App {
     pub(crate) draft_spec: Option<String>,
     next_id: u64,
     pub(crate) board: Board,
-    /// The node that the first view came from: the one that is stopped from here.
+    /// The node that sent the first view, which is the node that the quit command stops.
     pub(crate) first_node: Option<NodeId>,
-    /// Just deployed: the cursor goes to it when it appears, unless a key comes first.
+    /// A service that was just deployed. The cursor moves to it when it appears, unless a key is pressed first.
     pub(crate) awaited_service: Option<ServiceName>,
     pub(crate) outlook: Arc<Outlook>,
     pub(crate) queries: QueryState,
-    /// Known once the cluster has said it.
+    /// The operator's role, once the cluster has reported it.
     pub(crate) role: Option<Role>,
-    /// What the command that is being begun is about, if that was typed or picked.
+    /// The subject of the command being started, if that subject was typed or picked from a list.
     pub(crate) named_subject: Option<RowSubject>,
-    /// The command line of the last act.
+    /// The shell command equivalent to the last action.
     pub(crate) last_shell_line: String,
-    /// Nodes and services that are not as they should be.
+    /// The nodes, services and jobs that need attention.
     pub(crate) alerts: Vec<RowSubject>,
-    /// Does the first screen show an incident instead of the board?
+    /// True if the home screen shows the incident layout instead of the board.
     pub(crate) is_incident: bool,
-    /// Until then the rows for a bad verdict and its remedies stay, so that the screen does not jump.
+    /// The extra rows for a bad verdict and its remedies stay until this time, so that the layout does not jump.
     pub(crate) unsettled_until_ms: u64,
-    /// Until then rows keep their order, since somebody is moving among them.
+    /// Rows keep their order until this time, because the operator is moving the cursor.
     pub(crate) order_held_until_ms: u64,
-    /// Are lists shown as bare tables, without cards and details?
+    /// True if lists are shown as bare tables, without cards and details.
     pub(crate) is_wide: bool,
     pub(crate) is_mouse_toggled: bool,
+    /// The node that the operator asked to attach to, until its first view arrives.
+    pub(crate) wanted_node: Option<NodeId>,
+    /// True once the operator has switched to another cluster.
+    pub(crate) has_switched: bool,
+    /// The services whose newest deploy failed, except those that the operator has dismissed.
+    pub(crate) failed_deploys: Vec<Arc<ServiceView>>,
+    pub(crate) dismissed_deploys: BTreeSet<(ServiceName, Version)>,
 }
 
 /// A request that waits for its answer.
 #[derive(Debug)]
 pub(crate) struct OpenRequest {
     pub kind: RequestKind,
-    /// How messages name it.
+    /// The description of the request in notices.
     pub what: String,
     pub shell_line: String,
 }
@@ -173,25 +142,28 @@ pub(crate) struct OpenRequest {
 pub(crate) enum RequestKind {
     /// Deploys the draft: once it is accepted, the draft is deleted.
     Deploy,
+    /// A command of the command line, whose answer is its output.
+    Program,
     Other,
 }
 
-/// Older answers than this many are not waited for any more.
+/// The most requests that can await an answer; the oldest are forgotten.
 const MAX_OPEN_REQUESTS: usize = 256;
 const UNSETTLED_MS: u64 = 10_000;
 const NOTICE_MS: u64 = 8_000;
-/// The next key ends a message that could be read for this long.
+/// A key press dismisses a notice that has been visible for at least this long.
 const READ_NOTICE_MS: u64 = 1_000;
-/// From this height on an incident leaves room for the services and nodes.
+/// The screen height from which the incident layout also has room for the services and nodes.
 pub(crate) const ROOMY_HEIGHT: u16 = 34;
-/// Older data than this is not trusted to be how things are.
+/// Data older than this no longer count as current.
 const STALE_DATA_MS: u64 = 5_000;
 
 impl App {
-    /// A cockpit that has seen nothing yet.
+    /// Creates a cockpit that has not received a live view yet.
     pub fn new(mut settings: CockpitSettings) -> Result<App, ThemeError> {
         settings.memory.theme.take_if(|_| !settings.terminal_env.theme.is_empty());
-        let (theme, keymap) = (Theme::for_terminal("", &settings.terminal_env)?, Keymap::default());
+        let theme = Theme::for_terminal("", &settings.terminal_env)?;
+        let keymap = Keymap::default();
         let mut app = App {
             view: None,
             held_view: None,
@@ -230,6 +202,10 @@ impl App {
             order_held_until_ms: 0,
             is_wide: false,
             is_mouse_toggled: false,
+            wanted_node: None,
+            has_switched: false,
+            failed_deploys: Vec::new(),
+            dismissed_deploys: BTreeSet::new(),
         };
         app.apply_theme()?;
         app.apply_keys();
@@ -237,9 +213,10 @@ impl App {
         Ok(app)
     }
 
-    /// Shows a view from now on.
+    /// Makes a view the current one, and updates everything derived from it.
     pub(crate) fn show_view(&mut self, view: Arc<ClusterView>) {
-        let (before, was_incident) = (self.view.replace(view.clone()), self.is_incident);
+        let before = self.view.replace(view.clone());
+        let was_incident = self.is_incident;
         self.received_ms = self.now_ms;
         let is_in_doubt = |node: &Arc<NodeView>| node.state == NodeState::Lost && node.instances > 0;
         self.is_incident =
@@ -249,9 +226,18 @@ impl App {
         }
         if was_incident != self.is_incident && self.location.screen == ScreenId::Overview {
             self.location.focus = 0;
+            // Start on the worst service, so that the remedies for it are offered.
+            let services = self.table_mut(TableId::TopServices);
+            (services.cursor, services.selected_id) = (0, None);
         }
         let nodes = view.nodes.values().filter(|node| rows::nodes::alert_level(node) >= Severity::Warning);
-        let services = view.services.values().filter(|service| service.verdict.level >= Severity::Warning);
+        let mut failed_deploys = Vec::new();
+        let services = view.services.values().filter(|service| {
+            let has_failed = explain_failed_deploy(&view, service).is_some()
+                && !self.dismissed_deploys.contains(&(service.name.clone(), service.version));
+            failed_deploys.extend(has_failed.then(|| Arc::clone(service)));
+            has_failed || service.verdict.level >= Severity::Warning
+        });
         self.alerts = nodes
             .map(|node| RowSubject::Node(node.name.clone()))
             .chain(services.map(|service| RowSubject::Service(service.name.clone())))
@@ -262,8 +248,13 @@ impl App {
                     .map(|job| RowSubject::Job(job.name.clone(), None)),
             )
             .collect();
+        self.failed_deploys = failed_deploys;
         match &before {
             None => self.restore_place(&view),
+            Some(_) if self.past.is_none() && self.wanted_node.as_ref() == Some(&view.me) => {
+                self.wanted_node = None;
+                self.show_notice(Severity::Ok, format!("attached to {}; this is its view now", view.me));
+            }
             Some(old)
                 if old.me != view.me && self.past.is_none() && view.cluster.kind != ClusterKind::Sim =>
             {
@@ -284,12 +275,37 @@ impl App {
         self.rebuild_tables(self.now_ms < self.order_held_until_ms);
     }
 
-    /// Is the board on screen?
+    /// Forgets everything about the current cluster, so that no dialog or selection carries over to another.
+    pub(crate) fn forget_cluster(&mut self, other: &str) {
+        let settings = CockpitSettings {
+            memory: self.current_memory(),
+            attached_to: other.to_owned(),
+            ..self.settings.clone()
+        };
+        // This cannot fail: the theme names were validated when they were read.
+        if let Ok(new) = App::new(settings) {
+            *self = App {
+                now_ms: self.now_ms,
+                size: self.size,
+                next_id: self.next_id,
+                is_mouse_toggled: self.is_mouse_toggled,
+                has_switched: true,
+                ..new
+            };
+        }
+    }
+
+    /// Returns the newest live view, even while a recorded one is shown. A bundle has only recorded ones.
+    pub(crate) fn present_view(&self) -> Option<&ClusterView> {
+        self.held_view.as_deref().or(self.view.as_deref())
+    }
+
+    /// True if the board is on screen.
     pub(crate) fn is_home(&self) -> bool {
         self.location.screen == ScreenId::Overview && !self.is_incident
     }
 
-    /// Does the cursor stand on the board?
+    /// True if the board has the focus.
     pub(crate) fn is_on_board(&self) -> bool {
         self.focused_pane() == Pane::Table(TableId::Board)
     }
@@ -298,18 +314,18 @@ impl App {
         self.tables.entry(id).or_insert_with(|| TableModel::new(id))
     }
 
-    /// The rows of a table before its filter.
+    /// Returns the number of rows in a table before filtering.
     pub(crate) fn count_rows(&self, id: TableId) -> u16 {
         self.tables.get(&id).map_or(0, |table| table.total_rows.min(10_000) as u16)
     }
 
-    /// Tells the time: milliseconds on a clock that only goes forward.
+    /// Sets the current time, in milliseconds on a monotonic clock.
     pub fn set_now(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.expire_notice(NOTICE_MS);
     }
 
-    /// A key was pressed: whatever was said before has been read.
+    /// Handles the side effects of any input: dismisses a notice that was read, and stops awaiting a service.
     pub(crate) fn note_input(&mut self) {
         self.awaited_service = None;
         self.expire_notice(READ_NOTICE_MS);
@@ -325,14 +341,22 @@ impl App {
         self.notice = Some(Notice { level, text: text.into(), since_ms: self.now_ms });
     }
 
-    /// A number that no other request has.
+    /// Opens a picker, or shows a notice if it has no choices.
+    pub(crate) fn open_picker(&mut self, picker: Picker, if_empty: &str) {
+        if picker.choices.is_empty() {
+            return self.show_notice(Severity::Notice, if_empty);
+        }
+        self.popups.push(Popup::Picker(picker));
+    }
+
+    /// Returns a unique request id.
     pub(crate) fn next_request_id(&mut self) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
         id
     }
 
-    /// Notes a request that waits for an answer; returns its number.
+    /// Registers a request that awaits an answer, and returns its id.
     pub(crate) fn register_request(&mut self, kind: RequestKind, what: String, shell_line: String) -> u64 {
         let id = self.next_request_id();
         self.last_shell_line.clone_from(&shell_line);
@@ -343,7 +367,7 @@ impl App {
         id
     }
 
-    /// How old the view is. In the past, time stands still.
+    /// Returns the age of the view. A recorded view does not age.
     pub(crate) fn view_age_ms(&self) -> u64 {
         if self.past.is_some() { 0 } else { self.now_ms.saturating_sub(self.received_ms) }
     }
@@ -362,19 +386,21 @@ impl App {
         view.standing.data_age_ms.saturating_add(self.view_age_ms())
     }
 
-    /// Is what is shown certain enough to be called good?
+    /// True if the view is reliable enough to show anything as healthy: it has a quorum, and its data are fresh.
     pub(crate) fn is_certain(&self, view: &ClusterView) -> bool {
-        let line = matches!(
+        let is_connected = matches!(
             self.connection,
             ClusterConnection::Attached { .. } | ClusterConnection::Connecting { .. }
         );
-        view.standing.quorum && (line || self.past.is_some()) && self.data_age_ms(view) < STALE_DATA_MS
+        view.standing.quorum
+            && (is_connected || self.past.is_some())
+            && self.data_age_ms(view) < STALE_DATA_MS
     }
 
     /// The panes of the screen, in the order of the tab key.
     pub(crate) fn screen_panes(&self) -> Vec<Pane> {
         let tables: &[TableId] = match self.location.screen {
-            // A pane that may not be drawn gets no focus.
+            // A pane that may be hidden must not get the focus.
             ScreenId::Overview if !self.is_incident && (self.is_wide || self.size.1 < 24) => {
                 &[TableId::Board]
             }
@@ -382,9 +408,12 @@ impl App {
             ScreenId::Jobs => return vec![Pane::Table(TableId::Jobs), Pane::Table(TableId::OpenRuns)],
             ScreenId::Job(_) => return vec![Pane::Table(TableId::JobRuns)],
             ScreenId::Raft => return vec![Pane::Facts],
-            // What a small screen leaves out of an incident has no focus either.
+            // Likewise for the panes that the incident layout omits on a small screen.
             ScreenId::Overview if self.is_partitioned() && self.size.1 < ROOMY_HEIGHT => {
-                &[TableId::Countdowns, TableId::Timeline, TableId::Running]
+                &[TableId::Countdowns, TableId::Timeline]
+            }
+            ScreenId::Overview if self.is_partitioned() => {
+                &[TableId::TopServices, TableId::Timeline, TableId::Running, TableId::Countdowns]
             }
             ScreenId::Overview => &[
                 TableId::TopServices,
@@ -413,30 +442,30 @@ impl App {
             ScreenId::Operations => &[TableId::Operations],
             ScreenId::Events => &[TableId::Events],
             ScreenId::Links => &[TableId::Links],
+            ScreenId::Instances => &[TableId::Instances],
+            ScreenId::Agents => &[TableId::Agents],
+            ScreenId::Place(place) => return vec![Pane::Table(TableId::Place(place))],
             ScreenId::Fencing => return vec![Pane::Table(TableId::Fencing), Pane::Fences],
             ScreenId::Logs => return vec![Pane::Log],
         };
         tables.iter().copied().map(Pane::Table).collect()
     }
 
-    /// The pane in focus; one that has nothing to show hands it on.
+    /// Returns the focused pane. An empty pane passes the focus to the next one.
     pub(crate) fn focused_pane(&self) -> Pane {
         let panes = self.screen_panes();
         let from = self.location.focus.min(panes.len().saturating_sub(1));
         let mut shown = panes.iter().cycle().skip(from).take(panes.len());
-        shown
-            .find(|pane| crate::draw::can_focus(self, **pane))
-            .or(panes.get(from))
-            .copied()
-            .unwrap_or(Pane::Log)
+        shown.find(|pane| can_focus(self, **pane)).or(panes.get(from)).copied().unwrap_or(Pane::Log)
     }
 
-    /// Is the cluster split, so that the first screen shows only that?
+    /// True if the cluster is partitioned, in which case the home screen shows the partition layout.
     pub(crate) fn is_partitioned(&self) -> bool {
         let Some(view) = &self.view else { return false };
         let is_split = !view.standing.quorum
             || view.links.verdicts.iter().any(|verdict| verdict.kind == "clean_partition");
-        // A node that is proven off is no other side, nor is a single one that is lost and holds nothing.
+        // A fenced node does not count as another side. Nor does a lost node without instances, unless the quorum is
+        // lost or the detector reports a partition.
         let is_off = |node: &NodeId| {
             self.find_node(node).is_some_and(|node| {
                 node.state == NodeState::Fenced
@@ -474,7 +503,7 @@ impl App {
         self.rebuild_tables(false);
     }
 
-    pub(crate) fn find_job(&self, name: &ServiceName) -> Option<&quorate_core::view::JobView> {
+    pub(crate) fn find_job(&self, name: &ServiceName) -> Option<&quorate_view::JobView> {
         self.view.as_ref()?.jobs.get(name).map(AsRef::as_ref)
     }
 
@@ -483,7 +512,7 @@ impl App {
         let about = self.table_scope();
         let mut panes = self.screen_panes();
         if self.location.screen == ScreenId::Overview && self.is_incident {
-            // The first screen counts rows of tables that may have no focus.
+            // The home screen needs the row counts of these tables even when they cannot get the focus.
             panes.extend([Pane::Table(TableId::TopNodes), Pane::Table(TableId::TopServices)]);
         }
         if self.is_home() && panes.len() == 1 {
@@ -498,7 +527,7 @@ impl App {
         self.refresh_board();
     }
 
-    /// What holds where a spec says nothing: a service that is there keeps its number of instances.
+    /// Returns the defaults for a spec. An existing service keeps its number of instances.
     pub(crate) fn spec_defaults(&self) -> SpecDefaults {
         let services = self.view.iter().flat_map(|view| &view.services);
         let replicas = services.map(|(name, service)| (name.clone(), service.spec.replicas)).collect();
@@ -517,7 +546,16 @@ impl App {
         self.view.as_ref()?.instances.get(key).map(|i| &**i)
     }
 
-    pub(crate) fn find_operation(&self, id: quorate_core::ids::OperationId) -> Option<&OperationView> {
+    pub(crate) fn find_operation(&self, id: quorate_model::ids::OperationId) -> Option<&OperationView> {
         self.view.as_ref()?.operations.get(&id).map(|o| &**o)
+    }
+}
+
+/// True if a pane can get the focus. Some tables are hidden while they are empty.
+pub(crate) fn can_focus(app: &App, pane: Pane) -> bool {
+    let filled = |id: TableId| app.tables.get(&id).is_some_and(|table| table.total_rows > 0);
+    match pane {
+        Pane::Table(id @ (TableId::Changes | TableId::Countdowns | TableId::Running)) => filled(id),
+        _ => true,
     }
 }

@@ -1,5 +1,5 @@
-//! Asks the terminal for its background colour. The answer comes among the keys, over a slow line long after the start, and
-//! is taken out of them here: its letters must never be run as commands.
+//! Queries the terminal's background colour. The reply arrives as key events, possibly long after startup on a slow
+//! connection. This module filters the reply out, because its characters must never run as commands.
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
@@ -10,12 +10,12 @@ pub(crate) const BACKGROUND_QUERY: &str = "\x1b]11;?\x07";
 const ANSWER_PREFIX: &str = "]11;";
 const MAX_ANSWER_KEYS: usize = 40;
 
-/// Consoles without OSC would print the question.
+/// False for consoles without OSC support, which would print the query.
 pub(crate) fn can_be_asked(term: &str) -> bool {
     !term.is_empty() && !["linux", "vt", "dumb", "ansi", "cons"].iter().any(|old| term.starts_with(old))
 }
 
-/// Passes keys on, but for those of the answer.
+/// Forwards key events, except those that make up the terminal's reply.
 #[derive(Debug, Default)]
 pub(crate) struct AnswerFilter {
     held: Vec<KeyEvent>,
@@ -24,7 +24,7 @@ pub(crate) struct AnswerFilter {
 
 impl AnswerFilter {
     pub fn filter_key(&mut self, key: KeyEvent) -> Vec<Msg> {
-        // ESC and a letter are read as one key with alt, unless they come in two packets.
+        // ESC followed by a letter is read as one key with alt, unless the two arrive in separate packets.
         let is_escaped = std::mem::replace(&mut self.follows_esc, key.code == KeyCode::Esc)
             || key.modifiers.contains(KeyModifiers::ALT);
         if self.held.is_empty() && !(is_escaped && key.code == KeyCode::Char(']')) {
@@ -44,7 +44,7 @@ impl AnswerFilter {
         if ANSWER_PREFIX.starts_with(&self.held_text()) { Vec::new() } else { self.release_keys() }
     }
 
-    /// The keys that were held back and are no answer after all.
+    /// Releases the keys that were held back and turned out not to be the reply.
     pub fn release_keys(&mut self) -> Vec<Msg> {
         if self.held_text().starts_with(ANSWER_PREFIX) {
             return Vec::new();
@@ -57,7 +57,7 @@ impl AnswerFilter {
     }
 }
 
-/// Of `rgb:ffff/ffff/dddd`, whose parts have one to four digits; from 0 to 1.
+/// Returns the lightness, from 0 to 1, of a colour such as `rgb:ffff/ffff/dddd`. Each part has one to four digits.
 fn parse_lightness(colour: &str) -> Option<f64> {
     let mut parts = colour.trim().split_once(':')?.1.split('/');
     let weigh = |weight: f64| {

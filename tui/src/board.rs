@@ -1,35 +1,26 @@
-//! The board of the first screen: services are rows, nodes are columns, and nodes that have no column of their own are
-//! grouped. Knows which instances are in which cell and where the cursor is; only the rows near it are worked out.
+//! The model of the home screen's board: services are rows and nodes are columns, grouped if there are too many. Tracks
+//! the instances in each cell and the cursor. Only the rows near the cursor are computed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::ids::{NodeId, ServiceName};
-use quorate_core::view::delta::changed_rows;
-use quorate_core::view::{ClusterView, NodeView, ServiceView, Severity};
-use serde::{Deserialize, Serialize};
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_view::delta::changed_rows;
+use quorate_view::{ClusterView, NodeView, ServiceView, Severity};
 
 use crate::app::App;
+use crate::location::BoardCursor;
+use crate::rows::instances::service_instances;
 use crate::rows::{RowSubject, TableRow, instances};
 use crate::table_model::TableId;
-use crate::target::service_instances;
 
 const MIN_COLUMN_WIDTH: u16 = 11;
 const MAX_COLUMN_WIDTH: u16 = 48;
+const MIN_PRIORITY_WIDTH: u16 = 5;
 /// `100/100` and a space.
 pub(crate) const COUNT_WIDTH: u16 = 8;
 pub(crate) const HOUR_WIDTH: u16 = 20;
-/// The cursor visits so many instances of a cell one by one.
+/// The most instances in a cell that the cursor visits individually.
 const MAX_VISITED: usize = 4;
-
-/// Where the cursor is within the selected row, or above all rows.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BoardCursor {
-    /// A node of its column; `None` on the name of the service.
-    pub node: Option<NodeId>,
-    /// Which of the cell's instances.
-    pub nth: usize,
-    pub is_on_node: bool,
-}
 
 /// One node, or a group of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +33,7 @@ pub(crate) struct BoardColumn {
 /// The instances of one service in one column.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct BoardCell {
-    /// Of the first few, as the view has them.
+    /// The view's keys of the instances; empty if the cell shows only a count.
     pub keys: Vec<String>,
     pub count: usize,
     pub worst: Option<Severity>,
@@ -58,7 +49,7 @@ pub(crate) struct Board {
     pub has_hour: bool,
     /// The groups that were opened, the innermost last.
     pub opened: Vec<BoardColumn>,
-    /// The width that the columns were made for; `None` once the nodes or the open group changed.
+    /// The width for which the columns were computed; `None` after the nodes or the open group changed.
     made_for: Option<u16>,
     longest_name: usize,
     column_of: BTreeMap<NodeId, usize>,
@@ -73,7 +64,7 @@ impl BoardColumn {
 }
 
 impl Board {
-    /// Forgets what the new view has made wrong.
+    /// Invalidates the cached columns and cells that a new view changes.
     pub fn follow_view(&mut self, old: Option<&ClusterView>, new: &ClusterView) {
         for (name, node) in changed_rows(old.map(|old| &old.nodes), &new.nodes) {
             if old.and_then(|old| old.nodes.get(name)).map(|node| zone_of(node)) != node.map(zone_of) {
@@ -113,11 +104,15 @@ impl Board {
         self.column_of.get(self.cursor.node.as_ref()?).copied()
     }
 
+    pub fn column_with(&self, node: &NodeId) -> Option<usize> {
+        self.column_of.get(node).copied()
+    }
+
     pub fn is_on_group(&self) -> bool {
         self.cursor_column().is_some_and(|at| self.columns[at].nodes.len() > 1)
     }
 
-    /// Does every node of the cluster have a column?
+    /// True if every node of the cluster has its own column.
     pub fn has_all_nodes(&self) -> bool {
         self.opened.is_empty() && self.columns.len() == self.column_of.len()
     }
@@ -127,7 +122,7 @@ impl Board {
         self.made_for = None;
     }
 
-    /// False if none was open.
+    /// Closes the innermost open group. Returns false if none was open.
     pub fn close_group(&mut self) -> bool {
         self.made_for = None;
         self.opened.pop().is_some()
@@ -141,7 +136,7 @@ impl Board {
             None => view.nodes.values().map(AsRef::as_ref).collect(),
         };
         nodes.sort_by_key(|node| natural_order(node.name.as_str()));
-        // What runs where is the last to go: first the hour, then the priorities.
+        // The node columns have priority. On a narrow screen the last hour is dropped, and priorities are abbreviated.
         self.name_width = (self.longest_name.min(usize::from(width / 5)) as u16).max(8) + 3;
         let wanted = MIN_COLUMN_WIDTH
             * if nodes.len() > usize::from(width / MIN_COLUMN_WIDTH) { 5 } else { nodes.len() as u16 };
@@ -150,9 +145,11 @@ impl Board {
         let hour = if self.has_hour { HOUR_WIDTH } else { 0 };
         self.priority_width = match spare - hour {
             35.. => 20,
+            14.. => 14,
             10.. => 10,
-            _ => 0,
+            _ => MIN_PRIORITY_WIDTH,
         };
+        self.name_width -= MIN_PRIORITY_WIDTH.saturating_sub(spare).min(self.name_width.saturating_sub(12));
         self.name_width = self.name_width.max(17_u16.saturating_sub(self.priority_width));
         let room = width.saturating_sub(self.name_width + self.priority_width + COUNT_WIDTH + hour);
         self.columns = group_nodes(&nodes, usize::from(room / MIN_COLUMN_WIDTH).max(2));
@@ -166,7 +163,7 @@ impl Board {
     }
 
     fn fill_row(&mut self, view: &ClusterView, service: &ServiceName) {
-        // A glyph, and the brackets of an exclusive one.
+        // The width of a glyph, plus the brackets around an exclusive instance.
         let signs = if view.services.get(service).is_some_and(|service| service.exclusive) { 3 } else { 1 };
         self.cells.entry(service.clone()).or_insert_with(|| {
             let mut cells = vec![BoardCell::default(); self.columns.len()];
@@ -181,7 +178,7 @@ impl Board {
                     cell.keys.push(instance.id.as_ref().unwrap_or(&instance.slot).clone());
                 }
             }
-            // Where the instances are only counted, the cell stands for the service.
+            // A cell that shows only a count selects the service rather than an instance.
             let room = usize::from(self.column_width.saturating_sub(1));
             let shortest = |key: &String| {
                 key.split('@').next().unwrap_or(key).len().saturating_sub(service.as_str().len()) + 1
@@ -202,12 +199,12 @@ fn zone_of(node: &NodeView) -> Option<&str> {
     node.labels.get("zone").map(String::as_str)
 }
 
-/// `n2` before `n10`.
+/// Returns a sort key that puts `n2` before `n10`.
 fn natural_order(name: &str) -> (&str, usize, &str) {
     (name.trim_end_matches(|c: char| c.is_ascii_digit()), name.len(), name)
 }
 
-/// At most so many columns: a node each, else a zone each, else a range of names each.
+/// Groups nodes into at most `most` columns: one for each node, or else each zone, or else each range of names.
 fn group_nodes(nodes: &[&NodeView], most: usize) -> Vec<BoardColumn> {
     let mut zones: BTreeMap<Option<&str>, Vec<&NodeView>> = BTreeMap::new();
     nodes.iter().for_each(|node| zones.entry(zone_of(node)).or_default().push(node));
@@ -244,7 +241,7 @@ impl App {
         }
         self.services_near_cursor().for_each(|service| board.fill_row(&view, &service.name));
         if board.cursor_column().is_none() {
-            // A node that is gone does not hand the cursor to another.
+            // If the selected node is gone, do not silently select another node.
             board.cursor.is_on_node &= board.cursor.node.is_none();
             board.cursor.node = board
                 .columns
@@ -262,9 +259,10 @@ impl App {
         }
     }
 
-    /// A node, an instance, or where a cell has none, the service.
+    /// Returns the subject under the cursor: a node, an instance, or the service if the cell lists no instance.
     pub(crate) fn board_subject(&self) -> RowSubject {
-        let (board, column) = (&self.board, self.board.cursor_column());
+        let board = &self.board;
+        let column = self.board.cursor_column();
         let Some(service) = self.board_service() else {
             let node =
                 column.and_then(|at| board.columns[at].single_node()).filter(|_| board.cursor.is_on_node);
@@ -275,7 +273,7 @@ impl App {
         key.cloned().map_or_else(|| RowSubject::Service(service.name.clone()), RowSubject::Instance)
     }
 
-    /// The nodes are the row above the first service.
+    /// Moves the cursor vertically. The nodes form the row above the first service.
     pub(crate) fn move_down_board(&mut self, by: isize) {
         let was_on_node = self.board.cursor.is_on_node;
         let table = self.table_mut(TableId::Board);
@@ -286,7 +284,8 @@ impl App {
     }
 
     pub(crate) fn move_along_board(&mut self, by: isize) {
-        let (board, service) = (&self.board, self.board_service());
+        let board = &self.board;
+        let service = self.board_service();
         let mut stops: Vec<(Option<usize>, usize)> = service.map(|_| (None, 0)).into_iter().collect();
         for at in 0..board.columns.len() {
             let count = service

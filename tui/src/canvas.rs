@@ -1,25 +1,29 @@
-//! Where screens are drawn: a buffer with a theme, in which nothing can be written outside. Knows
-//! lines, rules and boxes, not what they say.
+//! The drawing surface: a buffer with a theme, which clips everything to its bounds. Provides lines, rules and boxes,
+//! and knows nothing about their content.
 
+use quorate_model::units::WallMs;
 use ratatui::buffer::{Buffer, Cell};
 use ratatui::layout::{Position, Rect};
 use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
+use crate::commands::UiCommand;
 use crate::format;
-use crate::mouse::ClickTarget;
+use crate::keymap::Chord;
+use crate::location::BoardCursor;
+use crate::table_model::TableId;
 use crate::theme::{Glyphs, TextRole, Theme};
 
-/// A buffer, a theme, and what was done.
+/// A buffer with its theme, and the by-products of drawing.
 pub(crate) struct Canvas<'a> {
     pub buf: &'a mut Buffer,
     pub theme: &'a Theme,
-    /// Table rows built, so that a test can hold tables to the visible ones.
+    /// The number of table rows built, so that tests can check that only visible rows are built.
     pub rows_built: usize,
-    /// Where the terminal's cursor goes, when something is typed.
+    /// The position of the terminal's cursor during text input.
     pub cursor: Option<Position>,
-    /// What a click means where; the later lies over the earlier.
+    /// The clickable areas. Later entries cover earlier ones.
     pub click_areas: Vec<(Rect, ClickTarget)>,
 }
 
@@ -32,7 +36,7 @@ impl<'a> Canvas<'a> {
         self.click_areas.push((area, target));
     }
 
-    /// Writes the parts into the first row, each with what a click on it means.
+    /// Draws parts side by side in the first row, each with an optional click target.
     pub fn draw_buttons(
         &mut self,
         mut area: Rect,
@@ -62,9 +66,15 @@ impl<'a> Canvas<'a> {
     pub fn draw_line(&mut self, area: Rect, row: u16, line: &Line<'_>) {
         let Some(row) = row_area(area.intersection(self.buf.area), row) else { return };
         let mut x = row.x;
+        let mut cut_style = None;
         for span in &line.spans {
-            let (style, room) = (line.style.patch(span.style), usize::from(row.right() - x));
-            // Nearly all text needs no search for graphemes, which would be the largest part of a frame.
+            let style = line.style.patch(span.style);
+            let room = usize::from(row.right() - x);
+            // A text has at least as many bytes as columns, so most spans need no measuring.
+            if span.content.len() > room && span.content.trim_end().width() > room {
+                cut_style = cut_style.or(Some(style));
+            }
+            // Fast path: nearly all text needs no grapheme segmentation, which would dominate a frame's cost.
             if room > 0 && span.content.chars().all(|c| matches!(c, ' '..='~' | '─'..='▟')) {
                 let start = self.buf.index_of(x, row.y);
                 for (cell, letter) in
@@ -77,9 +87,12 @@ impl<'a> Canvas<'a> {
                 x = self.buf.set_stringn(x, row.y, &span.content, room, style).0;
             }
         }
+        if let Some(style) = cut_style {
+            self.buf[(row.right() - 1, row.y)].set_symbol(self.theme.glyphs.cut).set_style(style);
+        }
     }
 
-    /// Writes a text into row `row`; a cut shows.
+    /// Draws text in row `row`, with a mark if the text is truncated.
     pub fn draw_text(&mut self, area: Rect, row: u16, text: &str, role: TextRole) {
         let cut = format::fit_width(text, usize::from(area.width), self.glyphs().cut);
         let line = Line::from(self.styled_span(cut, role));
@@ -93,7 +106,17 @@ impl<'a> Canvas<'a> {
         }
     }
 
-    /// Paints an area blank in a role.
+    /// Like `draw_lines`, with a mark at the end of the last row if more lines follow.
+    pub fn draw_cut_lines(&mut self, area: Rect, lines: &[Line<'_>], skip: usize) {
+        self.draw_lines(area, lines, skip);
+        let end = skip + usize::from(area.height);
+        if lines.len() > end && !area.is_empty() {
+            let column = (lines[end - 1].width().min(1_000) as u16 + 1).min(area.width - 1);
+            self.draw_text(split_left(area, column, 0).1, area.height - 1, self.glyphs().cut, TextRole::Dim);
+        }
+    }
+
+    /// Clears an area with the style of a role.
     pub fn fill_area(&mut self, area: Rect, role: TextRole) {
         let area = area.intersection(self.buf.area);
         let mut blank = Cell::EMPTY;
@@ -104,13 +127,13 @@ impl<'a> Canvas<'a> {
         }
     }
 
-    /// Lays a role over what an area shows already.
+    /// Applies a role's style to the existing content of an area.
     pub fn restyle_area(&mut self, area: Rect, role: TextRole) {
         let style = self.style_for(role);
         self.buf.set_style(area.intersection(self.buf.area), style);
     }
 
-    /// A titled rule over the top row; returns what is left below it.
+    /// Draws a titled rule in the top row, and returns the area below it.
     pub fn draw_rule(&mut self, area: Rect, title: &str, right: &str, focused: bool) -> Rect {
         if area.height == 0 {
             return area;
@@ -135,7 +158,7 @@ impl<'a> Canvas<'a> {
         Rect { y: area.y + 1, height: area.height - 1, ..area }
     }
 
-    /// A cleared box with a border and a title; returns its inside.
+    /// Draws an empty box with a border and a title, and returns its inner area.
     pub fn draw_box(&mut self, area: Rect, title: &str, role: TextRole) -> Rect {
         let area = area.intersection(self.buf.area);
         self.fill_area(area, TextRole::Base);
@@ -193,17 +216,42 @@ pub(crate) fn split_left(area: Rect, width: u16, gap: u16) -> (Rect, Rect) {
 
 /// A box of at most this size in the middle of an area.
 pub(crate) fn centered_area(area: Rect, width: u16, height: u16) -> Rect {
-    let (width, height) = (width.min(area.width), height.min(area.height));
+    let width = width.min(area.width);
+    let height = height.min(area.height);
     Rect { x: area.x + (area.width - width) / 2, y: area.y + (area.height - height) / 2, width, height }
 }
 
-/// What is above the last `height` rows of an area, and those rows.
+/// Splits an area into the part above its last `height` rows, and those rows.
 pub(crate) fn split_bottom(area: Rect, height: u16) -> (Rect, Rect) {
     split_top(area, area.height.saturating_sub(height))
 }
 
-/// An area without so many columns at its left and one at its right.
+/// Shrinks an area by `columns` on the left and by one column on the right.
 pub(crate) fn indent_area(area: Rect, columns: u16) -> Rect {
     let inner = split_left(area, columns, 0).1;
     Rect { width: inner.width.saturating_sub(1), ..inner }
+}
+
+/// What a click on a part of the screen means.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ClickTarget {
+    Command(UiCommand),
+    /// The first key of a sequence.
+    Menu(Chord),
+    /// `top` is the first row on screen.
+    Row {
+        table: TableId,
+        at: usize,
+        top: usize,
+    },
+    Cell {
+        cursor: BoardCursor,
+        at: usize,
+        top: usize,
+    },
+    Column(TableId, usize),
+    /// A moment on the time line.
+    Time(WallMs),
+    /// A line of the list in the topmost popup.
+    Choice(usize),
 }

@@ -1,11 +1,12 @@
-//! Runs the cockpit on threads of its own: one reads keys, one draws. A stalled terminal stalls only
-//! them; a panic gives the terminal back and is reported; the process lives on.
+//! Runs the cockpit on two threads of its own: one reads keys, and one draws. A stalled terminal blocks only these
+//! threads. After a panic the terminal is restored, the panic is reported, and the process continues.
 
 use std::cell::RefCell;
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, Once};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -20,24 +21,24 @@ use crate::update::update;
 
 /// The name by which the panic hook knows the drawing thread.
 const THREAD_NAME: &str = "cockpit";
-/// Background changes are painted at most this often.
+/// The minimum interval between repaints that are not caused by input.
 const FRAME_INTERVAL: Duration = Duration::from_millis(34);
-/// How soon the key reader sees that it is to end.
+/// How often the key reader checks whether it should exit.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The first paint waits so long for the terminal to name its background, so that a light one does not flash dark.
+/// How long the first paint waits for the terminal's background colour, so that a light terminal does not flash dark.
 const BACKGROUND_WAIT: Duration = Duration::from_millis(10);
 
 /// How the cockpit ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CockpitExit {
-    /// The operator left; the node runs on.
+    /// The operator left; the node keeps running.
     Left,
     /// The operator wants the node stopped.
     StopNode,
-    /// It was told to stop.
+    /// The cockpit was stopped by its owner.
     Stopped,
-    /// A part of it panicked; the terminal was given back.
+    /// The cockpit panicked; the terminal was restored.
     Panicked(String),
     /// The terminal failed or went away.
     TerminalFailed(String),
@@ -51,38 +52,38 @@ pub struct Cockpit {
 }
 
 impl Cockpit {
-    /// Takes the terminal and starts. What the operator wants comes out at `outs`; what happens goes in
-    /// by [`Cockpit::feed`].
-    pub fn start(settings: CockpitSettings, outs: Sender<CockpitRequest>) -> io::Result<Cockpit> {
+    /// Takes over the terminal and starts the cockpit. The operator's requests are sent to `requests`; messages for the
+    /// cockpit go through [`Cockpit::feed`].
+    pub fn start(settings: CockpitSettings, requests: Sender<CockpitRequest>) -> io::Result<Cockpit> {
         let app = App::new(settings).map_err(io::Error::other)?;
         capture_panics();
         let feed = Feed::default();
         let thread_feed = feed.clone();
         let thread = std::thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
-            let ended = catch_panics(|| run_on_terminal(app, &thread_feed, &outs));
+            let ended = catch_panics(|| run_on_terminal(app, &thread_feed, &requests));
             thread_feed.close();
             ended
         })?;
         Ok(Cockpit { feed, thread })
     }
 
-    /// The way in.
+    /// Returns a sender for messages to the cockpit.
     pub fn feed(&self) -> Feed {
         self.feed.clone()
     }
 
-    /// Asks it to end; [`Cockpit::join`] tells when it has.
+    /// Asks the cockpit to exit; [`Cockpit::join`] waits for the exit.
     pub fn stop(&self) {
         self.feed.close();
     }
 
-    /// Has it ended?
+    /// True if the cockpit has exited.
     pub fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
 
-    /// Waits for its end. A terminal that takes no bytes holds that up for as long: a node that stops has
-    /// no reason to wait for it, see [`Cockpit::is_finished`].
+    /// Waits for the cockpit to exit. This blocks for as long as the terminal accepts no output, so a node that is
+    /// shutting down should poll [`Cockpit::is_finished`] instead.
     pub fn join(self) -> CockpitExit {
         self.thread.join().unwrap_or_else(|_| CockpitExit::Panicked("the cockpit's thread".into()))
     }
@@ -92,7 +93,7 @@ thread_local! {
     static LAST_PANIC: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// A panic of the drawing thread is kept for the report: printed, it would go over the screen.
+/// Installs a hook that saves a panic message of the drawing thread, because printing it would corrupt the screen.
 fn capture_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -115,28 +116,49 @@ fn catch_panics(run: impl FnOnce() -> io::Result<CockpitExit>) -> CockpitExit {
     }
 }
 
-fn run_on_terminal(mut app: App, feed: &Feed, outs: &Sender<CockpitRequest>) -> io::Result<CockpitExit> {
+fn run_on_terminal(mut app: App, feed: &Feed, requests: &Sender<CockpitRequest>) -> io::Result<CockpitExit> {
     let (columns, rows) = crossterm::terminal::size()?;
-    let session = TerminalSession::enter(&mut io::stdout())?;
-    let keys = spawn_key_reader(feed.clone())?;
+    let mut held = Some(HeldTerminal::take(feed)?);
     update(&mut app, Msg::Resize(columns, rows));
     if can_be_asked(&app.settings.terminal_env.term) {
         io::stdout().write_all(BACKGROUND_QUERY.as_bytes()).and_then(|()| io::stdout().flush())?;
         feed.wait_for_terminal(BACKGROUND_WAIT);
     }
     let painter = Painter::new(io::stdout(), columns, rows);
-    let ended = catch_panics(|| run_loop(app, painter, feed, outs));
-    drop(session);
+    let ended = catch_panics(|| run_loop(app, painter, &mut held, feed, requests));
     feed.close();
-    // The thread looks up every `KEY_POLL_INTERVAL`, so this ends.
-    let _ = keys.join();
+    drop(held);
     Ok(ended)
 }
 
-fn spawn_key_reader(feed: Feed) -> io::Result<JoinHandle<()>> {
+/// The terminal while the cockpit has it: in raw mode, with a thread that reads its keys.
+struct HeldTerminal {
+    session: Option<TerminalSession>,
+    reader: Option<JoinHandle<()>>,
+    is_released: Arc<AtomicBool>,
+}
+
+impl HeldTerminal {
+    fn take(feed: &Feed) -> io::Result<Self> {
+        let session = Some(TerminalSession::enter(&mut io::stdout())?);
+        let is_released = Arc::<AtomicBool>::default();
+        Ok(Self { session, reader: Some(spawn_key_reader(feed.clone(), is_released.clone())?), is_released })
+    }
+}
+
+impl Drop for HeldTerminal {
+    fn drop(&mut self) {
+        self.is_released.store(true, Ordering::Relaxed);
+        drop(self.session.take());
+        // The reader checks the flag every `KEY_POLL_INTERVAL`, so this join returns promptly.
+        drop(self.reader.take().map(JoinHandle::join));
+    }
+}
+
+fn spawn_key_reader(feed: Feed, is_released: Arc<AtomicBool>) -> io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("cockpit-keys".into()).spawn(move || {
         let mut filter = AnswerFilter::default();
-        while !feed.is_closed() {
+        while !is_released.load(Ordering::Relaxed) {
             let messages =
                 match event::poll(KEY_POLL_INTERVAL).and_then(|some| some.then(event::read).transpose()) {
                     Ok(Some(Event::Key(key))) if key.kind != KeyEventKind::Release => filter.filter_key(key),
@@ -158,15 +180,18 @@ fn spawn_key_reader(feed: Feed) -> io::Result<JoinHandle<()>> {
     })
 }
 
-/// Takes messages, changes the app, paints; until somebody wants to end it.
+/// Receives messages, updates the app and paints, until the cockpit exits.
 fn run_loop<W: Write>(
     mut app: App,
     mut painter: Painter<W>,
+    held: &mut Option<HeldTerminal>,
     feed: &Feed,
-    outs: &Sender<CockpitRequest>,
+    requests: &Sender<CockpitRequest>,
 ) -> io::Result<CockpitExit> {
     let begun = Instant::now();
-    let (mut background, mut deadline) = (begun, Some(begun));
+    let mut background = begun;
+    let mut deadline = Some(begun);
+    let mut is_lent = false;
     loop {
         let messages = feed.take_messages(background, deadline);
         if feed.is_closed() {
@@ -177,28 +202,40 @@ fn run_loop<W: Write>(
             if let Msg::Resize(columns, rows) = message {
                 painter.resize(columns, rows);
             }
+            if matches!(message, Msg::TerminalReturned(_)) && std::mem::take(&mut is_lent) {
+                *held = Some(HeldTerminal::take(feed)?);
+                let (columns, rows) = crossterm::terminal::size()?;
+                painter.start_again(columns, rows);
+                update(&mut app, Msg::Resize(columns, rows));
+            }
             for request in update(&mut app, message) {
-                if let Some(ended) = pass_on(request, &app, &mut painter, outs)? {
+                if matches!(request, CockpitRequest::LendTerminal(_)) {
+                    if std::mem::replace(&mut is_lent, true) {
+                        continue;
+                    }
+                    *held = None;
+                }
+                if let Some(ended) = pass_on(request, &app, &mut painter, requests)? {
                     return Ok(ended);
                 }
             }
         }
-        if painter.paint_app(&app)? {
+        if !is_lent && painter.paint_app(&app)? {
             background = Instant::now() + FRAME_INTERVAL;
         }
-        if app.take_queries().into_iter().any(|query| outs.send(query).is_err()) {
+        if app.take_queries().into_iter().any(|query| requests.send(query).is_err()) {
             return Ok(CockpitExit::Stopped);
         }
         deadline = app.next_tick_in_ms().map(|ms| Instant::now() + Duration::from_millis(ms.max(1)));
     }
 }
 
-/// Does what of a request concerns the terminal, and hands it on. Says whether the cockpit ends with it.
+/// Performs the terminal's part of a request, and forwards the request. Returns the exit reason if the cockpit ends.
 fn pass_on<W: Write>(
     request: CockpitRequest,
     app: &App,
     painter: &mut Painter<W>,
-    outs: &Sender<CockpitRequest>,
+    requests: &Sender<CockpitRequest>,
 ) -> io::Result<Option<CockpitExit>> {
     let mut ended = None;
     match &request {
@@ -209,9 +246,9 @@ fn pass_on<W: Write>(
         _ => {}
     }
     let last = ended.as_ref().map(|_| CockpitRequest::Remember(app.current_memory()));
-    // Whoever listened is gone: so is the reason to go on.
-    let is_heard = [request].into_iter().chain(last).all(|request| outs.send(request).is_ok());
-    Ok(ended.or((!is_heard).then_some(CockpitExit::Stopped)))
+    // If the receiver is gone, the cockpit has no reason to continue.
+    let is_delivered = [request].into_iter().chain(last).all(|request| requests.send(request).is_ok());
+    Ok(ended.or((!is_delivered).then_some(CockpitExit::Stopped)))
 }
 
 fn elapsed_ms(begun: Instant) -> u64 {
@@ -220,9 +257,11 @@ fn elapsed_ms(begun: Instant) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
     use std::sync::mpsc;
+
+    use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+
+    use super::*;
 
     /// A terminal that breaks, as a panel's bug would.
     struct Breaking;
@@ -248,7 +287,7 @@ mod tests {
     fn leaving_ends_the_loop_and_says_so() -> Result<(), crate::ThemeError> {
         let (feed, (outs, wanted)) = (Feed::default(), mpsc::channel());
         press(&feed, 'q');
-        let ended = run_loop(app()?, Painter::new(Vec::new(), 80, 24), &feed, &outs);
+        let ended = run_loop(app()?, Painter::new(Vec::new(), 80, 24), &mut None, &feed, &outs);
         assert_eq!(ended.ok(), Some(CockpitExit::Left));
         assert_eq!(wanted.try_recv().ok(), Some(CockpitRequest::Leave));
         Ok(())
@@ -260,7 +299,7 @@ mod tests {
         let app = app()?;
         let thread = std::thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
             let (outs, _wanted) = mpsc::channel();
-            catch_panics(|| run_loop(app, Painter::new(Breaking, 80, 24), &Feed::default(), &outs))
+            catch_panics(|| run_loop(app, Painter::new(Breaking, 80, 24), &mut None, &Feed::default(), &outs))
         });
         let ended = thread.ok().and_then(|thread| thread.join().ok());
         assert!(matches!(ended, Some(CockpitExit::Panicked(text)) if text.contains("a panel broke")));

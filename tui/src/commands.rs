@@ -1,9 +1,10 @@
 //! The registry of commands: name, keys, where each applies, how it is confirmed, and its help text. Keys, footer,
-//! menus, palette and help are all made from it; `update` carries the commands out.
+//! menus, palette and help are all made from it; `dispatch` carries the commands out.
 
-use quorate_core::access::Act;
+use quorate_model::access::Act;
 
 use crate::command_table::ALL;
+pub(crate) use crate::command_table::UiCommand;
 use crate::theme::TextRole;
 
 /// Everywhere.
@@ -27,25 +28,25 @@ pub(crate) const PANES: u16 = 256;
 
 /// The cluster is simulated.
 pub(crate) const SIM: u16 = 512;
-/// The focus is on a service or an instance that waits for proof about a node.
+/// The focus is on a service or an instance that waits for evidence about a node.
 pub(crate) const BLOCKED: u16 = 1_024;
 /// A recorded view is shown.
 pub(crate) const PAST: u16 = 2_048;
 /// A job or one of its runs is selected.
 pub(crate) const JOB: u16 = 4_096;
 
-/// What it takes to confirm a command.
+/// How a command is confirmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Confirmation {
-    /// Only looks.
+    /// The command changes nothing.
     ReadOnly,
-    /// Harmless and undone as easily.
+    /// The command is harmless and easy to undo, so it runs without a dialog.
     Immediate,
-    /// `y`.
+    /// The operator presses `y`.
     PressY,
-    /// The name is typed, then ctrl-x.
+    /// The operator types the name, then presses ctrl-x before the timeout.
     TypeName,
-    /// The name and a reason are typed, then ctrl-x in time.
+    /// The operator types the name and a reason, then presses ctrl-x before the timeout.
     TypeNameAndReason,
 }
 
@@ -61,132 +62,10 @@ impl Confirmation {
     }
 }
 
-/// Everything that can be told to the cockpit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UiCommand {
-    Overview,
-    Nodes,
-    Services,
-    Operations,
-    Events,
-    Logs,
-    Links,
-    Fencing,
-    Raft,
-    Alerts,
-    Left,
-    Right,
-    Wide,
-    WhatIf,
-    Rollback,
-    Promote,
-    Pause,
-    Resume,
-    UndoRollout,
-    PastBack,
-    PastForward,
-    PastJumpBack,
-    PastJumpForward,
-    PastNextNode,
-    Present,
-    Mouse,
-    Repaint,
-    CopyShellLine,
-    NextPane,
-    PreviousPane,
-    Down,
-    Up,
-    PageDown,
-    PageUp,
-    Top,
-    Bottom,
-    OpenDetail,
-    Back,
-    Filter,
-    Sort,
-    SortReverse,
-    Mark,
-    Unmark,
-    Why,
-    Palette,
-    Help,
-    FreezeView,
-    Theme,
-    CopySummary,
-    Leave,
-    Quit,
-    Deploy,
-    Edit,
-    Scale,
-    Silence,
-    Restart,
-    Stop,
-    Start,
-    Delete,
-    Migrate,
-    ChooseData,
-    Drain,
-    Cordon,
-    Uncordon,
-    Fence,
-    TestFence,
-    Attest,
-    Cancel,
-    SimPause,
-    SimStep,
-    SimFaster,
-    SimSlower,
-    SimBack,
-    SimForward,
-    SimNextNode,
-    ShowLogs,
-    Follow,
-    Search,
-    SearchNext,
-    SearchPrevious,
-    DemoKill,
-    DemoFreeze,
-    DemoThaw,
-    DemoCut,
-    DemoHeal,
-    DemoRestart,
-    Jobs,
-    RunJob,
-    PauseJob,
-    ResumeJob,
-    CancelRun,
-}
-
 impl UiCommand {
-    /// What the cluster has to allow for it.
+    /// Returns the permission that the command requires.
     pub fn required_act(self) -> Act {
-        use UiCommand as C;
-        match self {
-            C::Deploy
-            | C::Edit
-            | C::Scale
-            | C::Restart
-            | C::Stop
-            | C::Start
-            | C::Delete
-            | C::ChooseData
-            | C::Rollback
-            | C::Promote
-            | C::Pause
-            | C::Resume
-            | C::RunJob
-            | C::PauseJob
-            | C::ResumeJob
-            | C::CancelRun
-            | C::UndoRollout => Act::ChangeServices,
-            C::Migrate | C::Drain | C::Cordon | C::Uncordon | C::Cancel => Act::MoveWork,
-            C::Fence | C::TestFence => Act::FenceByDevice,
-            C::Attest => Act::Attest,
-            C::Silence => Act::ManageAlerts,
-            _ if entry_of(self).confirmation == Confirmation::ReadOnly => Act::Look,
-            // Stopping this node, and what is done to the nodes of a demo.
-            _ => Act::ChangeMembers,
-        }
+        entry_of(self).act
     }
 }
 
@@ -194,27 +73,29 @@ impl UiCommand {
 #[derive(Debug)]
 pub(crate) struct CommandEntry {
     pub cmd: UiCommand,
+    pub act: Act,
     pub name: &'static str,
     pub keys: &'static [&'static str],
-    /// Any of these must hold.
+    /// The command applies if at least one of these context flags is set.
     pub any_of: u16,
-    /// All of these must hold.
+    /// All of these context flags must be set.
     pub all_of: u16,
-    /// None of these may hold.
+    /// None of these context flags may be set.
     pub none_of: u16,
     pub confirmation: Confirmation,
-    /// What the footer says; empty keeps it out of there.
+    /// The label in the footer; empty to omit the command from the footer.
     pub footer_text: &'static str,
     pub help: &'static str,
 }
 
 impl CommandEntry {
-    /// Is it about a node and nothing else?
+    /// True if the command applies to nodes but not to services.
     pub fn needs_node(&self) -> bool {
         self.any_of & (NODE | SERVICE) == NODE
     }
 
-    /// What people call it. Names are in their files and stay; `quit` would be taken for leaving.
+    /// Returns the name that operators type. `name` cannot change, because key bindings in preferences files use it.
+    /// For example, `quit` would be mistaken for leaving the cockpit.
     pub fn typed_name(&self) -> &'static str {
         match self.cmd {
             UiCommand::Overview => "home",
@@ -230,7 +111,7 @@ impl CommandEntry {
             && self.none_of & context == 0
     }
 
-    /// Can both apply at once? An object is of one type, and the log screen has no objects.
+    /// True if both commands can apply at once. A subject has one kind, and the log screen has no subjects.
     pub fn can_overlap(&self, other: &CommandEntry) -> bool {
         if self.all_of & other.none_of != 0 || other.all_of & self.none_of != 0 {
             return false;
@@ -239,8 +120,7 @@ impl CommandEntry {
     }
 }
 
-/// Every command as a table in Markdown, for the reference: name, built-in keys, how it is confirmed, what
-/// it does.
+/// Returns the Markdown reference of all commands: name, built-in keys, confirmation and description.
 pub fn command_reference() -> String {
     let mut out = String::from("| command | keys | asks | what it does |\n| --- | --- | --- | --- |\n");
     for entry in ALL {
@@ -251,18 +131,17 @@ pub fn command_reference() -> String {
     out
 }
 
-/// How the key of a command is shown: what needs a name to be typed warns.
+/// Returns the style of a command's key: a warning if the confirmation requires a typed name.
 pub(crate) fn key_role(cmd: UiCommand) -> TextRole {
     if entry_of(cmd).confirmation >= Confirmation::TypeName { TextRole::Warning } else { TextRole::Key }
 }
 
 pub(crate) fn find_by_name(name: &str) -> Option<&'static CommandEntry> {
-    ALL.iter().find(|entry| entry.name == name)
+    ALL.iter().find(|entry| entry.name == name || entry.typed_name() == name)
 }
 
 pub(crate) fn entry_of(cmd: UiCommand) -> &'static CommandEntry {
-    // Every command is in the registry; a test holds that.
-    ALL.iter().find(|entry| entry.cmd == cmd).unwrap_or(&ALL[0])
+    &ALL[cmd as usize]
 }
 
 #[cfg(test)]
@@ -270,15 +149,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_is_registered_once_under_its_own_name() {
-        assert_eq!(ALL.len(), UiCommand::CancelRun as usize + 1, "the last command counts them all");
+    fn every_command_has_a_name_of_its_own_a_key_and_a_help_text() {
         for (at, entry) in ALL.iter().enumerate() {
             let others = &ALL[at + 1..];
-            assert!(
-                others.iter().all(|other| other.cmd != entry.cmd && other.name != entry.name),
-                "{}",
-                entry.name
-            );
+            assert!(others.iter().all(|other| other.name != entry.name), "{}", entry.name);
             assert!(!entry.keys.is_empty() && !entry.help.is_empty(), "{}", entry.name);
         }
     }

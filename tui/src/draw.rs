@@ -1,29 +1,28 @@
-//! Draws the whole screen as a pure function of the cockpit's memory: the headline, the current screen, the keys.
-//! Changes nothing.
+//! Draws the whole screen as a pure function of the cockpit's state: the headline, the current screen and the keys.
 
-use quorate_core::view::ClusterView;
+use quorate_view::ClusterView;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 
-use crate::app::{App, Pane, ScreenId};
-use crate::canvas::{Canvas, split_bottom, split_top};
+use crate::app::App;
+use crate::canvas::{Canvas, ClickTarget, split_bottom, split_top};
 use crate::footer::{draw_footer, draw_notice, draw_remedies};
 use crate::header::{draw_header, draw_tabs, draw_verdict};
-use crate::mouse::ClickTarget;
+use crate::location::ScreenId;
 use crate::msg::ClusterConnection;
-use crate::popups::{self, Popup};
-use crate::rows::{self, TableRow};
-use crate::table_model::TableId;
+use crate::popup_state::Popup;
+use crate::rows::TableRow;
 use crate::theme::TextRole;
+use crate::widgets::explanation::next_step_lines;
 use crate::widgets::table;
-use crate::{format, screens};
+use crate::{format, popups, rows, screens, timeline};
 
-/// What a drawing leaves beside the picture.
+/// The results of drawing, other than the buffer's content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DrawResult {
-    /// Where the terminal's cursor belongs, when something is typed.
+    /// The position of the terminal's cursor during text input.
     pub cursor: Option<Position>,
-    /// Table rows that were built for it.
+    /// The number of table rows that were built.
     pub rows_built: usize,
 }
 
@@ -33,7 +32,7 @@ pub fn draw(app: &App, buf: &mut Buffer) -> DrawResult {
     DrawResult { cursor: canvas.cursor, rows_built: canvas.rows_built }
 }
 
-/// What lies at this place of the picture.
+/// Returns the click target at a position on the screen.
 pub(crate) fn find_click_target(app: &App, at: Position) -> Option<ClickTarget> {
     let mut buf = Buffer::empty(Rect::new(0, 0, app.size.0, app.size.1));
     draw_canvas(app, &mut buf)
@@ -51,7 +50,7 @@ fn draw_canvas<'a>(app: &'a App, buf: &'a mut Buffer) -> Canvas<'a> {
         Some(view) => draw_view(&mut canvas, area, app, view),
         None => draw_waiting(&mut canvas, area, app),
     }
-    // A message never lies over what is typed or over keys: a prompt is drawn after it, boxes before.
+    // A notice must not cover a prompt, but must be visible over a box: draw it before prompts and after boxes.
     let prompts = matches!(app.popups.last(), Some(Popup::Prompt(_)));
     if app.popups.is_empty() || prompts {
         draw_notice(&mut canvas, area, app);
@@ -81,11 +80,12 @@ fn draw_waiting(canvas: &mut Canvas<'_>, area: Rect, app: &App) {
 fn draw_view(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
     let (top, rest) = split_top(area, 1);
     draw_header(canvas, top, app, view);
+    let rest = timeline::draw(canvas, rest, app, view);
     let rest = draw_banner(canvas, rest, app);
     let rest = draw_verdict(canvas, rest, app, view);
     let (body, _) = split_bottom(draw_tabs(canvas, rest, app), 1);
     let body = draw_remedies(canvas, body, app, view);
-    // The other screens have a pane for it.
+    // The other screens show the selection in a details pane.
     let has_selection_row = match app.location.screen {
         ScreenId::Overview => app.is_incident,
         ScreenId::Events | ScreenId::Links => true,
@@ -104,6 +104,9 @@ fn draw_view(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView)
         ScreenId::Service(service) => screens::service::draw(canvas, body, app, view, service),
         ScreenId::Operations => screens::lists::draw_operations(canvas, body, app, view),
         ScreenId::Events => screens::lists::draw_events(canvas, body, app, view),
+        ScreenId::Instances => screens::lists::draw_instances(canvas, body, app, view),
+        ScreenId::Agents => screens::lists::draw_agents(canvas, body, app, view),
+        ScreenId::Place(place) => screens::place::draw(canvas, body, app, view, *place),
         ScreenId::Logs => screens::logs::draw(canvas, body, app),
         ScreenId::Links => screens::links::draw(canvas, body, app, view),
         ScreenId::Fencing => screens::fencing::draw(canvas, body, app, view),
@@ -111,7 +114,7 @@ fn draw_view(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView)
     draw_footer(canvas, area, app);
 }
 
-/// What is under the cursor, in full, at the bottom: a table has to cut it. Returns what is left above.
+/// Draws the full text of the selected row at the bottom, since tables truncate it. Returns the area above.
 fn draw_selection(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) -> Rect {
     let Some(row) = app.focused_table().and_then(|table| table.current_row()).filter(|_| area.height >= 14)
     else {
@@ -119,18 +122,14 @@ fn draw_selection(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluster
     };
     let ctx = app.cell_context(view);
     let (text, next) = match row {
-        TableRow::Node(n) => {
-            (format!("{}: {}", n.name, n.why.verdict), popups::why::next_step_lines(&n.why, ctx.age_ms))
-        }
+        TableRow::Node(n) => (format!("{}: {}", n.name, n.why.verdict), next_step_lines(&n.why, ctx.age_ms)),
         TableRow::Service(s) => {
-            (format!("{}: {}", s.name, s.verdict.sentence), popups::why::next_step_lines(&s.why, ctx.age_ms))
+            (format!("{}: {}", s.name, s.verdict.sentence), next_step_lines(&s.why, ctx.age_ms))
         }
         TableRow::Instance(i) => {
-            (format!("{}: {}", i.slot, i.why.verdict), popups::why::next_step_lines(&i.why, ctx.age_ms))
+            (format!("{}: {}", i.slot, i.why.verdict), next_step_lines(&i.why, ctx.age_ms))
         }
-        TableRow::Job(j) => {
-            (format!("{}: {}", j.name, j.why.verdict), popups::why::next_step_lines(&j.why, ctx.age_ms))
-        }
+        TableRow::Job(j) => (format!("{}: {}", j.name, j.why.verdict), next_step_lines(&j.why, ctx.age_ms)),
         TableRow::Run(r) => (format!("run {} of {}: {}", r.run, r.job, r.detail), Vec::new()),
         TableRow::Operation(o) => (rows::operations::note_text(o), Vec::new()),
         TableRow::Countdown(c) if area.width >= table::TWO_LINE_BELOW_WIDTH => (
@@ -143,8 +142,14 @@ fn draw_selection(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluster
             ),
             Vec::new(),
         ),
-        // The details stand below already.
-        TableRow::Change(_) | TableRow::Fencing(_) | TableRow::Countdown(_) => return area,
+        // These rows show their details elsewhere.
+        TableRow::Change(_)
+        | TableRow::Fencing(_)
+        | TableRow::Countdown(_)
+        | TableRow::Place(_)
+        | TableRow::Fold(_) => {
+            return area;
+        }
         TableRow::Event(e) => (format!("{}: {}", e.subject, e.text), Vec::new()),
         TableRow::Link(l) => (rows::links::describe_link_pair(l, &view.links, ctx.age_ms), Vec::new()),
     };
@@ -163,7 +168,7 @@ fn draw_selection(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluster
     above
 }
 
-/// What whoever started the cockpit has to say; not where there is no room for it.
+/// Draws the banner if there is room, and returns the area below it.
 fn draw_banner(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect {
     if app.banner.is_empty() || area.height < 12 {
         return area;
@@ -174,39 +179,14 @@ fn draw_banner(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect {
         0..30 => 2,
         _ => 3,
     };
-    let lines: Vec<String> =
-        format::wrap_text(&format::clean(&app.banner), width).into_iter().take(most).collect();
+    let mut lines = format::wrap_text(&format::clean(&app.banner), width);
+    if lines.len() > most {
+        lines.truncate(most);
+        lines[most - 1].push_str(canvas.glyphs().cut);
+    }
     let (top, rest) = split_top(area, lines.len() as u16);
     for (row, text) in lines.iter().enumerate() {
         canvas.draw_text(top, row as u16, &format!(" {text}"), TextRole::Accent);
     }
     rest
-}
-
-/// Can this pane get the focus, given what there is to show?
-pub(crate) fn can_focus(app: &App, pane: Pane) -> bool {
-    let filled = |id: TableId| app.tables.get(&id).is_some_and(|table| table.total_rows > 0);
-    match pane {
-        Pane::Table(id @ (TableId::Changes | TableId::Countdowns | TableId::Running)) => filled(id),
-        _ => true,
-    }
-}
-
-/// Lines of the focused text pane, so that scrolling ends with them.
-pub(crate) fn count_text_lines(app: &App) -> usize {
-    let width = usize::from(app.size.0);
-    match (&app.location.screen, app.focused_pane(), &app.view) {
-        (ScreenId::Node(node), Pane::Facts, Some(view)) => {
-            view.nodes.get(node).map_or(0, |n| screens::node::fact_lines(&app.theme, n, width).len())
-        }
-        (ScreenId::Raft, _, Some(view)) => view.nodes.len(),
-        (ScreenId::Fencing, _, Some(view)) => screens::fencing::count_text_lines(app, view, width),
-        (ScreenId::Service(service), Pane::Spec, _) => {
-            app.find_service(service).map_or(0, |s| s.spec.to_yaml().lines().count())
-        }
-        (ScreenId::Service(service), Pane::Versions, _) => {
-            app.find_service(service).map_or(0, |s| s.versions.len())
-        }
-        _ => 0,
-    }
 }

@@ -1,5 +1,5 @@
-//! The way into the cockpit, for any number of senders: bounded, the newest view replaces an unread one,
-//! and nobody ever waits for the terminal.
+//! The cockpit's message queue, for any number of senders. The queue is bounded, a new view replaces an unread one, and
+//! senders never wait for the terminal.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::msg::Msg;
 
-/// Messages kept for a terminal that does not take them.
+/// The most messages that are queued while the terminal is stalled.
 const MAX_MESSAGES: usize = 1_024;
 
 /// A sender of messages; cheap to clone.
@@ -25,7 +25,7 @@ struct FeedShared {
 #[derive(Debug, Default)]
 struct FeedQueue {
     messages: VecDeque<Msg>,
-    /// Came from the keyboard, so it is to be seen at once.
+    /// True if a queued message is terminal input, which must be handled immediately.
     urgent: bool,
     closed: bool,
     /// Why the terminal cannot be read any more.
@@ -33,8 +33,8 @@ struct FeedQueue {
 }
 
 impl Feed {
-    /// Hands a message over; false once the cockpit has ended. Beyond its bound the oldest log lines go
-    /// first, then the oldest of anything.
+    /// Queues a message. Returns false once the cockpit has exited. A full queue drops its oldest log lines or, if
+    /// there are none, its oldest message.
     pub fn send(&self, msg: Msg) -> bool {
         let mut queue = self.lock();
         if queue.closed {
@@ -71,7 +71,7 @@ impl Feed {
         self.shared.wake.notify_all();
     }
 
-    /// Closes because the terminal is gone: nobody can be asked any more.
+    /// Closes the feed because the terminal can no longer be read.
     pub(crate) fn close_with_error(&self, why: String) {
         self.lock().terminal_error = Some(why);
         self.close();
@@ -85,13 +85,13 @@ impl Feed {
         self.lock().closed
     }
 
-    /// Waits until the terminal has sent something, for so long at most.
+    /// Waits until the terminal sends input, for at most `most`.
     pub(crate) fn wait_for_terminal(&self, most: Duration) {
         drop(self.shared.wake.wait_timeout_while(self.lock(), most, |queue| !queue.urgent));
     }
 
-    /// Waits for messages until `deadline` and takes all there are. Messages that are not from the
-    /// keyboard are left to gather until `background`.
+    /// Waits for messages until `deadline`, and returns all queued messages. Messages other than terminal input
+    /// accumulate until `background`.
     pub(crate) fn take_messages(&self, background: Instant, deadline: Option<Instant>) -> Vec<Msg> {
         let mut queue = self.lock();
         loop {
@@ -119,9 +119,10 @@ impl Feed {
 
 #[cfg(test)]
 mod tests {
+    use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+
     use super::*;
     use crate::msg::LogLine;
-    use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
     fn far() -> Instant {
         Instant::now() + Duration::from_secs(60)
@@ -140,7 +141,7 @@ mod tests {
         let feed = Feed::default();
         feed.send(Msg::CommandResult { id: 1, outcome: Ok(String::new()) });
         for _ in 0..MAX_MESSAGES * 2 {
-            let line = LogLine { slot: "web/0".into(), stderr: false, text: "x".into() };
+            let line = LogLine { slot: "web/0".into(), stderr: false, at: None, text: "x".into() };
             assert!(feed.send(Msg::LogLines { stream: 1, lines: vec![line], ended: None }));
         }
         let taken = feed.take_messages(Instant::now(), None);

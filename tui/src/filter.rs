@@ -1,5 +1,5 @@
-//! Filters as they are typed: words, `column:word`, and `!` before either. A word matches where a word
-//! of the text begins like it, so `healthy` does not find `unhealthy`.
+//! Parses and applies table filters: words, `column:word`, and `!` before either. A filter word matches the start of a
+//! word in the text, so `healthy` does not match `unhealthy`.
 
 use crate::rows::{CellContext, ColumnHeader, RowKind, TableRow};
 
@@ -12,16 +12,17 @@ pub(crate) struct Filter {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FilterTerm {
     wanted: bool,
-    /// `None` asks all columns; an empty list is a column that does not exist.
+    /// The columns to search: `None` for all, and an empty list if the named column does not exist.
     columns: Option<Vec<usize>>,
     needle: String,
 }
 
 impl Filter {
-    /// Reads a filter; beside it, what is wrong with it.
+    /// Parses a filter. Also returns an error message if the filter names an unknown column.
     pub fn parse(text: &str, kind: RowKind) -> (Filter, Option<String>) {
         let heads = kind.column_headers();
-        let (mut terms, mut wrong) = (Vec::new(), None);
+        let mut terms = Vec::new();
+        let mut error = None;
         for word in text.split_whitespace() {
             let (wanted, word) = word.strip_prefix('!').map_or((true, word), |rest| (false, rest));
             let (columns, needle) = match word.split_once(':') {
@@ -29,7 +30,7 @@ impl Filter {
                     let found = find_columns(column, &heads);
                     if found.is_empty() {
                         let known: Vec<String> = heads.iter().map(|h| h.title.to_ascii_lowercase()).collect();
-                        wrong = Some(format!("no column {column:?}; there are {}", known.join(", ")));
+                        error = Some(format!("no column {column:?}; there are {}", known.join(", ")));
                     }
                     (Some(found), needle)
                 }
@@ -39,7 +40,7 @@ impl Filter {
                 terms.push(FilterTerm { wanted, columns, needle: needle.to_lowercase() });
             }
         }
-        (Filter { terms }, wrong)
+        (Filter { terms }, error)
     }
 
     pub fn is_empty(&self) -> bool {

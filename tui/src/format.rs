@@ -1,11 +1,11 @@
-//! Numbers and times as people read them: short, of a stable width, never more exact than is useful.
-//! Does not know where they are shown.
+//! Formats numbers and times for people: short, of a stable width, and no more precise than is useful.
 
-use quorate_core::units::{CpuMillis, MemoryMib, WallMs};
-pub(crate) use quorate_core::view::clean_line as clean;
+use jiff::Timestamp;
+pub(crate) use quorate_model::text::clean_line as clean;
+use quorate_model::units::{CpuMillis, MemoryMib, WallMs};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// Below this an age counts as now; a quiet screen then has nothing to repaint.
+/// An age below this is shown as "now", so that a quiet screen needs no repaint.
 pub(crate) const FRESH_MS: u64 = 2_000;
 
 /// A length of time: `0:07`, `12:40`, `3h12m`, `5d02h`.
@@ -36,7 +36,7 @@ pub(crate) fn name_some<T: ToString>(names: &[T]) -> String {
     }
 }
 
-/// Time still to go, rounded up so that it reaches zero when it happens.
+/// Formats a remaining time, rounded up so that the countdown reaches zero when the event happens.
 pub(crate) fn time_left(ms: u64) -> String {
     if ms == 0 { "now".to_owned() } else { time_span(ms.saturating_add(999)) }
 }
@@ -59,20 +59,12 @@ pub(crate) fn past_time(at: WallMs, now: WallMs) -> String {
 
 /// The day and time in UTC.
 pub(crate) fn date_time(at: WallMs) -> String {
-    // Civil date from days, after the proleptic Gregorian calendar with years that begin in March.
-    let days = i64::try_from(at.0 / 86_400_000).unwrap_or(0) + 719_468;
-    let era = days / 146_097;
-    let of_era = days % 146_097;
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02} {}", clock_time(at))
+    let moment =
+        Timestamp::from_millisecond(i64::try_from(at.0).unwrap_or(i64::MAX)).unwrap_or(Timestamp::MAX);
+    moment.strftime("%Y-%m-%d %H:%M:%SZ").to_string()
 }
 
-/// Memory with one digit after the point where that says something.
+/// Formats a memory size like `byte_size`.
 pub(crate) fn memory_size(size: MemoryMib) -> String {
     byte_size(size.0.saturating_mul(1_048_576))
 }
@@ -80,7 +72,8 @@ pub(crate) fn memory_size(size: MemoryMib) -> String {
 /// Bytes in binary multiples: `410M`, `1.5G`.
 pub(crate) fn byte_size(n: u64) -> String {
     const UNITS: [&str; 6] = ["B", "K", "M", "G", "T", "P"];
-    let (mut value, mut unit) = (n as f64, 0);
+    let mut value = n as f64;
+    let mut unit = 0;
     while value >= 1_000.0 && unit + 1 < UNITS.len() {
         value /= 1_024.0;
         unit += 1;
@@ -101,7 +94,7 @@ pub(crate) fn cpu_cores(cpu: CpuMillis) -> String {
     }
 }
 
-/// A share in whole percent; nothing of nothing is nothing.
+/// Returns a share in whole percent; 0 if `whole` is 0.
 pub(crate) fn percent_of(part: u64, whole: u64) -> u64 {
     part.saturating_mul(100).checked_div(whole).unwrap_or(0)
 }
@@ -117,7 +110,8 @@ pub(crate) fn fit_width(text: &str, columns: usize, mark: &str) -> String {
         return text.to_owned();
     }
     let room = columns.saturating_sub(1);
-    let (mut out, mut used) = (String::new(), 0);
+    let mut out = String::new();
+    let mut used = 0;
     for c in text.chars() {
         let wide = c.width().unwrap_or(0);
         if used + wide > room {
@@ -132,7 +126,7 @@ pub(crate) fn fit_width(text: &str, columns: usize, mark: &str) -> String {
     out
 }
 
-/// Cuts a name in its middle: hosts are told apart by the ends of theirs.
+/// Truncates a name in the middle, because host names often differ only at the end.
 pub(crate) fn fit_name(name: &str, columns: usize, mark: &str) -> String {
     if name.len() <= columns || !name.is_ascii() {
         return fit_width(name, columns, mark);
@@ -140,7 +134,7 @@ pub(crate) fn fit_name(name: &str, columns: usize, mark: &str) -> String {
     fit_width(name, columns.div_ceil(2), mark) + &name[name.len() - columns / 2..]
 }
 
-/// Breaks a text at spaces into lines of at most so many columns; longer words are split.
+/// Wraps text at spaces into lines of at most `columns` columns. Longer words are split.
 pub(crate) fn wrap_text(text: &str, columns: usize) -> Vec<String> {
     let columns = columns.max(1);
     let mut lines = Vec::new();
@@ -169,6 +163,11 @@ pub(crate) fn wrap_text(text: &str, columns: usize) -> Vec<String> {
         lines.push(line);
     }
     lines
+}
+
+/// Returns the first text that fits, or else the last.
+pub(crate) fn first_fitting(texts: &[String], width: u16) -> &str {
+    texts.iter().find(|text| text.width() <= usize::from(width)).or(texts.last()).map_or("", String::as_str)
 }
 
 #[cfg(test)]

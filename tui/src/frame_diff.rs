@@ -1,5 +1,5 @@
-//! The bytes that turn one frame into the next. ratatui's backend sends both colours at each change of one, and resets them
-//! after every frame; for a few new cells of a graph that is most of what goes over the line.
+//! Encodes the difference between two frames for the terminal. ratatui's backend sends both colours whenever one
+//! changes, and resets them after every frame; for a few new graph cells that would be most of the output.
 
 use std::io::{self, Write};
 
@@ -18,7 +18,7 @@ const ATTRIBUTES: [(Modifier, Attribute); 5] = [
     (Modifier::REVERSED, Attribute::Reverse),
 ];
 
-/// The colours and attributes that the terminal writes with at the moment.
+/// The terminal's current colours and attributes.
 #[derive(Debug, Default)]
 pub(crate) struct TerminalPen {
     fg: Color,
@@ -26,12 +26,12 @@ pub(crate) struct TerminalPen {
     modifier: Modifier,
 }
 
-/// Does nothing but its background show?
+/// True if only the cell's background is visible.
 fn is_blank(cell: &Cell) -> bool {
     cell.symbol() == " " && !cell.modifier.intersects(Modifier::UNDERLINED | Modifier::REVERSED)
 }
 
-/// The SGR code of one of the sixteen colours as a foreground. Terminals without a palette know no other form.
+/// Returns the foreground SGR code of one of the sixteen basic colours. Terminals without a palette need this form.
 fn basic_code(color: Color) -> Option<usize> {
     crate::program_style::NAMED
         .iter()
@@ -45,12 +45,14 @@ impl TerminalPen {
         queue!(bytes, SetAttribute(Attribute::Reset))
     }
 
-    /// Both frames have the same size.
+    /// Appends the bytes that turn `shown` into `next`. Both frames must have the same size.
     pub fn encode_changes(&mut self, bytes: &mut Vec<u8>, shown: &Buffer, next: &Buffer) -> io::Result<()> {
         let width = usize::from(next.area.width);
         for (y, (old, new)) in (0..).zip(shown.content.chunks(width).zip(next.content.chunks(width))) {
-            // A wide letter covers the cell after it, and leaves that undefined when it goes.
-            let (mut cursor, mut covered_to, mut damaged_to) = (None, 0, 0);
+            // A wide character covers the following cell, which is undefined once that character is replaced.
+            let mut cursor = None;
+            let mut covered_to = 0;
+            let mut damaged_to = 0;
             for (x, (old, new)) in (0_u16..).zip(old.iter().zip(new)) {
                 let is_same =
                     old.bg == new.bg && ((is_blank(old) && is_blank(new)) || old == new) && x >= damaged_to;
@@ -68,7 +70,7 @@ impl TerminalPen {
                         None => queue!(bytes, MoveTo(x, y))?,
                     }
                     self.write_cell(bytes, new)?;
-                    // Terminals disagree about what is wide.
+                    // Terminals disagree about character widths, so the cursor is unknown after a wide character.
                     cursor = Some(covered_to).filter(|end| *end == x + 1);
                 }
             }

@@ -1,22 +1,23 @@
-//! What stands above every screen: where the operator stands, the verdict, and the names of the screens.
+//! The rows above every screen: the node and its quorum status, the verdict, and the tabs.
 
-use quorate_core::view::{ClusterKind, ClusterView, Severity};
+use quorate_view::{ClusterKind, ClusterView, Severity};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 use unicode_width::UnicodeWidthStr;
 
-use crate::app::{App, ROOMY_HEIGHT, ScreenId};
-use crate::canvas::{Canvas, split_left, split_top};
-use crate::commands::{self, UiCommand};
-use crate::mouse::ClickTarget;
+use crate::app::App;
+use crate::canvas::{Canvas, ClickTarget, split_left, split_top};
+use crate::commands::UiCommand;
+use crate::location::ScreenId;
 use crate::msg::ClusterConnection;
 use crate::rows::{level_glyph, level_role};
 use crate::theme::TextRole;
-use crate::{format, loss_text, screens};
+use crate::{commands, format, loss_text, screens, split};
 
 pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
-    let s = &view.standing;
-    let role = if s.quorum { TextRole::Header } else { TextRole::Alert };
+    let quorum_status = &view.standing;
+    let losing = split::find_losing_side(view);
+    let role = if quorum_status.quorum && losing.is_none() { TextRole::Header } else { TextRole::Alert };
     canvas.fill_area(area, role);
     let kind = match view.cluster.kind {
         _ if app.past.is_some() => "PAST ",
@@ -24,41 +25,49 @@ pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
         ClusterKind::Demo => "DEMO ",
         ClusterKind::Sim => "SIM ",
     };
-    let leads = if s.leader.as_ref() == Some(&view.me) {
-        match s.quorum_ack_age_ms.map(|ms| ms + app.view_age_ms()) {
-            Some(ms) if s.quorum && ms < format::FRESH_MS => ", leader".to_owned(),
+    let leads = if quorum_status.leader.as_ref() == Some(&view.me) {
+        match quorum_status.quorum_ack_age_ms.map(|ms| ms + app.view_age_ms()) {
+            Some(ms) if quorum_status.quorum && ms < format::FRESH_MS => ", leader".to_owned(),
             Some(ms) => format!(", leader? (quorum ack {} ago)", format::time_span(ms)),
             None => ", leader? (no quorum ack)".to_owned(),
         }
     } else {
-        let doubt = if s.quorum { "" } else { "? (not heard)" };
-        s.leader
+        let doubt = if quorum_status.quorum { "" } else { "? (not heard)" };
+        quorum_status
+            .leader
             .as_ref()
             .map_or_else(|| ", no leader".to_owned(), |leader| format!(", leader {leader}{doubt}"))
     };
     let right = status_words(app, view, area.width);
     let right_width = right.iter().map(|(text, _)| text.width() + 2).sum::<usize>();
     let sep = canvas.glyphs().separator;
-    let side = if s.sentence.contains("NO QUORUM") { "" } else { "NO QUORUM: " };
-    // With a quorum the node's own sentence has an age in it, which would be repainted all the time.
-    let long = match s.quorum {
+    let side = if quorum_status.sentence.contains("NO QUORUM") { "" } else { "NO QUORUM: " };
+    // With a quorum, avoid the status sentence: it contains an age, which would cause constant repaints.
+    let long = match quorum_status.quorum {
         true => format!(
             " {kind}{} {sep} on {}{leads} {sep} quorum {}/{} voters, {} to spare",
-            view.cluster.name, view.me, s.voters_heard, s.voters, s.voters_spare
+            view.cluster.name,
+            view.me,
+            quorum_status.voters_heard,
+            quorum_status.voters,
+            quorum_status.voters_spare
         ),
         false => {
-            format!(" {kind}{} {sep} on {}{leads} {sep} {side}{}", view.cluster.name, view.me, s.sentence)
+            format!(
+                " {kind}{} {sep} on {}{leads} {sep} {side}{}",
+                view.cluster.name, view.me, quorum_status.sentence
+            )
         }
     };
-    // Where it is cut, it is the role that goes: whether this side decides comes first.
+    // The leader comes last, so that truncation never hides whether this side has a quorum.
     let short = format!(
         " {kind}{} {sep} on {} {sep} {} {}/{} voters{}",
         view.cluster.name,
         view.me,
-        if s.quorum { "quorum" } else { "NO QUORUM" },
-        s.voters_heard,
-        s.voters,
-        if s.quorum { &leads } else { "" }
+        if quorum_status.quorum { "quorum" } else { "NO QUORUM" },
+        quorum_status.voters_heard,
+        quorum_status.voters,
+        if quorum_status.quorum { &leads } else { "" }
     );
     let room = usize::from(area.width).saturating_sub(right_width);
     let mut lefts = vec![long, short];
@@ -66,18 +75,25 @@ pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
         let join = format!("{sep} others join by `quorate join-token`");
         let leaderless = format!(
             " {} {sep} on {} {sep} {}/{} voters {join}",
-            view.cluster.name, view.me, s.voters_heard, s.voters
+            view.cluster.name, view.me, quorum_status.voters_heard, quorum_status.voters
         );
         let with = |left: &String| format!("{left} {join}");
         lefts = vec![with(&lefts[0]), with(&lefts[1]), leaderless, lefts.swap_remove(1)];
     }
     lefts.push(format!(
         " {kind}{} {}/{} on {}",
-        if s.quorum { "quorum" } else { "NO QUORUM" },
-        s.voters_heard,
-        s.voters,
+        if quorum_status.quorum { "quorum" } else { "NO QUORUM" },
+        quorum_status.voters_heard,
+        quorum_status.voters,
         view.me
     ));
+    if let Some(side) = losing {
+        let state = format!("LOSING QUORUM {}/{}", side.voters, side.voters_total);
+        lefts = vec![
+            format!(" {kind}{} {sep} on {} {sep} {state} voters", view.cluster.name, view.me),
+            format!(" {kind}{state} on {}", view.me),
+        ];
+    }
     let left = lefts.iter().find(|left| left.width() <= room).or(lefts.last()).map_or("", String::as_str);
     canvas.draw_text(area, 0, &format::clean(left), role);
     let right = right.into_iter().map(|(text, cmd)| {
@@ -88,7 +104,7 @@ pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
     canvas.draw_buttons(split_left(area, room.max(left.width()) as u16, 0).1, right);
 }
 
-/// What stands at the right of line 1, each with the command that a click on it means.
+/// Returns the status words at the right of the first line, each with the command that a click runs.
 fn status_words(app: &App, view: &ClusterView, width: u16) -> Vec<(String, Option<UiCommand>)> {
     let button = |text: String, cmd| {
         (
@@ -125,7 +141,7 @@ fn status_words(app: &App, view: &ClusterView, width: u16) -> Vec<(String, Optio
         app.role.map(|role| role.to_string())
     };
     words.extend(role.map(|role| (role, None)));
-    // Lists have no clock, so that they cost no byte while nothing changes.
+    // Only the home screen has a clock, so that other screens cause no output while nothing changes.
     if app.location.screen == ScreenId::Overview && width >= 100 && view.cluster.kind != ClusterKind::Sim {
         let time = format::clock_time(view.at);
         words.push((if app.is_incident { time } else { format!("{}Z", &time[..5]) }, None));
@@ -140,9 +156,10 @@ fn status_words(app: &App, view: &ClusterView, width: u16) -> Vec<(String, Optio
     words
 }
 
-/// The sentence before any table, and above it whatever keeps it from being trusted.
+/// Returns the lines of the verdict, preceded by a warning if the connection is lost.
 fn headline_lines(canvas: &Canvas<'_>, app: &App, view: &ClusterView, area: Rect) -> Vec<Line<'static>> {
-    let (mut out, width) = (Vec::new(), usize::from(area.width));
+    let mut out = Vec::new();
+    let width = usize::from(area.width);
     let age = format::time_span(app.data_age_ms(view));
     let broken = match &app.connection {
         ClusterConnection::Attached { .. } | ClusterConnection::Connecting { .. } => None,
@@ -157,6 +174,15 @@ fn headline_lines(canvas: &Canvas<'_>, app: &App, view: &ClusterView, area: Rect
         let text =
             format::fit_width(&format!(" {} {text}", canvas.glyphs().critical), width, canvas.glyphs().cut);
         out.push(Line::styled(text, canvas.style_for(TextRole::Alert)));
+    }
+    if let Some(summary) = split::summarize_split(app, view) {
+        let roles = [TextRole::Critical, TextRole::Title, TextRole::Accent];
+        let leads = [canvas.glyphs().critical, " ", canvas.glyphs().arrow];
+        out.extend(summary.iter().zip(roles).zip(leads).map(|((texts, role), lead)| {
+            let text = format::first_fitting(texts, area.width.saturating_sub(3));
+            Line::styled(format!(" {lead} {text}"), canvas.style_for(role))
+        }));
+        return out;
     }
     let v = &view.verdict;
     let (level, word) = match (v.level, view.standing.quorum) {
@@ -196,7 +222,7 @@ fn headline_lines(canvas: &Canvas<'_>, app: &App, view: &ClusterView, area: Rect
     out
 }
 
-/// Draws the verdict into a fixed number of rows, so that nothing below jumps. Returns what is left.
+/// Draws the verdict into a fixed number of rows, so that the layout below is stable. Returns the remaining area.
 pub(crate) fn draw_verdict(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) -> Rect {
     let height = if area.height < 9 { 1 } else { 2 + u16::from(app.now_ms < app.unsettled_until_ms) };
     let (top, rest) = split_top(area, height);
@@ -209,12 +235,10 @@ pub(crate) fn draw_verdict(canvas: &mut Canvas<'_>, area: Rect, app: &App, view:
     rest
 }
 
-/// The screens with their keys, where a row can be spared. Returns what is left.
+/// Draws the tabs with their keys, if there is room. Returns the remaining area.
 pub(crate) fn draw_tabs(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect {
     use UiCommand as C;
-    let is_crowded =
-        app.is_incident && app.location.screen == ScreenId::Overview && app.size.1 < ROOMY_HEIGHT;
-    if area.height < 16 || is_crowded {
+    if area.height < 16 {
         return area;
     }
     let current = match app.location.screen {
@@ -227,6 +251,7 @@ pub(crate) fn draw_tabs(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect 
         ScreenId::Links => C::Links,
         ScreenId::Fencing => C::Fencing,
         ScreenId::Raft => C::Raft,
+        ScreenId::Instances | ScreenId::Agents | ScreenId::Place(_) => C::Palette,
         ScreenId::Jobs | ScreenId::Job(_) => C::Jobs,
     };
     let gap = if area.width < 97 { "" } else { " " };

@@ -1,4 +1,4 @@
-//! A line that is typed into. Knows text and a cursor, bounded; not what it is for.
+//! A single-line text input with a cursor and a bounded length.
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use unicode_width::UnicodeWidthStr;
@@ -12,7 +12,7 @@ const MAX_BYTES: usize = 400;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct TextInput {
     text: String,
-    /// In bytes, always between characters.
+    /// A byte offset, always on a character boundary.
     cursor: usize,
 }
 
@@ -30,7 +30,7 @@ impl TextInput {
         self.text[..self.cursor].width()
     }
 
-    /// Takes a key; says whether it was one for typing.
+    /// Applies a key. Returns false if the key is not an editing key.
     pub fn type_key(&mut self, key: KeyEvent) -> bool {
         let ctrl = key.modifiers.contains(KeyModifiers::CONTROL);
         match key.code {
@@ -62,7 +62,7 @@ impl TextInput {
         true
     }
 
-    /// Takes pasted text; line breaks become spaces, so none can confirm anything.
+    /// Inserts pasted text. Line breaks become spaces, so that a paste cannot confirm anything.
     pub fn paste(&mut self, text: &str) {
         for c in format::clean(&text.replace(['\r', '\n'], " ")).chars() {
             self.insert(c);

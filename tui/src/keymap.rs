@@ -1,12 +1,13 @@
-//! Keys and their commands: chords by name, sequences of them, and what applies where. Built from the command registry
-//! and the operator's own keys; conflicts are reported, never silently resolved.
+//! Maps keys and key sequences to commands, by context. Built from the command registry and the operator's own
+//! bindings. Conflicts are always reported.
 
 use std::fmt;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use crate::command_table::ALL;
-use crate::commands::{self, CommandEntry, UiCommand};
+use crate::commands;
+use crate::commands::{CommandEntry, UiCommand};
 
 /// One key with its modifiers; shift is part of a character.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +48,9 @@ const KEY_NAMES: [(&str, KeyCode); 15] = [
 impl Chord {
     /// Reads `x`, `D`, `ctrl-x`, `alt-x`, `space`, `pageup`.
     pub fn parse(text: &str) -> Option<Chord> {
-        let (mut rest, mut ctrl, mut alt) = (text, false, false);
+        let mut rest = text;
+        let mut ctrl = false;
+        let mut alt = false;
         loop {
             if let Some(tail) = rest.strip_prefix("ctrl-").filter(|tail| !tail.is_empty()) {
                 (rest, ctrl) = (tail, true);
@@ -67,10 +70,10 @@ impl Chord {
         named.or(single).map(|code| Chord { code, ctrl, alt })
     }
 
-    /// Stands for a click or a choice from a list, neither of which confirms anything.
+    /// The chord used for a click or a choice from a list. Neither ever confirms an action.
     pub const ENTER: Chord = Chord { code: KeyCode::Enter, ctrl: false, alt: false };
 
-    /// Which line of a numbered list it chooses, from 0.
+    /// Returns the zero-based index that this key selects in a numbered list.
     pub fn line_number(self) -> Option<usize> {
         (self.code.as_char()?.to_digit(10)? as usize).checked_sub(1)
     }
@@ -120,8 +123,8 @@ pub(crate) enum KeyMatch {
 }
 
 impl Keymap {
-    /// The registry's keys, with `overrides` (command name and its keys) in place of them where given;
-    /// beside it everything that does not work out.
+    /// Builds the keymap from the registry, with `overrides` (a command's name and its keys) replacing the built-in
+    /// keys. Also returns a message for each invalid or conflicting binding.
     pub fn new(overrides: &[(String, Vec<String>)]) -> (Keymap, Vec<String>) {
         let mut problems = Vec::new();
         for (name, _) in overrides {
@@ -130,11 +133,16 @@ impl Keymap {
             }
         }
         let mut bindings: Vec<KeyBinding> = Vec::new();
-        // The first binding of a key wins, and the operator's own have to, also over a key that a later release brings.
+        // The first binding of a key wins. Overrides go first, so that they also beat keys that later releases add.
         let mut entries: Vec<&CommandEntry> = ALL.iter().collect();
-        entries.sort_by_key(|entry| !overrides.iter().any(|(name, _)| name == entry.name));
+        entries.sort_by_key(|entry| {
+            !overrides.iter().any(|(name, _)| [entry.name, entry.typed_name()].contains(&name.as_str()))
+        });
         for entry in entries {
-            let custom = overrides.iter().rev().find(|(name, _)| name == entry.name);
+            let custom = overrides
+                .iter()
+                .rev()
+                .find(|(name, _)| [entry.name, entry.typed_name()].contains(&name.as_str()));
             let texts: Vec<String> = match custom {
                 Some((_, keys)) => keys.clone(),
                 None => entry.keys.iter().map(|key| (*key).to_owned()).collect(),
@@ -166,7 +174,7 @@ impl Keymap {
         }
     }
 
-    /// What may follow a prefix.
+    /// Returns the keys that may follow a prefix, with their commands.
     pub fn next_keys(&self, keys: &[Chord], context: u16) -> Vec<(Chord, &'static CommandEntry)> {
         self.bindings
             .iter()
@@ -177,18 +185,32 @@ impl Keymap {
             .collect()
     }
 
-    /// The key that does a command by itself, if one does.
+    /// Returns the name of a command whose keys begin with this one.
+    pub fn find_owner(&self, key: Chord) -> Option<&'static str> {
+        self.bindings.iter().find(|b| b.keys.first() == Some(&key)).map(|b| b.entry.name)
+    }
+
+    /// Returns the single key that runs a command, if there is one.
     pub fn single_key(&self, cmd: UiCommand) -> Option<Chord> {
         let mut own = self.bindings.iter().filter(|b| b.entry.cmd == cmd);
         own.find_map(|b| <[Chord; 1]>::try_from(b.keys.as_slice()).ok()).map(|[key]| key)
     }
 
-    /// The key of a command for a sentence, or how it is typed if it has none.
+    /// Returns a command's key for use in a sentence, or its `:name` if it has no key.
     pub fn name_key(&self, cmd: UiCommand) -> String {
         self.keys_for(cmd)
             .into_iter()
             .next()
             .unwrap_or_else(|| format!(":{}", commands::entry_of(cmd).typed_name()))
+    }
+
+    /// Replaces each `{name}` of a command in a hint with the key that is bound to that command.
+    pub fn fill_keys(&self, hint: &str) -> String {
+        let named =
+            ALL.iter().filter(|_| hint.contains('{')).map(|entry| (format!("{{{}}}", entry.name), entry.cmd));
+        named
+            .filter(|(name, _)| hint.contains(name))
+            .fold(hint.to_owned(), |text, (name, cmd)| text.replace(&name, &self.name_key(cmd)))
     }
 
     /// The keys of a command, as text; the first is what the footer shows.
@@ -216,6 +238,28 @@ fn describe_conflict(a: &KeyBinding, b: &KeyBinding) -> Option<String> {
             a.entry.name
         )
     })
+}
+
+/// Returns the scroll position after a scrolling key, or `None` for any other key.
+pub(crate) fn scroll_by_key(scroll: usize, chord: Chord, page: usize, lines: usize) -> Option<usize> {
+    let most = lines.saturating_sub(page);
+    let is = |names: &[&str]| chord.is_any_of(names);
+    let to = if is(&["j", "down"]) {
+        scroll + 1
+    } else if is(&["k", "up"]) {
+        scroll.saturating_sub(1)
+    } else if is(&["pagedown", "ctrl-d", "ctrl-f", "space"]) {
+        scroll + page.max(2) / 2
+    } else if is(&["pageup", "ctrl-u", "ctrl-b"]) {
+        scroll.saturating_sub(page.max(2) / 2)
+    } else if is(&["g", "home"]) {
+        0
+    } else if is(&["G", "end"]) {
+        most
+    } else {
+        return None;
+    };
+    Some(to.min(most))
 }
 
 #[cfg(test)]

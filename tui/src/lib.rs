@@ -1,8 +1,8 @@
-//! The cockpit: a pure function of its memory, the cluster's view and a theme.
+//! The terminal cockpit. The screen is a pure function of the cockpit's state, the cluster's view and a theme.
 //!
-//! Reading order: [`Msg`] comes in, `update` changes the [`App`] and hands out [`CockpitRequest`], [`draw`] makes the
-//! picture; `commands` is the one list of what can be told to it, `rows` what tables say, `screens` and
-//! `popups` what is drawn. [`Cockpit`] runs all of it on a thread of its own, apart from the node.
+//! Reading order: a [`Msg`] arrives, `update` changes the [`App`] and returns [`CockpitRequest`]s, and [`draw`] renders
+//! the screen. `commands` is the registry of commands and `dispatch` runs them, `rows` defines the content of tables,
+//! and `screens` and `popups` define the layout. [`Cockpit`] runs all of this on its own threads, apart from the node.
 
 mod actions;
 mod app;
@@ -12,15 +12,19 @@ mod canvas;
 mod cockpit;
 mod command_table;
 mod commands;
+mod dispatch;
 mod draw;
 mod feed;
 mod filter;
+mod folds;
 mod footer;
 mod format;
 mod frame_diff;
 mod header;
 mod input;
+mod json_lines;
 mod keymap;
+mod location;
 mod log_pane;
 mod loss_text;
 mod memory;
@@ -28,24 +32,31 @@ mod mouse;
 mod msg;
 mod navigation;
 mod past;
+mod personal;
+mod places;
 mod plain;
+mod popup_state;
 mod popups;
 mod preferences;
 mod program_style;
 mod queries;
+mod rollouts;
 mod rows;
 mod screens;
-mod shell_line;
+mod spec_changes;
+mod split;
+mod subjects;
 mod summary;
 mod table_model;
 mod target;
 mod terminal;
 mod theme;
+mod timeline;
 mod typed_command;
+mod typed_places;
 mod update;
 mod widgets;
 
-pub use crate::cockpit::{Cockpit, CockpitExit};
 pub use app::{App, CockpitSettings};
 pub use commands::command_reference;
 pub use draw::{DrawResult, draw};
@@ -54,11 +65,13 @@ pub use loss_text::{describe_lost_instance, describe_tolerance};
 pub use memory::CockpitMemory;
 pub use msg::{
     ClusterConnection, CockpitRequest, DemoAction, DisplacedSlot, FenceForecast, ForecastLine, LogLine,
-    LogRequest, Msg, PlanPreview, PreviewLine, SimAction,
+    LogRequest, Msg, PlanPreview, PreviewLine, Program, SimAction,
 };
+pub use places::{Place, PlaceRow, PlaceValue};
 pub use plain::{PLAIN_LOSSES, PLAIN_SCREENS, plain_text};
-pub use preferences::Preferences;
-pub use shell_line::shell_line;
+pub use preferences::{OwnCommand, Preferences};
 pub use terminal::Painter;
 pub use theme::{ColorDepth, TerminalEnv, Theme, ThemeError};
 pub use update::update;
+
+pub use crate::cockpit::{Cockpit, CockpitExit};

@@ -1,11 +1,17 @@
-//! The log screen's memory: lines of one service or instance, bounded, followed or paused, searched.
+//! The state of the log screen: a bounded buffer of one service's or instance's output, merged by time, with
+//! scrolling, search and a filter.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use quorate_core::view::{ClusterView, OutputLine};
+use quorate_model::units::WallMs;
+use quorate_view::{ClusterView, OutputLine};
 
+use crate::format;
+use crate::json_lines::to_readable;
 use crate::msg::LogLine;
-use crate::rows::{self, RowSubject};
+use crate::rows;
+use crate::rows::RowSubject;
 
 /// Lines kept.
 const MAX_LINES: usize = 10_000;
@@ -14,7 +20,7 @@ const MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Longer lines are cut.
 const MAX_LINE_BYTES: usize = 4_096;
 
-/// Where the next match is looked for. A search runs backwards, from the newest line, so `n` goes to an older one.
+/// The direction of a search. A search starts at the newest line, so `n` moves to an older one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SearchDirection {
     Older,
@@ -26,24 +32,30 @@ pub(crate) enum SearchDirection {
 pub(crate) struct ShownLine {
     pub slot: String,
     pub stderr: bool,
+    pub at: Option<WallMs>,
     pub output: OutputLine,
+    /// The text as it was written, if that was JSON.
+    json: Option<String>,
 }
 
 impl ShownLine {
     fn new(line: LogLine) -> Self {
-        let LogLine { slot, stderr, mut text } = line;
+        let LogLine { slot, stderr, at, mut text } = line;
         if text.len() > MAX_LINE_BYTES {
-            // Of a line that was written over and over, its end is what counts.
+            // For a line that was overwritten repeatedly, such as a progress bar, keep the last version.
             let from = text.rfind('\r').filter(|at| text.len() - at > 1).unwrap_or(0);
             text.drain(..from);
             text.truncate(text.floor_char_boundary(MAX_LINE_BYTES));
         }
-        Self { slot, stderr, output: OutputLine::parse(&text) }
+        let readable = to_readable(&text);
+        let output = OutputLine::parse(readable.as_ref().unwrap_or(&text));
+        Self { slot, stderr, at, output, json: readable.map(|_| text) }
     }
 
-    /// What it takes to keep.
+    /// Returns the approximate memory usage in bytes.
     fn size(&self) -> usize {
         self.output.text.len()
+            + self.json.as_ref().map_or(0, String::len)
             + self.output.colours.iter().map(|(_, colour)| 32 + colour.len()).sum::<usize>()
     }
 }
@@ -55,24 +67,24 @@ pub(crate) struct LogPane {
     pub stream: Option<u64>,
     /// As `SERVICE/ORDINAL` or `SERVICE`; empty while none was chosen.
     pub target: String,
-    pub lines: VecDeque<ShownLine>,
+    /// All lines, in order of time.
+    kept: VecDeque<Arc<ShownLine>>,
+    /// The lines that pass the filter.
+    pub lines: VecDeque<Arc<ShownLine>>,
+    /// Words that a line must have, and after `!` words that it must not have.
+    pub filter: String,
     bytes: usize,
-    /// Lines that were let go to stay in bounds.
+    /// The number of lines dropped to stay within the limits.
     pub dropped: u64,
     pub end_reason: Option<String>,
-    /// Lines between the bottom of the screen and the newest line; 0 follows.
+    /// The number of lines below the bottom of the screen; 0 while following the output.
     pub lines_below: usize,
     pub search: String,
 }
 
 impl LogPane {
     pub fn open_stream(&mut self, stream: u64, slot: &str) {
-        *self = LogPane {
-            stream: Some(stream),
-            target: slot.to_owned(),
-            search: std::mem::take(&mut self.search),
-            ..LogPane::default()
-        };
+        *self = LogPane { stream: Some(stream), target: slot.to_owned(), ..LogPane::default() };
     }
 
     pub fn is_following(&self) -> bool {
@@ -82,13 +94,20 @@ impl LogPane {
     pub fn append_lines(&mut self, lines: Vec<LogLine>, ended: Option<String>) {
         for line in lines.into_iter().map(ShownLine::new) {
             self.bytes += line.size();
-            self.lines.push_back(line);
-            if self.lines_below > 0 {
+            let line = Arc::new(line);
+            insert_by_time(&mut self.kept, line.clone());
+            if passes(&self.filter, &line) && insert_by_time(&mut self.lines, line) < self.lines_below {
                 self.lines_below += 1;
             }
         }
-        while self.lines.len() > MAX_LINES || self.bytes > MAX_BYTES {
-            let Some(gone) = self.lines.pop_front() else { break };
+        while self.kept.len() > MAX_LINES || self.bytes > MAX_BYTES {
+            let Some(gone) = self.kept.pop_front() else { break };
+            if let Some(at) = passes(&self.filter, &gone)
+                .then(|| self.lines.iter().position(|line| Arc::ptr_eq(line, &gone)))
+                .flatten()
+            {
+                self.lines.remove(at);
+            }
             self.bytes -= gone.size();
             self.dropped += 1;
         }
@@ -96,7 +115,25 @@ impl LogPane {
         self.end_reason = ended.or(self.end_reason.take());
     }
 
-    /// Up (positive) or down.
+    pub fn count_kept(&self) -> usize {
+        self.kept.len()
+    }
+
+    pub fn set_filter(&mut self, filter: &str) {
+        self.lines = self.kept.iter().filter(|line| passes(filter, line)).cloned().collect();
+        (self.filter, self.lines_below) = (filter.to_owned(), 0);
+    }
+
+    /// Returns the lines that pass the filter as the content of a file, with JSON as it was written.
+    pub fn to_file_text(&self) -> String {
+        let lines = self.lines.iter().map(|line| {
+            let at = line.at.map_or_else(|| "-".to_owned(), format::date_time);
+            format!("{at} {} {}\n", line.slot, format::clean(line.json.as_ref().unwrap_or(&line.output.text)))
+        });
+        lines.collect()
+    }
+
+    /// Scrolls up for a positive `by`, and down for a negative one.
     pub fn scroll_by(&mut self, by: isize) {
         self.lines_below = self.lines_below.saturating_add_signed(by).min(self.lines.len().saturating_sub(1));
     }
@@ -125,12 +162,32 @@ impl LogPane {
     }
 }
 
+fn passes(filter: &str, line: &ShownLine) -> bool {
+    let has =
+        |word: &str| line.slot == word || line.output.text.to_lowercase().contains(&word.to_lowercase());
+    filter.split_whitespace().all(|word| match word.strip_prefix('!') {
+        Some(word) => word.is_empty() || !has(word),
+        None => has(word),
+    })
+}
+
+/// Inserts a line before the later lines of other instances, and returns the number of lines after it. One instance's
+/// lines keep their order, even if its clock was set back.
+fn insert_by_time(lines: &mut VecDeque<Arc<ShownLine>>, line: Arc<ShownLine>) -> usize {
+    let is_later = |other: &&Arc<ShownLine>| {
+        line.at.is_some() && other.slot != line.slot && other.at.is_none_or(|at| Some(at) > line.at)
+    };
+    let after = lines.iter().rev().take_while(is_later).count();
+    lines.insert(lines.len() - after, line);
+    after
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn line(text: &str) -> LogLine {
-        LogLine { slot: "web/0".into(), stderr: false, text: text.into() }
+        LogLine { slot: "web/0".into(), stderr: false, at: None, text: text.into() }
     }
 
     #[test]

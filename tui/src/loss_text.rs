@@ -1,12 +1,13 @@
-//! "If this node died now", in words: for a cell, for a sentence about the whole cluster, and in full.
+//! Describes what would happen if a node died now: briefly for a board cell, as a sentence about the whole cluster, and
+//! in full.
 
-use quorate_core::ids::NodeId;
-use quorate_core::view::{ClusterView, DataFate, FailoverTrigger, LostInstance, NodeLoss, Outlook};
+use quorate_model::ids::NodeId;
+use quorate_view::{ClusterView, DataFate, FailoverTrigger, LostInstance, NodeLoss, Outlook};
 
 use crate::format;
 use crate::theme::{Glyphs, TextRole};
 
-/// The most important thing, in ever fewer letters: the first that fits is shown.
+/// Returns the most important consequence in progressively shorter wordings. The first that fits is shown.
 pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, TextRole) {
     let exclusive = loss.instances.iter().find(|instance| instance.after != FailoverTrigger::Loss);
     match (loss.instances.first(), exclusive) {
@@ -34,16 +35,28 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
                 format!("{} {} {}", it.slot, glyphs.arrow, it.to.as_ref().map_or("", NodeId::as_str))
             };
             let all = loss.instances.iter().take(8).map(describe).collect::<Vec<_>>().join(", ");
-            let one = describe(exclusive.filter(|_| !first.leaves_data).unwrap_or(first));
+            let one =
+                describe(loss.instances.iter().find(|it| it.leaves_data).or(exclusive).unwrap_or(first));
             let all = if loss.unlisted > 0 { one.clone() } else { all };
-            let (sign, short) =
-                if first.leaves_data { (glyphs.notice, "data stay") } else { (glyphs.ok, "all fits") };
+            if leaves_data(loss) {
+                let marked = [format!("{one}, data stays"), "data stays".to_owned()]
+                    .map(|text| format!("{} {text}", glyphs.notice));
+                return (
+                    marked.into_iter().chain(["data stays", "data left"].map(str::to_owned)).collect(),
+                    TextRole::Notice,
+                );
+            }
             (
-                [&all, &one, short].map(|text| format!("{sign} {text}")).into(),
-                if first.leaves_data { TextRole::Notice } else { TextRole::Ok },
+                [&all, &one, "all fits", "fits"].map(|text| format!("{} {text}", glyphs.ok)).into(),
+                TextRole::Ok,
             )
         }
     }
+}
+
+/// True if an instance would start elsewhere and leave its data on the lost node.
+pub(crate) fn leaves_data(loss: &NodeLoss) -> bool {
+    loss.instances.iter().any(|instance| instance.leaves_data)
 }
 
 /// What becomes of one instance, without its name.
@@ -78,7 +91,7 @@ pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Displa
     )
 }
 
-/// A line for each instance; none where it is not known.
+/// Returns a line for each instance of the node; empty if there is no forecast.
 pub(crate) fn describe_loss(outlook: &Outlook, node: &NodeId) -> Vec<(String, TextRole)> {
     let line = |instance: &LostInstance| {
         let (fate, role) = describe_fate(instance, node);
@@ -96,14 +109,14 @@ pub(crate) fn describe_loss(outlook: &Outlook, node: &NodeId) -> Vec<(String, Te
     }
 }
 
-/// Has the cluster changed since this node's loss was worked out?
+/// True if the cluster has changed since this node's loss forecast was computed.
 pub(crate) fn is_outdated(outlook: &Outlook, node: &NodeId) -> bool {
     outlook.outdated_losses.binary_search(node).is_ok()
 }
 
 pub(crate) const QUORUM_LOSS: &str = "quorum is lost: nothing starts elsewhere";
 
-/// May any one node die?
+/// Says whether the cluster would survive the loss of any single node.
 pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<(String, TextRole)> {
     let fatal: Vec<_> = outlook.losses.iter().filter(|(_, loss)| !loss.is_survived()).collect();
     let names =
@@ -114,7 +127,8 @@ pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<
         .filter(|(_, loss)| loss.instances.iter().any(|it| it.leaves_data))
         .map(|(node, _)| node)
         .collect();
-    let (open, all) = (outlook.outdated_losses.len(), view.nodes.len());
+    let open = outlook.outdated_losses.len();
+    let all = view.nodes.len();
     Some(match fatal.first() {
         _ if outlook.losses.is_empty() || all == 1 => return None,
         Some((node, loss)) => match loss.instances.first() {
@@ -140,7 +154,8 @@ pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<
     })
 }
 
-/// Whether any one node may die, as a sentence; none for a cluster of one.
+/// Says whether the cluster would survive the loss of any single node. Returns `None` for a single-node cluster, or if
+/// there is no forecast.
 pub fn describe_tolerance(outlook: &Outlook, view: &ClusterView) -> Option<String> {
     judge_all_losses(outlook, view).map(|(sentence, _)| sentence)
 }

@@ -1,37 +1,17 @@
-//! Clicks and the wheel. Drawing notes what lies where; a click selects, a second one opens, and none confirms anything.
+//! Handles clicks and the wheel. Drawing records the click targets. A click selects, a second click opens, and no click
+//! ever confirms an action.
 
 use crossterm::event::KeyCode;
 use ratatui::layout::Position;
 
-use crate::app::{App, Pane};
-use crate::board::BoardCursor;
-use crate::commands::UiCommand;
+use crate::app::App;
+use crate::canvas::ClickTarget;
+use crate::dispatch::{open_selected, run_command};
 use crate::keymap::Chord;
+use crate::location::Pane;
 use crate::msg::CockpitRequest;
 use crate::table_model::TableId;
-use crate::{draw, navigation, popups, update};
-
-/// What a click on a part of the screen means.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ClickTarget {
-    Command(UiCommand),
-    /// The first key of a sequence.
-    Menu(Chord),
-    /// `top` is the first row on screen.
-    Row {
-        table: TableId,
-        at: usize,
-        top: usize,
-    },
-    Cell {
-        cursor: BoardCursor,
-        at: usize,
-        top: usize,
-    },
-    Column(TableId, usize),
-    /// A line of the list in the topmost popup.
-    Choice(usize),
-}
+use crate::{draw, navigation, popups};
 
 pub(crate) fn on_click(app: &mut App, column: u16, row: u16) -> Vec<CockpitRequest> {
     let target = draw::find_click_target(app, Position::new(column, row));
@@ -39,8 +19,9 @@ pub(crate) fn on_click(app: &mut App, column: u16, row: u16) -> Vec<CockpitReque
     app.pending_keys.clear();
     let is_second = match target {
         None => false,
-        Some(ClickTarget::Command(cmd)) => return update::run_command(app, cmd, Chord::ENTER),
+        Some(ClickTarget::Command(cmd)) => return run_command(app, cmd, Chord::ENTER),
         Some(ClickTarget::Choice(at)) => return popups::choose_line(app, at),
+        Some(ClickTarget::Time(at)) => return app.go_to_time(at),
         Some(ClickTarget::Menu(key)) => {
             app.pending_keys.push(key);
             false
@@ -56,10 +37,10 @@ pub(crate) fn on_click(app: &mut App, column: u16, row: u16) -> Vec<CockpitReque
             select_row(app, TableId::Board, at, top) && was_there
         }
     };
-    if is_second { navigation::open_selected(app) } else { Vec::new() }
+    if is_second { open_selected(app) } else { Vec::new() }
 }
 
-/// Says whether the cursor was there already.
+/// Selects a row. Returns true if the row was already selected.
 fn select_row(app: &mut App, id: TableId, at: usize, top: usize) -> bool {
     let was_there = app.focused_table().is_some_and(|table| table.id == id && table.cursor == at);
     if let Some(focus) = app.screen_panes().iter().position(|pane| *pane == Pane::Table(id)) {

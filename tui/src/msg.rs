@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use crossterm::event::KeyEvent;
-use quorate_core::access::Role;
-use quorate_core::command::Command;
-use quorate_core::ids::{NodeId, Revision};
-use quorate_core::units::WallMs;
-use quorate_core::view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Severity};
+use quorate_model::access::Role;
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::units::WallMs;
+use quorate_state::command::Command;
+use quorate_view::{ClusterView, HistoryStep, Outlook, OutlookQuery, PastView, Severity};
 
 use crate::memory::CockpitMemory;
+use crate::places::{Place, PlaceRow};
 use crate::preferences::Preferences;
 
 /// An event for the cockpit.
@@ -23,40 +24,40 @@ pub enum Msg {
     Click(u16, u16),
     /// The wheel was turned.
     Wheel {
-        /// Away from the operator?
+        /// True if the wheel was turned away from the operator.
         is_up: bool,
     },
-    /// The terminal has named its background.
+    /// The terminal reported its background colour.
     Background {
-        /// Is it a light one?
+        /// True if the background is light.
         is_light: bool,
     },
-    /// The operator's file changed: what it says now, or what is wrong with it.
+    /// The preferences file changed: its new contents, or the error in it.
     Preferences(Result<Preferences, String>),
-    /// What the cluster lets this cockpit do.
+    /// The role that the cluster grants this cockpit.
     Role(Role),
     /// The answer to [`CockpitRequest::Outlook`], or why there is none.
     Outlook(Result<Arc<Outlook>, String>),
     /// The answer to [`CockpitRequest::Past`], or why there is none.
     Past(Result<PastView, String>),
-    /// Something did not work that no answer is waited for.
+    /// A failure that is not the answer to any request.
     Warning(String),
-    /// The terminal has so many columns and rows.
+    /// The terminal's new size, in columns and rows.
     Resize(u16, u16),
-    /// The cluster looks like this now. Worth sending every second even when nothing changed: its age is
-    /// shown, and an equal picture costs no byte.
+    /// The current view of the cluster. Send it every second even if nothing changed: the view's age is shown, and an
+    /// unchanged screen causes no output.
     View(Arc<ClusterView>),
     /// The connection to the cluster changed.
     Connection(ClusterConnection),
-    /// What is shown above every screen from now on, such as how a demo's scenario goes; empty for nothing.
+    /// Sets the text above every screen, such as the progress of a demo's scenario. An empty text clears it.
     Banner(String),
-    /// Lines of a log that was asked for.
+    /// Lines of a requested log.
     LogLines {
         /// The number given in [`LogRequest::Open`].
         stream: u64,
         /// Oldest first.
         lines: Vec<LogLine>,
-        /// Why no more will come, once that is so.
+        /// Why the stream has ended, if it has.
         ended: Option<String>,
     },
     /// What a deployment would do.
@@ -78,34 +79,47 @@ pub enum Msg {
         /// The number given in [`CockpitRequest::Submit`], [`CockpitRequest::TestFence`] or
         /// [`CockpitRequest::ControlDemoNode`].
         id: u64,
-        /// In words: what was accepted, or why it was not.
+        /// A description of what was accepted, or the reason for the refusal.
         outcome: Result<String, String>,
     },
-    /// Time passed and something on screen shows time.
+    /// The answer to [`CockpitRequest::List`].
+    Listed {
+        /// The place that was asked for.
+        place: Place,
+        /// Its rows, or why there are none.
+        rows: Result<Vec<PlaceRow>, String>,
+        /// True if there are more rows than these.
+        is_cut: bool,
+    },
+    /// The program of [`CockpitRequest::LendTerminal`] has ended: the edited text, if any, or the failure.
+    TerminalReturned(Result<Option<String>, String>),
+    /// All further views come from another cluster, which is saved under this name.
+    OtherCluster(String),
+    /// Time has passed, so ages and countdowns need a repaint.
     Tick,
 }
 
 /// The connection to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterConnection {
-    /// Nothing was heard yet.
+    /// The node has not answered yet.
     Connecting {
         /// The node that should answer.
         to: String,
     },
-    /// Views come from there.
+    /// Views are arriving.
     Attached {
         /// The node that sends views.
         to: String,
     },
-    /// It broke.
+    /// The connection was lost.
     Lost {
         /// The node that sent views.
         from: String,
         /// What is known of the cause.
         why: String,
     },
-    /// It broke and another node is being asked.
+    /// The connection was lost, and another node is being tried.
     Switching {
         /// The node that sent views.
         from: String,
@@ -119,36 +133,38 @@ pub enum ClusterConnection {
 pub struct LogLine {
     /// The slot whose instance wrote it, as `SERVICE/ORDINAL`.
     pub slot: String,
-    /// Written to standard error?
+    /// True if the line was written to standard error.
     pub stderr: bool,
-    /// Without its line end.
+    /// When the line was written, if that is known.
+    pub at: Option<WallMs>,
+    /// The line, without its line ending.
     pub text: String,
 }
 
 /// What the planner would do with a spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanPreview {
-    /// The State it was worked out on; what is submitted afterwards is bound to it.
+    /// The revision on which the preview is based. The submitted command is bound to this revision.
     pub revision: Revision,
-    /// One line each, in the order it would happen.
+    /// The planned steps, in order.
     pub lines: Vec<PreviewLine>,
-    /// Of its consequences; empty from a node of an older release.
+    /// The digest of the plan's consequences; empty from a node of an older release.
     pub digest: String,
 }
 
 /// One line of a preview.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreviewLine {
-    /// How good or bad it is.
+    /// The severity.
     pub level: Severity,
-    /// As a sentence.
+    /// The step, as a sentence.
     pub text: String,
 }
 
-/// What the planner makes of fencing a node.
+/// The planner's forecast for fencing a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceForecast {
-    /// The State it was worked out on; the fencing is bound to it.
+    /// The revision on which the forecast is based. The fence command is bound to this revision.
     pub revision: Revision,
     /// The instances that lose their node, the most important first.
     pub displaced: Vec<DisplacedSlot>,
@@ -156,9 +172,9 @@ pub struct FenceForecast {
     pub actions: Vec<String>,
     /// What would wait, and for what.
     pub waiting: Vec<String>,
-    /// What happens by itself if nothing is asked for.
+    /// What happens automatically if the operator does not fence the node.
     pub if_not_fenced: Vec<ForecastLine>,
-    /// What is left of the quorum.
+    /// The quorum that would remain.
     pub quorum: String,
 }
 
@@ -169,26 +185,26 @@ pub struct DisplacedSlot {
     pub slot: String,
     /// `critical`, `high`, `normal` or `low`.
     pub priority: String,
-    /// May only one instance of it run?
+    /// True if the instance must never run twice.
     pub exclusive: bool,
-    /// Does it keep state on that node alone?
+    /// True if the instance keeps state only on that node.
     pub local_state: bool,
     /// Where it starts instead, if anywhere.
     pub new_node: Option<String>,
-    /// Why there, or why nowhere.
+    /// Why the new node was chosen, or why no node fits.
     pub because: String,
 }
 
-/// One line of what happens by itself.
+/// One event that will happen automatically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForecastLine {
-    /// After how long; `None` for what no time ends.
+    /// Milliseconds until the event; `None` if it does not depend on time.
     pub after_ms: Option<u64>,
-    /// What.
+    /// The description of the event.
     pub what: String,
 }
 
-/// A request to whoever started the cockpit.
+/// A request to the program that started the cockpit.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CockpitRequest {
     /// Send a command to the cluster.
@@ -204,11 +220,11 @@ pub enum CockpitRequest {
     },
     /// Ask for a recorded view.
     Past {
-        /// Whose.
+        /// The node that recorded the view.
         node: NodeId,
-        /// Of which time.
+        /// The reference time.
         at: WallMs,
-        /// That one, or the next with news.
+        /// Which view to return, relative to that time.
         step: HistoryStep,
     },
     /// Ask the planner what a deployment would do.
@@ -222,12 +238,12 @@ pub enum CockpitRequest {
     PreviewCommands {
         /// Comes back in [`Msg::PlanPreview`].
         id: u64,
-        /// Taken together.
+        /// The commands, previewed together.
         commands: Vec<Command>,
     },
     /// Ask for the history of what is on screen, and for what the loss of each node would lead to.
     Outlook(OutlookQuery),
-    /// Keep this for the next start.
+    /// Save this state for the next session.
     Remember(CockpitMemory),
     /// Paint the whole terminal again.
     Repaint,
@@ -245,6 +261,37 @@ pub enum CockpitRequest {
         /// The node.
         node: NodeId,
     },
+    /// Ask for the rows of a place.
+    List(Place),
+    /// Run a program and collect its output.
+    Run {
+        /// Comes back in [`Msg::CommandResult`].
+        id: u64,
+        /// What to run.
+        program: Program,
+    },
+    /// Ask for the plan of a command of the command line.
+    PreviewProgram {
+        /// Comes back in [`Msg::PlanPreview`].
+        id: u64,
+        /// The program's arguments.
+        words: Vec<String>,
+    },
+    /// Run a program on the terminal, which the cockpit leaves alone until [`Msg::TerminalReturned`].
+    LendTerminal(Program),
+    /// Take views from this node.
+    Attach(NodeId),
+    /// Take views from the cluster that is saved under this name.
+    SwitchCluster(String),
+    /// Write text to a new file in the working directory.
+    SaveFile {
+        /// Comes back in [`Msg::CommandResult`].
+        id: u64,
+        /// The file's name, without a folder.
+        name: String,
+        /// The content.
+        text: String,
+    },
     /// Open or close a log.
     Logs(LogRequest),
     /// Do something to a node of the demo.
@@ -260,27 +307,43 @@ pub enum CockpitRequest {
     ControlSimulation(SimAction),
     /// Put text into the terminal's clipboard.
     Copy(String),
-    /// Leave the cockpit; the node runs on.
+    /// Leave the cockpit; the node keeps running.
     Leave,
     /// Stop the node.
     StopNode,
 }
 
+/// A program that the cockpit runs on the operator's host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Program {
+    /// This program's command line with these arguments, connected to the attached node.
+    Quorate(Vec<String>),
+    /// One of the operator's own commands.
+    Shell {
+        /// The script for `sh -c`.
+        script: String,
+        /// Environment variables that describe the selection.
+        variables: Vec<(String, String)>,
+    },
+    /// The operator's editor, on this text.
+    Editor(String),
+}
+
 /// A request about the output of instances.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogRequest {
-    /// Send what there is, at most so many last lines, and what follows.
+    /// Send the last `tail` lines and, if `follow` is set, all new lines.
     Open {
         /// Names the stream in [`Msg::LogLines`].
         stream: u64,
         /// One slot, as `SERVICE/ORDINAL`, or all of `SERVICE`.
         target: String,
-        /// How many old lines.
+        /// The most existing lines to send.
         tail: u32,
-        /// Go on with new ones?
+        /// True to continue with new lines.
         follow: bool,
     },
-    /// Send no more.
+    /// Stop sending lines.
     Close {
         /// The stream to close.
         stream: u64,
@@ -290,41 +353,41 @@ pub enum LogRequest {
 /// What can be done to a node of the demo.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DemoAction {
-    /// Kill its process.
+    /// Kill the node's process.
     Kill,
-    /// Stop it without killing it.
+    /// Suspend the node's process.
     Freeze,
-    /// Let it go on.
+    /// Resume the suspended process.
     Thaw,
-    /// Cut it from all others.
+    /// Cut the node's links to all other nodes.
     Cut,
-    /// Connect it with all others again.
+    /// Restore the node's links.
     Heal,
-    /// Start it again.
+    /// Start the node again.
     Restart,
 }
 
-/// What can be done with a simulated world that is played.
+/// A playback control for a simulation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SimAction {
-    /// Let it stand still, or go on.
+    /// Pause or resume.
     Pause,
-    /// Go on to the next thing worth telling, and stand still there.
+    /// Advance to the next notable event, and pause there.
     Step,
     /// Play it faster.
     Faster,
     /// Play it slower.
     Slower,
-    /// Go back a little.
+    /// Jump back a little.
     Back,
-    /// Jump on a little.
+    /// Jump forward a little.
     Forward,
     /// Show the view of the next node.
     NextNode,
 }
 
 impl DemoAction {
-    /// Its name for `demo ctl`.
+    /// Returns the action's name in `demo ctl`.
     pub fn control_name(self) -> &'static str {
         match self {
             DemoAction::Kill => "kill",

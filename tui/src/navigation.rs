@@ -1,25 +1,24 @@
-//! Moves the operator: between screens, panes, rows and cells, and back.
+//! Navigation between screens, panes, rows and cells, including the way back.
 
-use crate::actions;
-use crate::app::{App, Location, Pane, ScreenId};
-use crate::commands::UiCommand;
-use crate::draw;
-use crate::keymap::Chord;
-use crate::msg::CockpitRequest;
-use crate::popups::why;
-use crate::rows::{RowSubject, TableRow};
+use crate::app::{App, can_focus};
+use crate::location::{Location, Pane, ScreenId};
+use crate::msg::{CockpitRequest, LogRequest};
+use crate::rows::RowSubject;
+use crate::screens;
 use crate::table_model::{TableId, TableModel};
+use crate::target::name_run_output;
 
-/// Screens that are remembered for the way back.
+/// The most screens kept in the navigation history.
 const MAX_HISTORY: usize = 32;
-/// For so long after the cursor moved, rows keep their order.
+/// How long rows keep their order after the cursor has moved.
 const ORDER_HOLD_MS: u64 = 1_500;
 
-/// Goes to a screen; the way back stays known.
+/// Switches to a screen, and records the current screen in the navigation history.
 pub(crate) fn go_to_screen(app: &mut App, screen: ScreenId) {
     if app.location.screen == screen {
         return;
     }
+    app.queries.asked_place = None;
     share_selection(app);
     let before = std::mem::replace(&mut app.location, Location::new(screen));
     app.history.push(before);
@@ -35,7 +34,7 @@ pub(crate) fn move_focus(app: &mut App, by: isize) {
     let from = panes.iter().position(|pane| *pane == app.focused_pane()).unwrap_or_default();
     let steps =
         (1..=panes.len() as isize).map(|step| (from as isize + by * step).rem_euclid(panes.len() as isize));
-    if let Some(next) = steps.map(|at| at as usize).find(|at| draw::can_focus(app, panes[*at])) {
+    if let Some(next) = steps.map(|at| at as usize).find(|at| can_focus(app, panes[*at])) {
         app.location.focus = next;
     }
     app.location.scroll = 0;
@@ -56,7 +55,7 @@ pub(crate) fn move_cursor(app: &mut App, by: isize) {
         }
         Pane::Log => app.logs.scroll_by(by.saturating_neg()),
         Pane::Facts | Pane::Fences | Pane::Spec | Pane::Versions => {
-            let most = draw::count_text_lines(app).saturating_sub(1);
+            let most = count_text_lines(app).saturating_sub(1);
             app.location.scroll = app.location.scroll.saturating_add_signed(by).min(most);
         }
     }
@@ -69,38 +68,6 @@ pub(crate) fn change_table(app: &mut App, change: impl FnOnce(&mut TableModel)) 
     app.refresh_tables();
 }
 
-pub(crate) fn open_selected(app: &mut App) -> Vec<CockpitRequest> {
-    if app.is_on_board() && app.board.is_on_group() {
-        app.board.open_group();
-        app.refresh_board();
-        return Vec::new();
-    }
-    if app.focused_pane() == Pane::Versions {
-        return crate::update::run_command(app, UiCommand::Rollback, Chord::ENTER);
-    }
-    let subject = app.current_subject();
-    let is_instance_row = matches!(app.current_row(), Some(TableRow::Instance(_)));
-    let service = app.service_under(&subject).map(|service| ScreenId::Service(service.name.clone()));
-    match (subject, service.filter(|service| *service != app.location.screen && !is_instance_row)) {
-        (RowSubject::Node(node), _) => go_to_screen(app, ScreenId::Node(node)),
-        (RowSubject::Job(name, _), _) if app.location.screen != ScreenId::Job(name.clone()) => {
-            go_to_screen(app, ScreenId::Job(name));
-        }
-        (RowSubject::Job(..), _) => return actions::show_logs(app),
-        (RowSubject::Instance(key), _)
-            if is_instance_row && app.find_instance(&key).is_some_and(|it| it.pid.is_some()) =>
-        {
-            return actions::show_logs(app);
-        }
-        (_, Some(service)) => go_to_screen(app, service),
-        (subject @ (RowSubject::Instance(_) | RowSubject::Operation(_)), None) => {
-            why::open_answer(app, subject);
-        }
-        (RowSubject::Service(_) | RowSubject::Nothing, None) => {}
-    }
-    Vec::new()
-}
-
 pub(crate) fn go_back(app: &mut App) {
     if let Some(table) = app.focused_table_mut()
         && (!table.filter.is_empty() || !table.marked.is_empty())
@@ -110,8 +77,14 @@ pub(crate) fn go_back(app: &mut App) {
         app.refresh_tables();
         return;
     }
+    if app.location.screen == ScreenId::Logs && !app.logs.filter.is_empty() {
+        return app.logs.set_filter("");
+    }
     if app.is_home() && app.board.close_group() {
         return app.refresh_board();
+    }
+    if app.location.screen == ScreenId::Overview {
+        return;
     }
     share_selection(app);
     if let Some(place) = app.history.pop() {
@@ -123,7 +96,7 @@ pub(crate) fn go_back(app: &mut App) {
     }
 }
 
-/// What is selected here is selected on the next screen too.
+/// Carries the current selection over to the tables of other screens.
 fn share_selection(app: &mut App) {
     let subject = app.subject_under_cursor();
     let (name, tables) = match (&subject, app.service_under(&subject)) {
@@ -163,4 +136,61 @@ pub(crate) fn move_sideways(app: &mut App, by: isize) {
             .saturating_add_signed(by)
             .min(table.id.row_kind().column_headers().len() - 1);
     }
+}
+
+/// Returns the number of lines in the focused text pane, which limits scrolling.
+pub(crate) fn count_text_lines(app: &App) -> usize {
+    let width = usize::from(app.size.0);
+    match (&app.location.screen, app.focused_pane(), &app.view) {
+        (ScreenId::Node(node), Pane::Facts, Some(view)) => {
+            view.nodes.get(node).map_or(0, |n| screens::node::fact_lines(&app.theme, n, width).len())
+        }
+        (ScreenId::Raft, _, Some(view)) => view.nodes.len(),
+        (ScreenId::Fencing, _, Some(view)) => screens::fencing::count_text_lines(app, view, width),
+        (ScreenId::Service(service), Pane::Spec, _) => {
+            app.find_service(service).map_or(0, |s| s.spec.to_yaml().lines().count())
+        }
+        (ScreenId::Service(service), Pane::Versions, _) => {
+            app.find_service(service).map_or(0, |s| s.versions.len())
+        }
+        _ => 0,
+    }
+}
+
+/// Opens the log of the current subject.
+pub(crate) fn show_logs(app: &mut App) -> Vec<CockpitRequest> {
+    let slot = match app.current_subject() {
+        RowSubject::Instance(key) => app.find_instance(&key).map(|i| i.slot.clone()),
+        RowSubject::Service(name) => Some(name.to_string()),
+        RowSubject::Job(name, run) => name_run_output(app, &name, run),
+        RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => None,
+    };
+    slot.map_or_else(Vec::new, |slot| {
+        let requests = open_logs(app, slot);
+        app.popups.clear();
+        go_to_screen(app, ScreenId::Logs);
+        requests
+    })
+}
+
+/// The number of existing lines requested when a log is opened.
+const LOG_TAIL_LINES: u32 = 1_000;
+
+/// Returns the requests that close the current log and open another.
+fn open_logs(app: &mut App, slot: String) -> Vec<CockpitRequest> {
+    let mut requests: Vec<CockpitRequest> = app
+        .logs
+        .stream
+        .map(|stream| CockpitRequest::Logs(LogRequest::Close { stream }))
+        .into_iter()
+        .collect();
+    let stream = app.next_request_id();
+    app.logs.open_stream(stream, &slot);
+    requests.push(CockpitRequest::Logs(LogRequest::Open {
+        stream,
+        target: slot,
+        tail: LOG_TAIL_LINES,
+        follow: true,
+    }));
+    requests
 }

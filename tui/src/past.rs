@@ -1,47 +1,49 @@
-//! Going through recorded views. From the first key on, the present is held back and nothing can be changed.
+//! Browsing of recorded views. From the first step on, live views are held back and the cluster cannot be changed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use quorate_core::ids::NodeId;
-use quorate_core::units::WallMs;
-use quorate_core::view::{HistoryStep, PastView, Severity};
+use quorate_model::ids::NodeId;
+use quorate_model::units::WallMs;
+use quorate_view::{ClusterKind, HistoryStep, PastView, Severity};
 
-use crate::app::{App, Location, ScreenId};
+use crate::app::App;
 use crate::commands::UiCommand;
-use crate::format;
+use crate::location::{Location, ScreenId};
 use crate::msg::CockpitRequest;
+use crate::{format, timeline};
 
 const JUMP_MS: u64 = 5 * 60_000;
-/// A key that is held down does not go on for long after it is let go.
+/// The most queued steps, so that stepping stops soon after a held key is released.
 const MAX_WAITING_STEPS: usize = 4;
-/// A node that runs records more often than this.
+/// A running node records a view at least this often.
 const MAX_GAP_MS: u64 = 90_000;
 
-/// Where in the past the operator is.
+/// The operator's position in the recorded history.
 #[derive(Debug)]
 pub(crate) struct PastPosition {
-    /// The view may be older: nothing was recorded in between.
+    /// The requested time. The shown view may be older, if nothing was recorded in between.
     at: WallMs,
-    /// The node that was asked last, even if it had nothing.
+    /// The node that was queried last, even if it had no recording.
     asked_node: NodeId,
-    /// How far back the history goes, once a view has come.
+    /// The start of the history, known once a recorded view has arrived.
     pub oldest: Option<WallMs>,
-    /// The first of them waits for its answer.
+    /// The queued steps. The first one is awaiting its answer.
     steps: VecDeque<UiCommand>,
 }
 
 impl App {
-    /// Holds the present back, unless that is so already.
+    /// Enters history mode, unless already in it, and holds back the live view.
     fn enter_past(&mut self, at: WallMs, asked_node: NodeId) -> &mut PastPosition {
         if self.past.is_none() {
             self.held_view = self.held_view.take().or_else(|| self.view.clone());
             (self.frozen, self.outlook, self.queries.last_lines) = (true, Arc::default(), Default::default());
-            // Output is not recorded, and an open log goes on with the present.
+            // Leave the log screen: output is not recorded, and an open log would keep showing the present.
             self.history.retain(|place| place.screen != ScreenId::Logs);
             if self.location.screen == ScreenId::Logs {
                 self.location = Location::new(ScreenId::Overview);
             }
+            self.tables.values_mut().for_each(|table| table.fetched = None);
             self.queries.outlook_error = Some("it is not recorded".to_owned());
         }
         self.past.get_or_insert(PastPosition { at, asked_node, oldest: None, steps: VecDeque::new() })
@@ -52,14 +54,14 @@ impl App {
         self.show_view(found.view);
     }
 
-    /// Back to the present, if there is one.
+    /// Returns to the live view, if there is one.
     pub(crate) fn leave_past(&mut self) {
         let Some(view) = self.held_view.take() else {
             let why = if self.settings.is_replay { "a bundle has no present" } else { "no node answers" };
             return self.show_notice(Severity::Notice, why);
         };
         self.show_view(view);
-        // The last view that came is as old as it is.
+        // The held view keeps its real age.
         self.received_ms = self.last_live_ms;
         (self.past, self.frozen, self.queries.outlook_error) = (None, false, None);
     }
@@ -73,12 +75,46 @@ impl App {
         if steps.len() == 1 { self.ask_for_step().into_iter().collect() } else { Vec::new() }
     }
 
+    /// Asks for the view that was recorded at a time.
+    pub(crate) fn go_to_time(&mut self, at: WallMs) -> Vec<CockpitRequest> {
+        let Some(view) = self.view.clone() else { return Vec::new() };
+        if view.cluster.kind == ClusterKind::Sim {
+            self.show_notice(Severity::Notice, "a simulation has no recording");
+            return Vec::new();
+        }
+        let past = self.enter_past(view.at, view.me.clone());
+        if !past.steps.is_empty() {
+            return Vec::new();
+        }
+        past.at = at;
+        past.steps.push_back(UiCommand::PastIncident);
+        self.ask_for_step().into_iter().collect()
+    }
+
+    pub(crate) fn go_to_incident(&mut self, is_back: bool) -> Vec<CockpitRequest> {
+        let from = self.past.as_ref().map(|past| past.at).or(self.view.as_ref().map(|view| view.at));
+        let found = self
+            .present_view()
+            .zip(from)
+            .and_then(|(view, from)| timeline::find_incident(view, from, is_back));
+        if found.is_none() {
+            self.show_notice(
+                Severity::Notice,
+                format!("the recent events show no {} incident", if is_back { "earlier" } else { "later" }),
+            );
+        }
+        found.map_or_else(Vec::new, |at| self.go_to_time(at))
+    }
+
     fn ask_for_step(&mut self) -> Option<CockpitRequest> {
-        let (past, view) = (self.past.as_mut()?, self.view.as_ref()?);
-        let (mut node, mut step) = (view.me.clone(), HistoryStep::At);
+        let past = self.past.as_mut()?;
+        let view = self.view.as_ref()?;
+        let mut node = view.me.clone();
+        let mut step = HistoryStep::At;
         match past.steps.front()? {
             UiCommand::PastBack => (past.at, step) = (view.at, HistoryStep::Back),
             UiCommand::PastForward => (past.at, step) = (view.at, HistoryStep::Forward),
+            UiCommand::PastIncident => {}
             UiCommand::PastJumpBack => past.at.0 = past.at.0.saturating_sub(JUMP_MS),
             UiCommand::PastJumpForward => past.at.0 = past.at.0.saturating_add(JUMP_MS),
             _ => {
@@ -111,7 +147,8 @@ impl App {
                 return Vec::new();
             }
         };
-        let (recorded, node) = (found.view.at, &found.view.me);
+        let recorded = found.view.at;
+        let node = &found.view.me;
         let is_at_end =
             found.is_newest && matches!(step, UiCommand::PastForward | UiCommand::PastJumpForward);
         let is_exact = is_at_end || matches!(step, UiCommand::PastBack | UiCommand::PastForward);

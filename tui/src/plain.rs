@@ -1,21 +1,21 @@
-//! The screens as plain lines, for pipes and screen readers: the cells of the same rows, each after its column's name.
+//! Renders screens as plain lines for pipes and screen readers. Each cell follows the name of its column.
 
 use std::fmt::Write;
 
-use quorate_core::view::{ClusterView, Outlook};
+use quorate_view::{ClusterView, Outlook};
 
 use crate::rows::CellContext;
 use crate::table_model::{TableId, TableModel, TableScope};
 use crate::theme::WITHOUT_GLYPHS;
 use crate::{format, loss_text};
 
-/// Of the first so many nodes it is told in full what their death would lead to.
+/// The number of nodes whose loss forecast is printed in full.
 pub const PLAIN_LOSSES: usize = 32;
 /// The names that [`plain_text`] knows.
 pub const PLAIN_SCREENS: [&str; 9] =
     ["home", "nodes", "services", "instances", "operations", "events", "links", "fencing", "jobs"];
 
-/// Where the operator stands, the verdict, and one screen.
+/// Renders the quorum status, the verdict and one screen.
 pub fn plain_text(screen: &str, view: &ClusterView, outlook: &Outlook) -> String {
     let mut lines = vec![
         format!("Cluster {}, seen from {}: {}.", view.cluster.name, view.me, view.standing.sentence),
@@ -67,17 +67,17 @@ fn describe_rows(id: TableId, view: &ClusterView) -> Vec<String> {
     let mut table = TableModel::new(id);
     table.refresh_rows(&TableScope::All, &ctx, false);
     let mut heads: Vec<_> = id.row_kind().column_headers().into_iter().enumerate().collect();
-    // Whoever listens wants to know first what a line is about.
+    // A listener needs to hear the row's subject before its state.
     if heads[0].1.title == "STATE" {
         heads.swap(0, 1);
     }
     let describe = |row: &crate::rows::TableRow| {
         let cells =
             heads.iter().map(|(column, head)| (head.title.to_lowercase(), row.cell(*column, &ctx).text));
-        let said = cells
+        let labelled_cells = cells
             .filter(|(_, text)| !["", "-"].contains(&text.trim()))
             .map(|(title, text)| format!("{title} {}", text.trim()));
-        said.collect::<Vec<_>>().join("; ")
+        labelled_cells.collect::<Vec<_>>().join("; ")
     };
     table.rows.iter().map(describe).collect()
 }

@@ -1,7 +1,6 @@
-//! The colours that a program chose for its output, as styles of the cockpit. Colours that the terminal does not have are
-//! left out by the theme's depth.
+//! Converts the colours in a program's output to cockpit styles. Colours beyond the terminal's depth are dropped.
 
-use quorate_core::view::OutputLine;
+use quorate_view::OutputLine;
 use ratatui::style::{Color, Modifier, Style};
 
 use crate::theme::ColorDepth;
@@ -25,9 +24,11 @@ pub(crate) const NAMED: [Color; 16] = [
     Color::White,
 ];
 
-/// The parts of a line with their styles; `base` is that of text without colours of its own.
+/// Splits a line into styled parts. `base` is the style of uncoloured text.
 pub(crate) fn styled_parts(line: &OutputLine, base: Style, depth: ColorDepth) -> Vec<(String, Style)> {
-    let (mut parts, mut from, mut style) = (Vec::new(), 0, base);
+    let mut parts = Vec::new();
+    let mut from = 0;
+    let mut style = base;
     let mut push = |text: &str, style: Style| {
         if !text.is_empty() {
             parts.push((text.replace('\t', "    "), style));
@@ -43,7 +44,7 @@ pub(crate) fn styled_parts(line: &OutputLine, base: Style, depth: ColorDepth) ->
 }
 
 fn apply_parameters(mut style: Style, base: Style, parameters: &str, depth: ColorDepth) -> Style {
-    // `38:2::r:g:b` is `38;2;r;g;b` with a field that nobody fills in.
+    // `38:2::r:g:b` equals `38;2;r;g;b` with an unused colour space field.
     let text = parameters.replace("::", ":").replace(':', ";");
     let mut codes = text.split(';').map(|code| code.parse::<u8>().unwrap_or(0));
     while let Some(code) = codes.next() {
@@ -72,7 +73,7 @@ fn apply_parameters(mut style: Style, base: Style, parameters: &str, depth: Colo
     style
 }
 
-/// A colour of the palette, or one by its parts.
+/// Reads an indexed or an RGB colour.
 fn read_colour(codes: &mut impl Iterator<Item = u8>) -> Option<Color> {
     match codes.next()? {
         5 => codes.next().map(Color::Indexed),

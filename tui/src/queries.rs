@@ -1,48 +1,54 @@
-//! What the cockpit asks by itself, for what is on screen: history and forecasts, the plan for an open dialog, the last
-//! lines of the instance under the cursor. None of it changes the cluster.
+//! The queries that the cockpit makes automatically for what is on screen: history and forecasts, the plan for an open
+//! dialog, and the last output of the selected instance. None of them changes the cluster.
 
 use std::sync::Arc;
 
-use quorate_core::ids::Revision;
-use quorate_core::view::{InstanceView, Outlook, OutlookQuery};
+use quorate_model::ids::Revision;
+use quorate_view::{InstanceView, Outlook, OutlookQuery};
 
-use crate::app::{App, ScreenId};
+use crate::app::App;
+use crate::location::ScreenId;
 use crate::log_pane::LogPane;
 use crate::memory::CockpitMemory;
 use crate::msg::{CockpitRequest, LogLine, LogRequest};
-use crate::popups::Popup;
+use crate::places::from_view::find_builder;
+use crate::places::{Place, PlaceRow};
+use crate::popup_state::Popup;
+use crate::rows::instances::service_instances;
 use crate::rows::{RowSubject, TableRow};
 use crate::table_model::TableId;
-use crate::target::service_instances;
 
-/// Between two questions while the cursor moves or the cluster changes.
+/// The minimum interval between two queries while the cursor moves or the cluster changes.
 const MIN_GAP_MS: u64 = 200;
 const OUTLOOK_INTERVAL_MS: u64 = 2_000;
-/// Not more often, so that a talkative service does not keep a slow line busy.
+/// The refresh interval of the last output lines. It is long, so that a verbose service cannot saturate a slow link.
 const LAST_LINES_INTERVAL_MS: u64 = 15_000;
 const ANSWER_TIMEOUT_MS: u64 = 20_000;
+const PLACE_INTERVAL_MS: u64 = 3_000;
 const LAST_LINES: u32 = 4;
 const SAVE_INTERVAL_MS: u64 = 1_000;
-/// Of each kind; the API takes no more.
+/// The API's limit on the subjects of each kind in one query.
 const MAX_ASKED: usize = 256;
-/// The load of a service is the sum of so many instances at most.
+/// The most instances that are summed for a service's load.
 pub(crate) const MAX_SUMMED: usize = 32;
 
 #[derive(Debug, Default)]
 pub(crate) struct QueryState {
-    /// Is a question waiting for its turn?
+    /// True if a query is waiting for `MIN_GAP_MS` to pass.
     pub is_postponed: bool,
-    /// Why the last question for an outlook got no answer.
+    /// Why the last outlook query failed.
     pub outlook_error: Option<String>,
     asked_outlook: Option<(OutlookQuery, Revision, u64)>,
     awaits_outlook: bool,
     pub last_lines: LogPane,
-    /// They replace the shown ones once they are complete.
+    /// The lines being received, which replace `last_lines` once complete.
     coming_lines: LogPane,
     lines_asked_ms: u64,
-    /// The slot and the process that they were asked of.
+    /// The slot and process id for which the lines were requested.
     lines_asked_of: (String, Option<u32>),
     saved: Option<(CockpitMemory, u64)>,
+    /// The place that was last fetched, and when it is due again.
+    pub asked_place: Option<(Place, u64)>,
 }
 
 impl QueryState {
@@ -62,13 +68,14 @@ impl QueryState {
 }
 
 impl App {
-    /// The questions that are due. To be called after each round of messages.
+    /// Returns the queries that are due. Must be called after each batch of messages.
     pub fn take_queries(&mut self) -> Vec<CockpitRequest> {
         self.queries.is_postponed = false;
         let mut due: Vec<CockpitRequest> =
             [self.ask_for_plan(), self.ask_to_remember()].into_iter().flatten().collect();
         if !self.frozen {
             due.extend(self.ask_for_outlook());
+            due.extend(self.ask_for_place());
             due.extend(self.ask_for_last_lines());
         }
         due
@@ -82,7 +89,7 @@ impl App {
         }
     }
 
-    /// The instance, or the first ones of the service.
+    /// Returns the subject's instance or, for a service, its first `MAX_SUMMED` instances.
     pub(crate) fn instances_under(&self, subject: &RowSubject) -> Vec<&InstanceView> {
         match (subject, &self.view) {
             (RowSubject::Instance(key), _) => self.find_instance(key).into_iter().collect(),
@@ -94,7 +101,8 @@ impl App {
     }
 
     fn build_query(&self) -> Option<OutlookQuery> {
-        let (subject, mut query) = (self.current_subject(), OutlookQuery::default());
+        let subject = self.current_subject();
+        let mut query = OutlookQuery::default();
         if let RowSubject::Node(node) = &subject {
             query.nodes.push(node.clone());
         }
@@ -125,11 +133,12 @@ impl App {
     }
 
     fn ask_for_outlook(&mut self) -> Option<CockpitRequest> {
-        // Writes to the key-value store raise the revision, but make no event.
+        // Use the last event's revision: key-value writes raise State's revision without affecting the outlook.
         let revision = self.view.as_ref()?.events.last().map(|event| event.revision).unwrap_or_default();
         let query = self.build_query()?;
         if let Some((asked, at, when_ms)) = &self.queries.asked_outlook {
-            let (is_changed, since) = (*asked != query || *at != revision, self.now_ms - when_ms);
+            let is_changed = *asked != query || *at != revision;
+            let since = self.now_ms - when_ms;
             let interval = OUTLOOK_INTERVAL_MS / if self.outlook.outdated_losses.is_empty() { 1 } else { 4 };
             if (self.queries.awaits_outlook && since < ANSWER_TIMEOUT_MS)
                 || !self.queries.is_due(is_changed, since, interval)
@@ -147,8 +156,9 @@ impl App {
             self.is_home() || matches!(self.location.screen, ScreenId::Node(_) | ScreenId::Service(_));
         let instances = self.instances_under(&self.subject_under_cursor());
         let run = instances.first().filter(|_| has_details).map(|first| (first.slot.clone(), first.pid))?;
-        let (is_changed, since, target) =
-            (self.queries.lines_asked_of != run, self.now_ms - self.queries.lines_asked_ms, run.0.clone());
+        let is_changed = self.queries.lines_asked_of != run;
+        let since = self.now_ms - self.queries.lines_asked_ms;
+        let target = run.0.clone();
         self.queries.is_due(is_changed, since, LAST_LINES_INTERVAL_MS).then(|| {
             let stream = self.next_request_id();
             (self.queries.lines_asked_of, self.queries.lines_asked_ms) = (run, self.now_ms);
@@ -157,7 +167,31 @@ impl App {
         })
     }
 
-    fn ask_for_plan(&mut self) -> Option<CockpitRequest> {
+    fn ask_for_place(&mut self) -> Option<CockpitRequest> {
+        let ScreenId::Place(place) = self.location.screen else { return None };
+        let is_fresh =
+            self.queries.asked_place.is_some_and(|(asked, due_ms)| asked == place && self.now_ms < due_ms);
+        if is_fresh || find_builder(place).is_some() || self.explain_detached().is_some() {
+            return None;
+        }
+        self.queries.asked_place = Some((place, self.now_ms + ANSWER_TIMEOUT_MS));
+        Some(CockpitRequest::List(place))
+    }
+
+    pub(crate) fn receive_place(&mut self, place: Place, rows: Result<Vec<PlaceRow>, String>, is_cut: bool) {
+        if let Some((_, due_ms)) = self.queries.asked_place.as_mut().filter(|(asked, _)| *asked == place) {
+            // A refusal may be written to the audit trail, so it is seldom asked for again.
+            *due_ms = self.now_ms + PLACE_INTERVAL_MS * if rows.is_ok() { 1 } else { 10 };
+        }
+        if !self.frozen {
+            let table = self.table_mut(TableId::Place(place));
+            (table.fetched, table.is_cut) =
+                (Some(rows.map(|rows| rows.into_iter().map(Arc::new).collect())), is_cut);
+            self.refresh_tables();
+        }
+    }
+
+    pub(crate) fn ask_for_plan(&mut self) -> Option<CockpitRequest> {
         let id = self.next_request_id();
         let Some(Popup::Dialog(dialog)) = self.popups.last_mut() else { return None };
         let request = dialog.plan_request(id).filter(|_| dialog.plan_id.is_none())?;

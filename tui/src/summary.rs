@@ -1,11 +1,11 @@
 //! The situation as plain text, to be pasted into an incident channel.
 
-use quorate_core::view::{ClusterView, Severity};
+use quorate_view::{ClusterView, Severity};
 
 use crate::format;
 use crate::rows::{nodes, operations};
 
-/// Who looks, the verdict, what happens by itself, and everything that is not as it should be.
+/// Summarises the viewing node, the verdict, the countdowns, unhealthy nodes and services, and running operations.
 pub(crate) fn summarize_cluster(view: &ClusterView) -> String {
     let mut out = vec![
         format!(
@@ -42,4 +42,10 @@ pub(crate) fn summarize_cluster(view: &ClusterView) -> String {
         ));
     }
     out.join("\n") + "\n"
+}
+
+/// Returns the summary in lines that fit into a box on a screen of this width.
+pub(crate) fn explain_cluster(view: &ClusterView, screen_width: u16) -> String {
+    format::wrap_text(&summarize_cluster(view), usize::from(screen_width.saturating_sub(6)).min(110))
+        .join("\n")
 }

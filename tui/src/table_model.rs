@@ -1,14 +1,17 @@
-//! A table's memory: filter, order, selection by object, marks, and the rows in order. Rebuilt when the
-//! view or the filter changes, never while drawing.
+//! The state of a table: filter, order, selection, marks and sorted rows. The rows are rebuilt when the view or the
+//! filter changes, never during drawing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::ids::{NodeId, ServiceName};
-use quorate_core::view::{ClusterView, EventView};
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_view::{ClusterView, EventView};
 use serde::{Deserialize, Serialize};
 
 use crate::filter::Filter;
+use crate::folds::{MAX_UNFOLDED, fold_groups};
+use crate::places::from_view::find_builder;
+use crate::places::{Place, PlaceRow};
 use crate::rows::{self, CellContext, RowKind, SortKey, TableRow};
 
 /// Every table there is.
@@ -34,10 +37,13 @@ pub(crate) enum TableId {
     Jobs,
     OpenRuns,
     JobRuns,
+    Instances,
+    Agents,
+    Place(Place),
 }
 
 impl TableId {
-    /// At the top of such a table the newest row is looked at, whichever that is; of what is ahead, the soonest.
+    /// True if the table is sorted by time. A cursor on its top row stays at the top when new rows arrive.
     pub fn is_newest_first(self) -> bool {
         matches!(self.row_kind(), RowKind::Events | RowKind::Countdowns | RowKind::Changes)
     }
@@ -45,10 +51,11 @@ impl TableId {
     pub fn row_kind(self) -> RowKind {
         match self {
             TableId::Countdowns => RowKind::Countdowns,
-            TableId::TopNodes | TableId::Nodes => RowKind::Nodes,
+            TableId::TopNodes | TableId::Nodes | TableId::Agents => RowKind::Nodes,
+            TableId::Place(place) => RowKind::Place(place),
             TableId::Board | TableId::TopServices | TableId::Services => RowKind::Services,
             TableId::Changes => RowKind::Changes,
-            TableId::NodeInstances | TableId::ServiceInstances => RowKind::Instances,
+            TableId::NodeInstances | TableId::ServiceInstances | TableId::Instances => RowKind::Instances,
             TableId::Running | TableId::Operations => RowKind::Operations,
             TableId::Timeline | TableId::Events | TableId::NodeEvents | TableId::ServiceEvents => {
                 RowKind::Events
@@ -69,25 +76,31 @@ pub(crate) enum TableScope {
     Service(ServiceName),
 }
 
-/// One table's memory.
+/// The state of one table.
 #[derive(Debug, Clone)]
 pub(crate) struct TableModel {
     pub id: TableId,
     pub filter: String,
     pub filter_error: Option<String>,
     parsed_filter: Filter,
-    /// Column and whether it is reversed; `None` is the table's own order.
+    /// The sort column and whether the order is reversed; `None` for the default order.
     pub sort: Option<(usize, bool)>,
     pub selected_id: Option<String>,
     pub cursor: usize,
     pub marked: BTreeSet<String>,
     pub rows: Vec<TableRow>,
-    /// Rows before the filter.
+    /// The number of rows before filtering.
     pub total_rows: usize,
-    /// The first row on screen when one was clicked: rows must not move away under the mouse.
+    /// The first visible row at the last click, pinned so that rows do not scroll away under the mouse.
     pub pinned_top: Option<usize>,
     /// Columns that were scrolled out to the left.
     pub hidden_columns: usize,
+    /// For a place that is not in the view: its last fetched rows, or why there are none.
+    pub fetched: Option<Result<Vec<Arc<PlaceRow>>, String>>,
+    /// True if the cluster has more rows than were fetched.
+    pub is_cut: bool,
+    /// True if the operator wants a row for each service, however many there are.
+    pub is_unfolded: bool,
 }
 
 impl TableModel {
@@ -105,17 +118,25 @@ impl TableModel {
             total_rows: 0,
             pinned_top: None,
             hidden_columns: 0,
+            fetched: None,
+            is_cut: false,
+            is_unfolded: false,
         }
     }
 
     pub fn set_filter(&mut self, text: &str) {
+        // A new filter starts at its first match, unless the selected row still matches.
+        if text != self.filter {
+            self.cursor = 0;
+        }
         self.filter = text.to_owned();
         (self.parsed_filter, self.filter_error) = Filter::parse(text, self.id.row_kind());
     }
 
-    /// Takes the rows of a view; the selection stays on its object while that exists.
+    /// Rebuilds the rows from a view. The selection stays on its object while that object exists.
     pub fn refresh_rows(&mut self, about: &TableScope, ctx: &CellContext<'_>, keeps_order: bool) {
         let mut rows = build_rows(self.id, about, ctx.view);
+        rows.extend(self.fetched.iter().flatten().flatten().cloned().map(TableRow::Place));
         self.total_rows = rows.len();
         if !self.parsed_filter.is_empty() {
             let columns = self.id.row_kind().column_headers().len();
@@ -126,6 +147,14 @@ impl TableModel {
             if reversed {
                 rows.reverse();
             }
+        }
+        if self.id == TableId::Board
+            && !self.is_unfolded
+            && self.filter.is_empty()
+            && self.sort.is_none()
+            && rows.len() > MAX_UNFOLDED
+        {
+            rows = fold_groups(rows);
         }
         if keeps_order
             && !self.id.is_newest_first()
@@ -147,7 +176,7 @@ impl TableModel {
 
     pub fn select_row(&mut self, at: usize) {
         self.cursor = at.min(self.rows.len().saturating_sub(1));
-        // A filter that is half typed may match nothing.
+        // Keep the selection if no row is left, because a partly typed filter may match nothing.
         self.selected_id = self.rows.get(self.cursor).map(TableRow::id).or(self.selected_id.take());
     }
 
@@ -168,7 +197,7 @@ impl TableModel {
         self.move_cursor(1);
     }
 
-    /// The rows on a screen with room for so many. The cursor stays in the middle where it can.
+    /// Returns the rows that are visible in `height` rows. The cursor is centred where possible.
     pub fn visible_rows(&self, height: usize) -> std::ops::Range<usize> {
         let pinned = self.pinned_top.filter(|top| (*top..top + height).contains(&self.cursor));
         let top = pinned
@@ -177,12 +206,12 @@ impl TableModel {
         top..self.rows.len().min(top + height)
     }
 
-    /// Sorts by a column; by the same one again, the other way round.
+    /// Sorts by a column. Choosing the same column again reverses the order.
     pub fn sort_by_column(&mut self, column: Option<usize>) {
         self.sort = column.map(|column| (column, self.sort == Some((column, false))));
     }
 
-    /// Do the values of the sorted column fall from top to bottom?
+    /// True if the sort column's values decrease from top to bottom.
     pub fn is_descending(&self) -> bool {
         self.sort.zip(self.rows.first()).is_some_and(|((column, reversed), row)| {
             matches!(row.sort_key(column), SortKey::Descending(_)) != reversed
@@ -213,14 +242,19 @@ fn build_rows(id: TableId, about: &TableScope, view: &ClusterView) -> Vec<TableR
             list.sort_by_cached_key(rows::countdowns::default_order);
             list.into_iter().map(|c| TableRow::Countdown(Arc::new(c))).collect()
         }
-        TableId::TopNodes | TableId::Nodes => {
-            let mut list: Vec<_> = view.nodes.values().cloned().collect();
+        TableId::Place(place) => {
+            let rows = find_builder(place).map(|build| build(view)).unwrap_or_default();
+            rows.into_iter().map(|row| TableRow::Place(Arc::new(row))).collect()
+        }
+        TableId::TopNodes | TableId::Nodes | TableId::Agents => {
+            let mut list: Vec<_> =
+                view.nodes.values().filter(|n| id != TableId::Agents || n.agent).cloned().collect();
             list.sort_by_cached_key(|n| rows::nodes::default_order(n));
             list.into_iter().map(TableRow::Node).collect()
         }
         TableId::Jobs => {
             let mut list: Vec<_> = view.jobs.values().cloned().collect();
-            list.sort_by_key(|job| job.verdict.level < quorate_core::view::Severity::Warning);
+            list.sort_by_key(|job| job.verdict.level < quorate_view::Severity::Warning);
             list.into_iter().map(TableRow::Job).collect()
         }
         TableId::OpenRuns | TableId::JobRuns => {
@@ -243,10 +277,10 @@ fn build_rows(id: TableId, about: &TableScope, view: &ClusterView) -> Vec<TableR
             list.sort_by_cached_key(|s| rows::services::default_order(s));
             list.into_iter().map(TableRow::Service).collect()
         }
-        TableId::NodeInstances | TableId::ServiceInstances => {
+        TableId::NodeInstances | TableId::ServiceInstances | TableId::Instances => {
             let mut list = instance_rows(about, view);
             list.sort_by_cached_key(|row| match row {
-                TableRow::Instance(i) => Some(rows::instances::default_order(i)),
+                TableRow::Instance(i) => Some(rows::instances::default_order(i, view)),
                 _ => None,
             });
             list
@@ -278,7 +312,7 @@ fn instance_rows(about: &TableScope, view: &ClusterView) -> Vec<TableRow> {
             .map(TableRow::Instance)
             .collect(),
         TableScope::Service(service) => {
-            // Keys begin with the slot, so a service's are one range.
+            // Keys begin with the slot, so a service's instances form one range.
             let prefix = format!("{service}/");
             view.instances
                 .range(prefix.clone()..)
@@ -290,7 +324,7 @@ fn instance_rows(about: &TableScope, view: &ClusterView) -> Vec<TableRow> {
 }
 
 fn operation_rows(running_only: bool, view: &ClusterView) -> Vec<TableRow> {
-    let parent_runs = |parent: Option<quorate_core::ids::OperationId>| {
+    let parent_runs = |parent: Option<quorate_model::ids::OperationId>| {
         parent
             .and_then(|id| view.operations.get(&id))
             .is_some_and(|parent| rows::operations::is_running(parent))
@@ -307,7 +341,7 @@ fn operation_rows(running_only: bool, view: &ClusterView) -> Vec<TableRow> {
     keyed.into_values().collect()
 }
 
-/// Newest first, with what is in no log at its place in time.
+/// Returns the events newest first, with the local events merged in by time.
 fn event_rows(view: &ClusterView, keep: impl Fn(&EventView) -> bool) -> Vec<TableRow> {
     let mut seen = view.sightings.iter().rev().filter(|event| keep(event)).peekable();
     let mut rows = Vec::new();

@@ -1,24 +1,27 @@
-//! What commands are about: the row under the cursor, the nodes that it stands for, and which of the commands that
-//! apply there would do something. Only those are shown anywhere. Changes nothing.
+//! Resolves the subject of a command: the row under the cursor, the nodes that it refers to, and the commands that
+//! would have an effect on it. Only those commands are offered. This module changes nothing.
 
-use quorate_core::access::Role;
-use quorate_core::ids::NodeId;
-use quorate_core::view::{
-    ClusterKind, ClusterView, InstanceState, InstanceView, NodeState, NodeView, OperationKindView,
-    ServiceView, fence_terms,
+use quorate_model::access::{Act, Role};
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_state::command::{JobAction, RolloutAction};
+use quorate_view::{
+    ClusterKind, ClusterView, DataView, InstanceState, InstanceView, NodeState, NodeView, OperationKindView,
+    RolloutStage, ServiceView, fence_terms,
 };
 
-use crate::actions::{earlier_versions, find_job_action, find_steering, name_run_output};
-use crate::app::{App, Pane, ScreenId};
-use crate::commands::{self, Confirmation, UiCommand};
-use crate::draw;
-use crate::popups::Popup;
+use crate::app::{App, can_focus};
+use crate::commands;
+use crate::commands::{Confirmation, UiCommand};
+use crate::location::{Pane, ScreenId};
+use crate::popup_state::Popup;
+use crate::rows::instances::{is_placed, service_instances};
 use crate::rows::{RowSubject, TableRow};
+use crate::spec_changes::earlier_versions;
 use crate::table_model::TableId;
 
 impl App {
-    /// What commands are about: what was named, else the subject of an open `why`, else the row under the cursor, else the object of a
-    /// detail screen.
+    /// Returns the subject of commands. In order of precedence: the named subject, the subject of an open `why`, the
+    /// row under the cursor, and the object of a detail screen.
     pub(crate) fn current_subject(&self) -> RowSubject {
         if let Some(named) = &self.named_subject {
             return named.clone();
@@ -29,7 +32,7 @@ impl App {
         self.subject_under_cursor()
     }
 
-    /// The same, whatever lies over the screen.
+    /// Returns the subject under the cursor, ignoring popups.
     pub(crate) fn subject_under_cursor(&self) -> RowSubject {
         if self.is_on_board() {
             return self.board_subject();
@@ -45,7 +48,7 @@ impl App {
         }
     }
 
-    /// The row under the cursor. The details beside a list are those of its row.
+    /// Returns the row under the cursor. While the fencing details have the focus, this is their table's row.
     pub(crate) fn current_row(&self) -> Option<&TableRow> {
         let table = match self.focused_pane() {
             Pane::Fences => self.tables.get(&TableId::Fencing),
@@ -58,7 +61,7 @@ impl App {
         self.named_subject.is_some() || matches!(self.popups.last(), Some(Popup::Why(_)))
     }
 
-    /// Why this cockpit may not do it at all.
+    /// Explains why this cockpit may not run a command on any subject.
     pub(crate) fn explain_denial(&self, cmd: UiCommand) -> Option<String> {
         let needed = cmd.required_act().required_role();
         let needs_present = needed != Role::Viewer
@@ -66,6 +69,21 @@ impl App {
         if self.past.is_some() && needs_present {
             return Some("this is the past".to_owned());
         }
+        if cmd == UiCommand::Quit && self.has_switched {
+            return Some("this is another cluster".to_owned());
+        }
+        self.explain_missing_right(cmd.required_act())
+    }
+
+    /// Explains why there is no live cluster to ask.
+    pub(crate) fn explain_detached(&self) -> Option<String> {
+        let is_simulated = self.view.as_ref().is_some_and(|view| view.cluster.kind == ClusterKind::Sim);
+        (is_simulated || self.settings.is_replay).then(|| "this is not a live cluster".to_owned())
+    }
+
+    /// Explains why this cockpit or its role may not perform an act.
+    pub(crate) fn explain_missing_right(&self, act: Act) -> Option<String> {
+        let needed = act.required_role();
         if self.settings.is_read_only && needed != Role::Viewer {
             return Some("this cockpit is read-only".to_owned());
         }
@@ -74,12 +92,12 @@ impl App {
             .map(|role| format!("it takes the role {needed}, and yours is {role}"))
     }
 
-    /// Do keys reach the screen, or something that lies over it?
+    /// True if keys reach the screen, rather than a popup or an unfinished key sequence.
     pub(crate) fn is_screen_active(&self) -> bool {
         self.popups.is_empty() && self.pending_keys.is_empty()
     }
 
-    /// The marked objects, or the one that commands are about.
+    /// Returns the marked subjects, or else the current subject.
     pub(crate) fn selected_subjects(&self) -> Vec<RowSubject> {
         let is_named = self.has_named_subject() || (self.is_on_board() && self.board.cursor.is_on_node);
         match (&self.view, self.focused_table().filter(|table| !table.marked.is_empty() && !is_named)) {
@@ -88,7 +106,7 @@ impl App {
         }
     }
 
-    /// Where the operator is, as the registry asks for it.
+    /// Returns the current context flags, which the registry matches commands against.
     pub(crate) fn command_context(&self) -> u16 {
         let mut context = self.command_context_of(&self.current_subject());
         if matches!(self.focused_pane(), Pane::Table(_) | Pane::Versions) {
@@ -98,13 +116,14 @@ impl App {
             context |= commands::PANES;
         }
         if self.location.screen == ScreenId::Logs && !self.has_named_subject() {
-            let kept = commands::ANY | commands::PANES | commands::SIM | commands::DEMO | commands::PAST;
-            return context & kept | commands::LOG;
+            let retained_flags =
+                commands::ANY | commands::PANES | commands::SIM | commands::DEMO | commands::PAST;
+            return context & retained_flags | commands::LOG;
         }
         context
     }
 
-    /// What the registry asks of a subject, wherever it was chosen.
+    /// Returns the context flags of a subject, regardless of the screen on which it was chosen.
     pub(crate) fn command_context_of(&self, subject: &RowSubject) -> u16 {
         let mut context = commands::ANY | if self.past.is_some() { commands::PAST } else { 0 };
         context |= match subject {
@@ -125,7 +144,7 @@ impl App {
         }
     }
 
-    /// The nodes that have to be proven stopped before this service or instance starts elsewhere.
+    /// Returns the nodes for which evidence is needed before this service or instance can start elsewhere.
     pub(crate) fn blocking_nodes(&self, subject: &RowSubject) -> Vec<NodeId> {
         let Some(view) = &self.view else { return Vec::new() };
         let instances: Vec<&InstanceView> = match subject {
@@ -152,7 +171,7 @@ impl App {
         nodes
     }
 
-    /// The nodes that a command on this subject means.
+    /// Returns the nodes that a node command on this subject applies to.
     pub(crate) fn target_nodes(&self, subject: &RowSubject) -> Vec<NodeId> {
         match subject {
             RowSubject::Node(node) => vec![node.clone()],
@@ -160,7 +179,7 @@ impl App {
         }
     }
 
-    /// Would this command do something where the operator is? What would only be refused is not offered.
+    /// True if a command would have an effect in the current context. A command that would be refused is not offered.
     pub(crate) fn can_run(&self, cmd: UiCommand) -> bool {
         let chosen = self.selected_subjects();
         let one = matches!(cmd, UiCommand::Fence | UiCommand::Attest | UiCommand::TestFence);
@@ -169,7 +188,7 @@ impl App {
             && chosen.iter().any(|subject| self.can_run_on(cmd, subject))
     }
 
-    /// The same for a subject on which it applies.
+    /// True if a command would have an effect on a subject. The caller checks that the command applies to its kind.
     pub(crate) fn can_run_on(&self, cmd: UiCommand, subject: &RowSubject) -> bool {
         let entry = commands::entry_of(cmd);
         let Some(view) = &self.view else {
@@ -215,7 +234,7 @@ impl App {
             UiCommand::Links => self.location.screen != ScreenId::Links,
             UiCommand::Fencing => self.location.screen != ScreenId::Fencing,
             UiCommand::NextPane | UiCommand::PreviousPane => {
-                self.screen_panes().into_iter().filter(|pane| draw::can_focus(self, *pane)).count() > 1
+                self.screen_panes().into_iter().filter(|pane| can_focus(self, *pane)).count() > 1
             }
             UiCommand::OpenDetail => match subject {
                 RowSubject::Node(node) => self.location.screen != ScreenId::Node(node.clone()),
@@ -225,22 +244,17 @@ impl App {
                         || name_run_output(self, name, *run).is_some()
                 }
                 RowSubject::Instance(_) | RowSubject::Operation(_) => true,
-                RowSubject::Nothing => false,
+                RowSubject::Nothing => {
+                    matches!(self.current_row(), Some(TableRow::Place(_) | TableRow::Fold(_)))
+                }
             },
             UiCommand::Filter | UiCommand::Sort | UiCommand::SortReverse | UiCommand::Mark => {
                 self.focused_table().is_some_and(|table| table.total_rows > 0)
             }
-            UiCommand::Follow | UiCommand::Search => !self.logs.lines.is_empty(),
+            UiCommand::Follow | UiCommand::Search | UiCommand::SaveLog => !self.logs.lines.is_empty(),
             UiCommand::SearchNext | UiCommand::SearchPrevious => !self.logs.search.is_empty(),
-            UiCommand::Deploy
-            | UiCommand::Edit
-            | UiCommand::Scale
-            | UiCommand::Silence
-            | UiCommand::Delete => view.standing.quorum,
             UiCommand::Restart | UiCommand::Migrate => view.standing.quorum && placed(),
-            UiCommand::ChooseData => {
-                view.standing.quorum && !crate::actions::list_data(self, subject).is_empty()
-            }
+            UiCommand::ChooseData => view.standing.quorum && !list_data(self, subject).is_empty(),
             UiCommand::Stop => view.standing.quorum && !self.is_stopped(subject),
             UiCommand::Start => view.standing.quorum && self.can_start(subject),
             UiCommand::Drain => view.standing.quorum && any_node(&|node| can_be_drained(view, node)),
@@ -254,7 +268,9 @@ impl App {
                 view.standing.quorum
                     && self.find_operation(*id).is_some_and(|operation| operation.cancellable)
             }
-            _ => true,
+            UiCommand::Quit => true,
+            _ if entry.confirmation == Confirmation::ReadOnly || entry.all_of & commands::DEMO != 0 => true,
+            _ => view.standing.quorum,
         }
     }
 
@@ -278,8 +294,7 @@ impl App {
         }
     }
 
-    /// What a command is called where it is offered. It names the node that it means, unless that is what the row
-    /// under the cursor shows.
+    /// Returns a command's label. The label names the target node, unless that node is the row under the cursor.
     pub(crate) fn command_label(&self, cmd: UiCommand, subject: &RowSubject) -> String {
         let entry = commands::entry_of(cmd);
         if cmd == UiCommand::Follow && self.logs.is_following() {
@@ -288,7 +303,7 @@ impl App {
         if cmd == UiCommand::Leave && self.settings.leaving_ends_all {
             return "end demo".to_owned();
         }
-        // Of a link, which end is meant is asked.
+        // On a link the label needs no node, because the command asks which end is meant.
         let plain =
             matches!(self.current_row(), Some(TableRow::Node(_) | TableRow::Fencing(_) | TableRow::Link(_)))
                 || matches!(self.location.screen, ScreenId::Node(_));
@@ -306,23 +321,7 @@ impl App {
     }
 }
 
-/// Keys begin with the slot, so a service's are one range.
-pub(crate) fn service_instances<'a>(
-    view: &'a ClusterView,
-    service: &str,
-) -> impl Iterator<Item = &'a InstanceView> {
-    let prefix = format!("{service}/");
-    let rest = view.instances.range(prefix.clone()..);
-    rest.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, instance)| &**instance)
-}
-
-/// Is it somewhere from where it can be moved?
-pub(crate) fn is_placed(instance: &InstanceView) -> bool {
-    use InstanceState::{Failed, Running, Starting, Unknown};
-    instance.node.is_some() && matches!(instance.state, Running | Starting | Failed | Unknown)
-}
-
-/// Is nothing new placed on this node, though it is well?
+/// True if the node is healthy but accepts no new instances.
 fn is_cordoned(node: &NodeView) -> bool {
     node.state == NodeState::Alive && !node.schedulable && !node.witness && !node.isolated
 }
@@ -333,4 +332,78 @@ fn can_be_drained(view: &ClusterView, node: &NodeView) -> bool {
         drains(operation.kind) && operation.result.is_none() && operation.target == node.name.as_str()
     });
     matches!(node.state, NodeState::Alive | NodeState::Suspect) && !node.witness && !node.drained && !running
+}
+
+/// Lists the data of a subject's instances. If some data need a decision, lists only those.
+pub(crate) fn list_data<'a>(app: &'a App, subject: &RowSubject) -> Vec<&'a DataView> {
+    let Some(view) = &app.view else { return Vec::new() };
+    let mut rows: Vec<&DataView> = match subject {
+        RowSubject::Service(name) | RowSubject::Job(name, _) => view.data_of(name).collect(),
+        RowSubject::Instance(key) => app
+            .find_instance(key)
+            .and_then(|it| view.data.get(&it.slot))
+            .map(AsRef::as_ref)
+            .into_iter()
+            .collect(),
+        RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => Vec::new(),
+    };
+    if rows.iter().any(|row| row.is_unsettled()) {
+        rows.retain(|row| row.is_unsettled());
+    }
+    rows
+}
+
+/// Returns the action that a command would perform on this job or run, if any.
+pub(crate) fn find_job_action(
+    app: &App,
+    cmd: UiCommand,
+    subject: &RowSubject,
+) -> Option<(ServiceName, JobAction)> {
+    let RowSubject::Job(name, number) = subject else { return None };
+    let job = app.find_job(name)?;
+    let is_open = job.runs.iter().any(|run| run.outcome.is_none() && number.is_none_or(|it| it == run.run));
+    let action = match cmd {
+        UiCommand::RunJob => JobAction::Run,
+        UiCommand::PauseJob if !job.paused => JobAction::Pause,
+        UiCommand::ResumeJob if job.paused => JobAction::Resume,
+        UiCommand::CancelRun if is_open => JobAction::Cancel(*number),
+        _ => return None,
+    };
+    Some((name.clone(), action))
+}
+
+/// Returns `JOB#RUN` for the given run, or for the newest run that has started.
+pub(crate) fn name_run_output(app: &App, name: &ServiceName, number: Option<u64>) -> Option<String> {
+    let run = app
+        .find_job(name)?
+        .runs
+        .iter()
+        .find(|run| run.started_at.is_some() && number.is_none_or(|it| it == run.run))?;
+    Some(format!("{name}#{}", run.run))
+}
+
+/// Returns the service and rollout action for a command, if the command would change anything.
+pub(crate) fn find_steering<'a>(
+    app: &'a App,
+    cmd: UiCommand,
+    subject: &RowSubject,
+) -> Option<(&'a ServiceView, RolloutAction)> {
+    let service = match subject {
+        RowSubject::Operation(id) => app
+            .find_service(&app.find_operation(*id)?.target.parse().ok()?)
+            .filter(|service| service.rollout.as_ref().is_some_and(|it| it.operation == Some(*id))),
+        other => app.service_under(other),
+    }?;
+    let rollout = service.rollout.as_ref()?;
+    let action = match cmd {
+        UiCommand::UndoRollout if rollout.previous.is_some() && rollout.stage != RolloutStage::Done => {
+            RolloutAction::Undo
+        }
+        _ if rollout.operation.is_none() => return None,
+        UiCommand::Promote if rollout.stage < RolloutStage::Replacing => RolloutAction::Promote,
+        UiCommand::Pause if !rollout.paused => RolloutAction::Pause,
+        UiCommand::Resume if rollout.paused => RolloutAction::Resume,
+        _ => return None,
+    };
+    Some((service, action))
 }

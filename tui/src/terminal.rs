@@ -1,5 +1,5 @@
-//! The real terminal: taken over and always given back; a frame's changes written in one go inside a
-//! synchronized update, and nothing at all where nothing changed.
+//! The real terminal, which is taken over and always restored. A frame's changes are written at once inside a
+//! synchronized update, and an unchanged frame writes nothing.
 
 use std::io::{self, Write};
 
@@ -18,11 +18,12 @@ use crate::theme::TerminalEnv;
 /// Terminals refuse longer clipboard texts.
 const MAX_CLIPBOARD_BYTES: usize = 50_000;
 
-/// Clicks and the wheel, in SGR encoding. Without motion, which would wake the cockpit all the time.
+/// Enables clicks and the wheel in SGR encoding. Motion events stay off, because they would wake the cockpit
+/// constantly.
 const MOUSE_ON: &str = "\x1b[?1000h\x1b[?1006h";
 const MOUSE_OFF: &str = "\x1b[?1006l\x1b[?1000l";
 
-/// The terminal while it is ours; gives it back when dropped, however that comes about.
+/// Holds the terminal in raw mode, and restores it when dropped, including during a panic.
 pub(crate) struct TerminalSession;
 
 impl TerminalSession {
@@ -37,7 +38,7 @@ impl TerminalSession {
 
 impl Drop for TerminalSession {
     fn drop(&mut self) {
-        // Nobody is left to be told if the terminal is gone already.
+        // Errors are ignored: if the terminal is gone, there is nowhere to report them.
         let mut out = io::stdout();
         let _ = queue!(
             out,
@@ -53,12 +54,12 @@ impl Drop for TerminalSession {
     }
 }
 
-/// Brings what is on the terminal up to a buffer.
+/// Writes frames to the terminal, sending only the changes.
 #[derive(Debug)]
 pub struct Painter<W> {
     out: W,
     shown: Buffer,
-    /// The frame before, to be drawn over.
+    /// The previous frame, whose buffer is reused for the next.
     spare: Buffer,
     pen: TerminalPen,
     cursor: Option<Position>,
@@ -68,7 +69,7 @@ pub struct Painter<W> {
 }
 
 impl<W: Write> Painter<W> {
-    /// For a terminal of this size.
+    /// Creates a painter for a terminal of this size.
     pub fn new(out: W, columns: u16, rows: u16) -> Painter<W> {
         Painter {
             out,
@@ -81,7 +82,7 @@ impl<W: Write> Painter<W> {
         }
     }
 
-    /// Draws the app, and writes what differs; says whether anything did.
+    /// Draws the app and writes the changes. Returns true if anything changed.
     pub fn paint_app(&mut self, app: &App) -> io::Result<bool> {
         if std::mem::replace(&mut self.has_mouse, app.has_mouse()) != self.has_mouse {
             self.out.write_all(if self.has_mouse { MOUSE_ON } else { MOUSE_OFF }.as_bytes())?;
@@ -97,7 +98,13 @@ impl<W: Write> Painter<W> {
         self.needs_clear = true;
     }
 
-    /// A buffer of the terminal's size, with anything in it.
+    /// Forgets the terminal's state, after another program has used it.
+    pub(crate) fn start_again(&mut self, columns: u16, rows: u16) {
+        self.resize(columns, rows);
+        self.has_mouse = false;
+    }
+
+    /// Returns a buffer of the terminal's size, with arbitrary content.
     fn take_frame(&mut self) -> Buffer {
         self.spare.resize(self.shown.area);
         std::mem::take(&mut self.spare)
@@ -162,7 +169,7 @@ fn encode_base64(bytes: &[u8]) -> String {
 }
 
 impl TerminalEnv {
-    /// What the process's environment says.
+    /// Reads the terminal's properties from the environment variables.
     pub fn from_env() -> TerminalEnv {
         let var = |name: &str| std::env::var(name).unwrap_or_default();
         let locale = ["LC_ALL", "LC_CTYPE", "LANG"].map(var).into_iter().find(|value| !value.is_empty());
@@ -184,8 +191,9 @@ impl TerminalEnv {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use ratatui::style::Style;
+
+    use super::*;
 
     fn text(buffer: &mut Buffer, words: &str) {
         buffer.set_string(0, 0, words, Style::new());

@@ -1,5 +1,4 @@
-//! How things look: roles become styles by a theme, the terminal's depth of colour and its character
-//! set. Does not know what is drawn with them.
+//! Themes: maps text roles to styles, according to the terminal's colour depth and character set.
 
 use ratatui::style::{Color, Modifier, Style};
 use serde::Deserialize;
@@ -51,7 +50,7 @@ pub enum ColorDepth {
     TrueColor,
 }
 
-/// What the surroundings say of the terminal; read once, at the edge.
+/// The terminal's properties according to the environment, read once at startup.
 #[derive(Debug, Clone, Default)]
 pub struct TerminalEnv {
     /// `TERM`.
@@ -66,7 +65,7 @@ pub struct TerminalEnv {
     pub theme: String,
     /// `QUORATE_ASCII` is set and not empty.
     pub ascii: bool,
-    /// Is its background light? `None` until that is known.
+    /// Whether the background is light; `None` until known.
     pub is_light: Option<bool>,
 }
 
@@ -111,6 +110,8 @@ pub(crate) struct Glyphs {
     pub arrow: &'static str,
     pub dot: &'static str,
     pub steady: &'static str,
+    /// The line between the sides of a split.
+    pub crack: &'static str,
     /// A cell of a graph, filled by eighths.
     pub levels: [char; 9],
 }
@@ -135,6 +136,7 @@ const UNICODE_GLYPHS: Glyphs = Glyphs {
     arrow: "→",
     dot: "·",
     steady: "━",
+    crack: "╎",
     levels: [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'],
 };
 
@@ -158,10 +160,11 @@ const ASCII_GLYPHS: Glyphs = Glyphs {
     arrow: ">",
     dot: ".",
     steady: "=",
+    crack: ":",
     levels: [' ', '_', '_', '-', '-', '=', '=', '#', '#'],
 };
 
-/// For text that is read aloud: every glyph stands beside a word that says the same.
+/// The glyphs for screen readers. Status glyphs are empty, because each accompanies a word with the same meaning.
 pub(crate) const WITHOUT_GLYPHS: Glyphs =
     Glyphs { ok: "", notice: "", warning: "", critical: "", full: "", empty: "", child: "", ..ASCII_GLYPHS };
 
@@ -232,15 +235,15 @@ pub struct Theme {
 /// Why a theme cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ThemeError {
-    /// Its text is not a theme.
+    /// The text is not a valid theme.
     #[error("theme is not readable: {0}; compare it with themes/dark.toml")]
     Unreadable(#[from] toml::de::Error),
-    /// Nobody knows it.
+    /// No built-in theme has this name.
     #[error("no theme is called {name:?}; there are {known}")]
     Unknown {
-        /// The name asked for.
+        /// The requested name.
         name: String,
-        /// All that are built in.
+        /// The names of all built-in themes.
         known: String,
     },
 }
@@ -275,7 +278,7 @@ impl Theme {
         Ok(Theme { name: file.name, light: file.light, depth, styles, glyphs })
     }
 
-    /// A built-in theme as this terminal can show it; without a name, the one that suits its background.
+    /// Returns a built-in theme for this terminal. Without a name, returns the theme that suits the background.
     pub fn for_terminal(name: &str, terminal: &TerminalEnv) -> Result<Theme, ThemeError> {
         let find = |name: &str| Theme::find_built_in(name, terminal.color_depth(), terminal.has_unicode());
         let suited = if terminal.is_light == Some(true) { "light" } else { "dark" };
@@ -283,7 +286,7 @@ impl Theme {
             "" | "auto" => find(suited)?,
             name => find(name)?,
         };
-        // With sixteen colours most themes draw on the terminal's own background, and would vanish on the wrong one.
+        // With sixteen colours most themes use the terminal's own background, and are unreadable on the wrong one.
         if theme.style_for(TextRole::Base).bg.is_none() && terminal.is_light == Some(!theme.light) {
             theme.styles = find(suited)?.styles;
         }
@@ -322,12 +325,12 @@ impl Theme {
         &self.name
     }
 
-    /// Made for a light background?
+    /// True if the theme is made for a light background.
     pub fn is_light(&self) -> bool {
         self.light
     }
 
-    /// Are there enough colours for a faint background behind text of any role?
+    /// True if there are enough colours for a faint background behind text of any role.
     pub(crate) fn has_shades(&self) -> bool {
         matches!(self.depth, ColorDepth::Indexed | ColorDepth::TrueColor) && self.name != "contrast"
     }
@@ -349,8 +352,8 @@ fn build_style(paint: &Paint, role: TextRole, depth: ColorDepth) -> Style {
         ColorDepth::Indexed => (paint.fg.map(nearest_indexed), paint.bg.map(nearest_indexed)),
         ColorDepth::TrueColor => (paint.fg, paint.bg),
     };
-    style.fg = fg.map(|ink| ink.0);
-    style.bg = bg.map(|ink| ink.0);
+    style.fg = fg.map(|colour| colour.0);
+    style.bg = bg.map(|colour| colour.0);
     let reversed =
         depth == ColorDepth::Mono && matches!(role, TextRole::Selected | TextRole::Header | TextRole::Alert);
     let faint = depth == ColorDepth::Mono && matches!(role, TextRole::Dim | TextRole::Inferred);
@@ -368,20 +371,24 @@ fn build_style(paint: &Paint, role: TextRole, depth: ColorDepth) -> Style {
     style
 }
 
-/// The nearest of the 6x6x6 cube and the 24 greys.
-fn nearest_indexed(ink: ThemeColor) -> ThemeColor {
-    let Color::Rgb(r, g, b) = ink.0 else { return ink };
+/// Returns the nearest colour of the 6x6x6 cube and the 24 greys.
+fn nearest_indexed(colour: ThemeColor) -> ThemeColor {
+    let Color::Rgb(r, g, b) = colour.0 else { return colour };
     let level = |c: u8| if c < 48 { 0 } else { ((u16::from(c).saturating_sub(35)) / 40).min(5) as u8 };
     let value = |l: u8| if l == 0 { 0i32 } else { 55 + 40 * i32::from(l) };
-    let far = |x: i32, y: i32, z: i32| {
-        let (dr, dg, db) = (x - i32::from(r), y - i32::from(g), z - i32::from(b));
+    let distance = |x: i32, y: i32, z: i32| {
+        let dr = x - i32::from(r);
+        let dg = y - i32::from(g);
+        let db = z - i32::from(b);
         dr * dr + dg * dg + db * db
     };
-    let (lr, lg, lb) = (level(r), level(g), level(b));
+    let lr = level(r);
+    let lg = level(g);
+    let lb = level(b);
     let mean = (u16::from(r) + u16::from(g) + u16::from(b)) / 3;
     let grey = (mean.saturating_sub(3) / 10).min(23) as u8;
     let shade = 8 + 10 * i32::from(grey);
-    if far(shade, shade, shade) < far(value(lr), value(lg), value(lb)) {
+    if distance(shade, shade, shade) < distance(value(lr), value(lg), value(lb)) {
         ThemeColor(Color::Indexed(232 + grey))
     } else {
         ThemeColor(Color::Indexed(16 + 36 * lr + 6 * lg + lb))

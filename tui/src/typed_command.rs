@@ -1,29 +1,28 @@
-//! Reads what is typed after `:`, such as `q`, `drain n3` or `scale web 5`, and offers what it may mean. Carrying an offer
-//! out opens the same dialog as the key would.
+//! Parses the text typed after `:`, such as `q`, `drain n3` or `scale web 5`, and offers its possible meanings.
 
 use nucleo_matcher::pattern::{CaseMatching, Normalization, Pattern};
 use nucleo_matcher::{Config, Matcher, Utf32Str};
-use quorate_core::ids::{NodeId, ServiceName, SlotId};
-use quorate_core::view::Severity;
 
-use crate::app::{App, ScreenId};
+use crate::app::App;
 use crate::command_table::ALL;
-use crate::commands::{self, CommandEntry, INSTANCE, NODE, OPERATION, SERVICE, UiCommand};
-use crate::keymap::Chord;
-use crate::msg::CockpitRequest;
-use crate::popups::picker;
-use crate::rows::{self, RowSubject};
+use crate::commands::{CommandEntry, INSTANCE, NODE, OPERATION, SERVICE, UiCommand};
+use crate::input::TextInput;
+use crate::location::ScreenId;
+use crate::popup_state::{Offer, OfferedAction, Palette};
+use crate::rows;
+use crate::rows::RowSubject;
+use crate::subjects::{describe_subject, list_subjects};
 use crate::theme::Theme;
-use crate::{actions, navigation, update};
+use crate::typed_places::{list_named_offers, offer_line, offer_shell};
 
 const MAX_OFFERS: usize = 100;
 const ANY_SUBJECT: u16 = NODE | SERVICE | OPERATION;
-/// What hands from vim, k9s and the command line type.
+/// Aliases that are familiar from vim, k9s and the command line.
 const ALIASES: [(UiCommand, &[&str]); 12] = [
     (UiCommand::Leave, &["q", "q!", "qa", "wq", "x", "quit", "exit"]),
     (UiCommand::Overview, &["overview"]),
     (UiCommand::Nodes, &["no", "node"]),
-    (UiCommand::Services, &["svc", "service", "po", "pods", "instances"]),
+    (UiCommand::Services, &["svc", "service"]),
     (UiCommand::Operations, &["ops"]),
     (UiCommand::Events, &["ev"]),
     (UiCommand::Migrate, &["move", "mv"]),
@@ -34,28 +33,6 @@ const ALIASES: [(UiCommand, &[&str]); 12] = [
     (UiCommand::Help, &["h"]),
 ];
 
-/// One thing that the typed text may mean.
-#[derive(Debug, Clone)]
-pub(crate) struct Offer {
-    /// As it would be typed in full.
-    pub text: String,
-    pub key: String,
-    pub help: String,
-    pub action: OfferedAction,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) enum OfferedAction {
-    Run(UiCommand),
-    RunOn(UiCommand, RowSubject),
-    GoTo(ScreenId),
-    Scale(ServiceName, u32),
-    Move(SlotId, Option<NodeId>, NodeId),
-    Theme(String),
-    /// Its help says why not.
-    Refused,
-}
-
 fn is_called(entry: &CommandEntry, word: &str) -> bool {
     [entry.typed_name(), entry.typed_name().trim_start_matches("demo-")].contains(&word)
         || ALIASES.iter().any(|(cmd, aliases)| *cmd == entry.cmd && aliases.contains(&word))
@@ -65,12 +42,17 @@ fn new_offer(text: String, help: impl Into<String>, action: OfferedAction) -> Of
     Offer { text, key: String::new(), help: help.into(), action }
 }
 
-/// The likeliest first.
-pub(crate) fn list_offers(app: &App, typed: &str) -> Vec<Offer> {
+/// Creates the palette with the offers for a typed text.
+pub(crate) fn build_palette(app: &App, input: TextInput) -> Palette {
+    Palette { offers: list_offers(app, input.text()), input, selected: 0 }
+}
+
+/// Lists the possible meanings of the typed text, most likely first.
+fn list_offers(app: &App, typed: &str) -> Vec<Offer> {
     let context = app.command_context() | ANY_SUBJECT;
     let known =
         || ALL.iter().filter(|entry| entry.is_available_in(context) && entry.cmd != UiCommand::Palette);
-    // The line that a dialog shows for the shell works here too.
+    // Also accept the shell command that dialogs show.
     let line = typed.replace("rollout undo", "undo-rollout");
     let mut words = line
         .split_whitespace()
@@ -79,22 +61,30 @@ pub(crate) fn list_offers(app: &App, typed: &str) -> Vec<Offer> {
     let verb = words.next().unwrap_or_default().to_lowercase();
     let arguments: Vec<&str> = words.collect();
     let named: Vec<&CommandEntry> = known().filter(|entry| is_called(entry, &verb)).collect();
+    let has_arguments = !arguments.is_empty() || typed.ends_with(' ');
+    let lines = if has_arguments { offer_line(app, typed) } else { Vec::new() };
+    if named.is_empty() && !lines.is_empty() {
+        return lines;
+    }
     if !named.is_empty() && (!arguments.is_empty() || typed.ends_with(' ')) {
         let mut offers: Vec<Offer> =
             named.iter().flat_map(|entry| offer_arguments(app, entry, &verb, &arguments)).collect();
+        offers.extend(lines);
         offers.sort_by_key(|offer| matches!(offer.action, OfferedAction::Refused));
+        offers.extend(offer_shell(&verb, typed).filter(|_| offers.is_empty()));
         if !offers.is_empty() || !arguments.is_empty() {
             return offers;
         }
     }
 
     let pattern = Pattern::parse(typed, CaseMatching::Ignore, Normalization::Smart);
-    let (mut matcher, mut buffer) = (Matcher::new(Config::DEFAULT), Vec::new());
+    let mut matcher = Matcher::new(Config::DEFAULT);
+    let mut buffer = Vec::new();
     let mut rate = |name: &str| pattern.score(Utf32Str::new(name, &mut buffer), &mut matcher);
     let mut rated: Vec<(u32, Offer)> = Vec::new();
     for entry in known() {
         let is_in_help = typed.split_whitespace().all(|word| entry.help.contains(&word.to_lowercase()));
-        // Of `logs`, the output of what is selected is meant rather than the empty screen.
+        // `logs` more likely means the selection's output than the empty log screen.
         let exact = is_called(entry, &verb).then_some(10_000 + u32::from(entry.cmd == UiCommand::ShowLogs));
         rated.extend(
             exact
@@ -103,6 +93,17 @@ pub(crate) fn list_offers(app: &App, typed: &str) -> Vec<Offer> {
                 .map(|score| (score, offer_command(app, entry))),
         );
     }
+    for (names, offer) in list_named_offers(app) {
+        let exact = names
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(typed.trim().trim_start_matches("quorate ")))
+            .then_some(9_000);
+        rated.extend(
+            exact.or_else(|| names.iter().filter_map(|name| rate(name)).max()).map(|score| (score, offer)),
+        );
+    }
+    rated
+        .extend(offer_shell(&verb, typed).map(|offer| (if arguments.is_empty() { 4_000 } else { 0 }, offer)));
     for (kind, cmd) in [("node", UiCommand::Nodes), ("service", UiCommand::Services)]
         .into_iter()
         .filter(|_| !verb.is_empty())
@@ -143,7 +144,8 @@ fn offer_command(app: &App, entry: &CommandEntry) -> Offer {
 }
 
 fn offer_arguments(app: &App, entry: &CommandEntry, verb: &str, arguments: &[&str]) -> Vec<Offer> {
-    let (cmd, begun) = (entry.cmd, arguments.first().copied().unwrap_or_default());
+    let cmd = entry.cmd;
+    let begun = arguments.first().copied().unwrap_or_default();
     let offer = |name: &str, help: &str, action| new_offer(format!("{verb} {name}"), help, action);
     let is_begun =
         |name: &str| name.get(..begun.len()).is_some_and(|start| start.eq_ignore_ascii_case(begun));
@@ -163,7 +165,7 @@ fn offer_arguments(app: &App, entry: &CommandEntry, verb: &str, arguments: &[&st
         _ if entry.any_of & ANY_SUBJECT == 0 => Vec::new(),
         _ => {
             let named = find_named(app, entry, begun);
-            // Without a name, `scale 5` and `move n2` mean what is selected.
+            // Without a name, `scale 5` and `move n2` apply to the selection.
             let valued = match (arguments, &named) {
                 ([_, value], Some(subject)) => offer_value(app, cmd, subject, value),
                 ([value], None) => offer_value(app, cmd, &app.current_subject(), value),
@@ -172,11 +174,10 @@ fn offer_arguments(app: &App, entry: &CommandEntry, verb: &str, arguments: &[&st
             if !valued.is_empty() || arguments.len() > 1 {
                 return valued;
             }
-            // A whole name means itself, even if the command cannot work there: `n1` never stands for `n10`.
-            let subjects = named.map_or_else(|| picker::list_subjects(app, cmd), |subject| vec![subject]);
+            // An exact name is never treated as a prefix, even if the command cannot run: `n1` never means `n10`.
+            let subjects = named.map_or_else(|| list_subjects(app, cmd), |subject| vec![subject]);
             let offers = subjects.into_iter().filter_map(|subject| {
-                let (name, _, state) =
-                    picker::describe_subject(app, &subject).filter(|(name, ..)| is_begun(name))?;
+                let (name, _, state) = describe_subject(app, &subject).filter(|(name, ..)| is_begun(name))?;
                 Some(match app.can_run_on(cmd, &subject) || cmd == UiCommand::Fence {
                     true => offer(&name, &state, OfferedAction::RunOn(cmd, subject)),
                     false => offer(
@@ -192,7 +193,7 @@ fn offer_arguments(app: &App, entry: &CommandEntry, verb: &str, arguments: &[&st
 }
 
 fn find_named(app: &App, entry: &CommandEntry, name: &str) -> Option<RowSubject> {
-    // The others would hit the whole service.
+    // Other commands accept no instance, because they would affect the whole service.
     let is_for_one = matches!(
         entry.cmd,
         UiCommand::Migrate | UiCommand::ChooseData | UiCommand::ShowLogs | UiCommand::Why
@@ -212,13 +213,13 @@ fn find_named(app: &App, entry: &CommandEntry, name: &str) -> Option<RowSubject>
         .into_iter()
         .filter(|(kind, _)| entry.any_of & kind != 0)
         .filter_map(|(_, subject)| subject);
-    taken.find(|subject| picker::describe_subject(app, subject).is_some())
+    taken.find(|subject| describe_subject(app, subject).is_some())
 }
 
-/// With a number of instances, or a node to move to.
+/// Returns the offers for a command with a value: a number of instances, or a target node.
 fn offer_value(app: &App, cmd: UiCommand, subject: &RowSubject, value: &str) -> Vec<Offer> {
     let Some(service) = app.service_under(subject) else { return Vec::new() };
-    // `+2` looks like two more.
+    // Reject `+2`, which reads as "two more" but would parse as 2.
     let count = value.parse::<u32>().ok().filter(|_| !value.starts_with('+'));
     match (cmd, count, value.parse().ok().and_then(|name| app.find_node(&name))) {
         (UiCommand::Scale, Some(count), _) => {
@@ -243,22 +244,4 @@ fn offer_value(app: &App, cmd: UiCommand, subject: &RowSubject, value: &str) -> 
         }
         _ => Vec::new(),
     }
-}
-
-pub(crate) fn run_offer(app: &mut App, offer: Offer) -> Vec<CockpitRequest> {
-    match offer.action {
-        OfferedAction::Run(cmd) if commands::entry_of(cmd).is_available_in(app.command_context()) => {
-            return update::run_command(app, cmd, Chord::ENTER);
-        }
-        OfferedAction::Run(cmd) => return picker::ask_for_subject(app, cmd),
-        OfferedAction::RunOn(cmd, subject) => return update::run_on_subject(app, cmd, subject),
-        OfferedAction::GoTo(screen) => navigation::go_to_screen(app, screen),
-        OfferedAction::Scale(service, replicas) => actions::ask_scale(app, service, replicas, Chord::ENTER),
-        OfferedAction::Move(slot, from, to) => actions::ask_migrate(app, slot, from, Some(to), Chord::ENTER),
-        OfferedAction::Theme(name) => app.choose_theme(name),
-        OfferedAction::Refused => {
-            app.show_notice(Severity::Warning, format!("{}: {}", offer.text, offer.help));
-        }
-    }
-    Vec::new()
 }

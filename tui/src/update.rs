@@ -1,32 +1,20 @@
-//! Changes the cockpit's memory: a message comes in, requests go out. Popups and actions change it too, called from
-//! here. Pure: it is told the time, and it sends nothing itself.
+//! Updates the cockpit's state: a message comes in, and requests go out. Popups and commands are called from here. The
+//! code is pure: the caller supplies the time and sends the requests.
 
 use crossterm::event::{KeyCode, KeyEvent, KeyEventKind};
-use quorate_core::view::Severity;
+use quorate_view::Severity;
 
-use crate::actions;
-use crate::app::{App, OpenRequest, RequestKind, ScreenId};
-use crate::command_table::ALL;
-use crate::commands::{self, UiCommand};
-use crate::input::TextInput;
+use crate::actions::places::run_own_command;
+use crate::app::{App, OpenRequest, RequestKind};
+use crate::commands::UiCommand;
+use crate::dispatch::{describe_needed_subject, run_command};
 use crate::keymap::{Chord, KeyMatch};
-use crate::log_pane::SearchDirection;
-use crate::msg::{CockpitRequest, LogRequest, Msg, SimAction};
-use crate::navigation::{
-    change_table, go_back, go_to_screen, half_page, move_cursor, move_focus, move_sideways, open_selected,
-};
-use crate::popups::help::Help;
-use crate::popups::palette::Palette;
-use crate::popups::picker::{self, Picker};
-use crate::popups::prompt::{Prompt, PromptKind};
-use crate::popups::{self, Popup};
-use crate::rows::{RowSubject, TableRow};
-use crate::{mouse, summary};
+use crate::location::ScreenId;
+use crate::msg::{CockpitRequest, Msg};
+use crate::popup_state::{Output, Popup};
+use crate::{commands, mouse, popups};
 
-/// Old lines asked for when a log is opened.
-const LOG_TAIL_LINES: u32 = 1_000;
-
-/// Takes a message; returns what others have to do.
+/// Processes a message, and returns the requests that the caller must carry out.
 pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
     match msg {
         Msg::Key(key) if key.kind == KeyEventKind::Release => {}
@@ -40,7 +28,7 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
         }
         Msg::Background { is_light } => {
             app.settings.terminal_env.is_light = Some(is_light);
-            // The names were checked when they were read.
+            // This cannot fail: the theme names were validated when they were read.
             drop(app.apply_theme());
         }
         Msg::Preferences(Ok(preferences)) => app.replace_preferences(preferences),
@@ -64,26 +52,52 @@ pub fn update(app: &mut App, msg: Msg) -> Vec<CockpitRequest> {
             app.logs.append_lines(lines, ended);
         }
         Msg::LogLines { stream, lines, ended } => app.queries.receive_last_lines(stream, lines, ended),
-        Msg::PlanPreview { id, outcome } => popups::receive_plan(app, id, &outcome),
+        Msg::PlanPreview { id, outcome } => {
+            popups::receive_plan(app, id, &outcome);
+            return popups::dialog::finish_early_confirmation(app);
+        }
         Msg::FenceForecast { id, outcome } => popups::fence::receive_forecast(app, id, outcome),
         Msg::CommandResult { id, outcome } => finish_request(app, id, outcome),
+        Msg::Listed { place, rows, is_cut } => app.receive_place(place, rows, is_cut),
+        Msg::TerminalReturned(outcome) => popups::editor::receive_edited(app, outcome),
+        Msg::OtherCluster(name) => app.forget_cluster(&name),
         Msg::Tick => return ask_planner_if_due(app),
     }
     Vec::new()
 }
 
 fn finish_request(app: &mut App, id: u64, outcome: Result<String, String>) {
+    if let Some(Popup::Output(output)) = app.popups.last_mut()
+        && output.request == id
+    {
+        output.answer = Some(outcome);
+        return;
+    }
     let Some(OpenRequest { what, kind, shell_line }) = app.open_requests.remove(&id) else { return };
+    app.queries.asked_place = None;
     match outcome {
+        Ok(text)
+            if kind == RequestKind::Program && text.trim().lines().count() > 1 && app.popups.is_empty() =>
+        {
+            app.popups.push(Popup::Output(Output {
+                title: shell_line,
+                request: id,
+                answer: Some(Ok(text)),
+                scroll: 0,
+            }));
+        }
+        Ok(text) if kind == RequestKind::Program => {
+            app.show_notice(Severity::Ok, format!("{}   $ {shell_line}", text.trim()));
+        }
         Ok(text) if text.is_empty() => {
             app.show_notice(Severity::Ok, format!("accepted: {what}   $ {shell_line}"));
         }
         Ok(text) => app.show_notice(Severity::Ok, format!("{what}: {text}   $ {shell_line}")),
         Err(why) => {
             let again = if app.draft_spec.is_some() && kind == RequestKind::Deploy {
-                " (d opens your draft again)"
+                app.keymap.fill_keys(" ({deploy} opens your draft again)")
             } else {
-                ""
+                String::new()
             };
             app.show_notice(Severity::Critical, format!("not done: {what}: {why}{again}"));
             return;
@@ -109,7 +123,7 @@ fn ask_planner_if_due(app: &mut App) -> Vec<CockpitRequest> {
 }
 
 impl App {
-    /// In how many milliseconds the cockpit wants a [`Msg::Tick`], while time alone can change the screen.
+    /// Returns the milliseconds until the next [`Msg::Tick`] is needed, or `None` if time alone changes nothing.
     pub fn next_tick_in_ms(&self) -> Option<u64> {
         if let Some(Popup::Editor(editor)) = self.popups.last()
             && editor.needs_plan()
@@ -142,9 +156,18 @@ pub(crate) fn on_key(app: &mut App, key: KeyEvent) -> Vec<CockpitRequest> {
         app.pending_keys.clear();
         return Vec::new();
     }
+    let is_free = app.pending_keys.is_empty() && app.keymap.find_owner(chord).is_none();
+    if let Some(command) =
+        app.settings.preferences.commands.iter().find(|it| is_free && chord.is_key(&it.key)).cloned()
+    {
+        return run_own_command(app, &command);
+    }
     app.pending_keys.push(chord);
-    // The keys for nodes work everywhere: where none is selected, they ask for one.
-    let contexts = [0, commands::NODE].map(|more| app.command_context() | more);
+    // The keys of node commands work everywhere but in a log. If no node is selected, they ask for one.
+    let is_demo_key =
+        app.keymap.find_owner(app.pending_keys[0]).is_some_and(|name| name.starts_with("demo-"));
+    let is_in_log = app.location.screen == ScreenId::Logs && !is_demo_key;
+    let contexts = [0, if is_in_log { 0 } else { commands::NODE }].map(|more| app.command_context() | more);
     let mut found = contexts.into_iter().map(|context| app.keymap.match_keys(&app.pending_keys, context));
     match found.find(|found| *found != KeyMatch::NoMatch).unwrap_or(KeyMatch::NoMatch) {
         KeyMatch::Prefix => Vec::new(),
@@ -166,227 +189,4 @@ pub(crate) fn on_key(app: &mut App, key: KeyEvent) -> Vec<CockpitRequest> {
             Vec::new()
         }
     }
-}
-
-fn describe_needed_subject(cmd: UiCommand) -> String {
-    let entry = commands::entry_of(cmd);
-    let place = [
-        (commands::SERVICE, "on a service"),
-        (commands::OPERATION, "on an operation"),
-        (commands::LOG, "in a log"),
-        (commands::PAST, "in the past"),
-        (commands::ANY, "in the present"),
-    ];
-    let place = place
-        .into_iter()
-        .find(|(context, _)| (entry.any_of | entry.all_of) & context != 0)
-        .map_or("in a list", |(_, place)| place);
-    format!("{} works only {place}", entry.typed_name())
-}
-
-/// Does a command on something that was named or picked.
-pub(crate) fn run_on_subject(app: &mut App, cmd: UiCommand, subject: RowSubject) -> Vec<CockpitRequest> {
-    app.named_subject = Some(subject);
-    let requests = run_command(app, cmd, Chord::ENTER);
-    app.named_subject = None;
-    requests
-}
-
-/// Does a command, if it applies where the operator is; one for nodes asks which, where that is not clear.
-pub(crate) fn run_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
-    let entry = commands::entry_of(cmd);
-    let is_available = entry.is_available_in(app.command_context());
-    let is_on_link = matches!(app.current_row(), Some(TableRow::Link(_))) && app.popups.is_empty();
-    if let Some(why) = app.explain_denial(cmd) {
-        app.show_notice(Severity::Warning, format!("cannot {}: {why}", entry.typed_name()));
-    } else if entry.needs_node() && app.named_subject.is_none() && (!is_available || is_on_link) {
-        return picker::ask_for_subject(app, cmd);
-    } else if is_available {
-        return dispatch_command(app, cmd, by);
-    } else {
-        app.show_notice(Severity::Notice, describe_needed_subject(cmd));
-    }
-    Vec::new()
-}
-
-fn copy_text(app: &mut App, what: &str, text: String) -> Vec<CockpitRequest> {
-    if text.is_empty() {
-        app.show_notice(Severity::Notice, format!("there is no {what} to copy yet"));
-        return Vec::new();
-    }
-    app.show_notice(Severity::Notice, format!("{what} copied"));
-    vec![CockpitRequest::Copy(text)]
-}
-
-fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
-    match cmd {
-        UiCommand::Jobs => go_to_screen(app, ScreenId::Jobs),
-        UiCommand::Raft => go_to_screen(app, ScreenId::Raft),
-        UiCommand::Alerts => Picker::of_alerts(app).open_or_say(app, "nothing needs a look"),
-        UiCommand::Left => move_sideways(app, -1),
-        UiCommand::Right => move_sideways(app, 1),
-        UiCommand::Wide => app.is_wide = !app.is_wide,
-        UiCommand::Repaint => return vec![CockpitRequest::Repaint],
-        UiCommand::Mouse => {
-            app.is_mouse_toggled = !app.is_mouse_toggled;
-            app.show_notice(
-                Severity::Notice,
-                if app.has_mouse() { "mouse on" } else { "mouse off: the terminal selects text" },
-            );
-        }
-        UiCommand::Overview => go_to_screen(app, ScreenId::Overview),
-        UiCommand::Nodes => go_to_screen(app, ScreenId::Nodes),
-        UiCommand::Services => go_to_screen(app, ScreenId::Services),
-        UiCommand::Operations => go_to_screen(app, ScreenId::Operations),
-        UiCommand::Events => go_to_screen(app, ScreenId::Events),
-        UiCommand::Logs => go_to_screen(app, ScreenId::Logs),
-        UiCommand::Links => go_to_screen(app, ScreenId::Links),
-        UiCommand::Fencing => go_to_screen(app, ScreenId::Fencing),
-        UiCommand::NextPane => move_focus(app, 1),
-        UiCommand::PreviousPane => move_focus(app, -1),
-        UiCommand::Down => move_cursor(app, 1),
-        UiCommand::Up => move_cursor(app, -1),
-        UiCommand::PageDown => move_cursor(app, half_page(app)),
-        UiCommand::PageUp => move_cursor(app, -half_page(app)),
-        UiCommand::Top => move_cursor(app, isize::MIN / 2),
-        UiCommand::Bottom => move_cursor(app, isize::MAX / 2),
-        UiCommand::OpenDetail => return open_selected(app),
-        UiCommand::Back => go_back(app),
-        UiCommand::Filter => open_filter_prompt(app),
-        UiCommand::Sort => Picker::of_columns(app).open_or_say(app, "there is nothing to sort here"),
-        UiCommand::SortReverse => change_table(app, |table| table.reverse_sort()),
-        UiCommand::Mark => change_table(app, |table| table.toggle_mark()),
-        UiCommand::Unmark => change_table(app, |table| table.marked.clear()),
-        UiCommand::Why | UiCommand::WhatIf => popups::why::open_answer(app, app.current_subject()),
-        UiCommand::Palette => {
-            let palette = Palette::new(app, TextInput::default());
-            app.popups.push(Popup::Palette(palette));
-        }
-        UiCommand::Help => {
-            let context = app.command_context();
-            let asks_for_node = |entry: &commands::CommandEntry| {
-                entry.needs_node() && !picker::list_subjects(app, entry.cmd).is_empty()
-            };
-            let here = ALL.iter().filter(|entry| app.can_run(entry.cmd) || asks_for_node(entry));
-            let here = here.map(|entry| entry.cmd).collect();
-            app.popups.push(Popup::Help(Help { context, available: here, scroll: 0 }));
-        }
-        UiCommand::PastBack
-        | UiCommand::PastForward
-        | UiCommand::PastJumpBack
-        | UiCommand::PastJumpForward
-        | UiCommand::PastNextNode => return app.step_through_past(cmd),
-        UiCommand::Present => app.leave_past(),
-        UiCommand::FreezeView => toggle_freeze(app),
-        UiCommand::Theme => app.choose_theme(app.theme.next_name()),
-        UiCommand::CopySummary => {
-            return copy_text(
-                app,
-                "summary of the cluster",
-                app.view.as_deref().map(summary::summarize_cluster).unwrap_or_default(),
-            );
-        }
-        UiCommand::CopyShellLine => return copy_text(app, "command line", app.last_shell_line.clone()),
-        UiCommand::Leave => return actions::leave_cockpit(app, by),
-        UiCommand::SimPause => return vec![CockpitRequest::ControlSimulation(SimAction::Pause)],
-        UiCommand::SimStep => return vec![CockpitRequest::ControlSimulation(SimAction::Step)],
-        UiCommand::SimFaster => return vec![CockpitRequest::ControlSimulation(SimAction::Faster)],
-        UiCommand::SimSlower => return vec![CockpitRequest::ControlSimulation(SimAction::Slower)],
-        UiCommand::SimBack => return vec![CockpitRequest::ControlSimulation(SimAction::Back)],
-        UiCommand::SimForward => return vec![CockpitRequest::ControlSimulation(SimAction::Forward)],
-        UiCommand::SimNextNode => return vec![CockpitRequest::ControlSimulation(SimAction::NextNode)],
-        UiCommand::ShowLogs => return actions::show_logs(app),
-        UiCommand::Follow => {
-            app.logs.lines_below = if app.logs.is_following() { 1.min(app.logs.lines.len()) } else { 0 };
-        }
-        UiCommand::Search => {
-            let before = app.logs.search.clone();
-            app.popups.push(Popup::Prompt(Prompt {
-                kind: PromptKind::Search { before },
-                input: TextInput::default(),
-            }));
-        }
-        UiCommand::SearchNext => search_logs(app, SearchDirection::Older),
-        UiCommand::SearchPrevious => search_logs(app, SearchDirection::Newer),
-        UiCommand::Deploy
-        | UiCommand::Edit
-        | UiCommand::Rollback
-        | UiCommand::Promote
-        | UiCommand::Pause
-        | UiCommand::Resume
-        | UiCommand::UndoRollout
-        | UiCommand::Scale
-        | UiCommand::Silence
-        | UiCommand::RunJob
-        | UiCommand::PauseJob
-        | UiCommand::ResumeJob
-        | UiCommand::CancelRun
-        | UiCommand::Restart
-        | UiCommand::Stop
-        | UiCommand::Start
-        | UiCommand::Delete
-        | UiCommand::Migrate
-        | UiCommand::ChooseData
-        | UiCommand::Drain
-        | UiCommand::Cordon
-        | UiCommand::Uncordon
-        | UiCommand::Fence
-        | UiCommand::TestFence
-        | UiCommand::Attest
-        | UiCommand::Cancel
-        | UiCommand::DemoKill
-        | UiCommand::DemoFreeze
-        | UiCommand::DemoThaw
-        | UiCommand::DemoCut
-        | UiCommand::DemoHeal
-        | UiCommand::DemoRestart
-        | UiCommand::Quit => return actions::begin_command(app, cmd, by),
-    }
-    Vec::new()
-}
-
-fn open_filter_prompt(app: &mut App) {
-    if let Some(table) = app.focused_table() {
-        let before = table.filter.clone();
-        let input = TextInput::with_text(&before);
-        app.popups.push(Popup::Prompt(Prompt { kind: PromptKind::Filter { before }, input }));
-    }
-}
-
-fn toggle_freeze(app: &mut App) {
-    app.frozen = !app.frozen;
-    if let (false, Some(view)) = (app.frozen, app.held_view.take()) {
-        app.show_view(view);
-    }
-}
-
-fn search_logs(app: &mut App, direction: SearchDirection) {
-    if app.logs.search.is_empty() {
-        app.show_notice(Severity::Notice, "no search yet; / starts one");
-    } else if !app.logs.move_to_match(direction) {
-        let wanted = match direction {
-            SearchDirection::Older => "older",
-            SearchDirection::Newer => "newer",
-        };
-        app.show_notice(Severity::Notice, format!("no {wanted} line with {:?}", app.logs.search));
-    }
-}
-
-/// Asks for a log; the one before is closed.
-pub(crate) fn open_logs(app: &mut App, slot: String) -> Vec<CockpitRequest> {
-    let mut outs: Vec<CockpitRequest> = app
-        .logs
-        .stream
-        .map(|stream| CockpitRequest::Logs(LogRequest::Close { stream }))
-        .into_iter()
-        .collect();
-    let stream = app.next_request_id();
-    app.logs.open_stream(stream, &slot);
-    outs.push(CockpitRequest::Logs(LogRequest::Open {
-        stream,
-        target: slot,
-        tail: LOG_TAIL_LINES,
-        follow: true,
-    }));
-    outs
 }

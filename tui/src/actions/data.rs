@@ -1,51 +1,21 @@
-//! The ways out for an instance that waits for its data or has continued without them: another copy, an empty folder, or
-//! keeping what it has.
+//! The operator's options for an instance that waits for its data or has continued without them: another copy, an empty
+//! folder, or keeping the current data.
 
-use quorate_core::command::{Command, DataChange};
-use quorate_core::view::{DataCopyKind, DataView, Severity};
+use quorate_state::command::{Command, DataChange};
+use quorate_view::{DataCopyKind, DataView, Severity};
 
-use crate::actions::{ask_confirmation, command_action};
+use crate::actions::confirm::{ask_confirmation, command_action};
 use crate::app::App;
 use crate::commands::{Confirmation, UiCommand};
 use crate::keymap::Chord;
-use crate::popups::dialog::Dialog;
-use crate::popups::picker::Picker;
-use crate::rows::RowSubject;
+use crate::popup_state::dialog::Dialog;
+use crate::popup_state::picker::{DataDecision, Picker};
+use crate::target::list_data;
 use crate::theme::TextRole;
 
-/// One decision about the data of an instance.
-#[derive(Debug, Clone)]
-pub(crate) struct DataDecision {
-    pub instance: String,
-    pub change: DataChange,
-    /// Short enough for a row of a list in 80 columns.
-    pub label: String,
-    pub level: Severity,
-    /// The whole of it, for the dialog.
-    what: String,
-}
-
-/// The data of the instances under a subject. If some need a decision, only those.
-pub(crate) fn list_data<'a>(app: &'a App, subject: &RowSubject) -> Vec<&'a DataView> {
-    let Some(view) = &app.view else { return Vec::new() };
-    let mut rows: Vec<&DataView> = match subject {
-        RowSubject::Service(name) | RowSubject::Job(name, _) => view.data_of(name).collect(),
-        RowSubject::Instance(key) => app
-            .find_instance(key)
-            .and_then(|it| view.data.get(&it.slot))
-            .map(AsRef::as_ref)
-            .into_iter()
-            .collect(),
-        RowSubject::Node(_) | RowSubject::Operation(_) | RowSubject::Nothing => Vec::new(),
-    };
-    if rows.iter().any(|row| row.is_unsettled()) {
-        rows.retain(|row| row.is_unsettled());
-    }
-    rows
-}
-
 fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
-    let (instance, now) = (&data.instance, app.view.as_ref().map(|view| view.at).unwrap_or_default());
+    let instance = &data.instance;
+    let now = app.view.as_ref().map(|view| view.at).unwrap_or_default();
     let decision = |change, level, label: &str, what: String| DataDecision {
         instance: instance.clone(),
         change,
@@ -74,10 +44,10 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
     decisions
 }
 
-pub(super) fn pick_data(app: &mut App) {
+pub(crate) fn pick_data(app: &mut App) {
     let rows = list_data(app, &app.current_subject());
     let decisions = rows.into_iter().flat_map(|data| list_decisions(app, data)).collect();
-    Picker::of_data(decisions).open_or_say(app, "it has no state folder, or has never started");
+    app.open_picker(Picker::of_data(decisions), "it has no state folder, or has never started");
 }
 
 pub(crate) fn ask_about_data(app: &mut App, decision: DataDecision) {

@@ -1,32 +1,28 @@
 //! Dialogs about nodes: drain, cordon, fence, attest, and in a demo kill, freeze, thaw and restart.
 
-use quorate_core::command::Command;
-use quorate_core::ids::NodeId;
-use quorate_core::view::{ClusterView, InstanceView, NodeState, NodeView, OperationKindView, Severity};
+use quorate_model::ids::NodeId;
+use quorate_state::command::{Command, DEFAULT_IN_FLIGHT};
+use quorate_view::{ClusterView, InstanceView, NodeState, NodeView, OperationKindView, Severity};
 
-use crate::actions::{
-    ask_confirmation, ask_confirmation_with, command_action, run_confirmed, selected_nodes,
-};
+use crate::actions::confirm::{ask_confirmation, ask_confirmation_with, command_action, run_confirmed};
 use crate::app::{App, RequestKind};
 use crate::commands::{Confirmation, UiCommand};
 use crate::format;
 use crate::keymap::Chord;
 use crate::msg::{CockpitRequest, DemoAction};
-use crate::popups::Popup;
-use crate::popups::dialog::{ConfirmedAction, Dialog};
-use crate::popups::picker::Picker;
-use crate::popups::why;
+use crate::popup_state::Popup;
+use crate::popup_state::dialog::{ConfirmedAction, Dialog, FenceQuestion};
+use crate::popup_state::picker::Picker;
 use crate::rows::RowSubject;
-use crate::theme::TextRole;
+use crate::subjects::selected_nodes;
+use crate::theme::{TextRole, Theme};
+use crate::widgets::explanation::evidence_lines;
 
-/// Moves of one drain at a time.
-const DRAIN_AT_ONCE: u32 = 2;
-
-pub(super) fn instances_on<'a>(view: &'a ClusterView, node: &NodeId) -> Vec<&'a InstanceView> {
+pub(crate) fn instances_on<'a>(view: &'a ClusterView, node: &NodeId) -> Vec<&'a InstanceView> {
     view.instances.values().filter(|i| i.node.as_ref() == Some(node)).map(|i| &**i).collect()
 }
 
-pub(super) fn ask_drain(app: &mut App, by: Chord) {
+pub(crate) fn ask_drain(app: &mut App, by: Chord) {
     let (nodes, Some(view)) = (selected_nodes(app), app.view.clone()) else { return };
     if nodes.is_empty() {
         return;
@@ -41,13 +37,16 @@ pub(super) fn ask_drain(app: &mut App, by: Chord) {
             TextRole::Base,
         ));
     }
-    notes.push((format!("at most {DRAIN_AT_ONCE} at a time; nothing new is placed there"), TextRole::Base));
+    notes.push((
+        format!("at most {DEFAULT_IN_FLIGHT} at a time; nothing new is placed there"),
+        TextRole::Base,
+    ));
     notes.push((
         "each stops before it starts elsewhere, and its state goes with it".to_owned(),
         TextRole::Base,
     ));
     let one = |node: &NodeId| {
-        let command = Command::Drain { node: node.clone(), max_in_flight: DRAIN_AT_ONCE };
+        let command = Command::Drain { node: node.clone(), max_in_flight: DEFAULT_IN_FLIGHT };
         command_action(format!("drain node {node}"), command)
     };
     let about: Vec<String> = nodes.iter().map(ToString::to_string).collect();
@@ -61,12 +60,13 @@ pub(super) fn ask_drain(app: &mut App, by: Chord) {
         app,
         dialog.with_section("BLAST RADIUS", notes),
         &about,
-        "u ends the drain and the cordon; what has moved stays",
+        "{undo} ends the drain and the cordon; what has moved stays",
     );
 }
 
-/// Cordoning is harmless and easy to undo, so its key cordons one node at once. Enter and a click never do.
-pub(super) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitRequest> {
+/// Cordons or uncordons the selected nodes. This is easy to undo, so the command's key acts on a single node without
+/// confirmation. Enter and a click always ask first.
+pub(crate) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitRequest> {
     let nodes = selected_nodes(app);
     let one = |node: &NodeId| {
         if on {
@@ -82,10 +82,10 @@ pub(super) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitReque
     let drains = !on && nodes.iter().any(|node| is_draining(app, node));
     let title = if on { "CORDON" } else { "UNCORDON" };
     let moves =
-        drains.then(|| ("moves under way are cancelled; what has moved stays".to_owned(), TextRole::Base));
+        drains.then(|| ("moves in progress are cancelled; what has moved stays".to_owned(), TextRole::Base));
     let dialog =
         Dialog::new(title, Confirmation::PressY, by, actions).with_section("", moves.into_iter().collect());
-    // The top row of events and changes is another one at any moment.
+    // In tables sorted by time, the top row can change at any moment, so always ask there.
     let is_plain = app.focused_table().is_none_or(|table| !table.id.is_newest_first());
     if nodes.len() > 1 || drains || by == Chord::ENTER || !is_plain {
         let about: Vec<String> = nodes.iter().map(ToString::to_string).collect();
@@ -93,7 +93,7 @@ pub(super) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitReque
             app,
             dialog,
             &about,
-            if on { "u uncordons" } else { "c cordons again, D drains again" },
+            if on { "{undo} uncordons" } else { "{cordon} cordons again, {drain} drains again" },
         );
         return Vec::new();
     }
@@ -102,38 +102,40 @@ pub(super) fn set_cordon(app: &mut App, on: bool, by: Chord) -> Vec<CockpitReque
 
 fn is_draining(app: &App, node: &NodeId) -> bool {
     app.view.as_ref().is_some_and(|view| {
-        view.operations.values().any(|o| {
-            o.kind == OperationKindView::Drain
-                && o.result.is_none()
-                && o.target.rsplit(' ').next() == Some(node.as_str())
-        })
+        view.operations
+            .values()
+            .any(|o| o.kind == OperationKindView::Drain && o.result.is_none() && o.target == node.as_str())
     })
 }
 
-/// What a node's end means: for its instances, and for quorum.
+/// Describes the impact of losing a node on its instances and on the quorum.
 fn impact_lines(view: &ClusterView, node: &NodeView) -> Vec<(String, TextRole)> {
     let here = instances_on(view, &node.name);
-    let exclusive = |i: &&&InstanceView| view.services.get(&i.service).is_some_and(|s| s.exclusive);
+    let exclusive =
+        |i: &&&InstanceView| view.services.get(&i.service).is_some_and(|service| service.exclusive);
     let mut out =
         vec![(format!("{} on {}", format::count_noun(here.len(), "instance"), node.name), TextRole::Base)];
     for i in here.iter().filter(exclusive).take(6) {
         out.push((format!("exclusive: {} ({}): {}", i.slot, i.priority, i.why.verdict), TextRole::Warning));
     }
-    let s = &view.standing;
-    if node.voter && s.voters_heard > 0 {
+    let quorum_status = &view.standing;
+    if node.voter && quorum_status.voters_heard > 0 {
         let counted = node.observed && node.state == NodeState::Alive;
-        let left = if counted { s.voters_heard - 1 } else { s.voters_heard };
-        let (text, role) = if left < s.voters_needed {
+        let left = if counted { quorum_status.voters_heard - 1 } else { quorum_status.voters_heard };
+        let (text, role) = if left < quorum_status.voters_needed {
             (
                 format!(
                     "QUORUM WOULD BE LOST: {left} of {} voters left, {} needed",
-                    s.voters, s.voters_needed
+                    quorum_status.voters, quorum_status.voters_needed
                 ),
                 TextRole::Critical,
             )
         } else {
-            let spare = left - s.voters_needed;
-            (format!("voters left {left} of {}: quorum stays, {spare} to spare", s.voters), TextRole::Base)
+            let spare = left - quorum_status.voters_needed;
+            (
+                format!("voters left {left} of {}: quorum stays, {spare} to spare", quorum_status.voters),
+                TextRole::Base,
+            )
         };
         out.push((text, role));
     }
@@ -143,8 +145,8 @@ fn impact_lines(view: &ClusterView, node: &NodeView) -> Vec<(String, TextRole)> 
     out
 }
 
-/// Asks about the one node that is meant: the chosen one, or the one that blocks what is chosen.
-pub(super) fn ask_about_target(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
+/// Opens the dialog for the target node: the selected node, or the node that blocks the selected subject.
+pub(crate) fn ask_about_target(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequest> {
     let chosen = app.selected_subjects();
     let mut nodes: Vec<NodeId> = chosen.iter().flat_map(|subject| app.target_nodes(subject)).collect();
     nodes.sort();
@@ -154,7 +156,10 @@ pub(super) fn ask_about_target(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<
         ([_, ..], Some(view)) if chosen.len() == 1 => {
             app.popups.push(Popup::Picker(Picker::of_blocking_nodes(cmd, &nodes, &view)));
         }
-        _ => app.show_notice(Severity::Warning, "one node at a time: unmark the others (U)"),
+        _ => app.show_notice(
+            Severity::Warning,
+            app.keymap.fill_keys("one node at a time: unmark the others ({unmark})"),
+        ),
     }
     Vec::new()
 }
@@ -171,7 +176,7 @@ pub(crate) fn ask_about_node(app: &mut App, cmd: UiCommand, name: &NodeId, by: C
     ask_fence(app, node, &named, by)
 }
 
-/// What the node blocks, if it was not selected itself: nobody should fence another node than they think.
+/// Names what the node blocks if the node was not selected directly, so that nobody fences the wrong node.
 fn describe_blocked(app: &App) -> String {
     match app.current_subject() {
         RowSubject::Service(name) | RowSubject::Job(name, _) => format!(", which blocks {name}"),
@@ -182,20 +187,21 @@ fn describe_blocked(app: &App) -> String {
     }
 }
 
-/// Asks the planner for a forecast, which the dialog then shows.
+/// Opens the fence dialog, and requests the forecast that it shows from the planner.
 fn ask_fence(app: &mut App, node: &NodeView, named: &str, by: Chord) -> Vec<CockpitRequest> {
-    let title = crate::popups::fence::dialog_title(node, named, &app.theme);
+    let title = dialog_title(node, named, &app.theme);
     let mut dialog = Dialog::new(
         title,
         Confirmation::TypeNameAndReason,
         by,
         vec![ConfirmedAction::Fence(node.name.clone())],
     );
-    let (question, out) = crate::popups::fence::ask_planner(app, &node.name);
-    dialog.fence = Some(question);
+    let (id, name, asked_ms) = (app.next_request_id(), node.name.clone(), app.now_ms);
+    dialog.fence =
+        Some(FenceQuestion { node: name, open_request: Some(id), asked_ms, answer: None, answered_ms: 0 });
     dialog.name_to_type = node.name.to_string();
     app.popups.push(Popup::Dialog(Box::new(dialog)));
-    vec![out]
+    vec![CockpitRequest::ForecastFence { id, node: node.name.clone() }]
 }
 
 fn ask_attest(app: &mut App, view: &ClusterView, node: &NodeView, named: &str, by: Chord) {
@@ -207,14 +213,17 @@ fn ask_attest(app: &mut App, view: &ClusterView, node: &NodeView, named: &str, b
         Dialog::new(title, Confirmation::TypeNameAndReason, by, vec![ConfirmedAction::Attest(name.clone())])
             .with_section("BLAST RADIUS", impact_lines(view, node));
     dialog.name_to_type = name.to_string();
-    let after = vec![("EVIDENCE", why::evidence_lines(&node.why, app.view_age_ms())), ("BECAUSE", because)];
+    let after = vec![("EVIDENCE", evidence_lines(&node.why, app.view_age_ms())), ("BECAUSE", because)];
     ask_confirmation_with(app, dialog, &[name.to_string()], undo, after);
 }
 
-/// Asks its devices for the power state; nothing is switched.
-pub(super) fn test_fence(app: &mut App) -> Vec<CockpitRequest> {
+/// Reads the power state from the selected node's fence devices, without switching anything.
+pub(crate) fn test_fence(app: &mut App) -> Vec<CockpitRequest> {
     let Ok([node]) = <[NodeId; 1]>::try_from(selected_nodes(app)) else {
-        app.show_notice(Severity::Warning, "one node at a time: unmark the others (U)");
+        app.show_notice(
+            Severity::Warning,
+            app.keymap.fill_keys("one node at a time: unmark the others ({unmark})"),
+        );
         return Vec::new();
     };
     if app.find_node(&node).is_some_and(|n| n.fencing.levels.is_empty()) {
@@ -230,7 +239,7 @@ pub(super) fn test_fence(app: &mut App) -> Vec<CockpitRequest> {
     vec![CockpitRequest::TestFence { id, node }]
 }
 
-pub(super) fn control_demo_nodes(app: &mut App, action: DemoAction, by: Chord) -> Vec<CockpitRequest> {
+pub(crate) fn control_demo_nodes(app: &mut App, action: DemoAction, by: Chord) -> Vec<CockpitRequest> {
     let (nodes, Some(view)) = (selected_nodes(app), app.view.clone()) else { return Vec::new() };
     let actions: Vec<ConfirmedAction> =
         nodes.iter().map(|node| ConfirmedAction::Demo(action, node.clone())).collect();
@@ -253,11 +262,22 @@ pub(super) fn control_demo_nodes(app: &mut App, action: DemoAction, by: Chord) -
     }
     let about: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let undo = match action {
-        DemoAction::Freeze => "K t thaws it; once the cluster has fenced it, K r starts it again",
-        DemoAction::Cut => "K h connects it again; once the cluster has fenced it, K r starts it again",
-        DemoAction::Kill => "K r starts it again",
+        DemoAction::Freeze => {
+            "{demo-thaw} thaws it; once the cluster has fenced it, {demo-restart} starts it again"
+        }
+        DemoAction::Cut => {
+            "{demo-heal} connects it again; once the cluster has fenced it, {demo-restart} starts it again"
+        }
+        DemoAction::Kill => "{demo-restart} starts it again",
         DemoAction::Thaw | DemoAction::Heal | DemoAction::Restart => "none is needed",
     };
     ask_confirmation(app, dialog, &about, undo);
     Vec::new()
+}
+
+/// Returns the fence dialog's title, which names the node and its fence methods.
+fn dialog_title(node: &NodeView, named: &str, theme: &Theme) -> String {
+    let names = crate::rows::fencing::describe_levels(&node.fencing);
+    let by = if names.is_empty() { String::new() } else { format!(" by {names}") };
+    format::fit_width(&format!("FENCE {named}: power off{by}"), 90, theme.glyphs.cut)
 }

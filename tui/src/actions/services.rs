@@ -2,35 +2,67 @@
 
 use std::sync::Arc;
 
-use quorate_core::command::Command;
-use quorate_core::ids::{NodeId, ServiceName, SlotId};
-use quorate_core::spec::{ExecutorKind, ServiceSpec};
-use quorate_core::view::{InstanceView, Severity, describe_deletion};
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::{ExecutorKind, ServiceSpec};
+use quorate_state::command::Command;
+use quorate_view::{InstanceView, Severity, describe_deletion};
 
-use crate::actions::{ask_confirmation, command_action, describe_actions, selected_services};
+use crate::actions::confirm::{ask_confirmation, command_action, describe_actions};
 use crate::app::App;
-use crate::commands::{self, Confirmation, UiCommand};
-use crate::format;
+use crate::commands::{Confirmation, UiCommand};
 use crate::input::TextInput;
 use crate::keymap::Chord;
+use crate::location::ScreenId;
 use crate::msg::PlanPreview;
-use crate::popups::Popup;
-use crate::popups::dialog::{BoardMove, ConfirmedAction, Dialog};
-use crate::popups::editor::{self, Editor};
-use crate::popups::picker::Picker;
-use crate::popups::prompt::{Prompt, PromptKind};
+use crate::popup_state::dialog::{BoardMove, ConfirmedAction, Dialog};
+use crate::popup_state::editor::Editor;
+use crate::popup_state::picker::Picker;
+use crate::popup_state::{Popup, Prompt, PromptKind};
 use crate::rows::RowSubject;
-use crate::target;
+use crate::rows::instances::{is_placed, service_instances};
+use crate::spec_changes::describe_changes;
+use crate::subjects::selected_services;
 use crate::theme::TextRole;
+use crate::{commands, format};
 
-pub(super) fn open_editor(app: &mut App, title: &str, text: Option<String>) {
+/// The initial text for a new service.
+const TEMPLATE: &str = "\
+name: hello
+priority: normal          # critical | high | normal | low
+replicas: 1
+exclusive: true           # an instance never runs twice
+spec:
+  command: [sleep, \"1000000\"]
+resources: {cpu: 0.1, memory_mib: 32}
+restart: {policy: always}
+";
+
+/// The initial text for a new job.
+const JOB_TEMPLATE: &str = "\
+job: greet
+schedule: \"30 2 * * *\"    # minute hour day month weekday
+time_zone: UTC
+timeout: 10m
+spec:
+  command: [echo, good morning]
+";
+
+/// Opens the editor on the draft, or else on a template that suits the screen.
+pub(crate) fn write_spec(app: &mut App) {
+    if app.draft_spec.is_none() && matches!(app.location.screen, ScreenId::Jobs | ScreenId::Job(_)) {
+        return open_editor(app, "NEW JOB", Some(JOB_TEMPLATE.to_owned()));
+    }
+    open_editor(app, "NEW SERVICE", None);
+}
+
+fn open_editor(app: &mut App, title: &str, text: Option<String>) {
     let draft = app.draft_spec.take();
-    let text = text.or(draft).unwrap_or_else(|| editor::TEMPLATE.to_owned());
+    let text = text.or(draft).unwrap_or_else(|| TEMPLATE.to_owned());
     let editor = Editor::new(title, &text, app.now_ms, &app.spec_defaults(), &app.theme);
     app.popups.push(Popup::Editor(Box::new(editor)));
 }
 
-pub(super) fn edit_service(app: &mut App) {
+pub(crate) fn edit_service(app: &mut App) {
     if let Some(name) = selected_services(app).first().cloned()
         && let Some((spec, _)) = app.view.as_ref().and_then(|view| view.find_deployments(&name))
     {
@@ -39,7 +71,7 @@ pub(super) fn edit_service(app: &mut App) {
     }
 }
 
-/// The dialog after the editor.
+/// Builds the dialog that confirms a deploy from the editor.
 pub(crate) fn build_deploy_dialog(
     app: &mut App,
     specs: &[ServiceSpec],
@@ -56,10 +88,12 @@ pub(crate) fn build_deploy_dialog(
         specs.iter().filter(|spec| view.find_deployments(&spec.name).is_some()).cloned().collect();
     let undo = match known.is_empty() {
         true => format!("{} deletes it", app.keymap.name_key(UiCommand::Delete)),
-        false if known.iter().all(|spec| spec.job.is_some()) => format!("quorate rollback {}", known[0].name),
+        false if known.iter().all(|spec| spec.extras.job.is_some()) => {
+            format!("quorate rollback {}", known[0].name)
+        }
         false => format!("{} goes back to the version before", app.keymap.name_key(UiCommand::Rollback)),
     };
-    // Several are deployed all or none.
+    // Several services are deployed atomically.
     let command = match specs {
         [spec] => Command::Deploy { spec: Arc::new(spec.clone()) },
         _ => Command::DeployServices { specs: specs.iter().cloned().map(Arc::new).collect() },
@@ -68,16 +102,16 @@ pub(crate) fn build_deploy_dialog(
     let what = describe_actions(&dialog);
     dialog = dialog
         .with_section("WILL BE DONE", what)
-        .with_section("CHANGES", editor::describe_changes(&known, Some(&view)))
+        .with_section("CHANGES", describe_changes(&known, Some(&view)))
         .with_section("UNDO", vec![(undo, TextRole::Base)]);
-    // The commands are bound to the revision of the preview: if State has changed since, they are refused.
+    // Bind the command to the preview's revision, so that it is refused after a relevant change to State.
     let planned = plan.and_then(|plan| plan.as_ref().ok()).map(|preview| preview.revision);
     dialog.expected_revision = Some(planned.unwrap_or(view.revision));
     dialog.from_editor = true;
     Some(dialog)
 }
 
-pub(super) fn prompt_scale(app: &mut App) {
+pub(crate) fn prompt_scale(app: &mut App) {
     let Some(service) = selected_services(app).first().cloned() else { return };
     let Some(now) = app.find_service(&service).map(|s| s.replicas.wanted) else { return };
     app.popups.push(Popup::Prompt(Prompt {
@@ -112,13 +146,13 @@ pub(crate) fn ask_scale(app: &mut App, service: ServiceName, replicas: u32, by: 
     ask_confirmation(app, dialog, &about, &undo);
 }
 
-/// Asks where to; of a service with several instances first for the one that is to move.
-pub(super) fn pick_migration(app: &mut App) {
+/// Asks for the target of a migration. For a service with several instances, first asks which one to move.
+pub(crate) fn pick_migration(app: &mut App) {
     let Some(view) = app.view.clone() else { return };
     let found: Vec<&InstanceView> = match app.current_subject() {
         RowSubject::Instance(key) => view.instances.get(&key).map(|i| &**i).into_iter().collect(),
         RowSubject::Service(name) => {
-            target::service_instances(&view, name.as_str()).filter(|i| target::is_placed(i)).collect()
+            service_instances(&view, name.as_str()).filter(|i| is_placed(i)).collect()
         }
         RowSubject::Node(_) | RowSubject::Job(..) | RowSubject::Operation(_) | RowSubject::Nothing => {
             Vec::new()
@@ -135,7 +169,7 @@ pub(super) fn pick_migration(app: &mut App) {
     }
 }
 
-/// On the board the arrows choose the node; elsewhere a list does.
+/// Lets the operator choose the target node: with the arrow keys on the board, and from a list elsewhere.
 pub(crate) fn choose_target(app: &mut App, slot: SlotId, from: Option<NodeId>) {
     if is_moved_on_board(app, &slot) {
         ask_migrate(app, slot, from, None, Chord::ENTER);
@@ -169,7 +203,7 @@ pub(crate) fn ask_migrate(app: &mut App, slot: SlotId, from: Option<NodeId>, to:
         notes.push(("if it is not healthy there, it comes back".to_owned(), TextRole::Base));
     }
     let about = vec![slot.to_string(), slot.service.to_string()];
-    let undo = "cancel the operation (x) while it runs; move it back afterwards";
+    let undo = "cancel the operation ({cancel}) while it runs; move it back afterwards";
     let title = format!("MOVE {slot}");
     let board_move =
         is_moved_on_board(app, &slot).then(|| BoardMove { slot: slot.clone(), from, to: to.clone() });
@@ -187,7 +221,7 @@ fn name_to_type(names: &[String]) -> String {
     }
 }
 
-pub(super) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
+pub(crate) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
     let names = selected_services(app);
     if names.is_empty() {
         return;
@@ -198,12 +232,12 @@ pub(super) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
             ("delete", "none for its spec, which is forgotten: to keep that, stop it instead")
         }
         UiCommand::Start => ("start", "stop it again"),
-        _ => ("stop", "start it again (a)"),
+        _ => ("stop", "start it again ({start})"),
     };
     let data: Vec<(String, TextRole)> = match (&app.view, cmd) {
         (Some(view), UiCommand::Delete) => {
-            let told = names.iter().filter_map(|name| describe_deletion(view, name));
-            told.map(|data| (data, TextRole::Base)).collect()
+            let descriptions = names.iter().filter_map(|name| describe_deletion(view, name));
+            descriptions.map(|data| (data, TextRole::Base)).collect()
         }
         _ => Vec::new(),
     };
@@ -211,7 +245,7 @@ pub(super) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
         let command = match cmd {
             UiCommand::Restart => Command::Restart { service: service.clone() },
             UiCommand::Delete => Command::DeleteService { service: service.clone() },
-            // A deploy of what it is already starts it.
+            // Deploying the unchanged spec starts a stopped service.
             UiCommand::Start => Command::Deploy { spec: app.find_service(service)?.spec.clone() },
             _ => Command::StopService { service: service.clone() },
         };

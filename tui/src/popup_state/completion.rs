@@ -1,16 +1,17 @@
-//! The keys of a service file that may stand where the editor's cursor is, from the table that the parser is held to.
+//! Completes the keys of a service file at the editor's cursor, from the key table that the parser must match.
 
-use quorate_core::spec::{KeyDoc, SERVICE_KEYS};
+use quorate_model::spec::{KeyDoc, SERVICE_KEYS};
 
-/// What is typed of a key so far, and the keys that begin so. `None` within a value or a comment.
-pub(super) fn complete_key(
+/// Returns the typed prefix of a key, and the keys that begin with it. Returns `None` within a value or a comment.
+pub(crate) fn complete_key(
     lines: &[String],
     row: usize,
     column: usize,
 ) -> Option<(String, Vec<&'static KeyDoc>)> {
     let before: String = lines.get(row)?.chars().take(column).collect();
     let rest = before.trim_end_matches(is_key_letter);
-    let (begun, after) = (&before[rest.len()..], &lines[row][before.len()..]);
+    let begun = &before[rest.len()..];
+    let after = &lines[row][before.len()..];
     let is_in_list =
         rest.matches('[').count() > rest.matches(']').count() && rest.rfind('[') > rest.rfind('{');
     let is_at_key = matches!(rest.trim(), "" | "-")
@@ -36,10 +37,11 @@ fn is_key_letter(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// The path of the mapping that is open after these lines and this beginning of a line.
+/// Returns the path of the mapping that encloses the cursor, given the lines above and the start of the current line.
 fn find_parent(above: &[String], begun: &str) -> String {
     let indent_of = |line: &str| line.len() - line.trim_start_matches([' ', '-']).len();
-    let (mut path, mut indent) = (Vec::new(), indent_of(begun));
+    let mut path = Vec::new();
+    let mut indent = indent_of(begun);
     for line in above.iter().rev().filter(|line| !line.trim_start().starts_with('#')) {
         if let Some((key, _)) = line.split_once(':').filter(|_| indent_of(line) < indent) {
             indent = indent_of(line);

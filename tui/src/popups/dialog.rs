@@ -1,189 +1,32 @@
-//! The dialog before anything is changed: exactly what will be done, the evidence, what happens otherwise, and how to
-//! undo it. Cancel is the default; neither enter nor the key that opened it confirms.
+//! The confirmation dialog: exactly what will be done, the evidence, what happens otherwise, and how to undo it.
+//!
+//! A wrong attestation can make an exclusive service run twice, and a wrong choice of data abandons writes, so no stray
+//! input may confirm a dialog. Cancel is the default, and neither enter nor the key that opened the dialog confirms it.
+//! The dangerous actions require a name that is typed, not pasted, followed by ctrl-x within `CONFIRM_WINDOW_MS`.
 
 use crossterm::event::KeyEvent;
-use quorate_core::command::Command;
-use quorate_core::ids::{NodeId, Revision, SlotId};
-use quorate_core::view::Severity;
+use quorate_model::ids::NodeId;
+use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 
-use super::{Popup, editor, fence};
-use crate::actions;
+use crate::actions::confirm::run_confirmed;
+use crate::actions::services::ask_migrate;
 use crate::app::App;
 use crate::canvas::{Canvas, centered_area, split_bottom, split_top};
 use crate::commands::Confirmation;
 use crate::format;
 use crate::input::TextInput;
 use crate::keymap::Chord;
-use crate::msg::{CockpitRequest, DemoAction, PlanPreview};
-use crate::popups::why::push_section;
-use crate::shell_line::shell_line;
+use crate::msg::CockpitRequest;
+use crate::popup_state::Popup;
+use crate::popup_state::dialog::{BoardMove, Dialog, docked_height};
+use crate::popups::{editor, fence};
 use crate::theme::TextRole;
+use crate::widgets::explanation::push_section;
 
-/// For how long ctrl-x confirms once the input is complete.
-const CONFIRM_WINDOW_MS: u64 = 15_000;
-
-/// One thing that is done on confirmation, and nothing else is.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) enum ConfirmedAction {
-    Command {
-        what: String,
-        shell_line: String,
-        command: Box<Command>,
-    },
-    /// Needs the reason that is typed.
-    Fence(NodeId),
-    Attest(NodeId),
-    Demo(DemoAction, NodeId),
-    Leave,
-    StopNode,
-}
-
-impl ConfirmedAction {
-    pub fn to_shell_line(&self, reason: &str) -> Option<String> {
-        match self {
-            Self::Command { shell_line, .. } => Some(shell_line.clone()),
-            Self::Fence(node) => {
-                shell_line(&Command::Fence { node: node.clone(), reason: reason.to_owned() })
-            }
-            Self::Attest(node) => {
-                shell_line(&Command::AttestDead { node: node.clone(), reason: reason.to_owned() })
-            }
-            Self::Demo(action, node) => Some(format!("quorate demo ctl {} {node}", action.control_name())),
-            Self::Leave | Self::StopNode => None,
-        }
-    }
-}
-
-/// A move whose target the arrows choose among the board's columns.
-#[derive(Debug, Clone)]
-pub(crate) struct BoardMove {
-    pub slot: SlotId,
-    pub from: Option<NodeId>,
-    /// `None` leaves it to the planner.
-    pub to: Option<NodeId>,
-}
-
-/// A dialog.
-#[derive(Debug, Clone)]
-pub(crate) struct Dialog {
-    pub title: String,
-    pub confirmation: Confirmation,
-    /// The key that opened it never confirms it.
-    pub opened_by: Chord,
-    pub actions: Vec<ConfirmedAction>,
-    /// The revision all of it was read from; what is submitted is bound to it.
-    pub expected_revision: Option<Revision>,
-    /// What has to be typed, for `TypeName` and `TypeNameAndReason`.
-    pub name_to_type: String,
-    /// Headed lists: what will be done, evidence, what happens otherwise, the way back.
-    pub sections: Vec<(String, Vec<(String, TextRole)>)>,
-    pub typed_name: TextInput,
-    pub reason: TextInput,
-    pub editing_reason: bool,
-    pub scroll: usize,
-    /// When the name, and a reason if one is needed, were complete.
-    pub armed_at_ms: Option<u64>,
-    /// Comes from the editor, which then closes with it.
-    pub from_editor: bool,
-    /// For a fencing: what the planner makes of it.
-    pub fence: Option<fence::FenceQuestion>,
-    /// The number under which the planner was asked what it leads to, and the answer.
-    pub plan_id: Option<u64>,
-    pub plan: Option<Result<PlanPreview, String>>,
-    pub board_move: Option<BoardMove>,
-    /// Why it cannot be confirmed, whatever is typed.
-    refusal: Option<String>,
-}
-
-impl Dialog {
-    pub fn new(
-        title: impl Into<String>,
-        confirmation: Confirmation,
-        opened_by: Chord,
-        actions: Vec<ConfirmedAction>,
-    ) -> Dialog {
-        Dialog {
-            title: title.into(),
-            confirmation,
-            opened_by,
-            actions,
-            expected_revision: None,
-            name_to_type: String::new(),
-            sections: Vec::new(),
-            typed_name: TextInput::default(),
-            reason: TextInput::default(),
-            editing_reason: false,
-            scroll: 0,
-            armed_at_ms: None,
-            from_editor: false,
-            fence: None,
-            refusal: None,
-            plan_id: None,
-            plan: None,
-            board_move: None,
-        }
-    }
-
-    pub fn with_section(mut self, heading: &str, items: Vec<(String, TextRole)>) -> Dialog {
-        if !items.is_empty() {
-            self.sections.push((heading.to_owned(), items));
-        }
-        self
-    }
-
-    /// The question for the planner, while it has no answer and there is anything to plan.
-    pub fn plan_request(&self, id: u64) -> Option<CockpitRequest> {
-        let (mut commands, mut specs) = (Vec::new(), Vec::new());
-        for action in self.actions.iter().filter(|_| self.plan.is_none()) {
-            if let ConfirmedAction::Attest(node) = action {
-                commands.push(Command::AttestDead { node: node.clone(), reason: "what if".to_owned() });
-            }
-            let ConfirmedAction::Command { command, .. } = action else { continue };
-            match &**command {
-                Command::Deploy { spec } => specs.push(spec.to_yaml()),
-                Command::DeployServices { specs: all } => specs.extend(all.iter().map(|spec| spec.to_yaml())),
-                Command::Silence { .. } | Command::SteerJob(..) => {}
-                other => commands.push(other.clone()),
-            }
-        }
-        let deployment =
-            (!specs.is_empty()).then(|| CockpitRequest::PreviewPlan { id, spec: specs.join("---\n") });
-        deployment.or((!commands.is_empty()).then_some(CockpitRequest::PreviewCommands { id, commands }))
-    }
-
-    fn needs_typing(&self) -> bool {
-        matches!(self.confirmation, Confirmation::TypeName | Confirmation::TypeNameAndReason)
-    }
-
-    fn is_complete(&self) -> bool {
-        let reason = self.confirmation != Confirmation::TypeNameAndReason
-            || self.reason.text().trim().chars().count() >= 3;
-        self.typed_name.text() == self.name_to_type && reason && self.refusal.is_none()
-    }
-
-    pub fn paste(&mut self, text: &str) {
-        // A pasted name would defeat the typing; a pasted reason is welcome.
-        if self.editing_reason {
-            self.reason.paste(text);
-        }
-    }
-
-    fn update_armed(&mut self, now_ms: u64) {
-        match (self.is_complete(), self.armed_at_ms) {
-            (true, None) => self.armed_at_ms = Some(now_ms),
-            (false, _) => self.armed_at_ms = None,
-            (true, Some(_)) => {}
-        }
-    }
-
-    /// Milliseconds for which ctrl-x still confirms.
-    pub fn armed_left_ms(&self, now_ms: u64) -> Option<u64> {
-        let left = (self.armed_at_ms? + CONFIRM_WINDOW_MS).saturating_sub(now_ms);
-        (left > 0).then_some(left)
-    }
-}
+/// The most routine steps of a plan that are listed above the other sections.
+const MAX_INLINE_STEPS: usize = 10;
 
 pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> Vec<CockpitRequest> {
     let chord = Chord::from(key);
@@ -198,7 +41,7 @@ pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> V
         let at = nodes.iter().position(|node| Some(*node) == to.as_ref().or(from.as_ref())).unwrap_or(0);
         let next = nodes.get((at as isize + step).rem_euclid(nodes.len().max(1) as isize) as usize);
         let to = next.copied().filter(|next| Some(*next) != from.as_ref()).cloned();
-        actions::ask_migrate(app, slot, from, to, dialog.opened_by);
+        ask_migrate(app, slot, from, to, dialog.opened_by);
         return Vec::new();
     }
     dialog.refusal = fence::explain_refusal(app, &dialog);
@@ -209,7 +52,12 @@ pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> V
     if confirms && chord == dialog.opened_by {
         app.show_notice(Severity::Notice, "the key that opened a question never confirms it");
     } else if confirms && (!dialog.needs_typing() || dialog.armed_left_ms(app.now_ms).is_some()) {
-        return actions::run_confirmed(app, *dialog);
+        if !dialog.awaits_plan() {
+            return run_confirmed(app, *dialog);
+        }
+        dialog.is_confirmed_early = true;
+        app.popups.push(Popup::Dialog(dialog));
+        return app.ask_for_plan().into_iter().collect();
     } else if confirms {
         let expired = dialog.armed_at_ms.is_some();
         let name = dialog.name_to_type.clone();
@@ -235,6 +83,21 @@ pub(crate) fn on_key(app: &mut App, mut dialog: Box<Dialog>, key: KeyEvent) -> V
         dialog.update_armed(app.now_ms);
     }
     app.popups.push(Popup::Dialog(dialog));
+    Vec::new()
+}
+
+/// Carries out a dialog that was confirmed before its plan arrived, unless the plan has something to be read first.
+pub(crate) fn finish_early_confirmation(app: &mut App) -> Vec<CockpitRequest> {
+    let is_due =
+        |popup: &mut Popup| matches!(popup, Popup::Dialog(it) if it.is_confirmed_early && it.plan.is_some());
+    let Some(Popup::Dialog(mut dialog)) = app.popups.pop_if(is_due) else { return Vec::new() };
+    if matches!(&dialog.plan, Some(Ok(plan)) if plan.lines.iter().all(|line| line.level < Severity::Warning))
+    {
+        return run_confirmed(app, *dialog);
+    }
+    dialog.is_confirmed_early = false;
+    app.popups.push(Popup::Dialog(dialog));
+    app.show_notice(Severity::Warning, "the plan has a warning: read it, then confirm again");
     Vec::new()
 }
 
@@ -273,32 +136,33 @@ fn dialog_lines(app: &App, dialog: &Dialog) -> Vec<Line<'static>> {
     if let Some(question) = &dialog.fence {
         lines.extend(fence::question_lines(app, question, inside));
     }
+    let mut later_steps = Vec::new();
     for (heading, items) in &dialog.sections {
         push_labelled(&mut lines, app, inside, heading, items);
         if heading == "WILL BE DONE" && (dialog.plan.is_some() || dialog.plan_request(0).is_some()) {
-            push_labelled(
-                &mut lines,
-                app,
-                inside,
-                "PLAN",
-                &editor::plan_lines(dialog.plan.as_ref(), &app.theme),
-            );
+            let plan = editor::plan_lines(dialog.plan.as_ref(), &app.theme);
+            // A long plan would push the other sections off the screen, so its routine steps follow at the end.
+            let (steps, mut summary): (Vec<_>, Vec<_>) =
+                plan.iter().cloned().partition(|(_, role)| *role == TextRole::Ok);
+            if steps.len() > MAX_INLINE_STEPS {
+                summary.push((format!("{} routine steps, listed at the end", steps.len()), TextRole::Ok));
+                later_steps = steps;
+            } else {
+                summary = plan;
+            }
+            push_labelled(&mut lines, app, inside, "PLAN", &summary);
         }
     }
     let commands =
         dialog.actions.iter().filter_map(|action| action.to_shell_line(dialog.reason.text().trim()));
-    push_labelled(
-        &mut lines,
-        app,
-        inside,
-        "IN A SHELL",
-        &commands.map(|line| (line, TextRole::Accent)).collect::<Vec<_>>(),
-    );
+    let commands: Vec<_> = commands.map(|line| (line, TextRole::Accent)).collect();
+    push_labelled(&mut lines, app, inside, "IN A SHELL", &commands);
     let newest = app.view.as_ref().and_then(|view| view.events.last()).map(|event| event.revision);
     if dialog.expected_revision.is_some() && dialog.expected_revision < newest {
-        let text = "the cluster changed since this was read: it is refused if that concerns it";
+        let text = "The cluster has changed since this dialog opened. If that affects the action, it will be refused.";
         push_labelled(&mut lines, app, inside, "", &[(text.to_owned(), TextRole::Dim)]);
     }
+    push_labelled(&mut lines, app, inside, "STEPS", &later_steps);
     lines
 }
 
@@ -320,11 +184,6 @@ fn push_labelled(
     out.extend(lines.into_iter().map(|line| {
         Line::from(vec![label(std::mem::take(&mut heading)), Span::styled(line.to_string(), line.style)])
     }));
-}
-
-/// The rows at the bottom that the dialog of a move on the board takes.
-pub(crate) fn docked_height(screen_height: u16) -> u16 {
-    (screen_height / 2).min(12)
 }
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dialog) {
@@ -361,6 +220,14 @@ fn foot_height(dialog: &Dialog) -> u16 {
 }
 
 fn draw_foot(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dialog) {
+    if dialog.is_confirmed_early {
+        return canvas.draw_text(
+            area,
+            0,
+            "confirmed; waiting for the plan     esc cancels",
+            TextRole::Notice,
+        );
+    }
     if !dialog.needs_typing() {
         let (arrows, choose) =
             if dialog.board_move.is_some() { ("left right", ": choose the node     ") } else { ("", "") };

@@ -1,64 +1,42 @@
-//! The contents of the dialog before a node is fenced: whether it is allowed and by which quorum, which instances lose
-//! their node and where they would go, the evidence, what happens otherwise, and how to undo it. The planner is asked
-//! for this, and the confirmed command is bound to the revision of its answer.
+//! The contents of the fence dialog: whether fencing is allowed and by which quorum, which instances lose their node
+//! and where they would go, the evidence, what happens otherwise, and how to undo it.
+//!
+//! The operator must confirm exactly the forecast on screen. The dialog cannot be confirmed until the planner has
+//! answered, the forecast is frozen while the dialog is armed, and the command is bound to the forecast's revision.
 
-use quorate_core::ids::NodeId;
-use quorate_core::view::WITHOUT_NEWEST_DATA;
-use quorate_core::view::{ClusterView, EvidenceView, FenceTerms, NodeView, fence_terms};
+use quorate_view::{ClusterView, EvidenceView, FenceTerms, NodeView, WITHOUT_NEWEST_DATA, fence_terms};
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
-use super::Popup;
-use super::dialog::Dialog;
-use super::why::push_section;
 use crate::app::App;
 use crate::format;
+use crate::format::clean;
 use crate::msg::{CockpitRequest, DisplacedSlot, FenceForecast};
-use crate::theme::{TextRole, Theme};
+use crate::popup_state::Popup;
+use crate::popup_state::dialog::{Dialog, FenceQuestion};
+use crate::theme::TextRole;
+use crate::widgets::explanation::push_section;
 
-/// The planner is not asked more often.
+/// The minimum interval between two requests to the planner.
 const MIN_ASK_INTERVAL_MS: u64 = 1_000;
-/// An answer older than this is asked for again even if no revision came: time alone changes it.
+/// An older forecast is requested again even at the same revision, because time alone changes the forecast.
 const MAX_ANSWER_AGE_MS: u64 = 5_000;
-/// An open question to the planner is given up after this.
+/// An unanswered request to the planner times out after this long.
 const ANSWER_TIMEOUT_MS: u64 = 20_000;
 /// How many instances of each kind are named.
 const MAX_NAMED: usize = 4;
-/// Of what happens by itself so much is listed.
+/// The most lines listed for what happens without fencing.
 const MAX_FORECAST_LINES: usize = 8;
-/// How the planner says that it did not look so far ahead: what was not planned to its end is not lost.
+/// The planner's prefix for an instance beyond the horizon of its forecast. Such an instance may still find a node.
 const NOT_FORESEEN: &str = "not foreseen";
 /// From this width on, the displaced instances and the evidence are side by side.
 const TWO_COLUMN_WIDTH: usize = 92;
 
-/// The planner's part of the dialog.
-#[derive(Debug, Clone)]
-pub(crate) struct FenceQuestion {
-    pub node: NodeId,
-    /// The number of the open request to the planner, and when it was sent.
-    open_request: Option<u64>,
-    asked_ms: u64,
-    answer: Option<Result<FenceForecast, String>>,
-    answered_ms: u64,
-}
-
-/// Sends the first request to the planner.
-pub(crate) fn ask_planner(app: &mut App, node: &NodeId) -> (FenceQuestion, CockpitRequest) {
-    let id = app.next_request_id();
-    let question = FenceQuestion {
-        node: node.clone(),
-        open_request: Some(id),
-        asked_ms: app.now_ms,
-        answer: None,
-        answered_ms: 0,
-    };
-    (question, CockpitRequest::ForecastFence { id, node: node.clone() })
-}
-
-/// Asks the planner again once the cluster has changed. Not while the fencing is armed: what is confirmed must be what
-/// is shown.
+/// Requests a new forecast if the current one is outdated. Does nothing while the dialog is armed, because the operator
+/// must confirm what is shown.
 pub(crate) fn refresh_forecast(app: &mut App) -> Vec<CockpitRequest> {
-    let (now, revision) = (app.now_ms, app.view.as_ref().map(|view| view.revision));
+    let now = app.now_ms;
+    let revision = app.view.as_ref().map(|view| view.revision);
     let Some(Popup::Dialog(dialog)) = app.popups.last() else { return Vec::new() };
     let Some(question) = dialog.fence.as_ref().filter(|_| dialog.armed_left_ms(now).is_none()) else {
         return Vec::new();
@@ -101,7 +79,7 @@ pub(crate) fn receive_forecast(app: &mut App, id: u64, outcome: Result<FenceFore
     (question.answer, question.answered_ms) = (Some(outcome), now);
 }
 
-/// Why this cannot be confirmed, whatever is typed.
+/// Explains why a fence dialog cannot be confirmed, whatever is typed.
 pub(crate) fn explain_refusal(app: &App, dialog: &Dialog) -> Option<String> {
     let question = dialog.fence.as_ref()?;
     let Some((view, node)) = app.view.as_ref().and_then(|view| Some((view, view.nodes.get(&question.node)?)))
@@ -117,67 +95,43 @@ pub(crate) fn explain_refusal(app: &App, dialog: &Dialog) -> Option<String> {
     }
 }
 
-/// All of it in lines.
+/// Renders the fence dialog's content as lines.
 pub(crate) fn question_lines(app: &App, question: &FenceQuestion, width: usize) -> Vec<Line<'static>> {
     let theme = &app.theme;
     let mut out = Vec::new();
     let Some((view, node)) = app.view.as_ref().and_then(|view| Some((view, view.nodes.get(&question.node)?)))
     else {
-        push_section(
-            &mut out,
-            theme,
-            width,
-            "",
-            &[("it is not part of the cluster any more".into(), TextRole::Critical)],
-        );
+        let gone = [("it is not part of the cluster any more".into(), TextRole::Critical)];
+        push_section(&mut out, theme, width, "", &gone);
         return out;
     };
     let terms = fence_terms(view, node);
     let (word, role) =
         if terms.allowed { ("ALLOWED", TextRole::Ok) } else { ("NOT ALLOWED", TextRole::Critical) };
-    push_section(&mut out, theme, width, "", &[(clean_text(&format!("{word}: {}", terms.allowance)), role)]);
+    push_section(&mut out, theme, width, "", &[(clean(&format!("{word}: {}", terms.allowance)), role)]);
     push_section(&mut out, theme, width, "", &method_lines(&terms));
-    push_section(
-        &mut out,
-        theme,
-        width,
-        "",
-        &[(clean_text(&format!("UNDO: {}", terms.undo)), TextRole::Base)],
-    );
+    push_section(&mut out, theme, width, "", &[(clean(&format!("UNDO: {}", terms.undo)), TextRole::Base)]);
     let age = app.view_age_ms();
+    let heading = if node.why.evidence.is_empty() { "" } else { "EVIDENCE by other ways, one suffices" };
     if width >= TWO_COLUMN_WIDTH {
         let column = width / 2;
         let mut left = Vec::new();
         push_section(&mut left, theme, column - 2, "BLAST RADIUS", &impact_lines(question, node));
         let mut right = Vec::new();
         push_section(&mut right, theme, width - column, "BECAUSE", &reason_lines(&terms));
-        let heading = if node.why.evidence.is_empty() { "" } else { "EVIDENCE by other ways, one suffices" };
-        push_section(
-            &mut right,
-            theme,
-            width - column,
-            heading,
-            &evidence_lines(view, node, age, width - column),
-        );
+        let evidence = evidence_lines(view, node, age, width - column);
+        push_section(&mut right, theme, width - column, heading, &evidence);
         out.extend(join_columns(left, right, column));
-        push_section(&mut out, theme, width, "IF YOU DO NOTHING", &forecast_lines(app, question));
     } else {
         push_section(&mut out, theme, width, "BLAST RADIUS", &impact_lines(question, node));
-        // On a small screen the first reason; all of them with w.
-        push_section(
-            &mut out,
-            theme,
-            width,
-            "",
-            &reason_lines(&terms).into_iter().take(2).collect::<Vec<_>>(),
-        );
-        let heading = if node.why.evidence.is_empty() { "" } else { "EVIDENCE by other ways, one suffices" };
+        // A small screen shows only the first two reasons; `why` shows them all.
+        let reasons: Vec<_> = reason_lines(&terms).into_iter().take(2).collect();
+        push_section(&mut out, theme, width, "", &reasons);
         push_section(&mut out, theme, width, heading, &evidence_lines(view, node, age, width));
-        push_section(&mut out, theme, width, "IF YOU DO NOTHING", &forecast_lines(app, question));
     }
+    push_section(&mut out, theme, width, "IF YOU DO NOTHING", &forecast_lines(app, question));
     if let Some(Ok(answer)) = &question.answer {
-        let lines =
-            |texts: &[String], role| texts.iter().map(|text| (clean_text(text), role)).collect::<Vec<_>>();
+        let lines = |texts: &[String], role| texts.iter().map(|text| (clean(text), role)).collect::<Vec<_>>();
         push_section(
             &mut out,
             theme,
@@ -190,15 +144,10 @@ pub(crate) fn question_lines(app: &App, question: &FenceQuestion, width: usize) 
     out
 }
 
-/// Makes text from outside, such as a fence agent's output, harmless to show.
-fn clean_text(text: &str) -> String {
-    format::clean(text)
-}
-
 fn method_lines(terms: &FenceTerms) -> Vec<(String, TextRole)> {
     let line = |(at, level): (usize, &String)| {
         let lead = if at == 0 { "by" } else { "else by" };
-        (clean_text(&format!("{lead} {level}, then read back")), TextRole::Base)
+        (clean(&format!("{lead} {level}, then read back")), TextRole::Base)
     };
     terms.methods.iter().enumerate().map(line).collect()
 }
@@ -206,14 +155,14 @@ fn method_lines(terms: &FenceTerms) -> Vec<(String, TextRole)> {
 fn impact_lines(question: &FenceQuestion, node: &NodeView) -> Vec<(String, TextRole)> {
     let answer = match &question.answer {
         None => return vec![("asking the planner what it leads to".into(), TextRole::Dim)],
-        Some(Err(why)) => return vec![(clean_text(why), TextRole::Critical)],
+        Some(Err(why)) => return vec![(clean(why), TextRole::Critical)],
         Some(Ok(answer)) => answer,
     };
     let all = answer.displaced.len();
     let lose = if all == 1 { "loses its node" } else { "lose their node" };
     let mut out = vec![(format!("{} {lose}", format::count_noun(all, "instance")), TextRole::Base)];
     let critical = |loss: &&DisplacedSlot| loss.priority == "critical";
-    let homeless = |loss: &&DisplacedSlot| loss.new_node.is_none();
+    let is_unplaced = |loss: &&DisplacedSlot| loss.new_node.is_none();
     let named = |loss: &DisplacedSlot| match &loss.new_node {
         Some(to) if loss.because.contains(WITHOUT_NEWEST_DATA) => {
             format!("{} -> {to}: {}", loss.slot, loss.because)
@@ -225,7 +174,7 @@ fn impact_lines(question: &FenceQuestion, node: &NodeView) -> Vec<(String, TextR
     let mut list = |what: &str, role: TextRole, losses: Vec<&DisplacedSlot>| {
         for loss in losses.iter().take(MAX_NAMED) {
             let role = if loss.new_node.is_none() { TextRole::Critical } else { role };
-            out.push((clean_text(&format!("{what}: {}", named(loss))), role));
+            out.push((clean(&format!("{what}: {}", named(loss))), role));
         }
         if losses.len() > MAX_NAMED {
             out.push((format!("and {} more {what}", losses.len() - MAX_NAMED), role));
@@ -234,7 +183,7 @@ fn impact_lines(question: &FenceQuestion, node: &NodeView) -> Vec<(String, TextR
     list("critical", TextRole::Warning, answer.displaced.iter().filter(critical).collect());
     let rest = || answer.displaced.iter().filter(|loss| !critical(loss));
     list("exclusive", TextRole::Base, rest().filter(|loss| loss.exclusive).collect());
-    list("no place", TextRole::Critical, rest().filter(|loss| !loss.exclusive).filter(homeless).collect());
+    list("no place", TextRole::Critical, rest().filter(|loss| !loss.exclusive).filter(is_unplaced).collect());
     let others = rest().filter(|loss| !loss.exclusive && loss.new_node.is_some()).count();
     if others > 0 {
         out.push((format!("{} replaced elsewhere", format::count_noun(others, "other")), TextRole::Base));
@@ -248,7 +197,7 @@ fn impact_lines(question: &FenceQuestion, node: &NodeView) -> Vec<(String, TextR
         out.push((format!("data not replicated: {names}{more}"), TextRole::Warning));
     }
     let costs = answer.quorum.contains("NO QUORUM");
-    out.push((clean_text(&answer.quorum), if costs { TextRole::Critical } else { TextRole::Base }));
+    out.push((clean(&answer.quorum), if costs { TextRole::Critical } else { TextRole::Base }));
     if node.leader {
         out.push(("it leads: another will be elected".into(), TextRole::Warning));
     }
@@ -258,10 +207,10 @@ fn impact_lines(question: &FenceQuestion, node: &NodeView) -> Vec<(String, TextR
 fn reason_lines(terms: &FenceTerms) -> Vec<(String, TextRole)> {
     let alive = terms.because.first().is_some_and(|first| first.contains(" is ALIVE"));
     let role = |at: usize| if at == 0 && alive { TextRole::Critical } else { TextRole::Base };
-    terms.because.iter().enumerate().map(|(at, text)| (clean_text(text), role(at))).collect()
+    terms.because.iter().enumerate().map(|(at, text)| (clean(text), role(at))).collect()
 }
 
-/// Each kind in a few words, as many in a line as fit; what has a time counts it down.
+/// Describes each kind of evidence briefly, with as many on a line as fit. Timed evidence shows a countdown.
 fn evidence_lines(view: &ClusterView, node: &NodeView, age_ms: u64, width: usize) -> Vec<(String, TextRole)> {
     let short = |item: &EvidenceView| match (item.kind.as_str(), item.left_ms) {
         (_, _) if item.holds => format!("{}: {}", item.kind.replace('_', " "), item.detail),
@@ -285,7 +234,7 @@ fn evidence_lines(view: &ClusterView, node: &NodeView, age_ms: u64, width: usize
     let mut out: Vec<(String, TextRole)> = Vec::new();
     for item in &node.why.evidence {
         let (tick, role) = if item.holds { ("[x]", TextRole::Ok) } else { ("[ ]", TextRole::Base) };
-        let text = clean_text(&format!("{tick} {}", short(item)));
+        let text = clean(&format!("{tick} {}", short(item)));
         match out.last_mut() {
             Some((line, same)) if *same == role && line.width() + text.width() + 6 <= width => {
                 line.push_str(&format!("  {text}"));
@@ -296,7 +245,7 @@ fn evidence_lines(view: &ClusterView, node: &NodeView, age_ms: u64, width: usize
     out
 }
 
-/// What concerns the node or what runs there; the rest of the cluster goes on as well.
+/// Lists what happens without fencing, limited to the node and its instances.
 fn forecast_lines(app: &App, question: &FenceQuestion) -> Vec<(String, TextRole)> {
     let Some(Ok(answer)) = &question.answer else { return vec![("not known yet".into(), TextRole::Dim)] };
     let age = app.now_ms.saturating_sub(question.answered_ms);
@@ -306,7 +255,7 @@ fn forecast_lines(app: &App, question: &FenceQuestion) -> Vec<(String, TextRole)
             word == question.node.as_str() || answer.displaced.iter().any(|loss| loss.slot == word)
         })
     };
-    // That a slot is free says nothing where the next line says where it starts.
+    // Omit "is free to start elsewhere" if another line says where the instance starts.
     let starts = |slot: &str| {
         answer.if_not_fenced.iter().any(|line| line.what.starts_with(&format!("{slot} starts on ")))
     };
@@ -318,11 +267,9 @@ fn forecast_lines(app: &App, question: &FenceQuestion) -> Vec<(String, TextRole)
         .iter()
         .take(MAX_FORECAST_LINES)
         .map(|line| match line.after_ms.map(|ms| ms.saturating_sub(age)) {
-            Some(0) => (clean_text(&format!("now: {}", line.what)), TextRole::Notice),
-            Some(ms) => {
-                (clean_text(&format!("in {}: {}", format::time_left(ms), line.what)), TextRole::Notice)
-            }
-            None => (clean_text(&line.what), TextRole::Warning),
+            Some(0) => (clean(&format!("now: {}", line.what)), TextRole::Notice),
+            Some(ms) => (clean(&format!("in {}: {}", format::time_left(ms), line.what)), TextRole::Notice),
+            None => (clean(&line.what), TextRole::Warning),
         })
         .collect();
     if list.len() > MAX_FORECAST_LINES {
@@ -331,7 +278,7 @@ fn forecast_lines(app: &App, question: &FenceQuestion) -> Vec<(String, TextRole)
     out
 }
 
-/// Two columns as one.
+/// Joins two columns of lines side by side.
 fn join_columns(left: Vec<Line<'static>>, right: Vec<Line<'static>>, column: usize) -> Vec<Line<'static>> {
     let rows = left.len().max(right.len());
     let mut sides = (left.into_iter(), right.into_iter());
@@ -345,16 +292,9 @@ fn join_columns(left: Vec<Line<'static>>, right: Vec<Line<'static>>, column: usi
     (0..rows).map(row).collect()
 }
 
-/// A line's spans, each with the style that it had from its line.
+/// Returns a line's spans, with the line's style applied to each.
 fn styled_spans(line: Option<Line<'static>>) -> Vec<Span<'static>> {
     let Some(line) = line else { return Vec::new() };
     let style = line.style;
     line.spans.into_iter().map(|span| Span::styled(span.content, style.patch(span.style))).collect()
-}
-
-/// What the title names it by.
-pub(crate) fn dialog_title(node: &NodeView, named: &str, theme: &Theme) -> String {
-    let names = crate::rows::fencing::describe_levels(&node.fencing);
-    let by = if names.is_empty() { String::new() } else { format!(" by {names}") };
-    format::fit_width(&format!("FENCE {named}: power off{by}"), 90, theme.glyphs.cut)
 }

@@ -1,28 +1,23 @@
-//! All commands with their keys, made from the registry: those that work here first.
+//! The help popup: all commands with their keys, built from the registry. They are grouped by topic,
+//! and those that do not apply to the selection are dim.
 
-use quorate_core::view::Severity;
+use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 
-use super::{Popup, scroll_by_key};
 use crate::app::App;
 use crate::canvas::{Canvas, centered_area};
 use crate::command_table::ALL;
-use crate::commands::{ANY, CommandEntry, Confirmation, LOG, NODE, SERVICE, SIM, UiCommand};
+use crate::commands::{
+    ANY, CommandEntry, Confirmation, DEMO, INSTANCE, JOB, LIST, LOG, NODE, PAST, SERVICE, SIM, UiCommand,
+};
+use crate::dispatch::run_command;
 use crate::format;
-use crate::keymap::Chord;
+use crate::keymap::{Chord, scroll_by_key};
 use crate::msg::CockpitRequest;
+use crate::popup_state::{Help, Popup};
 use crate::theme::TextRole;
-
-/// Where help was opened.
-#[derive(Debug)]
-pub(crate) struct Help {
-    /// What applied there.
-    pub context: u16,
-    /// What would do something there.
-    pub available: Vec<UiCommand>,
-    pub scroll: usize,
-}
+use crate::typed_places::list_named_offers;
 
 pub(crate) fn on_key(app: &mut App, mut help: Help, chord: Chord) -> Vec<CockpitRequest> {
     let area = popup_area(app.size);
@@ -32,7 +27,7 @@ pub(crate) fn on_key(app: &mut App, mut help: Help, chord: Chord) -> Vec<Cockpit
         help.scroll = scroll;
         app.popups.push(Popup::Help(help));
     } else if chord.is_any_of(&["/", ":"]) {
-        return crate::update::run_command(app, UiCommand::Palette, chord);
+        return run_command(app, UiCommand::Palette, chord);
     } else if !chord.is_any_of(&["esc", "q", "?", "f1", "enter"]) {
         app.show_notice(Severity::Notice, "/ searches the commands and runs one; esc closes the help");
         app.popups.push(Popup::Help(help));
@@ -40,7 +35,7 @@ pub(crate) fn on_key(app: &mut App, mut help: Help, chord: Chord) -> Vec<Cockpit
     Vec::new()
 }
 
-/// Below this width names give way to what a command does.
+/// Below this width, command names are omitted to leave room for the descriptions.
 const NAMES_MIN_WIDTH: u16 = 100;
 
 fn popup_area(size: (u16, u16)) -> Rect {
@@ -60,8 +55,43 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, help: &Help) 
     canvas.draw_lines(inner, &lines, help.scroll);
 }
 
+/// The headings of the help, each with the context flags that stand for it.
+const TOPICS: [(&str, u16); 10] = [
+    ("LOGS", LOG),
+    ("SIMULATION", SIM),
+    ("SERVICES AND INSTANCES", SERVICE | INSTANCE),
+    ("NODES", NODE),
+    ("JOBS", JOB),
+    ("SCREENS", 0),
+    ("THE PAST", PAST),
+    ("MOVING AROUND AND LISTS", LIST),
+    ("FAULTS IN THE DEMO", DEMO),
+    ("GENERAL", ANY),
+];
+
+fn topic_of(entry: &CommandEntry) -> u16 {
+    use UiCommand as C;
+    match entry.cmd {
+        _ if entry.all_of != 0 => entry.all_of,
+        C::PastBack | C::PastJumpBack | C::PastIncident => PAST,
+        C::Down
+        | C::Up
+        | C::PageDown
+        | C::PageUp
+        | C::Top
+        | C::Bottom
+        | C::Back
+        | C::NextPane
+        | C::PreviousPane => LIST,
+        C::Deploy | C::Cancel => SERVICE | INSTANCE,
+        cmd if cmd as usize <= C::Alerts as usize => 0,
+        _ if entry.any_of & SERVICE != 0 => SERVICE | INSTANCE,
+        _ => [LOG, NODE, JOB, LIST].into_iter().find(|flag| entry.any_of & flag != 0).unwrap_or(ANY),
+    }
+}
+
 fn help_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
-    // A simulated cluster is steered and never changed; any other is never steered.
+    // A simulation lists playback commands and no changes; any other cluster lists no playback commands.
     let sim = help.context & SIM != 0;
     let known =
         ALL.iter().filter(|entry| entry.all_of & !help.context == 0 && !(sim && entry.none_of & SIM != 0));
@@ -69,20 +99,32 @@ fn help_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
         help.available.contains(&entry.cmd)
             || (entry.any_of == ANY && entry.confirmation == Confirmation::ReadOnly)
     };
-    let (mut here, elsewhere): (Vec<&CommandEntry>, Vec<&CommandEntry>) = known.partition(is_here);
-    // People guess how to move about; they come here for the rest.
-    here.sort_by_key(|entry| {
-        (
-            entry.confirmation == Confirmation::ReadOnly && entry.any_of & (NODE | SERVICE | LOG) == 0,
-            entry.all_of == 0,
-        )
+    let mut out = Vec::new();
+    let entries: Vec<&CommandEntry> = known.collect();
+    let mut topics = TOPICS;
+    // The keys for the selection come first.
+    topics.sort_by_key(|(_, flag)| {
+        help.context & flag & (LOG | NODE | SERVICE | INSTANCE | JOB | PAST | SIM) == 0
     });
-    let file = format!("theme, mouse and keys: {}", format::clean(&app.settings.preferences_path));
-    let mut out = vec![Line::styled(file, app.theme.style_for(TextRole::Dim)), heading_line(app, "HERE")];
-    out.extend(here.into_iter().flat_map(|entry| command_lines(app, entry)));
-    out.push(Line::default());
-    out.push(heading_line(app, "ELSEWHERE (on a row that it fits)"));
-    out.extend(elsewhere.into_iter().flat_map(|entry| command_lines(app, entry)));
+    for (topic, flag) in topics {
+        let mut listed: Vec<_> = entries.iter().filter(|entry| topic_of(entry) == flag).collect();
+        listed.sort_by_key(|entry| !is_here(entry));
+        out.extend((!listed.is_empty()).then(|| heading_line(app, topic)));
+        out.extend(listed.iter().flat_map(|entry| command_lines(app, entry, is_here(entry))));
+        out.extend((!listed.is_empty()).then(Line::default));
+    }
+    out.push(heading_line(app, "MORE LISTS AND COMMANDS (type : and the name)"));
+    let room = usize::from(popup_area(app.size).width).saturating_sub(27);
+    for (_, offer) in list_named_offers(app) {
+        for (at, text) in format::wrap_text(&format::clean(&offer.help), room).into_iter().enumerate() {
+            let name =
+                if at == 0 { format::clean(&format!("{} {}", offer.text, offer.key)) } else { String::new() };
+            out.push(Line::from(vec![
+                Span::styled(format!("  {name:<20} "), app.theme.style_for(TextRole::Key)),
+                Span::styled(text, app.theme.style_for(TextRole::Base)),
+            ]));
+        }
+    }
     out.push(Line::default());
     out.push(heading_line(app, "SIGNS"));
     let g = app.theme.glyphs;
@@ -93,9 +135,14 @@ fn help_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
         ),
         "? and a dim style: not observed from here, but inferred from what was last heard".to_owned(),
         format!("[db/0] is exclusive. Last hour: {} well   ~ planned work   {} not known", g.steady, g.dot),
+        format!("theme, mouse, keys and own commands: {}", format::clean(&app.settings.preferences_path)),
         format!("theme {}; NO_COLOR and QUORATE_ASCII are obeyed", app.theme.name()),
     ] {
-        out.push(Line::styled(format!("  {text}"), app.theme.style_for(TextRole::Base)));
+        let parts =
+            if text.chars().count() > room + 20 { format::wrap_text(&text, room + 20) } else { vec![text] };
+        out.extend(
+            parts.iter().map(|part| Line::styled(format!("  {part}"), app.theme.style_for(TextRole::Base))),
+        );
     }
     out
 }
@@ -104,12 +151,12 @@ fn heading_line(app: &App, text: &str) -> Line<'static> {
     Line::styled(text.to_owned(), app.theme.style_for(TextRole::Title))
 }
 
-fn command_lines(app: &App, entry: &'static CommandEntry) -> Vec<Line<'static>> {
+fn command_lines(app: &App, entry: &CommandEntry, is_here: bool) -> Vec<Line<'static>> {
     let keys = format::fit_width(&app.keymap.keys_for(entry.cmd).join(", "), 17, app.theme.glyphs.cut);
     let risk = app.explain_denial(entry.cmd).unwrap_or_else(|| entry.confirmation.help_text().to_owned());
     let risk = if risk.is_empty() { String::new() } else { format!(" ({risk})") };
     let wide = app.size.0 >= NAMES_MIN_WIDTH;
-    let name = if wide { format!("{:<16} ", entry.name) } else { String::new() };
+    let name = if wide { format!("{:<17} ", entry.typed_name()) } else { String::new() };
     let room = usize::from(popup_area(app.size).width).saturating_sub(24 + name.len());
     let mut out = Vec::new();
     for (at, text) in format::wrap_text(&format!("{}{risk}", entry.help), room).into_iter().enumerate() {
@@ -118,7 +165,7 @@ fn command_lines(app: &App, entry: &'static CommandEntry) -> Vec<Line<'static>> 
         out.push(Line::from(vec![
             Span::styled(format!("  {keys:<18}"), app.theme.style_for(TextRole::Key)),
             Span::styled(shown, app.theme.style_for(TextRole::Title)),
-            Span::styled(text, app.theme.style_for(TextRole::Base)),
+            Span::styled(text, app.theme.style_for(if is_here { TextRole::Base } else { TextRole::Dim })),
         ]));
     }
     out

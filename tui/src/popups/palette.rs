@@ -1,40 +1,30 @@
-//! The palette: a line to type a command into, and below it what that may mean.
+//! The command palette: an input line, and below it the matching commands.
 
 use crossterm::event::{KeyCode, KeyEvent};
+use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
-use super::Popup;
+use crate::actions::places::{run_line, run_own_command};
+use crate::actions::services::{ask_migrate, ask_scale};
 use crate::app::App;
-use crate::canvas::{Canvas, centered_area};
-use crate::format;
+use crate::canvas::{Canvas, ClickTarget, centered_area};
+use crate::dispatch::{ask_for_subject, run_command, run_on_subject};
 use crate::input::TextInput;
-use crate::mouse::ClickTarget;
+use crate::keymap::Chord;
 use crate::msg::CockpitRequest;
+use crate::popup_state::{Offer, OfferedAction, Output, Palette, Popup};
 use crate::theme::TextRole;
-use crate::typed_command::{Offer, OfferedAction, list_offers, run_offer};
+use crate::typed_command::build_palette;
+use crate::{commands, format, navigation, summary};
 
 const VISIBLE_OFFERS: u16 = 12;
-const EXAMPLES: &str = "drain NODE, scale SERVICE 5, move SERVICE NODE, svc SERVICE, q";
+const EXAMPLES: &str = "drain NODE, scale SERVICE 5, move SERVICE NODE, instances, configs, attach NODE";
 
-/// The palette on screen.
-#[derive(Debug)]
-pub(crate) struct Palette {
-    pub input: TextInput,
-    pub selected: usize,
-    offers: Vec<Offer>,
-}
-
-impl Palette {
-    pub fn new(app: &App, input: TextInput) -> Palette {
-        Palette { offers: list_offers(app, input.text()), input, selected: 0 }
-    }
-}
-
-/// After its text has changed.
+/// Recomputes the palette's offers after its text has changed.
 pub(crate) fn refresh_lines(app: &mut App) {
     if let Some(Popup::Palette(palette)) = app.popups.pop_if(|popup| matches!(popup, Popup::Palette(_))) {
-        app.popups.push(Popup::Palette(Palette::new(app, palette.input)));
+        app.popups.push(Popup::Palette(build_palette(app, palette.input)));
     }
 }
 
@@ -43,11 +33,11 @@ pub(crate) fn on_key(app: &mut App, mut palette: Palette, key: KeyEvent) -> Vec<
         (KeyCode::Esc, _) => return Vec::new(),
         (KeyCode::Enter, Some(offer)) => return run_offer(app, offer.clone()),
         (KeyCode::Tab, Some(offer)) => {
-            palette = Palette::new(app, TextInput::with_text(&format!("{} ", offer.text)));
+            palette = build_palette(app, TextInput::with_text(&format!("{} ", offer.text)));
         }
         (KeyCode::Down, Some(_)) => palette.selected = (palette.selected + 1).min(palette.offers.len() - 1),
         (KeyCode::Up | KeyCode::BackTab, _) => palette.selected = palette.selected.saturating_sub(1),
-        _ if palette.input.type_key(key) => palette = Palette::new(app, palette.input),
+        _ if palette.input.type_key(key) => palette = build_palette(app, palette.input),
         _ => {}
     }
     app.popups.push(Popup::Palette(palette));
@@ -82,4 +72,61 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, palette: &Palette) {
             canvas.restyle_area(row, TextRole::Selected);
         }
     }
+}
+
+/// Runs an offer, which opens the same dialog as the command's key.
+fn run_offer(app: &mut App, offer: Offer) -> Vec<CockpitRequest> {
+    match offer.action {
+        OfferedAction::Run(cmd) if commands::entry_of(cmd).is_available_in(app.command_context()) => {
+            return run_command(app, cmd, Chord::ENTER);
+        }
+        OfferedAction::Run(cmd) => return ask_for_subject(app, cmd),
+        OfferedAction::RunOn(cmd, subject) => return run_on_subject(app, cmd, subject),
+        OfferedAction::GoTo(screen) => navigation::go_to_screen(app, screen),
+        OfferedAction::Scale(service, replicas) => ask_scale(app, service, replicas, Chord::ENTER),
+        OfferedAction::Move(slot, from, to) => ask_migrate(app, slot, from, Some(to), Chord::ENTER),
+        OfferedAction::RunLine(line) => return run_line(app, &line),
+        OfferedAction::RunOwn(command) => return run_own_command(app, &command),
+        OfferedAction::GoToTime(at) => return app.go_to_time(at),
+        OfferedAction::Attach(node) => return look_from(app, CockpitRequest::Attach(node)),
+        OfferedAction::SwitchCluster(name) => return look_from(app, CockpitRequest::SwitchCluster(name)),
+        OfferedAction::ExplainCluster => {
+            let answer = app.view.as_deref().map(|view| Ok(summary::explain_cluster(view, app.size.0)));
+            app.popups.push(Popup::Output(Output {
+                title: "WHY cluster".to_owned(),
+                request: 0,
+                answer,
+                scroll: 0,
+            }));
+        }
+        OfferedAction::Complete => {
+            let input = TextInput::with_text(&format!("{} ", offer.text));
+            app.popups.push(Popup::Palette(build_palette(app, input)));
+        }
+        OfferedAction::Theme(name) => app.choose_theme(name),
+        OfferedAction::Refused => {
+            app.show_notice(Severity::Warning, format!("{}: {}", offer.text, offer.help));
+        }
+    }
+    Vec::new()
+}
+
+/// Asks for the views of another node or cluster, and returns to the present to show them.
+fn look_from(app: &mut App, request: CockpitRequest) -> Vec<CockpitRequest> {
+    let ends_demo = app.settings.leaving_ends_all && matches!(request, CockpitRequest::SwitchCluster(_));
+    let denial =
+        ends_demo.then(|| "this cockpit runs a demo; open another with quorate --context NAME".to_owned());
+    if let Some(why) = app.explain_detached().or(denial) {
+        app.show_notice(Severity::Warning, format!("cannot switch: {why}"));
+        return Vec::new();
+    }
+    if app.frozen {
+        app.leave_past();
+        app.frozen = false;
+    }
+    if let CockpitRequest::Attach(node) = &request {
+        app.show_notice(Severity::Notice, format!("attaching to {node}"));
+        app.wanted_node = Some(node.clone());
+    }
+    vec![request]
 }

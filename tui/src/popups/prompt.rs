@@ -1,50 +1,27 @@
 //! A prompt for one line at the bottom of the screen: a filter, a search, a number of instances.
 
 use crossterm::event::{KeyCode, KeyEvent};
-use quorate_core::ids::ServiceName;
-use quorate_core::view::Severity;
+use quorate_view::Severity;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
-use super::Popup;
-use crate::actions;
+use crate::actions::places::run_line;
+use crate::actions::services::ask_scale;
 use crate::app::App;
 use crate::canvas::Canvas;
 use crate::input::TextInput;
 use crate::keymap::Chord;
 use crate::log_pane::SearchDirection;
 use crate::msg::CockpitRequest;
+use crate::popup_state::{Popup, Prompt, PromptKind};
 use crate::theme::TextRole;
-
-/// What the line is for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum PromptKind {
-    /// Narrows the focused table while it is typed; the filter before it comes back with esc.
-    Filter {
-        before: String,
-    },
-    Search {
-        before: String,
-    },
-    Scale {
-        service: ServiceName,
-        now: u32,
-    },
-}
-
-/// A line being asked for.
-#[derive(Debug)]
-pub(crate) struct Prompt {
-    pub kind: PromptKind,
-    pub input: TextInput,
-}
 
 pub(crate) fn on_key(app: &mut App, mut prompt: Prompt, key: KeyEvent) -> Vec<CockpitRequest> {
     match key.code {
         KeyCode::Esc => {
             let before = match &prompt.kind {
                 PromptKind::Filter { before } | PromptKind::Search { before } => before.clone(),
-                PromptKind::Scale { .. } => return Vec::new(),
+                PromptKind::Scale { .. } | PromptKind::Argument(_) => return Vec::new(),
             };
             prompt.input = TextInput::with_text(&before);
             apply_while_typing(app, &prompt);
@@ -64,6 +41,13 @@ pub(crate) fn on_key(app: &mut App, mut prompt: Prompt, key: KeyEvent) -> Vec<Co
 fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequest> {
     match &prompt.kind {
         PromptKind::Filter { .. } => Vec::new(),
+        PromptKind::Argument(line) => {
+            let mut line = line.clone();
+            if let Some(last) = line.arguments.last_mut() {
+                last.push_str(prompt.input.text());
+            }
+            run_line(app, &line)
+        }
         PromptKind::Search { .. } => {
             let is_there = app
                 .logs
@@ -79,7 +63,7 @@ fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequ
         }
         PromptKind::Scale { service, .. } => match prompt.input.text().trim().parse::<u32>() {
             Ok(replicas) => {
-                actions::ask_scale(app, service.clone(), replicas, chord);
+                ask_scale(app, service.clone(), replicas, chord);
                 Vec::new()
             }
             Err(_) => {
@@ -94,22 +78,24 @@ fn submit_prompt(app: &mut App, prompt: Prompt, chord: Chord) -> Vec<CockpitRequ
     }
 }
 
-/// Filters and searches work while they are typed.
+/// Applies a filter or search immediately, while it is being typed.
 fn apply_while_typing(app: &mut App, prompt: &Prompt) {
     match &prompt.kind {
         PromptKind::Filter { .. } => {
             let text = prompt.input.text().to_owned();
             if let Some(table) = app.focused_table_mut() {
                 table.set_filter(&text);
+            } else {
+                app.logs.set_filter(&text);
             }
             app.refresh_tables();
         }
         PromptKind::Search { .. } => app.logs.search = prompt.input.text().to_owned(),
-        PromptKind::Scale { .. } => {}
+        PromptKind::Scale { .. } | PromptKind::Argument(_) => {}
     }
 }
 
-/// After a paste the filter or search is what the line says now.
+/// Applies the prompt's filter or search after a paste.
 pub(crate) fn apply_pasted_text(app: &mut App) {
     if let Some(Popup::Prompt(prompt)) = app.popups.pop_if(|popup| matches!(popup, Popup::Prompt(_))) {
         apply_while_typing(app, &prompt);
@@ -126,6 +112,10 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, prompt: &Prompt) {
         PromptKind::Filter { .. } => {
             ("/".to_owned(), "   words, column:word, !not   enter keeps, esc restores")
         }
+        PromptKind::Argument(line) => (
+            crate::format::clean(&format!("{} {}", line.form.words, line.arguments.join(" "))),
+            "   enter continues, esc cancels",
+        ),
         PromptKind::Search { .. } => ("search: ".to_owned(), "   enter finds older, n/N go on, esc ends"),
         PromptKind::Scale { service, now } => {
             (format!("instances of {service} (now {now}): "), "   enter goes on, esc cancels")

@@ -1,11 +1,10 @@
-//! What may follow the keys pressed so far.
+//! Shows the keys that may follow those pressed so far.
 
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
 use crate::app::App;
-use crate::canvas::Canvas;
-use crate::mouse::ClickTarget;
+use crate::canvas::{Canvas, ClickTarget};
 use crate::theme::TextRole;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App) {

@@ -1,11 +1,11 @@
-//! The columns of changes: what people did and what broke.
+//! The columns of changes: operator actions and failures.
 
-use quorate_core::view::{ChangeView, Severity};
+use quorate_view::{ChangeView, Severity};
 
-use super::{
+use crate::format;
+use crate::rows::cells::{
     Cell, CellContext, Column, descending_key, level_glyph, level_role, number_column, text_column, text_key,
 };
-use crate::format;
 use crate::theme::TextRole;
 
 pub(crate) const COLUMNS: &[Column<ChangeView>] = &[

@@ -1,15 +1,17 @@
-//! The columns of what will happen by itself, what just did, and what stays as it is.
+//! The columns of countdowns: what will happen automatically, what just happened, and what stays as it is.
 
-use quorate_core::view::Countdown;
+use quorate_view::Countdown;
 
-use super::{Cell, CellContext, Column, SortKey, ascending_key, descending_key, text_column, text_key};
 use crate::format;
+use crate::rows::cells::{
+    Cell, CellContext, Column, SortKey, ascending_key, descending_key, text_column, text_key,
+};
 use crate::theme::TextRole;
 
 pub(crate) const COLUMNS: &[Column<Countdown>] = &[
     text_column("IN", 6, 0, time_left_cell, |c| ascending_key(c.in_ms.unwrap_or(u64::MAX))),
     text_column("SUBJECT", 13, 0, subject_cell, |c| text_key(&c.subject)),
-    text_column("PRIORITY", 8, 3, priority_cell, |c| descending_key(priority_rank(c))),
+    text_column("PRIORITY", 8, 0, priority_cell, |c| descending_key(priority_rank(c))),
     text_column("WHERE", 9, 4, location_cell, |c| text_key(&c.here)),
     text_column("ACTION", 17, 0, action_cell, |c| text_key(&c.action)),
     text_column("WHY", 30, 2, |c, _| Cell::plain(&*c.why), |c| text_key(&c.why)),
@@ -52,7 +54,7 @@ fn followup_cell(c: &Countdown, ctx: &CellContext<'_>) -> Cell {
     Cell::new(describe_followup(c, ctx), TextRole::Dim)
 }
 
-/// What follows, and in how long.
+/// Describes a countdown's consequence, with the time until it follows.
 pub(crate) fn describe_followup(c: &Countdown, ctx: &CellContext<'_>) -> String {
     match c.then_ms.map(|ms| ms.saturating_sub(ctx.age_ms)) {
         None => c.then.clone(),
@@ -65,8 +67,7 @@ fn priority_rank(c: &Countdown) -> u64 {
     c.priority.map_or(0, |p| 1 + p as u64)
 }
 
-/// Soonest first; what waits for an event comes after what waits for a time, and what is over last; then the
-/// more important.
+/// Sorts timed countdowns soonest first, then those that wait for an event, then finished ones. Ties go by priority.
 pub(crate) fn default_order(c: &Countdown) -> (bool, SortKey, SortKey) {
     (c.done, ascending_key(c.in_ms.unwrap_or(u64::MAX)), descending_key(priority_rank(c)))
 }

@@ -1,11 +1,11 @@
 //! The columns of events.
 
-use quorate_core::view::{EventView, Severity, operator_name};
+use quorate_view::{EventView, Severity, operator_name};
 
-use super::{
+use crate::format;
+use crate::rows::cells::{
     Cell, CellContext, Column, descending_key, level_glyph, level_role, number_column, text_column, text_key,
 };
-use crate::format;
 use crate::theme::TextRole;
 
 pub(crate) const COLUMNS: &[Column<EventView>] = &[
@@ -22,7 +22,7 @@ pub(crate) const COLUMNS: &[Column<EventView>] = &[
     text_column("EVENT", 0, 0, event_cell, |e| text_key(&e.text)),
 ];
 
-/// What is in no log was seen here.
+/// Shows an event's revision, or "seen" for a local event that is in no log.
 fn revision_cell(e: &EventView, _: &CellContext<'_>) -> Cell {
     let text = if e.revision.0 == 0 { "seen".to_owned() } else { e.revision.to_string() };
     Cell::new(text, TextRole::Dim)

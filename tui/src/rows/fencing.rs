@@ -1,14 +1,13 @@
-//! The columns of nodes by how they can be fenced: methods, able nodes, tests, guard, and what is under way.
+//! The columns of the fencing table: methods, capable nodes, tests, guard, and the operation in progress.
 
-use quorate_core::view::{
-    ClusterView, FenceMethodView, FencingView, NodeState, NodeView, OperationView, Severity,
-};
+use quorate_view::{ClusterView, FenceMethodView, FencingView, NodeState, NodeView, OperationView, Severity};
 
-use super::{
-    Cell, CellContext, Column, SortKey, ascending_key, descending_key, level_cell, nodes, number_column,
+use crate::format;
+use crate::rows::cells::{
+    Cell, CellContext, Column, SortKey, ascending_key, descending_key, level_cell, number_column,
     text_column, text_key,
 };
-use crate::format;
+use crate::rows::nodes;
 use crate::theme::TextRole;
 
 pub(crate) const COLUMNS: &[Column<NodeView>] = &[
@@ -29,7 +28,7 @@ fn name_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
     Cell::new(format!("{}{me}", n.name), TextRole::Title)
 }
 
-/// Have guard and twin both confirmed the deadlines, so that the node's silence proves something?
+/// Shows whether the node is armed, which determines whether its silence is evidence.
 fn guard_cell(n: &NodeView, _: &CellContext<'_>) -> Cell {
     match (n.witness, n.armed) {
         (true, _) => Cell::new("witness", TextRole::Dim),
@@ -38,7 +37,7 @@ fn guard_cell(n: &NodeView, _: &CellContext<'_>) -> Cell {
     }
 }
 
-/// `ipmi > pdu1+pdu2`: one level after the other, all of a level together.
+/// Formats the levels like `ipmi > pdu1+pdu2`: `>` separates levels, and `+` joins the methods of one level.
 pub(crate) fn describe_levels(fencing: &FencingView) -> String {
     let level = |level: &Vec<FenceMethodView>| {
         level.iter().map(|method| method.name.as_str()).collect::<Vec<_>>().join("+")
@@ -54,7 +53,7 @@ fn methods_cell(n: &NodeView, _: &CellContext<'_>) -> Cell {
     }
 }
 
-/// Nodes that could carry out every method of some level now.
+/// Estimates how many nodes could fence now: for the best level, the count of its least available method.
 pub(crate) fn count_able_nodes(fencing: &FencingView) -> usize {
     let of_level = |level: &Vec<FenceMethodView>| level.iter().map(|method| method.able.len()).min();
     fencing.levels.iter().filter_map(of_level).max().unwrap_or_default()
@@ -68,7 +67,7 @@ fn able_nodes_cell(n: &NodeView, _: &CellContext<'_>) -> Cell {
     }
 }
 
-/// The worst that is known of its tests.
+/// Returns the worst test result among a node's fence methods.
 fn worst_test(fencing: &FencingView) -> (TextRole, &'static str) {
     let tests = || fencing.levels.iter().flatten().map(|method| &method.last_test);
     if tests().flatten().any(|test| test.error.is_some()) {
@@ -98,12 +97,12 @@ fn exclusive_cell(n: &NodeView, _: &CellContext<'_>) -> Cell {
     }
 }
 
-/// The fencing of a node that is under way.
+/// Returns the node's fence operation in progress, if any.
 pub(crate) fn running_fence<'a>(n: &NodeView, view: &'a ClusterView) -> Option<&'a OperationView> {
     view.operations.get(&n.fencing.operation?).map(|operation| &**operation)
 }
 
-/// Where a fencing under way stands: method, attempt, who, and the longest it can still take.
+/// Describes a running fence operation: its method, attempt, acting node and maximum remaining time.
 pub(crate) fn describe_progress(operation: &OperationView, age_ms: u64) -> String {
     let Some(run) = &operation.fence else { return operation.phase.clone() };
     if let Some(blocked) = operation.blocked.first() {
@@ -123,7 +122,7 @@ pub(crate) fn describe_progress(operation: &OperationView, age_ms: u64) -> Strin
     }
 }
 
-/// What is under way, blocked, expected, or was last, in a line with its level.
+/// Describes a node's fencing status in one line, with its severity: running, blocked, expected, or the last result.
 pub(crate) fn describe_fencing(n: &NodeView, view: &ClusterView, age_ms: u64) -> (Severity, String) {
     let fencing = &n.fencing;
     if let Some(operation) = running_fence(n, view) {
@@ -136,28 +135,25 @@ pub(crate) fn describe_fencing(n: &NodeView, view: &ClusterView, age_ms: u64) ->
         return (Severity::Warning, n.why.verdict.clone());
     }
     if let Some(ms) = fencing.expected_ms {
-        let by = if view.standing.quorum { "" } else { " by the other side" };
-        let doubt = if view.standing.quorum { "" } else { "?" };
-        return (
-            Severity::Warning,
-            format!(
-                "expected{doubt}{by} in {}, unless it answers",
-                format::time_left(ms.saturating_sub(age_ms))
-            ),
-        );
+        let left = format::time_span(ms.saturating_sub(age_ms).saturating_add(999));
+        let text = match view.standing.quorum {
+            true => format!("will be powered off in {left}, unless it answers"),
+            false => format!("the other side will probably power it off in {left}"),
+        };
+        return (Severity::Warning, text);
     }
     let lost = n.state == NodeState::Lost;
     if lost && fencing.levels.is_empty() && !fencing.exclusive.is_empty() {
         return (
             Severity::Critical,
-            "BLOCKED: no method; its return or your word frees what it holds".into(),
+            "BLOCKED: no method; its exclusive instances wait until it returns or you attest it".into(),
         );
     }
     if lost && !fencing.automatic && !fencing.exclusive.is_empty() {
-        return (Severity::Warning, "waits for your word: fencing.auto is off".into());
+        return (Severity::Warning, "waits for you: fencing.auto is off".into());
     }
     if lost && fencing.automatic && fencing.exclusive.is_empty() {
-        return (Severity::Ok, "it holds nothing exclusive: on your word only".into());
+        return (Severity::Ok, "manual only: it holds no exclusive instance".into());
     }
     let last = fencing.history.first().and_then(|id| view.operations.get(id));
     match last.and_then(|operation| Some((operation, operation.result.as_ref()?))) {
@@ -167,10 +163,10 @@ pub(crate) fn describe_fencing(n: &NodeView, view: &ClusterView, age_ms: u64) ->
             (Severity::Ok, format!("last: {result}{at}"))
         }
         None if fencing.automatic => {
-            (Severity::Ok, "by itself once it is lost, if it holds what is exclusive".into())
+            (Severity::Ok, "automatic, if it is lost with exclusive instances".into())
         }
         None if fencing.levels.is_empty() => (Severity::Ok, "cannot be fenced".into()),
-        None => (Severity::Ok, "on your word only (fencing.auto is off)".into()),
+        None => (Severity::Ok, "manual only (fencing.auto is off)".into()),
     }
 }
 
@@ -178,11 +174,11 @@ fn fencing_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
     let (level, text) = describe_fencing(n, ctx.view, ctx.age_ms);
     match level {
         Severity::Ok => Cell::new(text, TextRole::Dim),
-        level => level_cell(&text, level, ctx.view.standing.quorum || n.fencing.expected_ms.is_none(), ctx),
+        level => level_cell(&text, level, true, ctx),
     }
 }
 
-/// What is under way or blocked first, then what may come, then the rest by name.
+/// Sorts running fence operations first, then by severity, then by name.
 pub(crate) fn default_order(n: &NodeView, view: &ClusterView) -> (SortKey, SortKey) {
     let level = describe_fencing(n, view, 0).0;
     let first = if running_fence(n, view).is_some() { 9 } else { level as u64 };

@@ -1,12 +1,13 @@
 //! The columns of instances and of slots that wait for one.
 
-use quorate_core::view::{Health, InstanceState, InstanceView, Severity};
+use quorate_view::{ClusterView, Health, InstanceState, InstanceView, Severity};
 
-use super::{
+use crate::format;
+use crate::rollouts::is_new_version;
+use crate::rows::cells::{
     Cell, CellContext, Column, SortKey, ascending_key, descending_key, level_cell, number_column,
     text_column, text_key,
 };
-use crate::format;
 use crate::theme::TextRole;
 
 pub(crate) const COLUMNS: &[Column<InstanceView>] = &[
@@ -16,7 +17,7 @@ pub(crate) const COLUMNS: &[Column<InstanceView>] = &[
     text_column(
         "PRIORITY",
         8,
-        4,
+        0,
         |i, _| super::services::priority_cell(i.priority),
         |i| descending_key(i.priority as u64),
     ),
@@ -26,7 +27,7 @@ pub(crate) const COLUMNS: &[Column<InstanceView>] = &[
     number_column("RESTARTS", 8, 3, restarts_cell, |i| descending_key(u64::from(i.restarts))),
     number_column("PID", 7, 6, pid_cell, |i| ascending_key(u64::from(i.pid.unwrap_or(0)))),
     text_column("TOKEN", 9, 7, token_cell, |i| text_key(i.token.clone().unwrap_or_default())),
-    number_column("VER", 4, 8, |i, _| Cell::plain(i.version.to_string()), |i| descending_key(i.version.0)),
+    number_column("VER", 4, 1, version_cell, |i| descending_key(i.version.0)),
     text_column("WHY", 0, 0, why_cell, |i| text_key(&i.why.verdict)),
 ];
 
@@ -43,7 +44,7 @@ pub(crate) fn state_name(state: InstanceState) -> &'static str {
     }
 }
 
-/// Has its work ended well?
+/// True if the instance has finished its work successfully.
 fn is_finished(i: &InstanceView) -> bool {
     i.finished.as_ref().is_some_and(|finished| finished.well)
 }
@@ -61,15 +62,27 @@ pub(crate) fn alert_level(i: &InstanceView) -> Severity {
     }
 }
 
-/// Worst first, then the more important.
-pub(crate) fn default_order(i: &InstanceView) -> (SortKey, SortKey) {
-    (descending_key(10 * alert_level(i) as u64 + i.priority as u64), text_key(&i.slot))
+/// Sorts by severity, then by priority. Among equals, the instances that a rollout has replaced come first.
+pub(crate) fn default_order(i: &InstanceView, view: &ClusterView) -> (SortKey, SortKey) {
+    (
+        descending_key(
+            100 * alert_level(i) as u64 + 10 * i.priority as u64 + u64::from(is_new_version(view, i)),
+        ),
+        text_key(&i.slot),
+    )
 }
 
 fn state_cell(i: &InstanceView, ctx: &CellContext<'_>) -> Cell {
     let observed = i.observed && i.state != InstanceState::RunningUnconfirmed;
     let name = if is_finished(i) { "finished" } else { state_name(i.state) };
     level_cell(name, alert_level(i), observed, ctx)
+}
+
+fn version_cell(i: &InstanceView, ctx: &CellContext<'_>) -> Cell {
+    Cell::new(
+        i.version.to_string(),
+        if is_new_version(ctx.view, i) { TextRole::Accent } else { TextRole::Base },
+    )
 }
 
 fn node_cell(i: &InstanceView, _: &CellContext<'_>) -> Cell {
@@ -80,6 +93,7 @@ fn health_cell(i: &InstanceView, _: &CellContext<'_>) -> Cell {
     let runs = matches!(i.state, InstanceState::Running | InstanceState::Starting);
     match i.health {
         _ if !runs => Cell::new("-", TextRole::Dim),
+        Health::Healthy if !i.observed => Cell::new("healthy?", TextRole::Inferred),
         Health::Healthy => Cell::new("healthy", TextRole::Ok),
         Health::Unhealthy => Cell::new("unhealthy", TextRole::Critical),
         Health::Unchecked => Cell::new("-", TextRole::Dim),
@@ -112,7 +126,7 @@ fn token_cell(i: &InstanceView, _: &CellContext<'_>) -> Cell {
 }
 
 fn why_cell(i: &InstanceView, ctx: &CellContext<'_>) -> Cell {
-    // Its other columns say that all is well.
+    // For a healthy instance, the other columns already say everything.
     let healthy = i.state == InstanceState::Running && i.health == Health::Healthy;
     if healthy && i.observed && i.waiting.is_empty() && !i.displaced {
         return Cell::new("", TextRole::Dim);
@@ -125,4 +139,20 @@ fn why_cell(i: &InstanceView, ctx: &CellContext<'_>) -> Cell {
         },
     };
     Cell::new(text, if alert_level(i) > Severity::Notice { TextRole::Base } else { TextRole::Dim })
+}
+
+/// Returns a service's instances. Keys begin with the slot, so they form one range.
+pub(crate) fn service_instances<'a>(
+    view: &'a ClusterView,
+    service: &str,
+) -> impl Iterator<Item = &'a InstanceView> {
+    let prefix = format!("{service}/");
+    let rest = view.instances.range(prefix.clone()..);
+    rest.take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, instance)| &**instance)
+}
+
+/// True if the instance is on a node and can be moved.
+pub(crate) fn is_placed(instance: &InstanceView) -> bool {
+    use InstanceState::{Failed, Running, Starting, Unknown};
+    instance.node.is_some() && matches!(instance.state, Running | Starting | Failed | Unknown)
 }

@@ -1,16 +1,16 @@
 //! The columns of jobs and of their runs.
 
-use quorate_core::units::{Millis, WallMs};
-use quorate_core::view::{JobView, RunOutcome, RunView, Severity, TIMELINE_STEP};
+use quorate_model::units::{Millis, WallMs};
+use quorate_view::{JobView, RunOutcome, RunView, Severity, TIMELINE_STEP};
 
-use super::{
+use crate::format;
+use crate::rows::cells::{
     Cell, CellContext, Column, ascending_key, descending_key, level_cell, number_column, text_column,
     text_key,
 };
-use crate::format;
 use crate::theme::TextRole;
 
-/// Quarters of an hour on each side of the present.
+/// The number of quarter-hour cells on each side of the present.
 const TIMELINE_CELLS: u64 = 12;
 
 pub(crate) const COLUMNS: &[Column<JobView>] = &[
@@ -104,7 +104,8 @@ fn length_cell(run: &RunView, ctx: &CellContext<'_>) -> Cell {
 }
 
 fn past_cell(job: &JobView, ctx: &CellContext<'_>) -> Cell {
-    let (glyphs, present) = (ctx.glyphs, current_time(ctx).0 / TIMELINE_STEP.0);
+    let glyphs = ctx.glyphs;
+    let present = current_time(ctx).0 / TIMELINE_STEP.0;
     let worst_in = |ago| {
         job.timeline.iter().find(|(at, _)| at.0 / TIMELINE_STEP.0 + ago == present).map(|(_, worst)| *worst)
     };
@@ -123,7 +124,8 @@ fn past_cell(job: &JobView, ctx: &CellContext<'_>) -> Cell {
 }
 
 fn coming_cell(job: &JobView, ctx: &CellContext<'_>) -> Cell {
-    let (now, mut next) = (current_time(ctx), job.next);
+    let now = current_time(ctx);
+    let mut next = job.next;
     let timetable = next
         .filter(|at| at.duration_since(now).0 <= TIMELINE_CELLS * TIMELINE_STEP.0)
         .and_then(|_| job.to_timetable());

@@ -1,12 +1,12 @@
-//! The columns of links: one directed pair on one segment a row, as the node at its beginning last told.
+//! The columns of links. Each row is one directed pair on one segment, as last reported by the probing node.
 
-use quorate_core::view::{LinkFault, LinkRow, LinksView, Rtt, Severity};
+use quorate_view::{LinkFault, LinkRow, LinksView, Rtt, Severity};
 
-use super::{
+use crate::format;
+use crate::rows::cells::{
     Cell, CellContext, Column, SortKey, ascending_key, descending_key, level_cell, number_column,
     text_column, text_key,
 };
-use crate::format;
 use crate::theme::TextRole;
 
 pub(crate) const COLUMNS: &[Column<LinkRow>] = &[
@@ -37,7 +37,7 @@ fn slowest_first(l: &LinkRow) -> SortKey {
     descending_key(l.rtt_ms.map_or(u64::MAX, |rtt| u64::from(rtt.0)))
 }
 
-/// What does not work first, then the viewer's own.
+/// Sorts broken links first, then the viewer's own links.
 pub(crate) fn default_order(l: &LinkRow) -> (bool, bool, &str, &str, &str) {
     (l.ok, !l.observed, l.from.as_str(), l.to.as_str(), &l.segment)
 }
@@ -57,7 +57,7 @@ fn state_cell(l: &LinkRow, ctx: &CellContext<'_>) -> Cell {
     level_cell(word, level, if l.ok { ctx.certain && is_current(l) } else { l.observed }, ctx)
 }
 
-/// Is it seen from here, or has its node just said so?
+/// True if the viewer probes the link itself, or the link's report is recent.
 pub(crate) fn is_current(l: &LinkRow) -> bool {
     l.observed || l.age_ms <= 2 * format::FRESH_MS
 }
@@ -88,7 +88,7 @@ fn report_age_cell(l: &LinkRow, ctx: &CellContext<'_>) -> Cell {
 
 /// One link in words.
 pub(crate) fn describe_link(l: &LinkRow, age_ms: u64) -> String {
-    let mut said = Vec::new();
+    let mut parts = Vec::new();
     if !l.ok {
         let fault = match l.fault {
             Some(LinkFault::Silent) | None => "no answer",
@@ -98,20 +98,16 @@ pub(crate) fn describe_link(l: &LinkRow, age_ms: u64) -> String {
         };
         let since =
             l.down_ms.map_or_else(String::new, |ms| format!(" for {}", format::time_span(ms + age_ms)));
-        said.push(format!("{fault}{since}"));
+        parts.push(format!("{fault}{since}"));
         if let Some(ms) = l.heard_ms.filter(|ms| *ms < format::FRESH_MS) {
-            said.push(format!("yet heard from there {} ago: one way only", format::time_span(ms + age_ms)));
+            parts.push(format!("yet heard from there {} ago: one way only", format::time_span(ms + age_ms)));
         }
     }
     if l.changes_ms.len() > 1 {
         let span = l.changes_ms.last().copied().unwrap_or_default();
-        said.push(format!(
-            "broke or mended {} times in {}",
-            l.changes_ms.len(),
-            format::time_span(span + age_ms)
-        ));
+        parts.push(format!("flapped {}x in {}", l.changes_ms.len(), format::time_span(span + age_ms)));
     }
-    said.join("; ")
+    parts.join("; ")
 }
 
 /// Both directions of a pair on a segment, for the line under the table.

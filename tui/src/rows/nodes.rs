@@ -1,16 +1,16 @@
 //! The columns of nodes.
 
-use quorate_core::view::{NodeState, NodeView, Severity};
+use quorate_view::{NodeState, NodeView, Severity};
 
-use super::{
+use crate::format;
+use crate::rows::cells::{
     Cell, CellContext, Column, SortKey, ascending_key, descending_key, level_cell, number_column,
     text_column, text_key,
 };
-use crate::format;
 use crate::theme::{Glyphs, TextRole};
 
 pub(crate) const COLUMNS: &[Column<NodeView>] = &[
-    text_column("STATE", 10, 0, state_cell, |n| descending_key(alert_level(n) as u64)),
+    text_column("STATE", 10, 0, condition_cell, |n| descending_key(alert_level(n) as u64)),
     text_column("NODE", 6, 0, name_cell, |n| text_key(&n.name)),
     text_column("RAFT", 7, 1, raft_cell, |n| descending_key(u64::from(n.leader) * 2 + u64::from(n.voter))),
     number_column("LAST SEEN", 9, 4, heard_cell, |n| descending_key(n.heard_ms.unwrap_or(u64::MAX))),
@@ -62,14 +62,25 @@ pub(crate) fn state_name(n: &NodeView) -> &'static str {
     }
 }
 
+/// Names a node's state, or the problem with its disk if the node is otherwise well.
+pub(crate) fn condition_name(n: &NodeView) -> &'static str {
+    match &n.disk {
+        Some(trouble) if n.state == NodeState::Alive && !n.isolated => {
+            quorate_view::name_disk_trouble(trouble)
+        }
+        _ => state_name(n),
+    }
+}
+
 pub(crate) fn alert_level(n: &NodeView) -> Severity {
-    match n.state {
+    let of_state = match n.state {
         NodeState::Alive if n.isolated => Severity::Critical,
         NodeState::Alive if n.schedulable || n.witness => Severity::Ok,
         NodeState::Alive => Severity::Notice,
         NodeState::Suspect => Severity::Warning,
         NodeState::Lost | NodeState::Fenced => Severity::Critical,
-    }
+    };
+    n.disk.as_ref().map_or(of_state, |trouble| of_state.max(quorate_view::disk_severity(trouble)))
 }
 
 /// Worst first.
@@ -78,9 +89,17 @@ pub(crate) fn default_order(n: &NodeView) -> (SortKey, SortKey) {
 }
 
 pub(crate) fn state_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
-    // Lost and fenced are committed verdicts: nothing about them is a guess.
+    // Lost and fenced are committed to the log, so they are certain even without a recent report.
     let certain = n.observed || matches!(n.state, NodeState::Lost | NodeState::Fenced);
     level_cell(state_name(n), alert_level(n), certain, ctx)
+}
+
+/// Like [`state_cell`], but points to the disk if that is the node's only problem. The full name does not fit.
+fn condition_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
+    if condition_name(n) == state_name(n) {
+        return state_cell(n, ctx);
+    }
+    level_cell("disk", alert_level(n), n.observed, ctx)
 }
 
 fn name_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
@@ -88,7 +107,7 @@ fn name_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
     Cell::new(format!("{}{me}", n.name), TextRole::Title)
 }
 
-/// A leader without a fresh majority is in doubt, and says how old its last one is.
+/// Shows a node's Raft role. A leader without a recent quorum acknowledgement is marked as doubtful.
 pub(crate) fn raft_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
     if n.leader {
         return match n.quorum_ack_age_ms.map(|ms| ms + ctx.age_ms) {
@@ -159,13 +178,14 @@ fn share_cell(n: &NodeView, share: u64, ctx: &CellContext<'_>) -> Cell {
         NodeState::Alive | NodeState::Suspect => {
             Cell::new(format_gauge(share, 7, ctx.glyphs), share_role(share))
         }
-        // What a lost node last used says nothing of now.
+        // The last usage of a lost node is stale.
         NodeState::Lost | NodeState::Fenced => Cell::new("-", TextRole::Dim),
     }
 }
 
 pub(crate) fn format_reserved(n: &NodeView) -> String {
-    let (r, c) = (n.resources.reserved, n.resources.capacity);
+    let r = n.resources.reserved;
+    let c = n.resources.capacity;
     let cpu = format!("{}/{}c", format::cpu_cores(r.cpu), format::cpu_cores(c.cpu));
     format!("{cpu} {}/{}", format::memory_size(r.memory), format::memory_size(c.memory))
 }
@@ -181,7 +201,7 @@ fn load_cell(n: &NodeView, _: &CellContext<'_>) -> Cell {
 
 pub(crate) fn schedulable_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
     match (n.schedulable, n.drained) {
-        // Nothing starts without a lease, and what others take is not known here.
+        // An isolated node starts nothing. Without a certain view, another node's status is only a guess.
         _ if n.isolated => Cell::new("no", TextRole::Warning),
         (true, _) if !ctx.certain => Cell::new("yes?", TextRole::Inferred),
         (true, _) => Cell::new("yes", TextRole::Dim),
@@ -192,8 +212,9 @@ pub(crate) fn schedulable_cell(n: &NodeView, ctx: &CellContext<'_>) -> Cell {
 }
 
 fn why_cell(n: &NodeView, _: &CellContext<'_>) -> Cell {
-    // Its other columns say that all is well.
-    if n.why.verdict.ends_with(" is alive and holds its lease") {
+    // For a healthy node, the other columns already say everything.
+    // Older nodes and recorded histories have the longer sentence.
+    if n.why.verdict.trim_end_matches(" and holds its lease").ends_with(" is alive") {
         return Cell::new("", TextRole::Dim);
     }
     Cell::new(&*n.why.verdict, if alert_level(n) > Severity::Notice { TextRole::Base } else { TextRole::Dim })

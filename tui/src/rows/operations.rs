@@ -1,12 +1,12 @@
-//! The columns of operations: how far they are, what blocks them, when they end.
+//! The columns of operations: progress, blockers and expected end.
 
-use quorate_core::ids::{ServiceName, Version};
-use quorate_core::view::{
-    ClusterView, OperationKindView, OperationView, ServiceView, Severity, operator_name,
-};
+use quorate_model::ids::{ServiceName, Version};
+use quorate_view::{ClusterView, OperationKindView, OperationView, ServiceView, Severity, operator_name};
 
-use super::{Cell, CellContext, Column, ascending_key, descending_key, number_column, text_column, text_key};
 use crate::format;
+use crate::rows::cells::{
+    Cell, CellContext, Column, ascending_key, descending_key, number_column, text_column, text_key,
+};
 use crate::theme::TextRole;
 
 pub(crate) const COLUMNS: &[Column<OperationView>] = &[
@@ -44,7 +44,7 @@ pub(crate) fn is_running(o: &OperationView) -> bool {
     o.result.is_none()
 }
 
-/// Does it wait for something else than its own next step?
+/// True if the operation is waiting for something other than its own next step.
 fn is_held_up(o: &OperationView, view: &ClusterView) -> bool {
     let is_moving = |o: &OperationView| is_running(o) && o.phase != "planned";
     is_running(o)
@@ -65,7 +65,7 @@ fn service_of<'a>(o: &OperationView, view: &'a ClusterView) -> Option<&'a Servic
     view.services.get(&o.target.parse::<ServiceName>().ok()?).map(AsRef::as_ref)
 }
 
-/// A rollout is cancelled by deploying the spec before it again: the version that this spec was.
+/// Returns the version that was restored if this rollout was cancelled by redeploying the previous spec.
 fn restored_version(o: &OperationView, view: &ClusterView) -> Option<Version> {
     let versions = &service_of(o, view)
         .filter(|_| o.kind == OperationKindView::Rollout && phase_name(o) == "stopped")?
@@ -113,7 +113,7 @@ pub(crate) fn default_order(o: &OperationView, parent_runs: bool) -> (bool, std:
 /// How much is done, in percent, where that is known.
 pub(crate) fn percent_done(o: &OperationView) -> Option<u64> {
     if let Some(result) = &o.result {
-        // How far one got that was given up is not recorded.
+        // The progress of an abandoned operation is not recorded.
         (result == "done").then_some(100)
     } else if o.kind == OperationKindView::Migration && (o.phase == "copying" || o.bytes_total > 0) {
         Some(percent_moved(o))
@@ -177,7 +177,7 @@ fn time_left_cell(o: &OperationView, ctx: &CellContext<'_>) -> Cell {
 
 pub(crate) fn note_text(o: &OperationView) -> String {
     if let Some(result) = &o.result {
-        let copied = (o.bytes > 0).then(|| format!("{} copied", format::byte_size(o.bytes)));
+        let copied = (o.bytes > 0).then(|| format!("{} transferred", format::byte_size(o.bytes)));
         return result.split_once(": ").map(|(_, why)| why.to_owned()).or(copied).unwrap_or_default();
     }
     match o.blocked.first() {
@@ -210,7 +210,7 @@ mod tests {
         ];
         let shown = steps.map(|(phase, done, bytes, bytes_total)| {
             percent_done(&OperationView {
-                id: quorate_core::ids::OperationId(1),
+                id: quorate_model::ids::OperationId(1),
                 kind: OperationKindView::Migration,
                 target: "db/0".to_owned(),
                 to: None,
@@ -226,7 +226,7 @@ mod tests {
                 blocked: Vec::new(),
                 result: None,
                 by: String::new(),
-                begun_at: quorate_core::units::WallMs(0),
+                begun_at: quorate_model::units::WallMs(0),
                 ended_at: None,
                 cancellable: true,
                 reason: String::new(),

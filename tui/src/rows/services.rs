@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 
-use quorate_core::spec::Priority;
-use quorate_core::view::{ServiceView, Severity};
+use quorate_model::spec::Priority;
+use quorate_view::{ServiceView, Severity};
 
-use super::{
+use crate::rows::cells::{
     Cell, CellContext, Column, ascending_key, descending_key, level_cell, number_column, text_column,
     text_key,
 };
@@ -20,13 +20,13 @@ pub(crate) const COLUMNS: &[Column<ServiceView>] = &[
         |s, _| Cell::new(s.name.to_string(), TextRole::Title),
         |s| text_key(&s.name),
     ),
-    text_column("PRIORITY", 8, 1, |s, _| priority_cell(s.priority), |s| descending_key(s.priority as u64)),
+    text_column("PRIORITY", 8, 0, |s, _| priority_cell(s.priority), |s| descending_key(s.priority as u64)),
     number_column("INSTANCES", 9, 0, instances_cell, |s| descending_key(u64::from(s.replicas.wanted))),
     text_column("EXCLUSIVE", 9, 5, exclusive_cell, |s| ascending_key(u64::from(!s.exclusive))),
     text_column("EXECUTOR", 8, 6, |s, _| Cell::plain(s.executor.to_string()), |s| text_key(s.executor)),
     text_column("GROUP", 8, 7, |s, _| Cell::plain(group_text(s)), |s| text_key(group_text(s))),
     number_column("VER", 4, 4, |s, _| Cell::plain(s.version.to_string()), |s| descending_key(s.version.0)),
-    text_column("NODES", 12, 0, |s, _| Cell::plain(nodes_text(s)), |s| text_key(nodes_text(s))),
+    text_column("NODES", 12, 1, |s, _| Cell::plain(nodes_text(s)), |s| text_key(nodes_text(s))),
     text_column("WHY", 0, 0, why_cell, |s| text_key(&s.verdict.sentence)),
 ];
 
@@ -34,7 +34,7 @@ pub(crate) fn alert_level(s: &ServiceView) -> Severity {
     s.verdict.level
 }
 
-/// Worst first, then the more important. Planned work moves no row.
+/// Sorts by severity, then by priority. Planned work does not reorder rows.
 pub(crate) fn default_order(s: &ServiceView) -> Reverse<(Severity, Priority)> {
     Reverse((alert_level(s).max(Severity::Notice), s.priority))
 }
@@ -73,7 +73,7 @@ pub(crate) fn nodes_text(s: &ServiceView) -> String {
 }
 
 fn why_cell(s: &ServiceView, _: &CellContext<'_>) -> Cell {
-    // Its other columns say that all is well.
+    // For a healthy service, the other columns already say everything.
     if alert_level(s) == Severity::Ok && s.verdict.word == "healthy" {
         return Cell::new("", TextRole::Dim);
     }
@@ -81,4 +81,14 @@ fn why_cell(s: &ServiceView, _: &CellContext<'_>) -> Cell {
         &*s.verdict.sentence,
         if alert_level(s) > Severity::Notice { TextRole::Base } else { TextRole::Dim },
     )
+}
+
+/// Returns a priority in at most four letters, for narrow places.
+pub(crate) fn short_priority(priority: Priority) -> &'static str {
+    match priority {
+        Priority::Critical => "crit",
+        Priority::High => "high",
+        Priority::Normal => "norm",
+        Priority::Low => "low",
+    }
 }

@@ -1,23 +1,24 @@
-//! The fencing screen: what can be done from here, every node with its methods and what is under way, and below it the
-//! selected node: its methods and who could use them, its guard and twin, its history.
+//! The fencing screen: whether fencing is possible from here, a table of all nodes, and the selected node's methods,
+//! guard and history.
 
-use quorate_core::view::{
+use quorate_view::{
     ClusterKind, ClusterView, FenceMethodView, FenceTestView, NodeState, NodeView, OperationView,
 };
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
-use super::draw_table_pane;
-use crate::app::{App, Pane};
+use crate::app::App;
 use crate::canvas::{Canvas, split_top};
 use crate::format;
-use crate::popups::why::push_section;
+use crate::location::Pane;
 use crate::rows::{TableRow, fencing, level_role};
+use crate::screens::draw_table_pane;
 use crate::table_model::TableId;
 use crate::theme::{TextRole, Theme};
+use crate::widgets::explanation::push_section;
 use crate::widgets::fencing_summary;
 
-/// Fencings whose steps are told one by one.
+/// The most fence operations whose steps are listed.
 const MAX_HISTORY: usize = 5;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
@@ -60,7 +61,7 @@ fn selected_node(app: &App) -> Option<&NodeView> {
     }
 }
 
-/// Lines that the lower part has, so that scrolling ends with them.
+/// Returns the number of lines in the details pane, which limits scrolling.
 pub(crate) fn count_text_lines(app: &App, view: &ClusterView, width: usize) -> usize {
     selected_node(app).map_or(0, |node| detail_lines(&app.theme, node, view, app.view_age_ms(), width).len())
 }
@@ -78,7 +79,7 @@ fn detail_lines(
     let mut state = vec![(now, level_role(level))];
     if !n.fencing.exclusive.is_empty() {
         let held = n.fencing.exclusive.join(" ");
-        state.push((format!("exclusive, and starts elsewhere by proof alone: {held}"), TextRole::Base));
+        state.push((format!("moves only once {} is proven off: {held}", n.name), TextRole::Base));
     }
     push_section(&mut out, theme, width, "NOW", &clean_items(state));
     for (number, level) in (1..).zip(&n.fencing.levels) {
@@ -97,13 +98,13 @@ fn detail_lines(
         history.extend(history_lines(operation, age_ms));
     }
     if history.is_empty() {
-        history.push(("it was never fenced, as far as is remembered".to_owned(), TextRole::Dim));
+        history.push(("no fencing is recorded".to_owned(), TextRole::Dim));
     }
     push_section(&mut out, theme, width, "HISTORY, newest first", &clean_items(history));
     out
 }
 
-/// Makes text from fence agents and operators harmless to show.
+/// Sanitises text from fence agents and operators for display.
 fn clean_items(items: Vec<(String, TextRole)>) -> Vec<(String, TextRole)> {
     items.into_iter().map(|(text, role)| (format::clean(&text), role)).collect()
 }
@@ -183,7 +184,7 @@ fn describe_guards(n: &NodeView) -> Vec<(String, TextRole)> {
     out
 }
 
-/// One fencing: who, why, how it ended, and its steps with what was said and read back.
+/// Describes one fence operation: who requested it, why, its result, and its steps.
 fn history_lines(o: &OperationView, age_ms: u64) -> Vec<(String, TextRole)> {
     let why = if o.reason.is_empty() { String::new() } else { format!(": {}", o.reason) };
     let (state, role) = match &o.result {

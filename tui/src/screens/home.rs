@@ -1,13 +1,19 @@
-//! The first screen while there is no incident: the board, the thing under the cursor, what is under way, and what changed.
+//! The home screen outside incidents: the board, details of the selection, running operations and recent changes.
 
-use quorate_core::view::ClusterView;
+use quorate_view::ClusterView;
 use ratatui::layout::Rect;
 
-use super::draw_table_pane;
-use crate::app::{App, Pane};
+use crate::app::App;
 use crate::canvas::{Canvas, split_bottom, split_top};
-use crate::popups::{Popup, dialog};
+use crate::commands::UiCommand;
+use crate::format;
+use crate::location::Pane;
+use crate::popup_state::Popup;
+use crate::popup_state::dialog::docked_height;
+use crate::rollouts::explain_failed_deploy;
+use crate::screens::draw_table_pane;
 use crate::table_model::TableId;
+use crate::theme::TextRole;
 use crate::widgets::board_grid::BoardGrid;
 use crate::widgets::details;
 
@@ -17,9 +23,9 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         .popups
         .last()
         .and_then(|popup| if let Popup::Dialog(dialog) = popup { dialog.board_move.as_ref() } else { None });
-    let area = area.intersection(
-        split_bottom(canvas.buf.area, moving.map_or(0, |_| dialog::docked_height(app.size.1))).0,
-    );
+    let area =
+        area.intersection(split_bottom(canvas.buf.area, moving.map_or(0, |_| docked_height(app.size.1))).0);
+    let area = draw_failed_deploys(canvas, area, app, view);
     let grid = BoardGrid { app, ctx, table, moving };
     let wanted = grid.head_height() + app.count_rows(TableId::Board).max(1) + u16::from(app.size.1 >= 30);
     let most = if moving.is_some() || app.is_wide || area.height < 16 {
@@ -39,7 +45,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         },
     );
     details::draw(canvas, selected, app, ctx);
-    // What is under way takes its rows from the changes, so that nothing above moves.
+    // Running operations take their rows from the changes, so that the panes above do not move.
     let running = app.count_rows(TableId::Running);
     let (under_way, changes) = split_top(
         rest,
@@ -50,7 +56,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
             running + 2
         },
     );
-    draw_table_pane(canvas, under_way, app, ctx, TableId::Running, "UNDER WAY", "");
+    draw_table_pane(canvas, under_way, app, ctx, TableId::Running, "IN PROGRESS", "");
     if changes.height > 1 {
         draw_table_pane(
             canvas,
@@ -62,4 +68,28 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
             "the events have every step",
         );
     }
+}
+
+/// Announces deploys that failed and were rolled back, since their services look healthy again. Returns the area below.
+fn draw_failed_deploys(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) -> Rect {
+    let Some(first) = app.failed_deploys.first().filter(|_| area.height >= 12) else { return area };
+    let names: Vec<_> = app.failed_deploys.iter().map(|service| &service.name).collect();
+    let why = explain_failed_deploy(view, first).unwrap_or_default();
+    let key = app.keymap.name_key(UiCommand::Dismiss);
+    let text = format!(
+        "Deploy of {} failed and was rolled back ({key} dismisses): {why}",
+        format::name_some(&names)
+    );
+    let mut lines = format::wrap_text(&format::clean(&text), usize::from(area.width.saturating_sub(4)));
+    if lines.len() > 2 {
+        lines.truncate(2);
+        lines[1].push_str(canvas.glyphs().cut);
+    }
+    let (top, rest) = split_top(area, lines.len() as u16);
+    canvas.fill_area(top, TextRole::Alert);
+    for (row, line) in (0..).zip(lines) {
+        let lead = if row == 0 { canvas.glyphs().critical } else { " " };
+        canvas.draw_text(top, row, &format!(" {lead} {line}"), TextRole::Alert);
+    }
+    rest
 }

@@ -1,25 +1,25 @@
-//! All jobs on a time line, with the runs that wait or are under way; and one job with its runs.
+//! The job screens: all jobs on a timeline with their open runs, and one job with its runs.
 
-use quorate_core::ids::ServiceName;
-use quorate_core::view::{ClusterView, describe_next_times};
+use quorate_model::ids::ServiceName;
+use quorate_view::{ClusterView, describe_next_times};
 use ratatui::layout::Rect;
 
-use super::draw_table_pane;
 use crate::app::App;
 use crate::canvas::{Canvas, split_top};
-use crate::popups::why::push_section;
+use crate::screens::draw_table_pane;
 use crate::table_model::TableId;
 use crate::theme::TextRole;
 use crate::widgets::details;
+use crate::widgets::explanation::push_section;
 
 pub(crate) fn draw_all(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
     let ctx = app.cell_context(view);
     let (top, rest) =
         split_top(area, app.count_rows(TableId::Jobs).max(1).saturating_add(3).min(area.height * 3 / 5));
-    let empty = "no job is deployed; press d to write one";
+    let empty = "no job is deployed; press {deploy} to write one";
     draw_table_pane(canvas, top, app, &ctx, TableId::Jobs, "[0] JOBS", empty);
     if !view.jobs.is_empty() {
-        // Of a fixed height, since runs come and go all the time.
+        // Use a fixed height, because runs start and end constantly.
         let (runs, reasons) = split_top(rest, (rest.height / 2).max(6));
         draw_table_pane(
             canvas,
@@ -27,8 +27,8 @@ pub(crate) fn draw_all(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cl
             app,
             &ctx,
             TableId::OpenRuns,
-            "UNDER WAY",
-            "no run waits or is under way",
+            "IN PROGRESS",
+            "no run is waiting or running",
         );
         details::draw_reasons(canvas, reasons, app);
     }
@@ -41,7 +41,8 @@ pub(crate) fn draw_one(
     view: &ClusterView,
     name: &ServiceName,
 ) {
-    let Some((job, policy)) = view.jobs.get(name).and_then(|job| Some((job, job.spec.job.as_ref()?))) else {
+    let Some((job, policy)) = view.jobs.get(name).and_then(|job| Some((job, job.spec.extras.job.as_ref()?)))
+    else {
         return canvas.draw_text(
             area,
             0,

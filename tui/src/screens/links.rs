@@ -1,10 +1,10 @@
-//! Who reaches whom: the sides, what the detector makes of it, a matrix for each segment where there is room, and
-//! every directed pair as a table.
+//! The links screen: the sides, the detector's verdicts, a matrix for each segment if there is room, and a table of all
+//! directed pairs.
 
 use std::collections::BTreeSet;
 
-use quorate_core::ids::NodeId;
-use quorate_core::view::{ClusterView, LinkVerdictView};
+use quorate_model::ids::NodeId;
+use quorate_view::{ClusterView, LinkVerdictView};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
@@ -16,16 +16,16 @@ use crate::table_model::TableId;
 use crate::theme::TextRole;
 use crate::widgets::link_matrix;
 
-/// Rows that the table of pairs keeps at least.
+/// The minimum height of the table of pairs.
 const MIN_TABLE_ROWS: u16 = 7;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
     let age = app.view_age_ms();
     let mut rest = area;
     let sides = link_matrix::side_lines(canvas, view, age, area.width);
-    rest = draw_section(canvas, rest, "SIDES: who can decide", &sides);
+    rest = draw_section(canvas, rest, "SIDES", &sides);
     let verdicts = verdict_lines(canvas, view, age, usize::from(area.width));
-    rest = draw_section(canvas, rest, "VERDICTS: what the detector makes of it", &verdicts);
+    rest = draw_section(canvas, rest, "NETWORK", &verdicts);
     for segment in &view.links.segments {
         let tall =
             u16::try_from(link_matrix::list_probed(view).count()).unwrap_or(u16::MAX).saturating_add(2);
@@ -42,7 +42,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     }
     let arbiters = arbiter_lines(canvas, view, age);
     if !arbiters.is_empty() {
-        rest = draw_section(canvas, rest, "ARBITERS: no nodes, but they should answer", &arbiters);
+        rest = draw_section(canvas, rest, "ARBITERS: other hosts that should answer", &arbiters);
     }
     let left_out = match view.links.left_out {
         0 => String::new(),
@@ -60,7 +60,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     );
 }
 
-/// A titled part as high as its lines, as far as that leaves the table its rows.
+/// Draws a titled section, shortened if necessary to leave the table its rows. Returns the remaining area.
 fn draw_section(canvas: &mut Canvas<'_>, area: Rect, title: &str, lines: &[Line<'_>]) -> Rect {
     let height = (lines.len() as u16).saturating_add(1).min(area.height.saturating_sub(MIN_TABLE_ROWS));
     if height < 2 {
@@ -95,12 +95,12 @@ fn verdict_lines(canvas: &Canvas<'_>, view: &ClusterView, age_ms: u64, width: us
     out
 }
 
-/// A verdict with its sides, its age and who says so.
+/// Describes a verdict with its sides, its age and the nodes that support it.
 pub(crate) fn describe_verdict(verdict: &LinkVerdictView, view: &ClusterView, age_ms: u64) -> String {
     if let (Some(state), Some([node])) =
         (verdict.kind.strip_prefix("node_"), verdict.sides.last().map(Vec::as_slice))
     {
-        // By the same clock as the node's own row.
+        // Use the same age as the node's own row.
         let since = view.nodes.get(node).and_then(|node| node.heard_ms).unwrap_or(verdict.since_ms);
         let witnesses = match verdict.accusers.as_slice() {
             [] => String::new(),
@@ -122,7 +122,7 @@ pub(crate) fn describe_verdict(verdict: &LinkVerdictView, view: &ClusterView, ag
 }
 
 fn arbiter_lines(canvas: &Canvas<'_>, view: &ClusterView, age_ms: u64) -> Vec<Line<'static>> {
-    let row = |arbiter: &quorate_core::view::ArbiterRow| {
+    let row = |arbiter: &quorate_view::ArbiterRow| {
         let doubt = if arbiter.observed { "" } else { "?" };
         let word = if arbiter.ok { "answers" } else { "SILENT" };
         let age = match arbiter.age_ms + age_ms {
@@ -141,7 +141,7 @@ fn arbiter_lines(canvas: &Canvas<'_>, view: &ClusterView, age_ms: u64) -> Vec<Li
     view.links.arbiters.iter().map(row).collect()
 }
 
-/// Who would lose whom without this segment, by the links that work now.
+/// Describes which connections would be lost if this segment failed, based on the links that work now.
 fn foresee_failure(view: &ClusterView, segment: &str) -> String {
     let pairs = |is_on_it: bool| -> BTreeSet<(&NodeId, &NodeId)> {
         view.links
@@ -151,7 +151,8 @@ fn foresee_failure(view: &ClusterView, segment: &str) -> String {
             .map(|row| (&row.from, &row.to))
             .collect()
     };
-    let (here, elsewhere) = (pairs(true), pairs(false));
+    let here = pairs(true);
+    let elsewhere = pairs(false);
     let cut: Vec<String> = here.difference(&elsewhere).map(|(from, to)| format!("{from} to {to}")).collect();
     match cut.len() {
         _ if here.is_empty() || view.links.left_out > 0 => String::new(),

@@ -1,4 +1,4 @@
-//! The screens, one file each. Views are pure: they read the cockpit's memory and write cells.
+//! The screens, one file each. Drawing is pure: a screen reads the cockpit's state and writes cells.
 
 pub(crate) mod fencing;
 pub(crate) mod home;
@@ -9,18 +9,20 @@ pub(crate) mod lists;
 pub(crate) mod logs;
 pub(crate) mod node;
 pub(crate) mod node_cards;
+pub(crate) mod place;
 pub(crate) mod raft;
 pub(crate) mod service;
 
 use ratatui::layout::Rect;
 
-use crate::app::{App, Pane};
+use crate::app::App;
 use crate::canvas::{Canvas, split_top};
+use crate::location::Pane;
 use crate::rows::CellContext;
 use crate::table_model::TableId;
 use crate::widgets::{details, table};
 
-/// A titled table of the cockpit's memory.
+/// Draws one of the cockpit's tables with a title.
 pub(crate) fn draw_table_pane(
     canvas: &mut Canvas<'_>,
     area: Rect,
@@ -31,10 +33,11 @@ pub(crate) fn draw_table_pane(
     empty: &str,
 ) {
     let focused = app.focused_pane() == Pane::Table(id);
-    table::draw_titled(canvas, area, title, app.tables.get(&id), ctx, focused, empty);
+    let empty = if app.count_rows(id) == 0 { app.keymap.fill_keys(empty) } else { String::new() };
+    table::draw_titled(canvas, area, title, app.tables.get(&id), ctx, focused, &empty);
 }
 
-/// A titled table, and in the rows that it leaves, all about its selected row.
+/// Draws a titled table, and the details of its selected row in the remaining room.
 pub(crate) fn draw_table_with_details(
     canvas: &mut Canvas<'_>,
     area: Rect,
@@ -53,8 +56,10 @@ pub(crate) fn draw_table_with_details(
     let (table, below) = split_top(area, height);
     draw_table_pane(canvas, table, app, ctx, id, title, empty);
     match id {
-        // Lists stand still while nothing changes, so they have no graphs.
-        TableId::Services | TableId::Operations => details::draw_reasons(canvas, below, app),
+        // These lists have no graphs, so that they cause no output while nothing changes.
+        TableId::Services | TableId::Operations | TableId::Instances | TableId::Agents => {
+            details::draw_reasons(canvas, below, app);
+        }
         _ => details::draw(canvas, below, app, ctx),
     }
 }

@@ -1,18 +1,20 @@
-//! One node: what it is and has, what runs there, what happened there.
+//! The screen of one node: its status and resources, its instances, and its events.
 
-use quorate_core::ids::{Endpoint, NodeId};
-use quorate_core::view::{ClusterView, NodeView, encrypts, is_beyond_loopback};
+use quorate_model::ids::{Endpoint, NodeId};
+use quorate_model::reach::is_beyond_loopback;
+use quorate_view::{ClusterView, NodeView, encrypts};
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 
-use super::{draw_table_pane, draw_table_with_details};
-use crate::app::{App, Pane};
+use crate::app::App;
 use crate::canvas::{Canvas, split_top};
 use crate::format;
-use crate::popups::why::{next_step_lines, push_section};
+use crate::location::Pane;
 use crate::rows::{CellContext, level_role, nodes};
+use crate::screens::{draw_table_pane, draw_table_with_details};
 use crate::table_model::TableId;
 use crate::theme::{TextRole, Theme};
+use crate::widgets::explanation::{next_step_lines, push_section};
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView, name: &NodeId) {
     let Some(n) = view.nodes.get(name) else {
@@ -117,7 +119,7 @@ fn summary_lines(
     out
 }
 
-/// Everything else there is to know, in lines.
+/// Renders the facts pane of a node.
 pub(crate) fn fact_lines(theme: &Theme, n: &NodeView, width: usize) -> Vec<Line<'static>> {
     let mut out = Vec::new();
     let pid = |pid: Option<u32>| pid.map_or_else(|| "unknown".into(), |pid| pid.to_string());

@@ -1,24 +1,23 @@
-//! The nodes as cards with their loads and instances, and the links beside them. Too many for that are a table.
+//! The nodes screen: cards with load and instances, and the links beside them. Falls back to a table for many nodes.
 
-use quorate_core::view::{ClusterView, NodeView, Severity};
+use quorate_view::{ClusterView, NodeView, Severity};
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 
-use super::draw_table_with_details;
 use crate::app::App;
-use crate::canvas::{Canvas, split_bottom, split_left, split_top};
+use crate::canvas::{Canvas, ClickTarget, split_bottom, split_left, split_top};
 use crate::format;
-use crate::mouse::ClickTarget;
 use crate::rows::{CellContext, TableRow, level_role, nodes};
+use crate::screens::draw_table_with_details;
 use crate::table_model::TableId;
 use crate::theme::TextRole;
-use crate::widgets::graph::{self, LoadGraph, LoadKind};
-use crate::widgets::{board_grid, details, link_matrix, table};
+use crate::widgets::graph::{LoadGraph, LoadKind};
+use crate::widgets::{board_grid, details, graph, link_matrix, table};
 
 const MIN_CARD_HEIGHT: u16 = 5;
 const MAX_CARD_HEIGHT: u16 = 10;
 const MIN_CARD_WIDTH: u16 = 60;
-/// What a node in trouble gets on top.
+/// The extra rows for the card of a node that has a problem.
 const TROUBLE_HEIGHT: u16 = 2;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {

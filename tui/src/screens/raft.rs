@@ -1,6 +1,6 @@
-//! Raft as the attached node sees it: who votes, who leads, and how far the log is.
+//! The Raft screen, as seen by the attached node: voters, leader and log progress.
 
-use quorate_core::view::ClusterView;
+use quorate_view::ClusterView;
 use ratatui::layout::Rect;
 
 use crate::app::App;
@@ -10,16 +10,18 @@ use crate::rows::nodes;
 use crate::theme::TextRole;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
-    let (ctx, standing, log) = (app.cell_context(view), &view.standing, &app.outlook.log);
+    let ctx = app.cell_context(view);
+    let quorum_status = &view.standing;
+    let log = &app.outlook.log;
     let inner = indent_area(canvas.draw_rule(area, &format!("[9] RAFT as {} sees it", view.me), "", true), 2);
     canvas.draw_text(
         inner,
         0,
         &format!(
             "term {}, recovery epoch {}; {}",
-            standing.term,
+            quorum_status.term,
             view.cluster.epoch,
-            standing.sentence.split(';').next().unwrap_or_default()
+            quorum_status.sentence.split(';').next().unwrap_or_default()
         ),
         TextRole::Base,
     );
@@ -51,7 +53,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let mut members: Vec<_> = view.nodes.values().filter(|node| !node.agent).collect();
     members.sort_by_key(|node| (!node.leader, !node.voter));
     for (row, node) in split_top(inner, 4).1.rows().zip(members.into_iter().skip(app.location.scroll)) {
-        let (state, role) = (nodes::state_cell(node, &ctx), nodes::raft_cell(node, &ctx));
+        let state = nodes::state_cell(node, &ctx);
+        let role = nodes::raft_cell(node, &ctx);
         let behind = log.lag.get(&node.name).map_or_else(|| "-".to_owned(), u64::to_string);
         let text = line([
             node.name.as_str(),

@@ -1,22 +1,24 @@
 //! One service: the reasons for its state, its instances, its spec, its versions, its events.
 
-use quorate_core::ids::ServiceName;
-use quorate_core::view::{ClusterView, ServiceView};
+use quorate_model::ids::ServiceName;
+use quorate_view::{ClusterView, ServiceView};
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 
-use super::{draw_table_pane, draw_table_with_details};
-use crate::actions::describe_rollback;
-use crate::app::{App, Pane};
+use crate::app::App;
 use crate::canvas::{Canvas, split_left, split_top};
 use crate::format;
-use crate::popups::why::{next_step_lines, push_section};
+use crate::location::Pane;
+use crate::rollouts::explain_failure;
 use crate::rows::{CellContext, level_cell, level_role, services};
+use crate::screens::{draw_table_pane, draw_table_with_details};
+use crate::spec_changes::describe_rollback;
 use crate::table_model::TableId;
 use crate::theme::TextRole;
 use crate::widgets::details::draw_spec;
+use crate::widgets::explanation::{next_step_lines, push_section};
 
-/// From here on the spec stands beside the instances.
+/// The screen width from which the spec is shown beside the instances.
 const TWO_COLUMN_WIDTH: u16 = 150;
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView, name: &ServiceName) {
@@ -43,7 +45,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     }
     match app.focused_pane() {
         Pane::Spec => draw_spec(canvas, rest, s, app.location.scroll, true),
-        Pane::Versions => draw_versions(canvas, rest, s, app.location.scroll),
+        Pane::Versions => draw_versions(canvas, rest, view, s, app.location.scroll),
         Pane::Table(TableId::ServiceEvents) => {
             draw_table_pane(
                 canvas,
@@ -57,9 +59,9 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
         }
         _ => {
             let empty = if s.stopped {
-                "stopped by an operator: a starts it"
+                "stopped by an operator: {start} starts it"
             } else {
-                "it wants no instance (S scales it)"
+                "it wants no instance ({scale} scales it)"
             };
             draw_table_with_details(canvas, rest, app, &ctx, TableId::ServiceInstances, "INSTANCES", empty);
         }
@@ -101,7 +103,7 @@ fn summary_lines(
     out
 }
 
-/// Where it takes calls, who leads it, and what it is given.
+/// Renders a service's session leader, endpoints and assets.
 fn registry_lines(canvas: &Canvas<'_>, view: &ClusterView, s: &ServiceView) -> Vec<Line<'static>> {
     let pair = |label: &str, text: &str| {
         vec![
@@ -109,7 +111,8 @@ fn registry_lines(canvas: &Canvas<'_>, view: &ClusterView, s: &ServiceView) -> V
             canvas.styled_span(format!("{} ", format::clean(text)), TextRole::Base),
         ]
     };
-    let (mut offers, mut assets) = (Vec::new(), Vec::new());
+    let mut offers = Vec::new();
+    let mut assets = Vec::new();
     if let Some(leader) = view.sessions.get(&s.name).and_then(|group| group.find_leader()) {
         offers.extend(pair("leader", &leader.identifier));
     }
@@ -127,14 +130,20 @@ fn registry_lines(canvas: &Canvas<'_>, view: &ClusterView, s: &ServiceView) -> V
     [offers, assets].into_iter().filter(|spans| !spans.is_empty()).map(Line::from).collect()
 }
 
-fn draw_versions(canvas: &mut Canvas<'_>, area: Rect, s: &ServiceView, selected: usize) {
+fn draw_versions(canvas: &mut Canvas<'_>, area: Rect, view: &ClusterView, s: &ServiceView, selected: usize) {
     let inner = canvas.draw_rule(area, "VERSIONS, newest first", "", true);
     let (list, below) = split_top(inner, (s.versions.len() as u16 + 1).min(inner.height * 2 / 3));
     let skip = (selected + 1).saturating_sub(usize::from(list.height));
     for (row, (at, v)) in list.rows().zip(s.versions.iter().enumerate().skip(skip)) {
         let cursor = if at == selected { canvas.glyphs().cursor } else { " " };
-        let text =
-            format!("{cursor} {:<5}{}  {:<8}by {}", v.version.0, format::date_time(v.at), v.cause, v.by);
+        let failure = explain_failure(view, s, v).map(|why| format!("  FAILED: {why}")).unwrap_or_default();
+        let text = format!(
+            "{cursor} {:<5}{}  {:<9}by {}{failure}",
+            v.version.0,
+            format::date_time(v.at),
+            v.cause,
+            v.by
+        );
         canvas.draw_text(
             row,
             0,

@@ -1,21 +1,24 @@
-//! Draws the board: the nodes with their loads and what their death would cost, and below them a row for each service.
+//! Draws the board: the nodes with their load and loss forecast, and below them a row for each service.
 
-use quorate_core::ids::NodeId;
-use quorate_core::view::{InstanceView, NodeState, NodeView, ServiceView, Severity};
+use quorate_model::ids::NodeId;
+use quorate_view::{InstanceView, NodeState, NodeView, ServiceView, Severity};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 use unicode_width::UnicodeWidthStr;
 
-use super::graph::{LoadGraph, LoadKind, describe_span};
-use super::table::{describe_table, pad_text};
 use crate::app::App;
-use crate::board::{BoardColumn, BoardCursor, COUNT_WIDTH, HOUR_WIDTH};
-use crate::canvas::{Canvas, split_bottom, split_left, split_top};
-use crate::mouse::ClickTarget;
-use crate::popups::dialog::BoardMove;
-use crate::rows::{CellContext, TableRow, instances, level_glyph, level_role, nodes, services};
+use crate::board::{BoardColumn, COUNT_WIDTH, HOUR_WIDTH};
+use crate::canvas::{Canvas, ClickTarget, split_bottom, split_left, split_top};
+use crate::folds::GroupFold;
+use crate::format::first_fitting;
+use crate::location::BoardCursor;
+use crate::popup_state::dialog::BoardMove;
+use crate::rollouts::is_new_version;
+use crate::rows::{CellContext, TableRow, instances, level_glyph, level_role, nodes, operations, services};
 use crate::table_model::{TableId, TableModel};
 use crate::theme::{Glyphs, TextRole};
+use crate::widgets::graph::{LoadGraph, LoadKind, describe_span};
+use crate::widgets::table::{describe_table, pad_text};
 use crate::{format, loss_text};
 
 /// The board on one screen.
@@ -23,11 +26,12 @@ pub(crate) struct BoardGrid<'a> {
     pub app: &'a App,
     pub ctx: &'a CellContext<'a>,
     pub table: &'a TableModel,
-    /// The move that is being asked about.
+    /// The migration that is awaiting confirmation.
     pub moving: Option<&'a BoardMove>,
 }
 
-/// An instance as a cell names it: in brackets if it is exclusive, after a glyph unless all is well.
+/// Returns an instance's label in a cell: in brackets if exclusive, after a glyph unless healthy, and with its version
+/// if a rollout has just brought that.
 pub(crate) fn instance_label(
     name: &str,
     instance: &InstanceView,
@@ -35,15 +39,17 @@ pub(crate) fn instance_label(
 ) -> (String, TextRole) {
     let is_exclusive = ctx.view.services.get(&instance.service).is_some_and(|service| service.exclusive);
     let name = if is_exclusive { format!("[{name}]") } else { name.to_owned() };
+    let is_new = is_new_version(ctx.view, instance);
+    let name = if is_new { format!("{name} v{}", instance.version) } else { name };
     match instances::alert_level(instance) {
+        Severity::Ok if is_new && instance.restarts > 0 => {
+            (format!("{}{name}", ctx.glyphs.warning), TextRole::Warning)
+        }
+        Severity::Ok if is_new && instance.observed && ctx.certain => (name, TextRole::Accent),
         Severity::Ok if instance.observed && ctx.certain => (name, TextRole::Ok),
         Severity::Ok => (format!("{name}?"), TextRole::Inferred),
         level => (format!("{}{name}", level_glyph(level, ctx.glyphs)), level_role(level)),
     }
-}
-
-fn first_fitting(texts: &[String], width: u16) -> &str {
-    texts.iter().find(|text| text.width() <= usize::from(width)).or(texts.last()).map_or("", String::as_str)
 }
 
 fn health_mark(level: Option<Severity>, glyphs: Glyphs) -> (&'static str, TextRole) {
@@ -56,7 +62,7 @@ fn health_mark(level: Option<Severity>, glyphs: Glyphs) -> (&'static str, TextRo
 }
 
 impl BoardGrid<'_> {
-    /// Of the graphs of cpu and memory, and of the line below the nodes.
+    /// Returns the heights of the CPU graph, the memory graph and the line below the nodes.
     fn part_heights(&self) -> [u16; 3] {
         match self.app.size.1 {
             0..18 => [0, 0, 0],
@@ -66,12 +72,12 @@ impl BoardGrid<'_> {
         }
     }
 
-    /// The rows that are no services.
+    /// Returns the number of rows above the first service.
     pub fn head_height(&self) -> u16 {
         3 + self.part_heights().iter().sum::<u16>()
     }
 
-    /// The part of a row from a column on, without the gap to the next. After the last column come count and hour.
+    /// Returns a column's area within a row, without the gap. The index after the last column is the count and hour.
     fn column_area(&self, row: Rect, at: usize) -> Rect {
         let board = &self.app.board;
         let rest =
@@ -90,7 +96,8 @@ impl BoardGrid<'_> {
     }
 
     pub fn draw(&self, canvas: &mut Canvas<'_>, area: Rect) {
-        let (app, board) = (self.app, &self.app.board);
+        let app = self.app;
+        let board = &self.app.board;
         let title = board.opened.last().map_or_else(
             || "WHERE IT RUNS".to_owned(),
             |group| format!("WHERE IT RUNS in {} (esc: back)", group.title),
@@ -108,14 +115,20 @@ impl BoardGrid<'_> {
         self.draw_head(canvas, head, visible.start);
         if self.table.rows.is_empty() {
             let unmatched = self.table.filter_error.as_deref().unwrap_or("no service matches; esc shows all");
-            let text =
-                if self.table.total_rows == 0 { "no service yet: press d to deploy one" } else { unmatched };
-            canvas.draw_text(body, 0, &format!("  {text}"), TextRole::Dim);
+            let text = if self.table.total_rows == 0 {
+                "no service yet: press {deploy} to deploy one"
+            } else {
+                unmatched
+            };
+            canvas.draw_text(body, 0, &format!("  {}", app.keymap.fill_keys(text)), TextRole::Dim);
         }
         for (row, at) in body.rows().zip(visible.clone()) {
             if let TableRow::Service(service) = &self.table.rows[at] {
                 canvas.rows_built += 1;
                 self.draw_service(canvas, row, service, (at, visible.start));
+            } else if let TableRow::Fold(fold) = &self.table.rows[at] {
+                canvas.rows_built += 1;
+                self.draw_fold(canvas, row, fold, (at, visible.start));
             }
         }
     }
@@ -145,8 +158,8 @@ impl BoardGrid<'_> {
                 mark_cursor(canvas, self.column_area(names, at));
             }
             for (part, kind) in [(cpu, LoadKind::Cpu), (memory, LoadKind::Memory)] {
-                let (graph, part) =
-                    (LoadGraph::of_nodes(&self.app.outlook, kind, &members), self.column_area(part, at));
+                let graph = LoadGraph::of_nodes(&self.app.outlook, kind, &members);
+                let part = self.column_area(part, at);
                 let (bars, figure) = split_left(part, part.width.saturating_sub(4), 0);
                 graph.draw(canvas, bars);
                 if let Some(share) = graph.percent_used() {
@@ -171,13 +184,38 @@ impl BoardGrid<'_> {
         members: &[&NodeView],
     ) {
         let worst = members.iter().map(|node| nodes::alert_level(node)).max().unwrap_or(Severity::Ok);
+        let spare = area.width.saturating_sub(column.title.width() as u16 + 1);
         let note = match members {
-            [node] if worst > Severity::Ok || node.witness => nodes::state_name(node).to_owned(),
-            [node] => if node.leader { "leader" } else { "" }.to_owned(),
-            _ if worst == Severity::Ok => members.len().to_string(),
+            [node] if worst > Severity::Ok || node.witness => {
+                let short = if node.disk.is_some() && node.state == NodeState::Alive && !node.isolated {
+                    "disk"
+                } else {
+                    nodes::state_name(node)
+                };
+                first_fitting(&[nodes::condition_name(node).to_owned(), short.to_owned()], spare).to_owned()
+            }
+            [node] => {
+                let role = if node.leader { "leader" } else { "" };
+                // The cells show a few instances at a glance, but not many.
+                let counted = (node.instances >= 10).then(|| {
+                    [format!("({} instances) {role}", node.instances), format!("({}) {role}", node.instances)]
+                });
+                let notes: Vec<String> = counted
+                    .into_iter()
+                    .flatten()
+                    .chain([role.to_owned(), String::new()])
+                    .map(|note| note.trim_end().to_owned())
+                    .collect();
+                first_fitting(&notes, spare).to_owned()
+            }
+            _ if worst == Severity::Ok => first_fitting(
+                &[format!("({} nodes)", members.len()), format!("({})", members.len()), String::new()],
+                spare,
+            )
+            .to_owned(),
             _ => format!("{}{}", level_glyph(worst, canvas.glyphs()), members.len()),
         };
-        // A name gives way to a state, but not to a role.
+        // The name is truncated to make room for a problem state, but not for a role.
         let room =
             usize::from(area.width).saturating_sub(if worst > Severity::Ok { note.width() + 1 } else { 0 });
         let name = canvas
@@ -195,16 +233,17 @@ impl BoardGrid<'_> {
             .iter()
             .filter(|node| node.state < NodeState::Lost)
             .map(|node| outlook.losses.get(&node.name));
-        // Of a group, what is not survived counts first, then what is not known.
-        let (texts, role) =
-            match losses.min_by_key(|loss| loss.map_or(1, |loss| 2 * u8::from(loss.is_survived()))) {
-                None => return,
-                Some(None) => (vec!["?".to_owned()], TextRole::Inferred),
-                Some(Some(loss)) if members.len() > 1 && loss.is_survived() => {
-                    (vec!["any one may".to_owned(), "any one".to_owned()], TextRole::Ok)
-                }
-                Some(Some(loss)) => loss_text::summarize_loss(loss, canvas.glyphs()),
-            };
+        // For a group, show a loss that is not survived first, then an unknown one, then one that leaves data.
+        let (texts, role) = match losses.min_by_key(|loss| {
+            loss.map_or(1, |loss| u8::from(loss.is_survived()) * (3 - u8::from(loss_text::leaves_data(loss))))
+        }) {
+            None => return,
+            Some(None) => (vec!["?".to_owned()], TextRole::Inferred),
+            Some(Some(loss)) if members.len() > 1 && loss.is_survived() && !loss_text::leaves_data(loss) => {
+                (vec![format!("{} safe", canvas.glyphs().ok)], TextRole::Ok)
+            }
+            Some(Some(loss)) => loss_text::summarize_loss(loss, canvas.glyphs()),
+        };
         let is_outdated = members.iter().any(|node| loss_text::is_outdated(outlook, &node.name));
         if (is_outdated || !self.ctx.certain) && role != TextRole::Inferred {
             return canvas.draw_text(
@@ -229,7 +268,8 @@ impl BoardGrid<'_> {
         service: &ServiceView,
         (at, top): (usize, usize),
     ) {
-        let (board, glyphs) = (&self.app.board, canvas.glyphs());
+        let board = &self.app.board;
+        let glyphs = canvas.glyphs();
         let is_current = at == self.table.cursor && !board.cursor.is_on_node && self.app.is_on_board();
         if is_current && canvas.theme.has_shades() {
             canvas.restyle_area(row, TextRole::Input);
@@ -272,29 +312,98 @@ impl BoardGrid<'_> {
         }
     }
 
-    /// Its name, and its priority unless there is something more pressing to say.
+    /// Returns a service's name and priority, and as much about its state as fits.
     fn service_label(&self, canvas: &Canvas<'_>, service: &ServiceView) -> Line<'static> {
-        let (board, glyphs) = (&self.app.board, canvas.glyphs());
+        let board = &self.app.board;
+        let glyphs = canvas.glyphs();
         let level = service.verdict.level;
-        let mark = if self.table.marked.contains(service.name.as_str()) { glyphs.marked } else { " " };
-        let name = pad_text(service.name.as_str(), board.name_width - 3, false, glyphs.cut);
-        let note = if level > Severity::Ok || service.replicas.running == 0 {
-            canvas.styled_span(&*service.verdict.word, level_role(level.max(Severity::Notice)))
-        } else {
-            let exclusive = if service.exclusive && board.priority_width > 10 { "exclusive" } else { "" };
-            canvas.styled_span(format!("{:<9}{exclusive}", service.priority.to_string()), TextRole::Dim)
+        let mark = match level {
+            _ if self.table.marked.contains(service.name.as_str()) => glyphs.marked,
+            Severity::Ok => " ",
+            _ => level_glyph(level, glyphs),
+        };
+        let name = format::fit_name(service.name.as_str(), usize::from(board.name_width - 3), glyphs.cut);
+        let name = pad_text(&name, board.name_width - 3, false, glyphs.cut);
+        let (note, role) = match service.exclusive {
+            _ if level > Severity::Ok || service.replicas.running == 0 => {
+                (service.verdict.word.as_str(), level_role(level.max(Severity::Notice)))
+            }
+            true if board.priority_width >= 20 => ("exclusive", TextRole::Dim),
+            _ => ("", TextRole::Dim),
+        };
+        let (long, short) = (service.priority.to_string(), services::short_priority(service.priority));
+        let room = usize::from(board.priority_width - 1);
+        let (priority, note) = match note.width() {
+            width if 9 + width <= room => (format!("{long:<9}"), note),
+            width if width > 0 && (5 + width <= room || room >= 13) => (format!("{short:<5}"), note),
+            _ => (if room >= 8 { long } else { short.to_owned() }, ""),
         };
         Line::from(vec![
             canvas.styled_span(
                 format!(" {mark}{name} "),
                 if level > Severity::Notice { level_role(level) } else { TextRole::Title },
             ),
-            note,
+            canvas.styled_span(priority, TextRole::Dim),
+            canvas.styled_span(note, role),
         ])
     }
 
-    /// What is on its way to a node, or is about to be asked for.
-    fn arriving_label(&self, service: &ServiceView, node: &NodeId) -> Option<(String, TextRole)> {
+    /// Draws the row that stands for the healthy services of a group.
+    fn draw_fold(&self, canvas: &mut Canvas<'_>, row: Rect, fold: &GroupFold, (at, top): (usize, usize)) {
+        let board = &self.app.board;
+        let (label, _) = split_left(row, board.name_width + board.priority_width - 1, 0);
+        let name = pad_text(&fold.name, board.name_width - 3, false, canvas.glyphs().cut);
+        let priority = if board.priority_width < 10 {
+            services::short_priority(fold.priority).to_owned()
+        } else {
+            fold.priority.to_string()
+        };
+        canvas.draw_line(
+            label,
+            0,
+            &Line::from(vec![
+                canvas.styled_span(format!(" +{name} "), TextRole::Accent),
+                canvas.styled_span(priority, TextRole::Dim),
+            ]),
+        );
+        if at == self.table.cursor && !board.cursor.is_on_node && self.app.is_on_board() {
+            mark_cursor(canvas, split_left(label, 1, 0).1);
+        }
+        canvas.on_click(row, ClickTarget::Cell { cursor: BoardCursor::default(), at, top });
+        for column in 0..board.columns.len() {
+            let area = self.column_area(row, column);
+            match fold
+                .services
+                .iter()
+                .filter(|it| it.nodes.iter().any(|node| board.column_with(node) == Some(column)))
+                .count()
+            {
+                0 => canvas.draw_text(area, 0, canvas.glyphs().dot, TextRole::Rule),
+                count => {
+                    let texts = [format::count_noun(count, "service"), format!("{count} svc")];
+                    canvas.draw_text(
+                        area,
+                        0,
+                        first_fitting(&texts, area.width),
+                        if self.ctx.certain { TextRole::Ok } else { TextRole::Inferred },
+                    );
+                }
+            }
+        }
+        let (healthy, wanted) = fold
+            .services
+            .iter()
+            .fold((0, 0), |sum, it| (sum.0 + it.replicas.healthy, sum.1 + it.replicas.wanted));
+        canvas.draw_text(
+            self.column_area(row, board.columns.len()),
+            0,
+            &format!("{:>5}", format!("{healthy}/{wanted}")),
+            TextRole::Dim,
+        );
+    }
+
+    /// Returns the label of an instance that is migrating to a node, or whose migration awaits confirmation.
+    fn arriving_label(&self, service: &ServiceView, node: &NodeId, width: u16) -> Option<(String, TextRole)> {
         let arrow = self.ctx.glyphs.arrow;
         if self
             .moving
@@ -307,15 +416,31 @@ impl BoardGrid<'_> {
             let TableRow::Operation(operation) = row else { return None };
             let is_coming = operation.to.as_ref() == Some(node)
                 && operation.target.split_once('/')?.0 == service.name.as_str();
-            is_coming.then(|| (format!("{arrow} {}", operation.phase), TextRole::Notice))
+            is_coming.then(|| {
+                let mut texts = Vec::new();
+                if let Some(share) =
+                    operations::percent_done(operation).filter(|_| operation.phase == "copying")
+                {
+                    texts.extend(
+                        [10, 6, 3].map(|bar| {
+                            format!("{arrow} {}", nodes::format_gauge(share, bar, self.ctx.glyphs))
+                        }),
+                    );
+                    texts.push(format!("{arrow} {share}%"));
+                } else {
+                    texts.push(format!("{arrow} {}", operation.phase));
+                }
+                (first_fitting(&texts, width).to_owned(), TextRole::Notice)
+            })
         })
     }
 
-    /// The instances of a cell by name, else by ordinal, else counted. Never empty.
+    /// Returns a cell's labels: instance names if they fit, otherwise ordinals, otherwise a count. Never empty.
     fn cell_labels(&self, service: &ServiceView, column: usize, width: u16) -> Vec<(String, TextRole)> {
-        let (board, glyphs) = (&self.app.board, self.ctx.glyphs);
+        let board = &self.app.board;
+        let glyphs = self.ctx.glyphs;
         let arriving =
-            board.columns[column].single_node().and_then(|node| self.arriving_label(service, node));
+            board.columns[column].single_node().and_then(|node| self.arriving_label(service, node, width));
         let Some(cell) = board.cell_at(&service.name, column).filter(|cell| cell.count > 0) else {
             return vec![arriving.unwrap_or_else(|| (glyphs.dot.to_owned(), TextRole::Rule))];
         };
@@ -331,6 +456,20 @@ impl BoardGrid<'_> {
             }
         }
         let level = cell.worst.unwrap_or(Severity::Ok);
+        let is_here =
+            |it: &&InstanceView| it.node.as_ref().and_then(|node| board.column_with(node)) == Some(column);
+        let rollout = service.rollout.as_ref().and_then(|rollout| rollout.operation);
+        let all = rollout
+            .into_iter()
+            .flat_map(|_| instances::service_instances(self.ctx.view, service.name.as_str()));
+        let new: Vec<_> = all.filter(is_here).filter(|it| it.version == service.version).collect();
+        if !new.is_empty() {
+            let level =
+                if new.iter().any(|it| it.restarts > 0) { level.max(Severity::Warning) } else { level };
+            let text =
+                format!("{} {}/{} v{}", level_glyph(level, glyphs), new.len(), cell.count, service.version);
+            return vec![(text, if level > Severity::Notice { level_role(level) } else { TextRole::Accent })];
+        }
         [(format!("{} {}", level_glyph(level, glyphs), cell.count), level_role(level))]
             .into_iter()
             .chain(arriving)
@@ -338,7 +477,7 @@ impl BoardGrid<'_> {
     }
 }
 
-/// Colours an area as selected, and sets the cursor's sign before it.
+/// Highlights an area as selected, and draws the cursor glyph before it.
 fn mark_cursor(canvas: &mut Canvas<'_>, area: Rect) {
     if !area.is_empty() && area.x > 0 {
         let wider = Rect { x: area.x - 1, width: area.width + 2, ..area };

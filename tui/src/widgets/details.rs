@@ -1,21 +1,22 @@
-//! The thing under the cursor in depth, without a key: its load, its state, what the death of its node would mean, and
-//! its last output.
+//! The details pane for the selection: its load, its state, the consequences of losing its node, and its last output.
 
-use quorate_core::view::{InstanceView, NodeView, ServiceView, Severity};
+use quorate_view::{InstanceView, NodeView, ServiceView, Severity};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
-use super::graph::{self, LoadGraph, LoadKind};
-use super::yaml_colours::colour_yaml;
 use crate::app::App;
 use crate::canvas::{Canvas, indent_area, split_left, split_top};
-use crate::popups::why::{answer_lines, next_step_lines, push_section};
 use crate::queries::MAX_SUMMED;
+use crate::rollouts::is_new_version;
 use crate::rows::{CellContext, RowSubject, instances, level_role, nodes};
 use crate::theme::TextRole;
+use crate::widgets::explanation::{answer_lines, next_step_lines, push_section};
+use crate::widgets::graph;
+use crate::widgets::graph::{LoadGraph, LoadKind};
+use crate::widgets::yaml_colours::colour_yaml;
 use crate::{format, loss_text};
 
-/// From this width on, graphs or a spec stand beside the text.
+/// The width from which graphs or a spec are shown beside the text.
 const TWO_COLUMN_WIDTH: u16 = 110;
 
 type Sentences = Vec<(String, TextRole)>;
@@ -59,15 +60,11 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellCon
     };
     graph::draw_labelled(canvas, indent_area(bars, 2), &graphs);
     let mut lines = Vec::new();
-    push_section(
-        &mut lines,
-        canvas.theme,
-        usize::from(text.width),
-        "",
-        &sentences[..sentences.len().min(usize::from(text.height))],
-    );
-    canvas.draw_lines(text, &lines, 0);
-    let (log, below) = (&app.queries.last_lines, split_top(indent_area(text, 2), lines.len() as u16).1);
+    let shown = sentences.len().min(usize::from(text.height) + 1);
+    push_section(&mut lines, canvas.theme, usize::from(text.width), "", &sentences[..shown]);
+    canvas.draw_cut_lines(text, &lines, 0);
+    let log = &app.queries.last_lines;
+    let below = split_top(indent_area(text, 2), lines.len() as u16).1;
     if app.instances_under(&subject).first().is_some_and(|first| first.slot == log.target) {
         for (row, line) in
             below.rows().zip(log.lines.iter().skip(log.lines.len().saturating_sub(usize::from(below.height))))
@@ -82,7 +79,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellCon
     }
 }
 
-/// Why the thing under the cursor is as it is; of a service also its spec.
+/// Draws the explanation of the selection and, for a service, its spec.
 pub(crate) fn draw_reasons(canvas: &mut Canvas<'_>, mut area: Rect, app: &App) {
     let subject = app.subject_under_cursor();
     if area.is_empty() || subject == RowSubject::Nothing {
@@ -94,7 +91,7 @@ pub(crate) fn draw_reasons(canvas: &mut Canvas<'_>, mut area: Rect, app: &App) {
         draw_spec(canvas, side, service, 0, false);
     }
     let inner = indent_area(canvas.draw_rule(area, "WHY", "", false), 1);
-    canvas.draw_lines(inner, &answer_lines(app, &subject, usize::from(inner.width)), 0);
+    canvas.draw_cut_lines(inner, &answer_lines(app, &subject, usize::from(inner.width)), 0);
 }
 
 pub(crate) fn draw_spec(
@@ -106,7 +103,7 @@ pub(crate) fn draw_spec(
 ) {
     let inner = indent_area(canvas.draw_rule(area, "SPEC", "", focused), 2);
     let text = service.spec.to_yaml();
-    canvas.draw_lines(inner, &text.lines().map(Line::raw).collect::<Vec<_>>(), scroll);
+    canvas.draw_cut_lines(inner, &text.lines().map(Line::raw).collect::<Vec<_>>(), scroll);
     colour_yaml(canvas, inner);
 }
 
@@ -117,7 +114,7 @@ pub(crate) fn summarize_node(node: &NodeView, ctx: &CellContext<'_>) -> String {
     format!("{}, {}{zone}", nodes::state_cell(node, ctx).text, nodes::raft_cell(node, ctx).text)
 }
 
-/// What is wrong with it and what follows; nothing while all is well.
+/// Describes a node's problem and the next steps. Empty for a healthy node.
 pub(crate) fn describe_trouble(node: &NodeView, ctx: &CellContext<'_>) -> Sentences {
     let level = nodes::alert_level(node);
     let verdict = (level > Severity::Ok).then(|| (node.why.verdict.clone(), level_role(level)));
@@ -157,13 +154,28 @@ fn describe_instances(
         sentences.push((service.verdict.sentence.clone(), level_role(service.verdict.level)));
         sentences.extend(next_step_lines(&service.why, ctx.age_ms).into_iter().take(2));
     }
-    for (instance, node) in shown.iter().filter_map(|instance| Some((instance, instance.node.as_ref()?))) {
+    let mut ordered = shown.to_vec();
+    ordered.sort_by_key(|it| std::cmp::Reverse((is_new_version(ctx.view, it), instances::alert_level(it))));
+    for (instance, node) in ordered.iter().filter_map(|instance| Some((instance, instance.node.as_ref()?))) {
         let since = instance
             .started_at
             .map(|at| format!(" since {}", format::past_time(at, ctx.view.at)))
             .unwrap_or_default();
         let restarts = format::count_noun(instance.restarts as usize, "restart");
         sentences.push(match instances::alert_level(instance) {
+            level if is_new_version(ctx.view, instance) => (
+                format!(
+                    "{} v{} is {} on {node}, {restarts}",
+                    instance.slot,
+                    instance.version,
+                    instances::state_name(instance.state)
+                ),
+                if level > Severity::Notice || instance.restarts > 0 {
+                    TextRole::Warning
+                } else {
+                    TextRole::Accent
+                },
+            ),
             Severity::Ok if instance.finished.is_none() => {
                 (format!("{} runs on {node}{since}, {restarts}", instance.slot), TextRole::Base)
             }

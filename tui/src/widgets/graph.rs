@@ -1,6 +1,6 @@
-//! A load over time, as bars that fill their area from the left: a new sample repaints one column, not all.
+//! Draws load over time as bars that fill their area from the left, so that a new sample repaints only one column.
 
-use quorate_core::view::{LoadSample, NodeView, Outlook};
+use quorate_view::{LoadSample, NodeView, Outlook};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
@@ -25,6 +25,15 @@ impl LoadKind {
         }
     }
 
+    /// Half a core, 64 MiB, or 256 KiB a second.
+    fn min_scale(self) -> u64 {
+        match self {
+            Self::Cpu => 500,
+            Self::Memory => 64,
+            Self::Network => 256,
+        }
+    }
+
     fn value_in(self, sample: LoadSample) -> u64 {
         u64::from(match self {
             Self::Cpu => sample.cpu,
@@ -46,13 +55,13 @@ impl LoadKind {
 pub(crate) struct LoadGraph {
     pub kind: LoadKind,
     values: Vec<Option<u64>>,
-    /// How many values its width stands for.
+    /// The number of values that the full width represents.
     room: usize,
-    /// What there is, or what was asked for; 0 where nothing limits it.
+    /// The capacity or the requested amount; 0 if there is no limit.
     limit: u64,
 }
 
-/// The time that a graph's width stands for, such as `10 min`.
+/// Describes the time span of a graph's width, such as `10 min`.
 pub(crate) fn describe_span(outlook: &Outlook) -> String {
     match (outlook.graph_samples as u64).saturating_mul(outlook.sample_ms) / 60_000 {
         0 => "now".to_owned(),
@@ -84,7 +93,7 @@ impl LoadGraph {
         }
     }
 
-    /// Of a host, or of several together. Without a history it shows the present alone.
+    /// Creates the graph of one host, or of several combined. Without a history, the graph shows only the current load.
     pub fn of_nodes(outlook: &Outlook, kind: LoadKind, nodes: &[&NodeView]) -> LoadGraph {
         let usages = nodes
             .iter()
@@ -129,11 +138,18 @@ impl LoadGraph {
     }
 
     pub fn draw(&self, canvas: &mut Canvas<'_>, area: Rect) {
-        let (area, glyphs) = (area.intersection(canvas.buf.area), canvas.glyphs());
+        let area = area.intersection(canvas.buf.area);
+        let glyphs = canvas.glyphs();
         let highest = self.values.iter().flatten().copied().max().unwrap_or(0);
-        // In steps, so that a new peak seldom repaints the rest.
-        let top = if highest <= self.limit { self.limit.max(1) } else { highest.next_power_of_two() };
-        let (style, unknown) = (canvas.style_for(self.text_role()), canvas.style_for(TextRole::Rule));
+        // The scale grows in powers of two, so that a new peak seldom repaints the whole graph.
+        let top = match self.limit {
+            // Without a limit, a tiny load must not look like a full one.
+            0 => highest.saturating_mul(2).next_power_of_two().max(self.kind.min_scale()),
+            limit if highest <= limit => limit,
+            _ => highest.next_power_of_two(),
+        };
+        let style = canvas.style_for(self.text_role());
+        let unknown = canvas.style_for(TextRole::Rule);
         for (at, column) in area.columns().enumerate().filter(|_| !area.is_empty()) {
             let [from, to] = [at, at + 1].map(|edge| edge * self.room / usize::from(area.width));
             let Some(value) = self.values.iter().take(to.max(from + 1)).skip(from).flatten().max() else {
@@ -155,12 +171,16 @@ pub(crate) fn draw_labelled(canvas: &mut Canvas<'_>, mut area: Rect, graphs: &[L
     for graph in graphs {
         let here;
         (here, area) = split_left(area, width, 2);
-        let name = canvas.styled_span(format!("{} ", graph.kind.label_text()), TextRole::Dim);
-        canvas.draw_line(
-            here,
-            0,
-            &Line::from(vec![name, canvas.styled_span(graph.describe_newest(), graph.text_role())]),
-        );
+        let label = graph.kind.label_text();
+        let value = graph.describe_newest();
+        let label = if label.len() + 1 + value.len() > usize::from(width) { &label[..3] } else { label };
+        let texts = [value.clone(), value.replace(" of ", "/")];
+        let value = format::first_fitting(&texts, width.saturating_sub(label.len() as u16 + 1));
+        let spans = vec![
+            canvas.styled_span(format!("{label} "), TextRole::Dim),
+            canvas.styled_span(value, graph.text_role()),
+        ];
+        canvas.draw_line(here, 0, &Line::from(spans));
         graph.draw(canvas, split_top(here, 1).1);
     }
 }

@@ -1,22 +1,25 @@
-//! Who reaches whom, drawn small: the sides of a split, and a matrix of nodes. What was told by others, not seen
-//! from here, is dim and has a question mark.
+//! Compact drawings of connectivity: the sides of a partition, and a matrix of nodes. Information that is not current
+//! or not observed by this node is dim and has a question mark.
 
-use quorate_core::ids::NodeId;
-use quorate_core::view::{ClusterView, LinkRow, SideView};
+use quorate_model::ids::NodeId;
+use quorate_view::{ClusterView, LinkRow, SideView};
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
 use crate::canvas::Canvas;
 use crate::format;
 use crate::rows::links::{format_rtt, is_current};
+use crate::split::side_has_quorum;
 use crate::theme::TextRole;
 
 /// Wide enough for `down 0:59?`.
 const CELL: usize = 11;
-/// More nodes than this are told by the table.
+/// Wide enough for `down?`.
+const MIN_CELL: usize = 6;
+/// The most nodes in a matrix; the table of links covers the rest.
 const MAX_NODES: usize = 40;
 
-/// A heading, a line for each side, and what that means for who looks.
+/// Renders a heading, and a line for each side with its voters, quorum and leader.
 pub(crate) fn side_lines(
     canvas: &Canvas<'_>,
     view: &ClusterView,
@@ -32,25 +35,26 @@ pub(crate) fn side_lines(
     let heading = format!(" SIDE  {:wide$}  VOTERS  QUORUM  LEADER", "NODES");
     let mut out = vec![Line::from(canvas.styled_span(heading, TextRole::Dim))];
     for side in list {
+        let has_quorum = side_has_quorum(side);
         let me = if side.mine { " me" } else { "" };
         let doubt = if side.observed { "" } else { "?" };
         let nodes = format::fit_width(&names(side), wide, canvas.glyphs().cut);
-        let quorum = if side.quorum { format!("YES{doubt}") } else { "no".to_owned() };
+        let quorum = if has_quorum { format!("YES{doubt}") } else { "no".to_owned() };
         let leader = match &side.leader {
-            // Never a role alone: whoever still takes itself for the leader there decides nothing.
-            Some(leader) if !side.quorum => format!("{leader}? accepts nothing"),
+            // Never show the role alone: a leader without a quorum decides nothing.
+            Some(leader) if !has_quorum => format!("none (was {leader})"),
             Some(leader) => format!("{leader}{doubt}"),
             None => "none".to_owned(),
         };
         let heard = side.heard_ms.map(|ms| ms + age_ms).filter(|ms| !side.mine && *ms >= format::FRESH_MS);
         let heard = heard.map_or_else(String::new, |ms| format!(", heard {} ago", format::time_ago(ms)));
-        let term = side.term.filter(|_| side.quorum && side.leader.is_some());
+        let term = side.term.filter(|_| has_quorum && side.leader.is_some());
         let term = term.map_or_else(String::new, |term| format!(", term {term}"));
-        // Seven for the side, six for its voters, six for its quorum, and what lies between.
+        // The fixed columns (side, voters and quorum) and the gaps take 23 cells.
         let room = usize::from(width).saturating_sub(wide + 23);
         let leader = format::fit_width(&format!("{leader}{heard}{term}"), room, canvas.glyphs().cut);
         let base = if side.observed { TextRole::Base } else { TextRole::Inferred };
-        let (mark, role) = if side.quorum {
+        let (mark, role) = if has_quorum {
             (canvas.glyphs().ok, if side.observed { TextRole::Ok } else { TextRole::Inferred })
         } else {
             (canvas.glyphs().critical, TextRole::Critical)
@@ -68,7 +72,7 @@ pub(crate) fn side_lines(
     out
 }
 
-/// Agents probe nobody.
+/// Returns the nodes in the matrix. Agents are excluded, because they send no probes.
 pub(crate) fn list_probed(view: &ClusterView) -> impl Iterator<Item = &NodeId> {
     view.nodes.iter().filter(|(_, node)| !node.agent).map(|(name, _)| name)
 }
@@ -82,8 +86,7 @@ fn name_width(view: &ClusterView) -> usize {
     list_probed(view).map(|name| name.as_str().width() + 3).max().unwrap_or_default().clamp(8, 16)
 }
 
-/// Who reaches whom on one segment, or on the best of all. Rows that have nothing wrong are left out where there
-/// are too many.
+/// Renders the link matrix for one segment, or for all segments combined. Nodes that do not fit are omitted.
 pub(crate) fn matrix_lines(
     canvas: &Canvas<'_>,
     view: &ClusterView,
@@ -93,12 +96,15 @@ pub(crate) fn matrix_lines(
 ) -> Vec<Line<'static>> {
     let names: Vec<&NodeId> = list_probed(view).take(MAX_NODES).collect();
     let lead = name_width(view);
-    let room = usize::from(width).saturating_sub(lead + 2) / CELL;
+    let room = usize::from(width).saturating_sub(lead + 2);
+    // Narrow the cells before omitting a node.
+    let cell = (room / names.len().max(1)).clamp(MIN_CELL, CELL);
+    let room = room / cell;
     let shown = names.len().min(room);
     let mut heading = vec![canvas.styled_span(format!(" {:lead$} ", "from to"), TextRole::Dim)];
     for to in &names[..shown] {
         heading.push(canvas.styled_span(
-            format!("{:CELL$}", format::fit_width(to.as_str(), CELL - 1, canvas.glyphs().cut)),
+            format!("{:cell$}", format::fit_width(to.as_str(), cell - 1, canvas.glyphs().cut)),
             TextRole::Title,
         ));
     }
@@ -116,7 +122,13 @@ pub(crate) fn matrix_lines(
             .iter()
             .filter(|row| row.from == **from && segment.is_none_or(|name| row.segment == name))
             .collect();
-        spans.extend(names[..shown].iter().map(|to| matrix_cell(canvas, view, &rows, age_ms, from, to)));
+        let own_links = view.links.rows.iter().filter(|row| row.observed && row.to == **from);
+        let is_unreached = own_links.map(|row| row.ok).max() == Some(false);
+        spans.extend(
+            names[..shown]
+                .iter()
+                .map(|to| matrix_cell(canvas, is_unreached, &rows, age_ms, (from, to), cell)),
+        );
         out.push(Line::from(spans));
     }
     out
@@ -124,23 +136,25 @@ pub(crate) fn matrix_lines(
 
 fn matrix_cell(
     canvas: &Canvas<'_>,
-    view: &ClusterView,
+    is_unreached: bool,
     rows: &[&LinkRow],
     age_ms: u64,
-    from: &NodeId,
-    to: &NodeId,
+    (from, to): (&NodeId, &NodeId),
+    cell: usize,
 ) -> Span<'static> {
     let of = |row: &&LinkRow| row.to == *to;
     let ways: Vec<&LinkRow> = rows.iter().copied().filter(of).collect();
     let good = ways.iter().filter(|row| row.ok).count();
-    let seen = ways.iter().any(|row| {
-        row.observed || (view.standing.quorum && view.links.verdicts.is_empty() && is_current(row))
-    });
+    let has_news = ways.iter().any(|row| is_current(row));
+    let seen = has_news && !is_unreached;
     let doubt = if seen { "" } else { "?" };
     let (text, role) = if from == to {
         (".".to_owned(), TextRole::Dim)
     } else if ways.is_empty() {
         ("?".to_owned(), TextRole::Inferred)
+    } else if is_unreached && !has_news {
+        // The last report of a silent node says nothing about its links now.
+        ("-".to_owned(), TextRole::Inferred)
     } else if good == 0 {
         let since = ways.iter().filter_map(|row| row.down_ms).min();
         let since = since.map_or_else(String::new, |ms| format!(" {}", format::time_span(ms + age_ms)));
@@ -155,5 +169,10 @@ fn matrix_cell(
             .map_or_else(String::new, |ms| format!(" {}", format_rtt(ms)));
         (format!("ok{best}{doubt}"), if seen { TextRole::Ok } else { TextRole::Inferred })
     };
-    canvas.styled_span(format!("{:CELL$}", format::fit_width(&text, CELL - 1, canvas.glyphs().cut)), role)
+    let text = if text.len() < cell {
+        text
+    } else {
+        format!("{}{doubt}", text.split(' ').next().filter(|word| word.len() > 1).unwrap_or("some"))
+    };
+    canvas.styled_span(format!("{:cell$}", format::fit_width(&text, cell - 1, canvas.glyphs().cut)), role)
 }

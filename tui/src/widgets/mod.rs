@@ -2,8 +2,10 @@
 
 pub(crate) mod board_grid;
 pub(crate) mod details;
+pub(crate) mod explanation;
 pub(crate) mod fencing_summary;
 pub(crate) mod graph;
 pub(crate) mod link_matrix;
+pub(crate) mod split_picture;
 pub(crate) mod table;
 pub(crate) mod yaml_colours;

@@ -1,26 +1,25 @@
-//! A virtual table: only the rows that can be seen are built. Fits its columns into what room there is
-//! and leaves out the least important first.
+//! A virtual table, which builds only the visible rows. Columns are fitted to the available width, and the least
+//! important are dropped first.
 
 use ratatui::layout::Rect;
 use ratatui::text::{Line, Span};
 use unicode_width::UnicodeWidthStr;
 
-use crate::canvas::{Canvas, split_top};
+use crate::canvas::{Canvas, ClickTarget, split_top};
 use crate::format;
-use crate::mouse::ClickTarget;
 use crate::rows::{Cell, CellContext, ColumnHeader, RowKind, TableRow};
-use crate::table_model::TableModel;
+use crate::table_model::{TableId, TableModel};
 use crate::theme::TextRole;
 
-/// Below this width a countdown takes two lines, so that its reason and what follows are never cut off.
+/// Below this width a countdown takes two lines, to make room for its reason and consequence.
 pub(crate) const TWO_LINE_BELOW_WIDTH: u16 = 110;
-/// From this width on a countdown's reason need not be cut either.
+/// The width from which a countdown's columns are widened to fit its reason.
 const WIDE_COUNTDOWN_WIDTH: u16 = 170;
 const MAX_COLUMN_WIDTH: usize = 60;
-/// Cursor and mark.
+/// The width of the cursor and mark glyphs.
 const GUTTER: u16 = 2;
 
-/// A titled table. `empty` says why there is nothing.
+/// Draws a titled table. `empty` is the text shown if the table has no rows.
 pub(crate) fn draw_titled(
     canvas: &mut Canvas<'_>,
     area: Rect,
@@ -107,19 +106,20 @@ pub(crate) fn draw(
     }
 }
 
-/// The columns, and of those that are shown the widths. Each is as wide as what is on screen needs, where there is room.
+/// Returns the column headers, and the index and width of each shown column. Columns grow to fit their visible cells.
 fn lay_out_columns(
     table: &TableModel,
     cells: &[Vec<Cell>],
     width: u16,
 ) -> (Vec<ColumnHeader>, Vec<(usize, u16)>) {
-    let (kind, room) = (table.id.row_kind(), width.saturating_sub(GUTTER));
+    let kind = table.id.row_kind();
+    let room = width.saturating_sub(GUTTER);
     let mut heads = kind.column_headers();
     let needed = |column: usize| {
         cells.iter().map(|row| row[column].text.width().min(MAX_COLUMN_WIDTH) as u16).max().unwrap_or(0)
     };
     if row_height(kind, width) == 2 {
-        // The second line says the rest.
+        // The second line shows the remaining columns.
         heads.truncate(5);
         heads[4].width = 0;
     }
@@ -128,15 +128,24 @@ fn lay_out_columns(
             heads[column].width = width;
         }
     }
-    // A state never loses a letter.
-    for (column, head) in
-        heads.iter_mut().enumerate().filter(|(_, head)| ["STATE", "PHASE", "RAFT"].contains(&head.title))
+    // A state is never truncated, nor what an operation is about.
+    for (column, head) in heads
+        .iter_mut()
+        .enumerate()
+        .filter(|(_, head)| ["STATE", "PHASE", "RAFT", "KIND", "TARGET"].contains(&head.title))
     {
         head.width = head.width.max(needed(column));
     }
+    if table.id == TableId::Instances {
+        heads
+            .iter_mut()
+            .filter(|head| ["CPU", "MEM"].contains(&head.title))
+            .for_each(|head| head.drop_rank = 1);
+    }
     let last = heads.len() - 1;
-    // While all is well the last column is empty, and the first to go.
-    let least_rest = min_rest_width(kind).min(needed(last));
+    // While everything is healthy, the last column is empty and needs no room.
+    // The list of all instances is for comparing their loads, and explains the selection below.
+    let least_rest = if table.id == TableId::Instances { 0 } else { min_rest_width(kind).min(needed(last)) };
     let hidden = table.hidden_columns.min(last);
     let fit = |heads: &[ColumnHeader]| fit_columns(&heads[hidden..], room, least_rest);
     let narrow = shorten_titles(&heads, kind);
@@ -151,7 +160,7 @@ fn lay_out_columns(
             (*width, *rest) = (*width + more, *rest - more);
         }
     }
-    shown.retain(|(column, width)| *column != last || (least_rest > 0 && *width >= least_rest.min(12)));
+    shown.retain(|(column, width)| *column != last || (needed(last) > 0 && *width >= needed(last).min(12)));
     (heads, shown)
 }
 
@@ -162,7 +171,8 @@ fn draw_header(
     shown: &[(usize, u16)],
     table: &TableModel,
 ) {
-    let (glyphs, mut x) = (canvas.glyphs(), area.x + GUTTER);
+    let glyphs = canvas.glyphs();
+    let mut x = area.x + GUTTER;
     let mut spans =
         vec![canvas.styled_span(if table.hidden_columns > 0 { "< " } else { "  " }, TextRole::Accent)];
     for (column, width) in shown {
@@ -219,23 +229,25 @@ pub(crate) fn pad_text(text: &str, width: u16, right: bool, cut: &str) -> String
     if right { fill + &text } else { text + &fill }
 }
 
-/// Lines of one row.
+/// Returns the number of lines in one row.
 pub(crate) fn row_height(kind: RowKind, width: u16) -> u16 {
     if kind == RowKind::Countdowns && width < TWO_LINE_BELOW_WIDTH { 2 } else { 1 }
 }
 
-/// The column that takes what is left is never narrower, as long as others can go.
+/// Returns the minimum width of the flexible column. Other columns are dropped before it gets narrower.
 fn min_rest_width(kind: RowKind) -> u16 {
     match kind {
         RowKind::Nodes | RowKind::Services | RowKind::Instances | RowKind::Fencing => 30,
         RowKind::Events => 44,
         RowKind::Countdowns | RowKind::Changes => 22,
-        RowKind::Operations | RowKind::Jobs | RowKind::Runs => 24,
+        RowKind::Operations => 16,
+        RowKind::Jobs | RowKind::Runs => 24,
         RowKind::Links => 12,
+        RowKind::Place(_) => 24,
     }
 }
 
-/// The same columns, as narrow as their cells allow: for where the full titles would cost a column.
+/// Returns the columns with shorter titles, for use when the full titles would force a column to be dropped.
 fn shorten_titles(heads: &[ColumnHeader], kind: RowKind) -> Vec<ColumnHeader> {
     let shorten = |head: &ColumnHeader| {
         let (title, width) = match head.title {
@@ -249,7 +261,7 @@ fn shorten_titles(heads: &[ColumnHeader], kind: RowKind) -> Vec<ColumnHeader> {
     heads.iter().map(shorten).collect()
 }
 
-/// Which columns are shown, each with its width. At least the first is.
+/// Returns the index and width of each column that fits. At least one column is kept.
 fn fit_columns(heads: &[ColumnHeader], width: u16, least_rest: u16) -> Vec<(usize, u16)> {
     let mut shown: Vec<usize> = (0..heads.len()).collect();
     let needed = |shown: &[usize]| {

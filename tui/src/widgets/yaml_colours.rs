@@ -1,4 +1,4 @@
-//! Colours YAML that is on screen already, row by row: keys, texts in quotes, signs and comments.
+//! Highlights YAML that is already drawn, row by row: keys, quoted strings, punctuation and comments.
 
 use ratatui::layout::Rect;
 
@@ -18,7 +18,9 @@ pub(crate) fn colour_yaml(canvas: &mut Canvas<'_>, area: Rect) {
 }
 
 fn find_roles(letters: &[char]) -> Vec<TextRole> {
-    let (mut roles, mut word, mut quote) = (vec![TextRole::Base; letters.len()], 0, None);
+    let mut roles = vec![TextRole::Base; letters.len()];
+    let mut word = 0;
+    let mut quote = None;
     for (at, &letter) in letters.iter().enumerate() {
         match letter {
             _ if quote.is_some() => {

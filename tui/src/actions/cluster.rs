@@ -1,0 +1,101 @@
+//! Dialogs about the cluster's own work: cancelling an operation, silencing alerts, stopping this node.
+
+use quorate_model::ids::NodeId;
+use quorate_model::units::Millis;
+use quorate_state::command::Command;
+use quorate_view::{OperationKindView, Severity};
+
+use crate::actions::confirm::{ask_confirmation, command_action};
+use crate::actions::nodes::instances_on;
+use crate::app::App;
+use crate::commands::Confirmation;
+use crate::format;
+use crate::keymap::Chord;
+use crate::msg::CockpitRequest;
+use crate::popup_state::dialog::{ConfirmedAction, Dialog};
+use crate::rows::RowSubject;
+use crate::spec_changes::describe_cancelled_rollout;
+use crate::subjects::{selected_nodes, selected_services};
+use crate::theme::TextRole;
+
+pub(crate) fn ask_cancel(app: &mut App, by: Chord) {
+    let RowSubject::Operation(id) = app.current_subject() else { return };
+    let Some(o) = app.find_operation(id) else { return };
+    if !o.cancellable {
+        let why = o.result.clone().unwrap_or_else(|| format!("it is past that in phase {}", o.phase));
+        app.show_notice(Severity::Notice, format!("operation {id} cannot be cancelled: {why}"));
+        return;
+    }
+    let what = format!("cancel {} of {}", crate::rows::operations::kind_name(o.kind), o.target);
+    let about = vec![o.target.clone()];
+    let service = o
+        .target
+        .parse()
+        .ok()
+        .and_then(|name| app.find_service(&name))
+        .filter(|_| o.kind == OperationKindView::Rollout);
+    let back = service.map(describe_cancelled_rollout).unwrap_or_default();
+    let dialog = Dialog::new(
+        format!("CANCEL operation {id}"),
+        Confirmation::PressY,
+        by,
+        vec![command_action(what, Command::CancelOperation { operation: id })],
+    );
+    ask_confirmation(app, dialog.with_section("WHAT COMES BACK", back), &about, "begin it again");
+}
+
+pub(crate) fn ask_silence(app: &mut App, by: Chord) {
+    let Some(view) = &app.view else { return };
+    let nodes = selected_nodes(app).into_iter().map(|node| format!("node/{node}"));
+    let keys: Vec<String> =
+        nodes
+            .chain(selected_services(app).iter().map(|name| {
+                format!("{}/{name}", if view.jobs.contains_key(name) { "job" } else { "service" })
+            }))
+            .collect();
+    let is_ending = keys.iter().all(|key| view.cluster.silences.contains_key(key));
+    let toggle = |key: String| {
+        let (what, span) = match is_ending {
+            true => (format!("end the silence of {key}"), Millis(0)),
+            false => (format!("silence {key} for an hour"), Millis(3_600_000)),
+        };
+        command_action(what, Command::Silence { key, span, reason: String::new() })
+    };
+    let dialog = Dialog::new("SILENCE", Confirmation::PressY, by, keys.into_iter().map(toggle).collect());
+    ask_confirmation(app, dialog, &[], "{silence} again");
+}
+
+pub(crate) fn ask_quit(app: &mut App, by: Chord) {
+    let here = match &app.view {
+        Some(view) => instances_on(view, app.first_node.as_ref().unwrap_or(&view.me)).len(),
+        None => 0,
+    };
+    let all = app.settings.leaving_ends_all;
+    let action = if all { ConfirmedAction::Leave } else { ConfirmedAction::StopNode };
+    let note = if all {
+        "all nodes and services of the demo end, nothing is left".to_owned()
+    } else {
+        format!(
+            "on {}: {} run on until their deadlines; to move them, drain it before",
+            app.first_node.as_ref().map_or("this node", NodeId::as_str),
+            format::count_noun(here, "instance")
+        )
+    };
+    let dialog = Dialog::new(
+        if all { "END THE DEMO" } else { "STOP THIS NODE" },
+        Confirmation::PressY,
+        by,
+        vec![action],
+    );
+    let undo = if all { "none" } else { "start the node again" };
+    ask_confirmation(app, dialog.with_section("", vec![(note, TextRole::Warning)]), &[], undo);
+}
+
+/// Leaves the cockpit. In a demo this ends all nodes, so it asks for confirmation first.
+pub(crate) fn leave_cockpit(app: &mut App, by: Chord) -> Vec<CockpitRequest> {
+    if app.settings.leaving_ends_all {
+        ask_quit(app, by);
+        return Vec::new();
+    }
+    vec![CockpitRequest::Leave]
+}

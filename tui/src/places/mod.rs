@@ -1,0 +1,152 @@
+//! The lists that are opened by `:name` and share one generic table: artifacts, configurations, tokens and so on.
+//! `table` defines their columns and actions, `from_view` builds the rows that the view has, and the cluster's side
+//! fetches the others. Actions are commands of the command line, which `command_lines` lists.
+
+pub(crate) mod command_lines;
+pub(crate) mod from_view;
+pub(crate) mod table;
+
+use quorate_model::units::WallMs;
+use quorate_view::Severity;
+use serde::{Deserialize, Serialize};
+
+use crate::format;
+use crate::rows::{Cell, CellContext, ColumnHeader, SortKey, level_glyph, level_role};
+use crate::theme::TextRole;
+
+/// A list with a place in the cockpit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Place {
+    /// Published artifacts.
+    Artifacts,
+    /// Configurations and secrets.
+    Configs,
+    /// The endpoints of services.
+    Catalogue,
+    /// The members of elections and other session groups.
+    Sessions,
+    /// Gossip members.
+    Members,
+    /// The keys that encrypt gossip.
+    Keyring,
+    /// Groups of services.
+    Groups,
+    /// The newest backup of each node.
+    Backups,
+    /// Access tokens.
+    Tokens,
+    /// The audit trail.
+    Audit,
+    /// Cluster settings.
+    Settings,
+    /// The key-value store.
+    Keys,
+    /// Active silences.
+    Silences,
+}
+
+/// One row of a place.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlaceRow {
+    /// The number of leading values that identify the row.
+    key_length: usize,
+    level: Severity,
+    values: Vec<PlaceValue>,
+    has_actions: bool,
+}
+
+/// The value of a cell. Numbers and times sort as such.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PlaceValue {
+    /// Any text; it is cleaned before it is shown.
+    Text(String),
+    /// A count or a version.
+    Number(u64),
+    /// A size.
+    Bytes(u64),
+    /// A moment; 0 if there is none.
+    Time(WallMs),
+}
+
+impl<T: Into<String>> From<T> for PlaceValue {
+    fn from(text: T) -> Self {
+        Self::Text(text.into())
+    }
+}
+
+impl PlaceValue {
+    pub(crate) fn to_text(&self) -> String {
+        match self {
+            Self::Text(text) => text.clone(),
+            Self::Number(number) => number.to_string(),
+            Self::Bytes(bytes) => format::byte_size(*bytes),
+            Self::Time(WallMs(0)) => String::new(),
+            Self::Time(at) => format::date_time(*at),
+        }
+    }
+}
+
+impl PlaceRow {
+    /// Creates a row with a value for each column of its place. The first value identifies it.
+    pub fn new(values: impl Into<Vec<PlaceValue>>) -> Self {
+        Self { key_length: 1, level: Severity::Ok, values: values.into(), has_actions: true }
+    }
+
+    /// Offers no actions on the row. For something that a command cannot name.
+    pub fn without_actions(self) -> Self {
+        Self { has_actions: false, ..self }
+    }
+
+    pub(crate) fn has_actions(&self) -> bool {
+        self.has_actions
+    }
+
+    /// Lets this many leading values identify the row.
+    pub fn keyed_by(self, key_length: usize) -> Self {
+        Self { key_length, ..self }
+    }
+
+    /// Marks the row as needing attention, if it does.
+    pub fn warn_if(self, is_troubled: bool) -> Self {
+        Self { level: if is_troubled { Severity::Warning } else { self.level }, ..self }
+    }
+
+    pub(crate) fn id(&self) -> String {
+        self.values.iter().take(self.key_length).map(PlaceValue::to_text).collect::<Vec<_>>().join(" ")
+    }
+
+    pub(crate) fn text_at(&self, column: usize) -> String {
+        self.values.get(column).map(PlaceValue::to_text).unwrap_or_default()
+    }
+
+    pub(crate) fn cell(&self, column: usize, ctx: &CellContext<'_>) -> Cell {
+        let text = self.text_at(column);
+        match (column, self.level) {
+            (0, Severity::Ok) => Cell::new(text, TextRole::Title),
+            (0, level) => Cell::new(format!("{} {text}", level_glyph(level, ctx.glyphs)), level_role(level)),
+            _ if text.is_empty() => Cell::new("-", TextRole::Dim),
+            _ => Cell::plain(text),
+        }
+    }
+
+    pub(crate) fn sort_key(&self, column: usize) -> SortKey {
+        match self.values.get(column) {
+            Some(PlaceValue::Number(n) | PlaceValue::Bytes(n) | PlaceValue::Time(WallMs(n))) => {
+                SortKey::Descending(std::cmp::Reverse(*n))
+            }
+            _ => SortKey::Text(self.text_at(column)),
+        }
+    }
+}
+
+impl Place {
+    pub(crate) fn column_headers(self) -> Vec<ColumnHeader> {
+        let columns = self.entry().columns;
+        let header = |(at, &(title, width)): (usize, &(&'static str, u16))| {
+            // The first two columns and the last always stay; the others are dropped from the right.
+            let drop_rank = if at < 2 || at + 1 == columns.len() { 0 } else { at as u8 };
+            ColumnHeader { title, width, drop_rank, align_right: false }
+        };
+        columns.iter().enumerate().map(header).collect()
+    }
+}

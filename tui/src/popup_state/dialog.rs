@@ -1,0 +1,226 @@
+//! The state of a confirmation dialog: its actions, its text, and what the operator has typed.
+
+use quorate_model::ids::{NodeId, Revision, SlotId};
+use quorate_state::command::{Command, RolloutAction, shell_line};
+
+use crate::commands::Confirmation;
+use crate::input::TextInput;
+use crate::keymap::Chord;
+use crate::msg::{CockpitRequest, DemoAction, FenceForecast, PlanPreview};
+use crate::theme::TextRole;
+
+/// For how long ctrl-x confirms once the input is complete.
+const CONFIRM_WINDOW_MS: u64 = 15_000;
+
+/// An action that is carried out on confirmation. A dialog does nothing beyond its actions.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum ConfirmedAction {
+    Command {
+        what: String,
+        shell_line: String,
+        command: Box<Command>,
+    },
+    /// Becomes a command only on confirmation, because the command needs the typed reason.
+    Fence(NodeId),
+    Attest(NodeId),
+    Demo(DemoAction, NodeId),
+    /// A command of the command line.
+    Program {
+        what: String,
+        shell_line: String,
+        words: Vec<String>,
+        has_plan: bool,
+    },
+    Leave,
+    StopNode,
+}
+
+impl ConfirmedAction {
+    pub fn to_shell_line(&self, reason: &str) -> Option<String> {
+        match self {
+            Self::Command { shell_line, .. } | Self::Program { shell_line, .. } => Some(shell_line.clone()),
+            Self::Fence(node) => {
+                shell_line(&Command::Fence { node: node.clone(), reason: reason.to_owned() })
+            }
+            Self::Attest(node) => {
+                shell_line(&Command::AttestDead { node: node.clone(), reason: reason.to_owned() })
+            }
+            Self::Demo(action, node) => Some(format!("quorate demo ctl {} {node}", action.control_name())),
+            Self::Leave | Self::StopNode => None,
+        }
+    }
+}
+
+/// A migration whose target is chosen among the board's columns with the arrow keys.
+#[derive(Debug, Clone)]
+pub(crate) struct BoardMove {
+    pub slot: SlotId,
+    pub from: Option<NodeId>,
+    /// The target node; `None` lets the planner choose.
+    pub to: Option<NodeId>,
+}
+
+/// A dialog.
+#[derive(Debug, Clone)]
+pub(crate) struct Dialog {
+    pub title: String,
+    pub confirmation: Confirmation,
+    /// The key that opened the dialog, which never confirms it.
+    pub opened_by: Chord,
+    pub actions: Vec<ConfirmedAction>,
+    /// The revision on which the dialog's content is based. Submitted commands are bound to this revision.
+    pub expected_revision: Option<Revision>,
+    /// What has to be typed, for `TypeName` and `TypeNameAndReason`.
+    pub name_to_type: String,
+    /// Lists with headings: what will be done, the evidence, what happens otherwise, and how to undo it.
+    pub sections: Vec<(String, Vec<(String, TextRole)>)>,
+    pub typed_name: TextInput,
+    pub reason: TextInput,
+    pub editing_reason: bool,
+    pub scroll: usize,
+    /// When the typed name, and the reason if required, became complete.
+    pub armed_at_ms: Option<u64>,
+    /// True if the editor opened this dialog. Confirming then closes the editor too.
+    pub from_editor: bool,
+    /// The planner's forecast, for a fence dialog.
+    pub fence: Option<FenceQuestion>,
+    /// The id of the preview request. Its answer is stored in `plan`.
+    pub plan_id: Option<u64>,
+    pub plan: Option<Result<PlanPreview, String>>,
+    /// True if the dialog was confirmed before its plan arrived.
+    pub is_confirmed_early: bool,
+    pub board_move: Option<BoardMove>,
+    /// Why the dialog cannot be confirmed, whatever is typed.
+    pub refusal: Option<String>,
+}
+
+impl Dialog {
+    pub fn new(
+        title: impl Into<String>,
+        confirmation: Confirmation,
+        opened_by: Chord,
+        actions: Vec<ConfirmedAction>,
+    ) -> Dialog {
+        Dialog {
+            title: title.into(),
+            confirmation,
+            opened_by,
+            actions,
+            expected_revision: None,
+            name_to_type: String::new(),
+            sections: Vec::new(),
+            typed_name: TextInput::default(),
+            reason: TextInput::default(),
+            editing_reason: false,
+            scroll: 0,
+            armed_at_ms: None,
+            from_editor: false,
+            fence: None,
+            refusal: None,
+            plan_id: None,
+            plan: None,
+            board_move: None,
+            is_confirmed_early: false,
+        }
+    }
+
+    pub fn with_section(mut self, heading: &str, items: Vec<(String, TextRole)>) -> Dialog {
+        if !items.is_empty() {
+            self.sections.push((heading.to_owned(), items));
+        }
+        self
+    }
+
+    /// Returns the preview request, if the dialog has no plan yet and has actions that can be previewed.
+    pub fn plan_request(&self, id: u64) -> Option<CockpitRequest> {
+        let mut commands = Vec::new();
+        let mut specs = Vec::new();
+        for action in self.actions.iter().filter(|_| self.plan.is_none()) {
+            if let ConfirmedAction::Program { words, has_plan: true, .. } = action {
+                return Some(CockpitRequest::PreviewProgram { id, words: words.clone() });
+            }
+            if let ConfirmedAction::Attest(node) = action {
+                commands.push(Command::AttestDead { node: node.clone(), reason: "what if".to_owned() });
+            }
+            let ConfirmedAction::Command { command, .. } = action else { continue };
+            match &**command {
+                Command::Deploy { spec } => specs.push(spec.to_yaml()),
+                Command::DeployServices { specs: all } => specs.extend(all.iter().map(|spec| spec.to_yaml())),
+                Command::Silence { .. } | Command::SteerJob(..) => {}
+                other => commands.push(other.clone()),
+            }
+        }
+        let deployment =
+            (!specs.is_empty()).then(|| CockpitRequest::PreviewPlan { id, spec: specs.join("---\n") });
+        deployment.or((!commands.is_empty()).then_some(CockpitRequest::PreviewCommands { id, commands }))
+    }
+
+    /// True if the dialog's command is bound to a plan that has not arrived yet.
+    pub fn awaits_plan(&self) -> bool {
+        let is_bound = match &self.actions[..] {
+            [ConfirmedAction::Command { command, .. }] => !halts_work(command),
+            [_] => true,
+            _ => false,
+        };
+        is_bound && self.plan_request(0).is_some()
+    }
+
+    pub fn needs_typing(&self) -> bool {
+        matches!(self.confirmation, Confirmation::TypeName | Confirmation::TypeNameAndReason)
+    }
+
+    fn is_complete(&self) -> bool {
+        let reason = self.confirmation != Confirmation::TypeNameAndReason
+            || self.reason.text().trim().chars().count() >= 3;
+        self.typed_name.text() == self.name_to_type && reason && self.refusal.is_none()
+    }
+
+    pub fn paste(&mut self, text: &str) {
+        // Only the reason may be pasted. Pasting the name would defeat the purpose of typing it.
+        if self.editing_reason {
+            self.reason.paste(text);
+        }
+    }
+
+    pub fn update_armed(&mut self, now_ms: u64) {
+        match (self.is_complete(), self.armed_at_ms) {
+            (true, None) => self.armed_at_ms = Some(now_ms),
+            (false, _) => self.armed_at_ms = None,
+            (true, Some(_)) => {}
+        }
+    }
+
+    /// Milliseconds for which ctrl-x still confirms.
+    pub fn armed_left_ms(&self, now_ms: u64) -> Option<u64> {
+        let left = (self.armed_at_ms? + CONFIRM_WINDOW_MS).saturating_sub(now_ms);
+        (left > 0).then_some(left)
+    }
+}
+
+/// Returns the height of the migration dialog that is docked below the board.
+pub(crate) fn docked_height(screen_height: u16) -> u16 {
+    (screen_height / 2).min(12)
+}
+
+/// The planner's part of a fence dialog.
+#[derive(Debug, Clone)]
+pub(crate) struct FenceQuestion {
+    pub node: NodeId,
+    /// The id of the unanswered request to the planner.
+    pub open_request: Option<u64>,
+    pub asked_ms: u64,
+    pub answer: Option<Result<FenceForecast, String>>,
+    pub answered_ms: u64,
+}
+
+/// True for a command that halts or reverts work. It is not bound to its plan: the plan changes with every step of that
+/// work, and the command must succeed regardless.
+pub(crate) fn halts_work(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::CancelOperation { .. }
+            | Command::Uncordon { .. }
+            | Command::RollBack { .. }
+            | Command::SteerRollout { action: RolloutAction::Pause | RolloutAction::Undo, .. }
+    )
+}

@@ -1,0 +1,119 @@
+//! The state of the open popups. `actions` and `dispatch` create it, and `popups` draws and changes it.
+
+mod completion;
+pub(crate) mod dialog;
+pub(crate) mod editor;
+pub(crate) mod picker;
+
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::units::WallMs;
+
+use crate::commands::UiCommand;
+use crate::input::TextInput;
+use crate::location::ScreenId;
+use crate::places::command_lines::CommandLine;
+use crate::preferences::OwnCommand;
+use crate::rows::RowSubject;
+
+/// One popup.
+#[derive(Debug)]
+pub(crate) enum Popup {
+    Why(WhyPopup),
+    Help(Help),
+    Palette(Palette),
+    Prompt(Prompt),
+    Picker(picker::Picker),
+    Dialog(Box<dialog::Dialog>),
+    Editor(Box<editor::Editor>),
+    Output(Output),
+}
+
+/// The state of a box with text to read.
+#[derive(Debug)]
+pub(crate) struct Output {
+    pub title: String,
+    /// The request that brings the text.
+    pub request: u64,
+    pub answer: Option<Result<String, String>>,
+    pub scroll: usize,
+}
+
+/// The state of the `why` popup.
+#[derive(Debug)]
+pub(crate) struct WhyPopup {
+    pub subject: RowSubject,
+    pub scroll: usize,
+}
+
+/// The state of the help popup.
+#[derive(Debug)]
+pub(crate) struct Help {
+    /// The command context in which the help was opened.
+    pub context: u16,
+    /// The commands that would have an effect in that context.
+    pub available: Vec<UiCommand>,
+    pub scroll: usize,
+}
+
+/// What a prompt's line is for.
+#[derive(Debug, Clone)]
+pub(crate) enum PromptKind {
+    /// The end of the last argument of a command.
+    Argument(CommandLine),
+    /// Filters the focused table during typing. Esc restores the previous filter.
+    Filter {
+        before: String,
+    },
+    Search {
+        before: String,
+    },
+    Scale {
+        service: ServiceName,
+        now: u32,
+    },
+}
+
+/// An open prompt.
+#[derive(Debug)]
+pub(crate) struct Prompt {
+    pub kind: PromptKind,
+    pub input: TextInput,
+}
+
+/// The palette on screen.
+#[derive(Debug)]
+pub(crate) struct Palette {
+    pub input: TextInput,
+    pub selected: usize,
+    pub offers: Vec<Offer>,
+}
+
+/// One thing that the typed text may mean.
+#[derive(Debug, Clone)]
+pub(crate) struct Offer {
+    /// The complete command text.
+    pub text: String,
+    pub key: String,
+    pub help: String,
+    pub action: OfferedAction,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum OfferedAction {
+    Run(UiCommand),
+    RunOn(UiCommand, RowSubject),
+    GoTo(ScreenId),
+    Scale(ServiceName, u32),
+    Move(SlotId, Option<NodeId>, NodeId),
+    Theme(String),
+    RunLine(CommandLine),
+    RunOwn(OwnCommand),
+    Attach(NodeId),
+    SwitchCluster(String),
+    GoToTime(WallMs),
+    ExplainCluster,
+    /// The command needs arguments, so enter only completes its name.
+    Complete,
+    /// The command cannot run; the offer's `help` says why.
+    Refused,
+}

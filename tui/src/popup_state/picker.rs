@@ -1,0 +1,205 @@
+//! The state of a list to pick from, and the lists of columns, versions, data, instances and nodes.
+
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_state::command::DataChange;
+use quorate_view::{ClusterView, NodeState, NodeView, ServiceView, Severity, VersionView, operator_name};
+
+use crate::commands::UiCommand;
+use crate::places::command_lines::CommandLine;
+use crate::rollouts::explain_failure;
+use crate::rows::instances::{is_placed, service_instances};
+use crate::rows::{RowSubject, instances, nodes};
+use crate::spec_changes::{describe_rollback, earlier_versions};
+use crate::table_model::{TableId, TableModel};
+use crate::{commands, format};
+
+/// What a choice leads to.
+#[derive(Debug, Clone)]
+pub(crate) enum PickedAction {
+    /// Selects the instance to move, and asks for the target next.
+    PickTarget(SlotId, Option<NodeId>),
+    /// Opens the dialog for a migration. Without a target node the planner chooses.
+    Migrate(SlotId, Option<NodeId>, Option<NodeId>),
+    /// Asks whether to fence or attest this node.
+    AskAboutNode(UiCommand, NodeId),
+    Run(UiCommand, RowSubject),
+    RollBack(ServiceName, VersionView),
+    AskAboutData(DataDecision),
+    Sort(TableId, Option<usize>),
+    RunLine(CommandLine),
+    /// Asks for the end of the last argument first.
+    CompleteLine(CommandLine),
+    /// Lists the services of a group.
+    ShowGroup(String),
+}
+
+/// One of the choices.
+#[derive(Debug, Clone)]
+pub(crate) struct PickerChoice {
+    pub name: String,
+    pub level: Severity,
+    pub text: String,
+    pub action: PickedAction,
+}
+
+/// One decision about the data of an instance.
+#[derive(Debug, Clone)]
+pub(crate) struct DataDecision {
+    pub instance: String,
+    pub change: DataChange,
+    /// A label short enough for a list row on an 80-column screen.
+    pub label: String,
+    pub level: Severity,
+    /// The full description, for the dialog.
+    pub what: String,
+}
+
+/// The state of an open picker.
+#[derive(Debug)]
+pub(crate) struct Picker {
+    pub title: String,
+    pub choices: Vec<PickerChoice>,
+    /// Beyond the last choice while nothing is selected.
+    pub selected: usize,
+}
+
+impl Picker {
+    pub fn of_columns(table: Option<&TableModel>) -> Picker {
+        let choice = |table: TableId, name: &str, column| PickerChoice {
+            name: name.to_lowercase(),
+            level: Severity::Ok,
+            text: String::new(),
+            action: PickedAction::Sort(table, column),
+        };
+        let choices = table.into_iter().flat_map(|table| {
+            let heads = table.id.row_kind().column_headers().into_iter().enumerate();
+            heads.map(|(column, head)| choice(table.id, head.title, Some(column))).chain([choice(
+                table.id,
+                "default order",
+                None,
+            )])
+        });
+        Picker { title: "SORT by".to_owned(), choices: choices.collect(), selected: 0 }
+    }
+
+    /// Creates the picker for a rollback. A version that has failed is marked, and is never preselected.
+    pub fn of_versions(service: &ServiceView, view: &ClusterView) -> Picker {
+        let choices = earlier_versions(service).map(|version| {
+            let changes: Vec<String> =
+                describe_rollback(service, version).into_iter().map(|(text, _)| text).collect();
+            let at = format::date_time(version.at);
+            let (level, text) = match explain_failure(view, service, version) {
+                Some(why) => (Severity::Critical, format!("FAILED {at}: {why}")),
+                None => {
+                    (Severity::Notice, format!("{at} {}: {}", operator_name(&version.by), changes.join(", ")))
+                }
+            };
+            let action = PickedAction::RollBack(service.name.clone(), version.clone());
+            PickerChoice { name: format!("version {}", version.version), level, text, action }
+        });
+        let choices: Vec<_> = choices.collect();
+        let selected =
+            choices.iter().position(|choice| choice.level < Severity::Critical).unwrap_or(choices.len());
+        Picker { title: format!("ROLL BACK {} to", service.name), choices, selected }
+    }
+
+    /// Returns the digit that picks a choice. A version is picked by its own number, so that `1` never means version 2.
+    pub fn digit_of(&self, at: usize) -> Option<usize> {
+        let number = match &self.choices.get(at)?.action {
+            PickedAction::RollBack(_, version) => usize::try_from(version.version.0).ok()?,
+            _ => at + 1,
+        };
+        (1..=9).contains(&number).then_some(number)
+    }
+
+    /// Creates the picker for the data that an instance should use.
+    pub fn of_data(decisions: Vec<DataDecision>) -> Picker {
+        let choices = decisions.into_iter().map(|decision| PickerChoice {
+            name: decision.instance.clone(),
+            level: decision.level,
+            text: decision.label.clone(),
+            action: PickedAction::AskAboutData(decision),
+        });
+        Picker { title: "WHICH DATA".to_owned(), choices: choices.collect(), selected: 0 }
+    }
+
+    /// Creates the picker for a migration's target, with an assessment of each node.
+    pub fn of_targets(slot: SlotId, from: Option<NodeId>, view: &ClusterView) -> Picker {
+        let to = |node: Option<NodeId>| PickedAction::Migrate(slot.clone(), from.clone(), node);
+        let mut choices = vec![PickerChoice {
+            name: "*".to_owned(),
+            level: Severity::Ok,
+            text: "let the planner choose the best node".into(),
+            action: to(None),
+        }];
+        let need = view.services.get(&slot.service).map(|s| s.spec.resources).unwrap_or_default();
+        let others = view.nodes.values().filter(|n| Some(&n.name) != from.as_ref());
+        let mut listed: Vec<PickerChoice> = others
+            .map(|n| {
+                let (level, text) = assess_target(n, need.cpu.0, need.memory.0);
+                PickerChoice { name: n.name.to_string(), level, text, action: to(Some(n.name.clone())) }
+            })
+            .collect();
+        listed.sort_by_key(|choice| (choice.level, choice.name.clone()));
+        choices.extend(listed);
+        let source = from.as_ref().map_or_else(String::new, |n| format!(" from {n}"));
+        Picker { title: format!("MOVE {slot}{source} TO"), choices, selected: 0 }
+    }
+
+    /// Creates the picker for the instance of a service to move.
+    pub fn of_instances(service: &ServiceView, view: &ClusterView) -> Picker {
+        let placed = service_instances(view, service.name.as_str()).filter(|i| is_placed(i));
+        let choices = placed.filter_map(|i| {
+            let node = i.node.clone()?;
+            Some(PickerChoice {
+                name: i.slot.clone(),
+                level: instances::alert_level(i),
+                text: format!("on {node}, {}", instances::state_name(i.state)),
+                action: PickedAction::PickTarget(i.slot.parse().ok()?, Some(node)),
+            })
+        });
+        Picker {
+            title: format!("MOVE which instance of {}", service.name),
+            choices: choices.collect(),
+            selected: 0,
+        }
+    }
+
+    /// Creates the picker for one of several blocking nodes.
+    pub fn of_blocking_nodes(cmd: UiCommand, names: &[NodeId], view: &ClusterView) -> Picker {
+        let known = names.iter().filter_map(|name| view.nodes.get(name));
+        let choices = known.map(|n| PickerChoice {
+            name: n.name.to_string(),
+            level: Severity::Notice,
+            text: n.why.verdict.clone(),
+            action: PickedAction::AskAboutNode(cmd, n.name.clone()),
+        });
+        let verb = commands::entry_of(cmd).name.to_uppercase();
+        Picker { title: format!("{verb} which node"), choices: choices.collect(), selected: 0 }
+    }
+}
+
+/// Assesses a node as a migration target. This checks only the obvious obstacles; the planner decides.
+fn assess_target(n: &NodeView, cpu: u32, memory: u64) -> (Severity, String) {
+    let r = &n.resources;
+    let free_cpu = r.capacity.cpu.0.saturating_sub(r.reserved.cpu.0);
+    let free_memory = r.capacity.memory.0.saturating_sub(r.reserved.memory.0);
+    let free = format!(
+        "free {} cores, {}",
+        format::cpu_cores(quorate_model::units::CpuMillis(free_cpu)),
+        format::memory_size(quorate_model::units::MemoryMib(free_memory))
+    );
+    if n.state != NodeState::Alive {
+        (Severity::Critical, format!("it is {}", nodes::state_name(n)))
+    } else if n.witness {
+        (Severity::Critical, "a witness hosts nothing".into())
+    } else if let Some(trouble) = n.disk.as_ref().filter(|trouble| trouble.is_serious()) {
+        (Severity::Critical, quorate_view::name_disk_trouble(trouble).to_owned())
+    } else if !n.schedulable {
+        (Severity::Warning, "nothing new is placed there (cordoned)".into())
+    } else if free_cpu < cpu || free_memory < memory {
+        (Severity::Warning, format!("does not fit: {free}"))
+    } else {
+        (Severity::Ok, format!("{free}, {}", format::count_noun(n.instances as usize, "instance")))
+    }
+}

@@ -1,0 +1,216 @@
+//! Describes a split cluster: its sides, the three lines above every screen, and the one countdown that matters most.
+//! A side with half of the voters or fewer is never described as having a quorum, whatever its last report said.
+
+use quorate_model::ids::NodeId;
+use quorate_view::{ClusterKind, ClusterView, NodeState, NodeView, Severity, SideView};
+
+use crate::app::App;
+use crate::commands::UiCommand;
+use crate::format;
+use crate::rows::{fencing, level_role};
+use crate::theme::TextRole;
+
+/// One side of a split, or several distant sides that share a box.
+pub(crate) struct Side<'a> {
+    pub nodes: Vec<&'a NodeView>,
+    pub voters: u32,
+    pub voters_total: u32,
+    pub has_quorum: bool,
+    pub is_mine: bool,
+    /// True if the nodes are not known to reach one another.
+    pub is_scattered: bool,
+    pub leader: Option<&'a NodeId>,
+    pub heard_ms: Option<u64>,
+}
+
+impl Side<'_> {
+    pub fn contains(&self, name: &str) -> bool {
+        self.nodes.iter().any(|node| node.name.as_str() == name)
+    }
+
+    fn names(&self) -> Vec<&NodeId> {
+        self.nodes.iter().map(|node| &node.name).collect()
+    }
+}
+
+/// True if a side reports a quorum and has the voters for one.
+pub(crate) fn side_has_quorum(side: &SideView) -> bool {
+    side.quorum && side.voters * 2 > side.voters_total
+}
+
+/// Returns the viewer's side if it still counts on a quorum although it has too few voters, as in the first seconds of
+/// a split.
+pub(crate) fn find_losing_side(view: &ClusterView) -> Option<&SideView> {
+    let sides = &view.links.sides;
+    let is_small = |side: &&SideView| side.mine && side.voters * 2 <= side.voters_total;
+    sides.iter().find(is_small).filter(|_| view.standing.quorum && sides.len() > 1)
+}
+
+/// Lists at most `most` sides, the viewer's first. Single silent nodes share one entry, as do the sides that do not fit.
+pub(crate) fn list_sides(view: &ClusterView, most: usize) -> Vec<Side<'_>> {
+    let mut ordered: Vec<&SideView> = view.links.sides.iter().collect();
+    ordered.sort_by_key(|side| (!side.mine, std::cmp::Reverse((side.voters, side.nodes.len()))));
+    let mut sides: Vec<Side<'_>> = Vec::new();
+    for side in ordered {
+        let nodes = side.nodes.iter().filter_map(|name| view.nodes.get(name)).map(AsRef::as_ref);
+        let is_full = sides.len() >= most;
+        let shares_box = |last: &&mut Side<'_>| {
+            !last.is_mine && (is_full || last.is_scattered || (last.nodes.len() == 1 && !last.has_quorum))
+        };
+        match sides.last_mut().filter(shares_box) {
+            Some(last) => {
+                last.nodes.extend(nodes);
+                last.voters += side.voters;
+                last.is_scattered = true;
+            }
+            None => sides.push(Side {
+                nodes: nodes.collect(),
+                voters: side.voters,
+                voters_total: side.voters_total,
+                has_quorum: side_has_quorum(side) && (!side.mine || view.standing.quorum),
+                is_mine: side.mine,
+                is_scattered: false,
+                leader: side.leader.as_ref(),
+                heard_ms: side.heard_ms,
+            }),
+        }
+    }
+    sides
+}
+
+/// Says what happened, which side the operator is on, and what to do. Each line comes in several lengths, the longest
+/// first. Returns `None` if the view's own verdict says it better: during an election, or if only a node has failed.
+pub(crate) fn summarize_split(app: &App, view: &ClusterView) -> Option<[Vec<String>; 3]> {
+    let status = &view.standing;
+    let partition = view.links.verdicts.iter().find(|verdict| verdict.kind == "clean_partition");
+    let is_minority =
+        (!status.quorum && status.voters_heard < status.voters_needed) || find_losing_side(view).is_some();
+    if !app.is_partitioned() || (partition.is_none() && !is_minority) || quorate_view::has_left_cluster(view)
+    {
+        return None;
+    }
+    let sides = list_sides(view, 2);
+    let [mine, far] = &sides[..] else { return None };
+    let (here, there) = (format::name_some(&mine.names()), format::name_some(&far.names()));
+    let since = partition.map(|verdict| verdict.since_ms).or(far.heard_ms);
+    let since =
+        since.map(|ms| format!(" for {}", format::time_span(ms + app.view_age_ms()))).unwrap_or_default();
+    let far_count = format::count_noun(far.nodes.len(), "node");
+    let word = match (partition, status.quorum) {
+        (Some(_), _) => "SPLIT-BRAIN",
+        (None, true) => "LOSING QUORUM",
+        (None, false) => "NO QUORUM",
+    };
+    // These lines replace the verdict, which would name a problem with the viewer's own disk.
+    let trouble = view.nodes.get(&view.me).and_then(|node| node.disk.as_ref());
+    let disk = trouble.map(|it| format!(" {}.", format::clean(&it.describe(&view.me)))).unwrap_or_default();
+    let happened = vec![
+        format!("{word}{since}: {here} cannot reach {there}.{disk}"),
+        format!("{word}{since}: {far_count} cannot be reached.{disk}"),
+    ];
+    let voters = format!("{} of {} voters", mine.voters, mine.voters_total);
+    let (side, state) = match (is_minority, status.quorum) {
+        (false, true) => ("the majority side", "It has quorum"),
+        (false, false) => ("the majority side", "It is electing a leader"),
+        (true, true) => ("the minority side", "It is losing quorum"),
+        (true, false) if mine.voters * 2 == mine.voters_total => ("one of two halves", "It is read-only"),
+        (true, false) => ("the minority side", "It is read-only"),
+    };
+    let position = vec![
+        format!("You are on {side}: {here}, with {voters}. {state}."),
+        format!("You are on {side} ({voters}). {state}."),
+    ];
+    let advice = if is_minority { advise_minority(view, mine, far) } else { advise_majority(app, far) };
+    Some([happened, position, advice])
+}
+
+fn advise_minority(view: &ClusterView, mine: &Side<'_>, far: &Side<'_>) -> Vec<String> {
+    let status = &view.standing;
+    let is_far_large = far.voters * 2 > far.voters_total;
+    // A node cannot tell the death of the only voter from a cut, and needs to know how to continue without it.
+    let lacks_only_voter = status.voters == 1 && !status.quorum;
+    let may_decide =
+        (far.has_quorum || status.others_may_decide || (status.quorum && is_far_large)) && !lacks_only_voter;
+    let other = far.leader.filter(|leader| far.contains(leader.as_str()));
+    match other.or(far.nodes.first().map(|node| &node.name)).filter(|_| may_decide) {
+        Some(_) if view.cluster.kind == ClusterKind::Sim => {
+            vec!["The other side probably has quorum, and continues without this one.".to_owned()]
+        }
+        Some(other) => vec![
+            format!(
+                "Repair the network. The other side probably has quorum: type :attach {other} to act from there."
+            ),
+            format!("Repair the network, or type :attach {other} to act from the other side."),
+        ],
+        None => {
+            let missing = status.voters_needed.saturating_sub(status.voters_heard).max(1);
+            let missing = format::count_noun(missing as usize, "more voter");
+            let with_log = mine.nodes.iter().filter(|node| !node.agent && !node.cell);
+            let survivors: Vec<&str> = with_log.map(|node| node.name.as_str()).collect();
+            let recover = format!("quorate raft recover --survivors {}", survivors.join(","));
+            // The shortest line names no survivors, because a list that is cut off would be a wrong one.
+            vec![
+                format!("Start or reconnect {missing}. If the others are lost for good, run: {recover}"),
+                format!("Start {missing}. Last resort: {recover}"),
+                format!("Start or reconnect {missing}. Last resort: quorate raft recover --help"),
+            ]
+        }
+    }
+}
+
+fn advise_majority(app: &App, far: &Side<'_>) -> Vec<String> {
+    let mut standing = far.nodes.iter().filter(|node| node.state != NodeState::Fenced);
+    let Some((node, held)) = standing.find_map(|node| Some((node, node.fencing.exclusive.first()?))) else {
+        return vec!["Repair the network. No exclusive service waits for the other side.".to_owned()];
+    };
+    let name = &node.name;
+    let short = if node.fencing.operation.is_some() {
+        return vec![format!("Wait for {name} to be powered off, then repair the network.")];
+    } else if node.fencing.levels.is_empty() {
+        let key = app.keymap.name_key(UiCommand::Attest);
+        format!("Repair the network, or power {name} off yourself and attest it ({key})")
+    } else {
+        format!("Repair the network, or fence {name} now ({})", app.keymap.name_key(UiCommand::Fence))
+    };
+    vec![
+        format!("{short}: {held} cannot start elsewhere while it may run there."),
+        format!("{short} to free {held}."),
+        format!("{short}."),
+    ]
+}
+
+/// Returns the most consequential thing that will happen automatically: a fencing, or else the soonest countdown.
+pub(crate) fn describe_next_event(view: &ClusterView, age_ms: u64) -> (String, TextRole) {
+    let left = |ms: u64| match ms.saturating_sub(age_ms) {
+        0 => "at any moment".to_owned(),
+        ms => format!("in {}", format::time_left(ms)),
+    };
+    let is_active =
+        |node: &&std::sync::Arc<NodeView>| node.fencing.operation.is_some() || node.fencing.waiting.is_some();
+    if let Some(node) = view.nodes.values().find(is_active) {
+        let (level, text) = fencing::describe_fencing(node, view, age_ms);
+        return (format!("Fencing of {}: {text}", node.name), level_role(level.max(Severity::Warning)));
+    }
+    // A side that is losing its quorum will not carry out what it has planned.
+    if find_losing_side(view).is_some() {
+        return (
+            format!("The lease of {} will expire {}", view.me, left(view.standing.lease_left_ms)),
+            TextRole::Warning,
+        );
+    }
+    let expected = view.nodes.values().filter_map(|node| Some((node.fencing.expected_ms?, &node.name)));
+    if let Some((ms, node)) = expected.min() {
+        let text = match view.standing.quorum {
+            true => format!("{node} will be powered off {}, unless it answers", left(ms)),
+            false => format!("The other side will probably power {node} off {}", left(ms)),
+        };
+        return (text, TextRole::Warning);
+    }
+    let timed = view.countdowns.iter().filter(|it| !it.done).filter_map(|it| Some((it.in_ms?, it)));
+    match timed.min_by_key(|(ms, _)| *ms) {
+        Some((ms, it)) => {
+            (format!("Next, {}: {} {}", left(ms), it.subject, it.action.to_lowercase()), TextRole::Warning)
+        }
+        None => ("No automatic action is scheduled".to_owned(), TextRole::Dim),
+    }
+}
