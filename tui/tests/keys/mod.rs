@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use quorate_core::view::ClusterView;
+use quorate_model::ids::Revision;
 use quorate_tui::{
-    App, ClusterConnection, CockpitRequest, CockpitSettings, DrawResult, FenceForecast, Msg, TerminalEnv,
-    draw, update,
+    App, ClusterConnection, CockpitRequest, CockpitSettings, DrawResult, FenceForecast, Msg, PlanPreview,
+    TerminalEnv, draw, update,
 };
+use quorate_view::ClusterView;
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 
@@ -122,7 +123,19 @@ impl Keys {
             "backspace" => KeyCode::Backspace,
             other => KeyCode::Char(other.chars().next().expect("a key")),
         };
+        let asked = self.outs.len();
         self.take(Msg::Key(KeyEvent::new(code, modifiers)));
+        // A confirmation waits for its plan. Tests that care about plans ask for them before they confirm.
+        if let [
+            CockpitRequest::PreviewPlan { id, .. }
+            | CockpitRequest::PreviewCommands { id, .. }
+            | CockpitRequest::PreviewProgram { id, .. },
+        ] = self.outs[asked..]
+        {
+            self.outs.pop();
+            let plan = PlanPreview { revision: Revision(0), lines: Vec::new(), digest: String::new() };
+            self.take(Msg::PlanPreview { id, outcome: Ok(plan) });
+        }
         self
     }
 

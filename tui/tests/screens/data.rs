@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use quorate_core::spec::MaxLoss;
-use quorate_core::units::WallMs;
-use quorate_core::view::{
-    ClusterView, DataCopyKind, DataCopyView, DataFate, DataView, DisplacedView, OutlookQuery,
-};
+use quorate_model::spec::MaxLoss;
+use quorate_model::units::WallMs;
 use quorate_tui::Msg;
+use quorate_view::{
+    ClusterView, DataChoiceView, DataCopyKind, DataCopyView, DataFate, DataView, DisplacedView, OutlookQuery,
+};
 
 use crate::fixtures::{self, healthy, node_id, service_name};
 use crate::hands::{assert_shows, submitted_lines};
@@ -90,5 +90,35 @@ fn a_death_is_foretold_with_what_becomes_of_the_data() {
         loss.instances.iter_mut().for_each(|instance| instance.data = Some(fate));
         cockpit.take(Msg::Outlook(Ok(Arc::new(outlook.clone()))));
         assert_shows(&cockpit, &[text]);
+    }
+}
+
+#[test]
+fn why_says_whether_a_blocked_service_waits_for_its_data() {
+    let (waits, starts) =
+        ("on n2: even with evidence, it waits for them", "elsewhere it starts without them");
+    let (nothing, all) = (Some(MaxLoss::Nothing), Some(MaxLoss::All));
+    let blocked = |of_service, of_cluster| {
+        let mut view = fixtures::lost();
+        view.cluster.max_loss = of_cluster;
+        fixtures::edit_service(&mut view, "orders-db", |service| {
+            let spec = Arc::make_mut(&mut service.spec);
+            (spec.state_dir, spec.extras.max_loss) = (Some("data".into()), of_service);
+        });
+        view
+    };
+    let mut chosen = blocked(None, nothing);
+    chosen.data = displaced().data;
+    Arc::make_mut(chosen.data.get_mut("orders-db/0").unwrap()).choice =
+        Some(DataChoiceView { node: None, generation: None, by: "ada".to_owned() });
+    for (view, text) in [
+        (blocked(None, nothing), waits),
+        (blocked(nothing, all), waits),
+        (blocked(all, nothing), starts),
+        (blocked(None, all), starts),
+        (blocked(None, None), starts),
+        (chosen, starts),
+    ] {
+        assert_shows(Keys::over(view, 80, 24).all(&["3", "w"]), &[text]);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::command::Command;
+use quorate_state::command::Command;
 use quorate_tui::{CockpitRequest, CockpitSettings, DemoAction, Msg, TerminalEnv};
 
 use crate::fixtures;

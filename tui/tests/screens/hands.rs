@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use quorate_core::access::Role;
-use quorate_core::command::Command;
-use quorate_core::ids::Version;
-use quorate_core::spec::{Priority, ServiceSpec};
-use quorate_core::view::{Outlook, Severity, VersionView};
-use quorate_tui::{CockpitRequest, CockpitSettings, Msg, Preferences, TerminalEnv, plain_text, shell_line};
+use quorate_model::access::Role;
+use quorate_model::ids::Version;
+use quorate_model::spec::{Priority, ServiceSpec};
+use quorate_state::command::{Command, shell_line};
+use quorate_tui::{CockpitRequest, CockpitSettings, Msg, Preferences, TerminalEnv, plain_text};
+use quorate_view::{Outlook, Severity, VersionView};
 
 use crate::fixtures::{self, healthy};
 use crate::keys::Keys;
@@ -141,7 +141,7 @@ fn the_next_start_is_where_the_last_one_ended_unless_there_is_an_incident() {
     };
     assert_shows(&first, &["› ✓ running   billing"]);
     assert_eq!(start(healthy()).draw().0, first.draw().0);
-    assert_shows(&start(fixtures::split()), &["SIDES"]);
+    assert_shows(&start(fixtures::split()), &["YOU ARE HERE"]);
 }
 
 #[test]

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use quorate_tui::{CockpitRequest, Msg};
+use quorate_view::{ClusterKind, ClusterView};
+
 use crate::fixtures;
 use crate::keys::Keys;
-use quorate_core::view::{ClusterKind, ClusterView};
-use quorate_tui::{CockpitRequest, Msg};
 
 const SIZE: (u16, u16) = (150, 34);
 

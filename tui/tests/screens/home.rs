@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_core::ids::Revision;
-use quorate_core::view::{FailoverTrigger, OutlookQuery, Severity};
+use quorate_model::ids::Revision;
 use quorate_tui::{CockpitRequest, LogLine, LogRequest, Msg, PlanPreview, PreviewLine};
+use quorate_view::{FailoverTrigger, OutlookQuery, Severity};
 
 use crate::fixtures::{self, healthy, node_id};
 use crate::hands::{assert_shows, submitted_lines};
@@ -25,7 +25,7 @@ fn an_instance_is_moved_by_an_arrow_after_the_plan_of_that_very_move() {
     let mut plan_after = |key| {
         let asked = cockpit.press(key).app.take_queries().into_iter().find_map(|request| match request {
             CockpitRequest::PreviewCommands { id, commands } => {
-                Some((id, quorate_tui::shell_line(&commands[0])?))
+                Some((id, quorate_state::command::shell_line(&commands[0])?))
             }
             _ => None,
         });
@@ -64,10 +64,10 @@ fn a_death_that_is_not_survived_or_not_checked_is_never_called_safe() {
 #[test]
 fn many_nodes_are_groups_that_open_down_to_single_ones() {
     let mut cockpit = Keys::over(fixtures::big(40, 200), 120, 35);
-    assert_shows(&cockpit, &["zone a 20", "zone b 20"]);
+    assert_shows(&cockpit, &["zone a (20 nodes)", "zone b (20 nodes)"]);
     assert_shows(cockpit.all(&["right", "enter"]), &["WHERE IT RUNS in zone a", "n0001.."]);
     assert_shows(cockpit.press("enter"), &["n0001 leader", "›svc-00000/0"]);
-    assert_shows(cockpit.all(&["esc", "esc"]), &["zone b 20"]);
+    assert_shows(cockpit.all(&["esc", "esc"]), &["zone b (20 nodes)"]);
 }
 
 #[test]
@@ -79,10 +79,24 @@ fn the_board_follows_an_instance_and_shows_its_last_output() {
     cockpit.take(Msg::View(Arc::new(view)));
     for request in cockpit.press("right").app.take_queries() {
         if let CockpitRequest::Logs(LogRequest::Open { stream, target: slot, .. }) = request {
-            let lines = vec![LogLine { slot, stderr: false, text: "checkpoint complete".into() }];
+            let lines = vec![LogLine { slot, stderr: false, at: None, text: "checkpoint complete".into() }];
             cockpit.take(Msg::LogLines { stream, lines, ended: Some(String::new()) });
         }
     }
     assert_shows(&cockpit, &["›[orders-db/0]", "runs on n1", "checkpoint complete"]);
     assert_eq!(cockpit.screen().matches("[orders-db/0]").count(), 1);
+}
+
+#[test]
+fn a_disk_problem_is_named_beside_its_node() {
+    let mut view = healthy();
+    fixtures::edit_node(&mut view, "n2", |node| {
+        node.disk = Some(quorate_view::DiskTrouble {
+            condition: quorate_view::DiskCondition::NearlyFull,
+            cause: "little space is left".into(),
+            remedy: "free some space".into(),
+        });
+    });
+    let screen = Keys::over(view, 120, 36).screen();
+    assert!(screen.contains("n2 disk"), "{screen}");
 }

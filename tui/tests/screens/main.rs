@@ -11,11 +11,14 @@ mod home;
 #[path = "../keys/mod.rs"]
 mod keys;
 mod past;
+mod places;
+mod split;
 mod steering;
+mod versions;
 
 use keys::Keys;
-use quorate_core::view::{ClusterKind, ClusterView};
 use quorate_tui::{ClusterConnection, CockpitRequest, LogLine, Msg};
+use quorate_view::{ClusterKind, ClusterView};
 
 const SIZES: [(u16, u16); 3] = [(80, 24), (120, 40), (200, 50)];
 
@@ -56,7 +59,10 @@ fn the_overview_without_quorum_is_never_calm() {
 fn a_split_shows_its_sides_first_also_to_the_side_that_cannot_decide() {
     shown("overview_split", fixtures::split, &[]);
     let screen = Keys::over(fixtures::split(), 80, 24).screen();
-    assert!(screen.contains("YES?"), "the other side's quorum is inferred, and says so:\n{screen}");
+    assert!(
+        screen.contains("probably has quorum"),
+        "the other side's quorum is inferred, and says so:\n{screen}"
+    );
 }
 
 #[test]
@@ -64,10 +70,10 @@ fn a_node_that_is_proven_off_is_no_split() {
     let mut view = fixtures::split();
     view.standing.quorum = true;
     for name in ["n1", "n2", "n3"] {
-        fixtures::edit_node(&mut view, name, |n| n.state = quorate_core::view::NodeState::Fenced);
+        fixtures::edit_node(&mut view, name, |n| n.state = quorate_view::NodeState::Fenced);
     }
     let screen = Keys::over(view, 120, 40).screen();
-    assert!(!screen.contains("SIDES") && screen.contains("n1 dead"), "{screen}");
+    assert!(!screen.contains("YOU ARE HERE") && screen.contains("n1 dead"), "{screen}");
 }
 
 #[test]
@@ -197,6 +203,7 @@ fn logs_are_followed_searched_and_held() {
         let line = |n: u32| LogLine {
             slot: format!("web/{}", n % 3),
             stderr: n.is_multiple_of(7),
+            at: Some(quorate_model::units::WallMs(fixtures::AT + u64::from(n) * 300)),
             text: format!("request {n} took {} ms\u{1b}[31m", n * 3 % 40),
         };
         cockpit.take(Msg::LogLines { stream, lines: (0..100).map(line).collect(), ended: None });
@@ -244,6 +251,9 @@ fn no_size_and_no_screen_ever_panics() {
         &["3", "m"],
         &["3", "/"],
         &["3", "S"],
+        &[":", "type:instances", "enter"],
+        &[":", "type:backups", "enter"],
+        &[":", "type:why cluster", "enter"],
     ];
     let troubled: &[&[&str]] = &[&[], &["7"], &["8"], &["8", "tab", "j"], &["2", "F"]];
     type Journeys<'a> = &'a [&'a [&'a str]];

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use quorate_core::ids::{OperationId, Revision, Version};
-use quorate_core::units::WallMs;
-use quorate_core::view::{HistoryStep, PastView, RolloutStage, RolloutView};
+use quorate_model::ids::{OperationId, Revision, Version};
+use quorate_model::units::WallMs;
 use quorate_tui::{CockpitRequest, Msg, PlanPreview};
+use quorate_view::{HistoryStep, PastView, RolloutStage, RolloutView};
 
 use crate::fixtures::{self, healthy};
 use crate::hands::{assert_shows, submitted_lines};

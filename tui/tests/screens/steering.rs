@@ -1,11 +1,12 @@
 //! What the keys do: which commands leave the cockpit, after which questions, and what never confirms.
 
+use quorate_model::ids::Revision;
+use quorate_state::command::Command;
+use quorate_tui::{CockpitRequest, CockpitSettings, DemoAction, Msg, PlanPreview, PreviewLine, SimAction};
+use quorate_view::{ClusterKind, Severity};
+
 use crate::fixtures;
 use crate::keys::Keys;
-use quorate_core::command::Command;
-use quorate_core::ids::Revision;
-use quorate_core::view::{ClusterKind, Severity};
-use quorate_tui::{CockpitRequest, CockpitSettings, DemoAction, Msg, PlanPreview, PreviewLine, SimAction};
 
 fn commands(cockpit: &Keys) -> Vec<&Command> {
     cockpit.outs.iter().filter_map(submitted).collect()
@@ -124,7 +125,7 @@ fn nothing_is_fenced_from_a_side_without_quorum_nor_where_the_planner_refuses() 
 fn what_the_planner_did_not_look_at_is_not_called_lost() {
     let mut foresight = fixtures::foresight(1_204);
     for loss in &mut foresight.displaced {
-        (loss.new_node, loss.because) = (None, quorate_core::plan::NOT_FORESEEN.to_owned());
+        (loss.new_node, loss.because) = (None, quorate_view::NOT_FORESEEN.to_owned());
     }
     let mut cockpit = Keys::over(fixtures::to_be_fenced(), 120, 40);
     cockpit.all(&["2", "F"]).foresees(Ok(foresight));

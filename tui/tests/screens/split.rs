@@ -1,0 +1,110 @@
+//! The picture of a split, from both sides and in its first seconds.
+
+use quorate_model::spec::Priority;
+use quorate_view::{ClusterView, InstanceState, NodeState};
+
+use crate::keys::Keys;
+use crate::{SIZES, fixtures};
+
+/// The split of the fixture as n1 sees it, with the critical database on the far side.
+fn seen_by_the_majority() -> ClusterView {
+    let mut view = fixtures::split();
+    view.me = fixtures::node_id("n1");
+    view.standing = quorate_view::QuorumStatus {
+        voters: 5,
+        voters_needed: 3,
+        voters_spare: 0,
+        ..fixtures::healthy().standing
+    };
+    for side in &mut view.links.sides {
+        (side.mine, side.observed, side.heard_ms) = (side.quorum, side.quorum, Some(7_400));
+    }
+    let database =
+        std::sync::Arc::make_mut(view.instances.get_mut("orders-db/0@1.110").expect("the database"));
+    (database.node, database.state) = (Some(fixtures::node_id("n4")), InstanceState::RunningUnconfirmed);
+    fixtures::edit_node(&mut view, "n2", |node| node.instances -= 1);
+    fixtures::edit_node(&mut view, "n4", |node| (node.state, node.instances) = (NodeState::Lost, 1));
+    view.countdowns = vec![fixtures::countdown(
+        None,
+        "orders-db/0",
+        Some(Priority::Critical),
+        "stays blocked",
+        "it may still run on n4",
+        "",
+    )];
+    view
+}
+
+#[test]
+fn three_whole_lines_say_what_happened_where_you_are_and_what_to_do() {
+    type Side = (fn() -> ClusterView, [&'static str; 4]);
+    let sides: [Side; 2] = [
+        (
+            fixtures::split,
+            [
+                "You are on the minority side",
+                ":attach n2",
+                "─ MINORITY ",
+                "will probably power n4 off in 0:53",
+            ],
+        ),
+        (
+            seen_by_the_majority,
+            [
+                "You are on the majority side",
+                "fence n4 now (F)",
+                "─ MAJORITY ",
+                "n4 will be powered off in 0:53",
+            ],
+        ),
+    ];
+    for (view, [position, advice, own_box, countdown]) in sides {
+        for (width, height) in SIZES {
+            let screen = Keys::over(view(), width, height).screen();
+            let lines: Vec<&str> = screen.lines().collect();
+            assert!(
+                lines[1].contains("SPLIT-BRAIN for 0:07")
+                    && lines[2].contains(position)
+                    && lines[3].contains(advice),
+                "{screen}"
+            );
+            assert!(lines[1..4].iter().all(|line| line.ends_with('.')), "{screen}");
+            let before_mark =
+                lines.iter().find_map(|line| line.split_once("YOU ARE HERE")).map(|(before, _)| before);
+            assert!(
+                before_mark.is_some_and(|text| text.contains(own_box) && text.matches('╭').count() == 1),
+                "{screen}"
+            );
+            assert!(screen.contains(countdown) && screen.contains("1 home"), "{screen}");
+        }
+    }
+    crate::shown("overview_majority", seen_by_the_majority, &[]);
+}
+
+#[test]
+fn a_minority_that_still_claims_a_quorum_is_never_drawn_with_one() {
+    let mut view = fixtures::split();
+    (view.standing.quorum, view.standing.lease_left_ms) = (true, 2_000);
+    view.links.sides.iter_mut().for_each(|side| side.quorum = true);
+    let mut cockpit = Keys::over(view, 120, 40);
+    let screen = cockpit.screen();
+    assert!(
+        screen.contains("LOSING QUORUM 2/5") && screen.contains("lease of n4 will expire in 0:02"),
+        "{screen}"
+    );
+    assert!(!screen.contains("✓ has quorum") && !screen.contains("quorum 2/5"), "{screen}");
+    assert_eq!(cockpit.press("7").screen().matches("YES").count(), 1);
+    assert!(cockpit.press("8").screen().contains("You cannot fence from here"));
+}
+
+#[test]
+fn a_split_of_a_large_cluster_builds_only_the_rows_that_are_seen() {
+    let mut view = fixtures::big(100, 5_000);
+    let split = fixtures::split();
+    (view.standing, view.links) = (split.standing, split.links);
+    let names: Vec<_> = view.nodes.keys().cloned().collect();
+    (view.links.sides[0].nodes, view.links.sides[1].nodes) = (names[30..].to_vec(), names[..30].to_vec());
+    let cockpit = Keys::over(view, 200, 50);
+    assert!(cockpit.draw().1.rows_built <= 120);
+    assert!(cockpit.screen().contains("n0001 (you)"), "{}", cockpit.screen());
+}
