@@ -1,29 +1,33 @@
-//! Makes the API call for each command that an operator can give. Decides nothing.
+//! Translates each of an operator's commands into its API call.
 
-use quorate_core::command::{Command, JobAction};
-use quorate_core::ids::ServiceName;
-use tonic::{Response, Status};
+use std::sync::Arc;
 
-use crate::api::proto::cluster_service_client::ClusterServiceClient;
-use crate::api::proto::job_service_client::JobServiceClient;
-use crate::api::proto::node_service_client::NodeServiceClient;
-use crate::api::proto::planned_change::Change;
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::api::proto::{
-    AttestNodeRequest, CancelOperationRequest, CancelRunsRequest, ChooseDataRequest, CordonNodeRequest,
+use quorate_model::ids::ServiceName;
+use quorate_model::spec::ServiceSpec;
+use quorate_proto::cluster_service_client::ClusterServiceClient;
+use quorate_proto::job_service_client::JobServiceClient;
+use quorate_proto::node_service_client::NodeServiceClient;
+use quorate_proto::planned_change::Change;
+use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_proto::{
+    AttestNodeRequest, CallResult, CancelOperationRequest, CancelRunsRequest, CordonNodeRequest,
     DeployServiceRequest, DrainNodeRequest, FenceNodeRequest, JobRequest, MigrateServiceRequest,
     PlanChangesRequest, PlannedChange, ResumeJobRequest, RollBackServiceRequest, ScaleServiceRequest,
     ServiceRequest, SilenceRequest, SteerRolloutRequest, UncordonNodeRequest, WriteOptions, WriteResponse,
 };
-use crate::cockpit::node_channel::NodeChannel;
+use quorate_state::command::{Command, JobAction};
+use tonic::{Response, Status};
+
+use crate::messages::data_request;
+use crate::node_channel::NodeChannel;
 
 async fn steer_job(
-    line: NodeChannel,
+    channel: NodeChannel,
     job: String,
     action: JobAction,
     options: Option<WriteOptions>,
-) -> Result<Response<WriteResponse>, Status> {
-    let mut jobs = JobServiceClient::new(line);
+) -> CallResult<WriteResponse> {
+    let mut jobs = JobServiceClient::new(channel);
     match action {
         JobAction::Run => Ok(jobs.run_job(JobRequest { job, options }).await?.map(|it| WriteResponse {
             revision: it.revision,
@@ -39,58 +43,45 @@ async fn steer_job(
 }
 
 pub(super) async fn call_api(
-    line: NodeChannel,
+    channel: NodeChannel,
     command: &Command,
     options: WriteOptions,
 ) -> Result<WriteResponse, Status> {
-    let options = Some(options);
-    let (mut nodes, mut services) =
-        (NodeServiceClient::new(line.clone()), ServiceServiceClient::new(line.clone()));
-    let deployment = |spec| DeployServiceRequest { spec, options: options.clone(), ..Default::default() };
-    let answer = match (command, build_change(command, options.clone())) {
-        (Command::Deploy { spec }, _) => services.deploy_service(deployment(spec.to_yaml())).await,
-        (Command::DeployServices { specs }, _) => {
-            let texts: Vec<String> = specs.iter().map(|spec| spec.to_yaml()).collect();
-            services.deploy_service(deployment(texts.join("---\n"))).await
+    let unknown = || Status::invalid_argument("the cockpit cannot ask for this");
+    let deploy = async |channel, specs: &[Arc<ServiceSpec>], options| {
+        let spec = specs.iter().map(|spec| spec.to_yaml()).collect::<Vec<_>>().join("---\n");
+        ServiceServiceClient::new(channel)
+            .deploy_service(DeployServiceRequest { spec, options: Some(options), ..Default::default() })
+            .await
+    };
+    // These four kinds of write are not a `Change`: they have their own dry run, or none.
+    let answer = match command {
+        Command::Deploy { spec } => deploy(channel, std::slice::from_ref(spec), options).await,
+        Command::DeployServices { specs } => deploy(channel, specs, options).await,
+        Command::Fence { node, reason } => {
+            let request =
+                FenceNodeRequest { node: node.to_string(), reason: reason.clone(), options: Some(options) };
+            NodeServiceClient::new(channel).fence_node(request).await
         }
-        (Command::Fence { node, reason }, _) => {
-            nodes
-                .fence_node(FenceNodeRequest { node: node.to_string(), reason: reason.clone(), options })
-                .await
+        Command::SteerJob(job, action) => steer_job(channel, job.to_string(), *action, Some(options)).await,
+        Command::Silence { key, span, reason } => {
+            let request = SilenceRequest {
+                key: key.clone(),
+                for_ms: span.0,
+                comment: reason.clone(),
+                options: Some(options),
+            };
+            ClusterServiceClient::new(channel).silence(request).await
         }
-        (Command::SteerJob(job, action), _) => steer_job(line, job.to_string(), *action, options).await,
-        (Command::Silence { key, span, reason }, _) => {
-            ClusterServiceClient::new(line)
-                .silence(SilenceRequest {
-                    key: key.clone(),
-                    for_ms: span.0,
-                    comment: reason.clone(),
-                    options,
-                })
-                .await
-        }
-        (_, Some(Change::Cordon(request))) => nodes.cordon_node(request).await,
-        (_, Some(Change::Uncordon(request))) => nodes.uncordon_node(request).await,
-        (_, Some(Change::Drain(request))) => nodes.drain_node(request).await,
-        (_, Some(Change::Attest(request))) => nodes.attest_node(request).await,
-        (_, Some(Change::Scale(request))) => services.scale_service(request).await,
-        (_, Some(Change::Restart(request))) => services.restart_service(request).await,
-        (_, Some(Change::Stop(request))) => services.stop_service(request).await,
-        (_, Some(Change::Delete(request))) => services.delete_service(request).await,
-        (_, Some(Change::Migrate(request))) => services.migrate_service(request).await,
-        (_, Some(Change::ChooseData(request))) => services.choose_data(request).await,
-        (_, Some(Change::Cancel(request))) => services.cancel_operation(request).await,
-        (_, Some(Change::RollBack(request))) => services.roll_back_service(request).await,
-        (_, Some(Change::Steer(request))) => services.steer_rollout(request).await,
-        _ => return Err(Status::invalid_argument("the cockpit cannot ask for this")),
+        other => build_change(other).ok_or_else(unknown)?.send(channel, options).await,
     };
     answer.map(Response::into_inner)
 }
 
-/// The request for a command: the same for its plan and for the write.
-fn build_change(command: &Command, options: Option<WriteOptions>) -> Option<Change> {
-    let name_service =
-        |name: &ServiceName| ServiceRequest { service: name.to_string(), options: options.clone() };
+/// Returns the change for a command, which serves both its preview and the write.
+fn build_change(command: &Command) -> Option<Change> {
+    let options = None;
+    let name_service = |name: &ServiceName| ServiceRequest { service: name.to_string(), options: None };
     Some(match command {
         Command::Cordon { node, on } => {
             Change::Cordon(CordonNodeRequest { node: node.to_string(), on: *on, options })
@@ -109,9 +100,7 @@ fn build_change(command: &Command, options: Option<WriteOptions>) -> Option<Chan
             to: to.iter().map(ToString::to_string).collect(),
             options,
         }),
-        Command::ChangeData(slot, change) => {
-            Change::ChooseData(ChooseDataRequest::for_change(slot.to_string(), change, options)?)
-        }
+        Command::ChangeData(slot, change) => Change::ChooseData(data_request(slot.to_string(), change)?),
         Command::Scale { service, replicas } => {
             Change::Scale(ScaleServiceRequest { service: service.to_string(), replicas: *replicas, options })
         }
@@ -131,16 +120,54 @@ fn build_change(command: &Command, options: Option<WriteOptions>) -> Option<Chan
             action: action.name().to_owned(),
             options,
         }),
-        _ => return None,
+        Command::AdmitByToken { .. }
+        | Command::AdmitNode { .. }
+        | Command::Advance { .. }
+        | Command::AdvanceRun { .. }
+        | Command::Bootstrap { .. }
+        | Command::ChangeAsset { .. }
+        | Command::ChangeDelegation { .. }
+        | Command::ChangeSecret { .. }
+        | Command::ChangeSession { .. }
+        | Command::ChangeSettings { .. }
+        | Command::ConfirmSecret { .. }
+        | Command::CreateToken { .. }
+        | Command::Deploy { .. }
+        | Command::DeployServices { .. }
+        | Command::EndClaim { .. }
+        | Command::EndOldSecret
+        | Command::Fence { .. }
+        | Command::Grant { .. }
+        | Command::KvDelete { .. }
+        | Command::KvExpire { .. }
+        | Command::KvPut { .. }
+        | Command::Leave { .. }
+        | Command::MarkLost { .. }
+        | Command::PurgeService { .. }
+        | Command::RaiseLevel { .. }
+        | Command::RecordBackup { .. }
+        | Command::RecordIncident { .. }
+        | Command::RecordRunEnd { .. }
+        | Command::Recover { .. }
+        | Command::Rejoin { .. }
+        | Command::RemoveNode { .. }
+        | Command::RequireEncryption { .. }
+        | Command::RevokeToken { .. }
+        | Command::SetGroupLimits { .. }
+        | Command::SetGroupRules { .. }
+        | Command::SetMaxLoss { .. }
+        | Command::SetOnFailure { .. }
+        | Command::Silence { .. }
+        | Command::SteerJob { .. }
+        | Command::StopClaim { .. }
+        | Command::TakeInventory { .. }
+        | Command::UpdateNode { .. } => return None,
     })
 }
 
-/// Asks what these commands would lead to.
+/// Builds the request for a dry run of these commands.
 pub(super) fn plan_request(commands: &[Command]) -> PlanChangesRequest {
     PlanChangesRequest {
-        changes: commands
-            .iter()
-            .map(|command| PlannedChange { change: build_change(command, None) })
-            .collect(),
+        changes: commands.iter().map(|command| PlannedChange { change: build_change(command) }).collect(),
     }
 }

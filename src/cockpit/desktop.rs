@@ -1,4 +1,4 @@
-//! What the cockpit does on the operator's own host: it keeps their place for the next start, and copies through tmux.
+//! The cockpit's effects on the operator's host: saving the position for the next start, and copying text through tmux.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -6,21 +6,20 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use quorate_host::local_discovery::cockpit_memory_file;
 use quorate_tui::{CockpitMemory, Feed, Msg};
-
-use crate::local_discovery::cockpit_memory_file;
 
 const MAX_MEMORY_BYTES: u64 = 1 << 20;
 
-/// A file that is missing or damaged costs the place, and nothing else.
+/// Loads the saved position, or the default if the file is missing or damaged.
 pub(super) fn load_memory() -> CockpitMemory {
     let file = cockpit_memory_file().and_then(|path| File::open(path).ok());
     file.and_then(|file| serde_json::from_reader(io::BufReader::new(file.take(MAX_MEMORY_BYTES))).ok())
         .unwrap_or_default()
 }
 
-/// A home that cannot be written to is no reason to bother anybody.
-pub(super) fn save_memory(memory: &CockpitMemory) {
+/// Saves the position for the next start. Errors, such as a read-only home directory, are ignored.
+pub fn save_memory(memory: &CockpitMemory) {
     if let Some(path) = cockpit_memory_file() {
         let new = path.with_extension(format!("{:x}", rand::random::<u64>()));
         if write_new(&new, memory).and_then(|()| fs::rename(&new, &path)).is_err() {
@@ -39,8 +38,9 @@ fn write_new(path: &Path, memory: &CockpitMemory) -> io::Result<()> {
         .write_all(&serde_json::to_vec(memory)?)
 }
 
-/// With its default settings tmux drops what programs send to the clipboard, but sends its own buffers there.
-pub(super) fn copy_through_tmux(text: String, feed: Feed) {
+/// Copies text to the clipboard through a tmux buffer, because by default tmux drops the clipboard sequences of
+/// programs.
+pub fn copy_through_tmux(text: String, feed: Feed) {
     if std::env::var_os("TMUX").is_none() {
         return;
     }

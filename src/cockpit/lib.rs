@@ -1,44 +1,46 @@
-//! The cockpit over a cluster whose nodes run in other processes: views arrive by a stream, and the operator's
-//! requests go out as calls. Knows no node from the inside; a node never waits for it.
+//! Connects the cockpit to a cluster whose nodes run in other processes. Views arrive over a stream, and the operator's
+//! requests are sent as calls. It uses only the public API, and a node never waits for it.
 //!
 //! ```text
 //! node -- ViewService.Watch --> view_stream -> Feed -> [cockpit's threads: update, draw] -> CockpitRequest
 //! node <-- calls -- requests <---------------------------------------------------------------------+
 //! ```
 
+pub mod attach;
 mod command_calls;
-mod desktop;
-pub mod local_node;
+pub mod contexts;
+pub mod desktop;
 mod log_stream;
+pub mod messages;
 pub mod node_channel;
+mod places;
+mod programs;
 pub mod replay;
 mod requests;
-pub mod simulation;
 mod user_config;
 mod view_stream;
 
-use std::sync::Arc;
-use std::sync::mpsc as threads;
+use std::sync::{Arc, mpsc as threads};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use quorate_core::view::PastView;
+use quorate_proto::error::ApiError;
+
 use quorate_tui::{
     Cockpit, CockpitExit, CockpitRequest, CockpitSettings, DemoAction, Feed, Msg, TerminalEnv,
 };
+use quorate_view::PastView;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::api::error::ApiError;
-use crate::cockpit::requests::RequestSender;
-use crate::cockpit::user_config::UserConfig;
-use crate::cockpit::view_stream::AttachedNode;
-use crate::transport::{ClusterSecret, SecretInterceptor};
+use crate::requests::RequestSender;
+use crate::user_config::UserConfig;
+use crate::view_stream::AttachedNode;
 
-/// How long the end may wait for a terminal that takes no output.
+/// How long shutdown waits for a terminal that accepts no output.
 const TERMINAL_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A request of a demo's cockpit to its demo: an action, a node, and where to send the answer.
+/// A request from a demo's cockpit to the demo: an action, a node, and the channel for the answer.
 pub type DemoRequest = (DemoAction, String, oneshot::Sender<Result<String, String>>);
 
 /// The nodes to attach to, and how.
@@ -52,55 +54,70 @@ pub struct CockpitOptions {
     pub demo: Option<mpsc::Sender<DemoRequest>>,
     /// A line above the screens, such as the progress of a demo's scenario.
     pub status_line: Option<tokio::sync::watch::Receiver<String>>,
-    /// Does closing the cockpit end the cluster, as in a demo?
+    /// True if closing the cockpit stops the cluster, as in a demo.
     pub leaving_ends_all: bool,
-    /// Is nothing to be changed from it?
+    /// True if the cockpit must not change anything.
     pub is_read_only: bool,
     /// A recorded view to begin with.
     pub past: Option<PastView>,
 }
 
 /// A cockpit on this process's terminal; restores the terminal when dropped.
-struct CockpitTerminal {
-    cockpit: Option<Cockpit>,
+pub struct CockpitTerminal {
+    /// The running cockpit; `None` once it is being joined or stopped.
+    pub cockpit: Option<Cockpit>,
 }
 
 /// Shows the cluster until the operator leaves or the terminal goes away. Dropping the future restores the terminal
 /// too.
-pub async fn run(attach: CockpitOptions) -> anyhow::Result<CockpitExit> {
-    let first = attach.endpoints.first().context("no node is known to attach to")?;
+pub async fn run(options: CockpitOptions) -> anyhow::Result<CockpitExit> {
+    let first = options.endpoints.first().context("no node is known to attach to")?;
     let settings = CockpitSettings {
-        leaving_ends_all: attach.leaving_ends_all,
-        is_read_only: attach.is_read_only,
-        past: attach.past,
+        leaving_ends_all: options.leaving_ends_all,
+        is_read_only: options.is_read_only,
+        past: options.past,
         ..load_settings(first)?
     };
     let preferences = settings.preferences.clone();
-    let secret = SecretInterceptor::new(ClusterSecret::new(&attach.secret)?);
-    let (outs, wanted) = threads::channel();
-    let cockpit = Cockpit::start(settings, outs).context("cannot take the terminal")?;
+    let attached = Arc::new(AttachedNode::new(options.endpoints, options.secret)?);
+    let (request_sender, requests) = threads::channel();
+    let cockpit = Cockpit::start(settings, request_sender).context("cannot take the terminal")?;
     let feed = cockpit.feed();
     let mut screen = CockpitTerminal { cockpit: Some(cockpit) };
-    let attached = Arc::new(AttachedNode::new(attach.endpoints, secret));
-    let watching = tokio::spawn(view_stream::follow_views(attached.clone(), feed.clone()));
+    let mut view_task = tokio::spawn(view_stream::follow_views(attached.clone(), feed.clone()));
     let _reloading =
         AbortOnDropHandle::new(tokio::spawn(user_config::follow_config(preferences, feed.clone())));
-    let telling = attach.status_line.map(|line| tokio::spawn(forward_status_line(line, feed.clone())));
-    let mut wanted = forward_requests(wanted)?;
-    let mut asks = RequestSender::new(attached, feed, attach.demo);
+    let status_task = options.status_line.map(|line| tokio::spawn(forward_status_line(line, feed.clone())));
+    let mut requests = forward_requests(requests)?;
+    let mut sender = RequestSender::new(attached, feed.clone(), options.demo);
     // The channel closes when the cockpit's thread ends.
-    while let Some(out) = wanted.recv().await {
-        asks.begin_request(out);
+    while let Some(request) = requests.recv().await {
+        let CockpitRequest::SwitchCluster(name) = request else {
+            sender.begin_request(request);
+            continue;
+        };
+        match contexts::open_context(&name).map(Arc::new) {
+            Ok(other) => {
+                // No view of the old cluster may arrive after the cockpit was told of the new one.
+                view_task.abort();
+                drop(view_task.await);
+                sender.cancel_reads().await;
+                feed.send(Msg::OtherCluster(name));
+                sender = RequestSender::new(other.clone(), feed.clone(), None);
+                view_task = tokio::spawn(view_stream::follow_views(other, feed.clone()));
+            }
+            Err(error) => drop(feed.send(Msg::Warning(format!("cannot switch to {name}: {error:#}")))),
+        }
     }
-    watching.abort();
-    if let Some(telling) = telling {
-        telling.abort();
+    view_task.abort();
+    if let Some(status_task) = status_task {
+        status_task.abort();
     }
     screen.wait_for_end().await
 }
 
-/// The cockpit's settings: the operator's config, and this terminal.
-fn load_settings(attached_to: &str) -> Result<CockpitSettings, ApiError> {
+/// Loads the cockpit's settings from the operator's config file and the terminal's environment.
+pub fn load_settings(attached_to: &str) -> Result<CockpitSettings, ApiError> {
     Ok(CockpitSettings {
         terminal_env: TerminalEnv::from_env(),
         preferences: UserConfig::load()?.into_preferences(),
@@ -109,6 +126,7 @@ fn load_settings(attached_to: &str) -> Result<CockpitSettings, ApiError> {
             .display()
             .to_string(),
         memory: desktop::load_memory(),
+        contexts: contexts::list_contexts(),
         attached_to: attached_to.to_owned(),
         ..CockpitSettings::default()
     })
@@ -124,28 +142,28 @@ async fn forward_status_line(mut line: tokio::sync::watch::Receiver<String>, fee
     }
 }
 
-/// Passes requests on from the cockpit, which sends them by a thread's channel. A receive there cannot be awaited, so
-/// it has a thread of its own.
+/// Forwards the cockpit's requests from a blocking channel to an async one, on a dedicated thread.
 fn forward_requests(
-    wanted: threads::Receiver<CockpitRequest>,
+    requests: threads::Receiver<CockpitRequest>,
 ) -> anyhow::Result<mpsc::UnboundedReceiver<CockpitRequest>> {
     let (sender, receiver) = mpsc::unbounded_channel();
-    let carry = move || {
-        while let Ok(out) = wanted.recv() {
-            if sender.send(out).is_err() {
+    let forward = move || {
+        while let Ok(request) = requests.recv() {
+            if sender.send(request).is_err() {
                 return;
             }
         }
     };
     std::thread::Builder::new()
         .name("cockpit-outs".to_owned())
-        .spawn(carry)
+        .spawn(forward)
         .context("cannot start a thread")?;
     Ok(receiver)
 }
 
 impl CockpitTerminal {
-    async fn wait_for_end(&mut self) -> anyhow::Result<CockpitExit> {
+    /// Waits for the cockpit's thread to end, and returns the reason.
+    pub async fn wait_for_end(&mut self) -> anyhow::Result<CockpitExit> {
         let cockpit = self.cockpit.take().context("the cockpit ended twice")?;
         tokio::task::spawn_blocking(move || cockpit.join()).await.context("the cockpit's thread is lost")
     }

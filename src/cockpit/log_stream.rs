@@ -1,4 +1,4 @@
-//! The output of one instance or of all instances of a service, cut into lines. Does not know where it is shown.
+//! Streams the output of one instance, or of all instances of a service, to the cockpit as lines.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,47 +6,50 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use quorate_model::units::WallMs;
+use quorate_proto::LogsRequest;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::log_lines::{LineCutter, LogRecord};
+use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_tui::{Feed, LogLine, Msg};
 use tokio::time::{sleep, timeout};
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::log_lines::{LineCutter, LogRecord};
-use crate::api::proto::LogsRequest;
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::cockpit::node_channel::NodeChannel;
-use crate::cockpit::view_stream::AttachedNode;
+use crate::node_channel::NodeChannel;
+use crate::view_stream::AttachedNode;
 
-/// A line that never ends is cut here.
+/// Longer lines are split at this length.
 const MAX_LINE_BYTES: usize = 16 * 1024;
-/// Before the output is asked for again from another node.
+/// The delay before the output is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Each takes one of the streams that a node has for all its callers.
+/// The maximum number of instances followed. Each uses one of the node's limited streams, which all callers share.
 const MAX_FOLLOWED: usize = 32;
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The output that is to be shown.
+/// The output to show.
 #[derive(Debug, Clone)]
 pub(super) struct LogSelection {
     /// The number of the stream, which its lines carry.
     pub stream: u64,
     /// `SERVICE/ORDINAL`, or `SERVICE` for all its instances.
     pub slot: String,
-    /// How many old lines.
+    /// The number of past lines to show.
     pub tail: u32,
-    /// Go on with new ones?
+    /// True to keep streaming new lines.
     pub follow: bool,
 }
 
 /// Feeds lines until the output ends or its task is aborted.
-pub(super) async fn follow_logs(attached: Arc<AttachedNode>, feed: Feed, wanted: LogSelection) {
-    let (mut followed, mut running, mut ended) = (BTreeSet::new(), FuturesUnordered::new(), Vec::new());
+pub(super) async fn follow_logs(attached: Arc<AttachedNode>, feed: Feed, selection: LogSelection) {
+    let mut followed = BTreeSet::new();
+    let mut running = FuturesUnordered::new();
+    let mut ended = Vec::new();
     loop {
-        // A service that is scaled up has more to follow.
-        for slot in matching_slots(&attached, &wanted.slot) {
+        // Check on every pass, because a service may have been scaled up.
+        for slot in matching_slots(&attached, &selection.slot) {
             if followed.len() > MAX_FOLLOWED || !followed.insert(slot.clone()) {
                 continue;
             }
-            let one = LogSelection { slot, ..wanted.clone() };
+            let one = LogSelection { slot, ..selection.clone() };
             if followed.len() > MAX_FOLLOWED {
                 send_remark(
                     &feed,
@@ -65,16 +68,17 @@ pub(super) async fn follow_logs(attached: Arc<AttachedNode>, feed: Feed, wanted:
     }
     ended.sort();
     ended.dedup();
-    feed.send(Msg::LogLines { stream: wanted.stream, lines: Vec::new(), ended: Some(ended.join("; ")) });
+    feed.send(Msg::LogLines { stream: selection.stream, lines: Vec::new(), ended: Some(ended.join("; ")) });
 }
 
-fn send_remark(feed: &Feed, wanted: &LogSelection, remark: &str) {
+fn send_remark(feed: &Feed, selection: &LogSelection, remark: &str) {
     let line = LogLine {
-        slot: wanted.slot.clone(),
+        slot: selection.slot.clone(),
         stderr: false,
+        at: None,
         text: format!("\u{1b}[2m-- {remark} --\u{1b}[0m"),
     };
-    feed.send(Msg::LogLines { stream: wanted.stream, lines: vec![line], ended: None });
+    feed.send(Msg::LogLines { stream: selection.stream, lines: vec![line], ended: None });
 }
 
 fn matching_slots(attached: &AttachedNode, wanted: &str) -> Vec<String> {
@@ -95,38 +99,38 @@ fn matching_slots(attached: &AttachedNode, wanted: &str) -> Vec<String> {
     })
 }
 
-/// How far a slot's output was read.
+/// The read position in a slot's output.
 struct LogProgress {
     cutter: LineCutter,
-    /// The node and the offset at which it goes on.
+    /// The node and the offset from which to resume.
     next: Option<(String, u64)>,
-    /// Were lines shown already?
+    /// True once any line has been shown.
     has_shown: bool,
 }
 
-/// Follows one slot; asks another node when its node does not answer. Says why the output ended.
-async fn follow_slot(attached: &AttachedNode, feed: &Feed, wanted: LogSelection) -> String {
+/// Follows one slot, and reconnects when a node does not answer. Returns the reason why the output ended.
+async fn follow_slot(attached: &AttachedNode, feed: &Feed, selection: LogSelection) -> String {
     let mut progress = LogProgress { cutter: LineCutter::new(MAX_LINE_BYTES), next: None, has_shown: false };
     let mut has_explained = false;
     loop {
-        let Ok(Some(line)) = timeout(ATTACH_TIMEOUT, attached.wait_for_channel()).await else {
-            if wanted.follow {
+        let Ok(Some(channel)) = timeout(ATTACH_TIMEOUT, attached.wait_for_channel()).await else {
+            if selection.follow {
                 continue;
             }
             return "no node answers".to_owned();
         };
-        match read_logs(line, feed, &wanted, &mut progress).await {
-            Ok(()) => return format!("the output of {} ends here", wanted.slot),
-            // The attached node or the instance's own has died, or the instance has yet to start.
+        match read_logs(channel, feed, &selection, &mut progress).await {
+            Ok(()) => return format!("the output of {} ends here", selection.slot),
+            // The attached node or the instance's node has died, or the instance has not started yet.
             Err(error)
-                if wanted.follow
-                    && !wanted.slot.contains('#')
+                if selection.follow
+                    && !selection.slot.contains('#')
                     && ![ErrorCode::Denied, ErrorCode::Usage, ErrorCode::NotFound].contains(&error.code) =>
             {
                 if error.code == ErrorCode::Rejected && !std::mem::replace(&mut has_explained, true) {
                     send_remark(
                         feed,
-                        &wanted,
+                        &selection,
                         &format!("waiting: {}", error.message.trim_start_matches("rejected: ")),
                     );
                 }
@@ -139,47 +143,53 @@ async fn follow_slot(attached: &AttachedNode, feed: &Feed, wanted: LogSelection)
 }
 
 async fn read_logs(
-    line: NodeChannel,
+    channel: NodeChannel,
     feed: &Feed,
-    wanted: &LogSelection,
+    selection: &LogSelection,
     progress: &mut LogProgress,
 ) -> Result<(), ApiError> {
-    let told = |status: tonic::Status| ApiError::from_status(&status);
+    let to_api_error = |status: tonic::Status| ApiError::from_status(&status);
     let (node, offset) = progress.next.clone().unzip();
     let request = LogsRequest {
-        slot: wanted.slot.clone(),
-        // A node of release 0.1 knows no offsets: it sends one line again.
-        tail: if offset.is_some() { 1 } else { wanted.tail },
-        follow: wanted.follow,
+        slot: selection.slot.clone(),
+        // A node of release 0.1 ignores offsets, so it repeats one line instead.
+        tail: if offset.is_some() { 1 } else { selection.tail },
+        follow: selection.follow,
         node: node.unwrap_or_default(),
         offset,
         ..LogsRequest::default()
     };
-    let mut stream = ServiceServiceClient::new(line).logs(request).await.map_err(told)?.into_inner();
-    while let Some(answer) = stream.message().await.map_err(told)? {
+    let mut stream =
+        ServiceServiceClient::new(channel).logs(request).await.map_err(to_api_error)?.into_inner();
+    while let Some(answer) = stream.message().await.map_err(to_api_error)? {
         if progress.next.as_ref().is_some_and(|(node, _)| *node != answer.node) {
-            send_remark(feed, wanted, &format!("now on {}", answer.node));
+            send_remark(feed, selection, &format!("now on {}", answer.node));
         }
         progress.next = Some((answer.node.clone(), answer.offset + answer.chunk.len() as u64));
         let records = progress.cutter.cut(&answer);
-        let lines = shown_lines(&wanted.slot, records, &mut progress.has_shown);
-        if !lines.is_empty() && !feed.send(Msg::LogLines { stream: wanted.stream, lines, ended: None }) {
+        let lines = shown_lines(&selection.slot, records, &mut progress.has_shown);
+        if !lines.is_empty() && !feed.send(Msg::LogLines { stream: selection.stream, lines, ended: None }) {
             return Ok(());
         }
     }
     let last = progress.cutter.finish().into_iter().collect();
-    let lines = shown_lines(&wanted.slot, last, &mut progress.has_shown);
+    let lines = shown_lines(&selection.slot, last, &mut progress.has_shown);
     if !lines.is_empty() {
-        feed.send(Msg::LogLines { stream: wanted.stream, lines, ended: None });
+        feed.send(Msg::LogLines { stream: selection.stream, lines, ended: None });
     }
     Ok(())
 }
 
-/// The lines as the cockpit takes them, with a mark between two runs. `follows` says that others came before.
+/// Converts records to the cockpit's lines, with a marker between runs. `follows` is true if earlier lines were shown.
 fn shown_lines(slot: &str, records: Vec<LogRecord>, follows: &mut bool) -> Vec<LogLine> {
-    let line = |text: String| LogLine { slot: slot.to_owned(), stderr: false, text };
     let mut lines = Vec::new();
     for record in records {
+        let line = |text: String| LogLine {
+            slot: slot.to_owned(),
+            stderr: false,
+            at: record.at_ms.map(WallMs),
+            text,
+        };
         if let Some(start) = record.start.filter(|_| *follows) {
             let text = start.describe(&clock_time(start.at_ms));
             lines.push(line(format!("\u{1b}[2m-- {slot} {text} --\u{1b}[0m")));
@@ -190,7 +200,7 @@ fn shown_lines(slot: &str, records: Vec<LogRecord>, follows: &mut bool) -> Vec<L
     lines
 }
 
-/// A time of day in UTC.
+/// Formats a time of day in UTC.
 fn clock_time(at_ms: u64) -> String {
     let second = at_ms / 1_000 % 86_400;
     format!("{:02}:{:02}:{:02}Z", second / 3_600, second / 60 % 60, second % 60)
@@ -198,9 +208,10 @@ fn clock_time(at_ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::RunStart;
+    use quorate_proto::log_lines::StartMark;
+
     use super::*;
-    use crate::api::log_lines::StartMark;
-    use crate::api::proto::RunStart;
 
     #[test]
     fn a_mark_stands_between_two_runs() {

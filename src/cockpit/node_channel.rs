@@ -1,17 +1,16 @@
-//! Calls to a cluster's nodes over gRPC, with the cluster's secret on each. Does not know what is asked.
+//! gRPC connections to a cluster's nodes, which send the cluster's secret with every call.
 
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate_transport::{SecretInterceptor, connect_client};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::transport::{SecretInterceptor, connect_client};
 
 /// A connection that carries the secret.
 pub type NodeChannel = InterceptedService<Channel, SecretInterceptor>;
 
-/// Connects to one node. If the node stops answering, even by being frozen, that is noticed within seconds.
+/// Connects to one node. Keep-alive pings detect an unresponsive or frozen node within seconds.
 pub async fn connect_node(endpoint: &str, secret: &SecretInterceptor) -> anyhow::Result<NodeChannel> {
     let adjust = |channel: Endpoint| {
         channel

@@ -1,15 +1,15 @@
-//! The cockpit over a bundle. It calls no cluster.
+//! Replays a bundle in the cockpit, without a cluster.
 
 use anyhow::Context;
-use quorate_core::view::PastView;
+use quorate_history::Bundle;
+use quorate_proto::error::ApiError;
 use quorate_tui::{Cockpit, CockpitRequest, CockpitSettings, Msg};
+use quorate_view::PastView;
 
-use super::local_node::show_cockpit;
 use super::{CockpitTerminal, desktop, forward_requests, load_settings};
-use crate::api::error::ApiError;
-use crate::history::Bundle;
+use crate::attach::show_cockpit;
 
-/// Shows a bundle from this view on, until the operator leaves.
+/// Shows a bundle, starting at this view, until the operator leaves.
 pub fn replay_bundle(bundle: &Bundle, past: PastView) -> Result<(), ApiError> {
     let settings = CockpitSettings { past: Some(past), is_replay: true, ..load_settings("a bundle")? };
     let replay = async {

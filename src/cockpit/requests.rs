@@ -1,40 +1,41 @@
-//! The operator's requests in the cockpit, sent to whichever node is attached, and the answers. A write keeps its
-//! request id over every retry, so that it happens once.
+//! Sends the operator's requests to the attached node, and returns the answers to the cockpit. A write keeps its
+//! request id across retries, so that it is applied at most once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::command::Command;
-use quorate_core::ids::{NodeId, Revision};
-use quorate_core::plan_report::WITHOUT_NEWEST_DATA;
-use quorate_core::view::{Outlook, OutlookQuery, PastView, Severity};
+use quorate_model::ids::{NodeId, Revision};
+use quorate_proto as proto;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::node_service_client::NodeServiceClient;
+use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_proto::view_service_client::ViewServiceClient;
+use quorate_proto::{
+    DeployServiceRequest, FenceNodeRequest, PlanResponse, RequestId, TestFenceRequest, WriteOptions,
+};
+use quorate_state::command::Command;
+use quorate_state::plan_report::WITHOUT_NEWEST_DATA;
 use quorate_tui::{
     CockpitRequest, DisplacedSlot, Feed, FenceForecast, ForecastLine, LogRequest, Msg, PlanPreview,
     PreviewLine,
 };
+use quorate_view::{Outlook, OutlookQuery, PastView, Severity};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Response, Status};
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::node_service_client::NodeServiceClient;
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::api::proto::view_service_client::ViewServiceClient;
-use crate::api::proto::{
-    self, DeployServiceRequest, FenceNodeRequest, PlanResponse, RequestId, TestFenceRequest, WriteOptions,
-};
-use crate::cockpit::node_channel::NodeChannel;
-use crate::cockpit::view_stream::{AttachedNode, MAX_VIEW_BYTES};
-use crate::cockpit::{DemoRequest, command_calls, desktop, log_stream};
+use crate::node_channel::NodeChannel;
+use crate::view_stream::{AttachedNode, MAX_VIEW_BYTES};
+use crate::{DemoRequest, command_calls, desktop, log_stream, places, programs};
 
-/// How long an answer may take, over every retry.
+/// The timeout for a request, including all retries.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Each device may take its whole time limit, one after the other.
+/// Longer, because the devices are tested in turn and each may use its whole timeout.
 const FENCE_TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Open log streams; the oldest is closed for a new one.
+/// The maximum number of open log streams. A new one closes the oldest.
 const MAX_LOG_STREAMS: usize = 16;
 
 /// Sends the operator's requests.
@@ -45,8 +46,10 @@ pub(super) struct RequestSender {
     client: String,
     sequence: u64,
     logs: BTreeMap<u64, AbortHandle>,
-    /// Of the logs that are not followed, only the newest is of interest.
+    /// The latest request for logs that are not followed. A new one cancels it.
     last_lines: Option<AbortHandle>,
+    /// The reads whose answers carry no request id, and would be taken for those of another cluster.
+    reads: JoinSet<()>,
 }
 
 impl RequestSender {
@@ -56,13 +59,29 @@ impl RequestSender {
         demo: Option<mpsc::Sender<DemoRequest>>,
     ) -> Self {
         let client = format!("cockpit-{:016x}", rand::random::<u64>());
-        Self { attached, feed, demo, client, sequence: 0, logs: BTreeMap::new(), last_lines: None }
+        Self {
+            attached,
+            feed,
+            demo,
+            client,
+            sequence: 0,
+            logs: BTreeMap::new(),
+            last_lines: None,
+            reads: JoinSet::new(),
+        }
     }
 
-    /// Begins a request; its answer goes to the feed.
-    pub(super) fn begin_request(&mut self, out: CockpitRequest) {
-        let (attached, feed) = (self.attached.clone(), self.feed.clone());
-        match out {
+    /// Cancels the reads of this cluster. None of them answers after this returns.
+    pub(super) async fn cancel_reads(&mut self) {
+        self.reads.shutdown().await;
+    }
+
+    /// Starts a request. Its answer is sent to the feed.
+    pub(super) fn begin_request(&mut self, request: CockpitRequest) {
+        let attached = self.attached.clone();
+        let feed = self.feed.clone();
+        while self.reads.try_join_next().is_some() {}
+        match request {
             CockpitRequest::Submit { id, command, expected_revision, expected_plan } => {
                 let options = self.next_write_options(expected_revision, expected_plan);
                 tokio::spawn(async move {
@@ -79,8 +98,8 @@ impl RequestSender {
             CockpitRequest::PreviewCommands { id, commands } => {
                 tokio::spawn(async move {
                     let request = command_calls::plan_request(&commands);
-                    let plan = ask_node(&attached, ANSWER_TIMEOUT, |line| async move {
-                        ServiceServiceClient::new(line).plan_changes(request).await
+                    let plan = ask_node(&attached, ANSWER_TIMEOUT, |channel| async move {
+                        ServiceServiceClient::new(channel).plan_changes(request).await
                     })
                     .await;
                     feed.send(Msg::PlanPreview {
@@ -90,12 +109,59 @@ impl RequestSender {
                 });
             }
             CockpitRequest::Outlook(query) => {
-                tokio::spawn(async move { feed.send(Msg::Outlook(fetch_outlook(&attached, &query).await)) });
+                self.reads.spawn(async move {
+                    feed.send(Msg::Outlook(fetch_outlook(&attached, &query).await));
+                });
             }
             CockpitRequest::Past { node, at, step } => {
-                tokio::spawn(async move {
-                    let past = fetch_past(&attached, &node, proto::GetPastRequest::new(at, step)).await;
+                self.reads.spawn(async move {
+                    let past = fetch_past(&attached, &node, crate::messages::past_request(at, step)).await;
                     feed.send(Msg::Past(past.map_err(|error| format!("no history of {node}: {error:#}"))));
+                });
+            }
+            CockpitRequest::List(place) => {
+                self.reads.spawn(async move {
+                    let fetch =
+                        |channel| async move { places::fetch_rows(channel, place).await.map(Response::new) };
+                    let answer =
+                        ask_node(&attached, ANSWER_TIMEOUT, fetch).await.map_err(|error| error.to_string());
+                    let is_cut = answer.as_ref().is_ok_and(|(_, is_cut)| *is_cut);
+                    feed.send(Msg::Listed { place, rows: answer.map(|(rows, _)| rows), is_cut });
+                });
+            }
+            CockpitRequest::Run { id, program } => {
+                tokio::spawn(async move {
+                    let outcome = programs::collect_output(&attached, program)
+                        .await
+                        .map_err(|error| format!("{error:#}"));
+                    feed.send(Msg::CommandResult { id, outcome });
+                });
+            }
+            CockpitRequest::PreviewProgram { id, words } => {
+                tokio::spawn(async move {
+                    let plan =
+                        programs::fetch_plan(&attached, words).await.map_err(|error| format!("{error:#}"));
+                    feed.send(Msg::PlanPreview { id, outcome: plan.map(plan_to_preview) });
+                });
+            }
+            CockpitRequest::LendTerminal(program) => {
+                tokio::spawn(async move {
+                    feed.send(Msg::TerminalReturned(
+                        programs::run_on_terminal(program).await.map_err(|error| format!("{error:#}")),
+                    ));
+                });
+            }
+            CockpitRequest::Attach(node) => {
+                tokio::spawn(async move {
+                    if let Err(error) = attached.attach_to(&node).await {
+                        feed.send(Msg::Warning(format!("cannot attach to {node} from this host: {error}")));
+                    }
+                });
+            }
+            CockpitRequest::SaveFile { id, name, text } => {
+                feed.send(Msg::CommandResult {
+                    id,
+                    outcome: programs::save_file(&name, &text).map_err(|error| format!("{error:#}")),
                 });
             }
             CockpitRequest::Copy(text) => desktop::copy_through_tmux(text, feed),
@@ -139,20 +205,22 @@ impl RequestSender {
                 let demo = self.demo.clone();
                 tokio::spawn(async move {
                     let (answer, answered) = oneshot::channel();
-                    let asked = match demo {
+                    let is_sent = match demo {
                         Some(demo) => demo.send((action, node.to_string(), answer)).await.is_ok(),
                         None => false,
                     };
-                    let nobody = || {
+                    let no_demo = || {
                         Err("only the cockpit that started a demo steers its nodes; use `quorate demo ctl`"
                             .to_owned())
                     };
-                    let outcome = if asked { answered.await.unwrap_or_else(|_| nobody()) } else { nobody() };
+                    let outcome =
+                        if is_sent { answered.await.unwrap_or_else(|_| no_demo()) } else { no_demo() };
                     feed.send(Msg::CommandResult { id, outcome });
                 });
             }
-            // These end the cockpit, which draws on its own terminal; and nothing is simulated here.
+            // The cockpit handles repainting and exiting itself, and there is no simulation here.
             CockpitRequest::ControlSimulation(_)
+            | CockpitRequest::SwitchCluster(_)
             | CockpitRequest::Repaint
             | CockpitRequest::Leave
             | CockpitRequest::StopNode => {}
@@ -172,7 +240,13 @@ impl RequestSender {
     }
 }
 
-/// May a retry succeed, through another node or a moment later?
+impl Drop for RequestSender {
+    fn drop(&mut self) {
+        self.logs.values().chain(&self.last_lines).for_each(AbortHandle::abort);
+    }
+}
+
+/// True if a retry may succeed, later or through another node.
 fn can_retry(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::Unreachable | ErrorCode::Unknown)
 }
@@ -184,8 +258,8 @@ async fn submit_command(
 ) -> Result<String, ApiError> {
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     let mut last = ApiError::new(ErrorCode::Unreachable, "no node answers", "it was not sent; try again");
-    while let Ok(Some(line)) = timeout_at(deadline, attached.wait_for_channel()).await {
-        match timeout_at(deadline, command_calls::call_api(line, command, options.clone())).await {
+    while let Ok(Some(channel)) = timeout_at(deadline, attached.wait_for_channel()).await {
+        match timeout_at(deadline, command_calls::call_api(channel, command, options.clone())).await {
             Ok(Ok(answer)) => return Ok(if answer.changed { "" } else { "it was so already" }.to_owned()),
             Ok(Err(status)) => last = ApiError::from_status(&status),
             Err(_) => {
@@ -201,7 +275,7 @@ async fn submit_command(
     Err(last)
 }
 
-/// Makes one call that changes nothing.
+/// Makes one read-only call.
 async fn ask_node<T, F: Future<Output = Result<Response<T>, Status>>>(
     attached: &AttachedNode,
     within: Duration,
@@ -210,7 +284,7 @@ async fn ask_node<T, F: Future<Output = Result<Response<T>, Status>>>(
     match timeout(within, async { Some(call(attached.wait_for_channel().await?).await) }).await {
         Ok(Some(Ok(answer))) => Ok(answer.into_inner()),
         Ok(Some(Err(status))) if status.code() == Code::Unimplemented => {
-            Err(ApiError::new(ErrorCode::Failed, "the node runs an older release", ""))
+            Err(ApiError::failed("the node runs an older release", ""))
         }
         Ok(Some(Err(status))) => Err(ApiError::from_status(&status)),
         Ok(None) | Err(_) => Err(ApiError::new(ErrorCode::Unreachable, "no node answers", "")),
@@ -223,8 +297,8 @@ async fn fetch_outlook(attached: &AttachedNode, query: &OutlookQuery) -> Result<
         services: query.services.iter().map(ToString::to_string).collect(),
         slots: query.slots.iter().map(ToString::to_string).collect(),
     };
-    let call = |line| async move {
-        ViewServiceClient::new(line).max_decoding_message_size(MAX_VIEW_BYTES).get_outlook(request).await
+    let call = |channel| async move {
+        ViewServiceClient::new(channel).max_decoding_message_size(MAX_VIEW_BYTES).get_outlook(request).await
     };
     let answer = ask_node(attached, ANSWER_TIMEOUT, call).await.map_err(|error| error.to_string())?;
     serde_json::from_slice(&answer.json).map_err(|error| error.to_string())
@@ -235,7 +309,7 @@ async fn fetch_past(
     node: &NodeId,
     request: proto::GetPastRequest,
 ) -> anyhow::Result<PastView> {
-    // A recorded view comes whole.
+    // A recorded view arrives in a single message.
     let mut client = ViewServiceClient::new(attached.connect_to(node).await?)
         .max_decoding_message_size(16 * MAX_VIEW_BYTES);
     let answer =
@@ -245,19 +319,19 @@ async fn fetch_past(
 
 async fn preview_deploy(attached: &AttachedNode, spec: String) -> Result<PlanPreview, ApiError> {
     let request = DeployServiceRequest { spec, ..DeployServiceRequest::default() };
-    ask_node(attached, ANSWER_TIMEOUT, |line| async move {
-        ServiceServiceClient::new(line).plan_service(request).await
+    ask_node(attached, ANSWER_TIMEOUT, |channel| async move {
+        ServiceServiceClient::new(channel).plan_service(request).await
     })
     .await
     .map(plan_to_preview)
 }
 
-/// What fencing a node would lead to, as the planner says.
+/// Asks the planner for the consequences of fencing a node.
 async fn preview_fence(attached: &AttachedNode, node: &NodeId) -> Result<FenceForecast, ApiError> {
     let request =
         FenceNodeRequest { node: node.to_string(), reason: "it is asked for".into(), options: None };
-    let plan = ask_node(attached, ANSWER_TIMEOUT, |line| async move {
-        NodeServiceClient::new(line).plan_fence(request).await
+    let plan = ask_node(attached, ANSWER_TIMEOUT, |channel| async move {
+        NodeServiceClient::new(channel).plan_fence(request).await
     })
     .await?;
     let loss = |loss: proto::Loss| DisplacedSlot {
@@ -282,21 +356,21 @@ async fn preview_fence(attached: &AttachedNode, node: &NodeId) -> Result<FenceFo
     })
 }
 
-/// Asks the fence devices of a node for its power state, and gives their answers in one line.
+/// Queries a node's fence devices for its power state, and returns their answers as one line.
 async fn test_fence_devices(attached: &AttachedNode, node: &NodeId) -> Result<String, ApiError> {
     let request = TestFenceRequest { node: node.to_string() };
-    let answer = ask_node(attached, FENCE_TEST_TIMEOUT, |line| async move {
-        NodeServiceClient::new(line).test_fence(request).await
+    let answer = ask_node(attached, FENCE_TEST_TIMEOUT, |channel| async move {
+        NodeServiceClient::new(channel).test_fence(request).await
     })
     .await?;
-    let said = answer.tests.iter().map(|test| match test.error.as_str() {
+    let results = answer.tests.iter().map(|test| match test.error.as_str() {
         "" => format!("{}: power is {}", test.method, test.power),
         error => format!("{}: FAILED: {error}", test.method),
     });
-    Ok(format!("by {}: {}", answer.by, said.collect::<Vec<_>>().join("; ")))
+    Ok(format!("by {}: {}", answer.by, results.collect::<Vec<_>>().join("; ")))
 }
 
-/// A plan as editor and dialogs show it: first what would wait, then what follows. A move is one line, not three.
+/// Converts a plan for the editor and the dialogs: warnings first, then actions. A move is one line instead of three.
 fn plan_to_preview(plan: PlanResponse) -> PlanPreview {
     let moved: Vec<&str> =
         plan.actions.iter().filter_map(|text| Some(text.split_once(" moves from ")?.0)).collect();

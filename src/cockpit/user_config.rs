@@ -1,18 +1,18 @@
-//! The operator's settings for every cockpit: theme, mouse and keys, from `cockpit.toml` in Quorate's XDG config folder. A
-//! file that cannot be used is an error that names the place in it; a missing file means the defaults.
+//! The operator's theme, mouse and key settings, from `cockpit.toml` in Quorate's XDG config folder. An invalid file is
+//! an error that names the line. A missing file means the defaults.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_core::spec::decode_text;
-use quorate_tui::{Feed, Msg, Preferences};
+use quorate_host::bounded_read::read_small_file;
+use quorate_host::local_discovery::config_home;
+use quorate_model::spec::decode_text;
+use quorate_proto::error::ApiError;
+use quorate_tui::{Feed, Msg, OwnCommand, Preferences};
 use serde::Deserialize;
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::local_discovery::config_home;
-
-/// The largest config file.
+/// The maximum size of the config file.
 const MAX_CONFIG_BYTES: u64 = 64 << 10;
 
 /// The content of the config file.
@@ -24,9 +24,23 @@ pub(super) struct UserConfig {
     mouse: Option<bool>,
     /// Commands by name, each with the keys that replace its built-in ones.
     keys: BTreeMap<String, KeyBindings>,
+    /// The operator's own commands, by name.
+    commands: BTreeMap<String, CommandConfig>,
 }
 
-/// One key or several; an empty list takes the command's keys away.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CommandConfig {
+    run: String,
+    #[serde(default)]
+    help: String,
+    #[serde(default)]
+    key: String,
+    #[serde(default)]
+    interactive: bool,
+}
+
+/// One key or several. An empty list unbinds the command.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum KeyBindings {
@@ -34,18 +48,19 @@ enum KeyBindings {
     Several(Vec<String>),
 }
 
-/// Where the file is, if this account has a home.
+/// The path of the config file, if this account has a home directory.
 pub(super) fn config_path() -> Option<PathBuf> {
     config_home().map(|home| home.join("cockpit.toml"))
 }
 
-/// Tells the cockpit whenever the file says something else than before. Editors replace files, so it is read by its name.
+/// Notifies the cockpit whenever the settings change. Polls the file by path, because editors replace files.
 pub(super) async fn follow_config(known: Preferences, feed: Feed) {
     let mut known = Ok(known);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let now = UserConfig::load().map(UserConfig::into_preferences).map_err(|error| error.message);
-        if std::mem::replace(&mut known, now.clone()) != now && !feed.send(Msg::Preferences(now)) {
+        let current = UserConfig::load().map(UserConfig::into_preferences).map_err(|error| error.message);
+        if std::mem::replace(&mut known, current.clone()) != current && !feed.send(Msg::Preferences(current))
+        {
             return;
         }
     }
@@ -58,23 +73,23 @@ impl UserConfig {
     }
 
     fn load_from(path: &Path) -> Result<Self, ApiError> {
-        let wrong = |why: String| {
+        let invalid = |why: String| {
             let remedy = format!("mend {} or move it away", path.display());
-            ApiError::new(ErrorCode::Usage, why, remedy)
+            ApiError::usage(why, remedy)
         };
         match std::fs::metadata(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
             Ok(found) if found.len() > MAX_CONFIG_BYTES => {
-                return Err(wrong(format!("{} has more than {MAX_CONFIG_BYTES} bytes", path.display())));
+                return Err(invalid(format!("{} has more than {MAX_CONFIG_BYTES} bytes", path.display())));
             }
             Ok(_) | Err(_) => {}
         }
-        let bytes = std::fs::read(path)
-            .map_err(|error| wrong(format!("{} cannot be read: {error}", path.display())))?;
-        let text = decode_text(&bytes).map_err(|error| wrong(format!("cockpit.toml: {error}")))?;
+        let bytes = read_small_file(path)
+            .map_err(|error| invalid(format!("{} cannot be read: {error}", path.display())))?;
+        let text = decode_text(&bytes).map_err(|error| invalid(format!("cockpit.toml: {error}")))?;
         toml::from_str(&text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-            wrong(format!("cockpit.toml, line {}: {}", before.matches('\n').count() + 1, error.message()))
+            invalid(format!("cockpit.toml, line {}: {}", before.matches('\n').count() + 1, error.message()))
         })
     }
 
@@ -84,7 +99,15 @@ impl UserConfig {
             KeyBindings::Several(keys) => keys,
         };
         let key_overrides = self.keys.into_iter().map(|(name, keys)| (name, list(keys))).collect();
-        Preferences { theme: self.theme, without_mouse: self.mouse == Some(false), key_overrides }
+        let own = |(name, it): (String, CommandConfig)| OwnCommand {
+            name,
+            run: it.run,
+            help: it.help,
+            key: it.key,
+            is_interactive: it.interactive,
+        };
+        let commands = self.commands.into_iter().map(own).collect();
+        Preferences { theme: self.theme, without_mouse: self.mouse == Some(false), key_overrides, commands }
     }
 }
 

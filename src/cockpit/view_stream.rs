@@ -1,38 +1,43 @@
-//! The stream of views: from one node as long as it sends them, then from the next, which is reported. Does not know
-//! what is done with a view.
+//! Streams views from one node, and switches to the next node when the stream fails. Each switch is reported to the
+//! cockpit.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_core::access::Role;
-use quorate_core::ids::NodeId;
-use quorate_core::view::ClusterView;
-use quorate_core::view::delta::ViewAssembler;
+use quorate_model::access::Role;
+use quorate_model::ids::NodeId;
+use quorate_proto::access_service_client::AccessServiceClient;
+use quorate_proto::error::ApiError;
+use quorate_proto::view_service_client::ViewServiceClient;
+use quorate_proto::{GetCallerRequest, WatchViewRequest};
+use quorate_transport::{ClusterSecret, SecretInterceptor};
 use quorate_tui::{ClusterConnection, Feed, Msg};
+use quorate_view::ClusterView;
+use quorate_view::delta::ViewAssembler;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::api::error::ApiError;
-use crate::api::proto::access_service_client::AccessServiceClient;
-use crate::api::proto::view_service_client::ViewServiceClient;
-use crate::api::proto::{GetCallerRequest, WatchViewRequest};
-use crate::cockpit::node_channel::{NodeChannel, connect_node};
-use crate::transport::SecretInterceptor;
+use crate::node_channel::{NodeChannel, connect_node};
 
-/// A view of the largest cluster there may be comes in pieces smaller than this.
+/// The maximum size of one message. Even the view of the largest supported cluster arrives in smaller pieces.
 pub(super) const MAX_VIEW_BYTES: usize = 16 << 20;
-/// A node that accepts the call but sends nothing is given up for the next.
+/// If a node accepts the call but sends nothing for this long, the next node is tried.
 const FIRST_VIEW_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two rounds in which no node answered.
+/// The delay after a round in which no node answered.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const LEARN_INTERVAL: Duration = Duration::from_secs(5);
-/// No cluster has more addresses.
+/// The maximum number of endpoints remembered.
 const MAX_ENDPOINTS: usize = 2_000;
 
-/// The node that is attached, shared by all who call it.
-#[derive(Debug)]
+/// The connection to the attached node, shared by all tasks that call it.
 pub(super) struct AttachedNode {
+    secret_text: String,
+    /// The address of the attached node.
+    endpoint: watch::Sender<Option<String>>,
+    /// Tells the task that follows the views to continue with the first endpoint.
+    redirect: watch::Sender<()>,
     secret: SecretInterceptor,
     endpoints: Mutex<Vec<String>>,
     channel: watch::Sender<Option<NodeChannel>>,
@@ -40,18 +45,55 @@ pub(super) struct AttachedNode {
 }
 
 impl AttachedNode {
-    pub(super) fn new(endpoints: Vec<String>, secret: SecretInterceptor) -> Self {
-        let (line, view) = (watch::channel(None).0, watch::channel(None).0);
-        Self { secret, endpoints: Mutex::new(endpoints), channel: line, view }
+    pub(super) fn new(endpoints: Vec<String>, secret_text: String) -> anyhow::Result<Self> {
+        Ok(Self {
+            secret: SecretInterceptor::new(ClusterSecret::new(&secret_text)?),
+            secret_text,
+            endpoint: watch::channel(None).0,
+            redirect: watch::channel(()).0,
+            endpoints: Mutex::new(endpoints),
+            channel: watch::channel(None).0,
+            view: watch::channel(None).0,
+        })
     }
 
-    /// The present connection; waits while there is none.
+    pub(super) fn secret_text(&self) -> &str {
+        &self.secret_text
+    }
+
+    pub(super) fn current_endpoint(&self) -> Option<String> {
+        self.endpoint.borrow().clone()
+    }
+
+    /// Switches to another node's views. If that node does not answer, the current node stays attached.
+    pub(super) async fn attach_to(&self, node: &NodeId) -> anyhow::Result<()> {
+        let view = self.latest_view().context("no node answers")?;
+        let endpoint = view
+            .nodes
+            .get(node)
+            .and_then(|node| node.endpoints.get("grpc"))
+            .context("its address is not known")?;
+        let probe = async {
+            let mut client = ViewServiceClient::new(connect_node(endpoint, &self.secret).await?)
+                .max_decoding_message_size(MAX_VIEW_BYTES);
+            let first = async { client.watch(WatchViewRequest {}).await?.into_inner().message().await };
+            anyhow::Ok(first.await.map_err(|status| ApiError::from_status(&status))?)
+        };
+        timeout(FIRST_VIEW_TIMEOUT, probe).await.with_context(|| format!("{endpoint} does not answer"))??;
+        let mut endpoints = self.lock_endpoints();
+        endpoints.retain(|known| known != endpoint);
+        endpoints.insert(0, endpoint.clone());
+        self.redirect.send_replace(());
+        Ok(())
+    }
+
+    /// Returns the current connection, waiting until there is one.
     pub(super) async fn wait_for_channel(&self) -> Option<NodeChannel> {
-        let mut lines = self.channel.subscribe();
-        lines.wait_for(Option::is_some).await.ok()?.clone()
+        let mut channels = self.channel.subscribe();
+        channels.wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    /// A connection to this very node.
+    /// Returns a connection to this specific node.
     pub(super) async fn connect_to(&self, node: &NodeId) -> anyhow::Result<NodeChannel> {
         let view = self.latest_view().context("no node answers")?;
         let attached = self.channel.borrow().clone();
@@ -73,7 +115,7 @@ impl AttachedNode {
         self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the first endpoint, and puts it behind the others for the next time.
+    /// Returns the first endpoint, and moves it to the end of the list.
     fn next_endpoint(&self) -> Option<String> {
         let mut endpoints = self.lock_endpoints();
         let next = endpoints.first().cloned();
@@ -96,6 +138,16 @@ impl AttachedNode {
 
 /// Sends views to the feed until the cockpit has ended.
 pub(super) async fn follow_views(attached: Arc<AttachedNode>, feed: Feed) {
+    let mut redirect = attached.redirect.subscribe();
+    loop {
+        tokio::select! {
+        () = follow_any_node(&attached, &feed) => return,
+        _ = redirect.changed() => drop(attached.channel.send_replace(None)),
+        }
+    }
+}
+
+async fn follow_any_node(attached: &AttachedNode, feed: &Feed) {
     let mut lost: Option<String> = None;
     loop {
         let tries = attached.lock_endpoints().len();
@@ -110,11 +162,11 @@ pub(super) async fn follow_views(attached: Arc<AttachedNode>, feed: Feed) {
             if !feed.send(Msg::Connection(status)) {
                 return;
             }
-            let mut told = false;
-            let outcome = follow_node(&attached, &feed, &endpoint, &mut told).await;
+            let mut has_view = false;
+            let outcome = follow_node(attached, feed, &endpoint, &mut has_view).await;
             attached.channel.send_replace(None);
             let Err(error) = outcome else { return };
-            if told || lost.is_none() {
+            if has_view || lost.is_none() {
                 lost = Some(endpoint.clone());
             }
             let from = lost.clone().unwrap_or(endpoint);
@@ -126,37 +178,43 @@ pub(super) async fn follow_views(attached: Arc<AttachedNode>, feed: Feed) {
     }
 }
 
-/// Follows one node. `Ok` only if the cockpit has ended; `told` says whether any view came.
+/// Streams views from one node. Returns `Ok` only if the cockpit has ended. Sets `has_view` once a view arrives.
 async fn follow_node(
     attached: &AttachedNode,
     feed: &Feed,
     endpoint: &str,
-    told: &mut bool,
+    has_view: &mut bool,
 ) -> anyhow::Result<()> {
-    let line = connect_node(endpoint, &attached.secret).await?;
-    let mut client = ViewServiceClient::new(line.clone()).max_decoding_message_size(MAX_VIEW_BYTES);
+    let channel = connect_node(endpoint, &attached.secret).await?;
+    let mut client = ViewServiceClient::new(channel.clone()).max_decoding_message_size(MAX_VIEW_BYTES);
     let mut stream =
         client.watch(WatchViewRequest {}).await.map_err(|s| ApiError::from_status(&s))?.into_inner();
-    let (mut assembler, mut learnt) = (ViewAssembler::default(), None::<(usize, Instant)>);
+    let mut assembler = ViewAssembler::default();
+    // Dropping this cancels the question, so that a late answer is not taken for the role in another cluster.
+    let mut role_tasks = JoinSet::new();
+    let mut learnt = None::<(usize, Instant)>;
     loop {
         let next = stream.message();
-        let change = if *told {
+        let change = if *has_view {
             next.await
         } else {
             timeout(FIRST_VIEW_TIMEOUT, next).await.with_context(|| format!("{endpoint} sends nothing"))?
         };
         let change = change.map_err(|status| ApiError::from_status(&status))?;
         let change = change.with_context(|| format!("{endpoint} ended the stream"))?;
-        let Some(view) = change.apply_to(&mut assembler)?.map(Arc::new) else { continue };
-        if !*told {
-            *told = true;
-            tokio::spawn(report_role(line.clone(), feed.clone()));
-            attached.channel.send_replace(Some(line.clone()));
+        let Some(view) = crate::messages::apply_view_change(change, &mut assembler)?.map(Arc::new) else {
+            continue;
+        };
+        if !*has_view {
+            *has_view = true;
+            attached.endpoint.send_replace(Some(endpoint.to_owned()));
+            role_tasks.spawn(report_role(channel.clone(), feed.clone()));
+            attached.channel.send_replace(Some(channel.clone()));
             feed.send(Msg::Connection(ClusterConnection::Attached {
                 to: format!("{} ({endpoint})", view.me),
             }));
         }
-        // Each address is compared with all that are known: not ten times a second.
+        // Comparing every address with all known ones is too expensive to do for every view.
         if learnt.is_none_or(|(nodes, at)| nodes != view.nodes.len() || at.elapsed() > LEARN_INTERVAL) {
             attached.learn_endpoints(&view);
             learnt = Some((view.nodes.len(), Instant::now()));
@@ -168,9 +226,9 @@ async fn follow_node(
     }
 }
 
-/// A node of a release without roles names none.
-async fn report_role(line: NodeChannel, feed: Feed) {
-    if let Ok(caller) = AccessServiceClient::new(line).get_caller(GetCallerRequest {}).await
+/// Sends the caller's role to the cockpit. Nodes of releases without roles report none.
+async fn report_role(channel: NodeChannel, feed: Feed) {
+    if let Ok(caller) = AccessServiceClient::new(channel).get_caller(GetCallerRequest {}).await
         && let Some((_, role)) = Role::ALL.into_iter().find(|(name, _)| *name == caller.get_ref().role)
     {
         feed.send(Msg::Role(role));

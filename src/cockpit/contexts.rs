@@ -1,0 +1,38 @@
+//! Reads the clusters that `quorate login` has saved, so that the cockpit can switch between them.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use quorate_host::local_discovery::config_home;
+use serde::Deserialize;
+
+use crate::view_stream::AttachedNode;
+
+#[derive(Deserialize)]
+struct SavedCluster {
+    endpoints: Vec<String>,
+    token: String,
+}
+
+/// The folder with a file `NAME.json` for each saved cluster.
+pub fn clusters_folder() -> Option<PathBuf> {
+    config_home().map(|home| home.join("clusters"))
+}
+
+pub(super) fn list_contexts() -> Vec<String> {
+    let files =
+        clusters_folder().and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
+    let mut names: Vec<String> =
+        files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".json")?.to_owned())).collect();
+    names.sort();
+    names
+}
+
+pub(super) fn open_context(name: &str) -> anyhow::Result<AttachedNode> {
+    let file = clusters_folder().context("this account has no home folder")?.join(format!("{name}.json"));
+    let bytes = fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
+    let saved: SavedCluster = serde_json::from_slice(&bytes)
+        .with_context(|| format!("{} is damaged; log in again", file.display()))?;
+    AttachedNode::new(saved.endpoints, saved.token)
+}

@@ -1,0 +1,45 @@
+//! Converts between the API's messages and the types of the view, for every client of a cluster.
+
+use quorate_model::units::WallMs;
+use quorate_proto::{ChooseDataRequest, GetPastRequest, ViewChange};
+use quorate_state::command::DataChange;
+use quorate_view::delta::{ItemError, ViewAssembler};
+use quorate_view::{ClusterView, HistoryStep};
+
+/// Returns the request for the recorded view at a time, or for the view before or after it.
+pub fn past_request(at: WallMs, step: HistoryStep) -> GetPastRequest {
+    let step = i32::from(step == HistoryStep::Forward) - i32::from(step == HistoryStep::Back);
+    GetPastRequest { at_ms: at.0, step }
+}
+
+/// Applies one message of a watch. Returns the view once it is complete.
+pub fn apply_view_change(
+    change: ViewChange,
+    assembler: &mut ViewAssembler,
+) -> Result<Option<ClusterView>, ItemError> {
+    if change.reset {
+        *assembler = ViewAssembler::default();
+    }
+    for item in change.items {
+        assembler.apply_item(&(item.kind, item.key), &item.json)?;
+    }
+    (!change.partial).then(|| assembler.to_view()).transpose()
+}
+
+/// Returns the request for an operator's decision about data, or `None` for a change that only the planner makes.
+pub fn data_request(slot: String, change: &DataChange) -> Option<ChooseDataRequest> {
+    let mut request = ChooseDataRequest { slot, ..Default::default() };
+    let action = match change {
+        DataChange::UseCopy { node, generation } => {
+            request.node = node.to_string();
+            request.generation = generation.to_string();
+            ChooseDataRequest::USE_COPY
+        }
+        DataChange::StartEmpty => ChooseDataRequest::START_EMPTY,
+        DataChange::KeepCurrent => ChooseDataRequest::KEEP_CURRENT,
+        DataChange::Confirm { .. } | DataChange::Discover { .. } | DataChange::Displace { .. } => {
+            return None;
+        }
+    };
+    Some(ChooseDataRequest { action: action.to_owned(), ..request })
+}

@@ -1,0 +1,169 @@
+//! Runs programs for the cockpit: this program's own command line, the operator's commands, and the operator's editor.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use quorate_proto::PlanResponse;
+use quorate_tui::Program;
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::process::Command;
+
+use crate::view_stream::AttachedNode;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The most bytes that are read from a program or from an edited file.
+const MAX_BYTES: u64 = 1 << 20;
+
+/// True while another program has the terminal. Ctrl-C is then meant for that program.
+static IS_TERMINAL_LENT: AtomicBool = AtomicBool::new(false);
+
+/// Waits for an interrupt that is meant for this process, and not for a program that has the terminal.
+pub async fn wait_for_interrupt(interrupts: &mut tokio::signal::unix::Signal) {
+    while interrupts.recv().await.is_some() && IS_TERMINAL_LENT.load(Ordering::Relaxed) {}
+}
+
+/// Kills a program with its children when dropped, unless it has ended.
+struct RunningGroup(Option<Pid>);
+
+impl Drop for RunningGroup {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+}
+
+fn shell_command(script: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.arg("-c").arg(script);
+    command
+}
+
+/// Runs a program without the terminal, and returns its output. The output of a failed program is the error.
+pub(super) async fn collect_output(attached: &AttachedNode, program: Program) -> anyhow::Result<String> {
+    let (mut command, input) = match program {
+        Program::Quorate(words) => {
+            // This path still works after an upgrade has replaced the file.
+            let mut command = Command::new("/proc/self/exe");
+            // The secret goes through a pipe, because other accounts can read a program's arguments.
+            command.arg0("quorate").env_remove("QUORATE_CONTEXT").env("QUORATE_SECRET_FILE", "-");
+            command
+                .env("QUORATE_ENDPOINT", attached.current_endpoint().context("no node answers")?)
+                .args(words);
+            (command, attached.secret_text())
+        }
+        Program::Shell { script, variables } => {
+            let mut command = shell_command(&script);
+            command.envs(variables);
+            (command, "")
+        }
+        Program::Editor(_) => bail!("an editor needs the terminal"),
+    };
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
+    let mut child = command.spawn().context("cannot start the command")?;
+    let mut group = RunningGroup(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
+    if let Some(mut pipe) = child.stdin.take() {
+        // A program that has already failed explains why in its output.
+        drop(pipe.write_all(input.as_bytes()).await);
+    }
+    let (output, errors) = (read_text(child.stdout.take()), read_text(child.stderr.take()));
+    let ended = tokio::time::timeout(TIMEOUT, async { tokio::join!(output, errors, child.wait()) }).await;
+    let (output, errors, status) =
+        ended.ok().with_context(|| format!("the command was stopped after {} s", TIMEOUT.as_secs()))?;
+    group.0 = None;
+    let (status, text) = (status?, output + &errors);
+    match text.trim() {
+        _ if status.success() => Ok(text),
+        "" => bail!("the command failed: {status}"),
+        text => bail!("{text}"),
+    }
+}
+
+async fn read_text(pipe: Option<impl AsyncRead + Unpin>) -> String {
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe
+        && pipe.take(MAX_BYTES).read_to_end(&mut bytes).await.is_ok_and(|read| read as u64 == MAX_BYTES)
+    {
+        bytes.extend(b"\nThe rest was not read.\n");
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Returns the plan of a command of the command line.
+pub(super) async fn fetch_plan(attached: &AttachedNode, words: Vec<String>) -> anyhow::Result<PlanResponse> {
+    let words = ["--dry-run", "--output=json"].map(str::to_owned).into_iter().chain(words).collect();
+    let output = collect_output(attached, Program::Quorate(words)).await.map_err(|error| {
+        let answer: Value = serde_json::from_str(&error.to_string()).unwrap_or_default();
+        answer["error"]["message"].as_str().map_or(error, |message| anyhow::anyhow!("{message}"))
+    })?;
+    let plan: Value = serde_json::from_str(&output).context("the plan cannot be read")?;
+    let list = |key: &str| serde_json::from_value(plan[key].clone()).unwrap_or_default();
+    let text = |key: &str| plan[key].as_str().unwrap_or_default().to_owned();
+    Ok(PlanResponse {
+        actions: list("actions"),
+        waiting: list("waiting"),
+        notes: list("notes"),
+        digest: text("digest"),
+        tolerance: text("tolerance"),
+        ..PlanResponse::default()
+    })
+}
+
+/// Runs a program on the terminal. Returns the text, if the program is the editor.
+pub(super) async fn run_on_terminal(program: Program) -> anyhow::Result<Option<String>> {
+    match program {
+        Program::Shell { script, variables } => {
+            wait_on_terminal(shell_command(&script).envs(variables), "the command").await.map(|()| None)
+        }
+        Program::Editor(text) => {
+            let path = std::env::temp_dir().join(format!("quorate-{:016x}.yaml", rand::random::<u64>()));
+            let mut file = File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(&path)
+                .with_context(|| format!("cannot create {}", path.display()))?;
+            let edit = async {
+                file.write_all(text.as_bytes())?;
+                // As in git, the variable may hold arguments as well.
+                wait_on_terminal(shell_command("${VISUAL:-${EDITOR:-vi}} \"$0\"").arg(&path), "the editor")
+                    .await?;
+                let mut edited = String::new();
+                File::open(&path)?.take(MAX_BYTES).read_to_string(&mut edited)?;
+                Ok(Some(edited))
+            };
+            let edited = edit.await;
+            drop(fs::remove_file(&path));
+            edited
+        }
+        Program::Quorate(_) => bail!("the command line does not take the terminal"),
+    }
+}
+
+async fn wait_on_terminal(command: &mut Command, name: &str) -> anyhow::Result<()> {
+    IS_TERMINAL_LENT.store(true, Ordering::Relaxed);
+    let status = command.kill_on_drop(true).status().await;
+    // The signal that ended the program may still be on its way to this process's handler.
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    IS_TERMINAL_LENT.store(false, Ordering::Relaxed);
+    match status.with_context(|| format!("cannot start {name}"))? {
+        status if status.success() => Ok(()),
+        status => bail!("{name} failed: {status}"),
+    }
+}
+
+/// Writes a new file into the working directory, and returns its path.
+pub(super) fn save_file(name: &str, text: &str) -> anyhow::Result<String> {
+    let path = std::env::current_dir()?.join(name);
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
+    file.and_then(|mut file| file.write_all(text.as_bytes()))
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(path.display().to_string())
+}
