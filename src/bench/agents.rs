@@ -1,5 +1,6 @@
-//! Three real voters, and many agents that speak the real protocol from this process: how long their instances take to be
-//! placed and to fail over, and what they cost the leader.
+//! Benchmarks three real voters with many simulated agents, which speak the real protocol from this process.
+//!
+//! Measures how long the agents' instances take to be placed and to fail over, and the load on the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,9 +9,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures::{StreamExt, TryStreamExt};
-use quorate_core::ids::Endpoint;
-use quorate_core::state::State;
-use quorate_core::units::Millis;
+use quorate_host::local_discovery::DemoNode;
+use quorate_host::progress::print_progress;
+use quorate_host::system;
+use quorate_model::ids::Endpoint;
+use quorate_model::units::Millis;
+use quorate_node::{AgentTally, PlayedAgent};
+use quorate_state::State;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use tokio::task::JoinHandle;
@@ -20,37 +25,33 @@ use super::failover::wait_for_agreement;
 use super::model_cluster::{admission, node_name, report_of, service_file};
 use super::played_cluster::{LeaderLoad, deploy_services, measure_load};
 use super::quorate_cluster::{ClusterProgram, QuorateCluster};
-use crate::host;
-use crate::local_discovery::DemoNode;
-use crate::node::{AgentTally, PlayedAgent};
-use crate::output_format::print_progress;
 
 const REPLICAS: usize = 10;
-/// Of every other service, which is exclusive: its next instance waits that much longer than the lease.
+/// The stop grace of the exclusive services (every second one). Their failover takes this much longer than the lease.
 const EXCLUSIVE_GRACE: Millis = Millis(3_000);
 const JOINS_AT_ONCE: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WORK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How large the cluster is, and what happens to it.
+/// Arguments of `quorate bench cell`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate bench cell
   quorate bench cell --agents 200 --kill 10 --time 10s -o json")]
 pub struct BenchCellArgs {
-    /// The nodes' timings: default, lan, fast or wan
+    /// Timing profile of the nodes: default, lan, fast or wan
     #[arg(long, default_value = "default")]
     profile: String,
-    /// Played agents
+    /// Number of simulated agents
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(2..=1_990))]
     agents: u16,
-    /// Instances for each of them
+    /// Instances per agent
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=25))]
     instances: u16,
-    /// For how long the leader is watched while nothing changes
+    /// How long to measure the leader's load while the cluster is idle
     #[arg(long, default_value = "10m", value_name = "TIME")]
     time: Millis,
-    /// How many agents are killed at once after that
+    /// Number of agents to kill at once after that measurement
     #[arg(long, default_value_t = 50)]
     kill: u16,
 }
@@ -60,22 +61,22 @@ pub struct BenchCellArgs {
 pub(super) struct CellReport {
     agents: usize,
     instances: usize,
-    /// Until all hold a lease.
+    /// Seconds until every agent holds a lease.
     join_s: f64,
     /// From the first deployment until all instances run.
     placement_s: f64,
     watched_s: u64,
     leader: LeaderLoad,
-    /// The most that it ever had resident, until it was killed.
+    /// The leader's peak resident memory before it was killed.
     leader_peak_mb: u64,
     killed_agents: usize,
     moved_instances: usize,
     /// From the kill until all instances run again.
     failover_s: f64,
     lease_s: f64,
-    /// From the kill of the leader until every agent has a lease from the next.
+    /// From the kill of the leader until every agent has a lease from the new leader.
     leader_change_s: f64,
-    /// Of agents that were not killed, over the whole run: as they saw it, and as the log has it.
+    /// Leases of surviving agents that expired during the run, as the agents saw it. `lost_agents` is the log's count.
     expired_leases: u64,
     lost_agents: usize,
 }
@@ -99,7 +100,7 @@ impl CellReport {
     }
 }
 
-/// An agent with its task, which ends with this value.
+/// An agent and its task, which is aborted on drop.
 struct RunningAgent(Arc<PlayedAgent>, JoinHandle<()>);
 
 impl Drop for RunningAgent {
@@ -109,10 +110,11 @@ impl Drop for RunningAgent {
 }
 
 pub(super) async fn measure_cell(args: &BenchCellArgs) -> anyhow::Result<CellReport> {
-    let (count, killed_agents) = (usize::from(args.agents), usize::from(args.kill));
+    let count = usize::from(args.agents);
+    let killed_agents = usize::from(args.kill);
     ensure!(killed_agents <= count / 2, "--kill takes at most half of the agents");
     ensure!(args.time >= Millis(1_000), "--time must be at least 1s");
-    let files = host::raise_descriptor_limit();
+    let files = system::raise_descriptor_limit();
     ensure!(
         files >= count * 4 + 256,
         "{count} agents take more open files than the {files} allowed; raise `ulimit -Hn`"
@@ -150,9 +152,10 @@ pub(super) async fn measure_cell(args: &BenchCellArgs) -> anyhow::Result<CellRep
     let leader_peak_mb = read_peak_mb(leader.pid)?;
 
     print_progress("the leader is killed");
-    let (began, lease) = (Instant::now(), state.cluster.settings.terms.lease);
+    let began = Instant::now();
+    let lease = state.cluster.settings.terms.lease;
     kill_process(Pid::from_raw(leader.pid as i32).context("the leader has no pid")?, Signal::KILL)?;
-    let old_end = host::boot_now() + lease;
+    let old_end = system::boot_now() + lease;
     let is_renewed = |agent: &RunningAgent| agent.0.lease_end().is_some_and(|end| end > old_end);
     let leader_change_s =
         wait_until(began, "all have a new leader", || agents.iter().all(is_renewed)).await?;
@@ -209,7 +212,7 @@ async fn join_agents(
     futures::stream::iter(0..count).map(join).buffered(JOINS_AT_ONCE).try_collect().await
 }
 
-/// Gives the seconds since `began`.
+/// Polls until `is_done` is true. Returns the seconds since `began`.
 async fn wait_until(began: Instant, what: &str, is_done: impl Fn() -> bool) -> anyhow::Result<f64> {
     while !is_done() {
         if began.elapsed() > WORK_TIMEOUT {

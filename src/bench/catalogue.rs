@@ -1,48 +1,51 @@
-//! How long a change of the catalogue takes to reach its watchers on three nodes, beside the same with one on each.
+//! Measures how long a catalogue change takes to reach many watchers on three nodes, compared with one watcher per
+//! node.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Args;
 use futures::future::try_join_all;
+use quorate_proto::catalogue_service_client::CatalogueServiceClient;
+use quorate_proto::session_service_client::SessionServiceClient;
+use quorate_proto::{DeployServiceRequest, Listing, OpenSessionRequest, WatchListingRequest};
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::Streaming;
 
 use super::jobs::{LatencyReport, LatencyRow};
 use super::quorate_cluster::{ClusterProgram, QuorateCluster};
-use crate::api::proto::catalogue_service_client::CatalogueServiceClient;
-use crate::api::proto::session_service_client::SessionServiceClient;
-use crate::api::proto::{DeployServiceRequest, Listing, OpenSessionRequest, WatchListingRequest};
 
 const SERVICE: &str = "{name: watched, replicas: 3, spec: {command: [sleep, '3600']}, restart: {backoff: 300ms..300ms}, health: {min_uptime: 500ms}}";
 const WATCHERS_PER_CONNECTION: usize = 10;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How many watch.
+/// Arguments of `quorate bench catalogue`.
 #[derive(Debug, Args)]
 pub struct BenchCatalogueArgs {
-    /// The nodes' timings: default, lan, fast or wan
+    /// Timing profile of the nodes: default, lan, fast or wan
     #[arg(long, default_value = "default")]
     profile: String,
-    /// Streams, spread over the nodes
+    /// Number of watch streams, spread over the nodes
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(3..=5_000))]
     watchers: u16,
-    /// Changes of each kind
+    /// Number of changes of each kind
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     changes: u16,
 }
 
 pub(super) async fn measure_catalogue(args: &BenchCatalogueArgs) -> anyhow::Result<LatencyReport> {
-    let (cluster, mut rows) = (QuorateCluster::start(&args.profile, ClusterProgram::This).await?, Vec::new());
+    let cluster = QuorateCluster::start(&args.profile, ClusterProgram::This).await?;
+    let mut rows = Vec::new();
     let first = &cluster.api_endpoints()[0];
-    let (mut services, mut sessions) =
-        (cluster.connect_services(first).await?, SessionServiceClient::new(cluster.connect(first).await?));
+    let mut services = cluster.connect_services(first).await?;
+    let mut sessions = SessionServiceClient::new(cluster.connect(first).await?);
     services.deploy_service(DeployServiceRequest { spec: SERVICE.to_owned(), ..Default::default() }).await?;
     for (count, registers, dies) in [
         (3, "a program registers, 3 watch", "an instance dies, 3 watch"),
         (args.watchers.into(), "a program registers, all watch", "an instance dies, all watch"),
     ] {
-        let (mut watchers, mut times) = (open_watchers(&cluster, "registered", count).await?, Vec::new());
+        let mut watchers = open_watchers(&cluster, "registered", count).await?;
+        let mut times = Vec::new();
         for _ in 0..args.changes {
             wait_for_endpoints(&mut watchers, 0).await?;
             let request = OpenSessionRequest {
@@ -85,7 +88,8 @@ async fn open_watchers(
     service: &str,
     count: usize,
 ) -> anyhow::Result<Vec<Streaming<Listing>>> {
-    let (mut connections, mut watchers) = (Vec::new(), Vec::new());
+    let mut connections = Vec::new();
+    let mut watchers = Vec::new();
     for endpoint in cluster.api_endpoints().iter().cycle().take((count / WATCHERS_PER_CONNECTION).max(3)) {
         connections.push(CatalogueServiceClient::new(cluster.connect(endpoint).await?));
     }
@@ -100,7 +104,7 @@ async fn open_watchers(
     Ok(watchers)
 }
 
-/// For each watcher, the milliseconds from now until it hears of so many endpoints.
+/// Returns, for each watcher, the milliseconds from now until it receives a listing with `count` endpoints.
 async fn wait_for_endpoints(watchers: &mut [Streaming<Listing>], count: usize) -> anyhow::Result<Vec<f64>> {
     let began = Instant::now();
     let waits = watchers.iter_mut().map(async |watcher| {

@@ -1,5 +1,7 @@
-//! What the cockpit takes: a frame of each screen over a large cluster in memory, and on a terminal over a demo the first
-//! picture, the answer to a key and the bytes while nobody types.
+//! Benchmarks the cockpit.
+//!
+//! Measures the frame time of each screen for a large in-memory cluster. On a terminal attached to a demo, also
+//! measures the first paint, the latency of a key press, and the output while nobody types.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -8,34 +10,34 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use crossterm::event::KeyCode;
-use quorate_core::detect::detect;
-use quorate_core::plan::Planner;
-use quorate_core::units::{BootMs, Millis};
-use quorate_core::view::{ClusterHistory, SAMPLE_INTERVAL, ViewBuilder};
+use quorate_detect::detect;
+use quorate_host::progress::print_progress;
+use quorate_model::units::{BootMs, Millis};
+use quorate_plan::Planner;
 use quorate_tui::{App, CockpitRequest, CockpitSettings, Msg, Painter, TerminalEnv, update};
+use quorate_view::{ClusterHistory, SAMPLE_INTERVAL, ViewBuilder};
 use serde::Serialize;
 
 use super::cockpit_terminal::{SCREEN_SIZE, TerminalFigures, measure_terminals};
 use super::model_cluster::{ModelCluster, age_report, node_name, report_of};
 use super::report::percentiles;
 use super::scale::{settle_cluster, to_ms, view_of};
-use crate::output_format::print_progress;
 
 const INSTANCES_PER_NODE: usize = 50;
 const FRAMES: usize = 300;
 
-/// How to measure the cockpit.
+/// Arguments of `quorate bench cockpit`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate bench cockpit")]
 pub struct BenchCockpitArgs {
-    /// Nodes of the cluster in memory, with 50 instances each
+    /// Number of nodes in the in-memory cluster, with 50 instances each
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..=2_000))]
     nodes: u16,
-    /// For how long idle bytes are counted; 0s measures frames alone
+    /// How long to count the output of an idle cockpit; 0s measures only frames
     #[arg(long, default_value = "60s", value_name = "TIME")]
     time: Millis,
-    /// The build of Quorate that runs on the terminal [default: this one]
+    /// The build of Quorate to run on the terminal [default: this one]
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
 }
@@ -45,7 +47,7 @@ struct FrameFigures {
     screen: &'static str,
     /// From a key to the encoded bytes: median and 99th percentile.
     frame_ms: [f64; 2],
-    /// Taking in a view in which one node's loads changed.
+    /// The time to process a view in which one node's load changed: median and 99th percentile.
     view_ms: [f64; 2],
 }
 
@@ -53,7 +55,7 @@ struct FrameFigures {
 pub(super) struct CockpitReport {
     nodes: u16,
     frames: Vec<FrameFigures>,
-    /// What the node takes to answer "if it died now" for one node.
+    /// The time to forecast the loss of one node.
     forecast_ms: f64,
     terminals: Vec<TerminalFigures>,
 }
@@ -101,16 +103,17 @@ pub(super) fn measure_cockpit(args: &BenchCockpitArgs) -> anyhow::Result<Cockpit
 }
 
 fn time_work<T>(took: &mut Vec<f64>, work: impl FnOnce() -> T) -> T {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let done = work();
-    took.push(to_ms(begun.elapsed()));
+    took.push(to_ms(started_at.elapsed()));
     done
 }
 
 fn measure_frames(mut cluster: ModelCluster) -> anyhow::Result<(Vec<FrameFigures>, f64)> {
     let verdicts = detect(&cluster.observed, &cluster.state);
-    let (mut history, mut planner, mut forecasts) =
-        (ClusterHistory::default(), Planner::default(), Vec::new());
+    let mut history = ClusterHistory::default();
+    let mut planner = Planner::default();
+    let mut forecasts = Vec::new();
     (0..150).for_each(|at| {
         history.record_sample(BootMs(at * SAMPLE_INTERVAL.0), &cluster.state, &cluster.observed, &verdicts);
     });
@@ -126,15 +129,17 @@ fn measure_frames(mut cluster: ModelCluster) -> anyhow::Result<(Vec<FrameFigures
     let terminal_env =
         TerminalEnv { colorterm: "truecolor".into(), locale: "C.UTF-8".into(), ..TerminalEnv::default() };
     let mut app = App::new(CockpitSettings { terminal_env, ..CockpitSettings::default() })?;
-    let (mut painter, mut builder) =
-        (Painter::new(std::io::sink(), SCREEN_SIZE.0, SCREEN_SIZE.1), ViewBuilder::default());
+    let mut painter = Painter::new(std::io::sink(), SCREEN_SIZE.0, SCREEN_SIZE.1);
+    let mut builder = ViewBuilder::default();
     update(&mut app, Msg::Resize(SCREEN_SIZE.0, SCREEN_SIZE.1));
-    let (mut figures, mut view, mut now_ms) =
-        (Vec::new(), Arc::new(view_of(&cluster, &mut builder, None)), 0);
+    let mut figures = Vec::new();
+    let mut view = Arc::new(view_of(&cluster, &mut builder, None));
+    let mut now_ms = 0;
     update(&mut app, Msg::View(view.clone()));
     for (screen, key) in [("home", '1'), ("nodes", '2'), ("services", '3'), ("events", '5')] {
         update(&mut app, Msg::Key(KeyCode::Char(key).into()));
-        let (mut frames, mut views) = (Vec::new(), Vec::new());
+        let mut frames = Vec::new();
+        let mut views = Vec::new();
         for frame in 0..FRAMES {
             now_ms += 100;
             app.set_now(now_ms);

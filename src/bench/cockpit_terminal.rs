@@ -1,4 +1,4 @@
-//! The real cockpit on pseudo-terminals, over the leader and a follower of a demo whose load moves.
+//! Runs the real cockpit on pseudo-terminals, attached to the leader and to a follower of a demo with varying load.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -8,14 +8,15 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use quorate_host::local_discovery::DemoFile;
+use quorate_host::progress::print_progress;
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use serde::Serialize;
 
+use super::private_folder::create_private_folder;
 use super::report::percentiles;
 use super::scale::to_ms;
-use crate::local_discovery::DemoFile;
-use crate::output_format::print_progress;
 
 pub(super) const SCREEN_SIZE: (u16, u16) = (200, 50);
 const KEYS: usize = 300;
@@ -52,12 +53,12 @@ impl MeasuredTerminal {
         let (far_end, mut reader, (send, output)) =
             (ioctl_tiocgptpeer(&keys, flags)?, keys.try_clone()?, channel());
         std::thread::spawn(move || {
-            let mut piece = [0; 65_536];
-            while let Ok(count @ 1..) = reader.read(&mut piece) {
-                drop(send.send((Instant::now(), piece[..count].to_vec())));
+            let mut chunk = [0; 65_536];
+            while let Ok(count @ 1..) = reader.read(&mut chunk) {
+                drop(send.send((Instant::now(), chunk[..count].to_vec())));
             }
         });
-        // In a session of its own, or it would take the size of the terminal that this runs in.
+        // Start the cockpit in its own session, or it would use the size of the benchmark's own terminal.
         let mut command = Command::new("setsid");
         command.arg("-c").arg(program).args(["--attach", &demo.endpoints[node], "--secret-file"]);
         command.arg(DemoFile::node_dir(&demo.dir, &demo.nodes[node].name).join("secret"));
@@ -67,31 +68,32 @@ impl MeasuredTerminal {
             ("LANG", "C.UTF-8"),
         ]);
         command.env("HOME", demo.dir.with_extension(rand::random::<u32>().to_string()));
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let child =
             command.stdin(far_end.try_clone()?).stdout(far_end).spawn().context("cannot run setsid")?;
         let mut this = Self { child, keys, output, figures: TerminalFigures::default() };
         let mut seen = String::new();
-        this.figures.first_paint_ms = to_ms(this.wait_for_text(&mut seen, FRAME_END)? - begun);
-        this.figures.first_data_ms = to_ms(this.wait_for_text(&mut seen, "worker")? - begun);
+        this.figures.first_paint_ms = to_ms(this.wait_for_text(&mut seen, FRAME_END)? - started_at);
+        this.figures.first_data_ms = to_ms(this.wait_for_text(&mut seen, "worker")? - started_at);
         Ok(this)
     }
 
-    /// Returns when it came.
+    /// Reads output until it contains `text`. Returns the time at which the text arrived.
     fn wait_for_text(&self, seen: &mut String, text: &str) -> anyhow::Result<Instant> {
-        let (mut came, deadline) = (Instant::now(), Instant::now() + PATIENCE);
+        let mut arrived_at = Instant::now();
+        let deadline = Instant::now() + PATIENCE;
         while !seen.contains(text) {
             let bytes;
-            (came, bytes) = self
+            (arrived_at, bytes) = self
                 .output
                 .recv_timeout(deadline - Instant::now())
                 .with_context(|| format!("the cockpit does not show {text:?}"))?;
             seen.push_str(&String::from_utf8_lossy(&bytes));
         }
-        Ok(came)
+        Ok(arrived_at)
     }
 
-    /// Since the last time.
+    /// Discards the output that has not been read yet, and returns its size in bytes.
     fn count_bytes(&self) -> usize {
         self.output.try_iter().map(|(_, bytes)| bytes.len()).sum()
     }
@@ -99,9 +101,9 @@ impl MeasuredTerminal {
     fn time_key(&mut self, key: &str) -> anyhow::Result<f64> {
         std::thread::sleep(KEY_GAP);
         self.count_bytes();
-        let begun = Instant::now();
+        let started_at = Instant::now();
         self.keys.write_all(key.as_bytes())?;
-        Ok(to_ms(self.wait_for_text(&mut String::new(), FRAME_END)? - begun))
+        Ok(to_ms(self.wait_for_text(&mut String::new(), FRAME_END)? - started_at))
     }
 }
 
@@ -113,7 +115,7 @@ impl Drop for MeasuredTerminal {
 
 pub(super) fn measure_terminals(program: &Path, time: Duration) -> anyhow::Result<Vec<TerminalFigures>> {
     let folder = std::env::temp_dir().join(format!("quorate-bench-{:08x}", rand::random::<u32>()));
-    super::create_private_folder(&folder)?;
+    create_private_folder(&folder)?;
     let mut command = Command::new(program);
     command
         .args(["demo", "--headless", "--busy", "--direct", "--profile", "default", "--dir"])
@@ -124,7 +126,7 @@ pub(super) fn measure_terminals(program: &Path, time: Duration) -> anyhow::Resul
     let figures = line
         .context("the demo did not come up")
         .and_then(|line| measure_over_demo(program, &serde_json::from_str(&line)?, time));
-    // This closes its input, which ends it.
+    // `wait` closes the demo's stdin, which makes the demo exit.
     demo.wait()?;
     std::fs::remove_dir_all(&folder)?;
     figures

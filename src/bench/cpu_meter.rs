@@ -1,10 +1,9 @@
-//! How much of a core processes take while they are watched.
+//! Measures the CPU usage of a process over an interval.
 
 use std::time::Instant;
 
 use anyhow::Context;
-
-use crate::host::ProcessStat;
+use quorate_host::system::ProcessStat;
 
 /// The processor time of one process since a moment.
 pub(super) struct CpuMeter {
@@ -22,7 +21,7 @@ impl CpuMeter {
         Ok(Self { pid, began: Instant::now(), ticks: read_ticks(pid)? })
     }
 
-    /// In percent of one core: a second has a hundred ticks.
+    /// The CPU usage in percent of one core. A second has 100 clock ticks, so ticks per second equal percent.
     pub(super) fn read_percent(&self) -> anyhow::Result<f64> {
         Ok(read_ticks(self.pid)?.saturating_sub(self.ticks) as f64 / self.began.elapsed().as_secs_f64())
     }

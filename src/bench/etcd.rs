@@ -1,29 +1,20 @@
-//! Three etcd nodes on loopback, from Debian's package, with default settings but for their addresses.
+//! Runs three etcd nodes from Debian's package on loopback, with default settings except for their addresses.
 
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use quorate_proto::etcd as proto;
+use quorate_proto::etcd::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};
 
-use super::create_private_folder;
 use super::load::{self, KvCall, LoadResult, LoadRound};
-
-#[expect(
-    unused_qualifications,
-    clippy::allow_attributes,
-    clippy::allow_attributes_without_reason,
-    reason = "generated code"
-)]
-mod proto {
-    tonic::include_proto!("etcdserverpb");
-}
-use proto::kv_client::KvClient;
+use super::private_folder::create_private_folder;
 
 const NODE_COUNT: usize = 3;
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// A running cluster; ends with this value.
+/// A running etcd cluster. It is stopped on drop.
 pub(super) struct EtcdCluster {
     processes: Vec<Child>,
     endpoints: Vec<String>,
@@ -35,7 +26,7 @@ struct TemporaryFolder(std::path::PathBuf);
 
 impl Drop for TemporaryFolder {
     fn drop(&mut self) {
-        // What cannot be removed from a temporary folder is the host's to remove.
+        // Ignore errors: the host eventually cleans its temporary folder.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
@@ -118,7 +109,7 @@ impl EtcdCluster {
 impl Drop for EtcdCluster {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }

@@ -1,23 +1,25 @@
-//! How long the cluster cannot write after its leader is killed: from the kill to the first put that another node
-//! acknowledges. Kills and restarts the nodes of a demo of its own, round after round.
+//! Measures how long the cluster cannot write after its leader is killed.
+//!
+//! The time runs from the kill to the first put that another node acknowledges. The benchmark starts its own demo, and
+//! kills and restarts one leader in each round.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use quorate_host::progress::print_progress;
+use quorate_proto::PutRequest;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::api::proto::PutRequest;
-use crate::bench::quorate_cluster::{BenchKvClient, ClusterProgram, QuorateCluster};
-use crate::output_format::print_progress;
+use crate::quorate_cluster::{BenchKvClient, ClusterProgram, QuorateCluster};
 
-/// How long a round may take to show a leader that all follow.
+/// How long a round waits for all nodes to agree on a leader.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Without an acknowledged put after so long the round has failed.
+/// A round fails if no put is acknowledged within this time.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Followers that are at most so many entries behind have caught up.
+/// A follower counts as caught up if it lags by at most this many entries.
 const MAX_LAG_ENTRIES: u64 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -43,7 +45,9 @@ impl FailoverReport {
             let index = (sorted.len().saturating_sub(1) as f64 * share).round() as usize;
             sorted.get(index).copied().unwrap_or_default()
         };
-        let (p50_ms, p99_ms, max_ms) = (at(0.5), at(0.99), at(1.0));
+        let p50_ms = at(0.5);
+        let p99_ms = at(0.99);
+        let max_ms = at(1.0);
         Self { profile: profile.to_owned(), rounds: took.len(), p50_ms, p99_ms, max_ms, took_ms }
     }
 
@@ -73,7 +77,7 @@ pub(super) async fn measure_failover(
     Ok(FailoverReport::new(profile, &took))
 }
 
-/// Waits until every node follows one leader and has caught up with it; gives the leader's name.
+/// Waits until all nodes agree on a leader and have caught up with it. Returns the leader's name.
 pub(super) async fn wait_for_agreement(cluster: &QuorateCluster) -> anyhow::Result<String> {
     let until = Instant::now() + AGREEMENT_TIMEOUT;
     loop {
@@ -106,7 +110,7 @@ async fn time_failover(cluster: &QuorateCluster, leader: &str) -> anyhow::Result
     let mut others = Vec::new();
     for node in nodes.iter().filter(|node| node.name != leader) {
         let mut keys = cluster.connect_kv(&node.endpoint).await?;
-        // Used once before the kill, so that no connection has to be made after it.
+        // Warm up the connection, so that the measurement does not include connecting.
         keys.put(build_put(&node.name, 0)).await.context("a put before the kill failed")?;
         others.push((node.name.clone(), keys));
     }
@@ -132,7 +136,8 @@ async fn write_until_acknowledged(name: String, mut keys: BenchKvClient) {
 }
 
 fn build_put(name: &str, n: u64) -> PutRequest {
-    let (key, value) = (format!("bench/{name}").into_bytes().into(), n.to_string().into_bytes().into());
+    let key = format!("bench/{name}").into_bytes().into();
+    let value = n.to_string().into_bytes().into();
     PutRequest { key, value, ..PutRequest::default() }
 }
 

@@ -1,5 +1,6 @@
-//! How soon all members of gossip know of a crash, a join and an event, and what idle members take; beside serf. Both
-//! are timed by the lines that their processes print.
+//! Measures how fast gossip spreads a crash, a join and an event to all members, and the cost of an idle member.
+//!
+//! Can measure serf for comparison. Both systems are timed by the lines that their processes print.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
@@ -12,37 +13,37 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
-use quorate_core::units::Millis;
+use quorate_host::progress::print_progress;
+use quorate_host::subprocess::find_program;
+use quorate_host::system;
+use quorate_model::units::Millis;
 use serde::Serialize;
 
 use super::cpu_meter::CpuMeter;
-use super::create_private_folder;
+use super::private_folder::create_private_folder;
 use super::report::median;
-use crate::host;
-use crate::output_format::print_progress;
-use crate::subprocess::find_program;
 
 const NEWS_TIMEOUT: Duration = Duration::from_secs(120);
-/// The gossip about the joins has died down by then.
+/// How long to wait for the gossip about the joins to die down.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// How to measure gossip.
+/// Arguments of `quorate bench gossip`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate bench gossip --peer serf
   quorate bench gossip --members 100 --rounds 9 -o json")]
 pub struct BenchGossipArgs {
-    /// Processes of each system
+    /// Number of member processes per system
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(3..=500))]
     members: u16,
-    /// Crashes, joins and events of each
+    /// Number of rounds, each with one crash, one join and one event
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
-    /// For how long idle members are measured
+    /// How long to measure idle members
     #[arg(long, default_value = "30s", value_name = "TIME")]
     time: Millis,
-    /// Measure this too, in the same run
+    /// Also measure this system, in the same run
     #[arg(long, value_enum)]
     peer: Option<GossipSystem>,
 }
@@ -59,11 +60,11 @@ enum GossipSystem {
 #[derive(Debug, Serialize)]
 struct GossipRow {
     system: GossipSystem,
-    /// Of each round, from the kill or the start of the command until the last member has printed it.
+    /// For each round, the seconds from the kill or the command until the last member has printed the news.
     crash_s: Vec<f64>,
     join_s: Vec<f64>,
     event_s: Vec<f64>,
-    /// Of one member, with the headers of IP, UDP and TCP.
+    /// The traffic of one member, including IP, UDP and TCP headers.
     idle_bytes_s: f64,
     idle_cpu_percent: f64,
     memory_mib: f64,
@@ -73,7 +74,8 @@ struct GossipRow {
 #[derive(Debug, Serialize)]
 pub(super) struct GossipReport {
     members: u16,
-    /// If not, the bytes include whatever else used the loopback interface.
+    /// True if the members ran in their own network namespace. Otherwise the byte counts include other loopback
+    /// traffic.
     has_own_network: bool,
     rows: Vec<GossipRow>,
 }
@@ -100,11 +102,11 @@ impl GossipReport {
     }
 }
 
-/// The running members of one system; they end with this value.
+/// The running members of one system. They are killed on drop.
 struct MemberProcesses {
     system: GossipSystem,
     dir: PathBuf,
-    /// Two for each member: gossip, and serf's commands.
+    /// Two ports per member: one for gossip and one for serf's RPC.
     ports: Vec<u16>,
     children: BTreeMap<usize, Child>,
     line_sender: Sender<(usize, Instant, String)>,
@@ -116,7 +118,7 @@ impl Drop for MemberProcesses {
         while let Some(&member) = self.children.keys().next() {
             self.kill_member(member);
         }
-        // What cannot be removed from a temporary folder is the host's to remove.
+        // Ignore errors: the host eventually cleans its temporary folder.
         let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
@@ -124,7 +126,7 @@ impl Drop for MemberProcesses {
 impl MemberProcesses {
     fn prepare(system: GossipSystem, count: usize) -> anyhow::Result<Self> {
         let dir = std::env::temp_dir().join(format!("quorate-bench-gossip-{}", std::process::id()));
-        let (ports, (line_sender, lines)) = (host::free_ports(2 * count)?, channel());
+        let (ports, (line_sender, lines)) = (system::free_ports(2 * count)?, channel());
         create_private_folder(&dir)?;
         Ok(Self { system, dir, ports, children: BTreeMap::new(), line_sender, lines })
     }
@@ -146,17 +148,21 @@ impl MemberProcesses {
 
     fn start_member(&mut self, member: usize) -> anyhow::Result<()> {
         let [own, first] = [member, 0].map(|member| format!("127.0.0.1:{}", self.ports[2 * member]));
-        let (name, is_serf) = (format!("m{member}"), self.system == GossipSystem::Serf);
+        let name = format!("m{member}");
+        let is_serf = self.system == GossipSystem::Serf;
         let mut command = self.make_command(member, if is_serf { &["agent"] } else { &["gossip", "run"] })?;
         command.args([if is_serf { "--node" } else { "--name" }, &name, "--bind", &own]);
         if member > 0 {
             command.args(["--join", &first]);
             if !is_serf {
-                command.arg("--key-file").arg(self.dir.join("0").join(crate::gossip::KEYRING_FILE));
+                command
+                    .arg("--key-file")
+                    .arg(self.dir.join("0").join(quorate_node::gossip_member::KEYRING_FILE));
             }
         }
         let mut child = command.spawn().context("cannot start a member")?;
-        let (output, sender) = (child.stdout.take().context("no pipe")?, self.line_sender.clone());
+        let output = child.stdout.take().context("no pipe")?;
+        let sender = self.line_sender.clone();
         self.children.insert(member, child);
         std::thread::spawn(move || {
             let mut lines = BufReader::new(output).lines().map_while(Result::ok);
@@ -167,12 +173,13 @@ impl MemberProcesses {
 
     fn kill_member(&mut self, member: usize) {
         if let Some(mut child) = self.children.remove(&member) {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = (child.kill(), child.wait());
         }
     }
 
-    /// Returns the seconds until each running member has printed its system's words with this name.
+    /// Waits until every running member has printed its system's keyword followed by `name`. Returns the seconds
+    /// elapsed.
     fn await_all(&self, since: Instant, [ours, serfs]: [&str; 2], name: &str) -> anyhow::Result<f64> {
         let wanted = format!(" {} {name} ", if self.system == GossipSystem::Serf { serfs } else { ours });
         let (mut waiting, mut last): (BTreeSet<_>, _) = (self.children.keys().copied().collect(), since);
@@ -201,7 +208,7 @@ impl MemberProcesses {
 
     fn time_event(&self, name: &str) -> anyhow::Result<f64> {
         let mut command = self.make_command(0, &["event"])?;
-        // Or serf would hold the event back, to see whether a newer one follows.
+        // Without this flag, serf delays the event in case a newer one follows.
         command.args((self.system == GossipSystem::Serf).then_some("-coalesce=false")).arg(name);
         let since = Instant::now();
         ensure!(command.output()?.status.success(), "the event was not sent");
@@ -211,12 +218,14 @@ impl MemberProcesses {
 
 #[expect(unsafe_code, reason = "only the child itself can ask to be killed with its parent")]
 fn end_with_parent(command: &mut Command) {
-    let ask = || Ok(rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?);
-    // SAFETY: it makes one system call, and neither allocates nor locks.
-    unsafe { command.pre_exec(ask) };
+    let set_death_signal =
+        || Ok(rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?);
+    // SAFETY: the closure makes one system call, and neither allocates nor locks.
+    unsafe { command.pre_exec(set_death_signal) };
 }
 
-/// Moves this thread, and so what it starts, into a network with nothing but loopback. Returns whether it could.
+/// Moves this thread, and the processes that it starts, into a network namespace with only loopback. Returns false if
+/// that is not possible.
 #[expect(unsafe_code, reason = "the standard library knows no namespaces")]
 fn enter_own_network() -> anyhow::Result<bool> {
     let Some(ip) = find_program("ip") else { return Ok(false) };
@@ -232,13 +241,14 @@ fn enter_own_network() -> anyhow::Result<bool> {
 }
 
 fn read_loopback_bytes() -> anyhow::Result<u64> {
-    let table = host::read_text("/proc/thread-self/net/dev")?;
+    let table = system::read_text("/proc/thread-self/net/dev")?;
     let row = table.lines().find_map(|line| line.trim().strip_prefix("lo:"));
     row.and_then(|row| row.split_whitespace().next()?.parse().ok()).context("loopback has no counters")
 }
 
 fn measure_system(system: GossipSystem, args: &BenchGossipArgs) -> anyhow::Result<GossipRow> {
-    let (count, rounds) = (usize::from(args.members), usize::from(args.rounds));
+    let count = usize::from(args.members);
+    let rounds = usize::from(args.rounds);
     let mut members = MemberProcesses::prepare(system, count + rounds)?;
     print_progress(&format!("{system:?}: starting {count} members"));
     (0..count).try_for_each(|member| members.time_join(member).map(drop))?;
@@ -249,12 +259,13 @@ fn measure_system(system: GossipSystem, args: &BenchGossipArgs) -> anyhow::Resul
     sleep(SETTLING_TIME);
     let pids: Vec<u32> = members.children.values().map(Child::id).collect();
     let meters = pids.iter().map(|pid| CpuMeter::start(*pid)).collect::<Result<Vec<_>, _>>()?;
-    let (bytes_before, since) = (read_loopback_bytes()?, Instant::now());
+    let bytes_before = read_loopback_bytes()?;
+    let since = Instant::now();
     sleep(Duration::from_millis(args.time.0));
     let bytes_s = (read_loopback_bytes()? - bytes_before) as f64 / since.elapsed().as_secs_f64();
     let cpu = meters.into_iter().map(|meter| meter.read_percent()).sum::<Result<f64, _>>()?;
     let memory: Vec<f64> =
-        pids.iter().filter_map(|pid| host::resident_kib(*pid)).map(|kib| kib as f64).collect();
+        pids.iter().filter_map(|pid| system::resident_kib(*pid)).map(|kib| kib as f64).collect();
     let mut row = GossipRow {
         system,
         crash_s: Vec::new(),
@@ -276,7 +287,7 @@ fn measure_system(system: GossipSystem, args: &BenchGossipArgs) -> anyhow::Resul
     Ok(row)
 }
 
-/// One system after the other, since each needs the counters of loopback to itself.
+/// Measures the systems one after the other, because each needs the loopback counters to itself.
 pub(super) fn measure_gossip(args: &BenchGossipArgs) -> anyhow::Result<GossipReport> {
     ensure!(args.time >= Millis(1_000), "--time must be at least 1s");
     ensure!(

@@ -1,38 +1,40 @@
-//! The recorded history of a model cluster whose loads move all the time and whose services are scaled now and then: what
-//! recording takes, how large it gets, and how long a jump takes.
+//! Benchmarks the recorded history: the cost of recording, its size on disk, and the time to jump to a past view.
+//!
+//! Uses a model cluster whose load changes constantly and whose services are scaled occasionally.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Args;
-use quorate_core::command::Command;
-use quorate_core::units::{BootMs, Millis, WallMs};
-use quorate_core::view::{ClusterView, HistoryStep, PastView, ViewBuilder};
+use quorate_history::{HistoryWriter, NodeHistory};
+use quorate_model::units::{BootMs, Millis, WallMs};
+use quorate_state::command::Command;
+use quorate_view::{ClusterView, HistoryStep, PastView, ViewBuilder};
 use serde::Serialize;
 
 use super::model_cluster::{ModelCluster, age_report, node_name, report_of};
+use super::private_folder::create_private_folder;
 use super::report::percentiles;
 use super::scale::{settle_cluster, to_ms, view_of};
-use crate::history::{HistoryWriter, NodeHistory};
 
 const VIEW_INTERVAL_MS: u64 = 30_000;
 const VIEWS_PER_CHANGE: u64 = 10;
 const JUMPS: u64 = 100;
 
-/// How large the cluster is, and how long its history.
+/// Arguments of `quorate bench history`.
 #[derive(Debug, Args)]
 pub struct BenchHistoryArgs {
-    /// Nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     nodes: u16,
-    /// Instances on each
+    /// Instances per node
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=50))]
     instances: u16,
-    /// The time that is recorded; it passes as fast as it can
+    /// How much simulated time to record; it passes as fast as possible
     #[arg(long, default_value = "24h", value_name = "TIME")]
     time: Millis,
-    /// As history.max_mib in a node's file
+    /// Size limit of the history, like history.max_mib in a node's config file
     #[arg(long, default_value_t = 256)]
     max_mib: u16,
 }
@@ -40,7 +42,7 @@ pub struct BenchHistoryArgs {
 /// The measurements.
 #[derive(Debug, Serialize)]
 pub(super) struct HistoryReport {
-    /// Of one core, over the recorded time.
+    /// Percent of one core, averaged over the recorded time.
     cpu_percent: f64,
     bytes: u64,
     kept_hours: f64,
@@ -60,7 +62,7 @@ impl HistoryReport {
 
 pub(super) fn measure_history(args: &BenchHistoryArgs) -> anyhow::Result<HistoryReport> {
     let folder = std::env::temp_dir().join(format!("quorate-bench-{:08x}", rand::random::<u32>()));
-    super::create_private_folder(&folder)?;
+    create_private_folder(&folder)?;
     let report = measure_in_folder(args, &folder);
     std::fs::remove_dir_all(&folder)?;
     report
@@ -70,9 +72,10 @@ fn measure_in_folder(args: &BenchHistoryArgs, folder: &Path) -> anyhow::Result<H
     let mut cluster = ModelCluster::new(args.nodes.into())?;
     cluster.report_all(None);
     cluster.deploy(usize::from(args.nodes) * usize::from(args.instances))?;
-    let (mut writer, mut builder) =
-        (HistoryWriter::open(folder, u64::from(args.max_mib) << 20)?, ViewBuilder::default());
-    let (views, mut busy) = ((args.time.0 / VIEW_INTERVAL_MS).max(1), Duration::ZERO);
+    let mut writer = HistoryWriter::open(folder, u64::from(args.max_mib) << 20)?;
+    let mut builder = ViewBuilder::default();
+    let views = (args.time.0 / VIEW_INTERVAL_MS).max(1);
+    let mut busy = Duration::ZERO;
     for number in 0..=views {
         if number % VIEWS_PER_CHANGE == 0 {
             let service = cluster.state.services.keys().next().context("no service")?.clone();
@@ -94,12 +97,14 @@ fn measure_in_folder(args: &BenchHistoryArgs, folder: &Path) -> anyhow::Result<H
         busy += began.elapsed();
     }
     let end = views * VIEW_INTERVAL_MS;
-    let (mut jumps, mut oldest) = (Vec::new(), 0);
+    let mut jumps = Vec::new();
+    let mut oldest = 0;
     for jump in 0..JUMPS {
-        let (at, began) = (WallMs(oldest + (end - oldest) * jump / JUMPS), Instant::now());
+        let at = WallMs(oldest + (end - oldest) * jump / JUMPS);
+        let began = Instant::now();
         let found =
             NodeHistory::open(folder)?.find_view(at, HistoryStep::At)?.context("nothing was recorded")?;
-        // As it goes from a node to the cockpit.
+        // Include the serialisation between node and cockpit in the measured time.
         oldest = serde_json::from_slice::<PastView>(&serde_json::to_vec(&found)?)?.oldest.0;
         jumps.push(to_ms(began.elapsed()));
     }

@@ -1,17 +1,17 @@
-//! What three nodes take while nothing happens and nobody watches, beside others in the same seconds.
+//! Measures the CPU usage of three idle, unwatched nodes, optionally alongside a peer system.
 
 use std::time::Duration;
 
+use quorate_host::progress::print_progress;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::cpu_meter::CpuMeter;
 use super::failover::wait_for_agreement;
+use super::peer::{PeerArgs, PeerCluster};
 use super::quorate_cluster::{ClusterProgram, QuorateCluster};
-use super::{PeerArgs, PeerCluster};
-use crate::output_format::print_progress;
 
-/// After so long a node no longer counts as watched by the calls that made its cluster.
+/// After this time, the API calls that set up the cluster no longer make a node count as watched.
 const SETTLING_TIME: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Serialize)]

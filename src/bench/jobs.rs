@@ -1,41 +1,42 @@
-//! How late the runs of jobs start: alone, when the leader is killed at their tick, and under load. Each run is a process
-//! that prints the time, beside the same process started without a cluster.
+//! Measures how late job runs start: one at a time, under load, and when the leader is killed at the scheduled time.
+//!
+//! Each run is a process that prints the time. The baseline is the same process started without a cluster.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
-use quorate_core::job::format_utc;
-use quorate_core::units::{Millis, WallMs};
+use quorate_host::progress::print_progress;
+use quorate_host::system::wall_now;
+use quorate_model::job::format_utc;
+use quorate_model::units::{Millis, WallMs};
+use quorate_proto::{DeployServiceRequest, LogsRequest};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
 use super::failover::wait_for_agreement;
 use super::quorate_cluster::{ClusterProgram, QuorateCluster};
 use super::report::percentiles;
-use crate::api::proto::{DeployServiceRequest, LogsRequest};
-use crate::host::wall_now;
-use crate::output_format::print_progress;
 
 const JOBS_PER_FILE: usize = 500;
 const PRINT_TIME: [&str; 2] = ["date", "+%s%3N"];
 
-/// How many jobs there are.
+/// Arguments of `quorate bench jobs`.
 #[derive(Debug, Args)]
 pub struct BenchJobsArgs {
-    /// The nodes' timings: default, lan, fast or wan
+    /// Timing profile of the nodes: default, lan, fast or wan
     #[arg(long, default_value = "default")]
     profile: String,
-    /// Jobs in State
+    /// Total number of jobs
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=19_000))]
     jobs: u64,
-    /// So many of them come due, evenly spread
+    /// Number of jobs that become due, evenly spread over --time
     #[arg(long, default_value_t = 6_000, value_parser = clap::value_parser!(u64).range(1..=19_000))]
     due: u64,
-    /// Over this time
+    /// The period over which the jobs become due
     #[arg(long, default_value = "1m", value_name = "TIME")]
     time: Millis,
-    /// How often the leader is killed at a tick
+    /// How many times to kill the leader just as a job becomes due
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     kills: u64,
 }
@@ -52,7 +53,8 @@ pub(super) struct LatencyRow {
 
 impl LatencyRow {
     pub(super) fn of_times(what: &'static str, times: Vec<f64>) -> Self {
-        let (count, max_ms) = (times.len(), times.iter().copied().fold(0.0, f64::max));
+        let count = times.len();
+        let max_ms = times.iter().copied().fold(0.0, f64::max);
         let [p50_ms, p99_ms] = percentiles(times);
         Self { what, count, p50_ms, p99_ms, max_ms }
     }
@@ -101,7 +103,7 @@ pub(super) async fn measure_jobs(args: &BenchJobsArgs) -> anyhow::Result<Latency
     Ok(LatencyReport { rows })
 }
 
-/// Gives each job's name and time.
+/// Deploys `count` jobs that become due after `delay`, spread over `span`. Returns each job's name and due time.
 async fn deploy_jobs(
     cluster: &QuorateCluster,
     prefix: &str,
@@ -135,7 +137,8 @@ fn read_lateness(output: &[u8], due: WallMs) -> anyhow::Result<f64> {
 
 async fn collect_lateness(cluster: &QuorateCluster, jobs: &[(String, WallMs)]) -> anyhow::Result<Vec<f64>> {
     sleep_until_wall(jobs.last().context("there is no job")?.1 + Millis(1_000)).await;
-    let (mut client, mut all) = (cluster.connect_services(&cluster.api_endpoints()[0]).await?, Vec::new());
+    let mut client = cluster.connect_services(&cluster.api_endpoints()[0]).await?;
+    let mut all = Vec::new();
     for (name, due) in jobs {
         let mut parts = client
             .logs(LogsRequest { slot: format!("{name}#1"), follow: true, ..LogsRequest::default() })
@@ -160,7 +163,7 @@ async fn kill_leader_at_tick(cluster: &QuorateCluster, round: u64) -> anyhow::Re
     let jobs = deploy_jobs(cluster, &format!("kill{round}"), 1, Millis(4_000), Millis(0)).await?;
     sleep_until_wall(jobs[0].1 - Millis(5)).await;
     kill_process(Pid::from_raw(node.pid.try_into()?).context("the leader has no process")?, Signal::KILL)?;
-    // It stays away for longer than the run may be late, so that its return is of no help.
+    // Keep the node down for longer than the run may be late, so that its return cannot improve the result.
     sleep_until_wall(jobs[0].1 + Millis(2_000)).await;
     cluster.restart_node(&leader).await?;
     wait_for_agreement(cluster).await?;

@@ -1,6 +1,7 @@
-//! `quorate bench`: the speed of the key-value store under load, next to a peer in the same run; how long it cannot
-//! write when its leader is killed; how much a start takes on top of the engine's own time; and what idle nodes and large
-//! clusters take. Machines are noisy, so the rounds of both are interleaved and the ratio is what counts.
+//! `quorate bench`: benchmarks of the key-value store, failover, instance starts, idle nodes, large clusters and more.
+//!
+//! Machines are noisy. Where a benchmark compares Quorate with a peer, both are therefore measured in the same run, and
+//! the ratio is the meaningful result.
 
 mod agents;
 mod catalogue;
@@ -16,22 +17,24 @@ mod jobs;
 mod load;
 mod model_cluster;
 mod moves;
+mod peer;
 mod played_cluster;
+mod private_folder;
 mod quorate_cluster;
 mod report;
 mod scale;
 mod start;
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use futures::FutureExt;
-use quorate_core::state::limits;
-use quorate_core::units::Millis;
+use quorate_cli::output_format::{OutputFormat, print, print_json};
+use quorate_host::progress::print_progress;
+use quorate_model::units::Millis;
+use quorate_state::limits;
 use serde::Serialize;
 
 pub use self::agents::BenchCellArgs;
@@ -42,64 +45,57 @@ pub use self::history::BenchHistoryArgs;
 pub use self::jobs::BenchJobsArgs;
 use self::load::{KvCall, LoadRound};
 pub use self::moves::BenchMoveArgs;
+use self::peer::{PeerArgs, PeerCluster};
 use self::quorate_cluster::{ClusterProgram, QuorateCluster};
 use self::report::{BenchTarget, KvReport};
-use crate::file_modes::OWNER_ONLY;
-use crate::output_format::{OutputFormat, print, print_json, print_progress};
-
-/// Makes a folder for the processes started here. One that exists may belong to another account, which could change it.
-fn create_private_folder(folder: &Path) -> anyhow::Result<()> {
-    let made = DirBuilder::new().mode(OWNER_ONLY).create(folder);
-    made.with_context(|| format!("cannot make {}", folder.display()))
-}
 
 /// What to measure.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Durable puts and linearizable reads against three nodes on loopback
+    /// Measure durable puts and linearizable reads against three nodes on loopback
     Kv(KvArgs),
-    /// From the kill of the leader to the next committed write, on three nodes on loopback
+    /// Measure the time from killing the leader to the next committed write, on three nodes on loopback
     Failover(FailoverArgs),
-    /// From the command to a running process: an engine by itself, and a cluster on top of it
+    /// Measure how long an instance takes to start, both directly on the engine and through a cluster
     Start(BenchStartArgs),
-    /// How long a service with state stands still when it moves, beside rsync's second pass
+    /// Measure the downtime of a stateful service during a migration, compared with rsync's second pass
     Move(BenchMoveArgs),
-    /// What the leader's decisions take as a cluster grows, without nodes
+    /// Measure the cost of the leader's decisions as a cluster grows, without real nodes
     Scale(BenchScaleArgs),
-    /// Placement through the log, and the leader's traffic: three real nodes and many played ones
+    /// Measure placement time and the leader's traffic, with three real nodes and many simulated ones
     Cluster(BenchClusterArgs),
-    /// Placement, failover and the leader's load: three real voters and many played agents
+    /// Measure placement, failover and the leader's load, with three real voters and many simulated agents
     Cell(BenchCellArgs),
-    /// The processor time of three nodes that have nothing to do
+    /// Measure the CPU usage of three idle nodes
     Idle(IdleArgs),
-    /// The cockpit: frames over a large cluster; answers to keys and idle bytes on a terminal
+    /// Measure the cockpit: frame times for a large cluster, and key latency and idle output on a terminal
     Cockpit(BenchCockpitArgs),
-    /// The recorded history: its cost, its size, and a jump into it
+    /// Measure the recorded history: its cost, its size, and the time to jump to a past view
     History(BenchHistoryArgs),
-    /// How late the runs of jobs start: under load, and when the leader is killed
+    /// Measure how late job runs start, under load and when the leader is killed
     Jobs(BenchJobsArgs),
-    /// How long a change of the catalogue takes to reach many watchers
+    /// Measure how long a catalogue change takes to reach many watchers
     Catalogue(BenchCatalogueArgs),
-    /// How soon all members of gossip know of a crash, a join and an event, and what idle ones take
+    /// Measure how fast gossip spreads a crash, a join and an event, and the cost of idle members
     Gossip(BenchGossipArgs),
 }
 
-/// How large the played cluster is.
+/// Arguments of `quorate bench cluster`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate bench cluster
   quorate bench cluster --instances 500 --time 0s")]
 pub struct BenchClusterArgs {
-    /// The nodes' timings: default, lan, fast or wan
+    /// Timing profile of the nodes: default, lan, fast or wan
     #[arg(long, default_value = "default")]
     profile: String,
-    /// Played nodes
+    /// Number of simulated nodes
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     nodes: u16,
-    /// Instances on each of them
+    /// Instances per simulated node
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=500))]
     instances: u16,
-    /// For how long the leader's traffic is counted; 0s measures placement alone
+    /// How long to count the leader's traffic; 0s measures only placement
     #[arg(long, default_value = "10s", value_name = "TIME")]
     time: Millis,
     /// Measure another build of Quorate
@@ -112,45 +108,14 @@ pub struct BenchClusterArgs {
 #[command(after_help = "Examples:
   quorate bench idle --peer etcd")]
 pub struct IdleArgs {
-    /// The nodes' timings: default, lan, fast or wan
+    /// Timing profile of the nodes: default, lan, fast or wan
     #[arg(long, default_value = "default")]
     profile: String,
-    /// For how long
+    /// How long to measure
     #[arg(long, default_value = "60s", value_name = "TIME")]
     time: Millis,
     #[command(flatten)]
     peer: PeerArgs,
-}
-
-/// What is measured in the same run.
-#[derive(Debug, Args)]
-struct PeerArgs {
-    /// Measure this too, in the same run
-    #[arg(long, value_enum)]
-    peer: Option<BenchPeer>,
-    /// Measure another build of Quorate too, in the same run
-    #[arg(long, value_name = "FILE", conflicts_with = "peer")]
-    peer_program: Option<PathBuf>,
-}
-
-enum PeerCluster {
-    Etcd(etcd::EtcdCluster),
-    Quorate(Box<QuorateCluster>),
-}
-
-impl PeerArgs {
-    /// The peer, with its name in reports.
-    async fn start_cluster(&self, profile: &str) -> anyhow::Result<Option<(&'static str, PeerCluster)>> {
-        let (name, program) = match (self.peer, &self.peer_program) {
-            (Some(BenchPeer::Etcd), _) => {
-                return Ok(Some(("etcd", PeerCluster::Etcd(etcd::EtcdCluster::start().await?))));
-            }
-            (Some(BenchPeer::Plain), _) => ("plain", ClusterProgram::Plain),
-            (None, Some(path)) => ("other", ClusterProgram::Other(path)),
-            (None, None) => return Ok(None),
-        };
-        Ok(Some((name, PeerCluster::Quorate(Box::new(QuorateCluster::start(profile, program).await?)))))
-    }
 }
 
 /// How large the clusters are.
@@ -159,7 +124,7 @@ impl PeerArgs {
   quorate bench scale
   quorate bench scale --nodes 1000 --instances 50 -o json")]
 pub struct BenchScaleArgs {
-    /// Nodes, one cluster for each number
+    /// Cluster sizes in nodes; one cluster is measured for each
     #[arg(long, value_delimiter = ',', default_value = "100,300,1000", value_parser = clap::value_parser!(u16).range(2..=2_000))]
     nodes: Vec<u16>,
     /// Instances on each node
@@ -173,13 +138,13 @@ pub struct BenchScaleArgs {
   quorate bench start
   quorate bench start --executor docker --image busybox --rounds 50 -o json")]
 pub struct BenchStartArgs {
-    /// The engine that starts it
+    /// The engine that starts the instance
     #[arg(long, value_enum, default_value = "process")]
     executor: start::BenchEngine,
-    /// For containers: an image that is there and has /bin/sleep; for libvirt: the path of a disk image
+    /// For containers: a local image that has /bin/sleep; for libvirt: the path of a disk image
     #[arg(long, default_value = "busybox")]
     image: String,
-    /// How many starts of each
+    /// How many times to start an instance, both directly and through the cluster
     #[arg(long, default_value_t = 20)]
     rounds: usize,
 }
@@ -190,10 +155,10 @@ pub struct BenchStartArgs {
   quorate bench failover
   quorate bench failover --profile lan --rounds 50 -o json")]
 pub struct FailoverArgs {
-    /// The nodes' timings: default, lan, fast or wan
+    /// Timing profile of the nodes: default, lan, fast or wan
     #[arg(long, default_value = "default")]
     profile: String,
-    /// How many leaders are killed
+    /// How many times to kill the leader
     #[arg(long, default_value_t = 20)]
     rounds: usize,
     /// Measure another build of Quorate
@@ -207,7 +172,7 @@ pub struct FailoverArgs {
   quorate bench kv
   quorate bench kv --clients 1,64,256 --size 256 --peer etcd -o json")]
 pub struct KvArgs {
-    /// Concurrent clients, one round for each number
+    /// Numbers of concurrent clients; each number is measured separately
     #[arg(long, value_delimiter = ',', default_value = "1,64,256")]
     clients: Vec<usize>,
     /// Bytes of each value
@@ -216,19 +181,19 @@ pub struct KvArgs {
     /// How long each round lasts
     #[arg(long, default_value = "5s", value_name = "TIME")]
     time: Millis,
-    /// How many rounds of each; the median is reported
+    /// Number of rounds per load; the median is reported
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// What the clients do
+    /// Which calls the clients make
     #[arg(long, value_enum, default_value_t = CallMix::Both)]
     mix: CallMix,
     /// Connections that the clients share, spread over the nodes
     #[arg(long, default_value_t = 64)]
     connections: usize,
-    /// Make one call for each put, instead of many puts over one stream
+    /// Send each put as a separate request, instead of many puts over one stream
     #[arg(long)]
     call_by_call: bool,
-    /// Have the clients use TLS too, as the nodes do; not those of a peer
+    /// Use TLS for client connections too; does not apply to the system given with --peer
     #[arg(long)]
     tls_clients: bool,
     #[command(flatten)]
@@ -245,15 +210,7 @@ enum CallMix {
     Both,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum BenchPeer {
-    /// Three nodes of Debian's `etcd-server`
-    Etcd,
-    /// This program without TLS
-    Plain,
-}
-
-/// The most clients a round may have: each may take a connection.
+/// The maximum number of clients in a round. Each client may use its own connection.
 const MAX_CLIENTS: usize = 4_096;
 
 /// Runs a benchmark and prints the result.
@@ -293,7 +250,8 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
             print_report(&report, output, scale::ScaleReport::format_text)
         }
         BenchCommand::Cluster(args) => {
-            let (nodes, per_node) = (usize::from(args.nodes), usize::from(args.instances));
+            let nodes = usize::from(args.nodes);
+            let per_node = usize::from(args.instances);
             if nodes * per_node > limits::SLOTS {
                 bail!("a cluster takes up to {} instances; give fewer --nodes or --instances", limits::SLOTS);
             }

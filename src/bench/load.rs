@@ -1,4 +1,4 @@
-//! The load: a number of clients, each with one call under way, until the time is over. Knows no server.
+//! The load generator: each client keeps one call in progress until the round ends. It works with any server.
 
 use std::fmt;
 use std::future::Future;
@@ -44,7 +44,7 @@ pub(super) struct LoadResult {
     pub(super) errors: u64,
     /// From the first call to the last answer.
     pub(super) took: Duration,
-    /// How long each took, sorted, in microseconds.
+    /// The latency of each successful call, sorted, in microseconds.
     latencies_us: Vec<u32>,
 }
 
@@ -61,7 +61,8 @@ impl LoadResult {
     }
 }
 
-/// How many keys are used, so that no two clients write the same one and reads find something.
+/// The number of distinct keys. Clients cycle through them from different offsets, so reads find the keys that were
+/// put.
 pub(super) const KEY_COUNT: u64 = 1_024;
 
 /// The n-th key of a client.
@@ -87,7 +88,8 @@ where
         let call = call.clone();
         let connection = connections[client % connections.len()].clone();
         clients.spawn(async move {
-            let (mut latencies, mut errors) = (Vec::new(), 0u64);
+            let mut latencies = Vec::new();
+            let mut errors = 0u64;
             for n in 0.. {
                 let sent = Instant::now();
                 if sent >= end {
@@ -102,7 +104,8 @@ where
             (latencies, errors)
         });
     }
-    let (mut latencies_us, mut errors) = (Vec::new(), 0);
+    let mut latencies_us = Vec::new();
+    let mut errors = 0;
     while let Some(client) = clients.join_next().await {
         let (of_client, failed) = client?;
         latencies_us.extend(of_client);

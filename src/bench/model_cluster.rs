@@ -1,28 +1,29 @@
-//! A cluster that exists only in memory: State as `apply` makes it, and the reports of nodes that do at once what it
-//! says. For measuring what decisions cost; it decides nothing itself.
+//! An in-memory cluster for measuring the cost of decisions.
+//!
+//! State is built by the real `apply`. The node reports are those of ideal nodes, which immediately run whatever State
+//! assigns to them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
-use quorate_core::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
-use quorate_core::detect::detect;
-use quorate_core::ids::{
+use quorate_detect::detect;
+use quorate_model::ids::{
     BootId, ClusterId, DiskId, InstanceId, LeaseEpoch, MachineId, NodeId, Revision, SlotId,
 };
-use quorate_core::observation::{
+use quorate_model::observation::{
     ExecutorFact, FencingReport, GuardReport, InstanceReport, NodeReport, NodeUsage, Observed, RaftObserved,
     ReceivedReport, SlotReport,
 };
-use quorate_core::plan::Planner;
-use quorate_core::plan_report::Plan;
-use quorate_core::reach::Reachability;
-use quorate_core::settings::ClusterSettings;
-use quorate_core::spec::{ExecutorKind, Resources, SpecDefaults, parse_service};
-use quorate_core::state::{Claim, State};
-use quorate_core::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
-
-use crate::node::play_instance;
+use quorate_model::reach::Reachability;
+use quorate_model::settings::ClusterSettings;
+use quorate_model::spec::{ExecutorKind, Resources, SpecDefaults, parse_service};
+use quorate_model::units::{BootMs, CpuMillis, MemoryMib, Millis, WallMs};
+use quorate_node::play_instance;
+use quorate_plan::Planner;
+use quorate_state::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
+use quorate_state::plan_report::Plan;
+use quorate_state::{Claim, State};
 
 /// Instances of each service.
 const REPLICAS: usize = 10;
@@ -34,7 +35,7 @@ pub(super) struct ModelCluster {
 }
 
 impl ModelCluster {
-    /// So many nodes, the first of which leads.
+    /// Creates a cluster of `nodes` nodes, with the first as leader.
     pub(super) fn new(nodes: usize) -> anyhow::Result<Self> {
         let leader = node_name(0);
         let raft = RaftObserved {
@@ -53,6 +54,7 @@ impl ModelCluster {
             raft,
             state_hashes: BTreeMap::new(),
             deleted_data: BTreeMap::new(),
+            disks: BTreeMap::new(),
         };
         let mut cluster = Self { state: State::empty(), observed, planner: Planner::default() };
         let id = ClusterId("bench".to_owned());
@@ -72,7 +74,7 @@ impl ModelCluster {
         Ok(cluster)
     }
 
-    /// Applies commands in one entry of the log. All have to be accepted.
+    /// Applies commands as one log entry. Fails if any command is refused.
     pub(super) fn commit(&mut self, commands: Vec<Command>) -> anyhow::Result<()> {
         let proposals: Vec<Proposal> = commands
             .into_iter()
@@ -93,7 +95,7 @@ impl ModelCluster {
         Ok(())
     }
 
-    /// Deploys services of ten instances each, or of what is left.
+    /// Deploys `instances` instances as services of ten replicas each; the last service gets the remainder.
     pub(super) fn deploy(&mut self, instances: usize) -> anyhow::Result<()> {
         let commands = (0..instances.div_ceil(REPLICAS)).map(|at| {
             let text = service_file(at, REPLICAS.min(instances - at * REPLICAS));
@@ -104,7 +106,8 @@ impl ModelCluster {
         self.commit(commands.collect::<anyhow::Result<_>>()?)
     }
 
-    /// Every node but the silent one is heard, and reports that it runs what State gives it.
+    /// Delivers a report from every node except `silent`, in which the node runs all instances that State assigns to
+    /// it.
     pub(super) fn report_all(&mut self, silent: Option<&NodeId>) {
         self.observed.raft.applied = self.state.revision;
         for node in self.state.nodes.clone().keys().filter(|node| Some(*node) != silent) {
@@ -120,13 +123,13 @@ impl ModelCluster {
         self.observed.nodes.insert(heard.report.node.clone(), heard);
     }
 
-    /// One pass of the leader, as it makes them all the time.
+    /// Runs one incremental planning pass, as the leader does.
     pub(super) fn plan(&mut self) -> Plan {
         self.planner.next_plan(&self.state, &self.observed, &detect(&self.observed, &self.state))
     }
 }
 
-/// A service of one of four sizes, which fits on no real node.
+/// The file of a service in one of four sizes. Its constraint keeps it off real nodes.
 pub(super) fn service_file(number: usize, replicas: usize) -> String {
     format!(
         "name: service-{number}\nreplicas: {replicas}\nresources: {{cpu: 0.1, memory_mib: {}}}\n\
@@ -135,7 +138,7 @@ pub(super) fn service_file(number: usize, replicas: usize) -> String {
     )
 }
 
-/// The report of a node on which all is healthy that State gives it.
+/// The report of a node on which every assigned instance is healthy.
 pub(super) fn report_of(state: &State, node: &NodeId) -> NodeReport {
     let slots = state.claims_on_node(node).map(|(slot, claim)| {
         (
@@ -161,7 +164,7 @@ pub(super) fn report_of(state: &State, node: &NodeId) -> NodeReport {
     }
 }
 
-/// The same report at a later heartbeat: ages have grown, and loads have moved.
+/// The same report at a later heartbeat, with greater ages and a different load.
 pub(super) fn age_report(report: &NodeReport, now: BootMs) -> NodeReport {
     let mut report = report.clone();
     for instance in report.slots.values_mut().filter_map(|known| known.instance.as_mut()) {

@@ -1,5 +1,5 @@
-//! How long a service with state stands still when it moves, beside rsync's second pass over the same folder. The
-//! service itself writes down when it stops and when it starts.
+//! Measures the downtime of a stateful service during a migration, compared with rsync's second pass over the same
+//! folder. The service itself records when it stops and starts.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -7,9 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use quorate_core::command::OperationStep;
-use quorate_core::ids::OperationId;
-use quorate_core::state::PASS_STOPPED;
+use quorate_host::progress::print_progress;
+use quorate_model::ids::OperationId;
+use quorate_node::CALM_SECONDS;
+use quorate_proto::{DeployServiceRequest, ListRequest, MigrateServiceRequest};
+use quorate_state::PASS_STOPPED;
+use quorate_state::command::OperationStep;
 use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::sleep;
@@ -17,12 +20,9 @@ use tokio::time::sleep;
 use super::failover::wait_for_agreement;
 use super::quorate_cluster::{ClusterProgram, QuorateCluster};
 use super::report::median;
-use crate::api::proto::{DeployServiceRequest, ListRequest, MigrateServiceRequest};
-use crate::node::CALM_SECONDS;
-use crate::output_format::print_progress;
 
-/// The service. Its arguments are its record, the number of its files, and the bytes of each. It rewrites the first MiB
-/// of one file five times a second, and once more when it is stopped.
+/// The service's script. Its arguments are the record file, the number of state files, and the size of each in bytes.
+/// It rewrites the first MiB of one file five times a second, and once more when it is stopped.
 const SERVICE: &str = r#"cd "$QUORATE_STATE_DIR" || exit 1
 change() { dd if=/dev/urandom of=file1 bs=1048576 count=1 iflag=fullblock conv=notrunc 2>/dev/null; }
 trap 'change; echo "stop $(date +%s%N)" >> "$0"; exit' TERM
@@ -33,28 +33,28 @@ fi
 echo "start $(date +%s%N) $PWD" >> "$0"
 while :; do change; sleep 0.2 & wait; done"#;
 
-/// How long making the state may take, and one move.
+/// The timeout for writing the initial state, and for one migration.
 const TIMEOUT: Duration = Duration::from_secs(1_800);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// After this time the files that the service leaves alone are as calm as those of a service that has run for long.
+/// After this time, untouched files count as settled, like those of a service that has run for a long time.
 const CALM_TIME: Duration = Duration::from_secs(CALM_SECONDS.unsigned_abs() + 1);
 
-/// How much state moves.
+/// Arguments of `quorate bench move`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate bench move
   quorate bench move --mib 4096 --files 1 --rounds 3 -o json")]
 pub struct BenchMoveArgs {
-    /// The nodes' timings: default, lan, fast or wan
+    /// Timing profile of the nodes: default, lan, fast or wan
     #[arg(long, default_value = "default")]
     profile: String,
     /// The size of the state in MiB; up to five times as much is written to the temporary folder
     #[arg(long, default_value_t = 1_024, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     mib: u32,
-    /// Files that the state is divided into
+    /// Number of files that the state is split into
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     files: u32,
-    /// How many moves; the median is reported
+    /// Number of migrations; the median is reported
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
     /// Measure another build of Quorate
@@ -68,7 +68,7 @@ pub(super) struct MoveReport {
     mib: u32,
     files: u32,
     standstill_p50_ms: f64,
-    /// This and the goal are absent where rsync is not installed.
+    /// `None`, like `goal_ms`, if rsync is not installed.
     rsync_p50_ms: Option<f64>,
     /// Half a second plus twice rsync's time.
     goal_ms: Option<f64>,
@@ -118,12 +118,13 @@ impl MoveReport {
 #[derive(Debug, PartialEq)]
 struct ServiceStart {
     state: PathBuf,
-    /// The time since the stop before it, if there was one.
+    /// The time since the previous stop, if there was one.
     standstill_ms: Option<f64>,
 }
 
 fn parse_starts(record: &str) -> Vec<ServiceStart> {
-    let (mut starts, mut stopped) = (Vec::new(), None);
+    let mut starts = Vec::new();
+    let mut stopped = None;
     for line in record.lines() {
         let mut words = line.splitn(3, ' ');
         match (words.next(), words.next().and_then(|time| time.parse::<u64>().ok()), words.next()) {
@@ -143,7 +144,8 @@ fn parse_starts(record: &str) -> Vec<ServiceStart> {
 pub(super) async fn measure_moves(args: &BenchMoveArgs) -> anyhow::Result<MoveReport> {
     let program = args.program.as_deref().map_or(ClusterProgram::This, ClusterProgram::Other);
     let cluster = QuorateCluster::start(&args.profile, program).await?;
-    let (endpoint, record) = (&cluster.api_endpoints()[0], cluster.folder().join("moves"));
+    let endpoint = &cluster.api_endpoints()[0];
+    let record = cluster.folder().join("moves");
     let mut services = cluster.connect_services(endpoint).await?;
     let bytes = (u64::from(args.mib) << 20) / u64::from(args.files);
     let spec = serde_json::json!({
@@ -157,7 +159,8 @@ pub(super) async fn measure_moves(args: &BenchMoveArgs) -> anyhow::Result<MoveRe
     wait_for_agreement(&cluster).await?;
     print_progress(&format!("writing {} MiB of state", args.mib));
     services.deploy_service(DeployServiceRequest { spec: spec.to_string(), ..Default::default() }).await?;
-    let (mut start, mut rounds) = (wait_for_start(&cluster, &record, 0).await?, Vec::new());
+    let mut start = wait_for_start(&cluster, &record, 0).await?;
+    let mut rounds = Vec::new();
     for round in 1..=usize::from(args.rounds) {
         print_progress(&format!("round {round} of {}", args.rounds));
         let rsync_ms = time_rsync(&start.state, &cluster.folder().join("rsync")).await?;
@@ -171,7 +174,7 @@ pub(super) async fn measure_moves(args: &BenchMoveArgs) -> anyhow::Result<MoveRe
     Ok(MoveReport::new(args.mib, args.files, rounds))
 }
 
-/// Waits for the start of this number, counted from 0.
+/// Waits until the service has recorded start number `number`, counted from 0.
 async fn wait_for_start(
     cluster: &QuorateCluster,
     record: &Path,
@@ -198,7 +201,8 @@ async fn wait_for_start(
 /// Waits until a move is done, and returns the bytes of its second pass.
 async fn wait_for_move(cluster: &QuorateCluster, id: u64) -> anyhow::Result<u64> {
     let endpoint = &cluster.api_endpoints()[0];
-    let (mut services, until) = (cluster.connect_services(endpoint).await?, Instant::now() + TIMEOUT);
+    let mut services = cluster.connect_services(endpoint).await?;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let all = services.list_operations(ListRequest { local: true }).await?.into_inner().operations;
         match all.iter().find(|one| one.id == id).map_or("", |one| one.result.as_str()) {
@@ -217,7 +221,7 @@ async fn wait_for_move(cluster: &QuorateCluster, id: u64) -> anyhow::Result<u64>
     bytes.context("the move had no second pass")
 }
 
-/// Copies the folder twice with rsync, and returns the milliseconds of the second time; `None` without rsync.
+/// Copies the folder twice with rsync. Returns the milliseconds of the second pass, or `None` without rsync.
 async fn time_rsync(state: &Path, copy: &Path) -> anyhow::Result<Option<f64>> {
     let first = run_rsync(state, copy).await?;
     // rsync compares whole seconds, and would miss a change within the second of its first pass.
@@ -231,7 +235,8 @@ async fn time_rsync(state: &Path, copy: &Path) -> anyhow::Result<Option<f64>> {
 }
 
 async fn run_rsync(state: &Path, copy: &Path) -> anyhow::Result<Option<f64>> {
-    let (mut command, began) = (Command::new("rsync"), Instant::now());
+    let mut command = Command::new("rsync");
+    let began = Instant::now();
     command.args(["--archive", "--delete"]).arg(state.join("")).arg(copy).stdin(Stdio::null());
     let done = match command.output().await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),

@@ -1,5 +1,6 @@
-//! Three real nodes and many played ones: how long the log takes to place their instances, and what the leader sends and
-//! takes once nothing changes any more.
+//! Benchmarks three real nodes with many simulated ones.
+//!
+//! Measures how long placement through the log takes, and the leader's traffic and CPU usage once the cluster is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,11 +8,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use futures::{StreamExt, TryStreamExt};
-use quorate_core::ids::{BootId, NodeId, Segment};
-use quorate_core::observation::NodeReport;
-use quorate_core::reach::{LinkMonitor, ReachRow};
-use quorate_core::state::State;
-use quorate_core::units::Millis;
+use quorate_host::progress::print_progress;
+use quorate_host::system;
+use quorate_model::ids::{BootId, NodeId, Segment};
+use quorate_model::observation::NodeReport;
+use quorate_model::reach::{LinkMonitor, ReachRow};
+use quorate_model::units::Millis;
+use quorate_node::{HeartbeatTraffic, PlayedNode};
+use quorate_proto::{DeployServiceRequest, PutRequest, RangeRequest};
+use quorate_state::State;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -21,19 +26,15 @@ use super::cpu_meter::CpuMeter;
 use super::failover::wait_for_agreement;
 use super::model_cluster::{admission, age_report, node_name, report_of, service_file};
 use super::quorate_cluster::{ClusterProgram, QuorateCluster};
-use crate::api::proto::{DeployServiceRequest, PutRequest, RangeRequest};
-use crate::host;
-use crate::node::{HeartbeatTraffic, PlayedNode};
-use crate::output_format::print_progress;
 
-/// A node that lacks so many entries is given no vote, and played nodes never take any.
+/// A node that lags by this many entries is not made a voter. Simulated nodes never accept entries, so they never vote.
 const HEAD_START_ENTRIES: usize = 150;
 const DEPLOYS_AT_ONCE: usize = 32;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Once the log has stood still for so long, State is fetched to see if the work is done.
+/// Once the log has not grown for this long, State is fetched to check whether the work is done.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 const WORK_TIMEOUT: Duration = Duration::from_secs(300);
-/// Heartbeats until the first reports of all nodes have been passed on to all.
+/// The number of heartbeats until every node's first report has been forwarded to all others.
 const SETTLING_HEARTBEATS: u64 = 4;
 
 /// The measurements.
@@ -43,7 +44,7 @@ pub(super) struct PlayedReport {
     instances: usize,
     /// From the first deployment until the leader has applied the last grant.
     placement_s: f64,
-    /// Absent if no time was given for it.
+    /// The idle leader's load; `None` if `--time` is 0s.
     idle: Option<LeaderLoad>,
 }
 
@@ -56,7 +57,8 @@ pub(super) struct LeaderLoad {
 
 impl LeaderLoad {
     pub(super) fn describe(&self) -> String {
-        let (sent, received) = (self.sent_bytes_s / 1_000, self.received_bytes_s / 1_000);
+        let sent = self.sent_bytes_s / 1_000;
+        let received = self.received_bytes_s / 1_000;
         format!(
             "sends them {sent} kB/s, receives {received} kB/s and takes {:.0} % of a core",
             self.cpu_percent
@@ -123,7 +125,7 @@ pub(super) async fn measure_played(
     }
 }
 
-/// The running nodes, and what each of them reports.
+/// Joins `count` simulated nodes. Returns their tasks, and a sender for each node's report.
 async fn join_nodes(
     cluster: &QuorateCluster,
     leader: &NodeId,
@@ -139,7 +141,8 @@ async fn join_nodes(
     let listens_at =
         state.nodes.get(leader).and_then(|record| record.facts.endpoints.first()).context("no address")?;
     let all: Arc<[NodeId]> = state.nodes.keys().cloned().chain((0..count).map(node_name)).collect();
-    let (mut played, mut reports) = (JoinSet::new(), Vec::new());
+    let mut played = JoinSet::new();
+    let mut reports = Vec::new();
     for number in 0..count {
         let node = PlayedNode::join(
             &listens_at.address(),
@@ -149,9 +152,10 @@ async fn join_nodes(
         )
         .await?;
         let (report, newest) = watch::channel(report_of(&state, &node_name(number)));
-        let (all, segment) = (all.clone(), listens_at.segment.clone());
+        let all = all.clone();
+        let segment = listens_at.segment.clone();
         let observe = move || {
-            let report = age_report(&newest.borrow(), host::boot_now());
+            let report = age_report(&newest.borrow(), system::boot_now());
             let row = working_links(&report.node, &report.boot, &all, &segment);
             (report, row)
         };
@@ -161,9 +165,9 @@ async fn join_nodes(
     Ok((played, reports))
 }
 
-/// The row of a node that reaches all others.
+/// The reachability row of a node that reaches all others.
 fn working_links(from: &NodeId, boot: &BootId, all: &[NodeId], segment: &Segment) -> ReachRow {
-    let now = host::boot_now();
+    let now = system::boot_now();
     let mut link = LinkMonitor::new(now);
     link.record_answer(now, 300);
     ReachRow {
@@ -187,8 +191,10 @@ pub(super) async fn deploy_services(
     let deploy = |spec| {
         let mut client = client.clone();
         async move {
-            let (request, began) = (DeployServiceRequest { spec, ..Default::default() }, Instant::now());
-            // A program that the load is too much for may not answer in time. Deploying twice changes nothing.
+            let request = DeployServiceRequest { spec, ..Default::default() };
+            let began = Instant::now();
+            // An overloaded build may time out. Retrying is safe, because deploying the same spec twice changes
+            // nothing.
             loop {
                 match client.deploy_service(request.clone()).await {
                     Err(_) if began.elapsed() < WORK_TIMEOUT => sleep(QUIET_TIME).await,
@@ -200,8 +206,8 @@ pub(super) async fn deploy_services(
     Ok(futures::stream::iter(files).map(deploy).buffer_unordered(DEPLOYS_AT_ONCE).try_collect().await?)
 }
 
-/// Waits until the log stands still and State is as wanted; gives when its last entry was seen. Fetching State all the
-/// time would slow down what is measured.
+/// Waits until the log stops growing and `is_done` accepts State. Returns the time at which the last entry was seen,
+/// and State. Only the revision is polled, because fetching State constantly would distort the measurement.
 async fn wait_for_log(
     cluster: &QuorateCluster,
     endpoint: &str,
@@ -209,7 +215,8 @@ async fn wait_for_log(
 ) -> anyhow::Result<(Instant, State)> {
     let mut keys = cluster.connect_kv(endpoint).await?;
     let began = Instant::now();
-    let (mut revision, mut changed_at) = (0, began);
+    let mut revision = 0;
+    let mut changed_at = began;
     while began.elapsed() < WORK_TIMEOUT {
         let answer =
             keys.get(RangeRequest { key: "bench".into(), local: true, ..RangeRequest::default() }).await?;
@@ -234,7 +241,8 @@ pub(super) async fn measure_load(
 ) -> anyhow::Result<LeaderLoad> {
     let take_bytes =
         || [&traffic.from_leader, &traffic.to_leader].map(|bytes| bytes.swap(0, Ordering::Relaxed));
-    let (meter, began) = (CpuMeter::start(leader)?, Instant::now());
+    let meter = CpuMeter::start(leader)?;
+    let began = Instant::now();
     take_bytes();
     sleep(time).await;
     let [sent_bytes_s, received_bytes_s] =

@@ -1,27 +1,25 @@
-//! Three nodes on loopback, as a demo without services starts them.
+//! Runs three Quorate nodes on loopback, as a demo without services.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, bail};
-use quorate_core::state::{State, codec};
+use quorate_host::local_discovery::{DemoFile, DemoNode};
+use quorate_node::PLAIN_DEMO_VARIABLE;
+use quorate_proto::cluster_service_client::ClusterServiceClient;
+use quorate_proto::kv_client::KvClient;
+use quorate_proto::put_client::PutClient;
+use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_proto::{PutRequest, RaftStatusRequest, RaftStatusResponse, RangeRequest, SaveSnapshotRequest};
+use quorate_state::{State, codec};
+use quorate_transport::{ClusterSecret, SecretInterceptor, TlsDialer};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::api::proto::cluster_service_client::ClusterServiceClient;
-use crate::api::proto::kv_client::KvClient;
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::api::proto::{
-    PutRequest, RaftStatusRequest, RaftStatusResponse, RangeRequest, SaveSnapshotRequest,
-};
-use crate::api::put_client::PutClient;
-use crate::bench::create_private_folder;
-use crate::bench::load;
-use crate::bench::load::{KvCall, LoadResult, LoadRound};
-use crate::local_discovery::{DemoFile, DemoNode};
-use crate::node::PLAIN_DEMO_VARIABLE;
-use crate::transport::{ClusterSecret, SecretInterceptor, TlsDialer};
+use crate::load;
+use crate::load::{KvCall, LoadResult, LoadRound};
+use crate::private_folder::create_private_folder;
 
 /// A key-value client of one node.
 pub(super) type BenchKvClient = KvClient<InterceptedService<Channel, SecretInterceptor>>;
@@ -39,21 +37,21 @@ pub(super) enum ClusterProgram<'a> {
     Other(&'a Path),
 }
 
-/// A running cluster; ends with this value.
+/// A running cluster. It is stopped on drop.
 pub(super) struct QuorateCluster {
     demo: Child,
     file: DemoFile,
     program: PathBuf,
     secret: ClusterSecret,
-    /// Do clients use TLS?
+    /// True if clients use TLS.
     pub(super) encrypts_clients: bool,
 }
 
 impl QuorateCluster {
     /// Starts a cluster with the timings of this profile.
-    pub(super) async fn start(profile: &str, runs: ClusterProgram<'_>) -> anyhow::Result<Self> {
+    pub(super) async fn start(profile: &str, cluster_program: ClusterProgram<'_>) -> anyhow::Result<Self> {
         let this = std::env::current_exe().context("cannot find this program")?;
-        let (program, name) = match runs {
+        let (program, name) = match cluster_program {
             ClusterProgram::This => (this, "bench"),
             ClusterProgram::Plain => (this, "bench-plain"),
             ClusterProgram::Other(path) => (
@@ -64,11 +62,11 @@ impl QuorateCluster {
         let dir = std::env::temp_dir().join(format!("quorate-{name}-{}", std::process::id()));
         create_private_folder(&dir)?;
         let mut demo = Command::new(&program)
-            .envs(matches!(runs, ClusterProgram::Plain).then_some((PLAIN_DEMO_VARIABLE, "1")))
+            .envs(matches!(cluster_program, ClusterProgram::Plain).then_some((PLAIN_DEMO_VARIABLE, "1")))
             .args(["demo", "--headless", "--direct", "--without-services", "--nodes", "3"])
             .args(["--profile", profile, "--dir"])
             .arg(&dir)
-            // A pipe: however this process ends, the demo ends too and leaves nothing.
+            // The pipe closes however this process ends, which makes the demo exit and clean up.
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -112,7 +110,7 @@ impl QuorateCluster {
         Ok(InterceptedService::new(channel, SecretInterceptor::new(self.secret())))
     }
 
-    /// All of State, by way of a snapshot.
+    /// Fetches the whole State as a snapshot.
     pub(super) async fn fetch_state(&self, endpoint: &str) -> anyhow::Result<State> {
         let mut client = ClusterServiceClient::new(self.connect(endpoint).await?);
         let mut parts = client.save_snapshot(SaveSnapshotRequest::default()).await?.into_inner();
@@ -194,7 +192,7 @@ impl QuorateCluster {
 
 impl Drop for QuorateCluster {
     fn drop(&mut self) {
-        // The end of its input ends the demo in good order.
+        // Closing its stdin makes the demo shut down cleanly.
         drop(self.demo.stdin.take());
         let _ = self.demo.wait();
         let _ = std::fs::remove_dir_all(&self.file.dir);

@@ -1,59 +1,60 @@
-//! What deciding costs as a cluster grows: the planner, the view and `reconcile`, over clusters that exist only in
-//! memory. No node, disk or network takes part.
+//! Measures how the cost of the planner, the view and `reconcile` grows with the size of the cluster.
+//!
+//! The clusters exist only in memory; no node process, disk or network is involved.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use quorate_core::command::Command;
-use quorate_core::detect::detect;
-use quorate_core::lease::Lease;
-use quorate_core::observation::Health;
-use quorate_core::plan::plan;
-use quorate_core::reconcile::reconcile;
-use quorate_core::units::{Millis, WallMs};
-use quorate_core::view::delta::diff_views;
-use quorate_core::view::{ClusterKind, ClusterView, ViewBuilder, ViewInput};
+use quorate_detect::detect;
+use quorate_host::progress::print_progress;
+use quorate_model::lease::Lease;
+use quorate_model::observation::Health;
+use quorate_model::units::{Millis, WallMs};
+use quorate_plan::plan;
+use quorate_reconcile::reconcile;
+use quorate_state::command::Command;
+use quorate_view::delta::diff_views;
+use quorate_view::{ClusterKind, ClusterView, ViewBuilder, ViewInput};
 use serde::Serialize;
 
 use super::model_cluster::{ModelCluster, age_report, node_name, report_of};
 use super::report::median;
-use crate::output_format::print_progress;
 
-/// Passes of which the median counts.
+/// The number of timed passes; their median is reported.
 const PASSES: usize = 21;
-/// Passes that one change may take.
+/// The maximum number of planning passes for one change.
 const MOST_PASSES: usize = 100;
 
-/// One size of cluster.
+/// The measurements for one cluster size.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct ScaleRow {
     nodes: usize,
     instances: usize,
-    /// Instances that are planned and applied in a second, from an empty cluster to a full one.
+    /// Instances planned and applied per second, from an empty cluster to a full one.
     placed_s: f64,
-    /// The same, counting `apply` alone.
+    /// Instances per second, counting only the time in `apply`.
     applied_s: f64,
-    /// A pass of the leader in which nothing is to do.
+    /// An incremental planning pass with nothing to do.
     idle_pass_ms: f64,
-    /// The same by a look at everything, as the simulator makes it for comparison.
+    /// A full, non-incremental planning pass with nothing to do.
     full_pass_ms: f64,
     /// A pass after one heartbeat with new loads.
     heartbeat_ms: f64,
-    /// All passes and entries after one service got one more instance.
+    /// All planning and applying after one service is scaled up by one instance.
     changed_service_ms: f64,
-    /// All passes and entries from the silence of a node to the new places of what it ran.
+    /// All planning and applying from the loss of a node until the planner has nothing left to do.
     lost_node_ms: f64,
     /// The view after the health of one instance changed.
     view_ms: f64,
-    /// What a watcher is sent of it.
+    /// The bytes sent to a watcher for that change.
     view_bytes: usize,
-    /// The view when somebody first looks.
+    /// Building the first view, without any cached rows.
     first_view_ms: f64,
-    /// What one node makes of State.
+    /// One pass of `reconcile` on one node.
     reconcile_ms: f64,
-    /// One node's report, as it is stored.
+    /// The encoded size of one node's report.
     report_bytes: usize,
 }
 
@@ -136,9 +137,9 @@ pub(super) fn to_ms(took: Duration) -> f64 {
 
 fn median_ms(times: usize, mut work: impl FnMut()) -> f64 {
     let took = (0..times).map(|_| {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         work();
-        to_ms(begun.elapsed())
+        to_ms(started_at.elapsed())
     });
     median(&took.collect::<Vec<_>>())
 }
@@ -163,11 +164,14 @@ pub(super) fn view_of(
     })
 }
 
-/// The first view; then the view after one instance changed and a moment has passed, with what a watcher is sent of it.
+/// Returns the milliseconds for the first view, the milliseconds for a view after one instance changed, and the bytes
+/// sent to a watcher for that change.
 fn measure_view(cluster: &mut ModelCluster) -> (f64, f64, usize) {
-    let (mut builder, begun) = (ViewBuilder::default(), Instant::now());
+    let mut builder = ViewBuilder::default();
+    let started_at = Instant::now();
     let mut seen = view_of(cluster, &mut builder, None);
-    let (first, mut bytes) = (to_ms(begun.elapsed()), 0);
+    let first = to_ms(started_at.elapsed());
+    let mut bytes = 0;
     let took = (0..PASSES).map(|pass| {
         let health = if pass % 2 == 0 { Health::Unhealthy } else { Health::Healthy };
         if let Some(heard) = cluster.observed.nodes.get_mut(&node_name(0))
@@ -177,9 +181,9 @@ fn measure_view(cluster: &mut ModelCluster) -> (f64, f64, usize) {
             instance.health = health;
         }
         cluster.observed.now = cluster.observed.now + Millis(10);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let next = view_of(cluster, &mut builder, Some(&seen));
-        let took = to_ms(begun.elapsed());
+        let took = to_ms(started_at.elapsed());
         bytes = diff_views(Some(&seen), &next, false).values().map(Vec::len).sum();
         seen = next;
         took
@@ -218,13 +222,13 @@ pub(super) struct LeaderWork {
     applying: Duration,
 }
 
-/// Plans and applies until nothing is left to do; the nodes that were granted something report it.
+/// Plans and applies until nothing is left to do. Nodes report each instance as soon as it is granted.
 pub(super) fn settle_cluster(cluster: &mut ModelCluster) -> anyhow::Result<LeaderWork> {
     let mut work = LeaderWork::default();
     for _ in 0..MOST_PASSES {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let commands = cluster.plan().commands;
-        work.planning += begun.elapsed();
+        work.planning += started_at.elapsed();
         if commands.is_empty() {
             return Ok(work);
         }
@@ -232,9 +236,10 @@ pub(super) fn settle_cluster(cluster: &mut ModelCluster) -> anyhow::Result<Leade
             Command::Grant { node, .. } => Some(node.clone()),
             _ => None,
         });
-        let (granted, begun) = (granted.collect::<BTreeSet<_>>(), Instant::now());
+        let granted = granted.collect::<BTreeSet<_>>();
+        let started_at = Instant::now();
         cluster.commit(commands)?;
-        work.applying += begun.elapsed();
+        work.applying += started_at.elapsed();
         granted.iter().for_each(|node| cluster.receive_report(report_of(&cluster.state, node)));
     }
     bail!("the planner is not done after {MOST_PASSES} passes")
@@ -243,13 +248,13 @@ pub(super) fn settle_cluster(cluster: &mut ModelCluster) -> anyhow::Result<Leade
 fn measure_scaling(cluster: &mut ModelCluster) -> anyhow::Result<f64> {
     let (service, record) = cluster.state.services.iter().next().context("there is no service")?;
     // A cluster at its limit takes no further instance.
-    let more = u32::from(cluster.state.slots.len() < quorate_core::state::limits::SLOTS);
+    let more = u32::from(cluster.state.slots.len() < quorate_state::limits::SLOTS);
     cluster
         .commit(vec![Command::Scale { service: service.clone(), replicas: record.spec.replicas + more }])?;
     settle_cluster(cluster).map(|work| to_ms(work.planning + work.applying))
 }
 
-/// The last node falls silent; all else goes on until the planner has nothing left to do.
+/// Silences the last node, and measures the leader's work until the planner has nothing left to do.
 fn measure_loss(cluster: &mut ModelCluster, nodes: usize) -> anyhow::Result<f64> {
     cluster.observed.now = cluster.observed.now + cluster.state.cluster.settings.terms.lease;
     cluster.report_all(Some(&node_name(nodes - 1)));

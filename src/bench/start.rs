@@ -1,5 +1,6 @@
-//! How long it takes to start something: directly by the engine's own command, and through a cluster of three nodes, in
-//! turn. Both are timed in the same way, to the start of the main process.
+//! Measures how long a start takes, alternating between the engine's own command and a cluster of three nodes.
+//!
+//! Both are timed in the same way, up to the start of the main process.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,18 +9,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::ValueEnum;
+use quorate_host::progress::print_progress;
+use quorate_host::system::{ProcessStat, boot_now};
+use quorate_proto::{DeployServiceRequest, ListRequest, ServiceRequest};
 use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::sleep;
 use tonic::Code;
 
 use super::report::median;
-use crate::api::proto::{DeployServiceRequest, ListRequest, ServiceRequest};
-use crate::bench::quorate_cluster::{BenchServiceClient, QuorateCluster};
-use crate::host::{ProcessStat, boot_now};
-use crate::output_format::print_progress;
+use crate::quorate_cluster::{BenchServiceClient, ClusterProgram, QuorateCluster};
 
-/// How long a start may take, and an end.
+/// The timeout for a start, and for a stop.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The command that is started; it does nothing.
@@ -29,15 +30,15 @@ const MACHINE_MEMORY_MIB: u32 = 128;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum BenchEngine {
-    /// A native process, beside one that is simply spawned
+    /// A native process, compared with one that is spawned directly
     Process,
-    /// Beside `docker run -d`
+    /// Compared with `docker run -d`
     Docker,
-    /// Beside `podman run -d`
+    /// Compared with `podman run -d`
     Podman,
-    /// Beside `systemd-run`
+    /// Compared with `systemd-run`
     Systemd,
-    /// Beside `virsh create`, in builds with the feature libvirt
+    /// Compared with `virsh create`; needs a build with the libvirt feature
     Libvirt,
 }
 
@@ -46,7 +47,7 @@ pub(super) enum BenchEngine {
 pub(super) struct StartReport {
     executor: BenchEngine,
     rounds: usize,
-    /// The medians, and what the cluster adds to the engine's own.
+    /// The medians with the engine alone and through the cluster, and their difference.
     alone_p50_ms: f64,
     cluster_p50_ms: f64,
     added_ms: f64,
@@ -57,7 +58,8 @@ pub(super) struct StartReport {
 
 impl StartReport {
     fn new(executor: BenchEngine, alone_ms: Vec<f64>, cluster_ms: Vec<f64>) -> Self {
-        let (alone, cluster) = (median(&alone_ms), median(&cluster_ms));
+        let alone = median(&alone_ms);
+        let cluster = median(&cluster_ms);
         Self {
             executor,
             rounds: alone_ms.len(),
@@ -85,45 +87,46 @@ pub(super) async fn measure_start(
     rounds: usize,
 ) -> anyhow::Result<StartReport> {
     if engine == BenchEngine::Libvirt {
-        if cfg!(not(feature = "libvirt")) {
+        if !quorate_executors::HAS_LIBVIRT {
             bail!("this build has no libvirt; build with --features libvirt");
         }
         if !image.starts_with('/') {
             bail!("--image must be the full path of a disk image, as in --image /srv/images/web.qcow2");
         }
     }
-    let cluster = QuorateCluster::start("default", super::ClusterProgram::This).await?;
+    let cluster = QuorateCluster::start("default", ClusterProgram::This).await?;
     let endpoint = cluster.api_endpoints().first().context("the cluster has no nodes")?;
     let mut services = cluster.connect_services(endpoint).await?;
-    let (mut alone, mut through) = (Vec::new(), Vec::new());
+    let mut alone = Vec::new();
+    let mut through_cluster = Vec::new();
     for round in 1..=rounds {
         print_progress(&format!("round {round} of {rounds}"));
         let name = format!("quorate-bench-{}-{round}", std::process::id());
         alone.push(time_engine_start(engine, image, &name).await?);
-        through.push(time_cluster_start(engine, image, &name, &mut services).await?);
+        through_cluster.push(time_cluster_start(engine, image, &name, &mut services).await?);
     }
-    Ok(StartReport::new(engine, alone, through))
+    Ok(StartReport::new(engine, alone, through_cluster))
 }
 
 /// Milliseconds from `begun` to the start of a process, which the kernel reports in hundredths of a second.
-fn birth_delay_ms(begun: u64, pid: u32) -> anyhow::Result<f64> {
+fn birth_delay_ms(started_at: u64, pid: u32) -> anyhow::Result<f64> {
     let stat = ProcessStat::read(pid).with_context(|| format!("process {pid} is gone already"))?;
-    // The middle of that hundredth.
-    Ok((stat.start_time * 10 + 5) as f64 - begun as f64)
+    // Use the middle of the reported 10 ms interval.
+    Ok((stat.start_time * 10 + 5) as f64 - started_at as f64)
 }
 
 async fn time_engine_start(engine: BenchEngine, image: &str, name: &str) -> anyhow::Result<f64> {
-    let begun = boot_now().0;
+    let started_at = boot_now().0;
     let (pid, end): (_, Vec<&str>) = match engine {
         BenchEngine::Process => {
             let mut child =
                 Command::new(IDLE_COMMAND[0]).args(&IDLE_COMMAND[1..]).kill_on_drop(true).spawn()?;
-            let took = birth_delay_ms(begun, child.id().context("it is gone already")?)?;
+            let took = birth_delay_ms(started_at, child.id().context("it is gone already")?)?;
             child.kill().await?;
             return Ok(took);
         }
         BenchEngine::Docker | BenchEngine::Podman => {
-            // The measured time ends with the start; Podman would give the process its ten seconds of grace to end.
+            // Only the start is measured, so skip the 10 s grace period that Podman would wait on removal.
             let (engine, at_once) = if engine == BenchEngine::Docker {
                 ("docker", &[][..])
             } else {
@@ -134,13 +137,14 @@ async fn time_engine_start(engine: BenchEngine, image: &str, name: &str) -> anyh
                     .concat(),
             )
             .await?;
-            let asked = run_program(&[engine, "inspect", "--format", "{{.State.Pid}}", name]).await;
-            (asked, [&[engine, "rm", "-f"], at_once, &[name]].concat())
+            let pid_output = run_program(&[engine, "inspect", "--format", "{{.State.Pid}}", name]).await;
+            (pid_output, [&[engine, "rm", "-f"], at_once, &[name]].concat())
         }
         BenchEngine::Systemd => {
             run_program(&[&["systemd-run", "--quiet", "--unit", name], &IDLE_COMMAND[..]].concat()).await?;
-            let asked = run_program(&["systemctl", "show", "--property", "MainPID", "--value", name]).await;
-            (asked, vec!["systemctl", "stop", name])
+            let pid_output =
+                run_program(&["systemctl", "show", "--property", "MainPID", "--value", name]).await;
+            (pid_output, vec!["systemctl", "stop", name])
         }
         BenchEngine::Libvirt => {
             let file = std::env::temp_dir().join(format!("{name}.xml"));
@@ -151,17 +155,17 @@ async fn time_engine_start(engine: BenchEngine, image: &str, name: &str) -> anyh
                 run_program(&["virsh", "-c", "qemu:///system", "create", &file.to_string_lossy()]).await;
             std::fs::remove_file(&file)?;
             made?;
-            let asked = run_program(&["cat", &format!("/run/libvirt/qemu/{name}.pid")]).await;
-            (asked, vec!["virsh", "-c", "qemu:///system", "destroy", name])
+            let pid_output = run_program(&["cat", &format!("/run/libvirt/qemu/{name}.pid")]).await;
+            (pid_output, vec!["virsh", "-c", "qemu:///system", "destroy", name])
         }
     };
-    let took = pid.and_then(|pid| birth_delay_ms(begun, pid.parse().context("it has no main process")?));
+    let took = pid.and_then(|pid| birth_delay_ms(started_at, pid.parse().context("it has no main process")?));
     run_program(&end).await?;
     took
 }
 
-/// A machine like the cluster's, which cannot change the image. The time is measured to the start of its emulator,
-/// before it matters what it boots and whether it is emulated.
+/// The definition of a virtual machine like the one that the cluster starts, with a read-only disk. Only the start of
+/// its emulator is timed, so neither the guest nor hardware acceleration affects the result.
 fn build_domain_xml(name: &str, image: &str) -> String {
     format!(
         "<domain type='qemu'><name>{name}</name><memory unit='MiB'>{MACHINE_MEMORY_MIB}</memory><os><type>hvm</type></os>\
@@ -201,12 +205,12 @@ async fn time_cluster_start(
     };
     let spec = serde_json::json!({"name": name, "executor": executor, "stop": {"grace": "0s"}, "spec": what});
     let until = Instant::now() + START_TIMEOUT;
-    let begun = loop {
-        let begun = boot_now().0;
+    let started_at = loop {
+        let started_at = boot_now().0;
         let request = DeployServiceRequest { spec: spec.to_string(), ..DeployServiceRequest::default() };
         match services.deploy_service(request).await {
-            Ok(_) => break begun,
-            // Nothing was changed, since the cluster is electing a leader.
+            Ok(_) => break started_at,
+            // The cluster is electing a leader and changed nothing, so retry.
             Err(status) if status.code() == Code::Unavailable && Instant::now() < until => {
                 sleep(POLL_INTERVAL).await;
             }
@@ -214,7 +218,7 @@ async fn time_cluster_start(
         }
     };
     let pid = wait_for_process(services, name, |pid| pid.filter(|pid| *pid > 0)).await;
-    let took = pid.and_then(|pid| birth_delay_ms(begun, pid));
+    let took = pid.and_then(|pid| birth_delay_ms(started_at, pid));
     while let Err(status) =
         services.delete_service(ServiceRequest { service: name.to_owned(), options: None }).await
     {
@@ -227,18 +231,18 @@ async fn time_cluster_start(
     took
 }
 
-/// Checks the process of a service's one instance, if there is any, until `told` gives a result.
+/// Polls the pid of a service's only instance (`None` if there is no instance) until `check` returns a result.
 async fn wait_for_process<T>(
     services: &mut BenchServiceClient,
     name: &str,
-    told: impl Fn(Option<u32>) -> Option<T>,
+    check: impl Fn(Option<u32>) -> Option<T>,
 ) -> anyhow::Result<T> {
     let until = Instant::now() + START_TIMEOUT;
     loop {
         let all = services.list_instances(ListRequest { local: true }).await?.into_inner().instances;
         let one = all.into_iter().find(|one| one.service == name);
-        if let Some(told) = told(one.as_ref().map(|one| one.pid)) {
-            return Ok(told);
+        if let Some(result) = check(one.as_ref().map(|one| one.pid)) {
+            return Ok(result);
         }
         if Instant::now() > until {
             let one = one.unwrap_or_default();

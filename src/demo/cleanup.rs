@@ -1,16 +1,19 @@
-//! Ends everything of a demo's node - its process, its guard, its instances - and checks that nothing is left. Asks the
-//! kernel, not the records of node or guard, so it works whatever they did.
+//! Kills a demo node's process, guard and instances, and checks that nothing is left.
+//!
+//! The demo's fence agent reports a node as off based on this module, so a surviving instance could run twice.
+//! Processes are therefore found through `/proc`, not in the records of node or guard, which may be dead or out of
+//! date.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use quorate_host::layout::guard_name;
+use quorate_host::system::{ProcessStat, process_ids, read_text};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use crate::demo::demo_dir;
-use crate::host::{ProcessStat, process_ids, read_text};
-use crate::layout::guard_name;
+use crate::demo_dir;
 
 /// The role of a process of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,14 +27,14 @@ pub(super) enum ProcessRole {
     Instance,
 }
 
-/// Everything of one node of one demo.
+/// Identifies all processes that belong to one node of one demo.
 #[derive(Debug, Clone)]
 pub(super) struct NodeProcessTree {
     data_dir: PathBuf,
     config_file: PathBuf,
     /// The node's control group, as in `/proc/PID/cgroup`.
     cgroup_path: String,
-    /// The beginning of a variable that all its instances have.
+    /// The prefix of an environment entry that all of the node's instances have.
     environment_mark: Vec<u8>,
 }
 
@@ -50,7 +53,7 @@ impl NodeProcessTree {
         }
     }
 
-    /// Those that still run; zombies do not.
+    /// The node's processes that still run. Zombies are not counted.
     pub(super) fn live_processes(&self) -> Vec<(u32, ProcessRole)> {
         let own = std::process::id();
         let mut left: Vec<_> = process_ids()
@@ -58,14 +61,14 @@ impl NodeProcessTree {
             .filter(|pid| *pid != own && ProcessStat::read(*pid).is_some_and(|stat| !stat.is_dead()))
             .filter_map(|pid| Some((pid, self.process_role(pid)?)))
             .collect();
-        // The node first: while it lives it starts a new guard.
-        left.sort_by_key(|(pid, part)| (*part, *pid));
+        // Put the node first: as long as it lives, it restarts a killed guard.
+        left.sort_by_key(|(pid, role)| (*role, *pid));
         left
     }
 
     /// Its guard, if one runs.
     pub(super) fn guard_pid(&self) -> Option<u32> {
-        self.live_processes().into_iter().find(|(_, part)| *part == ProcessRole::Guard).map(|(pid, _)| pid)
+        self.live_processes().into_iter().find(|(_, role)| *role == ProcessRole::Guard).map(|(pid, _)| pid)
     }
 
     fn process_role(&self, pid: u32) -> Option<ProcessRole> {
@@ -87,14 +90,14 @@ impl NodeProcessTree {
         (groups.contains(&self.cgroup_path) || marked()).then_some(ProcessRole::Instance)
     }
 
-    /// Kills all of it; an error names what is still there after `within`.
+    /// Kills all of the node's processes and returns their number. The error lists those that remain after `within`.
     pub(super) fn kill_all(&self, within: Duration) -> Result<usize, String> {
         let deadline = Instant::now() + within;
         let mut killed = std::collections::BTreeSet::new();
         let mut clean = 0;
         loop {
             let left = self.live_processes();
-            // Checked twice: a process may have started another after the first check had passed it.
+            // Require two empty scans in a row: a scan can miss a process that was forked while it ran.
             clean = if left.is_empty() { clean + 1 } else { 0 };
             if clean == 2 {
                 self.remove_cgroups();
@@ -113,7 +116,7 @@ impl NodeProcessTree {
         }
     }
 
-    /// Kills by a handle that is good for one process only: the id may be another's by now.
+    /// Kills a process through a pidfd, after checking that it still belongs to the node. The pid may have been reused.
     fn kill_process(&self, pid: u32) {
         let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return };
         let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else { return };
@@ -133,26 +136,26 @@ impl NodeProcessTree {
             let Some(mount) = front.split(' ').nth(4) else { continue };
             let folder = PathBuf::from(format!("{mount}{}", self.cgroup_path.trim_end_matches('/')));
             let inner = fs::read_dir(&folder).into_iter().flatten().flatten();
-            // Only empty groups can be removed, so there is nothing to lose.
+            // The kernel removes only empty groups, so this is safe.
             for entry in inner.filter(|entry| entry.path().is_dir()) {
                 let _ = fs::remove_dir(entry.path());
             }
             let _ = fs::remove_dir(&folder);
-            // The last guard of the host leaves nothing at all.
+            // The parent group is empty, and is removed, only if this was the host's last guard.
             let _ = folder.parent().map(fs::remove_dir);
         }
     }
 }
 
-/// Describes processes for people.
+/// Formats a list of processes for a message.
 pub(super) fn describe_processes(left: &[(u32, ProcessRole)]) -> String {
-    let word = |part| match part {
+    let word = |role| match role {
         ProcessRole::Node => "node",
         ProcessRole::Guard => "guard",
         ProcessRole::Twin => "twin",
         ProcessRole::Instance => "instance",
     };
-    left.iter().map(|(pid, part)| format!("{} {pid}", word(*part))).collect::<Vec<_>>().join(", ")
+    left.iter().map(|(pid, role)| format!("{} {pid}", word(*role))).collect::<Vec<_>>().join(", ")
 }
 
 /// Kills every node in a demo's directory.

@@ -1,37 +1,35 @@
-//! What a running demo does on request: to its node processes, and to the links between them. Does not know who asks.
+//! Executes control commands on a running demo's node processes and on the links between them, whatever their source.
 
 use anyhow::bail;
+use quorate_cockpit::DemoRequest;
+use quorate_proto::error::ErrorCode;
 use quorate_tui::DemoAction;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use crate::api::error::ErrorCode;
-use crate::cockpit::DemoRequest;
-use crate::demo::cleanup::NodeProcessTree;
-use crate::demo::control_commands::{
-    ControlCommand, CutArgs, DelayArgs, HealArgs, NodeNames, ScenarioCommand,
-};
-use crate::demo::control_socket::{ControlReply, ControlRequest};
-use crate::demo::demo_dir::node_dir;
-use crate::demo::relay::{InjectedFault, LinkScope, ScopeError};
-use crate::demo::running_demo::{CLEANUP_TIMEOUT, POLL_INTERVAL, RunningDemo};
-use crate::demo::scenarios::ScenarioRun;
-use crate::demo::status;
-use crate::demo::status::NodeStatus;
+use crate::cleanup::NodeProcessTree;
+use crate::control_commands::{ControlCommand, CutArgs, DelayArgs, HealArgs, NodeNames, ScenarioCommand};
+use crate::control_socket::{ControlReply, ControlRequest};
+use crate::demo_dir::node_dir;
+use crate::relay::{InjectedFault, LinkScope, ScopeError};
+use crate::running_demo::{CLEANUP_TIMEOUT, POLL_INTERVAL, RunningDemo};
+use crate::scenarios::ScenarioRun;
+use crate::status;
+use crate::status::NodeStatus;
 
 impl RunningDemo {
     /// Carries out a command for each node in turn; stops at the first that fails.
-    pub(super) async fn run_command(&mut self, asked: &ControlCommand) -> ControlReply {
-        if let Some(unknown) = asked.named_nodes().into_iter().find(|node| !self.processes.has_node(node)) {
+    pub(super) async fn run_command(&mut self, command: &ControlCommand) -> ControlReply {
+        if let Some(unknown) = command.named_nodes().into_iter().find(|node| !self.processes.has_node(node)) {
             return self.refuse_unknown_node(unknown);
         }
-        match asked {
+        match command {
             ControlCommand::Kill(NodeNames { nodes })
             | ControlCommand::Freeze(NodeNames { nodes })
             | ControlCommand::Thaw(NodeNames { nodes })
             | ControlCommand::Rejoin(NodeNames { nodes })
-            | ControlCommand::Restart(NodeNames { nodes }) => self.run_on_nodes(asked, nodes).await,
-            ControlCommand::Recover { node } => self.run_on_nodes(asked, std::slice::from_ref(node)).await,
+            | ControlCommand::Restart(NodeNames { nodes }) => self.run_on_nodes(command, nodes).await,
+            ControlCommand::Recover { node } => self.run_on_nodes(command, std::slice::from_ref(node)).await,
             ControlCommand::Cut(CutArgs { scope }) => {
                 self.change_links(scope, |fault| fault.cut = true).await
             }
@@ -45,40 +43,44 @@ impl RunningDemo {
                 self.change_links(scope, |fault| *fault = InjectedFault { cut: fault.cut, ..late }).await
             }
             ControlCommand::Status => ControlReply { status: Some(self.status()), ..ControlReply::default() },
-            ControlCommand::Scenario(asked) => self.run_scenario_command(*asked),
+            ControlCommand::Scenario(command) => self.run_scenario_command(*command),
         }
     }
 
-    fn run_scenario_command(&mut self, asked: ScenarioCommand) -> ControlReply {
-        let Some(play) = &mut self.scenario else {
+    fn run_scenario_command(&mut self, command: ScenarioCommand) -> ControlReply {
+        let Some(scenario_run) = &mut self.scenario else {
             return ControlReply::with_refusal(
                 ErrorCode::Rejected,
                 "no scenario runs in this demo",
                 "start one with `quorate demo --scenario NAME`; `--scenario list` names them",
             );
         };
-        match play.apply_command(asked, Instant::now()) {
+        match scenario_run.apply_command(command, Instant::now()) {
             Ok(done) => ControlReply { done: vec![done], ..ControlReply::default() },
             Err(why) => ControlReply::with_refusal(ErrorCode::Rejected, why, "the demo itself goes on"),
         }
     }
 
-    /// When the next step of its scenario comes.
+    /// When the scenario's next step is due.
     pub(super) fn next_step_time(&self) -> Option<Instant> {
         self.scenario.as_ref().and_then(ScenarioRun::next_step_time)
     }
 
-    /// Is its scenario paused?
+    /// True if a scenario is running and paused.
     pub(super) fn is_paused(&self) -> bool {
-        self.scenario.as_ref().is_some_and(|play| play.status(Instant::now()).paused)
+        self.scenario.as_ref().is_some_and(|scenario_run| scenario_run.status(Instant::now()).paused)
     }
 
-    /// Takes the next step of its scenario; says what of it could not be done.
+    /// Runs the scenario's next step. Returns the errors of the commands that failed.
     pub(super) async fn take_step(&mut self) -> Vec<String> {
-        let deeds = self.scenario.as_mut().map(|play| play.take_step(Instant::now())).unwrap_or_default();
+        let commands = self
+            .scenario
+            .as_mut()
+            .map(|scenario_run| scenario_run.take_step(Instant::now()))
+            .unwrap_or_default();
         let mut failed = Vec::new();
-        for deed in deeds {
-            failed.extend(self.run_command(&deed).await.into_result().err());
+        for command in commands {
+            failed.extend(self.run_command(&command).await.into_result().err());
         }
         failed
     }
@@ -89,10 +91,10 @@ impl RunningDemo {
         ControlReply::with_refusal(ErrorCode::NotFound, format!("the demo has no node {unknown}"), known)
     }
 
-    async fn run_on_nodes(&mut self, asked: &ControlCommand, nodes: &[String]) -> ControlReply {
+    async fn run_on_nodes(&mut self, command: &ControlCommand, nodes: &[String]) -> ControlReply {
         let mut reply = ControlReply::default();
         for node in nodes {
-            match self.run_on_node(asked, node).await {
+            match self.run_on_node(command, node).await {
                 Ok(done) => reply.done.push(done),
                 Err(error) => {
                     let done = reply.done.join("; ");
@@ -108,8 +110,8 @@ impl RunningDemo {
         reply
     }
 
-    async fn run_on_node(&mut self, asked: &ControlCommand, node: &str) -> anyhow::Result<String> {
-        match asked {
+    async fn run_on_node(&mut self, command: &ControlCommand, node: &str) -> anyhow::Result<String> {
+        match command {
             ControlCommand::Kill(_) => self.processes.kill_node(node).await,
             ControlCommand::Freeze(_) => self.processes.freeze_node(node).await,
             ControlCommand::Thaw(_) => self.processes.thaw_node(node).await,
@@ -142,7 +144,7 @@ impl RunningDemo {
         Ok(())
     }
 
-    /// A heal that names no node is for all of them.
+    /// Extends a scope to all nodes, for a heal that names none.
     fn scope_all_nodes(&self, scope: &LinkScope) -> LinkScope {
         let nodes = self.processes.list_nodes().into_iter().map(|(node, _)| node.name).collect();
         LinkScope { nodes, ..scope.clone() }
@@ -183,31 +185,31 @@ impl RunningDemo {
     pub(super) fn status(&self) -> status::DemoStatus {
         let nodes =
             self.processes.list_nodes().into_iter().map(|(node, pid)| NodeStatus::read(node.name, pid));
-        let scenario = self.scenario.as_ref().map(|play| play.status(Instant::now()));
+        let scenario = self.scenario.as_ref().map(|scenario_run| scenario_run.status(Instant::now()));
         let links = self.relay.as_ref().map(|relay| relay.link_faults().active_faults()).unwrap_or_default();
         status::DemoStatus { nodes: nodes.collect(), links: status::link_statuses(links), scenario }
     }
 
-    /// Takes requests from the demo's own cockpit, and sends them to `sender` like any others.
+    /// Returns a channel for the requests of the demo's own cockpit, and forwards them to `sender` as control commands.
     pub(super) fn accept_cockpit_requests(
         &self,
         sender: mpsc::Sender<ControlRequest>,
     ) -> mpsc::Sender<DemoRequest> {
-        let (asks, mut asked) = mpsc::channel::<DemoRequest>(16);
+        let (cockpit_sender, mut requests) = mpsc::channel::<DemoRequest>(16);
         tokio::spawn(async move {
-            while let Some((action, node, back)) = asked.recv().await {
-                let asked = command_from_action(action, node);
+            while let Some((action, node, reply_sender)) = requests.recv().await {
+                let command = command_from_action(action, node);
                 let (answer, answered) = oneshot::channel();
-                if sender.send((asked, answer)).await.is_err() {
+                if sender.send((command, answer)).await.is_err() {
                     return;
                 }
                 tokio::spawn(async move {
                     let outcome = answered.await.map_err(|_| "the demo is ending".to_owned());
-                    let _ = back.send(outcome.and_then(ControlReply::into_result));
+                    let _ = reply_sender.send(outcome.and_then(ControlReply::into_result));
                 });
             }
         });
-        asks
+        cockpit_sender
     }
 }
 

@@ -1,25 +1,25 @@
-//! The commands of a running demo: the same for the command line, the socket, the cockpit's keys and the steps of a
-//! scenario. Does nothing itself.
+//! Defines the control commands of a running demo. The command line, the socket, the cockpit's keys and scenario steps
+//! all use them; `control_actions` executes them.
 
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use serde::{Deserialize, Serialize};
 
-use crate::demo::relay::LinkScope;
+use crate::relay::LinkScope;
 
 /// Arguments of `quorate demo ctl`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
-  quorate demo ctl cut n4 n5                     these two from all others, as when a switch dies
-  quorate demo ctl cut n1 --one-way              n1 hears the others and is not heard
-  quorate demo ctl cut n1 --from n2 --segment a  one link on one network
+  quorate demo ctl cut n4 n5                     isolate n4 and n5, as when a switch fails
+  quorate demo ctl cut n1 --one-way              n1 can receive but cannot send
+  quorate demo ctl cut n1 --from n2 --segment a  cut one link on network segment a
   quorate demo ctl delay n3 --ms 40 --jitter 10 --loss 5
-  quorate demo ctl heal                          everything works again
-  quorate demo ctl kill n2                       as a crash: -9 to the node's process
+  quorate demo ctl heal                          remove all link faults
+  quorate demo ctl kill n2                       simulate a crash with kill -9
   quorate demo ctl status")]
 pub struct ControlArgs {
-    /// The demo's directory [default: --data-dir where that is given, else as `quorate demo` has it]
+    /// The demo's directory [default: --data-dir if given, else the default of `quorate demo`]
     #[arg(long, value_name = "DIR", global = true)]
     pub(super) dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -30,35 +30,35 @@ pub struct ControlArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ControlCommand {
-    /// Kill a node's process with -9; its guard and its instances live on
+    /// Kill a node's process with -9; its guard and its instances keep running
     Kill(NodeNames),
-    /// Stop a node's process without ending it
+    /// Freeze a node's process with SIGSTOP
     Freeze(NodeNames),
-    /// Let a frozen node go on
+    /// Resume a frozen node
     Thaw(NodeNames),
-    /// End a node if it runs, and start it again by the same command
+    /// Stop a node if it is running, and start it again with the same command
     Restart(NodeNames),
-    /// Go on with this one node as if all others were gone for good, by `quorate raft recover`
+    /// Continue with only this node, as if all others were lost permanently; runs `quorate raft recover`
     Recover {
         /// The survivor
         node: String,
     },
-    /// Let a node join anew, as after a recovery
+    /// Rejoin a node as a new member, as after a recovery
     Rejoin(NodeNames),
-    /// Cut nodes from the others: nothing arrives, and nobody is told; nodes cut together still reach each other
+    /// Cut nodes off from the others by silently dropping their traffic; nodes cut together still reach each other
     #[command(after_help = "Examples:
-  quorate demo ctl cut n4 n5            these two from all others
-  quorate demo ctl cut n1 --one-way     what n1 sends is lost, what it is sent arrives
+  quorate demo ctl cut n4 n5            isolate n4 and n5 from the other nodes
+  quorate demo ctl cut n1 --one-way     n1 can receive but cannot send
   quorate demo ctl cut n1 n2 n3 --segment a
-                                        the whole network a")]
+                                        cut these nodes off on network segment a")]
     Cut(CutArgs),
-    /// Let everything through again, between these nodes or all
+    /// Remove all link faults of these nodes, or of all nodes
     Heal(HealArgs),
-    /// Make what nodes send and are sent late, uneven or lossy
+    /// Add latency, jitter or loss to the traffic of nodes
     Delay(DelayArgs),
-    /// What runs, what is cut or slow, and where the scenario is
+    /// Show the node processes, the link faults and the scenario's progress
     Status,
-    /// Steer the running scenario
+    /// Control the running scenario
     #[command(subcommand)]
     Scenario(ScenarioCommand),
 }
@@ -66,7 +66,7 @@ pub enum ControlCommand {
 /// Some nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub struct NodeNames {
-    /// Nodes by their names
+    /// Node names
     #[arg(required = true, value_name = "NODE")]
     pub(super) nodes: Vec<String>,
 }
@@ -92,13 +92,13 @@ pub struct HealArgs {
 pub struct DelayArgs {
     #[command(flatten)]
     pub(super) scope: LinkScope,
-    /// How much later everything arrives; 0 is as fast as it goes
+    /// Latency to add, in milliseconds; 0 adds none
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u32).range(..=60_000))]
     pub(super) ms: u32,
-    /// By up to so many milliseconds more or less
+    /// Vary the latency by up to this many milliseconds in either direction
     #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=60_000))]
     pub(super) jitter: u32,
-    /// How many of a hundred pieces are lost and have to be sent again
+    /// Percentage of data that is lost and has to be retransmitted
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=90))]
     pub(super) loss: u8,
 }
@@ -107,11 +107,11 @@ pub struct DelayArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Subcommand, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ScenarioCommand {
-    /// Take the next step now
+    /// Run the next step now
     Next,
-    /// Take no further step until told to
+    /// Pause the scenario before its next step
     Pause,
-    /// Go on by the clock
+    /// Resume the scenario's timer
     Resume,
 }
 

@@ -1,5 +1,6 @@
-//! Controls a running demo from another process: one line of JSON each way over a socket in the demo's directory. Does
-//! not know how a command is carried out.
+//! The control socket, through which another process controls a running demo.
+//!
+//! The socket is in the demo's directory. Request and reply are one line of JSON each.
 
 use std::fs::{File, Permissions};
 use std::io::ErrorKind;
@@ -9,22 +10,22 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate_proto::error::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::demo::control_commands::ControlCommand;
-use crate::demo::status::DemoStatus;
+use crate::control_commands::ControlCommand;
+use crate::status::DemoStatus;
 
 /// The demo's answer.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct ControlReply {
-    /// What was done, a sentence each.
+    /// One sentence for each action that was completed.
     pub done: Vec<String>,
-    /// Why not all was done.
+    /// Why the command failed, if it did.
     pub refused: Option<ControlRefusal>,
     /// The demo's status, if that was asked for.
     pub status: Option<DemoStatus>,
@@ -33,11 +34,11 @@ pub(super) struct ControlReply {
 /// Why a command was not carried out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ControlRefusal {
-    /// A published code.
+    /// The name of an `ErrorCode`.
     pub code: String,
-    /// In words.
+    /// What went wrong.
     pub message: String,
-    /// What to do.
+    /// What the user can do about it.
     pub remedy: String,
 }
 
@@ -46,10 +47,11 @@ pub(super) type ControlRequest = (ControlCommand, oneshot::Sender<ControlReply>)
 
 const MAX_LINE_BYTES: u64 = 64 * 1024;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// A restart of several nodes takes longest.
+/// Long enough for the slowest command, a restart of several nodes.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A short path of the socket, since the kernel limits its length; good while the file lives.
+/// Returns a short path to the socket, because the kernel limits the length of socket paths. The path is valid only
+/// while the returned file is open.
 fn short_socket_path(socket: &Path) -> anyhow::Result<(File, PathBuf)> {
     let (Some(above), Some(name)) = (socket.parent(), socket.file_name()) else {
         anyhow::bail!("{} is no path of a socket", socket.display());
@@ -145,7 +147,7 @@ pub(super) async fn send_request(socket: &Path, request: &ControlCommand) -> Res
 }
 
 impl ControlReply {
-    /// The reply for people.
+    /// The reply as a human-readable message.
     pub(super) fn into_result(self) -> Result<String, String> {
         match self.refused {
             None => Ok(self.done.join("; ")),
@@ -154,7 +156,7 @@ impl ControlReply {
         }
     }
 
-    /// A reply that nothing was done.
+    /// A reply that refuses the command.
     pub(super) fn with_refusal(
         code: ErrorCode,
         message: impl Into<String>,

@@ -1,5 +1,4 @@
-//! The demo's directory: it holds one demo at a time, starts empty, and has a fixed place for every file. Does not know
-//! what runs there.
+//! The demo's directory and its layout. The directory holds one demo at a time, and is emptied when a demo starts.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, Write};
@@ -7,15 +6,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use quorate_host::closed_folders::make_data_dir;
+use quorate_host::file_modes::{PASS_THROUGH, make_folder, make_passable, open_private};
+use quorate_host::system::ProcessStat;
 use rustix::fs::{FlockOperation, flock};
-
-use crate::file_modes::{OWNER_ONLY, make_folder, open_private};
-use crate::host::ProcessStat;
 
 /// How long it may take to end the leftovers of a killed demo.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A directory that this demo has for itself.
+/// A directory that this demo has locked.
 #[derive(Debug)]
 pub(super) struct DemoDir {
     dir: PathBuf,
@@ -48,20 +47,24 @@ pub(super) fn demo_file(dir: &Path) -> PathBuf {
 }
 
 impl DemoDir {
-    /// Takes the directory, waits until the leftovers of a killed demo are gone, and empties it.
+    /// Creates and locks the directory. If the reaper of a killed demo still holds the lock, waits for it to finish.
     pub(super) fn acquire(dir: &Path) -> anyhow::Result<Self> {
         let used =
             !dir.join("demo.lock").exists() && fs::read_dir(dir).is_ok_and(|mut all| all.next().is_some());
         if used {
             bail!("{} holds other things than a demo; choose an empty or a new directory", dir.display());
         }
-        make_folder(dir, OWNER_ONLY).with_context(|| format!("cannot make {}", dir.display()))?;
+        make_data_dir(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let dir = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
         let path = dir.join("demo.lock");
         let mut options = OpenOptions::new();
         let mut lock = open_private(&path, options.read(true).write(true).create(true).truncate(false))
             .with_context(|| format!("cannot open {}", path.display()))?;
         wait_for_lock(&mut lock, &dir)?;
+        // Root's nodes can run services under other accounts, which must reach their folders.
+        if rustix::process::geteuid().is_root() {
+            make_passable(&dir).with_context(|| format!("cannot set the mode of {}", dir.display()))?;
+        }
         lock.set_len(0)?;
         lock.rewind()?;
         write!(lock, "{}", std::process::id())?;
@@ -73,7 +76,7 @@ impl DemoDir {
         &self.dir
     }
 
-    /// A copy of the lock: whoever holds one keeps the directory locked.
+    /// Duplicates the lock's descriptor. The directory stays locked until every copy is closed.
     pub(super) fn clone_lock(&self) -> std::io::Result<File> {
         self.lock.try_clone()
     }
@@ -92,12 +95,12 @@ impl DemoDir {
         }
     }
 
-    /// Writes a file all or nothing, for this account's eyes only.
+    /// Writes a file atomically, readable only by this account.
     pub(super) fn write_file(&self, path: &Path, text: &str) -> anyhow::Result<()> {
         let draft = path.with_extension("new");
         let write = || -> std::io::Result<()> {
             if let Some(above) = path.parent() {
-                make_folder(above, OWNER_ONLY)?;
+                make_folder(above, PASS_THROUGH)?;
             }
             let mut options = OpenOptions::new();
             let mut file = open_private(&draft, options.write(true).create(true).truncate(true))?;
@@ -108,7 +111,7 @@ impl DemoDir {
     }
 }
 
-/// Waits for the lock if its holder is not a demo but the reaper of one that was killed.
+/// Takes the lock. Fails at once if a running demo holds it, and waits if the reaper of a killed demo does.
 fn wait_for_lock(lock: &mut File, dir: &Path) -> anyhow::Result<()> {
     let deadline = Instant::now() + CLEANUP_TIMEOUT;
     loop {

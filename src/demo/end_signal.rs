@@ -1,5 +1,4 @@
-//! What ends a demo: SIGINT, SIGTERM, the terminal's end, or, only where it is a pipe, the end of its
-//! standard input. Does not know what ending means.
+//! Detects the signals that end a demo: SIGINT, SIGTERM, SIGHUP, or the end of standard input if that is a pipe.
 
 use std::io::Read;
 
@@ -15,7 +14,7 @@ pub(super) struct EndSignal {
 }
 
 impl EndSignal {
-    /// Begins to watch: from now on none of them ends the process by itself.
+    /// Installs the signal handlers. From now on, these signals no longer terminate the process directly.
     pub(super) fn watch_signals() -> anyhow::Result<Self> {
         let on = |kind| signal(kind).context("cannot watch for signals");
         let signals = [on(SignalKind::interrupt())?, on(SignalKind::terminate())?, on(SignalKind::hangup())?];
@@ -24,7 +23,7 @@ impl EndSignal {
         Ok(Self { signals, input: if pipe { Some(watch_input()?) } else { None } })
     }
 
-    /// Returns once the demo is to end.
+    /// Waits until the demo should shut down.
     pub(super) async fn wait_for_any(&mut self) {
         let [interrupt, terminate, hangup] = &mut self.signals;
         let input = async {
@@ -34,7 +33,7 @@ impl EndSignal {
             }
         };
         tokio::select! {
-            _ = interrupt.recv() => {}
+            () = quorate_cockpit::attach::wait_for_interrupt(interrupt) => {}
             _ = terminate.recv() => {}
             _ = hangup.recv() => {}
             () = input => {}
@@ -42,7 +41,7 @@ impl EndSignal {
     }
 }
 
-/// A read of a pipe cannot be cancelled, so it has a thread that nobody waits for.
+/// Watches stdin for its end. A blocking read cannot be cancelled, so it runs on a detached thread.
 fn watch_input() -> anyhow::Result<oneshot::Receiver<()>> {
     let (sender, ended) = oneshot::channel();
     let read = move || {

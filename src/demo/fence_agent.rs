@@ -1,14 +1,15 @@
-//! The demo's fence device: `off` ends a node with its guard and its instances, `status` checks what is left of them.
-//! Decides nothing; whether the caller may fence was decided before.
+//! The demo's fence agent: `off` kills a node with its guard and instances, and `status` checks whether any remain.
+//!
+//! Like a real fence device, it does not check whether the caller may fence; the cluster has decided that already.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
 
-use crate::demo::cleanup::{NodeProcessTree, describe_processes};
+use crate::cleanup::{NodeProcessTree, describe_processes};
 
-/// Shorter than the method's own time limit.
+/// Shorter than the timeout of the fence method in the node's config file.
 const KILL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Arguments of the demo's fence agent.
@@ -17,7 +18,7 @@ pub struct FenceAgentArgs {
     /// The demo's directory
     #[arg(long)]
     dir: PathBuf,
-    /// The node to end
+    /// The node to fence
     #[arg(long)]
     node: String,
     /// What to do
@@ -27,9 +28,9 @@ pub struct FenceAgentArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum FenceAgentAction {
-    /// End everything of the node
+    /// Kill the node's process, guard and instances
     Off,
-    /// Say whether anything of it is left
+    /// Report whether any of the node's processes still run
     Status,
 }
 

@@ -21,9 +21,11 @@ mod reaper;
 mod recovery_drill;
 mod relay;
 mod running_demo;
+pub mod sample_workload;
 mod scenario_status;
 mod scenarios;
 mod status;
+mod taken_ports;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -32,30 +34,31 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use futures::FutureExt;
+use quorate_cli::output_format::{OutputFormat, print, print_json};
+use quorate_host::local_discovery::default_demo_dir;
+use quorate_host::progress::print_progress;
+use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_tui::CockpitExit;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::scenarios::DemoScenario;
-use crate::api::error::{ApiError, ErrorCode};
-use crate::demo::control_commands::{ControlArgs, ControlCommand};
-use crate::demo::end_signal::EndSignal;
-use crate::demo::running_demo::{DemoOptions, RunningDemo};
-use crate::demo::scenario_status::ScenarioReporter;
-use crate::local_discovery::default_demo_dir;
-use crate::output_format::{OutputFormat, print, print_json, print_progress};
+use crate::control_commands::{ControlArgs, ControlCommand};
+use crate::end_signal::EndSignal;
+use crate::running_demo::{DemoOptions, RunningDemo};
+use crate::scenario_status::ScenarioReporter;
 
 /// Arguments of `quorate demo`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:
-  quorate demo                          three nodes and the cockpit over them
+  quorate demo                          start three nodes and open the cockpit
   quorate demo --nodes 4 --headless     for scripts: one line of JSON once everything is healthy
-  quorate demo --scenario split-brain   a game day; `quorate demo --scenario list` names them all
-  quorate demo ctl cut n2               nothing reaches n2 and nothing comes from it
+  quorate demo --scenario split-brain   run a failure drill; `--scenario list` shows all drills
+  quorate demo ctl cut n2               isolate n2 from the other nodes
   quorate demo ctl heal
-  quorate demo ctl kill n2              as a crash: -9 to the node's process
+  quorate demo ctl kill n2              simulate a crash with kill -9
   quorate demo ctl restart n2")]
 pub struct DemoArgs {
     #[command(flatten)]
@@ -69,37 +72,37 @@ struct DemoStartArgs {
     /// How many nodes [default: 3, or as many as the scenario needs]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
     nodes: Option<u8>,
-    /// Its directory [default: below the state folder of the account]
+    /// The demo's directory [default: under the account's state folder]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Without the cockpit: print one line of JSON when all is healthy, and wait for the end
+    /// Run without the cockpit: print one line of JSON when everything is healthy, and keep running until stopped
     #[arg(long)]
     headless: bool,
-    /// Services whose load moves, and one with 300 MiB of state [default with the cockpit, outside of scenarios]
+    /// Run services with varying load, and one with 300 MiB of state [default unless --headless or --scenario is given]
     #[arg(long)]
     busy: bool,
-    /// Deploy nothing
+    /// Start the cluster without the sample services
     #[arg(long)]
     without_services: bool,
-    /// Without the relay between the nodes: as fast as possible, and no link can be cut
+    /// Connect the nodes directly, without the relay; this is faster, but links cannot be cut
     #[arg(long, conflicts_with = "scenario")]
     direct: bool,
-    /// How fast nodes notice one another's loss; `default` bears a busy machine better
+    /// How fast nodes detect a lost node; `default` tolerates a busy machine better
     #[arg(long, default_value = "lan", value_parser = ["default", "lan", "fast", "wan"])]
     profile: String,
-    /// Play a game day: timed steps with real faults, and what to look for; `list` names them all
+    /// Run a guided failure drill with timed steps and real faults; `list` shows all scenarios
     #[arg(long, value_name = "NAME|FILE|list")]
     scenario: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum DemoCommand {
-    /// Kill, freeze, restart nodes of a running demo; cut, delay and heal the links between them
+    /// Kill, freeze or restart nodes of a running demo; cut, delay or heal the links between them
     Ctl(ControlArgs),
-    /// The demo's fence device: ends a node with all it runs, or reads back whether it is off
+    /// Act as the demo's fence device: kill a node with all its instances, or report whether it is off
     #[command(hide = true)]
     FenceAgent(fence_agent::FenceAgentArgs),
-    /// Ends what a killed demo left
+    /// Kill the processes that remain after a demo has ended
     #[command(hide = true)]
     Keeper {
         /// The demo's directory
@@ -108,10 +111,10 @@ enum DemoCommand {
     },
 }
 
-/// Runs a demo until it is told to end, or its subcommand. `named` is the directory that the command line or the
-/// environment names for all commands.
+/// Runs a demo until it is stopped, or runs a subcommand. `named` is the global data directory, if the command line or
+/// the environment sets one.
 pub fn run(args: DemoArgs, named: Option<PathBuf>, output: OutputFormat) -> Result<(), ApiError> {
-    // With all causes, under the code of the innermost.
+    // Report the whole chain of causes, with the code of the `ApiError` in the chain if there is one.
     let failed = |error: anyhow::Error| {
         let code = error.downcast_ref::<ApiError>().map_or(ErrorCode::Failed, |cause| cause.code);
         ApiError::new(code, format!("{error:#}"), "")
@@ -171,11 +174,11 @@ fn print_scenarios(output: OutputFormat) -> Result<(), ApiError> {
 async fn run_demo(args: DemoStartArgs, output: OutputFormat) -> anyhow::Result<()> {
     let scenario = args.scenario.as_deref().map(DemoScenario::load).transpose()?;
     if !args.headless {
-        crate::cockpit::local_node::check_terminal()?;
+        quorate_cockpit::attach::check_terminal()?;
     }
-    let mut ending = EndSignal::watch_signals()?;
+    let mut end_signal = EndSignal::watch_signals()?;
     let dir = args.dir.clone().unwrap_or_else(default_demo_dir);
-    let wanted = DemoOptions {
+    let options = DemoOptions {
         nodes: args.nodes.or(scenario.as_ref().map(|scenario| scenario.nodes)).unwrap_or(3),
         services: !args.without_services,
         is_busy: args.busy || (!args.headless && scenario.is_none()),
@@ -183,19 +186,34 @@ async fn run_demo(args: DemoStartArgs, output: OutputFormat) -> anyhow::Result<(
         fencing: scenario.as_ref().map(|scenario| scenario.fencing.clone()).unwrap_or_default(),
         profile: args.profile.clone(),
     };
-    let mut demo = RunningDemo::prepare(&dir, wanted)?;
-    let lived = tokio::select! {
-        lived = start_and_serve(&args, scenario.as_ref(), output, &mut demo) => lived,
-        () = ending.wait_for_any() => Ok(()),
-    };
-    if !args.headless {
-        print_progress("ending the demo");
+    let mut draws = 0;
+    loop {
+        draws += 1;
+        let attempt = async {
+            let mut demo = RunningDemo::prepare(&dir, options.clone())?;
+            let result = tokio::select! {
+                result = start_and_serve(&args, scenario.as_ref(), output, &mut demo) => result,
+                () = end_signal.wait_for_any() => Ok(()),
+            };
+            if !args.headless && !result.as_ref().is_err_and(taken_ports::is_port_taken) {
+                print_progress("ending the demo");
+            }
+            let ended = demo.shut_down().await;
+            result.and(ended)
+        };
+        match attempt.await {
+            Err(error) if draws < taken_ports::MAX_DRAWS && taken_ports::is_port_taken(&error) => {
+                print_progress(
+                    "another program took one of the demo's ports; starting again with other ports",
+                );
+            }
+            result => return result,
+        }
     }
-    let ended = demo.shut_down().await;
-    lived.and(ended)
 }
 
-/// Starts everything, then carries out commands. Returns when its cockpit is left; without one, never.
+/// Starts everything, then serves control commands. Returns when the cockpit exits; a headless demo serves until it
+/// fails or is cancelled.
 async fn start_and_serve(
     args: &DemoStartArgs,
     scenario: Option<&DemoScenario>,
@@ -209,48 +227,48 @@ async fn start_and_serve(
     if let Some(scenario) = scenario {
         demo.start_scenario(scenario).await?;
     }
-    let news = ScenarioReporter::new(args.headless, output);
-    news.report_status(demo, &[]);
-    let (sender, mut knocks) = mpsc::channel(16);
+    let reporter = ScenarioReporter::new(args.headless, output);
+    reporter.report_status(demo, &[]);
+    let (sender, mut requests) = mpsc::channel(16);
     control_socket::open_socket(&demo_dir::socket_file(demo.dir()), sender.clone())?;
-    let mut shown = if args.headless {
+    let mut cockpit = if args.headless {
         let line = serde_json::to_string(&file)?;
         let mut out = std::io::stdout().lock();
         writeln!(out, "{line}").and_then(|()| out.flush()).context("cannot say that the demo is ready")?;
         AbortOnDropHandle::new(tokio::spawn(std::future::pending()))
     } else {
-        let attach = demo.cockpit_attachment(sender, news.cockpit_line())?;
-        AbortOnDropHandle::new(tokio::spawn(crate::cockpit::run(attach)))
+        let attach = demo.cockpit_attachment(sender, reporter.cockpit_line())?;
+        AbortOnDropHandle::new(tokio::spawn(quorate_cockpit::run(attach)))
     };
     let mut last_failed = Vec::new();
     loop {
-        let asked = tokio::select! {
-            knock = knocks.recv() => Some(knock.context("the demo's door is closed")?),
-            ended = &mut shown => return check_cockpit_end(ended?),
+        let request = tokio::select! {
+            request = requests.recv() => Some(request.context("the demo's door is closed")?),
+            ended = &mut cockpit => return check_cockpit_end(ended?),
             () = wait_until(demo.next_step_time()) => None,
             // The cockpit's line counts down to the next step.
             () = sleep(Duration::from_secs(1)), if !args.headless && demo.next_step_time().is_some() => {
-                news.report_status(demo, &last_failed);
+                reporter.report_status(demo, &last_failed);
                 continue;
             }
         };
         let done = async {
-            match asked {
-                Some((asked, back)) => {
-                    let held = demo.is_paused();
-                    // The caller may be gone by now; the command is carried out all the same.
-                    let _ = back.send(demo.run_command(&asked).await);
-                    (demo.is_paused() != held).then(Vec::new)
+            match request {
+                Some((command, reply_sender)) => {
+                    let was_paused = demo.is_paused();
+                    // The caller may have disconnected; the command is executed regardless.
+                    let _ = reply_sender.send(demo.run_command(&command).await);
+                    (demo.is_paused() != was_paused).then(Vec::new)
                 }
                 None => Some(demo.take_step().await),
             }
         };
         let failed = tokio::select! {
             failed = done => failed,
-            ended = &mut shown => return check_cockpit_end(ended?),
+            ended = &mut cockpit => return check_cockpit_end(ended?),
         };
         if let Some(failed) = failed {
-            news.report_status(demo, &failed);
+            reporter.report_status(demo, &failed);
             last_failed = failed;
         }
     }

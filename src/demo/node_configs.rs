@@ -1,5 +1,4 @@
-//! What the demo writes before it starts nodes: their config files, with free ports and each other's addresses, and the
-//! services it deploys. Starts nothing.
+//! Generates the demo's node config files, with free ports and each other's addresses, and its service files.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -7,10 +6,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Context;
+use quorate_host::system::free_ports;
 use serde::Deserialize;
 
-use crate::demo::relay::{NodeRoutes, Relay, RelayNode};
-use crate::host::free_ports;
+use crate::relay::{NodeRoutes, Relay, RelayNode};
 
 /// A node as the demo configures it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,9 +19,9 @@ pub(super) struct NodePlan {
     pub zone: char,
     /// The ports: node to node, API, HTTP.
     pub ports: [u16; 3],
-    /// Its address on each segment, for the others; empty if it is only reached by its bind address.
+    /// The node's published address on each segment; empty if it is reached only at its bind address.
     pub addresses: Vec<(&'static str, SocketAddr)>,
-    /// For each published address, the one it dials instead.
+    /// For each published address of another node, the relay address that this node dials instead.
     pub address_overrides: BTreeMap<String, String>,
 }
 
@@ -33,9 +32,9 @@ pub(super) const SEGMENTS: [&str; 2] = ["a", "b"];
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Switch {
-    /// It is done.
+    /// Enabled.
     On,
-    /// It is not.
+    /// Disabled.
     Off,
 }
 
@@ -43,16 +42,16 @@ pub(super) enum Switch {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DemoFencing {
-    /// Do the nodes fence a lost one by themselves?
+    /// Whether a lost node is fenced automatically.
     #[serde(default)]
     pub auto: Option<Switch>,
-    /// How long they wait before that.
+    /// The delay before automatic fencing.
     #[serde(default)]
     pub delay: Option<String>,
 }
 
 impl NodePlan {
-    /// The address by which other nodes reach it.
+    /// The address that the node listens on for other nodes.
     pub(super) fn bind_address(&self) -> String {
         format!("127.0.0.1:{}", self.ports[0])
     }
@@ -67,7 +66,7 @@ impl NodePlan {
         format!("127.0.0.1:{}", self.ports[1])
     }
 
-    /// Its health over HTTP.
+    /// The address of the node's HTTP health endpoint.
     pub(super) fn http_address(&self) -> String {
         format!("127.0.0.1:{}", self.ports[2])
     }
@@ -94,16 +93,16 @@ pub(super) fn plan_nodes(count: u8, extra: usize) -> anyhow::Result<(Vec<NodePla
 /// Gives the nodes the addresses of a relay.
 pub(super) fn route_through_relay(nodes: &mut [NodePlan], relay: &Relay) {
     for node in nodes {
-        let NodeRoutes { addresses, address_overrides: detours } = relay.node_routes(&node.name);
+        let NodeRoutes { addresses, address_overrides } = relay.node_routes(&node.name);
         node.addresses = SEGMENTS.into_iter().zip(addresses).collect();
-        node.address_overrides = detours;
+        node.address_overrides = address_overrides;
     }
 }
 
-/// A demonstration shows its services healthy soon.
+/// Short, so that the demo's services become healthy quickly.
 const MIN_UPTIME: &str = "200ms";
 
-/// A node's config file. The first node makes the cluster, the others join by its token.
+/// A node's config file. The first node bootstraps the cluster; the others join with its token.
 pub(super) fn node_yaml(
     dir: &Path,
     node: &NodePlan,
@@ -120,14 +119,15 @@ pub(super) fn node_yaml(
         node.bind_address(),
         node.ports[1],
         node.ports[2],
-        quote_path(&crate::demo::demo_dir::node_dir(dir, &node.name))?,
+        quote_path(&crate::demo_dir::node_dir(dir, &node.name))?,
         node.zone,
     );
     if !node.addresses.is_empty() {
         text.push_str("addresses:\n");
     }
     for (segment, address) in &node.addresses {
-        let (host, port) = (address.ip(), address.port());
+        let host = address.ip();
+        let port = address.port();
         writeln!(text, "  - {{segment: {segment}, host: {host}, port: {port}}}")?;
     }
     match join {
@@ -153,7 +153,7 @@ pub(super) fn node_yaml(
     Ok(text)
 }
 
-/// Quotes a path as JSON, which is YAML too, whatever is in the path.
+/// Quotes a path as a JSON string, which is valid YAML for any path.
 fn quote_path(path: &Path) -> anyhow::Result<String> {
     let text =
         path.to_str().with_context(|| format!("{} is not UTF-8; choose another --dir", path.display()))?;
@@ -163,8 +163,8 @@ fn quote_path(path: &Path) -> anyhow::Result<String> {
 /// How many ports [`services_yaml`] uses.
 pub(super) const SERVICE_PORT_COUNT: usize = 2;
 
-/// The services of the demo, one of each priority, as YAML documents. Those of a busy demo have a load, and a fifth
-/// has enough state for its migration to be watched.
+/// The demo's services as YAML documents, one service per priority. In a busy demo they generate load, and a fifth
+/// service has enough state to make its migration worth watching.
 pub(super) fn services_yaml(ports: &[u16], is_busy: bool) -> anyhow::Result<String> {
     let [db, worker, ..] = ports else {
         anyhow::bail!("the demo's services need {SERVICE_PORT_COUNT} ports")
@@ -229,8 +229,9 @@ stop: {{grace: 1s}}
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::spec::{SpecDefaults, parse_services};
+
     use super::*;
-    use quorate_core::spec::{SpecDefaults, parse_services};
 
     #[test]
     fn the_files_of_the_nodes_are_good_ones() {
@@ -248,7 +249,7 @@ mod tests {
             let fencing = DemoFencing { auto: Some(Switch::Off), delay: Some("20s".to_owned()) };
             let text = node_yaml(dir, node, "lan", join, &fencing).unwrap();
             let config =
-                quorate_core::config::parse(&text).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
+                quorate_model::config::parse(&text).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
             assert_eq!(config.node.as_str(), node.name);
             assert_eq!(config.bootstrap, join.is_none());
             assert_eq!(config.fencing.len(), 1);

@@ -1,5 +1,4 @@
-//! The demo's node processes: started, killed, frozen, thawed, restarted and ended by their process handles.
-//! Does not know what nodes do.
+//! Starts, kills, freezes, thaws, restarts and stops the demo's node processes.
 
 use std::ffi::OsStr;
 use std::fs::OpenOptions;
@@ -8,16 +7,17 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate_host::file_modes::open_private;
+use quorate_host::local_discovery::NodeLockFile;
+use quorate_host::system::ProcessStat;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::demo::demo_dir;
-use crate::demo::node_configs::NodePlan;
-use crate::demo::reaper::ReaperPipe;
-use crate::file_modes::open_private;
-use crate::host::ProcessStat;
+use crate::demo_dir;
+use crate::node_configs::NodePlan;
+use crate::reaper::ReaperPipe;
 
 /// How long a node may take to end before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,12 +48,12 @@ impl NodeProcesses {
         Ok(Self { dir: dir.to_path_buf(), program, nodes: members })
     }
 
-    /// All nodes with their process ids; none for one that does not run.
+    /// All nodes with their process ids; `None` for a node that is not running.
     pub(super) fn list_nodes(&self) -> Vec<(NodePlan, Option<u32>)> {
         self.nodes.iter().map(|one| (one.plan.clone(), one.child.as_ref().and_then(Child::id))).collect()
     }
 
-    /// Is there a node of that name?
+    /// True if the demo has a node with this name.
     pub(super) fn has_node(&self, node: &str) -> bool {
         self.nodes.iter().any(|one| one.plan.name == node)
     }
@@ -64,9 +64,10 @@ impl NodeProcesses {
     }
 
     /// Starts a node, always by the same command.
-    pub(super) fn start_node(&mut self, node: &str, hold: &ReaperPipe) -> anyhow::Result<()> {
+    pub(super) fn start_node(&mut self, node: &str, reaper_pipe: &ReaperPipe) -> anyhow::Result<()> {
         let file = demo_dir::node_file(&self.dir, node);
-        let detours = Some(demo_dir::address_overrides_file(&self.dir, node)).filter(|file| file.exists());
+        let address_overrides =
+            Some(demo_dir::address_overrides_file(&self.dir, node)).filter(|file| file.exists());
         let log = demo_dir::node_dir(&self.dir, node).join("stderr.log");
         let log = open_private(&log, OpenOptions::new().create(true).append(true))?;
         let mut command = Command::new(&self.program);
@@ -75,8 +76,8 @@ impl NodeProcesses {
             .arg("--config")
             .arg(&file)
             .args(["--demo", "--hold", "0"])
-            .args(detours.iter().flat_map(|file| [OsStr::new("--detours"), file.as_os_str()]))
-            .stdin(hold.child_stdin()?)
+            .args(address_overrides.iter().flat_map(|file| [OsStr::new("--detours"), file.as_os_str()]))
+            .stdin(reaper_pipe.child_stdin()?)
             .stdout(Stdio::from(log.try_clone()?))
             .stderr(Stdio::from(log))
             // Keys pressed in the demo's terminal must not signal its nodes.
@@ -86,11 +87,16 @@ impl NodeProcesses {
         Ok(())
     }
 
-    /// Waits until a node accepts connections, or says why it ended.
+    /// Waits until a node accepts connections. Fails with the node's last output if it exits first.
     pub(super) async fn wait_for_port(&mut self, node: &str) -> anyhow::Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         let api = self.find_node(node)?.plan.api_address();
-        while TcpStream::connect(&api).await.is_err() {
+        let pid = self.find_node(node)?.child.as_ref().and_then(Child::id);
+        // Another program may listen on the port. The node writes its lock file only once it has all of its ports.
+        let data_dir = demo_dir::node_dir(&self.dir, node);
+        let has_ports =
+            || NodeLockFile::read(&data_dir).ok().flatten().is_some_and(|lock| Some(lock.pid) == pid);
+        while !has_ports() || TcpStream::connect(&api).await.is_err() {
             self.check_running(node)?;
             if Instant::now() >= deadline {
                 bail!("node {node} does not listen on {api}; see {}", self.stderr_file(node).display());
@@ -100,17 +106,17 @@ impl NodeProcesses {
         Ok(())
     }
 
-    /// An error with the node's last output if it ended and should run.
+    /// Fails with the node's last line of output if the node has exited unexpectedly.
     pub(super) fn check_running(&mut self, node: &str) -> anyhow::Result<()> {
-        let said_in = self.stderr_file(node);
+        let stderr_path = self.stderr_file(node);
         let Some(child) = &mut self.find_node(node)?.child else { return Ok(()) };
         let Some(status) = child.try_wait()? else { return Ok(()) };
-        let said = std::fs::read_to_string(&said_in).unwrap_or_default();
-        let last = said.trim().lines().next_back().unwrap_or("nothing").to_owned();
-        bail!("node {node} ended ({status}): {last}; see {}", said_in.display())
+        let output = std::fs::read_to_string(&stderr_path).unwrap_or_default();
+        let last = output.trim().lines().next_back().unwrap_or("nothing").to_owned();
+        bail!("node {node} ended ({status}): {last}; see {}", stderr_path.display())
     }
 
-    /// The same for all nodes.
+    /// Runs `check_running` for all nodes.
     pub(super) fn check_all_running(&mut self) -> anyhow::Result<()> {
         let names: Vec<String> = self.nodes.iter().map(|one| one.plan.name.clone()).collect();
         names.iter().try_for_each(|name| self.check_running(name))
@@ -131,7 +137,7 @@ impl NodeProcesses {
         pid.with_context(|| format!("node {node} does not run; `quorate demo ctl restart {node}` starts it"))
     }
 
-    /// Kills a node's process, as a crash would; its guard lives.
+    /// Kills a node's process, as a crash would. Its guard keeps running.
     pub(super) async fn kill_node(&mut self, node: &str) -> anyhow::Result<String> {
         let pid = self.running_pid(node)?;
         kill_process(pid, Signal::KILL).with_context(|| format!("cannot kill node {node}"))?;
@@ -141,13 +147,13 @@ impl NodeProcesses {
         Ok(format!("node {node} (pid {}) was killed", pid.as_raw_nonzero()))
     }
 
-    /// Stops a node's process: it keeps its memory and its connections, and does nothing.
+    /// Freezes a node's process with SIGSTOP. The process keeps its memory and its connections.
     pub(super) async fn freeze_node(&mut self, node: &str) -> anyhow::Result<String> {
         let pid = self.send_signal(node, Signal::STOP, true).await?;
         Ok(format!("node {node} (pid {pid}) is frozen"))
     }
 
-    /// Lets a frozen node run on.
+    /// Resumes a frozen node.
     pub(super) async fn thaw_node(&mut self, node: &str) -> anyhow::Result<String> {
         let pid = self.send_signal(node, Signal::CONT, false).await?;
         Ok(format!("node {node} (pid {pid}) goes on"))
@@ -167,15 +173,19 @@ impl NodeProcesses {
     }
 
     /// Ends a node if it runs, and starts it by the same command.
-    pub(super) async fn restart_node(&mut self, node: &str, hold: &ReaperPipe) -> anyhow::Result<String> {
+    pub(super) async fn restart_node(
+        &mut self,
+        node: &str,
+        reaper_pipe: &ReaperPipe,
+    ) -> anyhow::Result<String> {
         self.stop_node(node).await?;
-        self.start_node(node, hold)?;
+        self.start_node(node, reaper_pipe)?;
         self.wait_for_port(node).await?;
         let pid = self.running_pid(node)?.as_raw_nonzero();
         Ok(format!("node {node} was started (pid {pid})"))
     }
 
-    /// Ends a node if it runs; its guard lives.
+    /// Stops a node if it is running. Its guard keeps running.
     pub(super) async fn stop_node(&mut self, node: &str) -> anyhow::Result<()> {
         self.request_stop(node)?;
         self.wait_for_exit(node, Instant::now() + STOP_TIMEOUT).await
@@ -183,7 +193,7 @@ impl NodeProcesses {
 
     fn request_stop(&mut self, node: &str) -> anyhow::Result<()> {
         if let Ok(pid) = self.running_pid(node) {
-            // A frozen process would not act on the signal.
+            // Also send SIGCONT, because a frozen process would not handle SIGTERM.
             let _ = kill_process(pid, Signal::TERM);
             let _ = kill_process(pid, Signal::CONT);
         }

@@ -1,19 +1,19 @@
-//! From started processes to a healthy cluster: the join token, the services, and what is not ready yet. Uses the API
-//! as any client would.
+//! The API calls and checks that take a demo from started processes to a healthy cluster: creating the join token,
+//! deploying the services, and describing what is not ready yet.
 
 use std::path::Path;
 
 use anyhow::Context;
-use quorate_core::view::{ClusterView, NodeState};
+use quorate_cockpit::node_channel::{NodeChannel, connect_node};
+use quorate_proto::cluster_service_client::ClusterServiceClient;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_proto::view_service_client::ViewServiceClient;
+use quorate_proto::{DeployServiceRequest, GetViewRequest, JoinTokenRequest, RequestId, WriteOptions};
+use quorate_transport::{ClusterSecret, SecretInterceptor};
+use quorate_view::{ClusterView, NodeState};
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::api::proto::cluster_service_client::ClusterServiceClient;
-use crate::api::proto::service_service_client::ServiceServiceClient;
-use crate::api::proto::view_service_client::ViewServiceClient;
-use crate::api::proto::{DeployServiceRequest, GetViewRequest, JoinTokenRequest, RequestId, WriteOptions};
-use crate::cockpit::node_channel::{NodeChannel, connect_node};
-use crate::demo::demo_dir;
-use crate::transport::{ClusterSecret, SecretInterceptor};
+use crate::demo_dir;
 
 /// A client of one node's API.
 pub(super) struct DemoClient {
@@ -21,7 +21,7 @@ pub(super) struct DemoClient {
 }
 
 impl DemoClient {
-    /// Connects to a node that listens, once it has its secret.
+    /// Connects to a listening node. Fails if the node has not written its secret yet.
     pub(super) async fn connect(dir: &Path, node: &str, endpoint: &str) -> anyhow::Result<Self> {
         Ok(Self {
             channel: connect_node(
@@ -46,7 +46,7 @@ impl DemoClient {
         serde_json::from_slice(&answer.json).context("the view cannot be read")
     }
 
-    /// Deploys services; a repeat with the same `client` is the same deployment.
+    /// Deploys services. A retry with the same `client` has the same request id, so it is applied only once.
     pub(super) async fn deploy_services(&mut self, spec: &str, client: &str) -> anyhow::Result<()> {
         let request = DeployServiceRequest {
             spec: spec.to_owned(),
@@ -77,13 +77,13 @@ fn to_api_error(status: tonic::Status) -> ApiError {
     ApiError::from_status(&status)
 }
 
-/// Would another attempt fail as well?
+/// True if retrying after this error is pointless.
 pub(super) fn is_final(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<ApiError>().map(|error| error.code);
     code.is_some_and(|code| matches!(code, ErrorCode::Usage | ErrorCode::Rejected | ErrorCode::Denied))
 }
 
-/// Why the cluster is not complete yet, if so.
+/// Describes why the nodes are not ready yet; `None` if they are.
 pub(super) fn describe_unready_nodes(view: &ClusterView, nodes: &[String]) -> Option<String> {
     if !view.standing.quorum {
         return Some(view.standing.sentence.clone());
@@ -96,14 +96,14 @@ pub(super) fn describe_unready_nodes(view: &ClusterView, nodes: &[String]) -> Op
             return Some(format!("node {name}: {}; {}", node.why.verdict, node.why.because.join("; ")));
         }
     }
-    // With so many voters any one of them may be killed.
+    // Wait for all voters: the largest odd number of nodes, up to five.
     let most = nodes.len().min(5);
     let wanted = most - (most + 1) % 2;
     let voters = view.nodes.values().filter(|node| node.voter).count();
     (voters < wanted).then(|| format!("{voters} of {wanted} voters"))
 }
 
-/// Why the services are not healthy yet, if so.
+/// Describes why the services are not healthy yet; `None` if they are.
 pub(super) fn describe_unready_services(view: &ClusterView, services: &[String]) -> Option<String> {
     services.iter().find_map(|name| {
         let found =

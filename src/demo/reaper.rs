@@ -1,5 +1,7 @@
-//! A process that outlives a killed demo for a moment: it waits for the demo's pipe to close, gives nodes and guards
-//! that watch the same pipe a moment, then ends whatever is left, frozen or not.
+//! The reaper: a process that cleans up after a demo, even if the demo was killed.
+//!
+//! It waits for the demo's pipe to close. Nodes and guards watch the same pipe, so the reaper gives them a moment to
+//! exit, and then kills whatever is left, including frozen processes.
 
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -11,17 +13,17 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use tokio::process::{Child, Command};
 
-use crate::demo::cleanup::{NodeProcessTree, kill_all_nodes};
-use crate::demo::demo_dir::DemoDir;
+use crate::cleanup::{NodeProcessTree, kill_all_nodes};
+use crate::demo_dir::DemoDir;
 
-/// How long they may take to end by themselves: everything is to be gone 5 s after the demo.
+/// How long nodes and guards may take to exit on their own. All processes should be gone within 5 s of the demo's end.
 const SELF_EXIT_TIMEOUT: Duration = Duration::from_millis(1_500);
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pipe that ends everything when it is closed, and the reaper that waits for it.
 #[derive(Debug)]
 pub(super) struct ReaperPipe {
-    /// Never written to: only its closing counts.
+    /// Never written to; closing it is the signal.
     writer: std::io::PipeWriter,
     reader: std::io::PipeReader,
     reaper: Child,
@@ -29,31 +31,31 @@ pub(super) struct ReaperPipe {
 
 impl ReaperPipe {
     /// Makes the pipe and starts the reaper.
-    pub(super) fn new(place: &DemoDir) -> anyhow::Result<Self> {
+    pub(super) fn new(demo_dir: &DemoDir) -> anyhow::Result<Self> {
         let (reader, writer) = std::io::pipe().context("cannot make a pipe")?;
-        let keeper = Command::new(std::env::current_exe()?)
+        let reaper = Command::new(std::env::current_exe()?)
             .args(["demo", "keeper", "--dir"])
-            .arg(place.path())
+            .arg(demo_dir.path())
             .stdin(reader.try_clone()?)
-            // A copy of the lock: no other demo begins here before this one's processes are gone.
-            .stdout(Stdio::from(place.clone_lock()?))
+            // The reaper holds a copy of the lock, so no other demo starts here until this one's processes are gone.
+            .stdout(Stdio::from(demo_dir.clone_lock()?))
             .stderr(Stdio::null())
             .process_group(0)
             .spawn()
             .context("cannot start the keeper")?;
-        Ok(Self { writer, reader, reaper: keeper })
+        Ok(Self { writer, reader, reaper })
     }
 
-    /// For a child's standard input.
+    /// A copy of the pipe's read end, for a child's standard input.
     pub(super) fn child_stdin(&self) -> std::io::Result<Stdio> {
         Ok(Stdio::from(self.reader.try_clone()?))
     }
 
-    /// Closes the pipe; returns once nothing is left.
+    /// Closes the pipe, and waits until the reaper has removed all processes.
     pub(super) async fn close_and_wait(self) -> anyhow::Result<()> {
-        let Self { writer, reader, reaper: mut keeper } = self;
+        let Self { writer, reader, mut reaper } = self;
         drop((writer, reader));
-        let status = keeper.wait().await.context("cannot wait for the keeper")?;
+        let status = reaper.wait().await.context("cannot wait for the keeper")?;
         anyhow::ensure!(status.success(), "not everything could be ended ({status}); see `ps`");
         Ok(())
     }
@@ -70,18 +72,18 @@ pub(super) fn run_reaper(dir: &Path) -> anyhow::Result<()> {
         std::thread::sleep(Duration::from_millis(20));
     }
     kill_all_nodes(dir, KILL_TIMEOUT).map_err(anyhow::Error::msg)?;
-    // After a kill nobody else removes the demo's description.
-    let _ = std::fs::remove_file(crate::demo::demo_dir::demo_file(dir));
-    let _ = std::fs::remove_file(crate::demo::demo_dir::socket_file(dir));
+    // A killed demo cannot remove these files itself.
+    let _ = std::fs::remove_file(crate::demo_dir::demo_file(dir));
+    let _ = std::fs::remove_file(crate::demo_dir::socket_file(dir));
     Ok(())
 }
 
 /// Returns once every writer has closed the pipe. Others share this end and may have made it non-blocking.
-fn wait_for_close(held: impl AsFd) {
+fn wait_for_close(pipe: impl AsFd) {
     let mut nothing = [0_u8; 16];
     loop {
-        let mut fds = [PollFd::new(&held, PollFlags::IN)];
-        match poll(&mut fds, None).and_then(|_| rustix::io::read(&held, &mut nothing)) {
+        let mut fds = [PollFd::new(&pipe, PollFlags::IN)];
+        match poll(&mut fds, None).and_then(|_| rustix::io::read(&pipe, &mut nothing)) {
             Ok(1..) | Err(Errno::AGAIN | Errno::INTR) => {}
             Ok(0) | Err(_) => return,
         }

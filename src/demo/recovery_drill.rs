@@ -1,11 +1,11 @@
-//! Does to the demo's nodes what an operator does after a lost majority, by the same commands.
+//! Runs the same commands on the demo's nodes that an operator runs after the loss of a majority.
 
 use anyhow::{Context, ensure};
 use tokio::process::Command;
 
-use crate::demo::demo_dir::node_dir;
-use crate::demo::readiness::DemoClient;
-use crate::demo::running_demo::RunningDemo;
+use crate::demo_dir::node_dir;
+use crate::readiness::DemoClient;
+use crate::running_demo::RunningDemo;
 
 impl RunningDemo {
     pub(super) async fn recover_node(&mut self, node: &str) -> anyhow::Result<String> {

@@ -1,29 +1,29 @@
-//! A running demo: started step by step until everything is healthy, and ended. Each wait has a deadline and says what
-//! was missing.
+//! A running demo: its startup, step by step until everything is healthy, and its shutdown.
+//!
+//! Each wait has a deadline, and its error says what was still missing.
 
 use std::cell::RefCell;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_core::view::ClusterView;
+use quorate_cockpit::CockpitOptions;
+use quorate_host::local_discovery::{DemoFile, DemoNode};
+use quorate_view::ClusterView;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::cockpit::CockpitOptions;
-use crate::demo::cleanup;
-use crate::demo::cleanup::NodeProcessTree;
-use crate::demo::control_socket::ControlRequest;
-use crate::demo::demo_dir::{DemoDir, address_overrides_file, demo_file, node_file, socket_file};
-use crate::demo::node_configs;
-use crate::demo::node_configs::{DemoFencing, NodePlan, SEGMENTS};
-use crate::demo::node_processes::NodeProcesses;
-use crate::demo::readiness;
-use crate::demo::readiness::{DemoClient, is_final};
-use crate::demo::reaper::ReaperPipe;
-use crate::demo::relay::{Relay, RelayNode};
-use crate::demo::scenarios::{DemoScenario, ScenarioRun};
-use crate::local_discovery::{DemoFile, DemoNode};
+use crate::cleanup::NodeProcessTree;
+use crate::control_socket::ControlRequest;
+use crate::demo_dir::{DemoDir, address_overrides_file, demo_file, node_file, socket_file};
+use crate::node_configs::{DemoFencing, NodePlan, SEGMENTS};
+use crate::node_processes::NodeProcesses;
+use crate::readiness::{DemoClient, is_final};
+use crate::reaper::ReaperPipe;
+use crate::relay::{Relay, RelayNode};
+use crate::scenarios::{DemoScenario, ScenarioRun};
+use crate::taken_ports::check_ports_were_free;
+use crate::{cleanup, node_configs, readiness};
 
 /// How long it may take to end what an earlier demo left.
 pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,15 +37,15 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct DemoOptions {
     /// How many nodes.
     pub nodes: u8,
-    /// Deploy services?
+    /// True if services are deployed.
     pub services: bool,
-    /// Do they have a load?
+    /// True if the services generate load.
     pub is_busy: bool,
-    /// Do without the relay? Then no link can be cut.
+    /// True if the nodes connect without the relay, in which case no link can be cut.
     pub direct: bool,
     /// The nodes' fencing settings.
     pub fencing: DemoFencing,
-    /// The profile of the nodes' timings.
+    /// The nodes' timing profile.
     pub profile: String,
 }
 
@@ -64,30 +64,31 @@ pub(super) struct RunningDemo {
 
 impl RunningDemo {
     /// Takes the directory and plans the nodes; starts nothing but the reaper and the relay.
-    pub(super) fn prepare(dir: &Path, wanted: DemoOptions) -> anyhow::Result<Self> {
-        let place = DemoDir::acquire(dir)?;
-        cleanup::kill_all_nodes(place.path(), CLEANUP_TIMEOUT).map_err(anyhow::Error::msg)?;
-        place.remove_leftovers()?;
-        let roads = if wanted.direct { 0 } else { Relay::port_count(wanted.nodes.into(), SEGMENTS.len()) };
+    pub(super) fn prepare(dir: &Path, options: DemoOptions) -> anyhow::Result<Self> {
+        let demo_dir = DemoDir::acquire(dir)?;
+        cleanup::kill_all_nodes(demo_dir.path(), CLEANUP_TIMEOUT).map_err(anyhow::Error::msg)?;
+        demo_dir.remove_leftovers()?;
+        let relay_port_count =
+            if options.direct { 0 } else { Relay::port_count(options.nodes.into(), SEGMENTS.len()) };
         let (mut nodes, mut ports) =
-            node_configs::plan_nodes(wanted.nodes, node_configs::SERVICE_PORT_COUNT + roads)?;
-        let roads = ports.split_off(node_configs::SERVICE_PORT_COUNT);
-        let relay = if wanted.direct {
+            node_configs::plan_nodes(options.nodes, node_configs::SERVICE_PORT_COUNT + relay_port_count)?;
+        let relay_ports = ports.split_off(node_configs::SERVICE_PORT_COUNT);
+        let relay = if options.direct {
             None
         } else {
-            let stops: Vec<RelayNode> = nodes.iter().map(NodePlan::relay_node).collect();
-            let relay = Relay::open(&stops, &SEGMENTS, &roads)?;
+            let relay_nodes: Vec<RelayNode> = nodes.iter().map(NodePlan::relay_node).collect();
+            let relay = Relay::open(&relay_nodes, &SEGMENTS, &relay_ports)?;
             node_configs::route_through_relay(&mut nodes, &relay);
             Some(relay)
         };
-        let crew = NodeProcesses::new(place.path(), nodes.clone())?;
-        let hold = ReaperPipe::new(&place)?;
+        let processes = NodeProcesses::new(demo_dir.path(), nodes.clone())?;
+        let reaper_pipe = ReaperPipe::new(&demo_dir)?;
         Ok(Self {
-            demo_dir: place,
-            reaper_pipe: hold,
-            processes: crew,
+            demo_dir,
+            reaper_pipe,
+            processes,
             relay,
-            options: wanted,
+            options,
             nodes,
             service_ports: ports,
             services: Vec::new(),
@@ -100,8 +101,16 @@ impl RunningDemo {
         self.demo_dir.path()
     }
 
-    /// Starts the nodes and, if asked, the services; done when all of them are healthy.
+    /// Starts the nodes and, if requested, the services, and waits until all are healthy.
     pub(super) async fn start_and_wait(&mut self) -> anyhow::Result<DemoFile> {
+        match self.start_nodes_and_services().await {
+            Ok(()) => self.write_demo_file(),
+            // A node that exited has left its reason only in its output.
+            Err(error) => check_ports_were_free(self.dir()).and(Err(error)),
+        }
+    }
+
+    async fn start_nodes_and_services(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_TIMEOUT;
         let nodes = self.nodes.clone();
         let [first, others @ ..] = nodes.as_slice() else { bail!("a demo has at least one node") };
@@ -118,13 +127,19 @@ impl RunningDemo {
         if self.options.services {
             self.deploy_services(deadline).await?;
             let services = self.services.clone();
-            self.wait_until_ready(deadline, |view| readiness::describe_unready_services(view, &services))
-                .await?;
+            let dir = self.dir().to_owned();
+            // A service without its port would be restarted until the deadline.
+            let describe_missing = |view: &ClusterView| {
+                readiness::describe_unready_services(view, &services)
+                    .filter(|_| check_ports_were_free(&dir).is_ok())
+            };
+            self.wait_until_ready(deadline, describe_missing).await?;
+            check_ports_were_free(&dir)?;
         }
-        self.write_demo_file()
+        Ok(())
     }
 
-    /// What the demo's own cockpit attaches with.
+    /// The options with which the demo's own cockpit attaches.
     pub(super) fn cockpit_attachment(
         &self,
         sender: mpsc::Sender<ControlRequest>,
@@ -160,13 +175,13 @@ impl RunningDemo {
 
     async fn wait_for_join_token(&mut self, first: &NodePlan, deadline: Instant) -> anyhow::Result<String> {
         loop {
-            let asked = async {
+            let attempt = async {
                 DemoClient::connect(self.dir(), &first.name, &first.api_address())
                     .await?
                     .create_join_token()
                     .await
             };
-            match asked.await {
+            match attempt.await {
                 Ok(token) => return Ok(token),
                 Err(error) => self.check_can_retry(error, deadline)?,
             }
@@ -176,14 +191,14 @@ impl RunningDemo {
 
     async fn deploy_services(&mut self, deadline: Instant) -> anyhow::Result<()> {
         let text = node_configs::services_yaml(&self.service_ports, self.options.is_busy)?;
-        let defaults = quorate_core::spec::SpecDefaults::default();
-        let specs = quorate_core::spec::parse_services(&text, &defaults)
+        let defaults = quorate_model::spec::SpecDefaults::default();
+        let specs = quorate_model::spec::parse_services(&text, &defaults)
             .map_err(|errors| anyhow::anyhow!("{errors}"))?;
         self.services = specs.iter().map(|spec| spec.name.to_string()).collect();
         let client = format!("demo-{:016x}", rand::random::<u64>());
         loop {
-            let asked = async { self.connect_client().await?.deploy_services(&text, &client).await };
-            match asked.await {
+            let attempt = async { self.connect_client().await?.deploy_services(&text, &client).await };
+            match attempt.await {
                 Ok(()) => return Ok(()),
                 Err(error) => self.check_can_retry(error, deadline)?,
             }
@@ -191,22 +206,22 @@ impl RunningDemo {
         }
     }
 
-    /// Checks again and again until nothing is missing.
+    /// Polls the cluster's view until `describe_missing` returns `None`.
     async fn wait_until_ready(
         &mut self,
         deadline: Instant,
-        lacks: impl Fn(&ClusterView) -> Option<String>,
+        describe_missing: impl Fn(&ClusterView) -> Option<String>,
     ) -> anyhow::Result<()> {
         let mut api = None;
         loop {
-            let looked = async {
+            let read = async {
                 if api.is_none() {
                     api = Some(self.connect_client().await?);
                 }
                 let api = api.as_mut().context("no connection")?;
                 api.read_view().await
             };
-            match looked.await.map(|view| lacks(&view)) {
+            match read.await.map(|view| describe_missing(&view)) {
                 Ok(None) => return Ok(()),
                 Ok(Some(lack)) => self.check_can_retry(anyhow::Error::msg(lack), deadline)?,
                 Err(error) => {
@@ -218,7 +233,7 @@ impl RunningDemo {
         }
     }
 
-    /// Lets the caller retry after an error that may pass, as long as every node runs and there is time.
+    /// Succeeds if the caller may retry: the error is transient, no node has exited, and the deadline has not passed.
     fn check_can_retry(&mut self, error: anyhow::Error, deadline: Instant) -> anyhow::Result<()> {
         self.processes.check_all_running()?;
         if is_final(&error) || Instant::now() >= deadline {
@@ -228,19 +243,19 @@ impl RunningDemo {
         Ok(())
     }
 
-    /// Begins a scenario; its roles are given to nodes as the cluster is now.
+    /// Starts a scenario, assigning its roles from the current state of the cluster.
     pub(super) async fn start_scenario(&mut self, scenario: &DemoScenario) -> anyhow::Result<()> {
         let deadline = Instant::now() + SCENARIO_START_TIMEOUT;
-        let play = RefCell::new(None);
-        let lacks = |view: &ClusterView| match ScenarioRun::start(scenario, view, Instant::now()) {
+        let scenario_run = RefCell::new(None);
+        let describe_missing = |view: &ClusterView| match ScenarioRun::start(scenario, view, Instant::now()) {
             Ok(begun) => {
-                play.replace(Some(begun));
+                scenario_run.replace(Some(begun));
                 None
             }
             Err(lack) => Some(format!("scenario {} cannot begin: {lack}", scenario.name)),
         };
-        self.wait_until_ready(deadline, lacks).await?;
-        self.scenario = play.into_inner();
+        self.wait_until_ready(deadline, describe_missing).await?;
+        self.scenario = scenario_run.into_inner();
         Ok(())
     }
 
@@ -264,7 +279,7 @@ impl RunningDemo {
         Ok(file)
     }
 
-    /// Ends everything; returns once nothing is left.
+    /// Stops all processes and waits until they are gone.
     pub(super) async fn shut_down(mut self) -> anyhow::Result<()> {
         let _ = std::fs::remove_file(demo_file(self.dir()));
         let _ = std::fs::remove_file(socket_file(self.dir()));

@@ -1,11 +1,11 @@
-//! Reports the progress of a scenario: on stderr without a cockpit, in a line above its screens with one. Does not know
-//! what a step does.
+//! Reports the progress of a scenario: on stderr in a headless demo, otherwise in the cockpit's status line.
 
+use quorate_cli::output_format::OutputFormat;
+use quorate_host::progress::print_progress;
 use tokio::sync::watch;
 
-use crate::demo::running_demo::RunningDemo;
-use crate::demo::status::ScenarioStatus;
-use crate::output_format::{OutputFormat, print_progress};
+use crate::running_demo::RunningDemo;
+use crate::status::ScenarioStatus;
 
 /// Where progress is reported.
 pub(super) struct ScenarioReporter {
@@ -24,7 +24,7 @@ impl ScenarioReporter {
         self.cockpit_line.as_ref().map(watch::Sender::subscribe)
     }
 
-    /// Reports where the scenario is, if there is one, and what of its last step could not be done.
+    /// Reports the progress of the scenario, if there is one, and the errors of its last step.
     pub(super) fn report_status(&self, demo: &RunningDemo, failed: &[String]) {
         let Some(status) = demo.status().scenario else { return };
         match (&self.cockpit_line, self.output) {

@@ -1,12 +1,11 @@
-//! The status of a demo, for `demo ctl status`: its processes, the faults of its links, the progress of its scenario.
-//! Plain data, and its text for people.
+//! The status that `demo ctl status` shows: processes, link faults and the scenario's progress, as data and as text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_host::system::ProcessStat;
 use serde::{Deserialize, Serialize};
 
 use super::relay::{DirectedLink, InjectedFault};
-use crate::host::ProcessStat;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct DemoStatus {
@@ -67,23 +66,23 @@ impl NodeStatus {
     }
 }
 
-/// The faults for scripts.
+/// Converts link faults to their JSON form.
 pub(super) fn link_statuses(faults: Vec<(DirectedLink, InjectedFault)>) -> Vec<LinkStatus> {
-    faults.into_iter().map(|(way, fault)| LinkStatus { way, fault }).collect()
+    faults.into_iter().map(|(link, fault)| LinkStatus { way: link, fault }).collect()
 }
 
-/// The faults for people: one line for all segments of a link, and for both its directions where they are alike.
+/// Formats link faults as text. Segments and directions with the same fault share one line.
 pub(super) fn describe_faults(faults: &[(DirectedLink, InjectedFault)]) -> Vec<String> {
-    let mut ways: BTreeMap<(&str, &str, String), BTreeSet<&str>> = BTreeMap::new();
-    for (way, fault) in faults {
-        ways.entry((&way.from, &way.to, describe_fault(*fault))).or_default().insert(&way.segment);
+    let mut links: BTreeMap<(&str, &str, String), BTreeSet<&str>> = BTreeMap::new();
+    for (link, fault) in faults {
+        links.entry((&link.from, &link.to, describe_fault(*fault))).or_default().insert(&link.segment);
     }
-    if ways.is_empty() {
+    if links.is_empty() {
         return vec!["every link works".to_owned()];
     }
     let mut lines = Vec::new();
-    for ((from, to, wrong), segments) in &ways {
-        let both = ways.get(&(*to, *from, wrong.clone())) == Some(segments);
+    for ((from, to, wrong), segments) in &links {
+        let both = links.get(&(*to, *from, wrong.clone())) == Some(segments);
         if both && from > to {
             continue;
         }
@@ -111,7 +110,7 @@ fn describe_fault(fault: InjectedFault) -> String {
 }
 
 impl DemoStatus {
-    /// The status for people.
+    /// Formats the status as lines of text.
     pub(super) fn describe_status(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for NodeStatus { name, state, pid } in &self.nodes {
@@ -126,7 +125,7 @@ impl DemoStatus {
 }
 
 impl ScenarioStatus {
-    /// The scenario for people.
+    /// Formats the scenario's progress as one line.
     pub(super) fn describe_status(&self) -> String {
         let Self { name, step, steps, title, paused, next_ms, .. } = self;
         let next = match next_ms {

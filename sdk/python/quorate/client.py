@@ -1,5 +1,6 @@
 """Calls the REST API of one node, and turns to the next when that fails."""
 
+import contextlib
 import http.client
 import json
 import os
@@ -41,7 +42,8 @@ def parse_metadata(text):
 class Client:
     """The way to a cluster. `nodes` is their HOST:HTTP_PORT; with a node's ca.pem the calls are encrypted.
 
-    What is not given comes from QUORATE_HTTP, QUORATE_API_TOKEN and QUORATE_CA_FILE.
+    What is not given comes from QUORATE_HTTP, QUORATE_API_TOKEN and QUORATE_CA_FILE. The CA file is read again
+    when it changes.
     """
 
     def __init__(self, nodes=None, token=None, ca_file=None):
@@ -51,7 +53,8 @@ class Client:
         scheme = "https" if ca_file else "http"
         self._urls = [urllib.parse.urlsplit(node if "://" in node else f"{scheme}://{node}") for node in nodes]
         self._token = (token or os.environ.get("QUORATE_API_TOKEN", "")).strip()
-        self._tls = ssl.create_default_context(cafile=ca_file) if ca_file else None
+        self._ca_file = ca_file and os.path.abspath(ca_file)
+        self._tls = self._load_ca_file() if ca_file else None
         self._current = 0
         if not self._urls:
             raise Refused("no node is named")
@@ -93,9 +96,23 @@ class Client:
                 continue
         return self.call_node(path, body, timeout)
 
+    def _stamp_ca_file(self):
+        status = os.stat(self._ca_file)
+        return status.st_ino, status.st_size, status.st_ctime_ns
+
+    def _load_ca_file(self):
+        return self._stamp_ca_file(), ssl.create_default_context(cafile=self._ca_file)
+
+    def _current_tls_context(self):
+        # A file that is missing or half written leaves the previous certificates in use.
+        with contextlib.suppress(OSError):
+            if self._stamp_ca_file() != self._tls[0]:
+                self._tls = self._load_ca_file()
+        return self._tls[1]
+
     def _send_request(self, url, path, body, timeout):
         if url.scheme == "https":
-            connection = http.client.HTTPSConnection(url.netloc, timeout=timeout, context=self._tls)
+            connection = http.client.HTTPSConnection(url.netloc, timeout=timeout, context=self._current_tls_context())
         else:
             connection = http.client.HTTPConnection(url.netloc, timeout=timeout)
         try:

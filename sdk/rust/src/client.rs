@@ -1,16 +1,21 @@
 //! Calls the REST API of one node, and turns to the next when that fails.
 
-use std::sync::Arc;
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use ureq::Agent;
-use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most that is read of `QUORATE_CA_FILE`.
+const MAX_CA_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Why a call has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +34,9 @@ pub enum Error {
 /// The way to a cluster.
 #[derive(Clone)]
 pub struct Client {
-    agent: Agent,
+    /// The HTTP client, with the text of the certificates that it trusts.
+    agent: Arc<Mutex<(Vec<u8>, Agent)>>,
+    ca_file: Option<PathBuf>,
     urls: Arc<[String]>,
     current: Arc<AtomicUsize>,
     authorization: String,
@@ -44,29 +51,25 @@ impl Client {
         let urls: Arc<[String]> = nodes
             .map(|node| if node.contains("://") { node.to_owned() } else { format!("{scheme}://{node}") })
             .collect();
-        let roots = parse_pem(ca_pem.unwrap_or_default())
-            .filter_map(|item| if let Ok(PemItem::Certificate(it)) = item { Some(it) } else { None });
-        let roots: Vec<_> = roots.collect();
+        let ca_pem = ca_pem.unwrap_or_default();
+        let roots = parse_roots(ca_pem);
         if urls.is_empty() {
             return Err(Error::Refused("no node is named".to_owned()));
         }
         if roots.is_empty() && urls.iter().any(|url| url.starts_with("https:")) {
             return Err(Error::Refused("https takes the certificate in a node's ca.pem".to_owned()));
         }
-        let tls = TlsConfig::builder()
-            .root_certs(RootCerts::new_with_certs(&roots))
-            .unversioned_rustls_crypto_provider(rustls::crypto::ring::default_provider().into());
-        let agent = Agent::config_builder()
-            .http_status_as_error(false)
-            .proxy(None)
-            .max_redirects(0)
-            .tls_config(tls.build())
-            .build()
-            .into();
-        Ok(Self { agent, urls, current: Arc::default(), authorization: format!("Bearer {}", token.trim()) })
+        Ok(Self {
+            agent: Arc::new(Mutex::new((ca_pem.to_vec(), make_agent(&roots)))),
+            ca_file: None,
+            urls,
+            current: Arc::default(),
+            authorization: format!("Bearer {}", token.trim()),
+        })
     }
 
     /// By `QUORATE_HTTP` (`127.0.0.1:7002` without it), `QUORATE_API_TOKEN` and, to encrypt, `QUORATE_CA_FILE`.
+    /// That file is read again when it changes.
     pub fn from_env() -> Result<Self, Error> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let token = variable("QUORATE_API_TOKEN").ok_or_else(|| {
@@ -75,13 +78,30 @@ impl Client {
             )
         })?;
         let ca = variable("QUORATE_CA_FILE").map(|file| {
-            std::fs::read(&file).map_err(|error| Error::Refused(format!("cannot read {file}: {error}")))
+            let mut pem = Vec::new();
+            let read = File::open(&file).and_then(|opened| opened.take(MAX_CA_BYTES).read_to_end(&mut pem));
+            read.map(|_| pem).map_err(|error| Error::Refused(format!("cannot read {file}: {error}")))
         });
-        Self::new(
+        let client = Self::new(
             variable("QUORATE_HTTP").as_deref().unwrap_or("127.0.0.1:7002"),
             &token,
             ca.transpose()?.as_deref(),
-        )
+        )?;
+        let ca_file = variable("QUORATE_CA_FILE").and_then(|file| std::path::absolute(file).ok());
+        Ok(Self { ca_file, ..client })
+    }
+
+    /// A CA file that is missing or empty leaves the previous certificates in use.
+    fn current_agent(&self) -> Agent {
+        let pem = self.ca_file.as_ref().and_then(|file| std::fs::read(file).ok());
+        let mut agent = self.agent.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(pem) = pem.filter(|pem| *pem != agent.0) {
+            let roots = parse_roots(&pem);
+            if !roots.is_empty() {
+                *agent = (pem, make_agent(&roots));
+            }
+        }
+        agent.1.clone()
     }
 
     pub(crate) fn node_count(&self) -> usize {
@@ -117,9 +137,9 @@ impl Client {
             self.switch_node();
             Error::Unavailable(format!("{node}: {why}"))
         };
-        let mut answer = self
-            .agent
-            .run(self.agent.configure_request(request).timeout_global(Some(timeout)).build())
+        let agent = self.current_agent();
+        let mut answer = agent
+            .run(agent.configure_request(request).timeout_global(Some(timeout)).build())
             .map_err(|error| fail(&error))?;
         let json: Value =
             serde_json::from_slice(&answer.body_mut().read_to_vec().map_err(|error| fail(&error))?)
@@ -151,6 +171,25 @@ impl Client {
     }
 }
 
+fn parse_roots(pem: &[u8]) -> Vec<Certificate<'static>> {
+    parse_pem(pem)
+        .filter_map(|item| if let Ok(PemItem::Certificate(it)) = item { Some(it) } else { None })
+        .collect()
+}
+
+fn make_agent(roots: &[Certificate<'static>]) -> Agent {
+    let tls = TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(roots))
+        .unversioned_rustls_crypto_provider(rustls::crypto::ring::default_provider().into());
+    Agent::config_builder()
+        .http_status_as_error(false)
+        .proxy(None)
+        .max_redirects(0)
+        .tls_config(tls.build())
+        .build()
+        .into()
+}
+
 /// A name goes into a path as it is.
 pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -158,4 +197,28 @@ pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     is_name
         .then_some(())
         .ok_or_else(|| Error::Refused(format!("{name:?} is no name; use letters, digits, -, . and _")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_ca_file_is_taken_up_and_an_empty_or_missing_one_is_not() {
+        let pem = |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+        let (old, new) = (pem("b2xk"), pem("bmV3"));
+        let file = std::env::temp_dir().join(format!("quorate-sdk-ca-{}.pem", std::process::id()));
+        let client = Client::new("127.0.0.1:1", "token", Some(old.as_bytes())).unwrap();
+        let client = Client { ca_file: Some(file.clone()), ..client };
+        let trusted = || match client.current_agent().config().tls_config().root_certs() {
+            RootCerts::Specific(roots) => roots[0].der().to_vec(),
+            _ => Vec::new(),
+        };
+        assert_eq!(trusted(), b"old");
+        for text in [new.as_str(), ""] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(trusted(), b"new");
+        }
+        std::fs::remove_file(&file).unwrap();
+    }
 }

@@ -1,5 +1,6 @@
-//! One connection through the relay: it passes on bytes in order, as the faults of its link allow. A cut link holds
-//! back bytes and the end of the connection alike; little is buffered, then the sender has to wait.
+//! Forwards one connection through the relay, in order, applying the faults of its link.
+//!
+//! A cut link holds back both data and the end of the stream. Buffers are small, so the sender soon blocks.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -15,17 +16,17 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::demo::relay::link_faults::InjectedFault;
+use crate::relay::link_faults::InjectedFault;
 
 /// How much is buffered in each direction; the rest waits in the sender.
 const MAX_BUFFERED_BYTES: usize = 256 * 1024;
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Lost pieces are sent again after this, then after twice this, as TCP does.
+/// The delay of the first retransmission of a lost chunk. It doubles with each further loss, as in TCP.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 const MAX_RETRANSMITS: u32 = 5;
 
-/// Carries a connection to `target` until both of its ends have ended and both know it. Reports when the end that
-/// dialled has ended, and when the target has or does not exist.
+/// Forwards a connection to `target` until both directions are closed. Calls `dialer_ended` when the dialling side
+/// closes, and `target_ended` when the target closes or cannot be reached.
 pub(super) async fn forward_connection(
     near: TcpStream,
     target: SocketAddr,
@@ -37,7 +38,7 @@ pub(super) async fn forward_connection(
         Ok(far) => far,
         Err(error) => {
             target_ended();
-            // As the host itself would: the connection is reset, not read to its end.
+            // Reset the connection instead of closing it cleanly, as a host without a listener would.
             near.set_zero_linger()?;
             return Err(error);
         }
@@ -45,13 +46,13 @@ pub(super) async fn forward_connection(
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
     let ((near_read, near_write), (far_read, far_write)) = (near.into_split(), far.into_split());
-    let there = forward_direction(near_read, far_write, out, dialer_ended);
-    let here = forward_direction(far_read, near_write, back, target_ended);
-    tokio::join!(there, here);
+    let outbound = forward_direction(near_read, far_write, out, dialer_ended);
+    let inbound = forward_direction(far_read, near_write, back, target_ended);
+    tokio::join!(outbound, inbound);
     Ok(())
 }
 
-/// Pieces that are under way.
+/// Chunks that are in transit, each with its delivery time.
 #[derive(Debug, Default)]
 struct DelayQueue {
     chunks: VecDeque<(Instant, Bytes)>,
@@ -60,13 +61,13 @@ struct DelayQueue {
 }
 
 impl DelayQueue {
-    /// Adds a piece, to arrive as the link's fault has it, and never before an earlier one.
-    fn push(&mut self, piece: Bytes, now: Instant, fault: InjectedFault) {
+    /// Queues a chunk with the delay that the link's fault causes. A chunk never overtakes an earlier one.
+    fn push(&mut self, chunk: Bytes, now: Instant, fault: InjectedFault) {
         let at = now + draw_delay(fault);
         let due = self.last_due.map_or(at, |last| last.max(at));
         self.last_due = Some(due);
-        self.bytes += piece.len();
-        self.chunks.push_back((due, piece));
+        self.bytes += chunk.len();
+        self.chunks.push_back((due, chunk));
     }
 
     fn next_due(&self) -> Option<Instant> {
@@ -74,15 +75,15 @@ impl DelayQueue {
     }
 
     fn first_chunk(&self) -> &[u8] {
-        self.chunks.front().map_or(&[], |(_, piece)| piece)
+        self.chunks.front().map_or(&[], |(_, chunk)| chunk)
     }
 
-    /// Removes so many bytes of the first piece, which were sent.
+    /// Removes `count` bytes that were sent from the first chunk.
     fn consume(&mut self, count: usize) {
-        let Some((_, piece)) = self.chunks.front_mut() else { return };
-        let _ = piece.split_to(count);
+        let Some((_, chunk)) = self.chunks.front_mut() else { return };
+        let _ = chunk.split_to(count);
         self.bytes -= count;
-        if piece.is_empty() {
+        if chunk.is_empty() {
             self.chunks.pop_front();
         }
     }
@@ -105,20 +106,21 @@ fn draw_delay(fault: InjectedFault) -> Duration {
     late
 }
 
-/// Carries one direction to its end.
+/// Forwards one direction of a connection until it is closed.
 async fn forward_direction(
     read: OwnedReadHalf,
     mut write: OwnedWriteHalf,
-    mut way: watch::Receiver<InjectedFault>,
+    mut link_fault: watch::Receiver<InjectedFault>,
     ended: impl Fn(),
 ) {
     let mut queue = DelayQueue::default();
-    let (mut over, mut broken) = (false, false);
+    let mut is_eof = false;
+    let mut broken = false;
     loop {
-        let fault = *way.borrow_and_update();
+        let fault = *link_fault.borrow_and_update();
         let now = Instant::now();
-        if over && queue.chunks.is_empty() && !fault.cut {
-            // Whoever is gone needs no ending.
+        if is_eof && queue.chunks.is_empty() && !fault.cut {
+            // Ignore errors: the receiver may be gone already.
             let _ = write.shutdown().await;
             return;
         }
@@ -126,18 +128,18 @@ async fn forward_direction(
         let later = due.filter(|due| *due > now);
         tokio::select! {
             biased;
-            changed = way.changed() => if changed.is_err() { return },
+            changed = link_fault.changed() => if changed.is_err() { return },
             () = wait_until(later) => {}
             written = write.write(queue.first_chunk()), if due.is_some() && later.is_none() => match written {
                 Ok(count) if count > 0 => queue.consume(count),
-                // Nobody reads it any more: it is taken from the sender all the same, as a network would.
+                // The receiver is gone. Keep reading from the sender and discard the data, as a network would.
                 Ok(_) | Err(_) => (broken, queue) = (true, DelayQueue::default()),
             },
-            ready = read.readable(), if !over && queue.bytes < MAX_BUFFERED_BYTES => match ready.and_then(|()| read_chunk(&read)) {
-                Ok(Some(piece)) if !piece.is_empty() => if !broken { queue.push(piece, now, fault) },
+            ready = read.readable(), if !is_eof && queue.bytes < MAX_BUFFERED_BYTES => match ready.and_then(|()| read_chunk(&read)) {
+                Ok(Some(chunk)) if !chunk.is_empty() => if !broken { queue.push(chunk, now, fault) },
                 Ok(None) => {}
                 Ok(Some(_)) | Err(_) => {
-                    over = true;
+                    is_eof = true;
                     ended();
                 }
             },
@@ -152,11 +154,11 @@ async fn wait_until(due: Option<Instant>) {
     }
 }
 
-/// The bytes that are ready to be read; `None` if there were none after all, an empty piece at the end.
+/// Reads the available bytes. Returns `None` if the read would block, and an empty chunk at the end of the stream.
 fn read_chunk(read: &OwnedReadHalf) -> io::Result<Option<Bytes>> {
-    let mut piece = [0_u8; CHUNK_BYTES];
-    match read.try_read(&mut piece) {
-        Ok(count) => Ok(Some(Bytes::copy_from_slice(piece.get(..count).unwrap_or_default()))),
+    let mut chunk = [0_u8; CHUNK_BYTES];
+    match read.try_read(&mut chunk) {
+        Ok(count) => Ok(Some(Bytes::copy_from_slice(chunk.get(..count).unwrap_or_default()))),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
         Err(error) => Err(error),
     }

@@ -1,4 +1,5 @@
-//! Datagrams over a link. They need no answer, so they show that one direction works where no connection can be made.
+//! Forwards datagrams over a link. Datagrams need no reply, so they show that one direction works even when no
+//! connection can be established.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,13 +7,13 @@ use std::net::SocketAddr;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 
-use crate::demo::relay::link_faults::InjectedFault;
+use crate::relay::link_faults::InjectedFault;
 
 /// Larger than any that nodes send.
 const MAX_BYTES: usize = 2_048;
 
-/// Passes on what comes to `address` unless that direction is cut. What is late or lossy lets them through at once: they
-/// tell of the direction and of nothing else.
+/// Forwards the datagrams that arrive at `address`, unless that direction is cut. Delay and loss are not applied,
+/// because the datagrams only test whether the direction works.
 pub(super) async fn forward_datagrams(
     address: SocketAddr,
     target: SocketAddr,
@@ -23,7 +24,7 @@ pub(super) async fn forward_datagrams(
     loop {
         let (count, _) = socket.recv_from(&mut buffer).await?;
         if !fault.borrow().cut {
-            // Nobody may be there.
+            // Ignore errors: the target may not be running.
             let _ = socket.send_to(&buffer[..count], target).await;
         }
     }
@@ -41,7 +42,7 @@ mod tests {
     async fn they_pass_until_their_direction_is_cut() {
         let far = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let near = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let port = crate::host::free_ports(1).unwrap()[0];
+        let port = quorate_host::system::free_ports(1).unwrap()[0];
         let at: SocketAddr = ([127, 0, 0, 1], port).into();
         let (cut, fault) = watch::channel(InjectedFault::default());
         tokio::spawn(forward_datagrams(at, far.local_addr().unwrap(), fault));

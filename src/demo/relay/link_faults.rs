@@ -1,5 +1,4 @@
-//! The faults of each link between two nodes: cut, late, lossy; by direction and by segment. Does not know how bytes
-//! are carried.
+//! The injected faults (cut, delay, loss) of each link between two nodes, by direction and segment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,11 +22,11 @@ pub struct DirectedLink {
 pub struct InjectedFault {
     /// Nothing arrives.
     pub cut: bool,
-    /// Everything arrives so many milliseconds later.
+    /// The added latency, in milliseconds.
     pub delay_ms: u32,
-    /// And varies by up to so many more or less.
+    /// The latency varies by up to this many milliseconds in either direction.
     pub jitter_ms: u32,
-    /// How many of a hundred pieces have to be sent again.
+    /// The percentage of chunks that are lost and retransmitted.
     pub loss_percent: u8,
 }
 
@@ -41,11 +40,11 @@ pub struct LinkScope {
     #[arg(long, value_name = "NODE", num_args = 1.., value_delimiter = ',')]
     #[serde(default)]
     pub from: Vec<String>,
-    /// Only what NODE sends; what it is sent still arrives
+    /// Affect only the traffic that NODE sends; traffic to NODE still arrives
     #[arg(long)]
     #[serde(default)]
     pub one_way: bool,
-    /// Only on this network of the demo
+    /// Affect only this network segment
     #[arg(long, value_name = "SEGMENT")]
     #[serde(default)]
     pub segment: Option<String>,
@@ -53,7 +52,7 @@ pub struct LinkScope {
 
 /// Why a scope names no link.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(in crate::demo) enum ScopeError {
+pub(crate) enum ScopeError {
     /// There is no node of that name.
     #[error("the demo has no node {0}")]
     Node(String),
@@ -67,7 +66,7 @@ pub(in crate::demo) enum ScopeError {
 
 /// All links of a demo and their faults.
 #[derive(Debug)]
-pub(in crate::demo) struct LinkFaults {
+pub(crate) struct LinkFaults {
     nodes: Vec<String>,
     segments: Vec<String>,
     links: BTreeMap<DirectedLink, watch::Sender<InjectedFault>>,
@@ -75,41 +74,41 @@ pub(in crate::demo) struct LinkFaults {
 
 impl LinkFaults {
     /// The links between all these nodes on all these networks, without faults.
-    pub(in crate::demo) fn new(nodes: &[String], segments: &[&str]) -> Self {
+    pub(crate) fn new(nodes: &[String], segments: &[&str]) -> Self {
         let segments: Vec<String> = segments.iter().map(|&segment| segment.to_owned()).collect();
-        let mut ways = BTreeMap::new();
+        let mut links = BTreeMap::new();
         for (from, to) in distinct_pairs(nodes, nodes) {
             for segment in &segments {
-                let way = DirectedLink { from: from.clone(), to: to.clone(), segment: segment.clone() };
-                ways.insert(way, watch::Sender::default());
+                let link = DirectedLink { from: from.clone(), to: to.clone(), segment: segment.clone() };
+                links.insert(link, watch::Sender::default());
             }
         }
-        Self { nodes: nodes.to_vec(), segments, links: ways }
+        Self { nodes: nodes.to_vec(), segments, links }
     }
 
-    pub(super) fn watch_link(&self, way: &DirectedLink) -> Option<watch::Receiver<InjectedFault>> {
-        self.links.get(way).map(watch::Sender::subscribe)
+    pub(super) fn watch_link(&self, link: &DirectedLink) -> Option<watch::Receiver<InjectedFault>> {
+        self.links.get(link).map(watch::Sender::subscribe)
     }
 
     /// The networks.
-    pub(in crate::demo) fn segment_names(&self) -> &[String] {
+    pub(crate) fn segment_names(&self) -> &[String] {
         &self.segments
     }
 
     /// Every link with a fault.
-    pub(in crate::demo) fn active_faults(&self) -> Vec<(DirectedLink, InjectedFault)> {
-        let all = self.links.iter().map(|(way, fault)| (way.clone(), *fault.borrow()));
+    pub(crate) fn active_faults(&self) -> Vec<(DirectedLink, InjectedFault)> {
+        let all = self.links.iter().map(|(link, fault)| (link.clone(), *fault.borrow()));
         all.filter(|(_, fault)| *fault != InjectedFault::default()).collect()
     }
 
     /// Changes the faults of all links within a scope.
-    pub(in crate::demo) fn change_faults(
+    pub(crate) fn change_faults(
         &self,
         scope: &LinkScope,
         change: impl Fn(&mut InjectedFault),
     ) -> Result<(), ScopeError> {
-        for way in self.links_in_scope(scope)? {
-            if let Some(fault) = self.links.get(&way) {
+        for link in self.links_in_scope(scope)? {
+            if let Some(fault) = self.links.get(&link) {
                 fault.send_if_modified(|fault| {
                     let before = *fault;
                     change(fault);
@@ -133,7 +132,7 @@ impl LinkFaults {
         if !scope.from.is_empty() {
             others.clone_from(&scope.from);
         } else if others.is_empty() {
-            // Every node is named: each is cut from each.
+            // Every node is named, so the scope is every link between them.
             others.clone_from(&self.nodes);
         }
         let mut found = BTreeSet::new();
@@ -141,14 +140,14 @@ impl LinkFaults {
             let segments =
                 self.segments.iter().filter(|s| scope.segment.as_ref().is_none_or(|only| only == *s));
             for segment in segments {
-                let way = |from: &String, to: &String| DirectedLink {
+                let link = |from: &String, to: &String| DirectedLink {
                     from: from.clone(),
                     to: to.clone(),
                     segment: segment.clone(),
                 };
-                found.insert(way(one, other));
+                found.insert(link(one, other));
                 if !scope.one_way {
-                    found.insert(way(other, one));
+                    found.insert(link(other, one));
                 }
             }
         }

@@ -1,6 +1,7 @@
-//! The listening end of a link. It is open, silent like a network that loses everything, or refuses like a host on
-//! which nobody listens. Silence needs no root: when the queue is full, the kernel drops new connections without an
-//! answer.
+//! The listening end of a link. It accepts connections, ignores them like a network that drops everything, or refuses
+//! them like a host without a listener.
+//!
+//! Ignoring needs no root: when the accept queue is full, the kernel drops new connections without a reply.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -16,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Nodes that connect faster than the relay accepts have to wait, and are not refused.
 const BACKLOG: i32 = 128;
-/// The shortest queue that the kernel does not take for a flood.
+/// The shortest accept queue that does not trigger the kernel's SYN flood handling.
 const MIN_BACKLOG: i32 = 1;
 
 /// What happens to new connections.
@@ -26,7 +27,7 @@ pub(super) enum ListenerMode {
     Open,
     /// They get no answer, as when their packets or the answers are lost.
     Silent,
-    /// They are refused, as by a host on which nobody listens.
+    /// They are refused, as by a host without a listener.
     Refusing,
 }
 
@@ -37,8 +38,8 @@ pub(super) struct RelayListener {
     /// The address it listens on.
     pub address: SocketAddr,
     mode: ListenerMode,
-    /// Set while it is open. A runtime that has seen a socket closed never sees it open again, so each time it is a new
-    /// one.
+    /// Set while the mode is `Open`. It is created again each time, because once the runtime has seen a socket as
+    /// closed it never sees that socket as open again.
     listener: Option<TcpListener>,
     /// The relay's own connections that fill the queue.
     fillers: Vec<OwnedFd>,
@@ -55,9 +56,9 @@ fn local_address(socket: &OwnedFd) -> io::Result<SocketAddr> {
 }
 
 impl RelayListener {
-    /// Reserves a port of loopback; it refuses connections at first.
+    /// Reserves a loopback port. The listener starts in the mode `Refusing`.
     pub(super) fn new(port: u16) -> io::Result<Self> {
-        // Bound by its number and without SO_REUSEADDR, the port stays reserved while nobody listens there.
+        // Binding an explicit port without SO_REUSEADDR keeps it reserved even while the socket is not listening.
         let socket = tcp_socket(SocketFlags::NONBLOCK)?;
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
         bind(&socket, &address).map_err(|error| {
@@ -74,15 +75,16 @@ impl RelayListener {
         })
     }
 
-    /// Changes what happens to new connections. To be called on the runtime that accepts them.
-    pub(super) fn set_mode(&mut self, entry: ListenerMode) -> io::Result<()> {
-        if entry == self.mode {
+    /// Changes how new connections are treated. Must be called on the runtime that accepts them.
+    pub(super) fn set_mode(&mut self, mode: ListenerMode) -> io::Result<()> {
+        if mode == self.mode {
             return Ok(());
         }
         self.listener = None;
-        // Connections that were accepted earlier use this port too. But while it refuses, it must not be shared.
-        set_socket_reuseaddr(&self.socket, entry != ListenerMode::Refusing)?;
-        match entry {
+        // Listening again needs SO_REUSEADDR, because earlier connections still use the port. While the socket is not
+        // listening, the option must be off, or another process could bind the port.
+        set_socket_reuseaddr(&self.socket, mode != ListenerMode::Refusing)?;
+        match mode {
             ListenerMode::Open => {
                 listen(&self.socket, BACKLOG)?;
                 self.listener = Some(TcpListener::from_std(self.socket.try_clone()?.into())?);
@@ -93,10 +95,10 @@ impl RelayListener {
             }
             ListenerMode::Refusing => shutdown(&self.socket, Shutdown::Read)?,
         }
-        if entry != ListenerMode::Silent {
+        if mode != ListenerMode::Silent {
             self.fillers.clear();
         }
-        self.mode = entry;
+        self.mode = mode;
         Ok(())
     }
 
@@ -114,7 +116,7 @@ impl RelayListener {
         Ok(())
     }
 
-    /// The next connection; only while it is open.
+    /// Accepts the next connection. Never completes unless the mode is `Open`.
     pub(super) async fn accept(&mut self) -> io::Result<TcpStream> {
         let Some(listener) = &self.listener else { return std::future::pending().await };
         loop {
@@ -140,7 +142,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_gate_is_open_silent_or_shut_and_may_change_at_any_time() {
-        let mut gate = RelayListener::new(crate::host::free_ports(1).unwrap()[0]).unwrap();
+        let mut gate = RelayListener::new(quorate_host::system::free_ports(1).unwrap()[0]).unwrap();
         let address = gate.address;
         let knock = || TcpStream::connect(address);
         let refused = async || knock().await.unwrap_err().kind() == io::ErrorKind::ConnectionRefused;
@@ -176,7 +178,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_shut_port_is_nobody_elses() {
-        let mut gate = RelayListener::new(crate::host::free_ports(1).unwrap()[0]).unwrap();
+        let mut gate = RelayListener::new(quorate_host::system::free_ports(1).unwrap()[0]).unwrap();
         let address = gate.address;
         assert!(std::net::TcpListener::bind(address).is_err());
         gate.set_mode(ListenerMode::Open).unwrap();

@@ -17,15 +17,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use anyhow::Context;
+use quorate_host::system;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub(super) use crate::demo::relay::link_faults::{
-    DirectedLink, InjectedFault, LinkFaults, LinkScope, ScopeError,
-};
-use crate::demo::relay::listener::RelayListener;
-use crate::demo::relay::relayed_link::{RelayedLink, TargetMonitor};
-use crate::host;
+pub(super) use crate::relay::link_faults::{DirectedLink, InjectedFault, LinkFaults, LinkScope, ScopeError};
+use crate::relay::listener::RelayListener;
+use crate::relay::relayed_link::{RelayedLink, TargetMonitor};
 
 /// A node as the relay needs it.
 #[derive(Debug, Clone)]
@@ -33,20 +31,20 @@ pub(super) struct RelayNode {
     pub name: String,
     /// The address that it serves other nodes on.
     pub node_address: SocketAddr,
-    /// The address that it serves clients on, and bulk for other nodes.
+    /// The address on which the node serves clients, and bulk transfers for other nodes.
     pub api_address: SocketAddr,
 }
 
 /// The addresses that a node uses because of the relay.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct NodeRoutes {
-    /// Its own address on each segment, in their order.
+    /// The node's own address on each segment, in segment order.
     pub addresses: Vec<SocketAddr>,
-    /// For each published address, the one it dials instead.
+    /// For each published address of another node, the relay address that this node dials instead.
     pub address_overrides: BTreeMap<String, String>,
 }
 
-/// A running relay. It ends when dropped, and every connection with it.
+/// A running relay. Dropping it closes all its connections.
 #[derive(Debug)]
 pub(super) struct Relay {
     link_faults: Arc<LinkFaults>,
@@ -65,80 +63,76 @@ struct LinkPlan {
 }
 
 impl Relay {
-    /// How many ports so many nodes on so many segments need.
+    /// The number of ports that the relay needs for this many nodes and segments.
     pub(super) fn port_count(nodes: usize, segments: usize) -> usize {
         let for_clients = nodes * segments.saturating_sub(1);
         for_clients + nodes * nodes.saturating_sub(1) * (segments + 1)
     }
 
-    /// Opens all links between these nodes on these segments, with these free ports. The relay has a thread of its own,
-    /// so that nothing else that the demo does makes the network slow.
-    pub(super) fn open(stops: &[RelayNode], segments: &[&str], ports: &[u16]) -> anyhow::Result<Self> {
+    /// Opens all links between these nodes on these segments, using the given free ports. The relay runs on its own
+    /// thread, so that the demo's other work cannot slow the network down.
+    pub(super) fn open(nodes: &[RelayNode], segments: &[&str], ports: &[u16]) -> anyhow::Result<Self> {
         let mut ports = ports.iter().copied();
-        let mut gate = || -> anyhow::Result<RelayListener> {
+        let mut new_listener = || -> anyhow::Result<RelayListener> {
             Ok(RelayListener::new(ports.next().context("the relay was given too few ports")?)?)
         };
-        let names: Vec<String> = stops.iter().map(|stop| stop.name.clone()).collect();
+        let names: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();
         let links = Arc::new(LinkFaults::new(&names, segments));
-        // Nodes need more descriptors than the relay only if there are many; children get the old limit back.
-        host::raise_descriptor_limit();
-        let (calm, undisturbed) = watch::channel(InjectedFault::default());
-        let (mut signposts, mut plans) = (BTreeMap::<String, NodeRoutes>::new(), Vec::new());
-        for (stop, at) in stops.iter().zip(0..) {
-            let post = signposts.entry(stop.name.clone()).or_default();
-            post.addresses.push(stop.node_address);
-            // A host has one address on each network; on those after the first the relay stands in for it.
+        // The relay needs many descriptors. Child processes get the original limit back.
+        system::raise_descriptor_limit();
+        let (no_fault_sender, no_fault) = watch::channel(InjectedFault::default());
+        let (mut node_routes, mut plans) = (BTreeMap::<String, NodeRoutes>::new(), Vec::new());
+        for (node, at) in nodes.iter().zip(0..) {
+            let routes = node_routes.entry(node.name.clone()).or_default();
+            routes.addresses.push(node.node_address);
+            // A node needs one address per segment but listens only on the first, so the relay provides the others.
             for _ in segments.iter().skip(1) {
-                let gate = gate()?;
-                post.addresses.push(gate.address);
-                let ways = [undisturbed.clone(), undisturbed.clone()];
-                plans.push(LinkPlan {
-                    listener: gate,
-                    node_index: at,
-                    target: stop.node_address,
-                    faults: ways,
-                });
+                let listener = new_listener()?;
+                routes.addresses.push(listener.address);
+                let faults = [no_fault.clone(), no_fault.clone()];
+                plans.push(LinkPlan { listener, node_index: at, target: node.node_address, faults });
             }
         }
-        for from in stops {
-            for (to, at) in stops.iter().zip(0..).filter(|(to, _)| to.name != from.name) {
+        for from in nodes {
+            for (to, at) in nodes.iter().zip(0..).filter(|(to, _)| to.name != from.name) {
                 let published =
-                    signposts.get(&to.name).map(|post| post.addresses.clone()).unwrap_or_default();
-                // The API listens on the first network only, as a node's one address for clients does.
+                    node_routes.get(&to.name).map(|routes| routes.addresses.clone()).unwrap_or_default();
+                // The API is reached only over the first segment, because a node has a single address for clients.
                 let api = segments.first().map(|segment| (*segment, to.api_address, to.api_address));
-                let roads =
+                let targets =
                     segments.iter().zip(published).map(|(segment, known)| (*segment, known, to.node_address));
-                for (segment, known, target) in roads.chain(api) {
-                    let way = |from: &RelayNode, to: &RelayNode| DirectedLink {
+                for (segment, known, target) in targets.chain(api) {
+                    let link = |from: &RelayNode, to: &RelayNode| DirectedLink {
                         from: from.name.clone(),
                         to: to.name.clone(),
                         segment: segment.to_owned(),
                     };
                     let (Some(out), Some(back)) =
-                        (links.watch_link(&way(from, to)), links.watch_link(&way(to, from)))
+                        (links.watch_link(&link(from, to)), links.watch_link(&link(to, from)))
                     else {
                         continue;
                     };
-                    let gate = gate()?;
-                    let detours = &mut signposts.entry(from.name.clone()).or_default().address_overrides;
-                    detours.insert(known.to_string(), gate.address.to_string());
-                    plans.push(LinkPlan { listener: gate, node_index: at, target, faults: [out, back] });
+                    let listener = new_listener()?;
+                    let address_overrides =
+                        &mut node_routes.entry(from.name.clone()).or_default().address_overrides;
+                    address_overrides.insert(known.to_string(), listener.address.to_string());
+                    plans.push(LinkPlan { listener, node_index: at, target, faults: [out, back] });
                 }
             }
         }
         let end = CancellationToken::new();
-        let (runtime, thread) = spawn_relay(stops.to_vec(), plans, calm, end.clone())?;
-        Ok(Self { link_faults: links, node_routes: signposts, end, runtime, thread: Some(thread) })
+        let (runtime, thread) = spawn_relay(nodes.to_vec(), plans, no_fault_sender, end.clone())?;
+        Ok(Self { link_faults: links, node_routes, end, runtime, thread: Some(thread) })
     }
 
-    /// The faults of all links, which can be changed there.
+    /// The faults of all links. Changes to them take effect in the running relay.
     pub(super) fn link_faults(&self) -> &Arc<LinkFaults> {
         &self.link_faults
     }
 
     /// Returns once every change made so far has taken effect.
     pub(super) async fn wait_for_changes(&self) {
-        // The relay has one thread: the tasks that a change woke come before this one.
+        // The relay has a single thread, so the tasks that a change woke run before this one.
         let _ = self.runtime.spawn(async {}).await;
     }
 
@@ -152,39 +146,40 @@ impl Drop for Relay {
     fn drop(&mut self) {
         self.end.cancel();
         if let Some(thread) = self.thread.take() {
-            // Its result says nothing.
+            // Nothing can be done here about a panic of the thread.
             let _ = thread.join();
         }
     }
 }
 
 fn spawn_relay(
-    stops: Vec<RelayNode>,
+    nodes: Vec<RelayNode>,
     plans: Vec<LinkPlan>,
-    calm: watch::Sender<InjectedFault>,
+    no_fault_sender: watch::Sender<InjectedFault>,
     end: CancellationToken,
 ) -> anyhow::Result<(tokio::runtime::Handle, JoinHandle<()>)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
-    let roads = {
+    let relayed_links = {
         let _context = runtime.enter();
-        let pulses: Vec<TargetMonitor> =
-            stops.iter().map(|stop| TargetMonitor::spawn(stop.node_address)).collect();
-        let roads = plans.into_iter().filter_map(|plan| Some((pulses.get(plan.node_index)?.clone(), plan)));
-        let road = |(pulse, plan): (TargetMonitor, LinkPlan)| RelayedLink {
+        let monitors: Vec<TargetMonitor> =
+            nodes.iter().map(|node| TargetMonitor::spawn(node.node_address)).collect();
+        let relayed_links =
+            plans.into_iter().filter_map(|plan| Some((monitors.get(plan.node_index)?.clone(), plan)));
+        let to_link = |(monitor, plan): (TargetMonitor, LinkPlan)| RelayedLink {
             listener: plan.listener,
             target: plan.target,
             faults: plan.faults,
-            target_monitor: pulse,
+            target_monitor: monitor,
         };
-        roads.map(road).collect::<Vec<RelayedLink>>()
+        relayed_links.map(to_link).collect::<Vec<RelayedLink>>()
     };
     let run = move || {
-        for road in roads {
-            runtime.spawn(road.serve());
+        for link in relayed_links {
+            runtime.spawn(link.serve());
         }
         runtime.block_on(end.cancelled());
-        drop(calm);
+        drop(no_fault_sender);
     };
     let thread = std::thread::Builder::new().name("relay".to_owned()).spawn(run);
     Ok((handle, thread.context("cannot start the relay")?))
@@ -257,7 +252,7 @@ mod tests {
     #[tokio::test]
     async fn each_way_between_two_nodes_has_a_road_of_its_own_that_can_be_cut() {
         let (one, two) = (echo().await, echo().await);
-        let ports = host::free_ports(Relay::port_count(2, 2)).unwrap();
+        let ports = system::free_ports(Relay::port_count(2, 2)).unwrap();
         let relay = Relay::open(&[stop("n1", &one), stop("n2", &two)], &["a", "b"], &ports).unwrap();
         let (post, there) = (relay.node_routes("n1"), relay.node_routes("n2").addresses);
         assert_eq!((there.len(), there[0]), (2, two.address));

@@ -1,5 +1,6 @@
-//! The link from one node to a port of another over one segment: its listener, and the connections that were accepted.
-//! Follows the link's faults, and whether the other node runs at all.
+//! The link from one node to a port of another over one segment: a listener and its accepted connections.
+//!
+//! The listener's mode follows the link's faults and whether the target node is running.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,21 +15,22 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::demo::relay::connection;
-use crate::demo::relay::datagrams::forward_datagrams;
-use crate::demo::relay::link_faults::InjectedFault;
-use crate::demo::relay::listener::{ListenerMode, RelayListener};
+use crate::relay::connection;
+use crate::relay::datagrams::forward_datagrams;
+use crate::relay::link_faults::InjectedFault;
+use crate::relay::listener::{ListenerMode, RelayListener};
 
-/// Connections on one link; further ones wait.
+/// The maximum number of connections on one link. Further connections wait.
 const MAX_CONNECTIONS: usize = 64;
 /// Between two probes of a node that does not run.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
-/// A node that takes longer to answer runs, but is slow.
+/// A node that does not answer a probe within this time counts as running, but slow.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A listener that cannot be used is tried again after this.
+/// The delay before retrying after a listener error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Does a node's process run? Probed only when there is reason to doubt it, and then until it does.
+/// Tracks whether a node's process is running. The node is probed at the start and whenever a connection to it ends,
+/// and then repeatedly while it is down.
 #[derive(Debug, Clone)]
 pub(super) struct TargetMonitor {
     is_up: watch::Sender<bool>,
@@ -36,37 +38,38 @@ pub(super) struct TargetMonitor {
 }
 
 impl TargetMonitor {
-    /// Monitors a node that listens there, or will. Must be made on the relay's runtime; ends with it.
+    /// Starts monitoring the node at `address`. Must be called on the relay's runtime; the task ends with that runtime.
     pub(super) fn spawn(address: SocketAddr) -> Self {
-        let pulse = Self { is_up: watch::Sender::new(false), recheck: Arc::default() };
-        let (there, doubt) = (pulse.is_up.clone(), pulse.recheck.clone());
+        let monitor = Self { is_up: watch::Sender::new(false), recheck: Arc::default() };
+        let is_up = monitor.is_up.clone();
+        let recheck = monitor.recheck.clone();
         tokio::spawn(async move {
             loop {
                 let answer = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
                 let refused =
                     matches!(answer, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused);
-                there.send_if_modified(|there| std::mem::replace(there, !refused) == refused);
+                is_up.send_if_modified(|is_up| std::mem::replace(is_up, !refused) == refused);
                 if refused {
                     sleep(PROBE_INTERVAL).await;
                 } else {
-                    doubt.notified().await;
+                    recheck.notified().await;
                 }
             }
         });
-        pulse
+        monitor
     }
 }
 
 /// The link from one node to another on one segment.
 #[derive(Debug)]
 pub(super) struct RelayedLink {
-    /// Where the one node dials.
+    /// The port that the source node dials.
     pub listener: RelayListener,
-    /// The address of the other node.
+    /// The address of the target node.
     pub target: SocketAddr,
-    /// The faults of the link, there and back.
+    /// The faults of the outbound and the return direction.
     pub faults: [watch::Receiver<InjectedFault>; 2],
-    /// Whether the other node runs.
+    /// Tracks whether the target node is running.
     pub target_monitor: TargetMonitor,
 }
 
@@ -75,10 +78,11 @@ struct RelayedConnection {
     dialer_ended: Arc<AtomicBool>,
 }
 
-/// What happens to new connections. If the first packet is lost, the caller sees silence; so it does if a dead host's
-/// refusal is lost. If only the direction back is cut, the connection is accepted, and the caller gets no answer.
-fn listener_mode(out: InjectedFault, back: InjectedFault, there: bool) -> ListenerMode {
-    match (out.cut, back.cut, there) {
+/// Chooses how new connections are treated. The caller sees silence if its first packet is lost, or if a dead target's
+/// refusal is lost. If only the return direction to a running target is cut, the connection is accepted but the caller
+/// receives no data.
+fn listener_mode(out: InjectedFault, back: InjectedFault, is_up: bool) -> ListenerMode {
+    match (out.cut, back.cut, is_up) {
         (true, _, _) | (_, true, false) => ListenerMode::Silent,
         (false, false, false) => ListenerMode::Refusing,
         (false, _, true) => ListenerMode::Open,
@@ -88,7 +92,7 @@ fn listener_mode(out: InjectedFault, back: InjectedFault, there: bool) -> Listen
 impl RelayedLink {
     /// Accepts and carries connections until it is dropped.
     pub(super) async fn serve(mut self) {
-        let mut guests: VecDeque<RelayedConnection> = VecDeque::new();
+        let mut connections: VecDeque<RelayedConnection> = VecDeque::new();
         let mut tasks = Vec::new();
         let datagrams = forward_datagrams(self.listener.address, self.target, self.faults[0].clone());
         let _datagrams = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -96,37 +100,39 @@ impl RelayedLink {
                 tracing::debug!(%error, "no datagrams pass a link");
             }
         }));
-        let mut there = self.target_monitor.is_up.subscribe();
+        let mut is_up = self.target_monitor.is_up.subscribe();
         loop {
             let [out, back] = &mut self.faults;
-            let met = listener_mode(
+            let mode = listener_mode(
                 *out.borrow_and_update(),
                 *back.borrow_and_update(),
-                *there.borrow_and_update(),
+                *is_up.borrow_and_update(),
             );
-            if let Err(error) = self.listener.set_mode(met) {
+            if let Err(error) = self.listener.set_mode(mode) {
                 tracing::debug!(%error, "a gate cannot be used");
                 sleep(RETRY_DELAY).await;
                 continue;
             }
             tasks.retain(|task: &AbortOnDropHandle<()>| !task.is_finished());
-            guests.retain(|guest| !guest.task.is_finished());
-            // Behind a cut nobody hears that the other end has closed; the connection that closed first makes room.
-            if guests.len() >= MAX_CONNECTIONS
-                && let Some(gone) = guests.iter().position(|guest| guest.dialer_ended.load(Ordering::Relaxed))
-                && let Some(guest) = guests.remove(gone)
+            connections.retain(|relayed| !relayed.task.is_finished());
+            // Across a cut, the target never learns that the dialler has closed. Drop the oldest such connection to
+            // make room.
+            if connections.len() >= MAX_CONNECTIONS
+                && let Some(gone) =
+                    connections.iter().position(|relayed| relayed.dialer_ended.load(Ordering::Relaxed))
+                && let Some(relayed) = connections.remove(gone)
             {
-                guest.task.abort();
+                relayed.task.abort();
             }
-            let room = guests.len() < MAX_CONNECTIONS;
+            let room = connections.len() < MAX_CONNECTIONS;
             tokio::select! {
                 changed = out.changed() => if changed.is_err() { return },
                 changed = back.changed() => if changed.is_err() { return },
-                changed = there.changed() => if changed.is_err() { return },
-                came = self.listener.accept(), if room => match came {
+                changed = is_up.changed() => if changed.is_err() { return },
+                accepted = self.listener.accept(), if room => match accepted {
                     Ok(stream) => {
-                        let (guest, task) = self.forward_connection(stream);
-                        guests.push_back(guest);
+                        let (relayed, task) = self.forward_connection(stream);
+                        connections.push_back(relayed);
                         tasks.push(task);
                     }
                     Err(_) => sleep(RETRY_DELAY).await,
@@ -139,13 +145,14 @@ impl RelayedLink {
 
     fn forward_connection(&self, stream: TcpStream) -> (RelayedConnection, AbortOnDropHandle<()>) {
         let gone = Arc::new(AtomicBool::new(false));
-        let (left, doubt) = (gone.clone(), self.target_monitor.recheck.clone());
+        let left = gone.clone();
+        let recheck = self.target_monitor.recheck.clone();
         let carried = connection::forward_connection(
             stream,
             self.target,
             self.faults.clone(),
             move || left.store(true, Ordering::Relaxed),
-            move || doubt.notify_one(),
+            move || recheck.notify_one(),
         );
         let task = tokio::spawn(async move {
             if let Err(error) = carried.await {

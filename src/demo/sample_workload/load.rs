@@ -6,20 +6,23 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const STEP: Duration = Duration::from_millis(200);
-/// At the top of a wave: the share of a core, and the memory.
+/// The share of a core at the peak of a wave. `MAX_MIB` is the memory at the peak.
 const MAX_CPU_SHARE: f64 = 0.09;
 const MAX_MIB: f64 = 16.0;
 
-/// Uses processor and memory in waves of this length, for ever.
+/// Uses CPU and memory in waves with this period. Never returns.
 pub(super) fn make_waves(period: Duration) {
-    // Instances of one service are not to rise and fall together.
-    let (began, offset) = (Instant::now(), rand::random::<f64>());
-    let (mut held, mut waves) = (Vec::new(), 0);
+    // A random phase offset keeps the instances of a service from rising and falling together.
+    let began = Instant::now();
+    let offset = rand::random::<f64>();
+    let mut held = Vec::new();
+    let mut waves = 0;
     loop {
         let phase = offset + began.elapsed().div_duration_f64(period.max(STEP));
         let height = 0.5 - 0.5 * (phase * std::f64::consts::TAU).cos();
         held.resize_with((height * MAX_MIB) as usize, || vec![1_u8; 1 << 20]);
-        let (step, busy) = (Instant::now(), STEP.mul_f64(height * MAX_CPU_SHARE));
+        let step = Instant::now();
+        let busy = STEP.mul_f64(height * MAX_CPU_SHARE);
         while step.elapsed() < busy {
             std::hint::black_box(&held);
         }
@@ -38,8 +41,9 @@ pub(super) fn fill_state(folder: &Path, mib: u32) -> std::io::Result<()> {
         println!("found its {mib} MiB of state");
         return Ok(());
     }
-    let (mut file, block) = (File::create(&path)?, vec![b'q'; 1 << 20]);
-    // Gently: the nodes of a demo share the disk. If it is full, they need the room more.
+    let mut file = File::create(&path)?;
+    let block = vec![b'q'; 1 << 20];
+    // Write slowly, because the demo's nodes share the disk. On failure, remove the file to leave the space to them.
     let write_block = |_| {
         file.write_all(&block)
             .and_then(|()| file.sync_data())

@@ -1,6 +1,7 @@
-//! The built-in workload, for demonstrations and tests: a counter kept on disk, a page that shows it, a
-//! health page, and a record of its life from which overlaps can be computed. Knows nothing of the cluster
-//! but what its environment says.
+//! The built-in workload for demos and tests.
+//!
+//! It keeps a counter on disk, serves a status page and a health page, and records its start, ticks and stop so that
+//! tests can detect overlapping instances. All it knows of the cluster comes from its environment variables.
 
 mod load;
 
@@ -11,8 +12,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::output_format::print_progress;
 use anyhow::Context;
+use quorate_host::progress::print_progress;
+use quorate_host::standard_streams::{is_standard_stream, open_standard_output};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,22 +24,22 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 /// Arguments of `quorate workload`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct WorkloadArgs {
-    /// Serve / and /healthz here
+    /// Serve / and /healthz on this address
     #[arg(long, value_name = "ADDR")]
     pub http: Option<String>,
     /// Keep the counter in this folder
     #[arg(long, value_name = "DIR", env = "QUORATE_STATE_DIR")]
     pub state: Option<PathBuf>,
-    /// Append a JSON line for the start, each tick and the stop
+    /// Append a JSON line for the start, each tick and the stop to this file; `-` writes to stdout
     #[arg(long, value_name = "FILE")]
     pub record: Option<PathBuf>,
-    /// Do not stop when asked to
+    /// Ignore SIGTERM and SIGINT
     #[arg(long)]
     pub ignore_sigterm: bool,
-    /// End with code 1 after this many seconds
+    /// Exit with code 1 after this many seconds
     #[arg(long, value_name = "S")]
     pub crash_after: Option<f64>,
-    /// Serve only after this many seconds
+    /// Wait this many seconds before serving requests
     #[arg(long, value_name = "S")]
     pub slow_start: Option<f64>,
     /// Report unhealthy after this many seconds
@@ -46,13 +48,13 @@ pub struct WorkloadArgs {
     /// Hold this much memory
     #[arg(long, value_name = "MIB")]
     pub memory: Option<usize>,
-    /// Use processor and memory in waves of this many seconds
+    /// Vary CPU and memory usage in cycles of this many seconds
     #[arg(long, value_name = "S")]
     pub wave: Option<f64>,
-    /// Keep this much in the state folder
+    /// Keep this much data in the state folder
     #[arg(long, value_name = "MIB", requires = "state")]
     pub state_size: Option<u32>,
-    /// Ask the running instance of the same environment for its health instead, wherever it listens
+    /// Check the health of the running instance with the same environment, instead of running a workload
     #[arg(long)]
     pub check: bool,
 }
@@ -60,10 +62,10 @@ pub struct WorkloadArgs {
 /// From one tick to the next.
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A record grown beyond this becomes FILE.1, so that it never fills a disk.
+/// A record file larger than this is rotated to FILE.1, so that it never fills a disk.
 const MAX_RECORD_BYTES: u64 = 64 << 20;
 
-/// Runs until told to stop, or as its arguments say. Returns the exit code.
+/// Runs the workload until it is stopped or crashes as its arguments request. Returns the exit code.
 pub fn run(args: &WorkloadArgs) -> anyhow::Result<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if args.check {
@@ -74,7 +76,7 @@ pub fn run(args: &WorkloadArgs) -> anyhow::Result<u8> {
     runtime.block_on(run_until_stopped(args))
 }
 
-/// The file in which an instance on a port of its own choice writes where it listens.
+/// The file in which an instance writes its listening address, so that `--check` can find a dynamically chosen port.
 fn address_file() -> Option<PathBuf> {
     env::var_os("QUORATE_INSTANCE_DIR").map(|folder| PathBuf::from(folder).join("http"))
 }
@@ -102,7 +104,7 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
     let mut record = WorkloadRecord::open(args.record.as_deref())?;
     record.write_event("start")?;
     let mut counter = Counter::open(args.state.as_deref())?;
-    // Every page is touched, so that it is really used.
+    // Fill the buffer with ones, so that every page is really allocated.
     let held = vec![1_u8; args.memory.unwrap_or(0) << 20];
     println!("{} started with the counter at {}", record.identity_value("QUORATE_INSTANCE"), counter.value);
     if let Some((folder, mib)) = args.state.as_deref().zip(args.state_size)
@@ -113,7 +115,8 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
     if let Some(period) = args.wave.map(to_duration) {
         std::thread::spawn(move || load::make_waves(period));
     }
-    let (ready, crash) = (since(args.slow_start).unwrap_or(begun), since(args.crash_after));
+    let ready = since(args.slow_start).unwrap_or(begun);
+    let crash = since(args.crash_after);
     let unhealthy = since(args.unhealthy_after);
     let mut listener = None;
     let mut tick = interval(TICK_INTERVAL);
@@ -127,7 +130,7 @@ async fn run_until_stopped(args: &WorkloadArgs) -> anyhow::Result<u8> {
                     let bound = TcpListener::bind(address).await;
                     let bound = bound.with_context(|| format!("cannot listen on {address}"))?;
                     if let Some(file) = address_file() {
-                        // Only --check wants it; a folder that cannot be written to is no reason to end.
+                        // Only --check needs this file, so a failure to write it is not fatal.
                         let _ = fs::write(file, bound.local_addr()?.to_string());
                     }
                     listener = Some(bound);
@@ -172,12 +175,12 @@ async fn accept_connection(
 }
 
 fn status_page(record: &WorkloadRecord, counter: u64) -> String {
-    let whom = |name| record.identity_value(name).to_owned();
+    let identity = |name| record.identity_value(name).to_owned();
     serde_json::json!({
-        "service": whom("QUORATE_SERVICE"),
-        "instance": whom("QUORATE_INSTANCE"),
-        "node": whom("QUORATE_NODE"),
-        "token": whom("QUORATE_FENCING_TOKEN"),
+        "service": identity("QUORATE_SERVICE"),
+        "instance": identity("QUORATE_INSTANCE"),
+        "node": identity("QUORATE_NODE"),
+        "token": identity("QUORATE_FENCING_TOKEN"),
         "pid": std::process::id(),
         "counter": counter,
     })
@@ -223,7 +226,7 @@ impl Counter {
         Ok(Self { value, file: Some(file) })
     }
 
-    /// One small write of a fixed width: a kill never leaves half a number.
+    /// Stores the counter with one small fixed-width write, so that a kill never leaves half a number.
     fn increment(&mut self) -> anyhow::Result<()> {
         self.value += 1;
         if let Some(file) = &self.file {
@@ -234,7 +237,7 @@ impl Counter {
     }
 }
 
-/// The record of this run's life.
+/// The file in which this process records its start, ticks and stop.
 struct WorkloadRecord {
     identity: serde_json::Map<String, serde_json::Value>,
     path: Option<PathBuf>,
@@ -251,17 +254,21 @@ impl WorkloadRecord {
     ];
 
     fn open(path: Option<&Path>) -> anyhow::Result<Self> {
-        let whom = Self::IDENTITY_VARIABLES
+        let identity = Self::IDENTITY_VARIABLES
             .iter()
             .map(|(field, name)| ((*field).to_owned(), env::var(name).unwrap_or_default().into()))
             .collect();
-        let mut record = Self { identity: whom, path: path.map(Path::to_path_buf), file: None, lines: 0 };
+        let mut record = Self { identity, path: path.map(Path::to_path_buf), file: None, lines: 0 };
         record.reopen()?;
         Ok(record)
     }
 
     fn reopen(&mut self) -> anyhow::Result<()> {
         let Some(path) = &self.path else { return Ok(()) };
+        if is_standard_stream(path) {
+            self.file = Some(open_standard_output()?);
+            return Ok(());
+        }
         if let Some(above) = path.parent() {
             fs::create_dir_all(above).with_context(|| format!("cannot make {}", above.display()))?;
         }
@@ -283,7 +290,7 @@ impl WorkloadRecord {
         self.identity.get(field).and_then(|value| value.as_str()).unwrap_or_default()
     }
 
-    /// One line, one write: lines of several processes in one file never mix.
+    /// Appends an event with a single write, so that lines from several processes in one file never interleave.
     fn write_event(&mut self, event: &str) -> anyhow::Result<()> {
         self.lines += 1;
         if self.lines.is_multiple_of(1_000) {

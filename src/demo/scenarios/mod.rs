@@ -1,5 +1,7 @@
-//! Game days: named lists of timed steps, each of them commands as typed after `quorate demo ctl`, and what an operator
-//! should see. Read and checked here; which node has which role is settled when the scenario begins.
+//! Loads and validates game-day scenarios.
+//!
+//! A scenario is a named list of timed steps. Each step has commands, written as after `quorate demo ctl`, and a
+//! description of what an operator should see. Roles are assigned to nodes only when the scenario starts.
 
 mod scenario_run;
 
@@ -9,13 +11,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quorate_core::units::Millis;
+use quorate_model::units::Millis;
+use quorate_proto::error::ApiError;
 use serde::Deserialize;
 
-use crate::api::error::{ApiError, ErrorCode};
-use crate::demo::control_commands::ControlCommand;
-use crate::demo::node_configs::DemoFencing;
-pub(super) use crate::demo::scenarios::scenario_run::ScenarioRun;
+use crate::control_commands::ControlCommand;
+use crate::node_configs::DemoFencing;
+pub(super) use crate::scenarios::scenario_run::ScenarioRun;
 
 /// The built-in scenarios, in the order of `--scenario list`.
 const BUILT_IN: [&str; 10] = [
@@ -40,7 +42,7 @@ const STANDARD_ROLES: [&str; 2] = ["all", "others"];
 #[serde(deny_unknown_fields)]
 pub(super) struct DemoScenario {
     pub name: String,
-    /// What it is about, in a sentence.
+    /// A one-sentence description.
     pub about: String,
     /// How many nodes it needs.
     pub nodes: u8,
@@ -58,9 +60,9 @@ pub(super) struct DemoScenario {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DemoStep {
-    /// How long after the step before.
+    /// The delay after the previous step.
     after: String,
-    /// What happens, for people.
+    /// A human-readable description of the step.
     pub say: String,
     /// Commands as typed after `quorate demo ctl`; roles stand for nodes.
     #[serde(default, rename = "do")]
@@ -73,11 +75,11 @@ pub(super) struct DemoStep {
 /// How a node is chosen for a role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum NodeRole {
-    /// It leads.
+    /// The current leader.
     Leader,
-    /// It follows, and has no other role.
+    /// A follower that has no other role.
     Follower,
-    /// It runs an instance of this service.
+    /// A node that runs an instance of this service.
     Runs(String),
 }
 
@@ -93,21 +95,21 @@ impl NodeRole {
 }
 
 impl DemoStep {
-    /// How long after the step before.
+    /// The delay after the previous step.
     pub(super) fn delay(&self) -> Duration {
         Duration::from_millis(self.after.parse::<Millis>().map_or(0, |after| after.0))
     }
 }
 
-/// Puts node names in the place of roles: `$old` becomes `n2`.
-pub(super) fn substitute_roles(text: &str, cast: &BTreeMap<String, String>) -> Result<String, String> {
+/// Replaces roles with node names: `$old` becomes `n2`.
+pub(super) fn substitute_roles(text: &str, role_nodes: &BTreeMap<String, String>) -> Result<String, String> {
     let mut done = String::new();
     let mut parts = text.split('$');
     done.push_str(parts.next().unwrap_or_default());
     for part in parts {
         let end = part.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(part.len());
         let (name, rest) = part.split_at(end);
-        let node = cast.get(name).ok_or_else(|| format!("nobody plays ${name}"))?;
+        let node = role_nodes.get(name).ok_or_else(|| format!("nobody plays ${name}"))?;
         done.push_str(node);
         done.push_str(rest);
     }
@@ -126,28 +128,28 @@ impl DemoScenario {
         ensure!((1..=7).contains(&self.nodes), "nodes: a demo has 1 to 7 nodes, not {}", self.nodes);
         ensure!(!self.steps.is_empty(), "steps: there are none");
         ensure!(self.steps.len() <= MAX_STEPS, "steps: more than {MAX_STEPS}");
-        let mut cast: BTreeMap<String, String> =
+        let mut role_nodes: BTreeMap<String, String> =
             STANDARD_ROLES.map(|part| (part.to_owned(), "n1".to_owned())).into();
         for (name, part) in &self.cast {
             ensure!(!STANDARD_ROLES.contains(&name.as_str()), "cast: {name} is taken; every scenario has it");
             let Some(_) = NodeRole::parse(part) else {
                 bail!("cast: {name}: {part:?} is no part; write leader, follower or runs SERVICE");
             };
-            cast.insert(name.clone(), "n1".to_owned());
+            role_nodes.insert(name.clone(), "n1".to_owned());
         }
         for (step, number) in self.steps.iter().zip(1..) {
             let at = |error: String| anyhow::anyhow!("step {number}: {error}");
             let after = step.after.parse::<Millis>();
             after.map_err(|error| at(format!("after: {:?}: {error}", step.after)))?;
             for text in [&step.say, &step.see] {
-                substitute_roles(text, &cast).map_err(at)?;
+                substitute_roles(text, &role_nodes).map_err(at)?;
             }
             for deed in &step.deeds {
-                let line = substitute_roles(deed, &cast).map_err(at)?;
-                let asked =
+                let line = substitute_roles(deed, &role_nodes).map_err(at)?;
+                let command =
                     ControlCommand::parse_line(&line).map_err(|error| at(format!("{deed}: {error}")))?;
                 ensure!(
-                    !matches!(asked, ControlCommand::Scenario(_) | ControlCommand::Status),
+                    !matches!(command, ControlCommand::Scenario(_) | ControlCommand::Status),
                     "step {number}: {deed}: a scenario does not steer itself"
                 );
             }
@@ -170,9 +172,7 @@ impl DemoScenario {
         if !file {
             let names: Vec<&str> = all.iter().map(|scenario| scenario.name.as_str()).collect();
             let remedy = format!("there are {}; or name a file that ends in .yaml", names.join(", "));
-            return Err(
-                ApiError::new(ErrorCode::Usage, format!("there is no scenario {name}"), remedy).into()
-            );
+            return Err(ApiError::usage(format!("there is no scenario {name}"), remedy).into());
         }
         let mut text = String::new();
         let read = std::fs::File::open(path)
@@ -185,8 +185,10 @@ impl DemoScenario {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::error::ErrorCode;
+
     use super::*;
-    use crate::demo::control_commands::{CutArgs, NodeNames};
+    use crate::control_commands::{CutArgs, NodeNames};
 
     #[test]
     fn every_scenario_is_sound_and_leaves_the_network_whole_and_every_node_running() {

@@ -1,34 +1,34 @@
-//! A running scenario: which node has which role, which step comes when, and what to report. Does nothing to the demo
-//! itself.
+//! Tracks a running scenario: the node of each role, the time of the next step, and the status to report. The caller
+//! executes the steps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::view::{ClusterView, NodeState};
+use quorate_view::{ClusterView, NodeState};
 use tokio::time::Instant;
 
-use crate::demo::control_commands::{ControlCommand, ScenarioCommand};
-use crate::demo::scenarios::{DemoScenario, NodeRole, substitute_roles};
-use crate::demo::status::ScenarioStatus;
+use crate::control_commands::{ControlCommand, ScenarioCommand};
+use crate::scenarios::{DemoScenario, NodeRole, substitute_roles};
+use crate::status::ScenarioStatus;
 
 /// A running scenario.
 #[derive(Debug)]
-pub(in crate::demo) struct ScenarioRun {
+pub(crate) struct ScenarioRun {
     scenario: DemoScenario,
     role_nodes: BTreeMap<String, String>,
     steps_taken: usize,
     /// When the next step comes, if there is one.
     next_step_time: Option<Instant>,
-    /// The time left until the next step when it was paused.
+    /// While the scenario is paused, the time that was left until the next step.
     paused_remaining: Option<Duration>,
 }
 
 /// Chooses a node for each role; an error says which role cannot be filled.
 fn assign_roles(scenario: &DemoScenario, view: &ClusterView) -> Result<BTreeMap<String, String>, String> {
-    let mut cast = BTreeMap::new();
-    let parts = || scenario.cast.iter().filter_map(|(name, text)| Some((name, NodeRole::parse(text)?)));
-    for (name, part) in parts() {
-        let node = match part {
+    let mut role_nodes = BTreeMap::new();
+    let roles = || scenario.cast.iter().filter_map(|(name, text)| Some((name, NodeRole::parse(text)?)));
+    for (name, role) in roles() {
+        let node = match role {
             NodeRole::Leader => view.standing.leader.as_ref().ok_or("nobody leads")?,
             NodeRole::Runs(service) => {
                 let copies = view.instances.values().filter(|copy| copy.service.as_str() == service);
@@ -39,48 +39,46 @@ fn assign_roles(scenario: &DemoScenario, view: &ClusterView) -> Result<BTreeMap<
             }
             NodeRole::Follower => continue,
         };
-        cast.insert(name.clone(), node.to_string());
+        role_nodes.insert(name.clone(), node.to_string());
     }
     let alive = view.nodes.values().filter(|node| node.state == NodeState::Alive);
     let alive: Vec<String> = alive.map(|node| node.name.to_string()).collect();
     let leader = view.standing.leader.as_ref().map(ToString::to_string);
-    for (name, _) in parts().filter(|(_, part)| *part == NodeRole::Follower) {
-        // From the end: the cockpit of the demo looks from the first node, if it can.
-        let free =
-            |node: &&String| Some(*node) != leader.as_ref() && !cast.values().any(|taken| taken == *node);
+    for (name, _) in roles().filter(|(_, role)| *role == NodeRole::Follower) {
+        // Choose from the end, because the demo's cockpit prefers to attach to the first node.
+        let free = |node: &&String| {
+            Some(*node) != leader.as_ref() && !role_nodes.values().any(|taken| taken == *node)
+        };
         let node = alive.iter().rev().find(free).ok_or(format!("no node is left for ${name}"))?;
-        cast.insert(name.clone(), node.clone());
+        role_nodes.insert(name.clone(), node.clone());
     }
     let all: Vec<&str> = view.nodes.values().map(|node| node.name.as_str()).collect();
     let others: Vec<&str> =
-        all.iter().copied().filter(|node| !cast.values().any(|taken| taken == node)).collect();
-    let (all, others) = (all.join(" "), others.join(" "));
-    cast.insert("all".to_owned(), all);
-    cast.insert("others".to_owned(), others);
-    Ok(cast)
+        all.iter().copied().filter(|node| !role_nodes.values().any(|taken| taken == node)).collect();
+    let all = all.join(" ");
+    let others = others.join(" ");
+    role_nodes.insert("all".to_owned(), all);
+    role_nodes.insert("others".to_owned(), others);
+    Ok(role_nodes)
 }
 
 impl ScenarioRun {
     /// Starts a scenario with roles chosen as the cluster is now; an error says which cannot be filled.
-    pub(in crate::demo) fn start(
-        scenario: &DemoScenario,
-        view: &ClusterView,
-        now: Instant,
-    ) -> Result<Self, String> {
-        let cast = assign_roles(scenario, view)?;
-        let mut play = Self {
+    pub(crate) fn start(scenario: &DemoScenario, view: &ClusterView, now: Instant) -> Result<Self, String> {
+        let role_nodes = assign_roles(scenario, view)?;
+        let mut scenario_run = Self {
             scenario: scenario.clone(),
-            role_nodes: cast,
+            role_nodes,
             steps_taken: 0,
             next_step_time: None,
             paused_remaining: None,
         };
-        play.schedule_next(now);
-        Ok(play)
+        scenario_run.schedule_next(now);
+        Ok(scenario_run)
     }
 
     fn schedule_next(&mut self, now: Instant) {
-        let after = self.scenario.steps.get(self.steps_taken).map(crate::demo::scenarios::DemoStep::delay);
+        let after = self.scenario.steps.get(self.steps_taken).map(crate::scenarios::DemoStep::delay);
         match self.paused_remaining {
             Some(_) => self.paused_remaining = Some(after.unwrap_or_default()),
             None => self.next_step_time = after.map(|after| now + after),
@@ -88,33 +86,29 @@ impl ScenarioRun {
     }
 
     /// When the next step comes.
-    pub(in crate::demo) fn next_step_time(&self) -> Option<Instant> {
+    pub(crate) fn next_step_time(&self) -> Option<Instant> {
         self.next_step_time
     }
 
-    /// Takes the next step: gives its commands.
-    pub(in crate::demo) fn take_step(&mut self, now: Instant) -> Vec<ControlCommand> {
+    /// Advances to the next step and returns its commands.
+    pub(crate) fn take_step(&mut self, now: Instant) -> Vec<ControlCommand> {
         let Some(step) = self.scenario.steps.get(self.steps_taken) else { return Vec::new() };
-        // Each was checked when the scenario was read.
-        let lines = step.deeds.iter().filter_map(|deed| substitute_roles(deed, &self.role_nodes).ok());
-        let deeds = lines.filter_map(|line| ControlCommand::parse_line(&line).ok()).collect();
+        // Errors can be ignored: every command was validated when the scenario was loaded.
+        let lines = step.deeds.iter().filter_map(|command| substitute_roles(command, &self.role_nodes).ok());
+        let commands = lines.filter_map(|line| ControlCommand::parse_line(&line).ok()).collect();
         self.steps_taken += 1;
         self.next_step_time = None;
         self.schedule_next(now);
-        deeds
+        commands
     }
 
-    /// Carries out a command for the scenario; says what holds now.
-    pub(in crate::demo) fn apply_command(
-        &mut self,
-        asked: ScenarioCommand,
-        now: Instant,
-    ) -> Result<String, String> {
+    /// Executes a scenario command, and returns a description of the resulting status.
+    pub(crate) fn apply_command(&mut self, command: ScenarioCommand, now: Instant) -> Result<String, String> {
         let name = &self.scenario.name;
         if self.steps_taken >= self.scenario.steps.len() {
             return Err(format!("scenario {name} is over"));
         }
-        match asked {
+        match command {
             ScenarioCommand::Next => {
                 // Even if the scenario is paused, this one step comes now.
                 self.next_step_time = Some(now);
@@ -135,16 +129,16 @@ impl ScenarioRun {
     }
 
     /// The scenario's progress.
-    pub(in crate::demo) fn status(&self, now: Instant) -> ScenarioStatus {
+    pub(crate) fn status(&self, now: Instant) -> ScenarioStatus {
         let steps = &self.scenario.steps;
         let last = self.steps_taken.checked_sub(1).and_then(|last| steps.get(last));
-        let told = |text: &str| substitute_roles(text, &self.role_nodes).unwrap_or_default();
+        let with_nodes = |text: &str| substitute_roles(text, &self.role_nodes).unwrap_or_default();
         ScenarioStatus {
             name: self.scenario.name.clone(),
             step: self.steps_taken,
             steps: steps.len(),
-            title: last.map(|step| told(&step.say)).unwrap_or_default(),
-            see: last.map(|step| told(&step.see)).unwrap_or_default(),
+            title: last.map(|step| with_nodes(&step.say)).unwrap_or_default(),
+            see: last.map(|step| with_nodes(&step.see)).unwrap_or_default(),
             paused: self.paused_remaining.is_some() && self.steps_taken < steps.len(),
             next_ms: self
                 .next_step_time
