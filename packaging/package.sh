@@ -3,6 +3,8 @@
 #
 #   packaging/package.sh FOLDER             of a build for packages, which is made first
 #   packaging/package.sh FOLDER PROGRAM     of this program
+#
+# DEBFULLNAME and DEBEMAIL name the package's maintainer. SOURCE_DATE_EPOCH dates its changelog.
 set -euo pipefail
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then
   sed -n 's/^# \{0,1\}//p' "$0" | sed 1d >&2
@@ -29,6 +31,8 @@ if [ -z "$program" ]; then
 fi
 version=$("$program" --version | cut -d' ' -f2)
 machine=$(uname -m)
+# Debian's format needs an address. The default is in a domain that is reserved for names that do not exist.
+maintainer="${DEBFULLNAME:-Quorate maintainers} <${DEBEMAIL:-maintainers@quorate.invalid}>"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$out"
@@ -44,8 +48,15 @@ strip "$root/usr/bin/quorate"
 "$program" completions fish >"$share/fish/vendor_completions.d/quorate.fish"
 "$program" man-pages "$share/man/man1"
 gzip -9n "$share"/man/man1/*
-cp -r README.md docs configs "$share/doc/quorate/"
+cp -r README.md CHANGELOG.md docs configs "$share/doc/quorate/"
 cp LICENSE "$share/doc/quorate/copyright"
+gzip -9n >"$share/doc/quorate/changelog.gz" <<CHANGELOG
+quorate ($version) unstable; urgency=medium
+
+  * Release $version. CHANGELOG.md says what to know before an upgrade.
+
+ -- $maintainer  $(date -uR -d "@${SOURCE_DATE_EPOCH:-$(date +%s)}")
+CHANGELOG
 chmod -R u+rwX,go+rX,go-w "$root"
 
 name=quorate-$version-linux-$machine
@@ -58,7 +69,7 @@ cat >"$root/DEBIAN/control" <<CONTROL
 Package: quorate
 Version: $version
 Architecture: $(dpkg --print-architecture)
-Maintainer: Quorate maintainers
+Maintainer: $maintainer
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
 Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1
 Section: admin
@@ -67,6 +78,8 @@ Description: A cluster node and the terminal cockpit over that cluster
  Runs services on several hosts, each exclusive one at most once, and says why
  something runs, stops or waits.
 CONTROL
+(cd "$root" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
+chmod 644 "$root"/DEBIAN/{control,md5sums}
 install -m 755 packaging/{postinst,prerm} "$root/DEBIAN/"
 dpkg-deb --root-owner-group -Zgzip --build "$root" "$out" >/dev/null
 (cd "$out" && sha256sum -- *.deb *.tar.gz >SHA256SUMS && cat SHA256SUMS)
