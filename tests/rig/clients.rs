@@ -1,13 +1,13 @@
-//! Clients that write and read keys through every node, whatever happens to it meanwhile, and remember each call with
-//! its times for the judge.
+//! Clients that write and read keys through every node while faults occur, and record each call with its times for the
+//! judge.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate::api::proto::kv_client::KvClient;
-use quorate::api::proto::{PutRequest, RangeRequest};
+use quorate_proto::kv_client::KvClient;
+use quorate_proto::{PutRequest, RangeRequest};
 use rand::RngExt;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
@@ -18,12 +18,12 @@ use crate::judge::boottime_ns;
 use crate::judge::register::{Asked, Breach, Call, Outcome, breaches};
 use crate::wait::SOON;
 
-/// Keys that all clients fight for; each client has keys of its own besides.
+/// The number of keys that all clients share. Each client also has `OWN` keys to itself.
 const SHARED: usize = 4;
 const OWN: u64 = 50;
-/// A call that takes longer is given up: its outcome is unknown.
+/// The timeout of a call. A write that times out has an unknown outcome.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// From one answer to the next call.
+/// The pause between an answer and the next call.
 const PAUSE: Duration = Duration::from_millis(40);
 
 type Bearer = MetadataValue<Ascii>;
@@ -32,10 +32,12 @@ type Client =
 
 /// Nodes that serve clients.
 pub trait Served {
+    /// The number of nodes.
     fn count(&self) -> usize;
-    /// What members and clients know.
+    /// The cluster's secret.
     fn secret(&self) -> String;
-    /// Called on the thread of a client of this node: takes it to where the node is reached, and says at which port.
+    /// Returns a function that a client of node `at` runs on its own thread. It makes the node reachable from that
+    /// thread, and returns the node's port on loopback.
     fn approach(&self, at: usize) -> impl FnOnce() -> u16 + Send + 'static;
 }
 
@@ -45,16 +47,22 @@ pub struct Clients {
     threads: Vec<JoinHandle<Vec<Call>>>,
 }
 
-/// What the clients saw.
+/// The summary of the clients' calls, with the judge's verdict.
 pub struct History {
+    /// The number of acknowledged writes.
     pub acknowledged: usize,
+    /// The number of writes that were definitely refused.
     pub refused: usize,
+    /// The number of writes with an unknown outcome.
     pub unknown: usize,
+    /// The number of answered reads.
     pub reads: usize,
+    /// The violations of linearizability; empty if the history is correct.
     pub breaches: Vec<Breach>,
 }
 
 impl Clients {
+    /// Starts one client for each node, each on its own thread.
     pub fn start(cluster: &impl Served) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let threads = (0..cluster.count()).map(|at| {
@@ -64,7 +72,7 @@ impl Clients {
         Self { threads: threads.collect(), stop }
     }
 
-    /// Ends the clients, reads every key once more, and judges all of it. The cluster must be whole.
+    /// Stops the clients, reads every key once more, and checks the whole history. All faults must be healed first.
     pub fn judge(self, cluster: &impl Served) -> History {
         self.stop.store(true, Ordering::Relaxed);
         let mut calls: Vec<Call> = Vec::new();
@@ -89,7 +97,7 @@ impl Clients {
     }
 }
 
-/// Does something with a client of a node, on a thread of its own.
+/// Runs `act` on its own thread, with a client of node `at`.
 fn beside<T: Send + 'static>(
     cluster: &impl Served,
     at: usize,
@@ -149,10 +157,10 @@ async fn put(client: &mut Client, key: &str, value: &str) -> Outcome {
     }
 }
 
-/// Did the node promise that it will never happen? Nothing else is a promise.
+/// True if the error guarantees that the write will never take effect. Only these codes do.
 fn refused(status: &Status) -> bool {
-    let said = status.metadata().get("quorate-code").and_then(|code| code.to_str().ok());
-    said.is_some_and(|code| ["no_quorum", "rejected", "denied", "usage"].contains(&code))
+    let error_code = status.metadata().get("quorate-code").and_then(|code| code.to_str().ok());
+    error_code.is_some_and(|code| ["no_quorum", "rejected", "denied", "usage"].contains(&code))
 }
 
 async fn get(client: &mut Client, key: &str) -> Result<Option<String>, Status> {
@@ -162,7 +170,7 @@ async fn get(client: &mut Client, key: &str) -> Result<Option<String>, Status> {
     Ok(found.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()))
 }
 
-/// Every key as it is at the end.
+/// Reads the final value of every key.
 async fn read_all(keys: Vec<String>, mut client: Client) -> Vec<Call> {
     let mut calls = Vec::new();
     for key in keys {
@@ -182,7 +190,7 @@ async fn read_all(keys: Vec<String>, mut client: Client) -> Vec<Call> {
     calls
 }
 
-/// Waits until a write through a node is acknowledged; the nanosecond at which it was.
+/// Retries a write through a node until it is acknowledged, and returns the time of the acknowledgement in nanoseconds.
 pub fn await_write(cluster: &impl Served, at: usize, key: &str, value: &str) -> u64 {
     let (key, value) = (key.to_owned(), value.to_owned());
     let written = beside(cluster, at, async move |mut client| {

@@ -1,4 +1,4 @@
-//! A host with systemd as its first process, in namespaces of its own. All that runs there ends with it.
+//! A test host with systemd as its init process, in its own namespaces. All its processes end with it.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -7,40 +7,42 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::parts::needs;
+use crate::parts::require;
 
-/// Longer than a host takes to come up or go, on a busy machine.
+/// The timeout for a host to start or stop, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Where what `tests/parts` makes is kept.
+/// Returns the folder in which the scripts in `tests/parts` store what they build.
 pub fn parts() -> PathBuf {
     std::env::var_os("QUORATE_PARTS").map_or_else(|| "/var/tmp/quorate-test-parts".into(), PathBuf::from)
 }
 
-/// The files of a Debian with systemd, if they were made here.
-pub fn root() -> Option<PathBuf> {
+/// Returns the root file system of a Debian with systemd.
+pub fn root() -> PathBuf {
     let folder = parts().join("unit-root");
-    let there = rustix::process::getuid().is_root() && folder.join(".done").exists();
-    needs("systemd", there).then_some(folder)
+    let available = rustix::process::getuid().is_root() && folder.join(".done").exists();
+    require("systemd", available);
+    folder
 }
 
+/// A running test host. Dropping it kills the host and removes its control groups.
 pub struct UnitHost {
     outer: Child,
-    /// Its first process, as this side knows it.
+    /// The id of the host's init process, as seen from outside.
     pub init: u32,
     name: String,
     folder: tempfile::TempDir,
 }
 
 impl UnitHost {
-    /// Over these files; each of the `folders` is seen inside at the same path. It `shares` this machine's NETWORK or
-    /// PROGRAMS, where they are named.
+    /// Starts a host on the file system `root`, and waits until systemd is up. Each of `folders` is visible inside at
+    /// the same path. `shares` may name `NETWORK` or `PROGRAMS` to share those with this machine.
     pub fn begin(root: &Path, folders: &[&Path], shares: &[&str]) -> Self {
         static SERIAL: AtomicU32 = AtomicU32::new(0);
         let folder = tempfile::tempdir().unwrap();
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
         let name = format!("quorate-unit-host-{}-{serial}", std::process::id());
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/unit-host.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../parts/unit-host.sh");
         let mut command = Command::new(script);
         command.arg(root).arg(folder.path()).arg(&name).args(folders);
         command.envs(shares.iter().map(|share| (format!("QUORATE_TEST_{share}"), "shared")));
@@ -62,11 +64,11 @@ impl UnitHost {
         if self.init == 0 {
             return false;
         }
-        let asked = self.command().args(["systemctl", "is-system-running"]).output().unwrap();
-        matches!(String::from_utf8_lossy(&asked.stdout).trim(), "running" | "degraded")
+        let output = self.command().args(["systemctl", "is-system-running"]).output().unwrap();
+        matches!(String::from_utf8_lossy(&output.stdout).trim(), "running" | "degraded")
     }
 
-    /// Runs inside what is added to it.
+    /// Returns a command that runs its further arguments inside the host.
     pub fn command(&self) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["-t", &self.init.to_string(), "-p", "-m", "-u", "-i", "-n", "-C", "-r", "-w"]);
@@ -86,7 +88,10 @@ impl Drop for UnitHost {
         let _ = self.outer.kill();
         let _ = self.outer.wait();
         let end = Instant::now() + PATIENCE;
-        while self.init > 0 && quorate::host::ProcessStat::read(self.init).is_some() && Instant::now() < end {
+        while self.init > 0
+            && quorate_host::system::ProcessStat::read(self.init).is_some()
+            && Instant::now() < end
+        {
             std::thread::sleep(Duration::from_millis(5));
         }
         let trees = fs::read_dir("/sys/fs/cgroup").into_iter().flatten().flatten();
@@ -99,7 +104,8 @@ impl Drop for UnitHost {
     }
 }
 
-/// A group is gone a moment after the last process of it.
+/// Removes a control group and its children. Retries until `end`, because a group stays busy briefly after its last
+/// process exits.
 fn remove_groups(group: &Path, end: Instant) {
     for entry in fs::read_dir(group).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {

@@ -8,13 +8,19 @@ use crate::paths::code_of;
 
 /// The folder of the workspace.
 pub fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().to_owned()
 }
 
 /// A file of the project: its path from the root, and its text.
 pub struct Source {
     pub path: String,
     pub text: String,
+}
+
+impl Source {
+    pub fn is_test(&self) -> bool {
+        self.path.contains("tests/") || self.path.ends_with("tests.rs")
+    }
 }
 
 /// Every text file below `folder` (from the root) whose name ends in one of `endings`.
@@ -63,8 +69,28 @@ fn no_rust_file_is_longer_than_600_lines() {
 }
 
 #[test]
+fn no_crate_has_more_than_20_000_lines_without_its_tests() {
+    let manifests = sources("", &["Cargo.toml"]);
+    let folders = manifests.iter().filter_map(|manifest| manifest.path.strip_suffix("/Cargo.toml"));
+    let sizes = folders.map(|folder| {
+        let files = sources(folder, &[".rs"]).into_iter().filter(|file| !file.is_test());
+        let lines = files.map(|file| file.text.lines().take_while(|line| *line != "mod tests {").count());
+        (folder, lines.sum::<usize>())
+    });
+    let large = sizes.filter(|(_, lines)| *lines > 20_000);
+    none_of(large.map(|(folder, lines)| format!("{folder}: {lines} lines")).collect(), "split these crates");
+}
+
+#[test]
+fn folders_are_at_most_two_levels_deep_in_a_crate() {
+    let files = ["core", "tui", "src"].into_iter().flat_map(|folder| sources(folder, &[".rs"]));
+    let deep = files.filter(|file| file.path.split('/').count() > 5);
+    none_of(deep.map(|file| file.path).collect(), "bring these files up");
+}
+
+#[test]
 fn nothing_ends_because_nobody_reads_its_stderr() {
-    let prints = |source: &Source| code_of(&source.text).contains("eprint");
+    let prints = |source: &Source| !source.is_test() && code_of(&source.text).contains("eprint");
     let breaches = sources("src", &[".rs"]).into_iter().filter(prints).map(|source| source.path).collect();
     none_of(breaches, "eprintln! panics where stderr is a closed pipe: use output_format");
 }

@@ -1,5 +1,5 @@
-//! Holds the walls that the compiler cannot: who may import whom, what core may never touch, how files
-//! open and how long they grow, which licences may enter. Knows nothing of what the code does.
+//! Checks the rules that the compiler cannot: which crate may depend on which, what core may never touch, how files
+//! begin and how long they grow, and which licences are allowed.
 
 mod files;
 mod licences;

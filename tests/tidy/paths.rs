@@ -102,22 +102,12 @@ fn group_members(group: &str) -> Vec<String> {
     members
 }
 
-/// The modules of its own crate that a file mentions from the crate's root, by `crate::` or by a chain
-/// of `super::` that leads there. `depth` is the number of modules the file lies below the root.
-pub fn own_modules(code: &str, depth: usize) -> Vec<String> {
-    let mut names = names_after(code, "crate");
-    if depth > 0 {
-        names.extend(names_after(code, &vec!["super"; depth].join("::")));
-    }
-    names
-}
-
 #[test]
 fn paths_are_found_in_groups_and_chains_but_not_in_comments_or_strings() {
     let code = code_of(
         "use crate::{plan::{self, Plan}, state}; // crate::no\nlet x = \"crate::no\"; fn f<'a>(c: char) \
          { super::super::view::draw('\"', r#\"crate::no \"# ); crate::ids::NodeId }",
     );
-    assert_eq!(own_modules(&code, 2), ["plan", "state", "ids", "view"]);
+    assert_eq!(names_after(&code, "crate"), ["plan", "state", "ids"]);
     assert_eq!(names_after("use std::{fs, collections::{BTreeMap}};", "std"), ["fs", "collections"]);
 }

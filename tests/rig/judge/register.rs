@@ -1,50 +1,74 @@
-//! Were the answers that clients got of a key-value store linearizable? Each key is a register, and no value is
-//! written twice, so that every read names its write; then the question is decided exactly (Gibbons and Korach,
-//! 1997): an operation and its reads span a zone, and zones must not conflict.
+//! Checks that the history of a key-value store is linearizable. Each key is a register and no value is written twice,
+//! so every read identifies its write. That allows an exact check (Gibbons and Korach, 1997): a write and its reads
+//! span a zone, and zones must not conflict.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What a client asked of a key.
+/// A client's operation on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
-    /// To hold this value, and what came of it.
+    /// A write of this value, with its outcome.
     Put(String, Outcome),
-    /// What it holds; only answered reads are told.
+    /// A read, with the value that it returned. Only answered reads are recorded.
     Get(Option<String>),
 }
 
+/// The outcome of a write, as the client saw it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// Acknowledged.
     Done,
-    /// Refused for good: it must never be seen.
+    /// Definitely refused: the value must never be read.
     Refused,
-    /// It may happen, now or later, or never.
+    /// The write may take effect now, later or never.
     Unknown,
 }
 
 /// One call and its answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
+    /// The key that was read or written.
     pub key: String,
+    /// The operation and its result.
     pub asked: Asked,
+    /// When the request was sent.
     pub began: u64,
     /// When the answer came, or the client gave up.
     pub ended: u64,
 }
 
-/// Why a history cannot be that of registers.
+/// A violation of linearizability.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Breach {
     /// A value was read that nobody wrote.
-    FromNowhere { key: String, value: String },
+    FromNowhere {
+        /// The key that was read.
+        key: String,
+        /// The value that the read returned.
+        value: String,
+    },
     /// A value was read whose write was refused.
-    Refused { key: String, value: String },
+    Refused {
+        /// The key that was read.
+        key: String,
+        /// The value that the read returned.
+        value: String,
+    },
     /// A value was read before it was written.
-    Early { key: String, value: String },
-    /// Of two values each was the current one, in any order, while the other was too; or one was forgotten.
-    Conflict { key: String, values: [Option<String>; 2] },
+    Early {
+        /// The key that was read.
+        key: String,
+        /// The value that the read returned.
+        value: String,
+    },
+    /// No order of the two writes explains the reads, for example because a write was lost or a read was stale.
+    Conflict {
+        /// The key that held both values.
+        key: String,
+        /// The conflicting values; `None` is the state before the first write.
+        values: [Option<String>; 2],
+    },
 }
 
 impl fmt::Display for Breach {
@@ -63,14 +87,14 @@ impl fmt::Display for Breach {
     }
 }
 
-/// A write and the reads of it: all of them, in any legal order, hold the register from `low` to `high`, or, where
-/// `low > high`, need it at one moment anywhere between the two.
+/// A write and its reads. If `low < high`, the register must hold the value throughout that interval in any legal
+/// order. Otherwise it must hold the value at some moment between the two.
 #[derive(Debug, Clone)]
 struct Zone {
     value: Option<String>,
-    /// The first end of an operation.
+    /// The earliest end of any of the operations.
     low: u64,
-    /// The last begin of one.
+    /// The latest start of any of the operations.
     high: u64,
 }
 
@@ -79,13 +103,13 @@ impl Zone {
         self.low < self.high
     }
 
-    /// Two that hold the register at once, or one that needs it in the midst of another's hold.
+    /// True if both zones must hold the register at once, or one lies entirely within the other's hold.
     fn conflicts(&self, other: &Zone) -> bool {
         (self.forward() || other.forward()) && self.low < other.high && other.low < self.high
     }
 }
 
-/// Everything that is wrong with a history; nothing if it is linearizable.
+/// Returns all violations in a history; none if it is linearizable.
 pub fn breaches(calls: &[Call]) -> Vec<Breach> {
     let mut keys: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
     for call in calls {
@@ -99,8 +123,11 @@ fn of_key(key: &str, calls: &[&Call]) -> Vec<Breach> {
     let mut writes: BTreeMap<&str, (&Call, Outcome)> = BTreeMap::new();
     for call in calls {
         if let Asked::Put(value, outcome) = &call.asked {
-            let again = writes.insert(value, (call, *outcome));
-            assert!(again.is_none(), "{key}: {value} was written twice; this judge cannot tell them apart");
+            let previous = writes.insert(value, (call, *outcome));
+            assert!(
+                previous.is_none(),
+                "{key}: {value} was written twice; this judge cannot tell them apart"
+            );
         }
     }
     let mut reads: BTreeMap<Option<&str>, Vec<&Call>> = BTreeMap::new();
@@ -129,7 +156,7 @@ fn of_key(key: &str, calls: &[&Call]) -> Vec<Breach> {
         let reads = reads.get(&Some(*value)).map_or(&[][..], Vec::as_slice);
         let ended = match outcome {
             Outcome::Done => write.ended,
-            // Nobody saw it: it may as well never have happened.
+            // A write with an unknown outcome counts only if it was read, and may have taken effect at any later time.
             Outcome::Unknown if !reads.is_empty() => u64::MAX,
             Outcome::Unknown | Outcome::Refused => continue,
         };

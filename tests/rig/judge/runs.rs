@@ -1,5 +1,5 @@
-//! Who ran when, and with which token, by the records that the workloads wrote of themselves. A slot that ran in
-//! two places at once is told with the time both ran; so is a token older than one before it.
+//! Reconstructs which process ran when, and with which token, from the workloads' own records. Reports slots that ran
+//! twice at once, with the length of the overlap, and runs with an older token than their predecessor.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,42 +12,56 @@ use serde::Deserialize;
 /// One line of a workload's record.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Line {
+    /// The kind of event, such as `start` or `stop`.
     pub event: String,
     /// SLOT@TOKEN.
     pub instance: String,
+    /// The node that the process ran on.
     pub node: String,
+    /// The fencing token, as `EPOCH.REVISION`.
     pub token: String,
+    /// The workload's process id.
     pub pid: u32,
+    /// When the line was written.
     pub boottime_ns: u64,
 }
 
-/// The life of one process.
+/// The recorded lifetime of one process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span {
+    /// The slot that the process ran for.
     pub slot: String,
+    /// The node that the process ran on.
     pub node: String,
     /// Epoch and revision.
     pub token: (u64, u64),
+    /// The process id.
     pub pid: u32,
+    /// The time of the process's first record.
     pub first: u64,
+    /// The time of the process's last record.
     pub last: u64,
-    /// When it heard that it should stop, and did.
+    /// When the process recorded a graceful stop, if it did.
     pub stopped: Option<u64>,
 }
 
 /// Two processes of one slot at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlap {
+    /// The process that started first.
     pub earlier: Span,
+    /// The process that started while `earlier` was still running.
     pub later: Span,
+    /// How long both ran, in nanoseconds.
     pub ns: u64,
 }
 
-/// Every life of every slot, oldest first.
+/// The spans of every slot, oldest first.
 #[derive(Debug, Clone, Default)]
 pub struct Runs(BTreeMap<String, Vec<Span>>);
 
 impl Runs {
+    /// Extends the span that a record line belongs to, or starts a new span.
     pub fn add(&mut self, line: &Line) {
         let slot = line.instance.split('@').next().unwrap_or_default();
         let token = token(&line.token).unwrap_or_else(|| panic!("{line:?} has no token"));
@@ -55,7 +69,7 @@ impl Runs {
         let at = line.boottime_ns;
         let stopped = (line.event == "stop").then_some(at);
         match spans.iter_mut().rfind(|span| span.pid == line.pid && span.token == token) {
-            // A process id may come again, a start of the same life may not.
+            // Process ids are reused, so a `start` event always begins a new span.
             Some(span) if line.event != "start" => {
                 span.last = span.last.max(at);
                 span.stopped = span.stopped.or(stopped);
@@ -68,7 +82,7 @@ impl Runs {
         }
     }
 
-    /// The lives of a slot, oldest first.
+    /// Returns the spans of a slot, oldest first.
     pub fn of(&self, slot: &str) -> &[Span] {
         self.0.get(slot).map_or(&[], Vec::as_slice)
     }
@@ -83,7 +97,7 @@ impl Runs {
         self.0.values().flat_map(|spans| overlaps(spans)).collect()
     }
 
-    /// Every later life with an older token, after the one before it.
+    /// Returns each pair of consecutive spans in which the later one has an older token.
     pub fn disorder(&self) -> Vec<[Span; 2]> {
         let pairs = self.0.values().flat_map(|spans| spans.windows(2));
         pairs
@@ -117,17 +131,18 @@ fn token(text: &str) -> Option<(u64, u64)> {
 /// Reads records while they grow, each line once.
 #[derive(Debug, Default)]
 pub struct Reader {
+    /// The spans read so far.
     pub runs: Runs,
-    /// By inode: a record that has grown large goes on under another name.
+    /// The bytes read from each file, by inode, because a large record file is renamed.
     read: BTreeMap<u64, u64>,
 }
 
 impl Reader {
-    /// Takes in what was written since the last time to any file of a folder.
+    /// Reads the lines that were added to any file in the folder since the last call.
     pub fn catch_up(&mut self, folder: &Path) {
         for entry in std::fs::read_dir(folder).unwrap().flatten() {
             let path = entry.path();
-            // It may have been given another name since the folder was read; it is met again under that one.
+            // The file may have been renamed since the listing. A later call finds it under its new name.
             let Ok(file) = File::open(&path) else { continue };
             let done = self.read.entry(file.metadata().unwrap().ino()).or_default();
             let mut file = BufReader::new(file);
