@@ -6,15 +6,15 @@ use std::process::{Output, Stdio};
 
 use prost::Message;
 use prost_types::FileDescriptorSet;
-use quorate::api::act_of_call;
-use quorate::api::proto::DESCRIPTORS;
-use quorate_core::access::Role;
+use quorate_model::access::Role;
+use quorate_proto::DESCRIPTORS;
+use quorate_proto::calls::act_of_call;
+use quorate_rig::wait::await_some;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
-use crate::rig::{Cluster, quorate};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, quorate};
 
 /// Gives out a token and keeps it in a file, which is told.
 fn create_token(cluster: &Cluster, name: &str, more: &[&str]) -> (String, std::path::PathBuf) {

@@ -7,25 +7,23 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::rig::{Cluster, needs, quorate};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, quorate};
 
 /// A service runs as this account, which no file of the host has to know.
 const OWN: u32 = 60_001;
 /// And this one looks on.
 const OTHER: u32 = 60_002;
 
-/// Nodes in a folder that every account may enter; none without root, who alone gives services other accounts.
-fn nodes(count: usize) -> Option<Cluster> {
-    if !needs("root", rustix::process::getuid().is_root()) {
-        return None;
-    }
+/// Nodes in a folder that every account may enter.
+fn nodes(count: usize) -> Cluster {
+    quorate_rig::parts::require_root();
     let cluster = Cluster::prepared(count);
     set_mode(cluster.dir.path(), 0o755);
-    Some(cluster.form())
+    cluster.form()
 }
 
 fn set_mode(path: &Path, mode: u32) {
@@ -76,7 +74,7 @@ fn pid(rows: &[Value]) -> u64 {
 
 #[test]
 fn another_account_reads_nothing_of_a_node_and_a_service_all_that_is_its_own() {
-    let Some(cluster) = nodes(1) else { return };
+    let cluster = nodes(1);
     let keep = "echo $PASSWORD > $QUORATE_STATE_DIR/kept; echo kept; umask; exec sleep 1000";
     let account = format!("  user: \"{OWN}\"\n");
     cluster.deploy(0, &service("own", &account, keep));
@@ -107,7 +105,7 @@ fn another_account_reads_nothing_of_a_node_and_a_service_all_that_is_its_own() {
 
 #[test]
 fn another_account_is_told_what_it_lacks() {
-    let Some(cluster) = nodes(1) else { return };
+    let cluster = nodes(1);
     // A copy that it may run.
     let program = cluster.dir.path().join("quorate");
     fs::copy(quorate().get_program(), &program).unwrap();
@@ -136,7 +134,7 @@ fn reopen(data: &Path) {
 
 #[test]
 fn a_folder_of_an_earlier_release_is_closed_at_the_next_start_and_what_runs_runs_on() {
-    let Some(mut cluster) = nodes(1) else { return };
+    let mut cluster = nodes(1);
     let keep = "echo $PASSWORD > $QUORATE_STATE_DIR/kept; \
                 while :; do date >> $QUORATE_STATE_DIR/dates; sleep 0.05; done";
     cluster.deploy(0, &service("own", &format!("  user: \"{OWN}\"\n"), keep));
@@ -198,7 +196,7 @@ fn a_folder_of_an_earlier_release_is_closed_at_the_next_start_and_what_runs_runs
 
 #[test]
 fn a_state_folder_that_moves_keeps_its_modes() {
-    let Some(cluster) = nodes(3) else { return };
+    let cluster = nodes(3);
     let script = "cd $QUORATE_STATE_DIR; [ -e run ] || { echo > run; echo > open; mkdir deep; echo > deep/group; \
                   chmod 755 run; chmod 666 open; chmod 640 deep/group; }; exec sleep 1000";
     cluster.deploy(0, &service("solo", &format!("  user: \"{OWN}\"\n"), script));
@@ -223,4 +221,27 @@ fn a_state_folder_that_moves_keeps_its_modes() {
         if there { Ok(()) } else { Err(format!("{rows:?}")) }
     });
     assert_eq!(modes(target), before);
+}
+
+#[test]
+fn a_closed_folder_above_the_data_is_named_with_a_remedy_that_works() {
+    let cluster = nodes(1);
+    let above = cluster.dir.path().canonicalize().unwrap();
+    set_mode(&above, 0o700);
+    let spec = format!(
+        "name: own\nspec: {{command: [sleep, 1000], user: \"{OWN}\", environment: {{QUORATE_HTTP: \"127.0.0.1:1\"}}}}\n"
+    );
+    cluster.deploy(0, &spec);
+    let remedy = format!("chmod a+x {}", above.display());
+    for command in [&["why", "own/0"][..], &["doctor"]] {
+        await_some("the folder is named", || {
+            let said = cluster.run(0, &[command, &["-o", "json"]].concat()).stdout;
+            let said = String::from_utf8_lossy(&said).into_owned();
+            if said.contains(&remedy) && !said.contains("working_dir") { Ok(()) } else { Err(said) }
+        });
+    }
+    assert_eq!(mode(&above), 0o700);
+    assert!(Command::new("sh").args(["-c", &remedy]).status().unwrap().success());
+    let environment = fs::read(format!("/proc/{}/environ", pid(&cluster.running(0, "own", 1)))).unwrap();
+    assert!(String::from_utf8_lossy(&environment).contains("QUORATE_HTTP=127.0.0.1:1"));
 }

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::rig::{Cluster, http_get, never_twice, workload};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, http_get, never_twice, workload};
 
 const AGENTS: [usize; 2] = [3, 4];
 const AGENT_ROLE: &str = "split_brain: {role: agent}\n";
@@ -147,7 +147,7 @@ fn an_agent_lends_no_rights_leaves_as_itself_and_keeps_its_role() {
     std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let endpoint = format!("127.0.0.1:{}", cluster.members[3].grpc);
     let exit_code = |arguments: &[&str]| {
-        let mut command = crate::rig::quorate();
+        let mut command = crate::cluster::rig::quorate();
         command.args(["--endpoint", &endpoint, "--secret-file"]).arg(&file).args(arguments);
         command.output().unwrap().status.code()
     };
@@ -172,7 +172,7 @@ fn an_agent_lends_no_rights_leaves_as_itself_and_keeps_its_role() {
 fn the_bench_of_agents_places_and_fails_over() {
     let arguments =
         ["bench", "cell", "--profile", "wan", "--agents", "30", "--kill", "3", "--time", "1s", "-o", "json"];
-    let output = crate::rig::quorate().args(arguments).output().unwrap();
+    let output = crate::cluster::rig::quorate().args(arguments).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(

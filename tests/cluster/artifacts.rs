@@ -5,13 +5,13 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 use std::time::Instant;
 
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::foreign::{project_file, run_to_success, size_from};
-use crate::programs::{ProgramAccess, fetch_page};
-use crate::rig::{Cluster, free_ports};
-use crate::wait::await_some;
+use crate::cluster::foreign::{project_file, run_to_success, size_from};
+use crate::cluster::programs::{ProgramAccess, fetch_page};
+use crate::cluster::rig::{Cluster, free_ports};
 
 fn list_chunks(cluster: &Cluster, at: usize) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(cluster.data(at).join("chunks")).into_iter().flatten().flatten();

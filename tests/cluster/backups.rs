@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use crate::rig::Cluster;
-use crate::rollouts::{assert_prints, run_line};
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::Cluster;
+use crate::cluster::rollouts::{assert_prints, run_line};
 
 #[test]
 fn backups_are_kept_and_shipped_their_failures_are_told_and_one_of_them_restores_the_cluster() {

@@ -6,8 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::rig::{Cluster, needs};
-use crate::wait::await_some;
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::Cluster;
 
 /// What the simulator is told to expect.
 const PASSWORD: &str = "Tr0ub4dor-test";
@@ -42,12 +44,15 @@ while [ $# -gt 0 ]; do case "$op $1" in
 esac; done
 "#;
 
-/// Are the agents and the simulator there?
-pub fn there() -> bool {
+/// Fails the test unless this host has the fence agents and the simulator.
+pub fn require_agents() {
     let found = |name: &str| {
         ["/usr/sbin", "/usr/bin", "/sbin", "/bin"].iter().any(|dir| Path::new(dir).join(name).exists())
     };
-    needs("fencing", ["fence_ipmilan", "fence_dummy", "ipmitool", "ipmi_sim"].iter().all(|name| found(name)))
+    require(
+        "fencing",
+        ["fence_ipmilan", "fence_dummy", "ipmitool", "ipmi_sim"].iter().all(|name| found(name)),
+    );
 }
 
 /// A running simulator.
@@ -63,7 +68,7 @@ impl Bmc {
         let name = &cluster.members[at].name;
         let dir = cluster.dir.path().join(format!("bmc-{name}"));
         std::fs::create_dir_all(dir.join("state")).unwrap();
-        let port = crate::ports::free_port();
+        let port = quorate_rig::ports::free_port();
         let write = |file: &str, text: &str| std::fs::write(dir.join(file), text).unwrap();
         write("marks", &format!("{}\n{}\n", cluster.data(at).display(), cluster.file(at).display()));
         let start = cluster.command(at);

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use hickory_server::proto::op::{Message, Query};
 use hickory_server::proto::rr::RecordType;
+use quorate_rig::wait::await_some;
 
-use crate::dns::run_dig;
-use crate::foreign::{Curl, project_file, run_to_success, size_from};
-use crate::programs::{ProgramAccess, fetch_page};
-use crate::rig::{Cluster, free_ports};
-use crate::wait::await_some;
+use crate::cluster::dns::run_dig;
+use crate::cluster::foreign::{Curl, project_file, run_to_success, size_from};
+use crate::cluster::programs::{ProgramAccess, fetch_page};
+use crate::cluster::rig::{Cluster, free_ports};
 
 struct WebCluster {
     cluster: Cluster,

@@ -2,8 +2,9 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::Cluster;
 
 fn prepare_cell(token: &str) -> Cluster {
     let cell = Cluster::prepared(1);

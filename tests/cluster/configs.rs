@@ -4,8 +4,9 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use crate::container::{self, Container};
-use crate::rig::{Cluster, needs};
+use crate::cluster::container;
+use crate::cluster::container::Container;
+use crate::cluster::rig::Cluster;
 
 /// Tells what it has when it starts, and at each SIGHUP.
 const READER: &str = r#"command: [/bin/sh, -c, 'tell() { echo $1 $(cat conf/app) $WORD.; }; trap "tell reloaded" HUP; tell started; while :; do sleep 0.1; done']"#;
@@ -89,9 +90,7 @@ fn a_secret_reaches_instances_and_nothing_else() {
 
 #[test]
 fn a_link_of_a_service_leads_no_file_elsewhere() {
-    if !needs("cgroups", rustix::process::getuid().is_root()) {
-        return;
-    }
+    quorate_rig::parts::require_root();
     let cluster = Cluster::formed(1);
     std::fs::set_permissions(cluster.dir.path(), Permissions::from_mode(0o711)).unwrap();
     let foreign = cluster.write_text("foreign/app", "root's own");
@@ -107,9 +106,7 @@ fn a_link_of_a_service_leads_no_file_elsewhere() {
 
 #[test]
 fn a_container_finds_its_artifact_and_each_new_file() {
-    if !container::there() {
-        return;
-    }
+    container::require_engine();
     let image = Container::of(&mut Cluster::prepared(1), 0);
     let cluster = Cluster::formed(1);
     cluster.write_text("note", "packed\n");

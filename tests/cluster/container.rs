@@ -2,14 +2,15 @@
 
 use std::process::{Command, Stdio};
 
+use quorate_rig::parts::require;
 use rand::RngExt;
 
-use crate::rig::{Cluster, needs};
+use crate::cluster::rig::Cluster;
 
-/// Does an engine answer?
-pub fn there() -> bool {
+/// Fails the test unless this host has the Docker engine.
+pub fn require_engine() {
     let answers = Command::new("docker").args(["version", "--format", "{{.Server.Version}}"]).output();
-    needs("docker", answers.is_ok_and(|output| output.status.success()))
+    require("docker", answers.is_ok_and(|output| output.status.success()));
 }
 
 /// A container that runs a node once the cluster starts it. Removed with everything in it at the end.

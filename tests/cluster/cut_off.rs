@@ -3,8 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::rig::{Cluster, never_twice, runs, workload};
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::{Cluster, never_twice, runs, workload};
 
 fn pid_of(cluster: &Cluster, at: usize, service: &str) -> u64 {
     cluster.running(at, service, 1)[0]["pid"].as_u64().unwrap()

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::PathBuf;
 
+use quorate_rig::wait::await_some;
 use serde_json::{Value, json};
 
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::cluster::rig::Cluster;
 
 /// Adds a line to its state at each start.
 const VISIT: &str = r#"echo "$QUORATE_NODE" >> "$QUORATE_STATE_DIR/visits""#;
@@ -77,7 +77,7 @@ fn an_instance_whose_folder_was_removed_starts_neither_in_place_nor_anew() {
     let pid = cluster.running(0, "db", 1)[0]["pid"].as_u64().unwrap();
     let folder = state_dir(&cluster, 0, "db");
     fs::remove_dir_all(&folder).unwrap();
-    crate::rig::send(u32::try_from(pid).unwrap(), rustix::process::Signal::KILL);
+    crate::cluster::rig::send(u32::try_from(pid).unwrap(), rustix::process::Signal::KILL);
     cluster.await_text("why db/0", "its state folder of generation");
     cluster.done(0, &["stop", "db", "--wait"]);
     deploy_db(&cluster, "n1");

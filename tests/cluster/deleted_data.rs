@@ -4,10 +4,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::cluster::rig::Cluster;
 
 /// Writes its first token where there is nothing yet, so that it shows when it began anew.
 const REMEMBER: &str = "[ -e born ] || echo \"$QUORATE_FENCING_TOKEN\" > born; exec sleep 1000";

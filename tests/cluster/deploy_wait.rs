@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::rig::{Cluster, QUORATE, http_get, runs};
+use crate::cluster::rig::{Cluster, QUORATE, http_get, runs};
 
 /// What runs has to go on for so long before the observer says that it runs.
 const WATCHED_FOR: Duration = Duration::from_millis(2_500);

@@ -3,13 +3,13 @@
 
 use std::process::{Output, Stdio};
 
-use quorate::api::proto::service_service_client::ServiceServiceClient;
-use quorate::api::proto::{DeployServiceRequest, RequestId, WriteOptions};
-use quorate::transport::{ClusterSecret, SecretInterceptor};
+use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_proto::{DeployServiceRequest, RequestId, WriteOptions};
+use quorate_transport::{ClusterSecret, SecretInterceptor};
 use serde_json::Value;
 use tonic::transport::Endpoint;
 
-use crate::rig::{Cluster, quorate, runs};
+use crate::cluster::rig::{Cluster, quorate, runs};
 
 /// A service that runs a shell; restarts come soon.
 fn shell(name: &str, script: &str, more: &str) -> String {

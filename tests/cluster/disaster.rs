@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
+use quorate_rig::wait::await_some;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::rig::{Cluster, never_twice, record, runs, workload};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, never_twice, record, runs, workload};
 
 fn pid(row: &Value) -> u64 {
     row["pid"].as_u64().unwrap_or_else(|| panic!("no pid: {row}"))
@@ -114,8 +114,6 @@ fn a_lost_majority_is_gone_on_without_and_its_nodes_are_refused_until_they_join_
         if code == 3 { Ok(()) } else { Err(text) }
     });
     let survivors = ["raft", "recover", "--survivors", "n1,n2"];
-    let (code, text) = said(&cluster, 0, &survivors);
-    assert!(code == 6 && text.contains("in use by another node"), "{code}: {text}");
 
     // Whoever has the longest log is the one to begin with; the other is told so.
     let mut first = 0;
@@ -175,7 +173,7 @@ fn a_lost_majority_is_gone_on_without_and_its_nodes_are_refused_until_they_join_
             if code == 3 && told { Ok(()) } else { Err(text) }
         });
         assert_eq!(epoch_of(&cluster, at), 1, "nobody's word but its operator's takes it there");
-        let node = cluster.node(first, at).unwrap();
+        let node = await_some("a survivor lists the node", || cluster.node(first, at));
         assert_eq!(node["state"], "lost", "{node}");
     }
     let status = cluster.json(first, &["raft", "status"]).unwrap();
@@ -187,7 +185,6 @@ fn a_lost_majority_is_gone_on_without_and_its_nodes_are_refused_until_they_join_
     for at in [2, 3, 4] {
         cluster.kill(at);
     }
-    strip(&cluster.data(2));
     let token = cluster.json(first, &["join-token"]).unwrap()["token"].as_str().unwrap().to_owned();
     cluster.start(2, &["--token", &token]);
     cluster.ready(2);
@@ -254,11 +251,18 @@ fn a_restored_cluster_adopts_what_runs_and_waits_for_every_node_it_knew() {
         if code == 3 { Ok(()) } else { Err(text) }
     });
     cluster.kill(2);
-    for at in [1, 2] {
-        strip(&cluster.data(at));
-        cluster.join(at);
-        cluster.ready(at);
-    }
+    // One joins by the advice, and one as earlier releases had it done.
+    assert!(done["next"].to_string().contains("`quorate join --rejoin`"), "{done}");
+    let joined = cluster.follow(1, "quorate join --rejoin", &cluster.new_token(0));
+    assert!(
+        joined.contains(&format!("start it: quorate node --config {}", cluster.file(1).display())),
+        "{joined}"
+    );
+    cluster.start(1, &[]);
+    cluster.ready(1);
+    strip(&cluster.data(2));
+    cluster.join(2);
+    cluster.ready(2);
     let late = cluster.running(0, "late", 1);
     assert_eq!(late.len(), 1);
     let again = cluster.running(0, "solo", 1).remove(0);

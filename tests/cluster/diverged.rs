@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate::ports::{SnapshotJob, StateMachine};
-use quorate::raft::offline_recovery::{InitialRaftState, rebuild_folder, replay_log};
-use quorate_core::ids::Revision;
-use quorate_core::state::{State, codec};
+use quorate_host::ports::{SnapshotJob, StateMachine};
+use quorate_model::ids::Revision;
+use quorate_raft::offline_recovery::{InitialRaftState, rebuild_folder, replay_log};
+use quorate_rig::wait::await_some;
+use quorate_state::{State, codec};
 use serde_json::Value;
 
-use crate::rig::{Cluster, workload};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, workload};
 
 /// State alone, behind a log that nobody writes to.
 struct Replica(State);
@@ -54,7 +54,7 @@ fn damage(cluster: &Cluster, at: usize, key: &[u8]) {
 }
 
 #[test]
-fn a_node_whose_state_is_another_is_an_alarm_within_a_heartbeat_and_what_it_runs_runs_on() {
+fn timed_a_node_whose_state_is_another_is_an_alarm_within_a_heartbeat_and_what_it_runs_runs_on() {
     let mut cluster = Cluster::formed(3);
     let spec =
         workload("web", "placement: {constraints: [\"node == n3\"]}", &cluster.dir.path().join("record"));

@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
-use crate::foreign::{Curl, run_to_success};
-use crate::rig::{Cluster, free_ports, needs};
+use quorate_rig::parts::require;
+
+use crate::cluster::foreign::{Curl, run_to_success};
+use crate::cluster::rig::{Cluster, free_ports};
 
 /// What dig says, with single blanks between the words.
 pub fn run_dig(port: u16, question: &str) -> String {
@@ -94,9 +96,7 @@ fn dig_is_answered_in_the_forms_of_consul() {
 #[test]
 fn the_c_library_resolves_services() {
     // It asks port 53 alone, and reads its servers from a file that only root can mount over.
-    if !needs("netns", rustix::process::getuid().is_root()) {
-        return;
-    }
+    require("netns", rustix::process::getuid().is_root());
     let host = format!("127.53.{}.{}", rand::random::<u8>(), rand::random_range(1..255));
     let cluster = start_registry(&format!("port: 53, host: {host}"));
     let settings = cluster.write_text("resolv.conf", &format!("nameserver {host}\nsearch service.quorate\n"));

@@ -1,9 +1,9 @@
 //! `quorate doctor` on hosts in good and in bad order.
 
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::cluster::rig::Cluster;
 
 /// What the doctor of a node found about a subject. Its exit code says whether anything is wrong.
 fn findings(cluster: &Cluster, at: usize, about: &str) -> Vec<Value> {

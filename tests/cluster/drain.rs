@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::rig::{Cluster, never_twice, workload};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, never_twice, workload};
 
 /// Exclusive services beside the replicated one.
 const EXCLUSIVE: usize = 6;
@@ -74,6 +74,10 @@ fn a_drain_under_load_moves_everything_and_never_runs_an_exclusive_service_twice
     for n in 0..written {
         assert_eq!(cluster.get(0, &format!("drain/{n}")), n.to_string());
     }
+
+    let again = cluster.json(0, &["drain", "n2"]).unwrap();
+    assert!(again["changed"] == false && again["operation"].is_u64(), "{again}");
+    cluster.done(0, &["drain", "n2", "--wait"]);
 
     cluster.done(0, &["uncordon", "n2"]);
     await_some("it is taken again", || {

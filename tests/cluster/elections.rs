@@ -7,16 +7,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_core::settings::ClusterSettings;
-use quorate_core::units::Millis;
+use quorate_model::settings::ClusterSettings;
+use quorate_model::units::Millis;
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
 use quorate_sdk::Membership;
 use rustix::process::Signal;
 
-use crate::foreign::{KilledAtEnd, project_file, size_from};
-use crate::net::ProgramLinks;
-use crate::programs::{ProgramAccess, fetch_page};
-use crate::rig::{Cluster, free_ports, needs, runs, send};
-use crate::wait::await_some;
+use crate::cluster::foreign::{KilledAtEnd, project_file, size_from};
+use crate::cluster::net::ProgramLinks;
+use crate::cluster::programs::{ProgramAccess, fetch_page};
+use crate::cluster::rig::{Cluster, free_ports, runs, send};
 
 const TTL: Millis = Millis(1_000);
 const RELATIVE_SLEEP: &str =
@@ -35,13 +36,13 @@ struct Election<'a> {
     group: String,
     record: PathBuf,
     reader: BufReader<File>,
-    terms: BTreeMap<quorate_core::ids::Token, Term>,
+    terms: BTreeMap<quorate_model::ids::Token, Term>,
     links: Vec<ProgramLinks>,
     candidates: Vec<KilledAtEnd>,
 }
 
 fn read_clock() -> u64 {
-    quorate::host::boot_now().0 * 1_000_000
+    quorate_host::system::boot_now().0 * 1_000_000
 }
 
 impl<'a> Election<'a> {
@@ -72,20 +73,19 @@ impl<'a> Election<'a> {
         ports.rotate_left(at % 3);
         let mut command = self.access.by_ports(&ports).example(["candidate", "candidate.py"][at % 2]);
         let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
-        if needs("faketime", Path::new(&library).exists()) {
-            command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.set_wall_clock(at, "+0"));
-            // The library shifts the deadline of Python's own sleep, which then fails or lasts an hour.
-            let folder = self.record.with_extension("python");
-            std::fs::create_dir_all(&folder).unwrap();
-            std::fs::write(folder.join(format!("{at}.new")), RELATIVE_SLEEP).unwrap();
-            std::fs::rename(folder.join(format!("{at}.new")), folder.join("sitecustomize.py")).unwrap();
-            command.env("PYTHONPATH", std::env::join_paths([folder, project_file("sdk/python")]).unwrap());
-            command.envs([
-                ("FAKETIME_NO_CACHE", "1"),
-                ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-                ("FAKETIME_FORCE_MONOTONIC_FIX", "0"),
-            ]);
-        }
+        require("faketime", Path::new(&library).exists());
+        command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", self.set_wall_clock(at, "+0"));
+        // The library shifts the deadline of Python's own sleep, which then fails or lasts an hour.
+        let folder = self.record.with_extension("python");
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::write(folder.join(format!("{at}.new")), RELATIVE_SLEEP).unwrap();
+        std::fs::rename(folder.join(format!("{at}.new")), folder.join("sitecustomize.py")).unwrap();
+        command.env("PYTHONPATH", std::env::join_paths([folder, project_file("sdk/python")]).unwrap());
+        command.envs([
+            ("FAKETIME_NO_CACHE", "1"),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+            ("FAKETIME_FORCE_MONOTONIC_FIX", "0"),
+        ]);
         command.args([self.group.clone(), at.to_string(), TTL.0.to_string()]);
         KilledAtEnd(command.stdout(File::options().append(true).open(&self.record).unwrap()).spawn().unwrap())
     }
@@ -203,13 +203,14 @@ fn time_etcd_election(folder: &Path) -> Duration {
 }
 
 #[test]
-fn never_two_programs_believe_that_they_lead() {
+fn timed_never_two_programs_believe_that_they_lead() {
     let (cluster, changes) = (Cluster::prepared(3).apart(&["main"]).form(), size_from("QUORATE_ROUNDS", 8));
     let (access, groups) = (ProgramAccess::to_cluster(&cluster), changes.div_ceil(125));
     let mut elections =
         Vec::from_iter((0..groups).map(|at| Election::begin(&cluster, &access, format!("group{at}"))));
     let mut waits: Vec<u64> = std::thread::scope(|scope| {
-        if groups > 1 && needs("etcd", Command::new("etcdctl").output().is_ok()) {
+        if groups > 1 {
+            require("etcd", Command::new("etcdctl").output().is_ok());
             scope.spawn(|| {
                 println!(
                     "etcdctl elect: the next leader after {:.1?}",
@@ -223,7 +224,7 @@ fn never_two_programs_believe_that_they_lead() {
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
     waits.sort_unstable();
-    let limit = quorate_core::session::SessionSpec { ttl: TTL, ..Default::default() }
+    let limit = quorate_model::session::SessionSpec { ttl: TTL, ..Default::default() }
         .silence_wait(ClusterSettings::default().terms)
         .0
         + 50;

@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use crate::rig::{Cluster, quorate};
+use crate::cluster::rig::{Cluster, quorate};
 
 /// Passes connections on to a port of this host and keeps what went through, in both directions.
 struct Listener {

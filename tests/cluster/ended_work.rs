@@ -1,9 +1,9 @@
 //! Work that ends, services that fail, and versions that do not live, on one cluster of real nodes.
 
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::cluster::rig::Cluster;
 
 /// A service that runs this line of a shell.
 fn shell(name: &str, line: &str, extra: &str) -> String {

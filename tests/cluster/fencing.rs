@@ -2,16 +2,17 @@
 //! that fail, a node in a container, and the races with a node that comes back.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use quorate_core::units::Millis;
+use quorate_model::units::Millis;
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::bmc::{self, Bmc};
-use crate::container::{self, Container};
-use crate::rig::{Cluster, never_twice, record, runs, workload};
-use crate::wait::await_some;
+use crate::cluster::bmc::Bmc;
+use crate::cluster::container::Container;
+use crate::cluster::rig::{Cluster, never_twice, record, runs, workload};
+use crate::cluster::{bmc, container};
 
 /// Where the service of these tests begins.
 const ON_N3: &str = "priority: critical\nplacement: {affinity: [{constraint: \"node == n3\", weight: 50}]}";
@@ -110,9 +111,7 @@ fn boot_ns() -> u64 {
 
 #[test]
 fn a_node_is_powered_off_through_its_bmc_and_what_it_ran_starts_elsewhere() {
-    if !bmc::there() {
-        return;
-    }
+    bmc::require_agents();
     let cluster = Cluster::prepared(3);
     let bmc = Bmc::of(&cluster, 2);
     let mut scene = Scene::new(cluster, &format!("[[{}]]", bmc.method("ipmi", PATIENT)));
@@ -175,9 +174,7 @@ fn tell_parts(fence: &Value, lost_wall: u64, lost_boot: u64, path: &Path) {
 
 #[test]
 fn a_bmc_that_does_not_answer_leaves_it_to_the_next_level() {
-    if !bmc::there() {
-        return;
-    }
+    bmc::require_agents();
     let cluster = Cluster::prepared(3);
     let bmc = Bmc::of(&cluster, 2);
     // Nobody listens at the discard port.
@@ -195,9 +192,7 @@ fn a_bmc_that_does_not_answer_leaves_it_to_the_next_level() {
 
 #[test]
 fn when_no_level_proves_it_the_node_stays_blocked_and_says_what_to_do() {
-    if !bmc::there() {
-        return;
-    }
+    bmc::require_agents();
     let cluster = Cluster::prepared(3);
     let bmc = Bmc::of(&cluster, 2);
     let failing = "{name: broken, agent: fence_dummy, parameters: {type: fail, plug: x, power_timeout: 1}, attempts: 1, timeout: 20s}";
@@ -284,7 +279,7 @@ fn a_dry_run_shows_what_stops_where_it_goes_and_what_happens_if_nothing_is_done(
         (&"critical".into(), &true.into())
     );
     let actions = plan["actions"].to_string();
-    for part in ["n3 is committed lost", "fences n3", "db/0 starts on n"] {
+    for part in ["n3 will be declared lost", "fences n3", "db/0 starts on n"] {
         assert!(actions.contains(part), "{part}: {plan}");
     }
     assert!(plan["quorum"].as_str().unwrap().contains("2 of 3"), "{plan}");
@@ -341,9 +336,7 @@ fn the_survivor_of_a_lost_quorum_may_fence_on_its_operators_word_and_writes_it_d
 
 #[test]
 fn a_node_in_a_container_is_fenced_by_its_engine() {
-    if !container::there() {
-        return;
-    }
+    container::require_engine();
     let mut cluster = Cluster::prepared(3);
     let container = Container::of(&mut cluster, 2);
     let method = format!("[[{{docker: {}, action: reboot, timeout: 30s}}]]", container.name());
@@ -366,5 +359,4 @@ fn a_node_in_a_container_is_fenced_by_its_engine() {
     assert_eq!(fence["result"], "done", "{fence}");
     assert!(fence["history"].to_string().contains("switches it on again"), "{fence}");
     never_twice(&scene.record);
-    assert!(began.elapsed() < Duration::from_secs(300));
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Output;
 
-use crate::rig::{Cluster, quorate};
+use crate::cluster::rig::{Cluster, quorate};
 
 fn said(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))

@@ -7,21 +7,22 @@ use std::process::{Child, Command};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::parts::needs;
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::cluster::rig::Cluster;
 
 pub fn project_file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// The folder with the programs of a part, if this host has it.
-pub fn find_part(part: &str) -> Option<PathBuf> {
+/// The folder with the programs of a part.
+pub fn find_part(part: &str) -> PathBuf {
     let found =
         Command::new(project_file("tests/parts/foreign.sh")).args([part, "--built"]).output().unwrap();
-    needs(part, found.status.success()).then(|| String::from_utf8(found.stdout).unwrap().trim().into())
+    require(part, found.status.success());
+    String::from_utf8(found.stdout).unwrap().trim().into()
 }
 
 /// How much the long form of a test asks for.

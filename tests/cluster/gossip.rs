@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::Duration;
 
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::rig::{Cluster, free_ports, quorate, runs, send};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, free_ports, quorate, runs, send};
 
 /// A process that ends with this value, or with the test's thread.
 struct OwnedProcess(Child);

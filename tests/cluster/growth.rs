@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::rig::{Cluster, quorate};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, quorate};
 
 fn bench(arguments: &[&str]) -> Value {
     let output = quorate().arg("bench").args(arguments).args(["-o", "json"]).output().unwrap();
@@ -25,7 +25,7 @@ fn a_leader_places_hundreds_of_instances_and_then_sends_no_more_than_it_hears() 
 }
 
 #[test]
-fn an_idle_pass_and_the_view_of_one_change_take_a_fraction_of_a_look_at_everything() {
+fn timed_an_idle_pass_and_the_view_of_one_change_take_a_fraction_of_a_look_at_everything() {
     let report = bench(&["scale", "--nodes", "60"]);
     let ms = |key: &str| report["rows"][0][key].as_f64().unwrap();
     assert!(ms("idle_pass_ms") * 20.0 < ms("full_pass_ms"), "{report}");
@@ -33,7 +33,7 @@ fn an_idle_pass_and_the_view_of_one_change_take_a_fraction_of_a_look_at_everythi
 }
 
 #[test]
-fn a_follower_on_which_somebody_looks_hears_of_a_change_long_before_its_next_heartbeat() {
+fn timed_a_follower_on_which_somebody_looks_hears_of_a_change_long_before_its_next_heartbeat() {
     let cluster = Cluster::formed(3);
     let leader = cluster.leader(0).unwrap();
     let (watched, host) = ((leader + 1) % 3, &cluster.members[(leader + 2) % 3].name);
@@ -65,7 +65,7 @@ fn a_follower_on_which_somebody_looks_hears_of_a_change_long_before_its_next_hea
 }
 
 #[test]
-fn a_leader_whose_process_is_gone_is_replaced_without_waiting_for_its_silence() {
+fn timed_a_leader_whose_process_is_gone_is_replaced_without_waiting_for_its_silence() {
     // With these timings silence takes 2.75 s at least.
     let report = bench(&["failover", "--profile", "wan", "--rounds", "3"]);
     assert!(report["p50_ms"].as_f64().unwrap() < 2_000.0, "{report}");

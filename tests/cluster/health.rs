@@ -2,8 +2,9 @@
 
 use std::net::TcpListener;
 
-use crate::rig::{Cluster, QUORATE, free_ports};
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::{Cluster, QUORATE, free_ports};
 
 /// Waits until `why` says it.
 #[track_caller]

@@ -4,11 +4,11 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::rig::{Cluster, never_twice, record, runs, send, workload};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, never_twice, record, runs, send, workload};
 
 /// The services of these tests: a name and its further keys. None of them ends when asked to.
 const SERVICES: [(&str, &str); 3] = [

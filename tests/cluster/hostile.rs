@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use quorate::api::proto;
+use quorate_proto as proto;
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use tonic::{Code, Status};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
@@ -14,9 +15,8 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
-use crate::rig::{Cluster, http_get, record, runs, send, workload};
-use crate::wait::await_some;
-use crate::wire::{Caller, HELLO, Packet, connect, headers, hung_up};
+use crate::cluster::rig::{Cluster, http_get, record, runs, send, workload};
+use crate::cluster::wire::{Caller, HELLO, Packet, connect, headers, hung_up};
 
 /// Longer than any patience of a node with those it does not know.
 const LONG: Duration = Duration::from_secs(60);
@@ -300,7 +300,7 @@ fn garbage_and_silence_on_every_port_are_hung_up_on() {
 
 #[test]
 fn strangers_without_number_and_watchers_that_never_read_keep_no_member_out() {
-    quorate::host::raise_descriptor_limit();
+    quorate_host::system::raise_descriptor_limit();
     let mut target = Target::new();
     let before = settled_descriptors(target.node);
     let ports = [target.bind(), target.grpc(), target.http()];
@@ -357,7 +357,7 @@ fn a_member_that_hangs_with_open_streams_costs_nothing_once_it_is_left() {
     let clients: Vec<_> = [&["logs", "solo/0", "-f"][..], &["kv", "watch", "", "--prefix"]]
         .into_iter()
         .map(|arguments| {
-            crate::rig::quorate()
+            crate::cluster::rig::quorate()
                 .arg("--data-dir")
                 .arg(target.cluster.data(0))
                 .args(arguments)
@@ -392,7 +392,7 @@ fn a_node_that_says_nothing_is_named_and_left_by_the_command_line() {
     let dir = tempfile::tempdir().unwrap();
     let secret = dir.path().join("secret");
     std::fs::write(&secret, "0123456789abcdef0123456789abcdef\n").unwrap();
-    let output = crate::rig::quorate()
+    let output = crate::cluster::rig::quorate()
         .args(["--endpoint", &endpoint, "--secret-file", secret.to_str().unwrap(), "status"])
         .output()
         .unwrap();

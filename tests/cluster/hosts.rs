@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::parts::needs;
-use crate::rig::quorate;
-use crate::wait::await_some;
+use crate::cluster::rig::quorate;
 
 /// Hosts on one switch, and what runs on them. All of it ends with the test.
 struct Hosts {
@@ -21,16 +21,14 @@ fn run_tool(line: &str) -> bool {
 }
 
 impl Hosts {
-    fn new(count: usize) -> Option<Self> {
+    fn new(count: usize) -> Self {
         let hosts = Self {
             dir: tempfile::Builder::new().prefix("quorate-hosts-").tempdir().unwrap(),
             switch: format!("qh{}", std::process::id()),
         };
         let switch = &hosts.switch;
         let made = run_tool(&format!("ip netns add {switch}"));
-        if !needs("netns", made) {
-            return None;
-        }
+        require("netns", made);
         let done = |line: String| assert!(run_tool(&line), "{line}");
         done(format!("ip -n {switch} link add br0 type bridge"));
         done(format!("ip -n {switch} link set br0 up"));
@@ -43,7 +41,7 @@ impl Hosts {
             done(format!("ip -n {host} link set eth0 up"));
             done(format!("ip -n {switch} link set p{at} master br0 up"));
         }
-        Some(hosts)
+        hosts
     }
 
     fn name(&self, at: usize) -> String {
@@ -98,7 +96,7 @@ impl Drop for Hosts {
 
 #[test]
 fn three_hosts_become_a_cluster_by_init_and_join_and_outlive_the_loss_of_one() {
-    let Some(hosts) = Hosts::new(3) else { return };
+    let hosts = Hosts::new(3);
     // Tried out first, by what `quorate` alone would start: for this host only, with something that runs.
     let tried = hosts.json(1, &["init", "--name", "n1", "--address", "127.0.0.1"]).unwrap();
     assert!(tried["address"].as_str().unwrap().starts_with("127.0.0.1:"), "{tried}");
@@ -132,4 +130,30 @@ fn three_hosts_become_a_cluster_by_init_and_join_and_outlive_the_loss_of_one() {
         let good = |one: &&Value| one["node"] != "n1" && one["state"] == "running";
         if all.iter().filter(good).count() == 3 { Ok(()) } else { Err(format!("{all:?}")) }
     });
+}
+
+#[test]
+fn init_and_join_take_no_floating_address_and_init_prints_no_permanent_token() {
+    let hosts = Hosts::new(3);
+    for at in 1..=3 {
+        let host = hosts.name(at);
+        for change in [
+            format!("addr add 10.99.0.5{at}/24 dev eth0"),
+            format!("addr add 10.99.0.6{at}/32 dev eth0"),
+            format!("addr add 10.98.0.{at}/24 dev eth0 label eth0:1"),
+            format!("route replace 10.99.0.0/24 dev eth0 src 10.99.0.5{at}"),
+        ] {
+            assert!(run_tool(&format!("ip -n {host} {change}")), "{change}");
+        }
+    }
+    let first = hosts.json(1, &["init", "--name", "n1", "--interface", "eth0"]).unwrap();
+    let token = first["token"].as_str().unwrap();
+    let joined = hosts.json(2, &["join", token, "--name", "n2"]).unwrap();
+    let alone = hosts.json(3, &["init", "--name", "n3"]).unwrap();
+    for (at, node) in [(1, &first), (2, &joined), (3, &alone)] {
+        assert_eq!(node["address"], format!("10.99.0.{at}:7000"), "{node}");
+    }
+    for node in [&first, &alone] {
+        assert!(node["token"].as_str().unwrap().starts_with("q2/"), "{node}");
+    }
 }

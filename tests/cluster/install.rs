@@ -3,11 +3,15 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
+use quorate_rig::unit_host;
+use quorate_rig::unit_host::UnitHost;
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::rig::quorate;
-use crate::unit_host::{self, UnitHost};
-use crate::wait::await_some;
+use crate::cluster::rig::quorate;
+
+/// Has every character that means something in a unit file.
+const DATA_DIR: &str = "/opt/a\nb %n $HOME \"c\" 'd' \\ é";
 
 fn said(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
@@ -15,18 +19,19 @@ fn said(output: &Output) -> String {
 
 #[test]
 fn an_installed_node_is_restarted_by_systemd_and_its_services_notice_nothing() {
-    let Some(root) = unit_host::root() else { return };
+    let root = unit_host::root();
     let program = quorate().get_program().to_owned();
     let host = UnitHost::begin(&root, &[Path::new(&program).parent().unwrap()], &[]);
     let done = |command: &mut Command| {
-        let output = command.env("HOME", "/root").output().unwrap();
+        let output = command.env("HOME", "/root").env("QUORATE_DATA_DIR", DATA_DIR).output().unwrap();
         assert!(output.status.success(), "{command:?}: {}", said(&output));
         output
     };
     let run = |arguments: &[&str]| done(host.command().arg(&program).args(arguments));
     let systemctl = |arguments: &[&str]| done(host.command().arg("systemctl").args(arguments));
     // Begun as from a shell of that host.
-    let shell = ["systemd-run", "--wait", "--pipe", "--quiet", "-p", "KillMode=process", "-E", "HOME=/root"];
+    let shell =
+        ["systemd-run", "--wait", "--pipe", "--quiet", "-p", "KillMode=process", "-E", "QUORATE_DATA_DIR"];
     done(host.command().args(shell).arg(&program).args(["init", "--address", "127.0.0.1", "--name", "n1"]));
 
     let planned = said(&run(&["install", "--dry-run"]));
@@ -36,6 +41,8 @@ fn an_installed_node_is_restarted_by_systemd_and_its_services_notice_nothing() {
     run(&["install"]);
     systemctl(&["is-active", "quorate"]);
     systemctl(&["is-enabled", "quorate"]);
+    let limit = said(&systemctl(&["show", "--value", "-p", "StartLimitIntervalUSec", "quorate"]));
+    assert_eq!(limit.trim(), "0", "systemd would give the node up after a few quick failures");
 
     host.command()
         .args(["sh", "-c", "printf 'name: web\\nspec: {command: [sleep, 600]}\\n' > /opt/web.yaml"])

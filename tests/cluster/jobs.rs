@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::foreign::{KilledAtEnd, size_from};
-use crate::programs::ProgramAccess;
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::foreign::{KilledAtEnd, size_from};
+use crate::cluster::programs::ProgramAccess;
+use crate::cluster::rig::Cluster;
 
 #[test]
 fn each_tick_runs_once_over_leader_kills_and_a_cut() {
@@ -120,7 +121,9 @@ fn a_job_is_made_run_paused_read_and_deleted() {
     let pid = cluster.running(0, "endless", 1)[0]["pid"].as_u64().unwrap();
     cluster.expect_text("job cancel endless", "cancelled");
     cluster.await_text("runs endless", "cancelled");
-    await_some("its process has ended", || (!crate::rig::runs(pid)).then_some(()).ok_or(pid.to_string()));
+    await_some("its process has ended", || {
+        (!crate::cluster::rig::runs(pid)).then_some(()).ok_or(pid.to_string())
+    });
 
     // Between runs the guard does not report its slots. Their folders go all the same.
     cluster.expect_text("delete report --purge --yes --wait", "report");

@@ -1,7 +1,8 @@
 //! Coming to a cluster and coming back to it: tokens, names, disks, secrets.
 
-use crate::rig::{Cluster, Member, free_ports, http_get, quorate};
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::{Cluster, Member, free_ports, http_get, quorate};
 
 #[test]
 fn three_nodes_form_a_quorum_and_any_of_them_takes_writes() {

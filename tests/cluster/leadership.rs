@@ -1,7 +1,8 @@
 //! Who leads real nodes: the heaviest that can, again after it was away, and never a witness for long.
 
-use crate::rig::{Cluster, workload};
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::{Cluster, workload};
 
 #[track_caller]
 fn leads(cluster: &Cluster, asked: usize, who: usize) {
@@ -30,6 +31,14 @@ fn the_heaviest_voter_leads_again_once_it_is_back_and_a_witness_only_votes() {
     assert!(rows.iter().all(|row| row["node"] != "n2"), "a witness hosts nothing: {rows:?}");
     cluster.kill(2);
     leads(&cluster, 0, 0);
+    for successor in ["n2", "n3"] {
+        await_some("a transfer to a witness or to a dead voter is refused", || {
+            match cluster.type_line(0, &format!("quorate raft transfer {successor}"), "") {
+                (6, text) if text.contains("the leader is unchanged") => Ok(()),
+                (code, text) => Err(format!("{code}: {text}")),
+            }
+        });
+    }
     cluster.start(2, &[]);
     cluster.ready(2);
     leads(&cluster, 0, 2);

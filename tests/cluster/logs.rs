@@ -1,10 +1,10 @@
 //! What services write arrives whole, by whatever name and under whatever account, whoever of the node's processes dies;
 //! and `quorate logs` gives the part that was asked for.
 
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 
-use crate::rig::{Cluster, needs, quorate, send};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, quorate, send};
 
 fn logs(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.run(0, &[&["logs"], arguments].concat());
@@ -56,7 +56,7 @@ fn every_line_arrives_by_whatever_name_and_whoever_dies_meanwhile() {
     let all = "to /dev/stdout\nto /dev/stderr\nto /proc/self/fd/1\nto /dev/fd/2\non\nmore\n";
     assert_eq!(written(&cluster, "names/0", "more\n"), all);
 
-    if needs("root", rustix::process::getuid().is_root()) {
+    if rustix::process::getuid().is_root() {
         // A worker under an account of its own opens what its master was given.
         let drops = "echo master; chroot --userspec=60001:60001 / /bin/sh -c 'echo worker > /dev/stderr'; \
                      echo end > /dev/stdout; exec sleep 600";
@@ -174,7 +174,7 @@ fn why_names_the_cause_of_an_end_with_its_remedy() {
     why(&cluster, "nowhere/0", "was not found on this node in any of /usr/local/sbin, ");
     why(&cluster, "variable/0", "$PORT is passed on as written");
     why(&cluster, "daemon/0", "it went to the background");
-    let own = quorate::host::Account::current().unwrap().name;
+    let own = quorate_host::system::Account::current().unwrap().name;
     written(&cluster, "user/0", &format!("{own} {own}\n"));
 }
 

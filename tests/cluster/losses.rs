@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::Cluster;
 
 #[test]
 fn acknowledged_writes_survive_the_killing_of_the_leader() {
@@ -34,7 +35,7 @@ fn acknowledged_writes_survive_the_killing_of_the_leader() {
 }
 
 #[test]
-fn without_a_quorum_writes_and_reads_are_refused_within_moments_and_nothing_is_lost() {
+fn timed_without_a_quorum_writes_and_reads_are_refused_within_moments_and_nothing_is_lost() {
     let mut cluster = Cluster::formed(3);
     cluster.put(0, "kept", "yes");
     cluster.kill(1);

@@ -5,11 +5,13 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::foreign::{Curl, KilledAtEnd, PostReceiver, find_part, project_file, run_to_success, size_from};
-use crate::rig::{Cluster, free_ports, workload};
-use crate::wait::await_some;
+use crate::cluster::foreign::{
+    Curl, KilledAtEnd, PostReceiver, find_part, project_file, run_to_success, size_from,
+};
+use crate::cluster::rig::{Cluster, free_ports, workload};
 
 /// With the files of `configs/monitoring`, and all their times cut short.
 fn start_prometheus(programs: &Path, cluster: &Cluster, port: u16) -> KilledAtEnd {
@@ -50,7 +52,7 @@ fn start_prometheus(programs: &Path, cluster: &Cluster, port: u16) -> KilledAtEn
 
 #[test]
 fn the_rules_rest_in_a_drain_and_fire_in_a_split() {
-    let Some(programs) = find_part("prometheus") else { return };
+    let programs = find_part("prometheus");
     let mut cluster = Cluster::prepared(3).apart(&["main"]).form();
     let port = free_ports(1)[0];
     let _prometheus = start_prometheus(&programs, &cluster, port);
@@ -168,7 +170,7 @@ fn a_migration_is_one_trace_from_the_request_to_the_start_on_the_other_node() {
 
 #[test]
 fn a_collector_of_others_shows_that_trace() {
-    let Some(programs) = find_part("collector") else { return };
+    let programs = find_part("collector");
     let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2));
     let tmux = || {
         let mut command = Command::new("tmux");

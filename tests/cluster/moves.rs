@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
+use quorate_rig::wait::await_some;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::cluster::rig::Cluster;
 
 /// Counts on in its state folder and in the record `$0`. A start tells the checksum of a larger file.
 const COUNTER: &str = r#"cd "$QUORATE_STATE_DIR"; trap 'go=' TERM; go=1
@@ -96,7 +96,7 @@ fn a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state()
 }
 
 #[test]
-fn a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretold() {
+fn timed_a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretold() {
     const REPLICAS: u64 = 5;
     let (cluster, services) = (form_patient_cluster(), read_number("QUORATE_INSTANCES", 20) / REPLICAS);
     let record_of = |number| cluster.dir.path().join(format!("record-{number}"));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::rig::free_ports;
+use crate::cluster::rig::free_ports;
 
 /// How often a pump looks whether its road is cut.
 const LOOK: Duration = Duration::from_millis(5);

@@ -5,13 +5,13 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::foreign::{Curl, KilledAtEnd, PostReceiver, project_file, run_to_success, size_from};
-use crate::rig::Cluster;
-use crate::rollouts::assert_prints;
-use crate::wait::await_some;
+use crate::cluster::foreign::{Curl, KilledAtEnd, PostReceiver, project_file, run_to_success, size_from};
+use crate::cluster::rig::Cluster;
+use crate::cluster::rollouts::assert_prints;
 
 /// With a service on each node, which is unhealthy while the file `broken` is there.
 fn watched_cluster(times: &str) -> (Cluster, Arc<PostReceiver>) {
@@ -110,6 +110,8 @@ fn maintenance_and_silences_wake_nobody_and_a_broken_receiver_is_tried_again() {
     let (mut cluster, receiver) = watched_cluster("after: 2s");
     cluster.done(0, &["drain", "n3", "--wait"]);
     cluster.kill(2);
+    // The node that was killed may have been the leader.
+    cluster.put(0, "elected", "yes");
     assert_prints(&cluster, "silence wbe", 4, "wbe");
     assert_prints(&cluster, "silence web --reason planned", 0, "silenced web for 1h");
     std::fs::write(cluster.dir.path().join("broken"), "").unwrap();

@@ -4,15 +4,16 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use quorate_rig::unit_host;
+use quorate_rig::unit_host::UnitHost;
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::rig::quorate;
-use crate::unit_host::{self, UnitHost};
-use crate::wait::await_some;
+use crate::cluster::rig::quorate;
 
 #[test]
 fn an_upgrade_of_the_package_leaves_what_runs_alone() {
-    let Some(root) = unit_host::root() else { return };
+    let root = unit_host::root();
     let (program, out) = (quorate().get_program().to_owned(), tempfile::tempdir().unwrap());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/package.sh");
     let made = Command::new(script).arg(out.path()).arg(&program).output().unwrap();
@@ -30,17 +31,36 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
     let done = |arguments: &[&str]| run(arguments).unwrap();
     let package = package.to_str().unwrap();
     done(&["dpkg", "--install", package]);
-    shows_its_demo(host.command().arg("quorate"));
+    let control = done(&["dpkg-deb", "--info", package, "control", "md5sums"]);
+    assert!(
+        control.contains("Maintainer: ") && control.contains("usr/share/doc/quorate/changelog.gz"),
+        "{control}"
+    );
+    assert_eq!(done(&["dpkg", "--verify", "quorate"]), "");
+    // Root's home is closed, and stays so. A service with its own account runs all the same.
+    let deploy = |dir: &str| {
+        let spec = "name: own\\nspec: {command: [sleep, 600], user: nobody}\\n";
+        let line = format!("printf '{spec}' | quorate {dir} deploy --wait -f -");
+        await_some("the service runs", || run(&["sh", "-c", &line]));
+        assert_eq!(done(&["stat", "-c", "%a", "/root"]).trim(), "700");
+    };
+    shows_its_demo(host.command().arg("quorate"), || deploy("--data-dir ~/.local/state/quorate/demo"));
     let shell = ["systemd-run", "--wait", "--pipe", "--quiet", "-p", "KillMode=process", "-E", "HOME=/root"];
     done(&[&shell[..], &["quorate", "init", "--address", "127.0.0.1", "--name", "n1"]].concat());
     done(&["quorate", "install"]);
-    done(&["sh", "-c", "printf 'name: web\\nspec: {command: [sleep, 600]}\\n' | quorate deploy --wait -f -"]);
+    deploy("");
     // A node that was just restarted may not decide yet.
     let first = |list: &str| -> Result<Value, String> {
         let all: Value = serde_json::from_str(&run(&["quorate", "-o", "json", list])?).unwrap();
         Ok(all["items"][0].clone())
     };
     let (before, node_before) = (first("instances").unwrap(), first("nodes").unwrap());
+
+    done(&["sh", "-c", "printf '#!/bin/sh\\nexit 101\\n' | install /dev/stdin /usr/sbin/policy-rc.d"]);
+    let said = done(&["/var/lib/dpkg/info/quorate.postinst", "configure", "0.1.0"]);
+    assert!(said.contains("policy-rc.d forbids a restart"), "{said}");
+    assert_eq!(first("nodes").unwrap()["pid"], node_before["pid"]);
+    done(&["rm", "/usr/sbin/policy-rc.d"]);
 
     done(&["dpkg", "--install", package]);
     await_some("the new node runs what the old one ran", || {
@@ -55,7 +75,7 @@ fn an_upgrade_of_the_package_leaves_what_runs_alone() {
 }
 
 /// The demonstration comes up where there is nothing but the package, and ends with its standard input.
-fn shows_its_demo(quorate: &mut Command) {
+fn shows_its_demo(quorate: &mut Command, meanwhile: impl FnOnce()) {
     let demo = quorate.args(["demo", "--headless"]).current_dir("/").env("HOME", "/root");
     let mut demo = demo.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
@@ -63,6 +83,7 @@ fn shows_its_demo(quorate: &mut Command) {
     let told: Value = serde_json::from_str(&line).unwrap();
     let names = told["services"].as_array().unwrap().iter().map(|service| &service["name"]);
     assert!(names.count() > 2 && told["nodes"].as_array().unwrap().len() == 3, "{told}");
+    meanwhile();
     drop(demo.stdin.take());
     assert!(demo.wait().unwrap().success());
 }

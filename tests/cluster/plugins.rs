@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use quorate_rig::wait::await_some;
 use serde_json::json;
 
-use crate::foreign::{Curl, project_file, run_to_success};
-use crate::rig::{Cluster, runs};
-use crate::rollouts::assert_prints;
-use crate::wait::await_some;
+use crate::cluster::foreign::{Curl, project_file, run_to_success};
+use crate::cluster::rig::{Cluster, runs};
+use crate::cluster::rollouts::assert_prints;
 
 /// Gives its line of a node's file.
 fn write_plugin(dir: &Path, name: &str, text: &str, more: &str) -> String {

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_rig::wait::await_some;
 use quorate_sdk::Client;
 
-use crate::foreign::{Curl, project_file};
-use crate::rig::{Cluster, QUORATE, quorate};
-use crate::wait::await_some;
+use crate::cluster::foreign::{Curl, project_file};
+use crate::cluster::rig::{Cluster, QUORATE, quorate};
 
 /// A token of the role `program`, and where the nodes are.
 #[derive(Clone)]

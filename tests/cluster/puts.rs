@@ -1,14 +1,14 @@
 //! Many puts over one stream, as programs with many callers make them: each is a put like any other.
 
 use futures::future::join_all;
-use quorate::api::error::ErrorCode;
-use quorate::api::proto::kv_client::KvClient;
-use quorate::api::proto::{PutRequest, RequestId, WriteOptions};
-use quorate::api::put_client::PutClient;
-use quorate::transport::{ClusterSecret, SecretInterceptor};
+use quorate_proto::error::ErrorCode;
+use quorate_proto::kv_client::KvClient;
+use quorate_proto::put_client::PutClient;
+use quorate_proto::{PutRequest, RequestId, WriteOptions};
+use quorate_transport::{ClusterSecret, SecretInterceptor};
 use tonic::transport::Endpoint;
 
-use crate::rig::Cluster;
+use crate::cluster::rig::Cluster;
 
 async fn putter(cluster: &Cluster, at: usize) -> PutClient {
     let secret = std::fs::read_to_string(cluster.data(at).join("secret")).unwrap();

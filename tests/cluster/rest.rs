@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::foreign::{Curl, find_part, project_file, run_to_success, size_from};
-use crate::rig::Cluster;
+use crate::cluster::foreign::{Curl, find_part, project_file, run_to_success, size_from};
+use crate::cluster::rig::Cluster;
 
 const DEPLOY: &str = "POST /services {name: web, group: shop, spec: {command: [sh, -c, 'echo hello; exec sleep 600'], environment: {KEY: hush}}}";
 
@@ -203,7 +203,7 @@ fn mistakes_change_nothing_and_a_write_is_repeated_safely() {
     // The leader has a write in its own log when it finds that nobody answers.
     let leader = cluster.leader(0).unwrap();
     let (curl, others) = (Curl::of_node(&cluster, leader), [1, 2].map(|step| (leader + step) % 3));
-    let id = crate::wait::await_some("an outcome is unknown", || {
+    let id = quorate_rig::wait::await_some("an outcome is unknown", || {
         cluster.put(leader, "quorum", "is there");
         others.into_iter().for_each(|at| cluster.signal(at, Signal::STOP));
         let answer = curl.send("PUT /kv?key=once x");
@@ -241,7 +241,7 @@ fn a_blocking_read_waits_for_its_own_rows_and_a_stream_ends_with_its_token() {
 
 #[test]
 fn drawn_requests_find_nothing() {
-    let Some(testers) = find_part("testers") else { return };
+    let testers = find_part("testers");
     let cluster = Cluster::formed(3);
     let curl = deploy_by_follower(&cluster);
     // So that no drawn number of instances fills the host.

@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate_rig::ports::free_port;
+use quorate_rig::wait::await_some;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::net::Net;
-pub use crate::parts::needs;
-use crate::ports::free_port;
-use crate::wait::await_some;
+use crate::cluster::net::Net;
 
 /// The program that is tested.
 pub const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");

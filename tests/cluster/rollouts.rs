@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::rig::{Cluster, never_twice, record, workload};
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::{Cluster, never_twice, record, workload};
 
 /// The exit code of a command, and all that it printed.
 pub fn run_line(cluster: &Cluster, line: &str) -> (i32, String) {
@@ -31,7 +32,7 @@ fn list_runs(path: &Path) -> BTreeMap<u32, bool> {
 }
 
 #[test]
-fn a_crashing_canary_is_gone_and_the_old_version_whole_within_ten_seconds() {
+fn timed_a_crashing_canary_is_gone_and_the_old_version_whole_within_ten_seconds() {
     let cluster = Cluster::formed(3);
     for (name, replicas) in [("web", 3), ("db", 1)] {
         let path = cluster.dir.path().join(name);

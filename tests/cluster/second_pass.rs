@@ -6,10 +6,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use quorate_rig::wait::await_some;
 use serde_json::{Value, json};
 
-use crate::rig::{Cluster, quorate};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, quorate};
 
 const MIB: u64 = 1 << 20;
 

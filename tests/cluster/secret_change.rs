@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate::api::proto::PutRequest;
-use quorate::api::proto::kv_client::KvClient;
-use quorate::transport::{ClusterSecret, SecretInterceptor, connect_client};
+use quorate_proto::PutRequest;
+use quorate_proto::kv_client::KvClient;
+use quorate_rig::wait::await_some;
+use quorate_transport::{ClusterSecret, SecretInterceptor, connect_client};
 use tonic::service::interceptor::InterceptedService;
 
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::cluster::rig::Cluster;
 
 #[test]
 fn the_secret_changes_under_load_without_a_refused_call_or_a_lost_lease() {
@@ -66,7 +66,7 @@ fn the_secret_changes_under_load_without_a_refused_call_or_a_lost_lease() {
     std::fs::write(&old_file, &old).unwrap();
     await_some("the old secret is refused", || {
         let endpoint = format!("127.0.0.1:{}", cluster.members[2].grpc);
-        let mut command = crate::rig::quorate();
+        let mut command = crate::cluster::rig::quorate();
         command.args(["--endpoint", &endpoint, "--secret-file"]).arg(&old_file).arg("nodes");
         match command.output().unwrap().status.code() {
             Some(9) => Ok(()),

@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_rig::wait::await_some;
 use serde_json::{Value, json};
 
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::cluster::rig::Cluster;
 
 fn verdicts(cluster: &Cluster, at: usize) -> Result<Vec<Value>, String> {
     let links = cluster.json(at, &["links", "--local"])?;
@@ -38,11 +38,15 @@ fn standing(cluster: &Cluster, at: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_lost_segment_is_a_degraded_path_that_costs_no_lease_and_moves_nothing() {
+fn timed_a_lost_segment_is_a_degraded_path_that_costs_no_lease_and_moves_nothing() {
     let cluster = Cluster::prepared(3).apart(&["a", "b"]).form();
     cluster.deploy(
         0,
-        &crate::rig::workload("web", "replicas: 3\nexclusive: true", &cluster.dir.path().join("record")),
+        &crate::cluster::rig::workload(
+            "web",
+            "replicas: 3\nexclusive: true",
+            &cluster.dir.path().join("record"),
+        ),
     );
     cluster.running(0, "web", 3);
     for at in 0..3 {
@@ -82,7 +86,7 @@ fn a_lost_segment_is_a_degraded_path_that_costs_no_lease_and_moves_nothing() {
 }
 
 #[test]
-fn an_isolated_leader_says_so_refuses_writes_and_is_no_leader_to_the_others() {
+fn timed_an_isolated_leader_says_so_refuses_writes_and_is_no_leader_to_the_others() {
     let cluster = Cluster::prepared(3).apart(&["a", "b"]).form();
     let old = await_some("a leader", || cluster.leader(0));
     let other = (old + 1) % 3;

@@ -1,9 +1,9 @@
 //! Services on real nodes: placed, adopted after a restart, moved by a drain, and never twice.
 
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 
-use crate::rig::{Cluster, never_twice, record, runs, send, workload};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, never_twice, record, runs, send, workload};
 
 #[test]
 fn a_node_that_is_killed_and_restarted_adopts_its_services() {

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use crate::rig::{Cluster, quorate};
+use crate::cluster::rig::{Cluster, quorate};
 
 /// Processes whose command line holds a text, with what else stands there.
 fn shown_by(text: &str) -> Vec<String> {

@@ -6,10 +6,10 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::rig::{Cluster, needs, runs};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, runs};
 
 /// An account without an entry anywhere.
 const OWN: u32 = 60_001;
@@ -85,9 +85,7 @@ fn migrate_once(cluster: &Cluster, to: usize) -> String {
 
 #[test]
 fn a_migration_takes_along_all_that_is_the_services_own_and_nobody_else_sees_it() {
-    if !needs("root", rustix::process::getuid().is_root()) {
-        return;
-    }
+    quorate_rig::parts::require_root();
     let (cluster, source, target) = begin();
     for at in [source, target] {
         // As an earlier release made it.
@@ -117,9 +115,7 @@ fn a_migration_takes_along_all_that_is_the_services_own_and_nobody_else_sees_it(
 
 #[test]
 fn a_migration_with_something_that_is_not_the_services_own_names_it_and_leaves_all_as_it_was() {
-    if !needs("root", rustix::process::getuid().is_root()) {
-        return;
-    }
+    quorate_rig::parts::require_root();
     let (cluster, source, target) = begin();
     let pid = cluster.running(0, "solo", 1).remove(0)["pid"].as_u64().unwrap();
     let data = state(&cluster, source);
@@ -153,9 +149,7 @@ fn a_migration_with_something_that_is_not_the_services_own_names_it_and_leaves_a
 
 #[test]
 fn what_a_container_owns_is_its_own_after_a_migration_and_a_restart() {
-    if !crate::container::there() {
-        return;
-    }
+    crate::cluster::container::require_engine();
     let cluster = Cluster::formed(3);
     let image = Image::of_nothing(cluster.dir.path());
     let text = "cd /quorate/state || exit 1; if [ ! -e made ]; then mkdir db && echo 1 > db/file && \

@@ -5,9 +5,9 @@ use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 
 use portable_pty::{CommandBuilder, PtySize, native_pty_system};
+use quorate_rig::wait::await_some;
 
-use crate::rig::{Cluster, quorate};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, quorate};
 
 /// Sets the title, clears the screen, rings, goes back in the line, turns the order of letters; in 7 and in 8 bits.
 const HOSTILE: &str = "a\u{1b}]0;owned\u{7}b\u{1b}[2Jc\rd\u{202e}e\u{9b}2Jf\u{85}g";

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use crate::rig::{Cluster, Member};
-use crate::wire::{Caller, HELLO, connect, frame, header_block};
+use crate::cluster::rig::{Cluster, Member};
+use crate::cluster::wire::{Caller, HELLO, connect, frame, header_block};
 
 const CONNECTIONS: usize = 200;
 /// What each of them may cost the node, with what any connection takes.
