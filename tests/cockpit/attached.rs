@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate_rig::wait::await_some;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -67,10 +68,11 @@ fn home_foretells_a_death_and_the_log_follows_the_instance_through_it() {
     screen.press(ESC);
     screen.shows("if n1 dies: starts on");
     let foretold = screen.text().split_once("if n1 dies: starts on ").unwrap().1[..2].to_owned();
-    assert!(
-        demo.run(&["--plain"])
-            .contains(&format!("If n1 died now: db/0 starts on {foretold} once n1 is fenced"))
-    );
+    let forecast = format!("If n1 died now: db/0 starts on {foretold} once n1 is fenced");
+    await_some("the plain text has the same forecast", || {
+        let text = demo.run(&["--plain"]);
+        if text.contains(&forecast) { Ok(()) } else { Err(text) }
+    });
 
     // The cockpit is attached to n1 too.
     screen.press("l");
@@ -88,10 +90,67 @@ fn home_foretells_a_death_and_the_log_follows_the_instance_through_it() {
     screen.shows("keep the current data");
     screen.press("1");
     screen.shows("db/0 gives up the data that it left on n1");
-    screen.press("y");
+    screen.confirm();
     for text in [&format!("db/0 runs on {foretold}"), "quorum is lost"] {
         screen.shows(text);
     }
+}
+
+#[test]
+fn places_list_and_change_the_cluster_and_other_nodes_and_logins_can_be_attached() {
+    let demo = HeadlessDemo::start();
+    let (home, config) = (demo.home.path(), demo.home.path().join("config"));
+    let token = demo.run(&["token", "create", "visitor", "--role", "viewer"]);
+    let file = home.join("text");
+    let path = file.to_str().unwrap();
+    std::fs::write(&file, "colour: blue\n").unwrap();
+    demo.run(&["config", "put", "palette", "-f", path]);
+    demo.run(&["publish", "--name", "toolbox", path]);
+    demo.run(&["kv", "put", "greeting", "hello there"]);
+    std::fs::write(&file, token).unwrap();
+    std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    let endpoint =
+        &quorate_host::local_discovery::DemoFile::read(demo.dir.as_ref()).unwrap().unwrap().endpoints[2];
+    let mut login = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    login.env("XDG_CONFIG_HOME", &config).args(["login", endpoint, "--name", "guest", "--token-file", path]);
+    assert!(login.output().unwrap().status.success());
+    let own =
+        "[commands.ask]\nrun = 'echo say something; read word; echo $word > said'\ninteractive = true\n";
+    std::fs::write(config.join("quorate/cockpit.toml"), own).unwrap();
+
+    let mut screen = demo.attach(&["VISUAL=sed -i s/hello/edited/"], &[]);
+    for (place, text) in [
+        ("artifacts", "toolbox"),
+        ("catalogue", "db/0"),
+        ("tokens", "visitor"),
+        ("keys", "hello there"),
+        ("audit", "config put palette"),
+        ("settings", "fencing.auto"),
+        ("configs", "show the content"),
+    ] {
+        screen.press(&format!(":{place}\r"));
+        screen.shows(text);
+    }
+    screen.press("\r1");
+    screen.shows("colour: blue");
+    screen.press(&format!("{ESC}:settings set fencing.delay=7m\ry"));
+    screen.shows("settings changed");
+    assert!(demo.run(&["settings", "get"]).contains("7m"));
+
+    screen.press("d\x0f");
+    screen.shows("name: edited");
+    screen.press(&format!("{ESC}{ESC}:ask\r"));
+    screen.shows("say something");
+    screen.press("thanks\r");
+    screen.shows("CONFIGS");
+    assert_eq!(std::fs::read_to_string(home.join("said")).unwrap(), "thanks\n");
+
+    screen.press(":attach n2\r");
+    screen.shows("on n2");
+    screen.press(":context guest\r");
+    screen.until("the viewer's login is attached", SOON, |text| {
+        text.contains("on n3") && text.contains("viewer")
+    });
 }
 
 #[test]
@@ -222,18 +281,20 @@ fn the_past_is_gone_through_by_keys_at_the_cluster_and_in_a_bundle() {
 fn a_job_is_made_run_paused_and_read() {
     let demo = HeadlessDemo::start();
     let mut screen = demo.attach(&[], &[]);
-    for (keys, shown) in [
-        ("0", "no job is deployed"),
-        ("d", "greet runs next at"),
-        ("\x13", "y: yes"),
-        ("y", "scheduled"),
-        ("r", "run greet now"),
-        ("y", "run 1 succeeded"),
-        ("Z", "quorate job pause greet"),
-        ("y", "paused"),
-        ("l", "good morning"),
+    screen.press("0");
+    screen.shows("no job is deployed");
+    screen.press("d");
+    screen.shows("greet runs next at");
+    for (keys, question, outcome) in [
+        ("\x13", "deploy greet", "scheduled"),
+        ("r", "run greet now", "run 1 succeeded"),
+        ("Z", "quorate job pause greet", "paused"),
     ] {
         screen.press(keys);
-        screen.shows(shown);
+        screen.shows(question);
+        screen.confirm();
+        screen.shows(outcome);
     }
+    screen.press("l");
+    screen.shows("good morning");
 }

@@ -23,7 +23,7 @@ fn of(dir: &std::path::Path) -> usize {
 }
 
 #[test]
-fn the_demo_draws_three_healthy_nodes_and_is_left_only_when_confirmed() {
+fn timed_the_demo_draws_three_healthy_nodes_and_is_left_only_when_confirmed() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().canonicalize().unwrap().join("demo");
     let mut screen = Screen::of(&["demo", "--dir", dir.to_str().unwrap()], home.path());

@@ -97,6 +97,15 @@ impl Screen {
         self.until(text, Duration::from_secs(60), |drawn| drawn.contains(text));
     }
 
+    /// Confirms the open dialog once its plan is drawn. An earlier `y` does not count if the plan has a warning.
+    #[track_caller]
+    pub fn confirm(&mut self) {
+        self.until("the dialog has its plan", Duration::from_secs(60), |drawn| {
+            drawn.contains("yes, do it") && !drawn.contains("asking the planner")
+        });
+        self.press("y");
+    }
+
     /// Looks at more than the text: colours, modes.
     pub fn inspect<T>(&self, look: impl FnOnce(&vt100::Screen) -> T) -> T {
         look(self.drawn.lock().unwrap().screen())

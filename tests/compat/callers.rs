@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
 use serde_json::{Map, Value, json};
 
-use crate::compare::{losses, shape};
-use crate::released::released;
-use crate::rig::{Cluster, QUORATE, needs, program};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, QUORATE, program};
+use crate::compat::compare::{losses, shape};
+use crate::compat::released::released;
 
 /// What an operator or a script asks, in this order, with the exit code; `FOLDER` is the cluster's own.
 const COMMANDS: &[(&str, i32)] = &[
@@ -132,7 +133,7 @@ fn answers(released: &Path, of: &Path) -> Value {
 
 #[test]
 fn the_released_command_line_is_answered_as_by_its_own_cluster() {
-    let Some(released) = released() else { return };
+    let released = released();
     let (before, now) = std::thread::scope(|scope| {
         let before = scope.spawn(|| answers(&released, &released));
         let now = answers(&released, Path::new(QUORATE));
@@ -146,9 +147,7 @@ fn the_released_command_line_is_answered_as_by_its_own_cluster() {
 fn a_program_of_the_released_api_lists_deploys_moves_asks_why_reads_output_and_watches_keys() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/python.sh");
     let python = Command::new(script).arg("--built").output().unwrap();
-    if !needs("python", python.status.success()) {
-        return;
-    }
+    require("python", python.status.success());
     let cluster = Cluster::formed(3);
     let python = String::from_utf8(python.stdout).unwrap();
     let output = Command::new(python.trim())

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::Command;
 
 use bytes::Bytes;
-use quorate::ports::{SnapshotJob, StateMachine};
-use quorate::raft::offline_recovery::replay_log;
-use quorate_core::ids::Revision;
-use quorate_core::state::{State, codec};
+use quorate_host::ports::{SnapshotJob, StateMachine};
+use quorate_model::ids::Revision;
+use quorate_raft::offline_recovery::replay_log;
+use quorate_state::{State, codec};
 use serde_json::Value;
 
 /// What nodes came to, all of which has to agree.

@@ -3,12 +3,13 @@
 
 use std::path::Path;
 
-use crate::clients::{Clients, Served};
-use crate::judge::runs::Reader;
-use crate::logs::Histories;
-use crate::released::released;
-use crate::rig::{Cluster, QUORATE};
-use crate::wait::await_some;
+use quorate_rig::clients::{Clients, Served};
+use quorate_rig::judge::runs::Reader;
+use quorate_rig::wait::await_some;
+
+use crate::cluster::rig::{Cluster, QUORATE};
+use crate::compat::logs::Histories;
+use crate::compat::released::released;
 
 /// Exclusive services, each with state that moves with it.
 const EXCLUSIVE: usize = 3;
@@ -94,7 +95,7 @@ impl Upgrade {
 
 #[test]
 fn a_mixed_cluster_loses_no_write_runs_nothing_twice_and_comes_to_one_state_on_the_way_up_and_back() {
-    let Some(released) = released() else { return };
+    let released = released();
     let rounds = std::env::var("QUORATE_ROUNDS").map_or(1, |text| text.parse().unwrap());
     let mut cluster = Cluster::prepared(3).of(&released);
     // The first keeps its whole log, the others write snapshots all the time.

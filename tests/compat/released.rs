@@ -4,22 +4,24 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_core::level::FeatureLevel;
+use quorate_model::level::FeatureLevel;
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::rig::{Cluster, needs, program};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, program};
 
 /// The level of a cluster that the released program founded.
 pub const RELEASED_LEVEL: FeatureLevel = FeatureLevel(7);
 
-/// The released program, if it was built here.
-pub fn released() -> Option<PathBuf> {
+/// The released program.
+pub fn released() -> PathBuf {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/released.sh");
     let output = Command::new(script).arg("--built").output().unwrap();
     let path = PathBuf::from(String::from_utf8(output.stdout).unwrap().trim());
-    needs("released", output.status.success()).then_some(path)
+    require("released", output.status.success());
+    path
 }
 
 impl Cluster {

@@ -3,15 +3,15 @@
 
 use std::path::Path;
 
-use quorate_core::level::FeatureLevel;
+use quorate_model::level::FeatureLevel;
+use quorate_rig::wait::await_some;
 
-use crate::released::{RELEASED_LEVEL, released};
-use crate::rig::{Cluster, QUORATE};
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, QUORATE};
+use crate::compat::released::{RELEASED_LEVEL, released};
 
 #[test]
 fn an_upgraded_cluster_holds_a_failed_rollout_until_it_is_told_to_roll_back() {
-    let Some(released) = released() else { return };
+    let released = released();
     let mut cluster = Cluster::prepared(1).of(&released).form();
     let file = |command: &str| {
         format!("name: web\nreplicas: 2\nspec: {{command: [{command}]}}\nrestart: {{backoff: 300ms..9s}}")

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::rig::Cluster;
+use crate::cluster::rig::Cluster;
 
 /// The test's own files lie in this folder, beside whatever the instance writes.
 const KEPT: &str = "kept";

@@ -6,12 +6,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_rig::wait::{SOON, await_some};
 use quorate_sdk::{Client, Membership, Session};
 use serde_json::{Value, json};
 
-use crate::rig::{Cluster, quorate};
-use crate::state_folders::StateFolder;
-use crate::wait::{SOON, await_some};
+use crate::cluster::rig::{Cluster, quorate};
+use crate::compat::state_folders::StateFolder;
 
 /// Each start of `shop` notes what it got of the artifact, the configuration and the secret. The run of `import` lasts
 /// until there is a file `FOLDER/imported`.

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate_core::level::FeatureLevel;
+use quorate_model::level::FeatureLevel;
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::compare::differences;
-use crate::released::{RELEASED_LEVEL, released};
-use crate::rig::{Cluster, QUORATE, never_twice, record, runs};
-use crate::state_folders::StateFolder;
-use crate::tenants::Tenants;
-use crate::wait::await_some;
+use crate::cluster::rig::{Cluster, QUORATE, never_twice, record, runs};
+use crate::compat::compare::differences;
+use crate::compat::released::{RELEASED_LEVEL, released};
+use crate::compat::state_folders::StateFolder;
+use crate::compat::tenants::Tenants;
 
 /// Moves while the programs change.
 const MOVER: &str = "mover";
@@ -124,7 +124,7 @@ fn list_processes(said: &Value) -> BTreeMap<&str, u64> {
 
 #[test]
 fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
-    let Some(released) = released() else { return };
+    let released = released();
     let mut cluster = Cluster::prepared(3).of(&released).with_fence_device().form();
     // A fencing for the history, of a node that runs nothing yet.
     cluster.kill(2);
@@ -229,7 +229,7 @@ fn what_the_released_program_stored_reads_the_same_and_what_it_runs_runs_on() {
 
 #[test]
 fn a_snapshot_that_the_released_program_saved_is_restored() {
-    let Some(released) = released() else { return };
+    let released = released();
     let mut cluster = Cluster::prepared(1).of(&released).form();
     cluster.put(0, "kept", "yes");
     let file = cluster.dir.path().join("saved");
@@ -242,6 +242,7 @@ fn a_snapshot_that_the_released_program_saved_is_restored() {
     let sure = ["--confirm", "demo", "--reason", "its disk is lost"];
     let done = cluster.json(0, &[&restore[..], &sure].concat()).unwrap();
     assert_eq!(done["applied"], true, "{done}");
+    assert!(done["missing"][0].as_str().unwrap().contains("ca.pem changes"), "{done}");
     let mut cluster = cluster.of(Path::new(QUORATE));
     cluster.start(0, &[]);
     cluster.ready(0);

@@ -40,7 +40,7 @@ fn everybody_is_alive(demo: &Demo) -> bool {
 }
 
 #[test]
-fn a_lost_segment_moves_nothing() {
+fn timed_a_lost_segment_moves_nothing() {
     let demo = demo("3", &[]);
     let mut before = BTreeMap::new();
     until("five copies run", SOON, || {
@@ -73,7 +73,7 @@ fn a_lost_segment_moves_nothing() {
 }
 
 #[test]
-fn an_isolated_leader_is_replaced_accepts_nothing_and_comes_back_without_a_restart() {
+fn timed_an_isolated_leader_is_replaced_accepts_nothing_and_comes_back_without_a_restart() {
     let demo = demo("3", &[]);
     until("nobody is fenced by itself", SOON, || demo.ask(&["settings", "set", "fencing.auto=off"]).is_ok());
     let mut db = None;

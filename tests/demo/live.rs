@@ -63,7 +63,7 @@ fn a_demo_is_ready_only_when_healthy_and_leaves_nothing_when_told_to_end() {
 }
 
 #[test]
-fn a_killed_demo_leaves_nothing_within_five_seconds() {
+fn timed_a_killed_demo_leaves_nothing_within_five_seconds() {
     let mut demo = Demo::start(3);
     demo.ctl("freeze", "n2");
     demo.child.0.kill().unwrap();

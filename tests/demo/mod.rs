@@ -4,5 +4,6 @@ mod cuts;
 mod ends;
 mod live;
 mod past;
+mod ports;
 mod rig;
 mod scenarios;

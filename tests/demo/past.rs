@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate::history::Bundle;
-use quorate_core::units::WallMs;
-use quorate_core::view::{ClusterView, HistoryStep, NodeState};
+use quorate_history::Bundle;
+use quorate_model::units::WallMs;
+use quorate_view::{ClusterView, HistoryStep, NodeState};
 use serde_json::Value;
 
 use super::rig::{Demo, quorate, until};

@@ -76,9 +76,9 @@ pub struct Demo {
 }
 
 impl Demo {
-    /// Starts one and waits until it says that it is ready.
+    /// Starts one, with timings that bear a busy machine, and waits until it says that it is ready.
     pub fn start(nodes: u8) -> Self {
-        Self::with(&["--nodes", &nodes.to_string()])
+        Self::with(&["--profile", "default", "--nodes", &nodes.to_string()])
     }
 
     /// The same with these arguments.

@@ -33,7 +33,14 @@ fn a_scenario_is_played_step_by_step_held_and_told() {
                 - {after: 0s, say: $first is gone, do: [freeze $first, kill n9]}\n\
                 - {after: 1h, say: $first is back, do: [heal, thaw $first]}\n";
     std::fs::write(&file, text).unwrap();
-    let mut demo = Demo::with(&["--without-services", "-o", "json", "--scenario", file.to_str().unwrap()]);
+    let mut demo = Demo::with(&[
+        "--without-services",
+        "--profile=default",
+        "-o",
+        "json",
+        "--scenario",
+        file.to_str().unwrap(),
+    ]);
     let (sender, told) = mpsc::channel();
     let errors = demo.child.0.stderr.take().unwrap();
     std::thread::spawn(move || {

@@ -3,17 +3,18 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_rig::parts::require;
+
 use crate::guest::{Guest, which};
-use crate::rig::needs;
 
 /// Tests whose assertions hold at the speed of an emulated processor.
 const TESTS: [&str; 9] = [
     "limits::one_that_takes_too_much_memory_is_told_as_out_of_memory",
-    "contract::process::a_quarter_of_a_core_is_a_quarter",
+    "contract::process::timed_a_quarter_of_a_core_is_a_quarter",
     "limits::one_that_forks_without_end_is_held",
     "limits::soft_memory_and_disk_limits_are_set_and_last_over_a_restart_in_place",
     "lifecycle::an_instance_runs_stops_within_its_grace_and_leaves_its_token",
-    "lifecycle::one_that_ignores_the_signal_is_killed_after_its_grace",
+    "lifecycle::timed_one_that_ignores_the_signal_is_killed_after_its_grace",
     "lifecycle::ends_are_told_apart_and_stay_on_view",
     "lifecycle::old_tokens_are_refused_and_a_stop_of_nothing_raises_the_token",
     "lifecycle::an_unhealthy_run_makes_room_for_the_next_in_place",
@@ -21,8 +22,8 @@ const TESTS: [&str; 9] = [
 
 #[test]
 fn limits_and_ends_hold_where_there_is_only_version_2() {
-    let Some(guest) = Guest::new() else { return };
-    guest.run("cgroups", "", &TESTS);
+    let guest = Guest::new();
+    guest.run("", &TESTS);
 }
 
 /// What a rootless Podman and the systemd of its account need. Its runtime is the one in C: emulated, the other takes
@@ -62,10 +63,8 @@ fn limits_of_a_rootless_podman_hold_where_there_is_only_version_2() {
     let files = UNSEEN.iter().chain(&SETTINGS);
     let there = PROGRAMS.iter().all(|program| which(program).exists())
         && files.into_iter().all(|path| Path::new(path).exists());
-    if !needs("podman-rootless", there) {
-        return;
-    }
-    let Some(guest) = Guest::new() else { return };
+    require("podman-rootless", there);
+    let guest = Guest::new();
     for program in PROGRAMS.iter().map(|program| which(program)).chain(UNSEEN.iter().map(Into::into)) {
         guest.program(&program);
     }
@@ -91,9 +90,9 @@ fn limits_of_a_rootless_podman_hold_where_there_is_only_version_2() {
     );
     let tests = [
         "contract::rootless::one_that_takes_too_much_memory_is_told_so",
-        "contract::rootless::a_quarter_of_a_core_is_a_quarter",
+        "contract::rootless::timed_a_quarter_of_a_core_is_a_quarter",
     ];
-    let said = guest.run("podman-rootless,rootless-limits", SESSION, &tests);
+    let said = guest.run(SESSION, &tests);
     let share =
         said.lines().find_map(|line| line.strip_prefix("Rootless: ")?.split(' ').next()?.parse().ok());
     let share: u32 = share.expect("its share of a core is told");

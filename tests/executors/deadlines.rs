@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::host::boot_now;
-use quorate::ports::Guard;
-use quorate_core::effect::Isolation;
-use quorate_core::observation::{ExitKind, InstancePhase};
-use quorate_core::units::{BootMs, Millis};
+use quorate_host::ports::Guard;
+use quorate_host::system::boot_now;
+use quorate_model::effect::Isolation;
+use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_model::units::{BootMs, Millis};
 use rustix::process::Signal;
 
 use crate::rig::{Rig, alive, script, signal_process, until_so};
@@ -17,7 +17,7 @@ const LATE: Millis = Millis(1_000);
 const DEAF: &str = "trap '' TERM; while :; do sleep 0.01; done";
 
 #[tokio::test]
-async fn the_guard_ends_what_may_not_stay_with_no_node_there() {
+async fn timed_the_guard_ends_what_may_not_stay_with_no_node_there() {
     let mut rig = Rig::new().await;
     let mut pids = Vec::new();
     for (name, isolation) in [

@@ -1,10 +1,10 @@
 //! Deaths of the guard, the node and whoever holds them: what has to go on does, with its processes.
 
-use quorate::host::boot_now;
-use quorate::ports::{ExecutorError, Guard};
-use quorate_core::effect::Isolation;
-use quorate_core::observation::ExitKind;
-use quorate_core::units::Millis;
+use quorate_host::ports::{ExecutorError, Guard};
+use quorate_host::system::boot_now;
+use quorate_model::effect::Isolation;
+use quorate_model::observation::ExitKind;
+use quorate_model::units::Millis;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -15,7 +15,7 @@ async fn kill_guard(rig: &Rig) {
     let mut status = rig.guard().subscribe_status();
     let before = status.borrow_and_update().clone();
     rig.signal_guard(Signal::KILL);
-    let next = |status: &quorate::guard::GuardStatus| status.answering && status.pid != before.pid;
+    let next = |status: &quorate_guard::GuardStatus| status.answering && status.pid != before.pid;
     tokio::time::timeout(PATIENCE, status.wait_for(next)).await.unwrap().unwrap();
     assert_eq!(status.borrow().lost_sessions, before.lost_sessions + 1);
 }
@@ -114,7 +114,7 @@ async fn without_control_groups_the_instance_of_another_guard_with_the_same_name
 }
 
 #[tokio::test]
-async fn once_let_go_nothing_is_left() {
+async fn timed_once_let_go_nothing_is_left() {
     let mut rig = Rig::new().await;
     let text = "trap '' TERM; setsid sleep 300 & while :; do sleep 0.01; done";
     rig.start(&script("web", "1.5", text)).await.unwrap();

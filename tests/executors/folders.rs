@@ -6,12 +6,13 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use quorate_core::effect::StartInstance;
-use quorate_core::ids::OperationId;
-use quorate_core::observation::ExitKind;
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::OperationId;
+use quorate_model::observation::ExitKind;
+use quorate_rig::parts::require_root;
 use serde_json::json;
 
-use crate::rig::{Rig, root, service, slot};
+use crate::rig::{Rig, service, slot};
 
 /// Accounts without an entry anywhere: of the service, and of somebody else on the host.
 const OWN: u32 = 60_001;
@@ -36,9 +37,7 @@ fn reads(uid: u32, path: &Path) -> bool {
 
 #[tokio::test]
 async fn a_link_in_place_of_the_state_folder_gives_nothing_away() {
-    if !root() {
-        return;
-    }
+    require_root();
     for (dir, replaced) in [("data", "data"), ("a/b/c", "a"), ("a/b/c", "a/b")] {
         let rig = Rig::new().await;
         let victim = tempfile::tempdir().unwrap();
@@ -65,9 +64,7 @@ async fn a_link_in_place_of_the_state_folder_gives_nothing_away() {
 
 #[tokio::test]
 async fn a_copied_state_takes_the_place_of_a_link_and_nothing_behind_it_changes() {
-    if !root() {
-        return;
-    }
+    require_root();
     let rig = Rig::new().await;
     let victim = tempfile::tempdir().unwrap();
     fs::write(victim.path().join("file"), "").unwrap();
@@ -89,9 +86,7 @@ async fn a_copied_state_takes_the_place_of_a_link_and_nothing_behind_it_changes(
 
 #[tokio::test]
 async fn an_accounts_own_folder_may_lie_behind_a_link() {
-    if !root() {
-        return;
-    }
+    require_root();
     let rig = Rig::new().await;
     let disk = tempfile::tempdir().unwrap();
     let own = rig.layout.instance_dir(&slot("web"));
@@ -107,9 +102,7 @@ async fn an_accounts_own_folder_may_lie_behind_a_link() {
 
 #[tokio::test]
 async fn what_an_account_writes_is_closed_to_others_and_its_output_open_to_itself() {
-    if !root() {
-        return;
-    }
+    require_root();
     let rig = Rig::new().await;
     let text = "echo once; echo again >> /dev/stdout && echo secret > data/file && chmod 644 data/file";
     rig.start(&run("1.5", "data", text)).await.unwrap();

@@ -7,10 +7,11 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_rig::parts::require;
+use quorate_rig::unit_host::parts;
 use tempfile::TempDir;
 
-use crate::rig::{QUORATE, needs};
-use crate::unit_host::parts;
+use crate::rig::QUORATE;
 
 /// Emulated, a run takes some ten times as long as on the host, and up to three times that on a busy one.
 const PATIENCE: &str = "420";
@@ -26,14 +27,12 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// With busybox, the program and this binary, if this host can start one.
-    pub fn new() -> Option<Self> {
+    /// With busybox, the program and this binary.
+    pub fn new() -> Self {
         let kernel = parts().join("guest-kernel/vmlinuz");
         let able = |program: &str| Command::new(program).arg("--help").output().is_ok();
         let able = able("qemu-system-x86_64") && able("busybox") && able("cpio");
-        if !needs("cgroup2", kernel.exists() && able) {
-            return None;
-        }
+        require("cgroup2", kernel.exists() && able);
         let guest = Self { kernel, folder: tempfile::tempdir().unwrap() };
         for name in
             ["usr/bin", "usr/sbin", "usr/lib", "usr/lib64", "proc", "sys", "dev", "mnt", "etc", "home"]
@@ -51,7 +50,7 @@ impl Guest {
             let stripped = Command::new("strip").arg(guest.inside(program)).status();
             assert!(stripped.is_ok_and(|status| status.success()), "cannot strip {}", program.display());
         }
-        Some(guest)
+        guest
     }
 
     fn root(&self) -> PathBuf {
@@ -86,9 +85,9 @@ impl Guest {
     }
 
     /// Starts it, has it run `before` and then each of the tests; what it said, once all of them have passed.
-    pub fn run(&self, require: &str, before: &str, tests: &[&str]) -> String {
+    pub fn run(&self, before: &str, tests: &[&str]) -> String {
         let begun = std::time::Instant::now();
-        let said = self.boot(require, before, tests);
+        let said = self.boot(before, tests);
         let failed: Vec<&&str> =
             tests.iter().filter(|test| !said.contains(&format!("PASSED {test}"))).collect();
         assert!(failed.is_empty() && said.contains("OVER"), "{failed:?} did not pass in the guest:\n{said}");
@@ -98,7 +97,7 @@ impl Guest {
     }
 
     /// Starts it, has it run `before` and then each of the tests; all that it said until it was off or reset.
-    pub fn boot(&self, require: &str, before: &str, tests: &[&str]) -> String {
+    pub fn boot(&self, before: &str, tests: &[&str]) -> String {
         let own = std::env::current_exe().unwrap();
         let each: String = tests
             .iter()
@@ -113,7 +112,7 @@ impl Guest {
         let init = "#!/bin/sh\nB=/bin/busybox; $B mount --bind / /mnt; cd /mnt\n\
                     $B mount --move . /; exec $B chroot . /main\n";
         let main = format!(
-            "#!/bin/sh\nexport PATH=/bin:/sbin HOME=/tmp TMPDIR=/tmp QUORATE_REQUIRE={require}\n\
+            "#!/bin/sh\nexport PATH=/bin:/sbin HOME=/tmp TMPDIR=/tmp\n\
              busybox mount -t proc p /proc; busybox --install -s /bin 2>/dev/null\n\
              mount -t sysfs s /sys; mount -t devtmpfs d /dev; mkdir -p /dev/pts /dev/shm /tmp /run /var/tmp\n\
              mount -t devpts d /dev/pts; mount -t tmpfs d /dev/shm; chmod 1777 /dev/shm /tmp /var/tmp\n\

@@ -4,17 +4,17 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use quorate::executors::Instances;
-use quorate::guard::GuardClient;
-use quorate::ports::{InstanceLogQuery, InstanceLogStart};
-use quorate_core::effect::StartInstance;
-use quorate_core::ids::NodeId;
-use quorate_core::observation::{ExitKind, Health, InstancePhase, InstanceReport};
-use quorate_core::units::Millis;
+use quorate_executors::Instances;
+use quorate_guard::GuardClient;
+use quorate_host::ports::{InstanceLogQuery, InstanceLogStart};
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::NodeId;
+use quorate_model::observation::{ExitKind, Health, InstancePhase, InstanceReport};
+use quorate_model::units::Millis;
+use quorate_rig::ports::free_port;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::ports::free_port;
 use crate::rig::{PATIENCE, QUORATE, Rig, alive, script, service, signal_process, slot, stop, until};
 
 /// The executor on the rig's guard, which it takes over.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::observation::Health;
+use quorate_model::observation::Health;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;

@@ -3,16 +3,17 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate::guard::ProcessTracking;
-use quorate::ports::{ExecutorError, Guard};
-use quorate_core::effect::Isolation;
-use quorate_core::ids::OperationId;
-use quorate_core::observation::{ExitKind, InstancePhase};
-use quorate_core::units::Millis;
+use quorate_guard::ProcessTracking;
+use quorate_host::ports::{ExecutorError, Guard};
+use quorate_model::effect::Isolation;
+use quorate_model::ids::OperationId;
+use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_model::units::Millis;
+use quorate_rig::parts::require_root;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::rig::{QUORATE, Rig, alive, root, script, service, slot, stop, until_so};
+use crate::rig::{QUORATE, Rig, alive, script, service, slot, stop, until_so};
 
 #[tokio::test]
 async fn an_instance_runs_stops_within_its_grace_and_leaves_its_token() {
@@ -36,7 +37,7 @@ async fn an_instance_runs_stops_within_its_grace_and_leaves_its_token() {
 }
 
 #[tokio::test]
-async fn one_that_ignores_the_signal_is_killed_after_its_grace() {
+async fn timed_one_that_ignores_the_signal_is_killed_after_its_grace() {
     let rig = Rig::new().await;
     rig.start(&script("deaf", "1.5", "trap '' TERM; while :; do sleep 0.01; done")).await.unwrap();
     let pid = rig.running("deaf").await;
@@ -166,9 +167,7 @@ async fn an_instance_finds_who_it_is_and_nothing_of_the_guards_environment() {
 
 #[tokio::test]
 async fn whoever_it_runs_as_owns_its_folders() {
-    if !root() {
-        return;
-    }
+    require_root();
     let rig = Rig::new().await;
     let text = "id -un > who; id -Gn >> who; touch data/mine; cat /proc/self/oom_score_adj >> who";
     let start = service(
@@ -265,9 +264,7 @@ fn as_nobody(folder: &Path) -> PathBuf {
 
 #[tokio::test]
 async fn without_root_a_guard_holds_deadlines_by_process_groups_and_says_so() {
-    if !root() {
-        return;
-    }
+    require_root();
     let folder = tempfile::tempdir().unwrap();
     let rig = Rig::of_program(as_nobody(folder.path()), &[]).await;
     let facts = rig.guard().executor_fact().await.unwrap();

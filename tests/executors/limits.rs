@@ -1,22 +1,24 @@
 //! Limits that bite, by whatever control groups this host has.
 
-use quorate::ports::Guard;
-use quorate_core::observation::{ExitKind, InstancePhase};
+use quorate_host::ports::Guard;
+use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_rig::parts::require;
 use serde_json::json;
 
-use crate::rig::{QUORATE, Rig, group_file, needs, service, until};
+use crate::rig::{QUORATE, Rig, group_file, service, until};
 
-/// The rig, if its host can limit this; a word about it otherwise.
-async fn able(what: &str) -> Option<Rig> {
+/// The rig.
+async fn able(what: &str) -> Rig {
     let rig = Rig::new().await;
     let facts = rig.guard().executor_fact().await.unwrap();
     let there = facts.capabilities.iter().any(|one| one.starts_with(&format!("limit:{what}:")));
-    needs("cgroups", there).then_some(rig)
+    require("cgroups", there);
+    rig
 }
 
 #[tokio::test]
 async fn one_that_takes_too_much_memory_is_told_as_out_of_memory() {
-    let Some(rig) = able("memory").await else { return };
+    let rig = able("memory").await;
     let limit = json!({"memory_limit": 48});
     let start = service("hog", "1.5", &[QUORATE, "workload", "--memory", "200"], json!({}), limit.clone());
     rig.start(&start).await.unwrap();
@@ -33,7 +35,7 @@ async fn one_that_takes_too_much_memory_is_told_as_out_of_memory() {
 
 #[tokio::test]
 async fn one_that_forks_without_end_is_held() {
-    let Some(rig) = able("pids").await else { return };
+    let rig = able("pids").await;
     let text = "i=0; while [ $i -lt 40 ]; do sleep 100 & i=$((i+1)); done; wait";
     let start = service("fork", "1.5", &["/bin/sh", "-c", text], json!({}), json!({"pids_limit": 10}));
     rig.start(&start).await.unwrap();

@@ -13,21 +13,22 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use quorate::executors::{DomainType, LibvirtExecutor};
-use quorate::host::boot_now;
-use quorate::ports::{
+use quorate_executors::{DomainType, LibvirtExecutor};
+use quorate_host::ports::{
     EngineFact, EngineLogPiece, EngineRun, Executor, PrepareProgress, RunEnvironment, RunId,
 };
-use quorate_core::effect::StartInstance;
-use quorate_core::observation::{ExitKind, Health, InstancePhase, Unavailable};
-use quorate_core::spec::{ExecutorKind, SpecDefaults, parse_service};
-use quorate_core::units::Millis;
+use quorate_host::system::boot_now;
+use quorate_model::effect::StartInstance;
+use quorate_model::observation::{ExitKind, Health, InstancePhase, Unavailable};
+use quorate_model::spec::{ExecutorKind, SpecDefaults, parse_service};
+use quorate_model::units::Millis;
+use quorate_rig::parts::require;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::node::Node;
-use crate::rig::{MARGIN, alive, needs, script, signal_process, slot, stop, until, until_so};
+use crate::rig::{MARGIN, alive, script, signal_process, slot, stop, until, until_so};
 
 /// Set inside of the host: the folder of it.
 const INSIDE: &str = "QUORATE_TEST_MACHINE_HOST";
@@ -38,21 +39,21 @@ const FILES: &str = "/var/lib/libvirt";
 const LOGS: &str = "/var/log/libvirt";
 
 fn parts() -> PathBuf {
-    crate::unit_host::parts().join("machines")
+    quorate_rig::unit_host::parts().join("machines")
 }
 
 /// Can machines run here? If not, it says so.
-pub fn possible() -> bool {
+pub fn is_possible() -> bool {
     let here = |tool: &&str| {
         let path = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&path).any(|folder| folder.join(tool).is_file())
     };
     let tools =
         ["libvirtd", "virsh", "qemu-img", "qemu-system-x86_64", "unshare", "setpriv"].iter().all(here);
-    needs("libvirt", rustix::process::getuid().is_root() && tools && parts().join(".done").exists())
+    rustix::process::getuid().is_root() && tools && parts().join(".done").exists()
 }
 
-/// Is this the run inside of a host? If not, it is started there and must pass; where machines cannot run it is left out.
+/// True in the run inside a test host. Outside, this starts the test in such a host, checks that it passes, and returns false.
 fn inside(test: &str) -> bool {
     inside_where(test, &[])
 }
@@ -62,9 +63,7 @@ fn inside_where(test: &str, settings: &[(&str, &str)]) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }
-    if !possible() {
-        return false;
-    }
+    require("libvirt", is_possible());
     let work = tempfile::tempdir().unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/parts/machine-host.sh");
     let mut command = Command::new(script);

@@ -15,14 +15,8 @@ mod limits;
 mod machines;
 mod node;
 mod output;
-#[path = "../common/parts.rs"]
-mod parts;
-#[path = "../common/ports.rs"]
-mod ports;
 mod rig;
 mod twin;
-#[path = "../common/unit_host.rs"]
-mod unit_host;
 mod units;
 mod updates;
 mod watchdog;

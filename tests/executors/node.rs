@@ -4,13 +4,13 @@ use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::executors::{ContainerExecutor, EngineAccess, Instances};
-use quorate::guard::GuardClient;
-use quorate::ports::{Executor, InstanceLogChunk, InstanceLogQuery, InstanceLogStart};
-use quorate_core::ids::NodeId;
-use quorate_core::observation::{ExitReason, InstancePhase, InstanceReport};
-use quorate_core::spec::ContainerEngine;
-use quorate_core::units::Millis;
+use quorate_executors::{ContainerExecutor, EngineAccess, Instances};
+use quorate_guard::GuardClient;
+use quorate_host::ports::{Executor, InstanceLogChunk, InstanceLogQuery, InstanceLogStart};
+use quorate_model::ids::NodeId;
+use quorate_model::observation::{ExitReason, InstancePhase, InstanceReport};
+use quorate_model::spec::ContainerEngine;
+use quorate_model::units::Millis;
 
 use crate::rig::{PATIENCE, Rig, slot, until};
 

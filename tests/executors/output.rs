@@ -1,7 +1,7 @@
 //! Output: kept, rotated, followed, and never a reason for an instance to wait or die.
 
-use quorate::ports::{Guard, InstanceLogQuery, InstanceLogStart};
-use quorate_core::observation::ExitKind;
+use quorate_host::ports::{Guard, InstanceLogQuery, InstanceLogStart};
+use quorate_model::observation::ExitKind;
 use rustix::process::Signal;
 
 use crate::rig::{Rig, script, slot, until};

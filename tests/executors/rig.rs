@@ -6,21 +6,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate::guard::{GuardClient, GuardOptions};
-use quorate::host::{ProcessStat, boot_now};
-use quorate::layout::DataLayout;
-use quorate::ports::{ExecutorError, Guard};
-use quorate_core::effect::{Isolation, StartInstance, StopInstance};
-use quorate_core::ids::{InstanceId, NodeId, SlotId, Version};
-use quorate_core::observation::{ExitReason, InstancePhase, InstanceReport, SlotReport};
-use quorate_core::spec::{SpecDefaults, parse_service};
-use quorate_core::units::{BootMs, Millis};
+use quorate_guard::{GuardClient, GuardOptions};
+use quorate_host::layout::DataLayout;
+use quorate_host::ports::{ExecutorError, Guard};
+use quorate_host::system::{ProcessStat, boot_now};
+use quorate_model::effect::{Isolation, StartInstance, StopInstance};
+use quorate_model::ids::{InstanceId, NodeId, SlotId, Version};
+use quorate_model::observation::{ExitReason, InstancePhase, InstanceReport, SlotReport};
+use quorate_model::spec::{SpecDefaults, parse_service};
+use quorate_model::units::{BootMs, Millis};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-pub use crate::parts::needs;
 
 /// The program under test.
 pub const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
@@ -243,10 +241,6 @@ pub fn group_file(pid: u32, name: &str) -> Vec<String> {
         || groups.lines().filter_map(|line| line.splitn(3, ':').nth(2)).filter(|group| *group != "/");
     let files = trees.flat_map(|tree| groups().map(move |group| format!("{tree}{group}/{name}")));
     files.filter_map(|file| std::fs::read_to_string(file).ok()).collect()
-}
-
-pub fn root() -> bool {
-    needs("root", rustix::process::getuid().is_root())
 }
 
 /// What a test asks for: a command, and further keys of the service and of its `spec`.

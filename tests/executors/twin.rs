@@ -5,19 +5,18 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::guard::GuardStatus;
-use quorate::host::boot_now;
-use quorate::layout::guard_name;
-use quorate::ports::Guard;
-use quorate_core::effect::Isolation;
-use quorate_core::observation::{ExitKind, InstancePhase};
-use quorate_core::units::{BootMs, Millis};
+use quorate_guard::GuardStatus;
+use quorate_host::layout::guard_name;
+use quorate_host::ports::Guard;
+use quorate_host::system::boot_now;
+use quorate_model::effect::Isolation;
+use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_model::units::{BootMs, Millis};
+use quorate_rig::parts::require;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::rig::{
-    MARGIN, PATIENCE, QUORATE, Rig, alive, needs, script, service, signal_process, stop, until_so,
-};
+use crate::rig::{MARGIN, PATIENCE, QUORATE, Rig, alive, script, service, signal_process, stop, until_so};
 
 /// Later than this no deadline is met, however busy the machine; the kill itself takes some ten milliseconds.
 const LATE: Millis = Millis(1_000);
@@ -26,15 +25,13 @@ const LATE: Millis = Millis(1_000);
 const DEAF: &str = "trap '' TERM; setsid sleep 300 & while :; do sleep 0.01; done";
 
 /// A rig whose two holders hold, on a host that has control groups.
-async fn armed(arguments: &[&str]) -> Option<Rig> {
+async fn armed(arguments: &[&str]) -> Rig {
     let rig = Rig::with(arguments).await;
     let facts = rig.guard().executor_fact().await.unwrap();
     let groups = !facts.capabilities.contains(&"track:processes".to_owned());
-    if !needs("cgroups", groups) {
-        return None;
-    }
+    require("cgroups", groups);
     comes_to(&rig, "both hold", |status| status.unarmed.is_none()).await;
-    Some(rig)
+    rig
 }
 
 /// Waits until the guard's status is like that.
@@ -94,11 +91,11 @@ fn group_is_empty(rig: &Rig, name: &str) -> bool {
 }
 
 #[tokio::test]
-async fn the_twin_ends_what_is_past_its_deadline_with_the_guard_frozen_or_dead() {
+async fn timed_the_twin_ends_what_is_past_its_deadline_with_the_guard_frozen_or_dead() {
     for (track, signal) in
         [("auto", Signal::STOP), ("auto", Signal::KILL), ("cgroup1", Signal::STOP), ("cgroup1", Signal::KILL)]
     {
-        let Some(mut rig) = armed(&["--track", track]).await else { return };
+        let mut rig = armed(&["--track", track]).await;
         let [low, normal, critical] = one_of_each(&rig).await;
         let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
         let expiry = rig.renew_for(700).await;
@@ -126,9 +123,9 @@ async fn the_twin_ends_what_is_past_its_deadline_with_the_guard_frozen_or_dead()
 }
 
 #[tokio::test]
-async fn the_guard_alone_meets_deadlines_while_its_twin_is_frozen_or_dead() {
+async fn timed_the_guard_alone_meets_deadlines_while_its_twin_is_frozen_or_dead() {
     for signal in [Signal::STOP, Signal::KILL] {
-        let Some(rig) = armed(&[]).await else { return };
+        let rig = armed(&[]).await;
         let [low, ..] = one_of_each(&rig).await;
         let expiry = rig.renew_for(300).await;
         signal_process(rig.guard().subscribe_status().borrow().twin_pid, signal);
@@ -138,7 +135,7 @@ async fn the_guard_alone_meets_deadlines_while_its_twin_is_frozen_or_dead() {
 
 #[tokio::test]
 async fn a_guard_that_is_let_go_ends_a_frozen_twin_too() {
-    let Some(mut rig) = armed(&[]).await else { return };
+    let mut rig = armed(&[]).await;
     let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
     signal_process(twin, Signal::STOP);
     rig.node_goes().await;
@@ -148,8 +145,8 @@ async fn a_guard_that_is_let_go_ends_a_frozen_twin_too() {
 }
 
 #[tokio::test]
-async fn a_twin_that_is_gone_or_silent_is_told_and_replaced() {
-    let Some(rig) = armed(&[]).await else { return };
+async fn timed_a_twin_that_is_gone_or_silent_is_told_and_replaced() {
+    let rig = armed(&[]).await;
     rig.start(&script("web", "1.5", "exec sleep 100")).await.unwrap();
     let pid = rig.running("web").await;
     for signal in [Signal::KILL, Signal::STOP] {
@@ -179,8 +176,8 @@ async fn a_twin_that_is_gone_or_silent_is_told_and_replaced() {
 }
 
 #[tokio::test]
-async fn renewals_by_a_new_guard_reach_the_twin_of_the_old_one() {
-    let Some(rig) = armed(&[]).await else { return };
+async fn timed_renewals_by_a_new_guard_reach_the_twin_of_the_old_one() {
+    let rig = armed(&[]).await;
     let mut start = script("web", "1.5", "exec sleep 100");
     start.isolation = Isolation::Kill;
     rig.start(&start).await.unwrap();
@@ -196,7 +193,7 @@ async fn renewals_by_a_new_guard_reach_the_twin_of_the_old_one() {
 
 #[tokio::test]
 async fn with_no_holder_left_the_next_one_enforces_first() {
-    let Some(mut rig) = armed(&[]).await else { return };
+    let mut rig = armed(&[]).await;
     let [low, ..] = one_of_each(&rig).await;
     let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
     let expiry = rig.renew_for(400).await;
@@ -217,8 +214,8 @@ async fn with_no_holder_left_the_next_one_enforces_first() {
 }
 
 #[tokio::test]
-async fn holders_that_die_one_after_the_other_start_one_another() {
-    let Some(mut rig) = armed(&[]).await else { return };
+async fn timed_holders_that_die_one_after_the_other_start_one_another() {
+    let mut rig = armed(&[]).await;
     let [low, normal, _] = one_of_each(&rig).await;
     let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
     let expiry = rig.renew_for(12_000).await;
@@ -253,7 +250,7 @@ async fn without_control_groups_a_node_is_never_armed_and_says_why() {
 
 #[tokio::test]
 async fn one_that_leaves_its_control_group_disarms_the_node_and_is_named() {
-    let Some(rig) = armed(&[]).await else { return };
+    let rig = armed(&[]).await;
     let text = "for tree in /sys/fs/cgroup /sys/fs/cgroup/*; do echo 0 > $tree/cgroup.procs; done 2>/dev/null; \
                 while :; do sleep 0.01; done";
     rig.start(&script("sly", "1.5", text)).await.unwrap();
@@ -287,7 +284,7 @@ impl Hung {
 }
 
 #[tokio::test]
-async fn a_start_that_hangs_holds_up_no_deadline_and_never_runs_past_its_own() {
+async fn timed_a_start_that_hangs_holds_up_no_deadline_and_never_runs_past_its_own() {
     for alone in [true, false] {
         let arguments: &[&str] = if alone { &["--alone"] } else { &[] };
         let rig = Rig::with(arguments).await;
@@ -319,7 +316,7 @@ async fn a_start_that_hangs_holds_up_no_deadline_and_never_runs_past_its_own() {
         assert!(alive(next), "one that may stay");
         drop(hung.0);
         let ran = |pid: &u32| std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == program);
-        assert_eq!(quorate::host::process_ids().into_iter().filter(ran).count(), 0);
+        assert_eq!(quorate_host::system::process_ids().into_iter().filter(ran).count(), 0);
         // The slot is free for its next token.
         rig.renew_for(30_000).await;
         start.id.token = "1.8".parse().unwrap();
@@ -330,7 +327,7 @@ async fn a_start_that_hangs_holds_up_no_deadline_and_never_runs_past_its_own() {
 
 #[tokio::test]
 async fn a_stop_ends_a_start_that_hangs() {
-    let Some(rig) = armed(&[]).await else { return };
+    let rig = armed(&[]).await;
     let program = rig.layout.root().join("hung");
     let _hung = Hung::program(&program);
     let start = service("stuck", "1.6", &[program.to_str().unwrap(), "100"], json!({}), json!({}));
@@ -343,7 +340,7 @@ async fn a_stop_ends_a_start_that_hangs() {
 
 #[tokio::test]
 async fn nothing_starts_while_the_twin_that_should_hold_it_does_not_answer() {
-    let Some(rig) = armed(&[]).await else { return };
+    let rig = armed(&[]).await;
     signal_process(rig.guard().subscribe_status().borrow().twin_pid, Signal::STOP);
     let error = rig.start(&script("web", "1.5", "exec sleep 100")).await.unwrap_err().to_string();
     assert!(error.contains("twin"), "{error}");
@@ -355,7 +352,7 @@ async fn nothing_starts_while_the_twin_that_should_hold_it_does_not_answer() {
 
 #[tokio::test]
 async fn a_twin_leaves_nothing_behind_when_it_is_let_go_with_its_guard_frozen() {
-    let Some(mut rig) = armed(&[]).await else { return };
+    let mut rig = armed(&[]).await;
     let [.., critical] = one_of_each(&rig).await;
     let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
     signal_process(guard, Signal::STOP);
@@ -369,7 +366,7 @@ async fn a_twin_leaves_nothing_behind_when_it_is_let_go_with_its_guard_frozen() 
 
 #[tokio::test]
 async fn a_twin_that_is_slower_to_leave_than_its_guard_leaves_nothing_behind_either() {
-    let Some(mut rig) = armed(&[]).await else { return };
+    let mut rig = armed(&[]).await;
     let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
     signal_process(twin, Signal::STOP);
     rig.node_goes().await;
@@ -385,9 +382,7 @@ async fn a_twin_that_is_slower_to_leave_than_its_guard_leaves_nothing_behind_eit
 
 #[tokio::test]
 async fn a_guard_that_ends_before_it_met_its_twin_takes_it_along() {
-    if armed(&[]).await.is_none() {
-        return;
-    }
+    drop(armed(&[]).await);
     for _ in 0..5 {
         let mut rig = Rig::new().await;
         let guard = rig.guard_pid();
@@ -396,4 +391,29 @@ async fn a_guard_that_ends_before_it_met_its_twin_takes_it_along() {
         until_so("the guard is gone", || !alive(guard)).await;
         nothing_is_left(&rig);
     }
+}
+
+#[tokio::test]
+async fn a_damaged_record_disarms_the_node_while_its_instance_runs() {
+    let rig = armed(&[]).await;
+    let mut start = script("low", "1.5", DEAF);
+    start.isolation = Isolation::Kill;
+    rig.start(&start).await.unwrap();
+    let pid = rig.running("low").await;
+    let boot = quorate_host::system::boot_id().unwrap().0;
+    let record = Path::new("/run/quorate").join(guard_name(rig.layout.root())).join(boot).join("low.0");
+    assert!(record.exists(), "{}", record.display());
+    std::fs::write(&record, "damaged").unwrap();
+    // The next twin cannot learn the deadline.
+    signal_process(
+        comes_to(&rig, "there is a twin", |status| status.twin_pid > 0).await.twin_pid,
+        Signal::KILL,
+    );
+    let names_record = |status: &GuardStatus| {
+        status.unarmed.as_ref().is_some_and(|it| it.why.contains("low/0") && it.why.contains("is damaged"))
+    };
+    comes_to(&rig, "the damaged record is named", names_record).await;
+    assert!(alive(pid) && !rig.instance("low").await.unwrap().armed);
+    rig.stop(stop("low", "1.6", 0)).await;
+    comes_to(&rig, "both hold again", |status| status.unarmed.is_none()).await;
 }

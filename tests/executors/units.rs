@@ -8,17 +8,18 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate::executors::SystemdExecutor;
-use quorate::ports::{Executor, InstanceLogStart};
-use quorate_core::effect::StartInstance;
-use quorate_core::observation::{ExitKind, InstancePhase};
-use quorate_core::spec::{SpecDefaults, parse_service};
+use quorate_executors::SystemdExecutor;
+use quorate_host::ports::{Executor, InstanceLogStart};
+use quorate_model::effect::StartInstance;
+use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_model::spec::{SpecDefaults, parse_service};
+use quorate_rig::unit_host;
+use quorate_rig::unit_host::UnitHost;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::node::Node;
 use crate::rig::{QUORATE, alive, script, stop, until, until_so};
-use crate::unit_host::{self, UnitHost};
 
 /// Set inside of the host.
 const INSIDE: &str = "QUORATE_TEST_UNIT_HOST";
@@ -28,7 +29,7 @@ fn inside(test: &str) -> bool {
     if std::env::var_os(INSIDE).is_some() {
         return true;
     }
-    let Some(root) = unit_host::root() else { return false };
+    let root = unit_host::root();
     let host = UnitHost::begin(&root, &[Path::new(QUORATE).parent().unwrap()], &[]);
     let own = std::env::current_exe().unwrap();
     let status = host
@@ -142,8 +143,8 @@ async fn ends_are_told_apart() {
 }
 
 #[tokio::test]
-async fn the_manager_shows_the_values_of_the_description_and_the_limit_holds() {
-    if !inside("the_manager_shows_the_values_of_the_description_and_the_limit_holds") {
+async fn timed_the_manager_shows_the_values_of_the_description_and_the_limit_holds() {
+    if !inside("timed_the_manager_shows_the_values_of_the_description_and_the_limit_holds") {
         return;
     }
     let node = node().await;
@@ -169,12 +170,12 @@ async fn the_manager_shows_the_values_of_the_description_and_the_limit_holds() {
     let version2 = !crate::rig::group_file(pid, "memory.high").is_empty();
     let expected = if version2 { vec![] } else { vec!["memory_high".to_owned()] };
     let mut told = node.instance("busy").unwrap().unenforced;
-    told.retain(|one| one != quorate::host::SWAP_NOT_LIMITED);
+    told.retain(|one| one != quorate_host::system::SWAP_NOT_LIMITED);
     assert_eq!(told, expected);
     assert_eq!(environment(pid)["MODE"], "on");
     assert!(fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("Uid:\t65534"));
     // Measured by the processor time it gets, over a time long enough for many periods.
-    let used = || quorate::host::ProcessStat::read(pid).unwrap().cpu_ticks * 10;
+    let used = || quorate_host::system::ProcessStat::read(pid).unwrap().cpu_ticks * 10;
     let (before, at) = (used(), Instant::now());
     until("three seconds passed", async || (at.elapsed() > Duration::from_secs(3)).then_some(())).await;
     let share = (used() - before) as f64 / at.elapsed().as_millis() as f64;
@@ -360,8 +361,8 @@ async fn a_unit_of_the_host_is_managed_unless_anything_else_could_start_it() {
 }
 
 #[tokio::test]
-async fn deadlines_hold_without_the_manager_and_a_late_start_does_not_run() {
-    if !inside("deadlines_hold_without_the_manager_and_a_late_start_does_not_run") {
+async fn timed_deadlines_hold_without_the_manager_and_a_late_start_does_not_run() {
+    if !inside("timed_deadlines_hold_without_the_manager_and_a_late_start_does_not_run") {
         return;
     }
     let node = node().await;
@@ -374,10 +375,10 @@ async fn deadlines_hold_without_the_manager_and_a_late_start_does_not_run() {
     // The bus away is the manager away for everybody but the kernel.
     let bus: u32 = systemctl(&["show", "dbus.service", "-P", "MainPID"]).parse().unwrap();
     crate::rig::signal_process(bus, Signal::STOP);
-    let until_ms = quorate::host::boot_now() + quorate_core::units::Millis(300);
+    let until_ms = quorate_host::system::boot_now() + quorate_model::units::Millis(300);
     node.guard().renew_lease(until_ms, Some(crate::rig::MARGIN)).await.unwrap();
     until_so("it is killed at its deadline", || !alive(pid)).await;
-    let late = quorate::host::boot_now().duration_since(until_ms).0;
+    let late = quorate_host::system::boot_now().duration_since(until_ms).0;
     assert!((5_000..5_400).contains(&late), "killed {late} ms after the expiry, its grace being 5000");
     crate::rig::signal_process(bus, Signal::CONT);
     let reason = node.exited("deaf").await;

@@ -5,9 +5,12 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use quorate::host::boot_now;
-use quorate_core::observation::ExitKind;
-use quorate_core::units::Millis;
+use quorate_host::system::boot_now;
+use quorate_model::observation::ExitKind;
+use quorate_model::units::Millis;
+use quorate_rig::parts::require;
+use quorate_rig::unit_host;
+use quorate_rig::unit_host::UnitHost;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -15,8 +18,7 @@ use serde_json::Value;
 use crate::contract::engines::{Engine, Kind};
 #[cfg(feature = "libvirt")]
 use crate::machines;
-use crate::rig::{QUORATE, Rig, alive, needs, script, signal_process, until, until_so};
-use crate::unit_host::{self, UnitHost};
+use crate::rig::{QUORATE, Rig, alive, script, signal_process, until, until_so};
 
 /// Longer than a busy machine takes to start a node; the grace of each service, and how long a kill may take.
 const LEASE: u64 = 8_000;
@@ -27,7 +29,7 @@ const MARGIN: u64 = 200;
 const INSIDE: &str = "QUORATE_TEST_EVERY_ENGINE";
 
 #[tokio::test]
-async fn a_guard_of_another_release_is_replaced_and_what_runs_goes_on_under_its_deadline() {
+async fn timed_a_guard_of_another_release_is_replaced_and_what_runs_goes_on_under_its_deadline() {
     let mut rig = Rig::new().await;
     rig.start(&script("web", "1.5", "trap '' TERM; while :; do sleep 0.01; done")).await.unwrap();
     let pid = rig.running("web").await;
@@ -50,15 +52,12 @@ async fn an_updated_node_finds_one_instance_of_each_executor_as_it_was() {
     if std::env::var_os(INSIDE).is_some() {
         return update().await;
     }
-    let Some(root) = unit_host::root() else { return };
+    let root = unit_host::root();
     let here = |program: &str| {
         Path::new("/usr/bin").join(program).exists() || Path::new("/usr/sbin").join(program).exists()
     };
-    if !needs("docker", here("dockerd") && here("busybox"))
-        || !needs("podman", here("podman") && here("runc"))
-    {
-        return;
-    }
+    require("docker", here("dockerd") && here("busybox"));
+    require("podman", here("podman") && here("runc"));
     // In memory: the root of such a host is one on which engines could keep no layers.
     let scratch = tempfile::tempdir_in("/dev/shm").unwrap();
     let target = Path::new(QUORATE).parent().unwrap();
@@ -145,7 +144,7 @@ impl Node {
 }
 
 async fn update() {
-    let (docker, podman) = (Engine::begin_docker().await, Engine::begin(Kind::Podman).await.unwrap());
+    let (docker, podman) = (Engine::begin_docker().await, Engine::begin(Kind::Podman).await);
     let mut services = vec![
         ("process", "{command: [/bin/sleep, '1000']}".to_owned()),
         ("systemd", "{command: [/bin/sleep, '1000']}".to_owned()),
@@ -156,7 +155,7 @@ async fn update() {
         services.push((name, spec));
     }
     #[cfg(feature = "libvirt")]
-    let _daemon = machines::possible().then(|| {
+    let _daemon = machines::is_possible().then(|| {
         let daemon = machines::Daemon::begin_first();
         services.push(("libvirt", machines::tiny("").to_string()));
         daemon

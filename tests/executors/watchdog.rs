@@ -3,51 +3,64 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::guard::GuardStatus;
-use quorate::host::boot_now;
-use quorate::ports::Guard;
-use quorate_core::effect::Isolation;
-use quorate_core::units::{BootMs, Millis};
+use quorate_guard::GuardStatus;
+use quorate_host::ports::Guard;
+use quorate_host::system::boot_now;
+use quorate_model::effect::Isolation;
+use quorate_model::lease::LeaseTerms;
+use quorate_model::settings::ClusterSettings;
+use quorate_model::units::{BootMs, Millis};
+use quorate_rig::parts::require;
+use quorate_rig::unit_host::parts;
 use rustix::process::Signal;
 
 use crate::guest::Guest;
-use crate::rig::{Rig, alive, needs, script, signal_process, until_so};
-use crate::unit_host::parts;
+use crate::rig::{Rig, alive, script, signal_process, until_so};
 
 /// Where the guest finds the drivers of its device, a timer of its kernel. No other host runs the test below.
 const DRIVERS: [&str; 2] = ["/watchdog.ko", "/softdog.ko"];
 
-/// Emulated, a kill takes longer than elsewhere; half of this passes before the reset.
+/// The margin for a deadline that must be met. Emulated, a kill takes longer than elsewhere.
 const MARGIN: Millis = Millis(2_000);
+
+/// How long before the deadline node, guard and twin die.
+const KILL_LEAD: Millis = Millis(200);
 
 #[test]
 fn a_host_whose_holders_are_all_killed_is_reset_in_time() {
-    let Some(guest) = Guest::new() else { return };
+    let guest = Guest::new();
     for driver in DRIVERS {
         guest.put(&parts().join("guest-kernel/watchdog").join(&driver[1..]), Path::new(driver));
     }
     let before = DRIVERS.map(|driver| format!("insmod {driver}\n")).concat();
-    let said = guest.boot("cgroups,watchdog", &before, &["watchdog::holders_are_killed_at_once"]);
+    let said = guest.boot(&before, &["watchdog::holders_are_killed_at_once"]);
     let times = |word: &str| -> Vec<u64> {
         let values = said.lines().filter_map(|line| line.strip_prefix(word)?.trim().parse().ok());
         values.collect()
     };
-    let (deadline, alive) = (times("DEADLINE"), times("ALIVE"));
-    let (Some(deadline), Some(last)) = (deadline.first(), alive.last()) else {
-        panic!("the guest did not come that far:\n{said}");
-    };
-    println!("it was reset {} ms after the deadline", last.saturating_sub(*deadline));
+    let [deadline, killed, may_start, last] = ["DEADLINE", "KILLED", "MAY_START", "ALIVE"].map(|word| {
+        *times(word).last().unwrap_or_else(|| panic!("the guest did not come as far as {word}:\n{said}"))
+    });
+    let after = |time: u64| time.cast_signed() - deadline.cast_signed();
+    println!(
+        "from the deadline: killed at {} ms, reset at {} ms, another node may start at {} ms",
+        after(killed),
+        after(last),
+        after(may_start)
+    );
     assert!(!said.contains("OVER"), "it was never reset:\n{said}");
-    assert!((deadline - 100..deadline + MARGIN.0).contains(last), "reset at {last}, deadline {deadline}");
+    assert!(
+        last >= deadline,
+        "the instance did not outlive its deadline, so the device was not tested:\n{said}"
+    );
+    assert!(last < may_start, "the instance still ran when another node could start it:\n{said}");
 }
 
 #[tokio::test]
 async fn a_node_whose_watchdog_cannot_be_used_is_not_armed_and_says_why() {
     let rig = Rig::with(&["--watchdog=/no/such/watchdog"]).await;
     let facts = rig.guard().executor_fact().await.unwrap();
-    if !needs("cgroups", !facts.capabilities.contains(&"track:processes".to_owned())) {
-        return;
-    }
+    require("cgroups", !facts.capabilities.contains(&"track:processes".to_owned()));
     let mut status = rig.guard().subscribe_status();
     let told = |status: &GuardStatus| status.unarmed.as_ref().is_some_and(|why| why.why.contains("watchdog"));
     let told = status.wait_for(told).await.unwrap().unarmed.clone().unwrap();
@@ -64,13 +77,11 @@ async fn renew(rig: &Rig, ms: u64) -> BootMs {
     until
 }
 
-/// Runs inside of the guest, whose reset ends it.
+/// Runs only inside the guest of the test above. The reset of the guest ends it.
 #[tokio::test]
 async fn holders_are_killed_at_once() {
-    if !needs("watchdog", Path::new(DRIVERS[0]).exists()) {
-        return;
-    }
-    let mut rig = Rig::with(&["--watchdog=/dev/watchdog"]).await;
+    require("watchdog", Path::new(DRIVERS[0]).exists());
+    let rig = Rig::with(&["--watchdog=/dev/watchdog"]).await;
     let run = async |rig: &Rig, token: &str| {
         let mut start = script("low", token, "trap '' TERM; while :; do sleep 0.1; done");
         start.isolation = Isolation::Kill;
@@ -82,19 +93,25 @@ async fn holders_are_killed_at_once() {
     // Deadlines that are met reset nothing.
     let pid = run(&rig, "1.5").await;
     let expiry = renew(&rig, 2_500).await;
-    until_so("the deadline was met", || !alive(pid) && boot_now() > expiry + MARGIN).await;
+    until_so("the deadline was met", || !alive(pid) && boot_now() > expiry + MARGIN + Millis(500)).await;
     renew(&rig, 60_000).await;
     let pid = run(&rig, "1.6").await;
-    let expiry = renew(&rig, 4_000).await;
-    println!("DEADLINE {}", expiry.0);
+    // The last lease is long, so that a device which kept its first timeout would reset the host far too late.
+    let terms = LeaseTerms { lease: Millis(9_000), ..ClusterSettings::default().terms };
+    let deadline = rig.renew_for(terms.lease.0).await;
+    // The leader waits this long after the last heartbeat, if its clock runs as fast as this one.
+    let may_start = deadline + (terms.silence_wait(rig.guard().watchdog_delay()) - terms.lease);
+    println!("DEADLINE {}\nMAY_START {}", deadline.0, may_start.0);
     let (guard, twin) = (rig.guard_pid(), rig.guard().subscribe_status().borrow().twin_pid);
-    rig.node_goes().await;
-    // A guard that runs on would start another twin.
+    tokio::time::sleep(Duration::from_millis((boot_now().duration_until(deadline) - KILL_LEAD).0)).await;
+    // A guard that runs on would start another twin, and a node another guard. The node's task runs on this thread,
+    // which never yields to it again.
     signal_process(guard, Signal::STOP);
     signal_process(twin, Signal::KILL);
     signal_process(guard, Signal::KILL);
+    println!("KILLED {}", boot_now().0);
     while alive(pid) {
         println!("ALIVE {}", boot_now().0);
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -74,7 +74,7 @@ async fn its_record_tells_its_life_and_its_counter_goes_on() {
 #[tokio::test]
 async fn it_serves_its_pages_late_when_told_and_ignores_the_signal_when_told() {
     let folder = TempDir::new().unwrap();
-    let port = crate::ports::free_port();
+    let port = quorate_rig::ports::free_port();
     let address = format!("127.0.0.1:{port}");
     let begun = std::time::Instant::now();
     let mut workload = start(

@@ -2,9 +2,10 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use crate::judge::runs::{Reader, Span};
-use crate::rig::{Cluster, LEASE, Service, boottime_ns, ms};
-use crate::wait::await_some;
+use quorate_rig::judge::runs::{Reader, Span};
+use quorate_rig::wait::await_some;
+
+use crate::partition::rig::{Cluster, LEASE, Service, boottime_ns, ms};
 
 const PARENT: [usize; 3] = [0, 1, 2];
 const CELL: [usize; 3] = [3, 4, 5];
@@ -12,8 +13,8 @@ const STOPPING: [&str; 3] = ["high", "normal", "low"];
 /// A new leader of the cell has two fifths of it to reach the parent, with six nodes on one machine.
 const LONG_LEASE_MS: u32 = 5_000;
 
-fn form_pair() -> Option<Cluster> {
-    let mut cluster = Cluster::prepared(6)?;
+fn form_pair() -> Cluster {
+    let mut cluster = Cluster::prepared(6);
     let timeout = |lease_ms: u128| format!("timeout: {lease_ms}ms");
     for at in PARENT.into_iter().chain(CELL) {
         cluster
@@ -36,7 +37,7 @@ fn form_pair() -> Option<Cluster> {
             nodes["items"].as_array().unwrap().iter().any(|it| it["cell"] == true && it["armed"] == true);
         if is_armed { Ok(()) } else { Err(nodes.to_string()) }
     });
-    Some(cluster)
+    cluster
 }
 
 /// The slot by which the cell runs the parent's service.
@@ -54,7 +55,7 @@ fn assert_one_owner(reader: &Reader, service: &str) {
 
 #[test]
 fn a_cell_that_is_cut_off_keeps_its_services_by_their_priorities_and_nothing_has_two_owners() {
-    let Some(mut cluster) = form_pair() else { return };
+    let mut cluster = form_pair();
     let given = ["critical", "high", "normal", "low"]
         .map(|it| Service { stubborn: true, ..Service::new(it, it).at("site") });
     cluster.deploy(0, &given);

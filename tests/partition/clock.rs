@@ -5,26 +5,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate_rig::clients::await_write;
+use quorate_rig::judge::runs::Reader;
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
 use time::OffsetDateTime;
 
-use crate::clients::await_write;
-use crate::judge::runs::Reader;
-use crate::rig::{Cluster, LEASE, Service, standing};
-use crate::wait::await_some;
+use crate::partition::rig::{Cluster, LEASE, Service, standing};
 
-/// The library where the packages of this host put it; without it the test is left out, and fails where
-/// QUORATE_REQUIRE asks for it.
-fn library() -> Option<PathBuf> {
+/// The path of libfaketime.
+fn library() -> PathBuf {
     let folders = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
     let mut places = folders.map(|folder| folder.join("faketime/libfaketime.so.1"));
     let found = places.find(|place| place.exists());
-    if found.is_none() {
-        let required = std::env::var("QUORATE_REQUIRE").unwrap_or_default();
-        let asked = required.split(',').any(|one| one.trim() == "faketime");
-        assert!(!asked, "faketime is required; install libfaketime");
-        println!("left out: libfaketime is not installed here");
-    }
-    found
+    require("faketime", found.is_some());
+    found.unwrap()
 }
 
 /// Changes a node's time of day in one step.
@@ -62,10 +57,10 @@ impl Drop for Traces {
 
 #[test]
 fn wall_clocks_that_jump_by_a_day_change_nothing() {
-    let Some(library) = library() else { return };
+    let library = library();
     // Before the cluster, so that it goes after it.
     let mut traces = Traces(Vec::new());
-    let Some(mut cluster) = Cluster::prepared(3) else { return };
+    let mut cluster = Cluster::prepared(3);
     let tried = Command::new("true").env("LD_PRELOAD", &library).stderr(Stdio::null()).status();
     assert!(tried.is_ok_and(|status| status.success()), "{} cannot be loaded", library.display());
     let file = |cluster: &Cluster, at: usize| cluster.dir.path().join(format!("time-{at}"));

@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
+use quorate_rig::wait::await_some;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::postgres::Database;
-use crate::rig::{Cluster, setting};
-use crate::wait::await_some;
+use crate::partition::postgres::Database;
+use crate::partition::rig::{Cluster, setting};
 
 const PHASES: [&str; 3] = ["copying", "switchover", "verifying"];
 
@@ -41,14 +41,14 @@ const FAULTS: [Fault; 8] = [
     Fault::EmptyStart,
 ];
 
-fn form_cluster() -> Option<Cluster> {
-    let mut cluster = Cluster::prepared(3)?;
+fn form_cluster() -> Cluster {
+    let mut cluster = Cluster::prepared(3);
     // Replaced copies expire during the run, which must never hit data that are needed.
     (0..3).for_each(|at| {
         cluster.edit_file(at, |file| file.replace("min_uptime: 0s", "min_uptime: 0s, keep_deleted: 5s"));
     });
     cluster.form();
-    Some(cluster)
+    cluster
 }
 
 /// Waits until no operation is running.
@@ -168,8 +168,8 @@ fn with_client(database: &Database, test: impl FnOnce()) {
 
 #[test]
 fn every_start_of_postgresql_has_every_acknowledged_row() {
-    let Some(mut cluster) = form_cluster() else { return };
-    let Some(database) = Database::deploy(&cluster) else { return };
+    let mut cluster = form_cluster();
+    let database = Database::deploy(&cluster);
     let count = setting("QUORATE_FAULTS").map_or(FAULTS.len(), |count| usize::try_from(count).unwrap());
     let seed = setting("QUORATE_SEED").unwrap_or(1);
     let (mut random, mut done) = (SmallRng::seed_from_u64(seed), BTreeMap::<String, u32>::new());
@@ -195,8 +195,8 @@ fn every_start_of_postgresql_has_every_acknowledged_row() {
 
 #[test]
 fn three_hosts_are_rebooted_in_turn_by_drain_and_uncordon_alone() {
-    let Some(mut cluster) = form_cluster() else { return };
-    let Some(database) = Database::deploy(&cluster) else { return };
+    let mut cluster = form_cluster();
+    let database = Database::deploy(&cluster);
     let file = cluster.dir.path().join("web.json");
     let web = json!({"name": "web", "replicas": 3, "spec": {"command": ["sleep", "999"]}, "placement": {"spread": "require"}});
     std::fs::write(&file, web.to_string()).unwrap();

@@ -2,13 +2,14 @@
 
 use std::process::Command;
 
-use crate::lab::address;
-use crate::rig::{Cluster, quorate};
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::partition::lab::address;
+use crate::partition::rig::{Cluster, quorate};
 
 #[test]
 fn a_host_that_calls_without_tls_is_turned_away_on_demand_and_named_otherwise() {
-    let Some(cluster) = Cluster::formed(3) else { return };
+    let cluster = Cluster::formed(3);
     let (host, secret_file) = (address(0, 0), cluster.data(0).join("secret"));
     let secret = std::fs::read_to_string(&secret_file).unwrap();
     let is_grpc_served = |scheme: &str| {

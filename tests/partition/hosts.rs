@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::process::Command;
 
+use quorate_rig::unit_host::{UnitHost, child_of};
 use rustix::process::{Pid, Signal, kill_process};
 
 #[cfg(feature = "libvirt")]
-use crate::engines::Daemon;
-use crate::lab::Lab;
-use crate::unit_host::{UnitHost, child_of};
+use crate::partition::engines::Daemon;
+use crate::partition::lab::Lab;
 
 /// What a host has.
 pub enum Host {

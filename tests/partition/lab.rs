@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use quorate_rig::parts::require;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
@@ -40,22 +41,16 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// So many hosts, each reaching every other on every segment; nothing where this host or account can make
-    /// none, which fails where QUORATE_REQUIRE asks for them.
-    pub fn new(count: usize) -> Option<Self> {
-        if let Err(why) = able() {
-            let required = std::env::var("QUORATE_REQUIRE").unwrap_or_default();
-            assert!(!required.split(',').any(|one| one.trim() == "netns"), "netns is required: {why}");
-            println!("left out: no network namespaces here: {why}");
-            return None;
-        }
+    /// So many hosts, each reaching every other on every segment.
+    pub fn new(count: usize) -> Self {
+        require("netns", able().inspect_err(|why| eprintln!("{why}")).is_ok());
         sweep();
         static SERIAL: AtomicU32 = AtomicU32::new(0);
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
         let lab =
             Self { name: format!("{PREFIX}{}-{serial}", std::process::id()), count, drops: Mutex::default() };
         lab.build();
-        Some(lab)
+        lab
     }
 
     fn build(&self) {

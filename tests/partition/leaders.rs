@@ -3,13 +3,13 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_rig::clients::await_write;
+use quorate_rig::judge::runs::Reader;
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
-use crate::clients::await_write;
-use crate::judge::runs::Reader;
-use crate::lab::{SEGMENTS, Way};
-use crate::rig::{Cluster, LEASE, Service, boottime_ns, ms, standing};
-use crate::wait::await_some;
+use crate::partition::lab::{SEGMENTS, Way};
+use crate::partition::rig::{Cluster, LEASE, Service, boottime_ns, ms, standing};
 
 fn verdicts(cluster: &Cluster, at: usize) -> Result<Vec<Value>, String> {
     let links = cluster.json(at, &["links", "--local"])?;
@@ -45,8 +45,8 @@ fn all_reach_all(cluster: &Cluster) {
 }
 
 #[test]
-fn one_segment_of_two_lost_is_a_degraded_path_and_nothing_moves() {
-    let Some(cluster) = Cluster::formed(3) else { return };
+fn timed_one_segment_of_two_lost_is_a_degraded_path_and_nothing_moves() {
+    let cluster = Cluster::formed(3);
     let service = Service { replicas: 3, ..Service::new("web", "high") };
     cluster.deploy(0, &[service]);
     let mut reader = Reader::default();
@@ -84,7 +84,7 @@ fn one_segment_of_two_lost_is_a_degraded_path_and_nothing_moves() {
 
 /// Cuts ways of the leader, and measures until a write through another node is acknowledged.
 fn replaced(how: &str, cut: impl Fn(usize, Way) -> bool) {
-    let Some(cluster) = Cluster::formed(3) else { return };
+    let cluster = Cluster::formed(3);
     let old = await_some("a leader", || cluster.leader(0));
     let other = (old + 1) % 3;
     await_write(&cluster, other, "before", "kept");
@@ -103,18 +103,18 @@ fn replaced(how: &str, cut: impl Fn(usize, Way) -> bool) {
 }
 
 #[test]
-fn a_leader_whose_words_arrive_nowhere_is_replaced_within_two_seconds() {
+fn timed_a_leader_whose_words_arrive_nowhere_is_replaced_within_two_seconds() {
     replaced("mute", |old, way| way.from == old);
 }
 
 #[test]
-fn a_leader_that_hears_nobody_is_replaced_within_two_seconds() {
+fn timed_a_leader_that_hears_nobody_is_replaced_within_two_seconds() {
     replaced("deaf", |old, way| way.to == old);
 }
 
 #[test]
-fn an_isolated_leader_refuses_writes_within_a_second_and_never_looks_well() {
-    let Some(cluster) = Cluster::formed(3) else { return };
+fn timed_an_isolated_leader_refuses_writes_within_a_second_and_never_looks_well() {
+    let cluster = Cluster::formed(3);
     let old = await_some("a leader", || cluster.leader(0));
     let other = (old + 1) % 3;
     await_write(&cluster, old, "before", "kept");

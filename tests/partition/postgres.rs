@@ -9,11 +9,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
 use serde_json::json;
 
-use crate::parts::needs;
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::partition::rig::Cluster;
 
 /// Where Debian's package has the programs.
 const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
@@ -46,9 +46,9 @@ pub struct Database {
 }
 
 impl Database {
-    /// Deploys the service `pg`. Nothing where PostgreSQL is not installed.
-    pub fn deploy(cluster: &Cluster) -> Option<Self> {
-        needs("postgres", fs::exists(format!("{PROGRAMS}/postgres")).unwrap()).then_some(())?;
+    /// Deploys the service `pg`.
+    pub fn deploy(cluster: &Cluster) -> Self {
+        require("postgres", fs::exists(format!("{PROGRAMS}/postgres")).unwrap());
         let root = cluster.dir.path().join("sockets");
         fs::create_dir(&root).unwrap();
         fs::set_permissions(cluster.dir.path(), Permissions::from_mode(0o711)).unwrap();
@@ -65,7 +65,7 @@ impl Database {
         fs::write(&file, service.to_string()).unwrap();
         cluster.done(0, &["deploy", "-f", file.to_str().unwrap()]);
         let sockets = (0..cluster.count()).map(|at| root.join(cluster.name(at))).collect();
-        Some(Self { sockets, ledger: Mutex::default() })
+        Self { sockets, ledger: Mutex::default() }
     }
 
     /// Inserts rows at whichever host takes them, and notes every answer that lacks an acknowledged row.

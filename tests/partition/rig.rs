@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate_rig::clients::Served;
+pub use quorate_rig::judge::boottime_ns;
+use quorate_rig::judge::runs::{Reader, Span};
+use quorate_rig::wait::await_some;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::clients::Served;
-use crate::hosts::Host;
-pub use crate::judge::boottime_ns;
-use crate::judge::runs::{Reader, Span};
-use crate::lab::{Lab, PREFIX, SEGMENTS, address, folder};
-use crate::wait::await_some;
+use crate::partition::hosts::Host;
+use crate::partition::lab::{Lab, PREFIX, SEGMENTS, address, folder};
 
 /// From one heartbeat to the next, and the lease: long enough for a busy machine, short enough for a test.
 pub const INTERVAL: Duration = Duration::from_millis(250);
@@ -77,15 +77,15 @@ pub struct Cluster {
 impl Cluster {
     /// `count` nodes on as many hosts that have formed a cluster: all vote and hold a lease. Nothing where no
     /// lab can be made.
-    pub fn formed(count: usize) -> Option<Self> {
-        let mut cluster = Self::prepared(count)?;
+    pub fn formed(count: usize) -> Self {
+        let mut cluster = Self::prepared(count);
         cluster.form();
-        Some(cluster)
+        cluster
     }
 
     /// Files for `count` nodes; none runs.
-    pub fn prepared(count: usize) -> Option<Self> {
-        let lab = Lab::new(count)?;
+    pub fn prepared(count: usize) -> Self {
+        let lab = Lab::new(count);
         let prefix = format!("{PREFIX}{}-", std::process::id());
         let dir = tempfile::Builder::new().prefix(&prefix).tempdir_in(folder()).unwrap();
         std::fs::create_dir(dir.path().join("records")).unwrap();
@@ -101,7 +101,7 @@ impl Cluster {
         for at in 0..count {
             std::fs::write(cluster.file(at), cluster.config(at)).unwrap();
         }
-        Some(cluster)
+        cluster
     }
 
     fn config(&self, at: usize) -> String {

@@ -5,16 +5,16 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quorate_rig::clients::Clients;
+use quorate_rig::judge::runs::{Overlap, Reader, Span};
+use quorate_rig::wait::await_some;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::clients::Clients;
-use crate::judge::runs::{Overlap, Reader, Span};
-use crate::lab::SEGMENTS;
-use crate::rig::{Cluster, Service, boottime_ns, ms, setting};
-use crate::wait::await_some;
+use crate::partition::lab::SEGMENTS;
+use crate::partition::rig::{Cluster, Service, boottime_ns, ms, setting};
 
 /// What a run of no given length takes.
 const SHORT: u64 = 40;
@@ -79,7 +79,7 @@ struct Soak {
 
 impl Soak {
     fn inflict(&mut self, fault: Fault, random: &mut SmallRng) {
-        let touches = |at: usize| move |way: crate::lab::Way| (way.from == at) != (way.to == at);
+        let touches = |at: usize| move |way: crate::partition::lab::Way| (way.from == at) != (way.to == at);
         let lab = &self.cluster.lab;
         match fault {
             Fault::Split(side) => lab.cut(|way| side.contains(&way.from) != side.contains(&way.to)),
@@ -199,8 +199,8 @@ fn resident_kib(pid: u32) -> Option<u64> {
 }
 
 #[test]
-fn random_faults_run_nothing_twice_lose_no_write_and_leave_all_work_running() {
-    let Some(cluster) = Cluster::formed(5) else { return };
+fn timed_random_faults_run_nothing_twice_lose_no_write_and_leave_all_work_running() {
+    let cluster = Cluster::formed(5);
     let length = Duration::from_secs(setting("QUORATE_SOAK").unwrap_or(SHORT));
     let count = usize::try_from(setting("QUORATE_SERVICES").unwrap_or(10)).unwrap();
     let seed = setting("QUORATE_SEED").unwrap_or(1);

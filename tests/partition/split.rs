@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use quorate_rig::clients::Clients;
+use quorate_rig::judge::runs::{Reader, Span};
+use quorate_rig::wait::await_some;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::clients::Clients;
-use crate::judge::runs::{Reader, Span};
-use crate::rig::{Cluster, INTERVAL, LEASE, MARGIN, Service, boottime_ns, ms, setting};
-use crate::wait::await_some;
+use crate::partition::rig::{Cluster, INTERVAL, LEASE, MARGIN, Service, boottime_ns, ms, setting};
 
 /// How far the rate of a clock may be off, on both sides.
 const DRIFT: f64 = 1.01 / 0.99;
@@ -58,8 +58,8 @@ impl Draw {
 }
 
 #[test]
-fn a_split_of_three_to_two_stops_each_service_by_its_deadline_and_starts_it_elsewhere_only_after() {
-    let Some(mut cluster) = Cluster::formed(5) else { return };
+fn timed_a_split_of_three_to_two_stops_each_service_by_its_deadline_and_starts_it_elsewhere_only_after() {
+    let mut cluster = Cluster::formed(5);
     let rounds = setting("QUORATE_ROUNDS").unwrap_or(3);
     let seed = setting("QUORATE_SEED").unwrap_or(1);
     println!("{rounds} rounds with QUORATE_SEED={seed}");

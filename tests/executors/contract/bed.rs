@@ -4,11 +4,11 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use bollard::models::ContainerInspectResponse;
-use quorate::layout::{guard_name, run_name};
-use quorate::ports::{Executor, ExecutorError, RunId};
-use quorate_core::effect::StartInstance;
-use quorate_core::observation::{Health, InstanceReport};
-use quorate_core::spec::{ContainerWorkload, PullPolicy, Workload};
+use quorate_host::layout::{guard_name, run_name};
+use quorate_host::ports::{Executor, ExecutorError, RunId};
+use quorate_model::effect::StartInstance;
+use quorate_model::observation::{Health, InstanceReport};
+use quorate_model::spec::{ContainerWorkload, PullPolicy, Workload};
 use serde_json::{Value, json};
 
 use super::engines::{Engine, Kind};
@@ -31,13 +31,13 @@ impl Deref for Bed {
 }
 
 impl Bed {
-    /// Of that kind, if this host has it.
-    pub async fn new(kind: Kind) -> Option<Self> {
+    /// Of that kind.
+    pub async fn new(kind: Kind) -> Self {
         let engine = match kind {
             Kind::Process => None,
-            _ => Some(Engine::begin(kind).await?),
+            _ => Some(Engine::begin(kind).await),
         };
-        Some(Self::over(kind, engine).await)
+        Self::over(kind, engine).await
     }
 
     pub async fn over(kind: Kind, engine: Option<Engine>) -> Self {
@@ -141,7 +141,7 @@ impl Bed {
         let mut status = self.guard().subscribe_status();
         let before = status.borrow_and_update().clone();
         crate::rig::signal_process(before.pid, rustix::process::Signal::KILL);
-        let next = |status: &quorate::guard::GuardStatus| status.answering && status.pid != before.pid;
+        let next = |status: &quorate_guard::GuardStatus| status.answering && status.pid != before.pid;
         tokio::time::timeout(PATIENCE, status.wait_for(next)).await.unwrap().unwrap();
     }
 }

@@ -14,14 +14,15 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
-use quorate::executors::{ContainerExecutor, EngineAccess};
-use quorate::host::Account;
-use quorate_core::spec::ContainerEngine;
+use quorate_executors::{ContainerExecutor, EngineAccess};
+use quorate_host::system::Account;
+use quorate_model::spec::ContainerEngine;
+use quorate_rig::parts::require;
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::rig::{PATIENCE, needs, signal_process};
+use crate::rig::{PATIENCE, signal_process};
 
 /// The account that a rootless engine runs as.
 const ROOTLESS: &str = "quorate-rootless";
@@ -107,54 +108,46 @@ fn unique() -> String {
 }
 
 impl Engine {
-    /// The engine of that kind, if this host has one.
-    pub async fn begin(kind: Kind) -> Option<Self> {
+    /// The engine of that kind.
+    pub async fn begin(kind: Kind) -> Self {
         let root = rustix::process::getuid().is_root();
         match kind {
-            Kind::Process => None,
+            Kind::Process => unreachable!("native processes have no engine"),
             Kind::Docker => {
                 let socket = PathBuf::from("/run/docker.sock");
                 let answers =
                     busybox() && socket.exists() && ask(&socket, "GET", "/_ping", Vec::new()).await.is_ok();
-                if !needs("docker", answers) {
-                    return None;
-                }
-                Some(Self::with_image(kind, socket, None).await)
+                require("docker", answers);
+                Self::with_image(kind, socket, None).await
             }
             Kind::Podman => {
-                if !needs("podman", root && busybox() && there("podman") && there("runc")) {
-                    return None;
-                }
+                require("podman", root && busybox() && there("podman") && there("runc"));
                 let service = podman(None);
                 let socket = service.folder.path().join("podman.sock");
-                Some(Self::with_image(kind, socket, Some(service)).await)
+                Self::with_image(kind, socket, Some(service)).await
             }
             Kind::Rootless => {
                 let account = Account::find(ROOTLESS).ok().flatten();
                 // Its session's own, where it has one: only a systemd gives it control groups.
                 let session = account.as_ref().map(|one| format!("/run/user/{}/podman/podman.sock", one.uid));
                 if let Some(socket) = session.map(PathBuf::from).filter(|socket| socket.exists()) {
-                    return Some(Self::with_image(kind, socket, None).await);
+                    return Self::with_image(kind, socket, None).await;
                 }
                 let tools = ["podman", "runc", "slirp4netns", "newuidmap"].into_iter().all(there);
                 let ready = root && busybox() && tools && account.is_some();
-                if !needs("podman-rootless", ready) {
-                    return None;
-                }
+                require("podman-rootless", ready);
                 let service = podman(account.as_ref());
                 let socket = service.folder.path().join("podman.sock");
-                Some(Self::with_image(kind, socket, Some(service)).await)
+                Self::with_image(kind, socket, Some(service)).await
             }
         }
     }
 
     /// A Docker of the test's own, that it may kill.
-    pub async fn own_docker() -> Option<Self> {
+    pub async fn own_docker() -> Self {
         let root = rustix::process::getuid().is_root();
-        if !needs("docker", root && busybox() && there("dockerd") && Path::new("/run/docker.sock").exists()) {
-            return None;
-        }
-        Some(Self::begin_docker().await)
+        require("docker", root && busybox() && there("dockerd") && Path::new("/run/docker.sock").exists());
+        Self::begin_docker().await
     }
 
     /// The same, on a host that is known to be able to.

@@ -1,32 +1,30 @@
 //! Engines that die, hang or come too late: daemons of the test's own.
 
-use quorate::host::boot_now;
-use quorate::ports::ExecutorError;
-use quorate_core::effect::Isolation;
-use quorate_core::observation::{ExitKind, Health, InstancePhase};
-use quorate_core::units::Millis;
+use quorate_host::ports::ExecutorError;
+use quorate_host::system::boot_now;
+use quorate_model::effect::Isolation;
+use quorate_model::observation::{ExitKind, Health, InstancePhase};
+use quorate_model::units::Millis;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::{Bed, Engine, Kind};
 use crate::rig::{alive, stop, until, until_so};
 
-async fn own() -> Option<Bed> {
-    Some(Bed::over(Kind::Docker, Some(Engine::own_docker().await?)).await)
+async fn own() -> Bed {
+    Bed::over(Kind::Docker, Some(Engine::own_docker().await)).await
 }
 
 #[tokio::test]
 async fn a_docker_killed_under_load_loses_and_doubles_nothing() {
-    if let Some(bed) = own().await {
-        killed_under_load(bed).await;
-    }
+    let bed = own().await;
+    killed_under_load(bed).await;
 }
 
 #[tokio::test]
 async fn a_podman_killed_under_load_loses_and_doubles_nothing() {
-    if let Some(bed) = Bed::new(Kind::Podman).await {
-        killed_under_load(bed).await;
-    }
+    let bed = Bed::new(Kind::Podman).await;
+    killed_under_load(bed).await;
 }
 
 async fn killed_under_load(mut bed: Bed) {
@@ -109,8 +107,8 @@ async fn killed_under_load(mut bed: Bed) {
 }
 
 #[tokio::test]
-async fn a_frozen_engine_holds_up_no_deadline() {
-    let Some(bed) = own().await else { return };
+async fn timed_a_frozen_engine_holds_up_no_deadline() {
+    let bed = own().await;
     let mut start = bed.plain("web", "1.5", "exec sleep 100");
     start.isolation = Isolation::Kill;
     bed.start(&start).await.unwrap();
@@ -129,7 +127,7 @@ async fn a_frozen_engine_holds_up_no_deadline() {
 
 #[tokio::test]
 async fn an_engine_that_is_stuck_keeps_a_start_waiting_only_for_a_while_and_is_named() {
-    let Some(bed) = own().await else { return };
+    let bed = own().await;
     bed.engine().signal(Signal::STOP);
     let start = bed.plain("web", "1.5", "exec sleep 100");
     let error = bed.start(&start).await.unwrap_err().to_string();
@@ -137,14 +135,14 @@ async fn an_engine_that_is_stuck_keeps_a_start_waiting_only_for_a_while_and_is_n
     // It is known not to run, whatever the engine does: it may go elsewhere.
     assert!(bed.failed("web").await.contains("look after docker"));
     bed.engine().signal(Signal::CONT);
-    let again = quorate_core::effect::StartInstance { restart: 1, ..start };
+    let again = quorate_model::effect::StartInstance { restart: 1, ..start };
     until("it is started again", async || bed.start(&again).await.ok()).await;
     bed.running("web").await;
 }
 
 #[tokio::test]
 async fn a_start_that_comes_after_its_deadline_does_not_run() {
-    let Some(bed) = own().await else { return };
+    let bed = own().await;
     let mut start = bed.plain("web", "1.5", "echo ran; exec sleep 100");
     start.isolation = Isolation::Kill;
     // The engine takes the start in, and does it only when the deadline has passed.
@@ -172,7 +170,7 @@ async fn a_start_that_comes_after_its_deadline_does_not_run() {
 /// What a start through all of this takes on top of what the engine takes by itself.
 #[tokio::test]
 async fn starting_adds_little_to_the_engines_own_time() {
-    let Some(bed) = Bed::new(Kind::Docker).await else { return };
+    let bed = Bed::new(Kind::Docker).await;
     let docker = &bed.engine().docker;
     let (mut alone, mut through) = (Vec::new(), Vec::new());
     for round in 0..10 {

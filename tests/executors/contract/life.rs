@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::CreateContainerOptions;
-use quorate::host::boot_now;
-use quorate::ports::{Executor, ExecutorError, InstanceLogStart, RunId};
-use quorate_core::effect::StartInstance;
-use quorate_core::observation::{ExitKind, InstancePhase};
-use quorate_core::spec::{ContainerWorkload, Mount, PortMapping, Transport, Workload};
-use quorate_core::units::Millis;
+use quorate_host::ports::{Executor, ExecutorError, InstanceLogStart, RunId};
+use quorate_host::system::boot_now;
+use quorate_model::effect::StartInstance;
+use quorate_model::observation::{ExitKind, InstancePhase};
+use quorate_model::spec::{ContainerWorkload, Mount, PortMapping, Transport, Workload};
+use quorate_model::units::Millis;
+use quorate_rig::ports::free_port;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::{Bed, Kind};
-use crate::ports::free_port;
 use crate::rig::{alive, signal_process, slot, stop, until, until_so};
 
 /// Changes what a container is made of.
@@ -31,7 +31,7 @@ pub fn changed(mut start: StartInstance, change: impl FnOnce(&mut ContainerWorkl
 const POLITE: &str = "trap 'echo bye; exit 0' TERM; echo ready; while :; do sleep 0.05; done";
 
 pub async fn one_starts_knows_who_it_is_and_stops(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let text = format!("env; echo here > \"$QUORATE_STATE_DIR/file\"; {POLITE}");
     let whole = json!({"state": {"dir": "state"}});
     let start = bed.script("web", "1.5", &text, whole, json!({"environment": {"COLOUR": "a b=c"}}));
@@ -72,7 +72,7 @@ pub async fn one_starts_knows_who_it_is_and_stops(kind: Kind) {
 }
 
 pub async fn its_state_stays_with_the_owners_that_it_gave_it(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let run = |token: &str, text: &str| {
         bed.script("web", token, text, json!({"state": {"dir": "deep/state"}}), json!({}))
     };
@@ -88,7 +88,7 @@ pub async fn its_state_stays_with_the_owners_that_it_gave_it(kind: Kind) {
 }
 
 pub async fn ends_are_told_apart(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let ends =
         [("three", "exit 3"), ("late", "sleep 0.3; exit 4"), ("good", "exit 0"), ("shot", "exec sleep 100")];
     for (name, text) in ends {
@@ -115,8 +115,8 @@ pub async fn ends_are_told_apart(kind: Kind) {
     assert_eq!(bed.instance("three").unwrap().restarts, 1);
 }
 
-pub async fn one_that_ignores_the_signal_is_killed_after_its_grace(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+pub async fn timed_one_that_ignores_the_signal_is_killed_after_its_grace(kind: Kind) {
+    let bed = Bed::new(kind).await;
     let stubborn = "trap '' TERM; echo ready; while :; do sleep 0.05; done";
     bed.start(&bed.plain("web", "1.5", stubborn)).await.unwrap();
     let pid = bed.running("web").await;
@@ -137,7 +137,7 @@ pub async fn one_that_ignores_the_signal_is_killed_after_its_grace(kind: Kind) {
 }
 
 pub async fn it_outlives_the_node_and_the_guard(kind: Kind) {
-    let Some(mut bed) = Bed::new(kind).await else { return };
+    let mut bed = Bed::new(kind).await;
     let text = "i=0; while :; do echo line $i; i=$((i+1)); sleep 0.02; done";
     let start = bed.plain("web", "1.5", text);
     bed.start(&start).await.unwrap();
@@ -161,7 +161,7 @@ pub async fn it_outlives_the_node_and_the_guard(kind: Kind) {
 }
 
 pub async fn checks_are_asked_inside(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let every = json!({"interval": "100ms", "timeout": "3s", "failures": 2, "start_period": "10s"});
     let check = |what: serde_json::Value| {
         let mut check = every.clone();
@@ -192,7 +192,7 @@ pub async fn checks_are_asked_inside(kind: Kind) {
 }
 
 pub async fn programs_run_inside_leave_nothing(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let start = bed.script("web", "1.5", "exec sleep 100", json!({}), json!({"environment": {"A": "b"}}));
     bed.start(&start).await.unwrap();
     let main = bed.running("web").await;
@@ -209,7 +209,7 @@ pub async fn programs_run_inside_leave_nothing(kind: Kind) {
             let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             String::from_utf8_lossy(&line).contains(&id)
         };
-        let mut all = quorate::host::process_ids();
+        let mut all = quorate_host::system::process_ids();
         all.retain(|pid| alive(*pid) && (space(*pid) == space(main) || named(*pid)));
         all
     };
@@ -219,7 +219,8 @@ pub async fn programs_run_inside_leave_nothing(kind: Kind) {
         assert_eq!(exec("echo $A $QUORATE_SLOT >&2").await.unwrap(), "b web/0");
     }
     if let Some(ran_as) = bed.engine().ran_as() {
-        let account = quorate::host::Account::find("quorate-rootless").unwrap().unwrap().uid.to_string();
+        let account =
+            quorate_host::system::Account::find("quorate-rootless").unwrap().unwrap().uid.to_string();
         assert!(!ran_as.is_empty() && ran_as.iter().all(|one| *one == account), "{ran_as:?}");
     }
     let why = exec("echo no; exit 7").await.unwrap_err();
@@ -236,7 +237,7 @@ pub async fn programs_run_inside_leave_nothing(kind: Kind) {
 }
 
 pub async fn the_check_of_an_image_counts_where_there_is_no_other(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let engine = bed.engine();
     let health = "HEALTHCHECK --interval=1s --timeout=2s CMD echo fine";
     // Under the same tag: it goes with the engine's image.
@@ -246,7 +247,7 @@ pub async fn the_check_of_an_image_counts_where_there_is_no_other(kind: Kind) {
 }
 
 pub async fn an_image_says_by_which_signal_it_is_stopped(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     bed.engine().rebuild("STOPSIGNAL SIGINT").await;
     let text = "trap 'exit 0' INT; trap 'echo still busy' TERM; echo ready; while :; do usleep 20000; done";
     bed.start(&bed.plain("web", "1.5", text)).await.unwrap();
@@ -257,7 +258,7 @@ pub async fn an_image_says_by_which_signal_it_is_stopped(kind: Kind) {
 }
 
 pub async fn strays_are_taken_away(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     bed.start(&bed.plain("web", "1.5", "exec sleep 100")).await.unwrap();
     let pid = bed.running("web").await;
     let labels = [
@@ -290,7 +291,7 @@ pub async fn strays_are_taken_away(kind: Kind) {
 }
 
 pub async fn the_engine_has_exactly_what_the_description_says(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let limits = json!({"cpu_limit": 0.5, "memory_limit": 64, "pids_limit": 50});
     let start =
         bed.script("web", "1.5", "pwd; id -u; cat; exec sleep 100", json!({"stop": {"grace": "7s"}}), limits);

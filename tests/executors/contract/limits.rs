@@ -1,29 +1,31 @@
 //! Limits that bite, and those that nobody keeps.
 
-use quorate_core::observation::{ExecutorFact, ExitKind};
-use quorate_core::spec::ExecutorKind;
-use quorate_core::units::CpuMillis;
+use quorate_model::observation::{ExecutorFact, ExitKind};
+use quorate_model::spec::ExecutorKind;
+use quorate_model::units::CpuMillis;
+use quorate_rig::parts::require;
 use serde_json::json;
 
 use super::{Bed, Kind};
-use crate::rig::{group_file, needs, until};
+use crate::rig::{group_file, until};
 
 /// Takes 64 MB at once, which is quick also where the processor is emulated.
 const HOG: &str = "sleep 0.2; exec busybox dd if=/dev/zero of=/dev/null bs=64M count=1";
 const SPIN: &str = "while :; do :; done";
 
-/// The bed, if such a limit is kept there; a word about it otherwise.
-async fn able(kind: Kind, limit: &str) -> Option<Bed> {
-    let bed = Bed::new(kind).await?;
+/// The bed, if such a limit is kept there.
+async fn able(kind: Kind, limit: &str) -> Bed {
+    let bed = Bed::new(kind).await;
     let word = format!("limit:{limit}");
     let own = |fact: &ExecutorFact| (fact.kind == ExecutorKind::Process) == (kind == Kind::Process);
     let mut facts = bed.all().executor_facts().into_iter().filter(own);
     let there = facts.any(|fact| fact.capabilities.iter().any(|one| one.starts_with(&word)));
-    needs(if kind == Kind::Rootless { "rootless-limits" } else { "cgroups" }, there).then_some(bed)
+    require(if kind == Kind::Rootless { "rootless-limits" } else { "cgroups" }, there);
+    bed
 }
 
 pub async fn one_that_takes_too_much_memory_is_told_so(kind: Kind) {
-    let Some(bed) = able(kind, "memory").await else { return };
+    let bed = able(kind, "memory").await;
     bed.start(&bed.script("hog", "1.5", HOG, json!({}), json!({"memory_limit": 32}))).await.unwrap();
     let reason = bed.exited("hog").await;
     assert_eq!(reason.kind, ExitKind::OutOfMemory, "{reason:?}");
@@ -59,19 +61,19 @@ impl Given {
     }
 }
 
-pub async fn a_quarter_of_a_core_is_a_quarter(kind: Kind) {
+pub async fn timed_a_quarter_of_a_core_is_a_quarter(kind: Kind) {
     const PERIODS: u64 = 40;
     const QUARTER_US: u64 = 25_000;
-    let Some(bed) = able(kind, "cpu").await else { return };
+    let bed = able(kind, "cpu").await;
     bed.start(&bed.script("spin", "1.5", SPIN, json!({}), json!({"cpu_limit": 0.25}))).await.unwrap();
     let pid = bed.running("spin").await;
-    let (begun, before) = (quorate::host::boot_now(), Given::read(pid));
+    let (begun, before) = (quorate_host::system::boot_now(), Given::read(pid));
     let now = until("enough periods pass", async || {
         let now = Given::read(pid);
         (now.periods >= before.periods + PERIODS).then_some(now)
     })
     .await;
-    let passed = quorate::host::boot_now().duration_since(begun).0;
+    let passed = quorate_host::system::boot_now().duration_since(begun).0;
     let (used, periods) = (now.used_us - before.used_us, now.periods - before.periods);
     let held_back = now.held_back - before.held_back;
     println!(
@@ -87,7 +89,7 @@ pub async fn a_quarter_of_a_core_is_a_quarter(kind: Kind) {
 
 /// Without root's rights there are no control groups of version 1 to be limited by.
 pub async fn what_is_not_kept_is_named(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let limits = json!({"cpu_limit": 0.25, "memory_limit": 32, "pids_limit": 20});
     bed.start(&bed.script("web", "1.5", "exec sleep 100", json!({}), limits)).await.unwrap();
     bed.running("web").await;
@@ -100,7 +102,7 @@ pub async fn what_is_not_kept_is_named(kind: Kind) {
 }
 
 pub async fn its_use_is_seen(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     bed.start(&bed.plain("spin", "1.5", &format!("sleep 100 & {SPIN}"))).await.unwrap();
     bed.running("spin").await;
     // One sample may be too high: on a busy machine the sampler can be held up between the clock and the counter.

@@ -29,17 +29,17 @@ contract! {
     Process process:
         life::one_starts_knows_who_it_is_and_stops
         life::ends_are_told_apart
-        life::one_that_ignores_the_signal_is_killed_after_its_grace
+        life::timed_one_that_ignores_the_signal_is_killed_after_its_grace
         life::it_outlives_the_node_and_the_guard
         life::checks_are_asked_inside
         output::it_is_read_by_its_end_and_followed
-        limits::a_quarter_of_a_core_is_a_quarter
+        limits::timed_a_quarter_of_a_core_is_a_quarter
         limits::its_use_is_seen;
     Docker docker:
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it
         life::ends_are_told_apart
-        life::one_that_ignores_the_signal_is_killed_after_its_grace
+        life::timed_one_that_ignores_the_signal_is_killed_after_its_grace
         life::it_outlives_the_node_and_the_guard
         life::checks_are_asked_inside
         life::programs_run_inside_leave_nothing
@@ -49,7 +49,7 @@ contract! {
         life::an_image_says_by_which_signal_it_is_stopped
         output::it_is_read_by_its_end_and_followed
         limits::one_that_takes_too_much_memory_is_told_so
-        limits::a_quarter_of_a_core_is_a_quarter
+        limits::timed_a_quarter_of_a_core_is_a_quarter
         limits::its_use_is_seen
         refusals::each_names_its_field_and_leaves_nothing
         pulls::it_is_pulled_with_the_login_of_its_repository;
@@ -57,7 +57,7 @@ contract! {
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it
         life::ends_are_told_apart
-        life::one_that_ignores_the_signal_is_killed_after_its_grace
+        life::timed_one_that_ignores_the_signal_is_killed_after_its_grace
         life::it_outlives_the_node_and_the_guard
         life::checks_are_asked_inside
         life::programs_run_inside_leave_nothing
@@ -65,7 +65,7 @@ contract! {
         life::the_engine_has_exactly_what_the_description_says
         output::it_is_read_by_its_end_and_followed
         limits::one_that_takes_too_much_memory_is_told_so
-        limits::a_quarter_of_a_core_is_a_quarter
+        limits::timed_a_quarter_of_a_core_is_a_quarter
         limits::its_use_is_seen
         refusals::each_names_its_field_and_leaves_nothing
         pulls::it_is_pulled_with_the_login_of_its_repository;
@@ -73,14 +73,14 @@ contract! {
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it
         life::ends_are_told_apart
-        life::one_that_ignores_the_signal_is_killed_after_its_grace
+        life::timed_one_that_ignores_the_signal_is_killed_after_its_grace
         life::it_outlives_the_node_and_the_guard
         life::checks_are_asked_inside
         life::programs_run_inside_leave_nothing
         life::strays_are_taken_away
         output::it_is_read_by_its_end_and_followed
         limits::one_that_takes_too_much_memory_is_told_so
-        limits::a_quarter_of_a_core_is_a_quarter
+        limits::timed_a_quarter_of_a_core_is_a_quarter
         limits::what_is_not_kept_is_named
         limits::its_use_is_seen
         refusals::each_names_its_field_and_leaves_nothing;

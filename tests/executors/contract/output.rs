@@ -1,12 +1,12 @@
 //! What a run writes, read by its node.
 
-use quorate::ports::InstanceLogStart;
+use quorate_host::ports::InstanceLogStart;
 
 use super::{Bed, Kind};
 use crate::rig::until;
 
 pub async fn it_is_read_by_its_end_and_followed(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let text = "i=0; while [ $i -lt 50 ]; do echo out $i; echo err $i >&2; i=$((i+1)); done; sleep 0.5; \
                 printf 'no end'; exit 5";
     bed.start(&bed.plain("web", "1.5", text)).await.unwrap();

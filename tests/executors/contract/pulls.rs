@@ -12,9 +12,9 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bollard::query_parameters::RemoveImageOptions;
-use quorate::executors::{ContainerExecutor, EngineAccess};
-use quorate::ports::Executor;
-use quorate_core::spec::PullPolicy;
+use quorate_executors::{ContainerExecutor, EngineAccess};
+use quorate_host::ports::Executor;
+use quorate_model::spec::PullPolicy;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -91,7 +91,7 @@ async fn answer(State(registry): State<Arc<Registry>>, uri: Uri, headers: Header
 
 /// A login for the very repository, one for all others of the registry, and how far the pull is until its end.
 pub async fn it_is_pulled_with_the_login_of_its_repository(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let registry = Arc::new(Registry::new());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let host = listener.local_addr().unwrap().to_string();

@@ -3,17 +3,17 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use quorate::executors::{ContainerExecutor, EngineAccess};
-use quorate::ports::Executor;
-use quorate_core::observation::InstancePhase;
-use quorate_core::spec::{ContainerEngine, ContainerWorkload, Mount, PortMapping, Transport};
+use quorate_executors::{ContainerExecutor, EngineAccess};
+use quorate_host::ports::Executor;
+use quorate_model::observation::InstancePhase;
+use quorate_model::spec::{ContainerEngine, ContainerWorkload, Mount, PortMapping, Transport};
 
 use super::life::changed;
 use super::{Bed, Kind};
 use crate::rig::until;
 
 pub async fn each_names_its_field_and_leaves_nothing(kind: Kind) {
-    let Some(bed) = Bed::new(kind).await else { return };
+    let bed = Bed::new(kind).await;
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let mount =
@@ -70,7 +70,7 @@ async fn an_engine_that_is_not_there_is_told_with_a_remedy() {
     let why = remote.survey_engine().await.unwrap_err();
     assert!(why.why.contains("tcp://far:2375") && why.remedy.contains("on the engine's host"), "{why:?}");
     // One that is not what it is taken for.
-    let Some(bed) = Bed::new(Kind::Docker).await else { return };
+    let bed = Bed::new(Kind::Docker).await;
     let docker = bed.engine().socket.display().to_string();
     let wrong = Arc::new(ContainerExecutor::new(ContainerEngine::Podman, access(&[&docker], None)));
     let why = wrong.survey_engine().await.unwrap_err();

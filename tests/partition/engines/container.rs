@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_rig::judge::runs::Reader;
+use quorate_rig::parts::require;
+
 use super::{Frozen, comes_to_rest, cut_off, deploy};
-use crate::judge::runs::Reader;
-use crate::parts::needs;
-use crate::rig::Cluster;
+use crate::partition::rig::Cluster;
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
@@ -14,11 +15,9 @@ const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 struct Image(String);
 
 impl Image {
-    /// With the workload and what it is linked to, and nothing else; `None` where no engine answers.
-    fn of_the_workload(folder: &Path) -> Option<Self> {
-        if !needs("docker", docker(&["version"]).is_ok()) {
-            return None;
-        }
+    /// With the workload and what it is linked to, and nothing else.
+    fn of_the_workload(folder: &Path) -> Self {
+        require("docker", docker(&["version"]).is_ok());
         let root = folder.join("image");
         for path in libraries().into_iter().chain([PathBuf::from(QUORATE)]) {
             let inside = root.join(path.strip_prefix("/").unwrap());
@@ -41,7 +40,7 @@ impl Image {
                 .success()
         );
         docker(&["import", tar.to_str().unwrap(), &name]).unwrap();
-        Some(Self(name))
+        Self(name)
     }
 }
 
@@ -73,10 +72,10 @@ fn libraries() -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_container_cut_off_with_its_node_frozen_ends_by_its_deadline_and_starts_elsewhere_only_after() {
+fn timed_a_container_cut_off_with_its_node_frozen_ends_by_its_deadline_and_starts_elsewhere_only_after() {
     let scratch = tempfile::tempdir().unwrap();
-    let Some(image) = Image::of_the_workload(scratch.path()) else { return };
-    let Some(cluster) = Cluster::formed(3) else { return };
+    let image = Image::of_the_workload(scratch.path());
+    let cluster = Cluster::formed(3);
     let mut reader = Reader::default();
     let home = 2;
     for (name, stubborn) in [("asked", ""), ("stubborn", ", --ignore-sigterm")] {

@@ -4,8 +4,9 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::lab::Lab;
-use crate::wait::await_some;
+use quorate_rig::wait::await_some;
+
+use crate::partition::lab::Lab;
 
 pub struct Daemon {
     child: Child,

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use quorate::host::{ProcessStat, process_ids};
-use quorate::layout::parse_run_name;
-use quorate::ports::RunId;
+use quorate_host::layout::parse_run_name;
+use quorate_host::ports::RunId;
+use quorate_host::system::{ProcessStat, process_ids};
 
-use crate::rig::boottime_ns;
+use crate::partition::rig::boottime_ns;
 
 /// Between two looks.
 const ROUND: Duration = Duration::from_millis(10);

@@ -2,28 +2,29 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::layout::guard_name;
+use quorate_host::layout::guard_name;
+use quorate_rig::judge::runs::Reader;
+use quorate_rig::parts::require;
+use quorate_rig::unit_host;
+use quorate_rig::wait::await_some;
 
 use super::emulators::Emulators;
 use super::{Daemon, Frozen, comes_to_rest, cut_off, deploy};
-use crate::hosts::Host;
-use crate::judge::runs::Reader;
-use crate::parts::needs;
-use crate::rig::Cluster;
-use crate::unit_host;
-use crate::wait::await_some;
+use crate::partition::hosts::Host;
+use crate::partition::rig::Cluster;
 
-/// The guest's kernel and first files, if they were made here.
-fn parts() -> Option<PathBuf> {
+/// The guest's kernel and first files.
+fn parts() -> PathBuf {
     let folder = unit_host::parts().join("machines");
     let there = rustix::process::getuid().is_root() && folder.join(".done").exists();
-    needs("libvirt", there).then_some(folder)
+    require("libvirt", there);
+    folder
 }
 
 /// Three nodes, each with a libvirt of its own, and the folder of the guest.
-pub fn equipped() -> Option<(Cluster, PathBuf)> {
-    let parts = parts()?;
-    let mut cluster = Cluster::prepared(3)?;
+pub fn equipped() -> (Cluster, PathBuf) {
+    let parts = parts();
+    let mut cluster = Cluster::prepared(3);
     cluster.equip(|cluster, at| Host::Machines(Daemon::begin(&cluster.lab, at, &parts.join("cache"))));
     cluster.form();
     await_some("every node has libvirt", || {
@@ -35,7 +36,7 @@ pub fn equipped() -> Option<(Cluster, PathBuf)> {
         let all = nodes["items"].as_array().cloned().unwrap_or_default();
         if all.iter().all(usable) { Ok(()) } else { Err(nodes.to_string()) }
     });
-    Some((cluster, parts))
+    (cluster, parts)
 }
 
 /// What a service says of the guest, which is told `words` by its kernel.
@@ -67,7 +68,7 @@ pub fn domains(cluster: &Cluster) -> Result<Vec<String>, String> {
 #[test]
 fn a_machine_cut_off_ends_by_its_deadline_with_its_node_or_its_libvirt_frozen_and_starts_elsewhere_only_after()
  {
-    let Some((cluster, parts)) = equipped() else { return };
+    let (cluster, parts) = equipped();
     let owner = |at: usize| guard_name(&cluster.data(at).canonicalize().unwrap());
     let nodes = (0..cluster.count()).map(|at| (cluster.name(at).to_owned(), owner(at))).collect();
     let _watched = Emulators::watch(nodes, cluster.records());

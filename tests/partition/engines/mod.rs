@@ -16,11 +16,11 @@ use std::time::Duration;
 
 #[cfg(feature = "libvirt")]
 pub use daemon::Daemon;
+use quorate_rig::judge::runs::{Reader, Span};
+use quorate_rig::wait::await_some;
 use rustix::process::Signal;
 
-use crate::judge::runs::{Reader, Span};
-use crate::rig::{Cluster, LEASE, MARGIN, boottime_ns, ms};
-use crate::wait::await_some;
+use crate::partition::rig::{Cluster, LEASE, MARGIN, boottime_ns, ms};
 
 const GRACE: Duration = Duration::from_secs(1);
 /// How far the rate of a clock may be off, on both sides.

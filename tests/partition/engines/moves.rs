@@ -4,11 +4,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use quorate_rig::wait::await_some;
 use serde_json::Value;
 
 use super::machine::{domains, equipped, guest};
-use crate::rig::Cluster;
-use crate::wait::await_some;
+use crate::partition::rig::Cluster;
 
 /// Slow enough to be met half-way, in MiB a second.
 const SLOWLY: &str = "6";
@@ -93,7 +93,7 @@ fn slowly(cluster: &Cluster, at: usize) {
 
 #[test]
 fn a_machine_moves_while_it_runs_and_stays_where_it_is_when_its_move_is_cancelled_or_its_target_dies() {
-    let Some((mut cluster, parts)) = equipped() else { return };
+    let (mut cluster, parts) = equipped();
     let file = cluster.dir.path().join("vm.yaml");
     let placement = format!("placement: {{affinity: [\"node == {}\"]}}", cluster.name(1));
     std::fs::write(&file, format!("name: vm\n{}\n{placement}\n", guest(&cluster, &parts, ""))).unwrap();

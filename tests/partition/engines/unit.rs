@@ -1,10 +1,11 @@
 //! Units of systemd in a split, each host with a service manager of its own.
 
+use quorate_rig::judge::runs::Reader;
+use quorate_rig::unit_host;
+
 use super::{Frozen, comes_to_rest, cut_off, deploy};
-use crate::hosts::Host;
-use crate::judge::runs::Reader;
-use crate::rig::Cluster;
-use crate::unit_host;
+use crate::partition::hosts::Host;
+use crate::partition::rig::Cluster;
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
@@ -21,9 +22,10 @@ fn units(cluster: &Cluster) -> Result<Vec<String>, String> {
 }
 
 #[test]
-fn a_unit_cut_off_ends_by_its_deadline_with_its_node_or_its_systemd_frozen_and_starts_elsewhere_only_after() {
-    let Some(root) = unit_host::root() else { return };
-    let Some(mut cluster) = Cluster::prepared(3) else { return };
+fn timed_a_unit_cut_off_ends_by_its_deadline_with_its_node_or_its_systemd_frozen_and_starts_elsewhere_only_after()
+ {
+    let root = unit_host::root();
+    let mut cluster = Cluster::prepared(3);
     cluster.equip(|cluster, at| Host::with_units(&cluster.lab, at, &root, cluster.dir.path()));
     cluster.form();
     let mut reader = Reader::default();
