@@ -20,6 +20,7 @@
 #   tests/long.sh elections [CHANGES]         programs that are killed, frozen and cut off, beside etcdctl; 500 changes
 #   tests/long.sh requests [COUNT]            calls by DNS and SDK during rollouts; 100,000
 #   tests/long.sh package [MEGABYTES]         an artifact on five nodes, with a kill and flipped bits; 300
+#   tests/long.sh storage [FAULTS]            Raft's files under power losses, failed calls and damage; 10,000 faults
 #
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own; QUORATE_KEEP=1 keeps the
 # folder of a run that failed. QUORATE_PROGRAM names another build for nodes on loopback, such as a release.
@@ -30,7 +31,7 @@ cd "$(dirname "$0")/.."
 export QUORATE_SEED="${QUORATE_SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}"
 echo "QUORATE_SEED=$QUORATE_SEED" >&2
 
-binary=partition part=netns
+folder=partition
 case "${1:-}" in
   seeds)
     count="${2:-10000}"
@@ -42,82 +43,87 @@ case "${1:-}" in
   cells)
     exec cargo run --release --bin quorate -- sim --cells --seeds "$QUORATE_SEED..$((QUORATE_SEED + ${2:-3000} - 1))"
     ;;
+  storage)
+    QUORATE_FAULTS="${2:-10000}" exec cargo test -p quorate-raft --lib -- --nocapture fault_tests::
+    ;;
   migrations)
     export QUORATE_ROUNDS="${2:-200}"
-    binary=cluster part=
+    folder=cluster
     test=moves::a_migration_whose_nodes_are_killed_ends_with_one_owner_and_all_of_its_state
     ;;
   drain)
     export QUORATE_INSTANCES="${2:-200}"
-    binary=cluster part=
-    test=moves::a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretold
+    folder=cluster
+    test=moves::timed_a_long_drain_keeps_every_minimum_and_ends_where_and_when_it_was_foretold
     ;;
   incidents)
     export QUORATE_ROUNDS="${2:-20}"
-    binary=cluster part=
+    folder=cluster
     test=notifications::each_incident_is_told_once_and_so_is_its_end
     ;;
   metrics)
     export QUORATE_DEPLOYS="${2:-1000}"
-    binary=cluster part=
+    folder=cluster
     test=monitoring::the_series_do_not_grow_with_deployments
     ;;
   api)
     export QUORATE_EXAMPLES="${2:-100}"
-    binary=cluster part=testers
+    folder=cluster
     tests/parts/foreign.sh testers
     test=rest::drawn_requests_find_nothing
     ;;
   ticks)
     export QUORATE_TICKS="${2:-1000}"
-    binary=cluster part=
+    folder=cluster
     test=jobs::each_tick_runs_once_over_leader_kills_and_a_cut
     ;;
   elections)
     export QUORATE_ROUNDS="${2:-500}"
-    binary=cluster part=
+    folder=cluster
+    # shellcheck source=tests/parts/list.sh
+    source tests/parts/list.sh
+    has_etcd || install_etcd
     cargo build --workspace --examples
-    test=elections::never_two_programs_believe_that_they_lead
+    test=elections::timed_never_two_programs_believe_that_they_lead
     ;;
   requests)
     export QUORATE_REQUESTS="${2:-100000}"
-    binary=cluster part=
+    folder=cluster
     test=catalogue::no_request_fails_during_rollouts
     ;;
   package)
     export QUORATE_MEGABYTES="${2:-300}"
-    binary=cluster part=
+    folder=cluster
     test=artifacts::a_package_reaches_five_nodes_whole_and_goes_back_with_its_configuration
     ;;
   rounds)
     export QUORATE_ROUNDS="${2:-50}"
-    test=split::a_split_of_three_to_two_stops_each_service_by_its_deadline_and_starts_it_elsewhere_only_after
+    test=split::timed_a_split_of_three_to_two_stops_each_service_by_its_deadline_and_starts_it_elsewhere_only_after
     ;;
   soak)
     export QUORATE_SOAK="${2:-1800}" QUORATE_SERVICES="${3:-50}"
-    test=soak::random_faults_run_nothing_twice_lose_no_write_and_leave_all_work_running
+    test=soak::timed_random_faults_run_nothing_twice_lose_no_write_and_leave_all_work_running
     ;;
   postgres)
     export QUORATE_FAULTS="${2:-100}"
-    part=netns,postgres
     test=data_faults::every_start_of_postgresql_has_every_acknowledged_row
     ;;
   upgrades)
     export QUORATE_ROUNDS="${2:-10}"
-    binary=compat part=released
-    cargo test --workspace --test compat --no-run
+    folder=compat
+    cargo test --workspace --test system --no-run
     tests/parts/released.sh
     test=mixed::a_mixed_cluster_loses_no_write_runs_nothing_twice_and_comes_to_one_state_on_the_way_up_and_back
     ;;
   deploys)
     export QUORATE_DEPLOYS="${2:-200}"
-    binary=cluster part=
+    folder=cluster
     test=deploy_wait::what_deploy_wait_says_is_what_an_observer_of_the_processes_sees
     ;;
   keys)
     export QUORATE_SECONDS="${2:-3600}"
     QUORATE_ROUNDS=500 cargo test --workspace --test screens -- drawn::
-    binary=cockpit part=
+    folder=cockpit
     test=attached::drawn_keys_pastes_and_sizes_change_nothing_on_any_terminal
     ;;
   *)
@@ -125,5 +131,4 @@ case "${1:-}" in
     exit 2
     ;;
 esac
-export QUORATE_REQUIRE=$part
-exec cargo test --workspace --test "$binary" -- --exact --nocapture "$test"
+exec cargo test --workspace --test system -- --exact --nocapture "$folder::$test"

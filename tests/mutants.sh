@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Plants one-line faults in the rules that keep a service from running twice, one after another. Core's tests and a few
-# simulated worlds have to notice each of them.
+# Plants one-line faults in the rules that keep a service from running twice, one after another. The tests in core/ and
+# a few simulated worlds have to notice each of them.
 #
 #   tests/mutants.sh [FAULTS] [SEED]   draws so many faults by a seed; 20 by default. A run prints its own seed.
 #   tests/mutants.sh all               every fault that can be planted: some minutes more

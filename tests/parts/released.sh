@@ -31,6 +31,9 @@ rm -rf "$folder"
 mkdir -p "$folder/source/target/debug/deps"
 trap 'rm -rf "$folder/source"' EXIT
 git archive "$commit" | tar x -m -C "$folder/source"
+# Only with the same profiles does Cargo take the dependencies that are already compiled.
+sed -i '/^\[profile\./,$d' "$folder/source/Cargo.toml"
+sed -n '/^\[profile\./,$p' Cargo.toml >>"$folder/source/Cargo.toml"
 compiled="${CARGO_TARGET_DIR:-target}/debug"
 if [ -d "$compiled/.fingerprint" ]; then
   cp -a --reflink=auto "$compiled"/{build,.fingerprint} "$folder/source/target/debug/"

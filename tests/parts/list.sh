@@ -1,0 +1,137 @@
+# shellcheck shell=bash
+# The one list of parts: things on the host that some tests need. tests/all.sh reads it.
+#
+# For each part there is a row in TESTS_OF, a function has_PART, and usually a function install_PART. A test that needs a
+# part calls `require` (tests/rig/parts.rs) and fails without it, so a test that is missing in a row cannot pass unseen.
+
+parts_folder="${QUORATE_PARTS:-/var/tmp/quorate-test-parts}"
+
+# Each part with a regular expression for the names of the tests that need it.
+declare -A TESTS_OF=(
+  [root]='^(cluster::accounts::|cluster::full_disk::|cluster::operators::|cluster::configs::a_link_of_a_service|cluster::state_folders::a_migration_(takes_along|with_something)|folders::|lifecycle::(whoever_it_runs_as|without_root)|state_copy::transfer_tests::only_what_an_account)'
+  [cgroups]='^(limits::|twin::|watchdog::a_node_whose|contract::\w+::(one_that_takes_too_much_memory|timed_a_quarter))'
+  [loop]='^power::'
+  [netns]='^(partition::|cluster::hosts::|cluster::dns::the_c_library)'
+  [faketime]='^(partition::clock::|cluster::elections::timed_never_two)'
+  [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
+  [postgres]='^partition::data_faults::'
+  [docker]='^(contract::(docker|faults|refusals)::|partition::engines::container::|updates::an_updated_node|cluster::(configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
+  [podman]='^(contract::(podman::|faults::a_podman)|updates::an_updated_node)'
+  [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
+  [systemd]='^(units::|cluster::(install|packages)::|partition::engines::unit::|updates::an_updated_node)'
+  [cgroup2]='^(cgroup2::|watchdog::a_host_whose)'
+  [libvirt]='^(machines::|partition::engines::(machine|moves)::)'
+  [released]='^compat::(mixed::|rollouts::|upgrade::|callers::the_released_command_line)'
+  [python]='^compat::callers::a_program_of_the_released_api'
+  [testers]='^cluster::rest::drawn_requests'
+  [prometheus]='^cluster::(monitoring::the_rules_rest|tls_clients::prometheus)'
+  [collector]='^cluster::monitoring::a_collector'
+  # Only `quorate bench` and tests/long.sh compare with etcd.
+  [etcd]=''
+  # cargo-deny, for the step `lints`.
+  [deny]=''
+)
+
+has() { for program; do command -v "$program" >/dev/null || return 1; done; }
+
+apt_install() { # PACKAGE..: only as root, and one at a time
+  has_root && has apt-get || return 1
+  (
+    flock 9
+    export DEBIAN_FRONTEND=noninteractive
+    # The tests start their own daemons, so the packages must not start any.
+    if [ ! -e /usr/sbin/policy-rc.d ]; then
+      printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
+      trap 'rm -f /usr/sbin/policy-rc.d' EXIT
+    fi
+    apt-get update -qq && apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+  ) 9>"${TMPDIR:-/tmp}/quorate-apt.lock"
+}
+
+# A qemu-utils from backports conflicts with Debian 12's emulator.
+install_with_qemu() {
+  apt_install --allow-downgrades qemu-system-x86 'qemu-utils=1:7.2*' "$@" 2>/dev/null ||
+    apt_install qemu-system-x86 qemu-utils "$@"
+}
+
+has_root() { [ "$(id -u)" = 0 ]; }
+
+has_cgroups() {
+  has_root && [ -w /sys/fs/cgroup ] &&
+    { grep -qw cgroup2 /proc/mounts || { grep -q 'cgroup .*\bmemory\b' /proc/mounts && grep -q 'cgroup .*\bfreezer\b' /proc/mounts; }; }
+}
+
+# A file system in a file, whose power the test of the log store can cut.
+has_loop() { has_root && has mkfs.ext4 && losetup --find >/dev/null 2>&1; }
+install_loop() { apt_install e2fsprogs mount; }
+
+has_netns() { has_root && has ip nft; }
+install_netns() { apt_install iproute2 nftables; }
+
+has_faketime() { compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null; }
+install_faketime() { apt_install libfaketime; }
+
+# ClusterLabs' fence agents, and OpenIPMI's simulator of a BMC.
+has_fencing() { has fence_ipmilan fence_dummy ipmitool ipmi_sim; }
+install_fencing() { apt_install fence-agents openipmi ipmitool; }
+
+has_postgres() { [ -x /usr/lib/postgresql/15/bin/postgres ] && id postgres >/dev/null 2>&1; }
+install_postgres() { apt_install postgresql-15; }
+
+has_docker() { has_root && has dockerd && [ -x /bin/busybox ] && docker version >/dev/null 2>&1; }
+install_docker() { apt_install busybox-static; }
+
+has_podman() { has_root && has podman runc && [ -x /bin/busybox ]; }
+install_podman() {
+  apt_install podman runc crun dbus-user-session netavark aardvark-dns slirp4netns uidmap fuse-overlayfs catatonit \
+    iptables busybox-static
+}
+
+# Rootless Podman needs an account with subordinate ids, access to two devices, and what a user's own systemd needs.
+has_podman-rootless() {
+  has_podman && has crun slirp4netns newuidmap && [ -e /usr/lib/systemd/user/dbus.socket ] &&
+    grep -qs '^quorate-rootless:' /etc/subuid && [ -z "$(find /dev/net/tun /dev/fuse ! -perm -666 2>/dev/null)" ]
+}
+install_podman-rootless() {
+  { has_podman && has crun slirp4netns newuidmap && [ -e /usr/lib/systemd/user/dbus.socket ]; } || install_podman
+  id quorate-rootless >/dev/null 2>&1 || useradd -m quorate-rootless
+  chmod 666 /dev/net/tun /dev/fuse
+}
+
+# The root file system of a Debian host whose init is systemd.
+has_systemd() { has_root && [ -e "$parts_folder/unit-root/.done" ]; }
+install_systemd() { apt_install debootstrap debian-archive-keyring && tests/parts/unit-root.sh; }
+
+# An emulated guest that has only version 2 of control groups, and a watchdog.
+has_cgroup2() { has qemu-system-x86_64 busybox cpio strip && [ -e "$parts_folder/guest-kernel/vmlinuz" ]; }
+install_cgroup2() { install_with_qemu busybox-static cpio && tests/parts/guest-kernel.sh; }
+
+has_libvirt() {
+  has_root && has libvirtd virsh qemu-img qemu-system-x86_64 setpriv && pkg-config --exists libvirt &&
+    [ -e "$parts_folder/machines/.done" ]
+}
+install_libvirt() {
+  install_with_qemu libvirt-daemon-system libvirt-daemon-driver-qemu libvirt-clients libvirt-dev seabios busybox-static \
+    cpio pkg-config && tests/parts/machine-parts.sh
+}
+
+# The program of the last release, built from this repository's history.
+has_released() { tests/parts/released.sh --built >/dev/null; }
+install_released() { tests/parts/released.sh; }
+
+# A Python client generated from the last release's API.
+has_python() { tests/parts/python.sh --built >/dev/null; }
+install_python() { { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } && tests/parts/python.sh; }
+
+# Other makers' programs: see foreign.sh.
+has_testers() { tests/parts/foreign.sh testers --built >/dev/null; }
+install_testers() { { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } && tests/parts/foreign.sh testers; }
+has_prometheus() { tests/parts/foreign.sh prometheus --built >/dev/null; }
+install_prometheus() { tests/parts/foreign.sh prometheus; }
+has_collector() { tests/parts/foreign.sh collector --built >/dev/null; }
+install_collector() { tests/parts/foreign.sh collector; }
+
+has_etcd() { has etcd etcdctl; }
+install_etcd() { apt_install etcd-server etcd-client; }
+
+has_deny() { cargo deny --version >/dev/null 2>&1; }
