@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 pub struct FeatureLevel(pub u8);
 
 /// Each level with the first release that knows it, in order.
-const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 6] = [
+const LEVEL_RELEASES: [(FeatureLevel, (u32, u32)); 7] = [
     (FeatureLevel::FIRST, (0, 1)),
     (FeatureLevel::RUN_ENDS, (0, 2)),
     (FeatureLevel::TOKENS, (0, 3)),
     (FeatureLevel::ROLLOUTS, (0, 4)),
     (FeatureLevel::JOBS, (0, 5)),
     (FeatureLevel::DATA, (0, 6)),
+    (FeatureLevel::ADDRESSES, (0, 7)),
 ];
 
 impl FeatureLevel {
@@ -33,6 +34,8 @@ impl FeatureLevel {
     pub const JOBS: Self = Self(7);
     /// The level of release 0.6: State records where the data of each slot are.
     pub const DATA: Self = Self(8);
+    /// The level of release 0.7: floating addresses, relations between services, named ports and templates.
+    pub const ADDRESSES: Self = Self(9);
     /// The highest one that this release knows.
     pub const NEWEST: Self = LEVEL_RELEASES[LEVEL_RELEASES.len() - 1].0;
 
@@ -96,7 +99,7 @@ mod tests {
     fn a_release_knows_what_came_with_it_and_before_it() {
         let level = |release| FeatureLevel::of_release(release).0;
         assert_eq!(["0.1.0", "0.1.9", "", "main"].map(level), [3; 4]);
-        assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 8]);
+        assert_eq!(["0.2.0", "0.2.0-rc1", "0.3.1", "1.0.0"].map(level), [4, 4, 5, 9]);
         assert_eq!(FeatureLevel::RUN_ENDS.first_release(), "0.2");
         assert_eq!(FeatureLevel::of_release(env!("CARGO_PKG_VERSION")), FeatureLevel::NEWEST);
     }
