@@ -26,6 +26,9 @@ declare -A TESTS_OF=(
   [testers]='^cluster::rest::drawn_requests'
   [prometheus]='^cluster::(monitoring::the_rules_rest|tls_clients::prometheus)'
   [collector]='^cluster::monitoring::a_collector'
+  # A test that needs one of these two has the program's name in its own.
+  [haproxy]='^(cluster|partition)::.*haproxy'
+  [nginx]='^(cluster|partition)::.*nginx'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
   # cargo-deny, for the step `lints`.
@@ -130,6 +133,12 @@ has_prometheus() { tests/parts/foreign.sh prometheus --built >/dev/null; }
 install_prometheus() { tests/parts/foreign.sh prometheus; }
 has_collector() { tests/parts/foreign.sh collector --built >/dev/null; }
 install_collector() { tests/parts/foreign.sh collector; }
+
+has_haproxy() { [ -x /usr/sbin/haproxy ]; }
+install_haproxy() { apt_install haproxy; }
+
+has_nginx() { [ -x /usr/sbin/nginx ]; }
+install_nginx() { apt_install nginx; }
 
 has_etcd() { has etcd etcdctl; }
 install_etcd() { apt_install etcd-server etcd-client; }

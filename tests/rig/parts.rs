@@ -15,3 +15,21 @@ pub fn require(part: &str, is_present: bool) {
 pub fn require_root() {
     require("root", rustix::process::getuid().is_root());
 }
+
+/// The path of Debian's HAProxy. Fails the test if it is missing. The test's name has to contain `haproxy`.
+#[track_caller]
+pub fn require_haproxy() -> &'static str {
+    require_program("haproxy", "/usr/sbin/haproxy")
+}
+
+/// The path of Debian's nginx. Fails the test if it is missing. The test's name has to contain `nginx`.
+#[track_caller]
+pub fn require_nginx() -> &'static str {
+    require_program("nginx", "/usr/sbin/nginx")
+}
+
+#[track_caller]
+fn require_program(part: &str, path: &'static str) -> &'static str {
+    require(part, std::path::Path::new(path).exists());
+    path
+}
