@@ -7,6 +7,7 @@
 //! [`observation`] and [`reach`], and they execute [`effect`].
 
 pub mod access;
+pub mod address;
 pub mod asset;
 pub mod backup;
 pub mod config;

@@ -1,0 +1,34 @@
+//! Floating addresses: IP addresses that follow a service from host to host.
+
+mod lifetime;
+mod networks;
+
+use core::net::IpAddr;
+
+pub use lifetime::{AddressLifetime, AddressRenewal, MIN_ADDRESS_GRACE, renew_address, renewal_limit};
+pub use networks::{HostNetwork, HostNetworks, without_networks};
+use serde::{Deserialize, Serialize};
+
+/// The prefix of a node's note that an `attach` program failed. Reports have no field of their own for it, so the note is
+/// listed under `unenforced`.
+pub const ATTACH_NOTE: &str = "the provider may not route ";
+
+/// One entry under a service's key `address`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FloatingAddress {
+    /// The address.
+    pub ip: IpAddr,
+    /// The network interface. By default it is the one whose subnet contains the address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interface: Option<String>,
+    /// A command that makes a cloud provider route the address to this host.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub attach: Vec<String>,
+}
+
+impl From<IpAddr> for FloatingAddress {
+    fn from(ip: IpAddr) -> Self {
+        Self { ip, interface: None, attach: Vec::new() }
+    }
+}

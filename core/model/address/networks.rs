@@ -1,0 +1,137 @@
+//! The networks of a host, and which of them can carry a floating address.
+//!
+//! A node's report cannot get new fields, so the networks travel as capabilities of its process executor. They stay out of
+//! the log, because a container bridge gains and loses its carrier all the time.
+
+use core::net::IpAddr;
+
+use super::FloatingAddress;
+use crate::observation::ExecutorFact;
+
+/// By itself, this capability says that the node may add addresses. With a suffix it describes one network.
+const PREFIX: &str = "network:";
+
+/// One of a host's own addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostNetwork {
+    /// The interface's name.
+    pub interface: String,
+    /// The host's address.
+    pub ip: IpAddr,
+    /// The length of the subnet's prefix.
+    pub prefix_length: u8,
+    /// True if the interface is up and has a carrier.
+    pub is_up: bool,
+}
+
+impl HostNetwork {
+    /// True if the subnet contains this address.
+    pub fn contains(&self, other: IpAddr) -> bool {
+        let differing_bits = match (self.ip, other) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => u128::from(own.to_bits() ^ other.to_bits()) << 96,
+            (IpAddr::V6(own), IpAddr::V6(other)) => own.to_bits() ^ other.to_bits(),
+            _ => return false,
+        };
+        differing_bits.leading_zeros() >= u32::from(self.prefix_length)
+    }
+
+    /// True for the first and the last address of an IPv4 subnet, which no host may have.
+    fn is_reserved(&self, other: IpAddr) -> bool {
+        let IpAddr::V4(address) = other else { return false };
+        let host_bits = u32::MAX.checked_shr(self.prefix_length.into()).unwrap_or(0);
+        host_bits > 1 && self.contains(other) && [0, host_bits].contains(&(address.to_bits() & host_bits))
+    }
+
+    fn parse(capability: &str) -> Option<Self> {
+        let mut words = capability.strip_prefix(PREFIX)?.split(' ');
+        Some(Self {
+            interface: words.next()?.to_owned(),
+            ip: words.next()?.parse().ok()?,
+            prefix_length: words.next()?.parse().ok()?,
+            is_up: words.next()?.parse().ok()?,
+        })
+    }
+}
+
+/// All networks of a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostNetworks(pub Vec<HostNetwork>);
+
+impl HostNetworks {
+    /// Reads the networks from a node's report. Returns `None` if the node may not add addresses.
+    pub fn from_report(executors: &[ExecutorFact]) -> Option<Self> {
+        let capabilities = || executors.iter().flat_map(|fact| &fact.capabilities);
+        let networks = capabilities().filter_map(|capability| HostNetwork::parse(capability));
+        capabilities().any(|capability| capability == PREFIX).then(|| Self(networks.collect()))
+    }
+
+    /// The capabilities by which a node that may add addresses reports its networks.
+    pub fn to_capabilities(&self) -> Vec<String> {
+        let networks = self.0.iter().map(|HostNetwork { interface, ip, prefix_length, is_up }| {
+            format!("{PREFIX}{interface} {ip} {prefix_length} {is_up}")
+        });
+        networks.chain([PREFIX.to_owned()]).collect()
+    }
+
+    /// The interface on which the host has this address without Quorate.
+    pub fn find_own(&self, ip: IpAddr) -> Option<&str> {
+        self.0.iter().find(|network| network.ip == ip).map(|network| network.interface.as_str())
+    }
+
+    /// Chooses the network for a floating address, or explains why there is none. The network may be down.
+    pub fn choose_network(&self, address: &FloatingAddress) -> Result<&HostNetwork, String> {
+        let ip = address.ip;
+        if let Some(interface) = self.find_own(ip) {
+            return Err(format!("{ip} is already configured on {interface}, and not by Quorate"));
+        }
+        if self.0.iter().any(|network| network.is_reserved(ip)) {
+            return Err(format!("{ip} is the network or broadcast address of its subnet"));
+        }
+        let fitting = self.0.iter().filter(|network| match &address.interface {
+            Some(name) => network.interface == *name,
+            None => network.contains(ip),
+        });
+        fitting.max_by_key(|network| (network.is_up, network.prefix_length)).ok_or_else(|| {
+            match &address.interface {
+                Some(name) => format!("the interface {name} is missing or has no address of its own"),
+                None => format!("no interface is in the subnet of {ip}; name one with address.interface"),
+            }
+        })
+    }
+}
+
+/// The executors of a report, as they are stored and shown.
+pub fn without_networks(executors: &[ExecutorFact]) -> Vec<ExecutorFact> {
+    let mut executors = executors.to_vec();
+    for fact in &mut executors {
+        fact.capabilities.retain(|capability| !capability.starts_with(PREFIX));
+    }
+    executors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_goes_to_the_narrowest_subnet_or_the_named_interface() {
+        let reported = ["eth0 10.0.0.9 16 true", "eth1 10.0.1.9 24 true", "eth2 fd00::9 64 false"];
+        let networks =
+            HostNetworks(reported.map(|text| HostNetwork::parse(&format!("{PREFIX}{text}")).unwrap()).into());
+        for (ip, interface, expected) in [
+            ("10.0.0.50", None, "eth0"),
+            ("10.0.1.50", None, "eth1"),
+            ("fd00::50", None, "eth2"),
+            ("203.0.113.5", Some("eth0"), "eth0"),
+            ("203.0.113.5", None, "no interface is in the subnet"),
+            ("10.0.0.50", Some("eth9"), "the interface eth9 is missing"),
+            ("10.0.1.9", None, "10.0.1.9 is already configured on eth1"),
+            ("10.0.1.255", None, "10.0.1.255 is the network or broadcast address"),
+        ] {
+            let interface = interface.map(str::to_owned);
+            let address = FloatingAddress { ip: ip.parse().unwrap(), interface, attach: Vec::new() };
+            let chosen = networks.choose_network(&address).map_or_else(|why| why, |it| it.interface.clone());
+            assert!(chosen.starts_with(expected), "{ip}: {chosen}");
+        }
+    }
+}
