@@ -116,6 +116,9 @@ impl ServiceSpec {
                 }
             }
         }
+        if !self.extras.addresses.is_empty() {
+            needs.push(HostNeed::Privilege("a floating address could take over the traffic of another host"));
+        }
         needs.extend(self.required_plugins().map(|(name, _)| HostNeed::Plugin(name)));
         needs
     }

@@ -65,13 +65,25 @@ pub struct SpecExtras {
     /// can set this.
     #[serde(skip_serializing_if = "is_default")]
     pub restricted: bool,
+    /// The service's floating addresses. See `ServiceSpec::held_addresses`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub addresses: Vec<crate::address::FloatingAddress>,
+    /// Set in an address holder: the service whose addresses it holds. No service file can set this.
+    #[serde(skip_serializing_if = "is_default")]
+    pub address_of: Option<crate::ids::ServiceName>,
+    /// The grace period after the lease has expired. See `ServiceSpec::isolation_grace`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub isolated_grace: Option<Millis>,
 }
 
 impl SpecExtras {
     /// For each key: whether it is used, and the level that the cluster then needs.
-    pub(super) fn levels(&self) -> [(bool, FeatureLevel); 9] {
+    pub(super) fn levels(&self) -> impl IntoIterator<Item = (bool, FeatureLevel)> {
         // Without `..`, so that a new key does not compile until it is considered here.
         let Self {
+            addresses,
+            address_of,
+            isolated_grace,
             runbook,
             min_uptime,
             update,
@@ -89,6 +101,8 @@ impl SpecExtras {
             data_generation: _,
         } = self;
         [
+            (!addresses.is_empty() || address_of.is_some(), FeatureLevel::ADDRESSES),
+            (isolated_grace.is_some(), FeatureLevel::ADDRESSES),
             (runbook.is_some(), FeatureLevel::RUN_ENDS),
             (min_uptime.is_some(), FeatureLevel::RUN_ENDS),
             (update.is_some(), FeatureLevel::ROLLOUTS),
@@ -104,6 +118,8 @@ impl SpecExtras {
     /// Only the keys that affect a running instance. Changing any other key replaces no instance.
     pub(super) fn instance_part(&self) -> Self {
         Self {
+            addresses: self.addresses.clone(),
+            isolated_grace: self.isolated_grace,
             job: self.job.clone(),
             source_digest: self.source_digest,
             assets: self.assets.fixed_part(),

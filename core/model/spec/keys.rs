@@ -29,6 +29,10 @@ const fn of(executors: &'static [&'static str], doc: KeyDoc) -> KeyDoc {
 #[rustfmt::skip]
 pub static SERVICE_KEYS: KeyTable = KeyTable { keys: &[
     key("name", "name", "required", "name: web", "Name of the service, unique in the cluster: 1 to 63 letters, digits, -, . and _"),
+    key("address", "IP address, mapping or list", "none", "address: 10.0.0.50", "Floating IPv4 or IPv6 address that moves with the service. With several instances, the node of one healthy instance has it"),
+    key("address.ip", "IP address", "required", "ip: 10.0.0.50", "The floating address"),
+    key("address.interface", "name", "the interface in the address's subnet", "interface: eth0", "Network interface that gets the address"),
+    key("address.attach", "list", "none", "attach: [/usr/local/bin/attach-ip]", "Program that makes a cloud provider route the address to the node. It is called with check, and with attach if that fails"),
     key("executor", "process, docker, podman, systemd or libvirt", "`service.executor_type`", "executor: docker", "How the service is run. The default comes from the file of the node that receives the deploy"),
     key("spec", "mapping", "required", "spec: {command: [/usr/bin/web, --port, \"8080\"]}", "The program, container or virtual machine to run. Its keys depend on the executor"),
     of(ALL_BUT_LIBVIRT, key("spec.command", "list", "required", "command: [/usr/bin/web, --port, \"8080\"]", "Program and arguments. No shell is used; to use one, write [sh, -c, \"...\"]. Optional for a container, which defaults to the image's command")),
@@ -113,6 +117,7 @@ pub static SERVICE_KEYS: KeyTable = KeyTable { keys: &[
     key("stop", "mapping", "none", "stop: {signal: SIGTERM, grace: 10s}", "How an instance is stopped"),
     key("stop.signal", "signal", "`SIGTERM`", "signal: SIGINT", "Signal that asks an instance to stop"),
     key("stop.grace", "time", "10s", "grace: 30s", "Time between the stop signal and SIGKILL. The cluster setting stop.max_grace is the maximum"),
+    key("stop.isolated_grace", "time", "`stop.grace`; at most 2s with an address; 0s for low priority", "isolated_grace: 0s", "Grace period on a node whose lease has expired. A failover waits for it, so a shorter one is quicker"),
     key("stop.linger", "time", "1s for several instances with a port, else 0s", "linger: 5s", "Time that an instance keeps serving after it is removed from the service catalogue, before it is stopped"),
     key("artifact", "NAME or NAME@VERSION", "none", "artifact: shop@1.4.2", "Artifact uploaded with `quorate publish`. The program runs in an unpacked copy. The default version is the newest at the time of the deploy"),
     key("configs", "list", "none", "configs: [shop.yaml, {name: passwords, as: env}]", "Configurations stored with `quorate config put`, which instances receive as files or environment variables"),
@@ -172,6 +177,7 @@ const FOREIGN: &[(&str, &str)] = &[
     ("http_get", "health.http"), ("tcp_socket", "health.tcp"), ("test", "health.exec"), ("period_seconds", "health.interval"),
     ("timeout_seconds", "health.timeout"), ("retries", "health.failures"), ("failure_threshold", "health.failures"),
     ("success_threshold", "health.successes"), ("initial_delay_seconds", "health.start_period"), ("startup_probe", "health.start_period"),
+    ("vip", "address"), ("virtual_ip", "address"), ("virtual_ipaddress", "address"), ("floating_ip", "address"), ("nic", "address.interface"),
     ("stop_signal", "stop.signal"), ("kill_signal", "stop.signal"), ("stop_grace_period", "stop.grace"), ("kill_timeout", "stop.grace"),
     ("termination_grace_period_seconds", "stop.grace"), ("restart_policy", "restart"), ("condition", "restart.policy"),
     ("constraint", "placement.constraints"), ("constraints", "placement.constraints"), ("node_selector", "placement.constraints"),
@@ -191,7 +197,6 @@ const WITHOUT_COUNTERPART: &[(&str, &str, &str)] = &[
     ("build", "images are run here, not built", "build and push the image, and name it: spec: {image: NAME}"),
     ("env_file", "a file of variables would have to be on every node", "store it with `quorate config put NAME -f FILE --secret`, and write configs: [{name: NAME, as: env}]"),
     ("stop.command", "an instance is stopped by a signal, and there is no stop hook", "let the program clean up when it gets stop.signal, within stop.grace"),
-    (".address", "the cluster does not move addresses between hosts", "let callers find the service by DNS or the catalogue; the address of a published port belongs under spec.ports"),
     ("expose", "containers of one network reach one another's ports without it", "remove it, or publish the port: ports: [\"8080:80\"]"),
     ("deploy", "its keys have places of their own", "write replicas, placement and resources at the top of the file"),
 ];

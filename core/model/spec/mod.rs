@@ -1,6 +1,7 @@
 //! A service as the operator specified it: validated, and with every default filled in. `parse` reads it from YAML or
 //! JSON.
 
+mod address;
 mod assets;
 mod canonical;
 mod change_text;
@@ -132,7 +133,8 @@ impl ServiceSpec {
     fn instance_spec(&self) -> Self {
         Self {
             labels: BTreeMap::new(),
-            replicas: 0,
+            // The count decides whether the instance holds the addresses itself.
+            replicas: u32::from(self.holds_addresses()),
             placement: Placement::default(),
             exclusive: None,
             extras: self.extras.instance_part(),
@@ -163,7 +165,11 @@ impl ServiceSpec {
     /// another instance to switch to.
     pub fn linger_time(&self) -> Millis {
         let has_others = self.replicas > 1 && self.find_offered_port().is_some();
-        self.extras.linger.unwrap_or(Millis(if has_others { 1_000 } else { 0 }))
+        self.extras.linger.unwrap_or(Millis(if has_others || self.needs_address_holder() {
+            1_000
+        } else {
+            0
+        }))
     }
 
     /// The port of the host that callers are sent to.
@@ -341,8 +347,13 @@ impl ServiceSpec {
         self.priority == Priority::Critical || self.keep_on_isolation
     }
 
-    /// The grace period after the lease has expired. Zero for low priority, which is killed immediately.
+    /// The grace period after the lease has expired. By default it is zero for low priority. With an address it is
+    /// the longest one that does not delay the failover.
     pub fn isolation_grace(&self) -> Millis {
-        if self.priority == Priority::Low { Millis(0) } else { self.stop.grace }
+        self.extras.isolated_grace.unwrap_or(match self.priority {
+            Priority::Low => Millis(0),
+            _ if self.holds_addresses() => self.stop.grace.min(crate::address::MIN_ADDRESS_GRACE),
+            _ => self.stop.grace,
+        })
     }
 }

@@ -38,8 +38,9 @@ const MAX_RUNBOOK_BYTES: usize = 1_000;
 /// Every executor by name.
 pub const EXECUTORS: [&str; 5] = ["process", "docker", "podman", "systemd", "libvirt"];
 
-const SERVICE_KEYS: [&str; 20] = [
+const SERVICE_KEYS: [&str; 21] = [
     "name",
+    "address",
     "executor",
     "priority",
     "replicas",
@@ -209,10 +210,12 @@ pub(super) fn parse_service_document(
     let update = map.get("update").and_then(|field| parse_update(&field));
     let group = map.get("group").and_then(|field| parse_group(&field));
     let (HealthSection { check, min_uptime }, stop, workload) = (health?, stop?, workload?);
-    let (stop, names_signal, linger) = stop;
+    let StopSection { policy: stop, names_signal, linger, isolated_grace } = stop;
     let extras = SpecExtras {
         assets: super::assets::parse_assets(&map, &workload)?,
         linger,
+        isolated_grace,
+        addresses: super::address::parse_addresses(&map, &workload)?,
         max_loss: max_loss.flatten(),
         names_sigterm: names_signal && stop.signal == SIGTERM && matches!(workload, Workload::Container(_)),
         min_uptime,
@@ -423,14 +426,26 @@ fn parse_affinity(item: &Field<'_>, remedy: &str) -> Option<Affinity> {
     Some(Affinity { constraint: constraint?, weight: weight? })
 }
 
-/// Parses `stop:`. Returns the policy, whether the signal was given explicitly, and the linger time.
-fn parse_stop_policy(
-    map: &Fields<'_>,
-    executor: Option<ExecutorKind>,
-) -> Option<(StopPolicy, bool, Option<Millis>)> {
+/// The keys under `stop`.
+struct StopSection {
+    policy: StopPolicy,
+    /// True if the signal was given explicitly.
+    names_signal: bool,
+    linger: Option<Millis>,
+    isolated_grace: Option<Millis>,
+}
+
+fn parse_stop_policy(map: &Fields<'_>, executor: Option<ExecutorKind>) -> Option<StopSection> {
     let defaults = StopPolicy { signal: SIGTERM, grace: Millis(10_000) };
-    let Some(field) = map.get("stop") else { return Some((defaults, false, None)) };
-    let map = field.parse_fields(&["signal", "grace", "linger"])?;
+    let Some(field) = map.get("stop") else {
+        return Some(StopSection {
+            policy: defaults,
+            names_signal: false,
+            linger: None,
+            isolated_grace: None,
+        });
+    };
+    let map = field.parse_fields(&["signal", "grace", "isolated_grace", "linger"])?;
     let remedy = "write a name such as SIGTERM or a number from 1 to 64";
     let signal = map.get("signal").map_or(Some(defaults.signal), |field| {
         let signal = field.parse_with(32, remedy, parse_signal)?;
@@ -444,7 +459,16 @@ fn parse_stop_policy(
     });
     let grace = map.get("grace").map_or(Some(defaults.grace), |field| field.parse_duration(Millis(0)..=DAY));
     let linger = map.get("linger").and_then(|field| field.parse_duration(Millis(0)..=Millis(300_000)));
-    Some((StopPolicy { signal: signal?, grace: grace? }, map.get("signal").is_some(), linger))
+    let policy = StopPolicy { signal: signal?, grace: grace? };
+    let isolated_grace = map.get("isolated_grace").and_then(|field| {
+        let grace = field.parse_duration(Millis(0)..=DAY)?;
+        if grace > policy.grace {
+            let message = format!("{grace} is longer than stop.grace, which is {}", policy.grace);
+            return field.report_error(message, "shorten it, or raise stop.grace");
+        }
+        Some(grace)
+    });
+    Some(StopSection { policy, names_signal: map.get("signal").is_some(), linger, isolated_grace })
 }
 
 fn parse_restart_policy(map: &Fields<'_>) -> Option<RestartPolicy> {

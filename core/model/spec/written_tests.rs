@@ -65,7 +65,6 @@ fn a_refusal_says_what_to_write() {
             "image, ports belong under spec; write executor: docker and spec: {image: \"nginx:latest\", ports: [\"8080:80\"]}",
         ),
         ("name: a\nspec: {command: [x]}\nstop: {command: [y]}", "there is no stop hook"),
-        ("name: a\nspec: {command: [x]}\naddress: 10.0.0.5/24", "does not move addresses"),
         ("name: a\nspec: {command: [x]}\nenv_file: .env", "configs: [{name: NAME, as: env}]"),
         ("MAILTO=root\n*/5 2 * * * /bin/backup", "this is a crontab"),
         ("name: a\nexecutor: podman\nimage: nginx", "image belongs under spec; write spec: {image: nginx}"),

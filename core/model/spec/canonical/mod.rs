@@ -80,6 +80,7 @@ impl ServiceSpec {
             "labels",
             YamlValue::Map(self.labels.iter().map(|(k, v)| (k.clone(), yaml_text(v))).collect()),
         );
+        out.insert_if_some("address", super::address::addresses_yaml(&self.extras.addresses));
         let assets = &self.extras.assets;
         out.insert_if_some(
             "artifact",
@@ -111,6 +112,7 @@ impl ServiceSpec {
             stop.insert("signal", yaml_text(signal_name(self.stop.signal)));
         }
         stop.insert("grace", yaml_duration(self.stop.grace));
+        stop.insert_if_some("isolated_grace", self.extras.isolated_grace.map(yaml_duration));
         stop.insert_if_some("linger", self.extras.linger.map(yaml_duration));
         out.insert("stop", stop.into_value());
         out.insert("restart", restart_yaml(self.restart));
