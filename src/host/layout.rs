@@ -239,7 +239,15 @@ pub fn instance_variables(
     let slot = &start.id.slot;
     // Programs written for other platforms expect `HOST` and `PORT`. Values in the spec take precedence.
     let port = start.spec.workload.listen_port().map(|port| port.to_string());
-    let defaults = [("HOST", Some(start.host.clone())), ("PORT", port.clone())];
+    // A program that listens on `HOST` has to answer on its floating addresses too.
+    let host = match start.spec.extras.addresses.iter().map(|address| address.ip.is_ipv6()).max() {
+        None => start.host.as_str(),
+        Some(false) => "0.0.0.0",
+        Some(true) => "::",
+    };
+    let floating = start.spec.extras.addresses.first();
+    all.extend(floating.map(|address| ("QUORATE_ADDRESS".to_owned(), address.ip.to_string())));
+    let defaults = [("HOST", Some(host.to_owned())), ("PORT", port.clone())];
     for (name, value) in defaults.into_iter().filter_map(|(name, value)| Some((name, value?))) {
         all.entry(name.to_owned()).or_insert(value);
     }

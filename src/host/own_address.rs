@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, bail};
 
-use crate::interface_addresses::{InterfaceAddress, list_interface_addresses};
+use crate::network::{InterfaceAddress, list_interface_addresses};
 
 /// An address reserved for documentation, used to look up the default route.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
@@ -49,13 +49,7 @@ pub fn interface_address(name: &str) -> anyhow::Result<IpAddr> {
 
 /// Lists the interfaces' addresses, except for loopback and link-local ones.
 fn list_addresses() -> anyhow::Result<Vec<InterfaceAddress>> {
-    let mut all =
-        list_interface_addresses().context("cannot list this host's addresses; name one with --address")?;
-    all.retain(|one| match one.address {
-        IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
-        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
-    });
-    Ok(all)
+    list_interface_addresses().context("cannot list this host's addresses; name one with --address")
 }
 
 /// Returns the candidate that is least likely to float, preferring IPv4.
@@ -72,14 +66,7 @@ fn choose_address<'a>(candidates: impl Iterator<Item = &'a InterfaceAddress>) ->
 /// floating address if a route names it, if it is the target itself, or if it is the newest IPv6 address.
 fn replace_floating(source: IpAddr, all: &[InterfaceAddress]) -> IpAddr {
     let Some(chosen) = all.iter().find(|one| one.address == source) else { return source };
-    let is_in_subnet = |one: &&InterfaceAddress| {
-        let differing_bits = match (one.address, source) {
-            (IpAddr::V4(own), IpAddr::V4(source)) => u128::from(own.to_bits() ^ source.to_bits()) << 96,
-            (IpAddr::V6(own), IpAddr::V6(source)) => own.to_bits() ^ source.to_bits(),
-            _ => return false,
-        };
-        differing_bits.leading_zeros() >= u32::from(one.prefix_length)
-    };
+    let is_in_subnet = |one: &&InterfaceAddress| one.to_network(true).contains(source);
     let on_interface = all.iter().filter(|one| one.interface == chosen.interface);
     choose_address(on_interface.filter(is_in_subnet)).unwrap_or(source)
 }
@@ -96,6 +83,8 @@ mod tests {
             address: address.parse().unwrap(),
             prefix_length: prefix_length.parse().unwrap(),
             is_transient: false,
+            is_floating: false,
+            index: 1,
             added_at,
         }
     }

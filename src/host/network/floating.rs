@@ -1,0 +1,108 @@
+//! Adds and removes floating addresses. An address that the host has in any other form is never touched.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
+use quorate_model::address::{AddressLifetime, FloatingAddress, HostNetworks};
+use rustix::thread::{CapabilitySet, capabilities};
+
+use super::interfaces::{InterfaceAddress, Link, full_prefix, list_interface_addresses, read_link};
+use super::netlink::call_kernel;
+
+/// True if this process may add addresses and announce them.
+pub fn may_add_addresses() -> bool {
+    capabilities(None)
+        .is_ok_and(|sets| sets.effective.contains(CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW))
+}
+
+/// This host's interfaces at one moment.
+pub struct HostInterfaces {
+    /// The host's own addresses. Those that provide a subnet come first.
+    pub networks: HostNetworks,
+    links: BTreeMap<String, Link>,
+    floating: Vec<InterfaceAddress>,
+}
+
+impl HostInterfaces {
+    /// Asks the kernel.
+    pub fn read() -> io::Result<Self> {
+        let (floating, mut own): (Vec<_>, Vec<_>) =
+            list_interface_addresses()?.into_iter().partition(|it| it.is_floating);
+        own.sort_by_key(|it| it.is_transient || it.prefix_length == full_prefix(it.address));
+        let mut links = BTreeMap::new();
+        let mut networks = Vec::new();
+        for address in own {
+            if !links.contains_key(&address.interface) {
+                match read_link(address.index) {
+                    Err(error) if error.raw_os_error() == Some(libc::ENODEV) => continue,
+                    link => links.insert(address.interface.clone(), link?),
+                };
+            }
+            networks.push(address.to_network(links[&address.interface].is_up));
+        }
+        Ok(Self { networks: HostNetworks(networks), links, floating })
+    }
+
+    /// Chooses the interface for a floating address, or explains why there is none.
+    pub fn choose_link(&self, address: &FloatingAddress) -> Result<Link, String> {
+        Ok(self.links[&self.networks.choose_network(address)?.interface])
+    }
+
+    /// The number of the interface that has this floating address.
+    pub fn find_floating(&self, ip: IpAddr) -> Option<u32> {
+        self.floating.iter().find(|it| it.address == ip).map(|it| it.index)
+    }
+}
+
+/// True if this host has the floating address now.
+pub fn has_floating_address(ip: IpAddr) -> io::Result<bool> {
+    Ok(list_interface_addresses()?.iter().any(|it| it.is_floating && it.address == ip))
+}
+
+/// Adds an address, or changes its lifetime.
+///
+/// The address has no subnet and is deprecated from the start, so the host never sends its own traffic from it. Duplicate
+/// detection is skipped, because it would keep an IPv6 address unusable for almost two seconds.
+pub fn set_floating_address(ip: IpAddr, link: Link, lifetime: AddressLifetime) -> io::Result<()> {
+    let mut times = CacheInfo::default();
+    times.ifa_valid = match lifetime {
+        AddressLifetime::Forever => u32::MAX,
+        AddressLifetime::Seconds(seconds) => seconds,
+    };
+    let mut flags = AddressFlags::Noprefixroute;
+    flags.set(AddressFlags::Nodad, ip.is_ipv6());
+    let mut message = build_message(ip, link.index);
+    message.attributes.extend([AddressAttribute::CacheInfo(times), AddressAttribute::Flags(flags)]);
+    call_kernel(libc::RTM_NEWADDR, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE, &message).map(drop)
+}
+
+/// Removes the selected floating addresses. Succeeds only once a listing shows that they are gone.
+pub fn remove_floating_addresses(is_selected: impl Fn(IpAddr) -> bool) -> io::Result<()> {
+    let is_left = |it: &InterfaceAddress| it.is_floating && is_selected(it.address);
+    let mut failure = None;
+    for address in list_interface_addresses()?.into_iter().filter(is_left) {
+        // This also fails if the kernel or the guard's twin was quicker, so the listing decides.
+        failure = call_kernel(libc::RTM_DELADDR, NLM_F_ACK, &build_message(address.address, address.index))
+            .err()
+            .or(failure);
+    }
+    if list_interface_addresses()?.iter().any(is_left) {
+        return Err(
+            failure.unwrap_or_else(|| io::Error::other("another program has added the address again"))
+        );
+    }
+    Ok(())
+}
+
+fn build_message(ip: IpAddr, index: u32) -> AddressMessage {
+    let mut message = AddressMessage::default();
+    message.header.family = if ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    message.header.prefix_len = full_prefix(ip);
+    message.header.index = index;
+    message.attributes = vec![AddressAttribute::Local(ip), AddressAttribute::Address(ip)];
+    message
+}

@@ -1,0 +1,13 @@
+//! This host's network interfaces: their addresses and links, and the floating addresses that the guard adds to them.
+
+mod announce;
+mod floating;
+mod interfaces;
+mod netlink;
+
+pub use announce::Announcer;
+pub use floating::{
+    HostInterfaces, has_floating_address, may_add_addresses, remove_floating_addresses, set_floating_address,
+};
+pub use interfaces::Link;
+pub(crate) use interfaces::{InterfaceAddress, list_interface_addresses};

@@ -1,0 +1,58 @@
+//! Makes one blocking call to the kernel's routing socket (rtnetlink(7)). The guard has no runtime for anything else.
+
+use std::io;
+
+use netlink_packet_core::{
+    Emitable, NLM_F_DUMP_INTR, NLM_F_MULTIPART, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
+    NetlinkHeader,
+};
+use rustix::io::retry_on_intr;
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with};
+
+/// The kernel sends at most this much of a listing at once.
+const MAX_DATAGRAM_BYTES: usize = 32 * 1024;
+
+/// How often a listing is requested while it keeps changing.
+const MAX_ATTEMPTS: usize = 8;
+
+/// Sends a request, and returns the bodies of the answers. A change needs the flag `NLM_F_ACK`.
+pub(super) fn call_kernel(kind: u16, flags: u16, body: &dyn Emitable) -> io::Result<Vec<Vec<u8>>> {
+    let mut header = NetlinkHeader::default();
+    let mut request = vec![0; header.buffer_len() + body.buffer_len()];
+    header.length = request.len() as u32;
+    header.message_type = kind;
+    header.flags = NLM_F_REQUEST | flags;
+    header.emit(&mut request);
+    body.emit(&mut request[header.buffer_len()..]);
+    let answer = (0..MAX_ATTEMPTS).find_map(|_| exchange(&request).transpose());
+    answer.unwrap_or_else(|| Err(io::Error::other("the kernel's list changes too quickly to be read")))
+}
+
+/// Returns `None` if a listing changed while it was read. It may then lack an address that is still there.
+fn exchange(request: &[u8]) -> io::Result<Option<Vec<Vec<u8>>>> {
+    let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    retry_on_intr(|| send(&socket, request, SendFlags::empty()))?;
+    let mut buffer = vec![0_u8; MAX_DATAGRAM_BYTES];
+    let mut bodies = Vec::new();
+    loop {
+        let (count, _) = retry_on_intr(|| recv(&socket, &mut buffer[..], RecvFlags::empty()))?;
+        let mut rest = &buffer[..count];
+        while !rest.is_empty() {
+            let message = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?;
+            if message.flags() & NLM_F_DUMP_INTR != 0 {
+                return Ok(None);
+            }
+            if [NLMSG_DONE, NLMSG_ERROR].contains(&message.message_type()) {
+                return match message.payload().first_chunk().copied().map_or(0, i32::from_ne_bytes) {
+                    0.. => Ok(Some(bodies)),
+                    code => Err(io::Error::from_raw_os_error(-code)),
+                };
+            }
+            bodies.push(message.payload().to_vec());
+            if message.flags() & NLM_F_MULTIPART == 0 {
+                return Ok(Some(bodies));
+            }
+            rest = rest.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}
