@@ -109,6 +109,7 @@ impl Supervisor {
             node_connected: false,
             hidden_slots: Default::default(),
             started_slots: Default::default(),
+            announcer: Default::default(),
             next_ticket: 0,
             next_upkeep: BootMs(0),
         };
@@ -126,6 +127,9 @@ impl Supervisor {
             let id = record.start.id.slot.clone();
             let group = self.cgroups.make_group(&id, record.placement.uses_slice)?;
             self.adopt_run(id, record, group);
+        }
+        if !broken.is_empty() {
+            self.remove_unknown_addresses();
         }
         let owned: BTreeSet<(SlotId, bool)> = self
             .slots

@@ -31,6 +31,7 @@
 //! The guard stores the lease and each run before the run starts. If a twin is connected, the start waits until the
 //! twin confirms that it has read them. Without a twin the start proceeds, and the node is reported as not armed.
 
+mod addresses;
 mod adopt;
 mod background_io;
 mod cgroup_trees;

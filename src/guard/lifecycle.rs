@@ -70,6 +70,7 @@ impl Supervisor {
         });
         if now >= self.next_upkeep {
             self.next_upkeep = now + UPKEEP_INTERVAL;
+            self.renew_addresses();
             let running = self.slots.iter().filter(|(_, slot)| slot.run.is_some());
             let mut used = std::mem::take(&mut self.started_slots);
             used.extend(running.map(|(id, _)| id.clone()));
@@ -219,6 +220,7 @@ impl Supervisor {
         } else if run.exit.is_some()
             && !self.is_awaiting_exit_report(id, now)
             && !self.is_awaiting_output(id, now)
+            && self.release_addresses(id)
         {
             self.close_run(id, now);
         }

@@ -83,6 +83,8 @@ pub struct InstanceRun {
     pub awaiting_exit_since: Option<BootMs>,
     /// When the guard began to wait for the last output to reach the log.
     pub awaiting_output_since: Option<BootMs>,
+    /// When the run's floating addresses are announced next.
+    pub addresses: crate::addresses::AddressUpkeep,
     /// The last reading. `usage` is computed from this reading and the one before it.
     last_reading: Option<UsageReading>,
     usage: InstanceUsage,
@@ -112,6 +114,7 @@ impl InstanceRun {
             engine_end: None,
             awaiting_exit_since: None,
             awaiting_output_since: None,
+            addresses: Default::default(),
             last_reading: None,
             usage: InstanceUsage::default(),
         }

@@ -7,6 +7,7 @@
 //! - The twin confirms that it has read the record. If the twin stays silent or disconnects, the start is refused. If
 //!   no twin is connected, this step is skipped; the node is then not armed.
 //! - The lease is checked again, because the steps above may have outlasted it.
+//! - The instance's floating addresses are added.
 //! - The process is launched, or the engine is allowed to start the run.
 //!
 //! A stop is acknowledged only after its token is on disk, so that a delayed start cannot undo it.
@@ -15,8 +16,9 @@ use quorate_host::ports::{CgroupPlacement, ExecutorError};
 use quorate_host::system::{boot_now, wall_now};
 use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::ids::SlotId;
+use quorate_model::observation::ExitKind;
 use quorate_model::spec::ExecutorKind;
-use quorate_model::units::BootMs;
+use quorate_model::units::{BootMs, Millis};
 
 use crate::background_io::{ActionPreparation, DiskJob, JobResult, ProcessLaunch};
 use crate::instance_cgroup::InstanceCgroup;
@@ -237,7 +239,13 @@ impl Supervisor {
         };
         match refusal {
             Some(error) => self.drop_unstarted_run(id, to, error),
-            None => self.launch_run(id, start),
+            None => match self.add_addresses(id) {
+                Ok(()) => self.launch_run(id, start),
+                Err(why) => {
+                    let error = self.record_start_failure(id, &start, &why);
+                    self.drop_unstarted_run(id, to, error);
+                }
+            },
         }
     }
 
@@ -307,6 +315,15 @@ impl Supervisor {
 
     /// Drops a run that never began, and answers its request with the error.
     pub(super) fn drop_unstarted_run(&mut self, id: &SlotId, to: ReplyTo, error: ExecutorError) {
+        if !self.release_addresses(id)
+            && let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut())
+        {
+            // The run stays open until its addresses are gone, like one whose process has exited.
+            run.stage = StartStage::Started;
+            run.exit = Some(crate::run::RawExit::Unknown);
+            run.ask_to_end(ExitKind::Failed, libc::SIGKILL, Millis(0), boot_now());
+            return self.push_reply(to, Err(error));
+        }
         self.runs.remove(id);
         if let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.take())
             && let Some(group) = &run.group

@@ -126,6 +126,7 @@ pub struct Supervisor {
     pub(super) launch_count: usize,
     /// True if a node is connected. Only a node can report how an engine's run ended.
     pub node_connected: bool,
+    pub(super) announcer: quorate_host::network::Announcer,
     pub(super) next_ticket: u64,
     pub(super) next_upkeep: BootMs,
 }
@@ -236,6 +237,8 @@ impl Supervisor {
                 }
                 self.lease = Some(lease);
                 self.twin.request_reload(boot_now());
+                // Before the answer, because the new lease may be shorter than the old one.
+                self.renew_addresses();
                 GuardReply::Done
             }
             // A lease that is only in memory would be cut short by the twin or the next guard. Refuse the renewal, so

@@ -31,6 +31,7 @@ use super::protocol::{TwinReply, TwinRequest, decode_body, encode_frame, encode_
 use super::records::{HeldLease, RunRecord, RunStore, make_private_folder};
 use super::server::{GUARD_LOCK, TWIN_LOCK, set_timer, take_hold_pipe, take_lock};
 use super::{GuardArgs, GuardRole, reset};
+use crate::addresses::{AddressRemover, list_addresses};
 use crate::cgroup_trees::CgroupTrees;
 use crate::guard_log::GuardLog;
 use crate::instance_cgroup::InstanceCgroup;
@@ -63,6 +64,7 @@ const FINAL_KILL_TIMEOUT: Millis = Millis(5_000);
 struct HeldDeadline {
     group: InstanceCgroup,
     isolation: Isolation,
+    addresses: Vec<std::net::IpAddr>,
     /// The id and start time of the main process, once known.
     main_process: Option<(u32, u64)>,
     /// True if the twin left the group frozen, so that a late process cannot run.
@@ -93,6 +95,7 @@ struct Twin {
     last_check: Option<BootMs>,
     reset_host: bool,
     watchdog: Option<Watchdog<DeviceFile>>,
+    address_remover: AddressRemover,
     timer: OwnedFd,
     hold_pipe: Option<BorrowedFd<'static>>,
 }
@@ -136,6 +139,7 @@ pub fn run_twin(args: &GuardArgs) -> anyhow::Result<()> {
         last_check: None,
         reset_host: args.reset_host,
         watchdog: args.watchdog.clone().map(|path| Watchdog::new(DeviceFile::new(path))),
+        address_remover: AddressRemover::default(),
         timer: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?,
         hold_pipe: hold,
     };
@@ -201,6 +205,7 @@ impl Twin {
         let mut held = HeldDeadline {
             group,
             isolation: record.start.isolation,
+            addresses: list_addresses(&record.start),
             main_process: main,
             frozen,
             ending,
@@ -261,6 +266,7 @@ impl Twin {
             self.reload_lease();
         }
         let lease = self.lease.unwrap_or_default();
+        let mut overdue_addresses = Vec::new();
         for (slot, held) in &mut self.deadlines {
             let Some(due) = lease.kill_deadline(held.isolation).filter(|due| *due <= now) else {
                 if !held.ending && std::mem::take(&mut held.frozen) {
@@ -281,7 +287,11 @@ impl Twin {
                 self.reset_host = false;
                 reset::reset_host(&self.log, slot);
             }
+            if empty {
+                overdue_addresses.extend(&held.addresses);
+            }
         }
+        self.address_remover.request_removal(overdue_addresses);
     }
 
     /// When there is something to do next, if no request comes.
