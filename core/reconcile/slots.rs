@@ -238,7 +238,9 @@ impl LocalSlot<'_> {
         };
         let restart = match self.instance() {
             Some(instance) if instance.id.token == claim.token => {
-                if service.exclusive && self.state.may_run_elsewhere_after(&instance.phase) {
+                if (service.exclusive || spec.holds_addresses())
+                    && self.state.may_run_elsewhere_after(&instance.phase)
+                {
                     return None;
                 }
                 let crashed = find_due_restart(instance, spec)?;

@@ -1,9 +1,11 @@
-//! The network addresses of instances.
+//! The network addresses of instances, and who holds a floating one.
 
-use quorate_model::ids::NodeId;
+use core::net::IpAddr;
+
+use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::spec::ServiceSpec;
 
-use super::State;
+use super::{Claim, State, slot_range};
 
 /// Formats `HOST:PORT` as in a URL. Port 0 is omitted.
 pub fn format_address(host: &str, port: u16) -> String {
@@ -23,6 +25,27 @@ pub fn find_address(state: &State, spec: &ServiceSpec, node: &NodeId) -> (String
         .next()
         .and_then(|port| port.address)
         .filter(|it| !["0.0.0.0", "::"].contains(&it.as_str()));
+    let published = published.or_else(|| Some(spec.held_addresses().first()?.ip.to_string()));
     let host = published.or_else(|| Some(state.nodes.get(node)?.facts.endpoints.first()?.host.clone()));
     (host.unwrap_or_default(), spec.find_offered_port().unwrap_or_default())
+}
+
+impl State {
+    /// Finds a claim under which a host may have one of the addresses that an instance of `spec` would hold. The claim can
+    /// belong to any slot: an address may pass to another service, or between a service and its address holder.
+    pub fn find_address_claim(&self, spec: &ServiceSpec) -> Option<(IpAddr, &SlotId, &Claim)> {
+        spec.held_addresses().iter().find_map(|address| {
+            let holds = |other: &ServiceSpec| other.held_addresses().iter().any(|held| held.ip == address.ip);
+            let mut candidates = self
+                .services
+                .values()
+                .filter(|service| service.versions.iter().any(|known| holds(&known.spec)));
+            candidates.find_map(|service| {
+                self.slots.range(slot_range(&service.spec.name)).find_map(|(slot, record)| {
+                    let claim = record.claims.iter().find(|claim| holds(service.spec_of(claim.version)))?;
+                    Some((address.ip, slot, claim))
+                })
+            })
+        })
+    }
 }

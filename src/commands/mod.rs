@@ -98,6 +98,9 @@ enum LocalCommand {
     /// Run a node's native processes and enforce their deadlines; nodes start this automatically
     #[command(hide = true)]
     Guard(quorate_guard::GuardArgs),
+    /// Wait until stopped; this is the process of a service that only holds a floating address
+    #[command(hide = true)]
+    HoldAddress,
     /// Run a small sample service for demonstrations and tests
     #[command(hide = true)]
     Workload(quorate_demo::sample_workload::WorkloadArgs),
@@ -225,6 +228,9 @@ fn run_local_command(
         }
         LocalCommand::Doctor => return doctor::examine_host(&global),
         LocalCommand::Join(args) => return init::join_cluster(args, &global, token).map(|()| 0),
+        LocalCommand::HoldAddress => loop {
+            std::thread::park();
+        },
         LocalCommand::Workload(args) => quorate_demo::sample_workload::run(&args),
         LocalCommand::Node(mut args) => {
             args.token

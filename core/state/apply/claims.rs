@@ -65,6 +65,7 @@ impl EntryApplier<'_> {
         }
         let pending = self.check_data_for_grant(slot, *version, node, *operation)?;
         let spec = service.spec_of(*version);
+        self.check_addresses_are_free(slot, spec)?;
         let claim = Claim {
             token: self.state.current_token(),
             node: node.clone(),
@@ -78,7 +79,7 @@ impl EntryApplier<'_> {
             operation: *operation,
             since: self.state.revision,
             stop: None,
-            grace: spec.isolation_grace(),
+            grace: spec.claim_grace(),
             critical: spec.priority == Priority::Critical || spec.keep_on_isolation,
         };
         if let Some((key, _, shard)) = self.state.run_in_slot(slot) {

@@ -2,6 +2,7 @@
 //! node. Every command gets an answer, and a refused command changes nothing. This code reads no clock and no
 //! observations.
 
+mod addresses;
 mod assets;
 #[cfg(test)]
 mod claim_tests;
@@ -190,6 +191,7 @@ impl EntryApplier<'_> {
             return Err(refused("there is no cluster yet", "bootstrap one first"));
         }
         self.check_not_delegated(command)?;
+        self.check_not_address_holder(command)?;
         match command {
             Command::Bootstrap { cluster, name, settings } => self.bootstrap_cluster(cluster, name, settings),
             Command::Recover(recovery) => self.recover_cluster(recovery),

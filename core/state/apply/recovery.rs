@@ -260,7 +260,7 @@ impl EntryApplier<'_> {
             operation: None,
             since: self.state.revision,
             stop: None,
-            grace: spec.isolation_grace(),
+            grace: spec.claim_grace(),
             // If the instance's spec is unknown, assume that it keeps running without a lease.
             critical: !known || spec.priority == Priority::Critical || spec.keep_on_isolation,
         };

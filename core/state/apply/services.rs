@@ -70,7 +70,7 @@ impl EntryApplier<'_> {
         Ok(Reply::Each(replies))
     }
 
-    fn deploy_new_service(&mut self, spec: &Arc<ServiceSpec>, exclusive: bool) -> CommandResult {
+    pub(super) fn deploy_new_service(&mut self, spec: &Arc<ServiceSpec>, exclusive: bool) -> CommandResult {
         if spec.extras.job.is_some() && self.state.jobs.len() >= limits::JOBS {
             return Err(limit_exceeded("jobs", limits::JOBS as u64, "delete jobs that are not needed"));
         }
@@ -99,6 +99,7 @@ impl EntryApplier<'_> {
         self.close_purge(&spec.name, self.state.current_token());
         self.adjust_slots(&spec.name);
         self.emit_deployed(&spec.name, Version(1), "deploy");
+        self.update_address_holder(&spec.name);
         Ok(Reply::Accepted)
     }
 
@@ -109,6 +110,7 @@ impl EntryApplier<'_> {
         old: ServiceRecord,
         cause: &str,
     ) -> CommandResult {
+        let exclusive = exclusive || spec.holds_addresses();
         if old.spec == *spec && old.exclusive == exclusive && !old.stopped {
             return Ok(Reply::Unchanged);
         }
@@ -131,9 +133,16 @@ impl EntryApplier<'_> {
         if record.spec.replicas == replicas {
             return Ok(Reply::Unchanged);
         }
-        let spec = Arc::new(ServiceSpec { replicas, ..ServiceSpec::clone(&record.spec) });
+        let mut spec = ServiceSpec { replicas, ..ServiceSpec::clone(&record.spec) };
+        if spec.holds_addresses() && !record.exclusive {
+            // The address stays with its holder, so that the last instance need not restart.
+            spec.exclusive = Some(false);
+        }
         self.check_spec(&spec, record.exclusive)?;
-        record.spec = spec;
+        if spec.holds_addresses() != record.spec.holds_addresses() {
+            record.version = Version(record.version.0 + 1);
+        }
+        record.spec = Arc::new(spec);
         self.store_deployment(record, "scale")
     }
 
@@ -178,6 +187,7 @@ impl EntryApplier<'_> {
         }
         self.adjust_slots(&name);
         self.emit_deployed(&name, version, cause);
+        self.update_address_holder(&name);
         if !raised && starts_again {
             // Stopping the service ended its rollout, but some old instances may never have received the stop.
             return self.begin_rollout(&name, version);
@@ -260,6 +270,7 @@ impl EntryApplier<'_> {
         self.change_service(name, |record| record.stopped = true);
         self.end_rollouts(name, &OperationResult::Released(format!("{name} was stopped")));
         self.emit_event(Event::ServiceStopped(name.clone()));
+        self.update_address_holder(name);
         Ok(Reply::Accepted)
     }
 
@@ -270,6 +281,7 @@ impl EntryApplier<'_> {
         self.change_service(name, |record| record.deleting = true);
         self.end_rollouts(name, &OperationResult::Released(format!("{name} is being deleted")));
         self.emit_event(Event::ServiceDeleting(name.clone()));
+        self.update_address_holder(name);
         self.stop_runs(name, |_, _| true, &RunOutcome::Cancelled.with_detail(format!("{name} is deleted")));
         self.forget_deleted_service(name);
         Ok(Reply::Accepted)
@@ -358,6 +370,8 @@ impl EntryApplier<'_> {
 
     pub(super) fn check_spec(&self, spec: &ServiceSpec, exclusive: bool) -> Result<(), Rejection> {
         let name = &spec.name;
+        let exclusive = exclusive || spec.holds_addresses();
+        self.check_addresses(spec)?;
         self.check_job(spec)?;
         self.check_assets(spec)?;
         let max_grace = self.state.cluster.settings.max_grace;

@@ -1,0 +1,124 @@
+//! Keeps each floating address to one service and one claim, and maintains the address holders.
+
+use std::sync::Arc;
+
+use quorate_model::ids::{ServiceName, SlotId};
+use quorate_model::spec::ServiceSpec;
+
+use super::services::limit_exceeded;
+use super::{EntryApplier, limits, refused};
+use crate::command::Command;
+use crate::{Rejection, ServiceRecord};
+
+impl EntryApplier<'_> {
+    /// Refuses a spec with an address that belongs to a node or to another service.
+    pub(super) fn check_addresses(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
+        for ip in spec.extras.addresses.iter().map(|address| address.ip) {
+            for (node, record) in self.state.nodes.iter() {
+                if record.facts.endpoints.iter().any(|endpoint| endpoint.host.parse() == Ok(ip)) {
+                    return Err(refused(
+                        format!("{ip} is the address of node {node}"),
+                        "choose an address that no host has",
+                    ));
+                }
+            }
+            let owner = self.state.services.iter().find(|(name, other)| {
+                let extras = &other.spec.extras;
+                extras.addresses.iter().any(|address| address.ip == ip)
+                    && **name != spec.name
+                    && extras.address_of.is_none()
+                    && !other.deleting
+            });
+            if let Some((owner, _)) = owner {
+                let remedy = format!("choose another address, or remove it from {owner} first");
+                return Err(refused(format!("{ip} is already the address of {owner}"), remedy));
+            }
+        }
+        if spec.needs_address_holder() { self.check_room_for_holder(&spec.name) } else { Ok(()) }
+    }
+
+    fn check_room_for_holder(&self, name: &ServiceName) -> Result<(), Rejection> {
+        let refuse = |why: &str, remedy: &str| {
+            refused(format!("the address of {name} needs a service named {name}.address, but {why}"), remedy)
+        };
+        let holder = name
+            .address_holder()
+            .map_err(|_| refuse("that name is too long", "use at most 55 characters"))?;
+        match self.state.services.get(&holder) {
+            Some(other) if other.spec.extras.address_of.is_none() => {
+                Err(refuse("another service has that name", "rename one of the two"))
+            }
+            None if self.state.services.len() - self.state.jobs.len() + 2 > limits::SERVICES => Err(
+                limit_exceeded("services", limits::SERVICES as u64, "delete services that are not needed"),
+            ),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Refuses a grant while any host may still have one of the instance's addresses.
+    pub(super) fn check_addresses_are_free(
+        &self,
+        slot: &SlotId,
+        spec: &ServiceSpec,
+    ) -> Result<(), Rejection> {
+        if let Some((ip, other, claim)) = self.state.find_address_claim(spec) {
+            let because = format!("{other} may still hold {ip} on {}", claim.node);
+            return Err(refused(because, "that instance has to be proven stopped first"));
+        }
+        if spec.holds_addresses() { self.check_all_settled(slot) } else { Ok(()) }
+    }
+
+    /// An address holder follows its service. Operators may migrate or restart it, but not change it.
+    pub(super) fn check_not_address_holder(&self, command: &Command) -> Result<(), Rejection> {
+        let check = |name: &ServiceName| match self
+            .state
+            .services
+            .get(name)
+            .and_then(|record| record.spec.extras.address_of.as_ref())
+        {
+            Some(owner) => Err(refused(
+                format!("{name} holds the address of {owner}, and follows that service"),
+                format!("change {owner} instead, or move the address: quorate migrate {name}"),
+            )),
+            None => Ok(()),
+        };
+        match command {
+            Command::Deploy { spec } => check(&spec.name),
+            Command::DeployServices { specs } => specs.iter().try_for_each(|spec| check(&spec.name)),
+            Command::Restart { service } if self.state.services.get(service).is_some_and(|it| it.stopped) => {
+                check(service)
+            }
+            Command::Scale { service, .. }
+            | Command::RollBack { service, .. }
+            | Command::StopService { service }
+            | Command::DeleteService { service }
+            | Command::PurgeService { service } => check(service),
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates, changes, stops or deletes a service's address holder, after the service itself has changed.
+    pub(super) fn update_address_holder(&mut self, name: &ServiceName) {
+        let (Some(service), Ok(holder)) = (self.state.services.get(name), name.address_holder()) else {
+            return;
+        };
+        let is_stopped = service.stopped || service.spec.replicas == 0;
+        let wanted = service.spec.address_holder_spec().filter(|_| !service.deleting).map(Arc::new);
+        let existing =
+            self.state.services.get(&holder).filter(|it| it.spec.extras.address_of.is_some()).cloned();
+        // `check_addresses` has checked the limits. At the limit of operations, the next change replaces the holder.
+        let _ = match (wanted, existing) {
+            (None, None) => return,
+            (Some(_), None) if is_stopped => return,
+            (Some(_), Some(_)) if is_stopped => self.stop_service(&holder),
+            (None, Some(_)) => self.delete_service(&holder),
+            (Some(spec), None) => self.deploy_new_service(&spec, true),
+            (Some(spec), Some(old)) => {
+                // A holder that is still being deleted continues as if it had only been stopped.
+                let old = ServiceRecord { stopped: old.stopped || old.deleting, deleting: false, ..old };
+                self.state.services.insert(holder, old.clone());
+                self.redeploy_service(&spec, true, old, "deploy")
+            }
+        };
+    }
+}
