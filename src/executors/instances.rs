@@ -26,7 +26,7 @@ use crate::health_tracker::HealthTracker;
 use crate::inventory::{HealthCheckTask, InstanceInventory, ObservedRun, strip_volatile_fields};
 use crate::last_output::{read_last_lines, read_log_end};
 use crate::port_listeners::{InstanceProcesses, ListenerSearch};
-use crate::{engine_sync, state_watch};
+use crate::{addresses, engine_sync, state_watch};
 
 /// How often the guard is polled for resource usage while nothing changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,6 +78,9 @@ impl Instances {
         });
         let mut tasks = vec![AbortOnDropHandle::new(tokio::spawn(shared.clone().poll_guard()))];
         tasks.push(AbortOnDropHandle::new(tokio::spawn(state_watch::watch_state_folders(shared.clone()))));
+        // Before the first report, which would otherwise say that the addresses here have to leave.
+        shared.lock_inventory().networks = addresses::describe_networks().unwrap_or_default();
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(addresses::watch_networks(shared.clone()))));
         for index in 0..shared.engines.len() {
             tasks.push(AbortOnDropHandle::new(tokio::spawn(engine_sync::sync_engine(shared.clone(), index))));
         }
@@ -163,6 +166,7 @@ impl Instances {
             capabilities: Vec::new(),
             unavailable: None,
         });
+        process.capabilities.extend(inventory.networks.iter().cloned());
         process.unavailable = inventory.guard_error.clone().map(|why| Unavailable {
             why,
             remedy: "wait: the node starts the guard again by itself; its log says why it ended".to_owned(),
@@ -318,6 +322,11 @@ impl InstancesShared {
         let process = instance.pid.and_then(ProcessStat::read).map(|stat| stat.started_at());
         let begun = process.map_or(admitted, |process| process.max(admitted).min(at));
         let min_uptime = start.spec.extras.min_uptime.unwrap_or(self.min_uptime);
+        let attached = start.spec.held_addresses().iter().filter(|address| !address.attach.is_empty());
+        let attach_tasks = attached
+            .map(|address| tokio::spawn(addresses::keep_attached(self.clone(), run.clone(), address.clone())))
+            .map(AbortOnDropHandle::new)
+            .collect();
         let check = start.spec.health.clone().map(|check| {
             // A run that is already this old was healthy under the previous node process, or it would have been
             // stopped.
@@ -326,7 +335,7 @@ impl InstancesShared {
             let task = tokio::spawn(self.clone().run_health_check(run, target, check, begun));
             HealthCheckTask { tracker: HealthTracker::new(was_healthy), _task: AbortOnDropHandle::new(task) }
         });
-        ObservedRun { begun, min_uptime, check }
+        ObservedRun { begun, min_uptime, check, attach_notes: BTreeMap::new(), _attach_tasks: attach_tasks }
     }
 
     fn probe_target(

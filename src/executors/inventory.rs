@@ -29,6 +29,8 @@ pub(super) struct InstanceInventory {
     pub(super) updated_at: Option<BootMs>,
     /// What the guard can do on this host.
     pub(super) process_fact: Option<ExecutorFact>,
+    /// The capabilities that describe the host's networks.
+    pub(super) networks: Vec<String>,
     /// Why the last query to the guard failed, if it did.
     pub(super) guard_error: Option<String>,
     /// The request that started each instance, where known.
@@ -58,6 +60,9 @@ pub(super) struct ObservedRun {
     pub(super) min_uptime: Millis,
     /// Its health check, if it has one.
     pub(super) check: Option<HealthCheckTask>,
+    /// For each address with an `attach` program: why its last call failed.
+    pub(super) attach_notes: BTreeMap<std::net::IpAddr, Option<String>>,
+    pub(super) _attach_tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 /// The health check of one run.
@@ -139,6 +144,7 @@ impl InstanceInventory {
             }
             return;
         };
+        instance.unenforced.extend(observed.attach_notes.values().flatten().cloned());
         if let Some(task) = &observed.check {
             instance.health = task.tracker.health();
             if !task.tracker.last_detail().is_empty() {

@@ -7,6 +7,7 @@
 //! sync_engine: guard's runs + engine's runs -> report_engine_started, report_engine_ended; unknown runs removed
 //! ```
 
+mod addresses;
 mod container;
 mod engine;
 mod engine_sync;

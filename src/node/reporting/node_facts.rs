@@ -175,7 +175,7 @@ pub(crate) fn build_admission(context: &NodeContext, facts: NodeFacts) -> NodeAd
 
 fn current_facts(context: &NodeContext, state: &State, own: &NodeReport) -> NodeFacts {
     let mut facts = context.this.static_facts.clone();
-    facts.executors = own.executors.clone();
+    facts.executors = quorate_model::address::without_networks(&own.executors);
     facts.fencing.clone_from(&lock(&context.this.fence_levels));
     (facts.armed, facts.unarmed) = state.armed_fact(&own.guard);
     facts.set_watchdog_delay(context.local_work.guard.watchdog_delay());
