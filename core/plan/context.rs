@@ -385,7 +385,7 @@ impl<'a> PlanContext<'a> {
 
     /// True if the node's newest report reflects what runs there now. A report is not current if it predates the node's
     /// admission or this leader's election, or if the node's guard was not answering.
-    fn has_current_report(&self, node: &NodeId) -> bool {
+    pub fn has_current_report(&self, node: &NodeId) -> bool {
         let since = self.observed.known_since.get(node).copied().unwrap_or_default();
         let received = self.last_contact(node);
         self.is_alive(node)

@@ -11,6 +11,7 @@ use quorate_state::command::Command;
 use quorate_state::plan_report::{Subject, WaitCause};
 use quorate_state::{Claim, EndedClaim, OperationKind, ServiceRecord};
 
+use crate::addresses::explain_taken_address;
 use crate::context::PlanContext;
 use crate::placement::{PlacementChoice, PlacementRequest, choose_node};
 use crate::{data_placement, preemption, recovery};
@@ -139,6 +140,7 @@ fn choose_version<'a>(
         |service: &ServiceRecord| choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).is_ok();
     let kept_version = ctx.state.kept_version(slot).and_then(|_| ctx.state.service_to_start(slot));
     kept_version
+        .filter(|kept_version| explain_taken_address(ctx, slot, kept_version.version).is_none())
         .filter(|kept_version| can_place(kept_version) || !can_place(newest))
         .unwrap_or(Cow::Borrowed(newest))
 }
@@ -257,6 +259,9 @@ pub(super) fn try_grant_slot(
 ) {
     if report_recovery_wait(ctx, slot, service) {
         return;
+    }
+    if let Some(cause) = explain_taken_address(ctx, slot, service.version) {
+        return ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
     }
     let Some(record) = ctx.node_record(node).filter(|_| ctx.reserve_token(slot)) else { return };
     if operation.is_none() {

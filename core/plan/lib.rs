@@ -2,6 +2,7 @@
 //! over State and the observations. The commands are proposed in order, and the next pass sees their results. The
 //! caches that [`Planner`] keeps between passes save work and never change a decision.
 
+mod addresses;
 mod capacity;
 mod consequences;
 mod context;
@@ -98,7 +99,9 @@ impl SlotInterest for Planner {
     }
 
     fn needs_attention(state: &State, observed: &Observed, slot: &SlotId) -> bool {
-        ended_runs::has_unrecorded_end(state, observed, slot) || data::has_outdated_claim(state, slot)
+        ended_runs::has_unrecorded_end(state, observed, slot)
+            || data::has_outdated_claim(state, slot)
+            || addresses::holds_address(state, slot)
     }
 }
 
@@ -116,6 +119,8 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     drain::drive_drains(&mut ctx);
     surplus_claims::stop_surplus_claims(&mut ctx);
     rollout::drive_rollouts(&mut ctx);
+    // After all stops, so that an address leaves in the log entry that stops the instance beside it.
+    addresses::move_stranded_addresses(&mut ctx);
     grants::grant_free_slots(&mut ctx);
     rollout_failure::roll_back_unplaceable(&mut ctx);
     membership::plan_membership(&mut ctx);

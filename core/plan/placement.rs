@@ -104,7 +104,11 @@ pub(super) fn choose_node(
 /// The best score and the number of fitting nodes, if this pass's rankings can answer the request.
 fn look_up_best<'a>(ctx: &PlanContext<'a>, request: &PlacementRequest<'_>) -> Option<(Score<'a>, usize)> {
     let spec = &*ctx.service_record(&request.slot.service)?.spec;
-    if ctx.is_full_pass() || request.has_conditions() || !std::ptr::eq(spec, request.spec) {
+    if ctx.is_full_pass()
+        || spec.holds_addresses()
+        || request.has_conditions()
+        || !std::ptr::eq(spec, request.spec)
+    {
         return None;
     }
     ctx.rankings.borrow_mut().find_best(ctx, request, spec)
@@ -211,6 +215,9 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             return Err(Refusal::Executor(trouble.describe_with_remedy(node)));
         }
         check_executor(request.spec, record, received)?;
+        if let Some(why) = crate::addresses::explain_unfit_node(self.ctx, request.spec, node) {
+            return Err(Refusal::Executor(why));
+        }
         let package = request
             .spec
             .extras

@@ -80,7 +80,9 @@ fn stop_void_claims(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecor
             let runs = report.instance.as_ref().is_some_and(|instance| instance.phase.may_run());
             report.highest_token > claim.token && !runs
         });
-        let is_late = ctx.service_record(&slot.service).is_some_and(|service| service.exclusive)
+        let is_late = ctx
+            .service_record(&slot.service)
+            .is_some_and(|service| service.exclusive || service.spec_of(claim.version).holds_addresses())
             && ctx
                 .reported_instance(slot, claim)
                 .is_some_and(|instance| ctx.state.may_run_elsewhere_after(&instance.phase));

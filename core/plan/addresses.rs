@@ -1,0 +1,103 @@
+//! Decides which nodes can hold a floating address, when the address is free, and when it has to leave its node.
+
+use quorate_model::address::HostNetworks;
+use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
+use quorate_model::spec::ServiceSpec;
+use quorate_state::State;
+use quorate_state::plan_report::WaitCause;
+
+use crate::context::PlanContext;
+use crate::placement::{PlacementRequest, choose_node};
+use crate::recovery::recovery_wait_cause;
+use crate::surplus_claims::stop_claim;
+
+/// True if the slot's instance holds an address. Such a slot depends on its node's links, so it is never steady.
+pub(super) fn holds_address(state: &State, slot: &SlotId) -> bool {
+    state.services.get(&slot.service).is_some_and(|service| service.spec.holds_addresses())
+}
+
+/// Explains why clients could not reach the service through its addresses on this node.
+pub(super) fn explain_unfit_node(ctx: &PlanContext<'_>, spec: &ServiceSpec, node: &NodeId) -> Option<String> {
+    if !spec.holds_addresses() {
+        return None;
+    }
+    if ctx.node_record(node)?.facts.is_cell() {
+        return Some("a cell cannot hold a floating address".to_owned());
+    }
+    let Some(networks) = HostNetworks::from_report(&ctx.last_contact(node)?.report.executors) else {
+        return Some(
+            "the node may not add addresses; run it as root, or with CAP_NET_ADMIN and CAP_NET_RAW"
+                .to_owned(),
+        );
+    };
+    for address in spec.held_addresses() {
+        match networks.choose_network(address) {
+            Ok(network) if network.is_up => {}
+            Ok(network) => {
+                return Some(format!("{}, the interface for {}, has no link", network.interface, address.ip));
+            }
+            Err(why) => return Some(why),
+        }
+    }
+    let owner = spec.extras.address_of.as_ref().filter(|owner| !is_serving_on(ctx, owner, node))?;
+    Some(format!("no healthy instance of {owner} runs there"))
+}
+
+fn is_serving_on(ctx: &PlanContext<'_>, service: &ServiceName, node: &NodeId) -> bool {
+    ctx.state.claims_on_node(node).any(|(slot, claim)| {
+        slot.service == *service && ctx.is_healthy(slot, claim) && !ctx.is_stopping(slot, claim)
+    })
+}
+
+/// Explains why this version of a slot may start nowhere yet, because a host may still have one of its addresses.
+pub(super) fn explain_taken_address(
+    ctx: &PlanContext<'_>,
+    slot: &SlotId,
+    version: Version,
+) -> Option<WaitCause> {
+    let spec = ctx.service_record(&slot.service)?.spec_of(version);
+    if !spec.holds_addresses() {
+        return None;
+    }
+    let claimed = ctx.state.find_address_claim(spec).map(|(ip, other, claim)| {
+        format!("{other} may still hold {ip} on {}; see quorate why {other}", claim.node)
+    });
+    let detail = claimed.or_else(|| explain_configured_address(ctx, spec));
+    detail.map(|detail| WaitCause::Other { detail }).or_else(|| recovery_wait_cause(ctx))
+}
+
+/// Finds an address that a host has without Quorate, for example from a keepalived that still runs.
+fn explain_configured_address(ctx: &PlanContext<'_>, spec: &ServiceSpec) -> Option<String> {
+    ctx.observed.nodes.iter().filter(|(node, _)| !ctx.is_lost(node)).find_map(|(node, received)| {
+        let networks = HostNetworks::from_report(&received.report.executors)?;
+        spec.held_addresses().iter().find_map(|address| {
+            let interface = networks.find_own(address.ip)?;
+            Some(format!(
+                "{} is already configured on {interface} of {node}, and not by Quorate; remove it there",
+                address.ip
+            ))
+        })
+    })
+}
+
+/// Stops each instance whose address is of no use on its node, if another node can take it. Otherwise the instance stays,
+/// so that it serves again as soon as its node recovers.
+pub(super) fn move_stranded_addresses(ctx: &mut PlanContext<'_>) {
+    for (slot, record) in ctx.open_records() {
+        let Some(service) = ctx.service_record(&slot.service).filter(|it| it.spec.holds_addresses()) else {
+            continue;
+        };
+        let [claim] = record.claims.as_slice() else { continue };
+        let node = &claim.node;
+        let is_settled = ctx.is_wanted(slot) && !ctx.is_stopping(slot, claim) && !ctx.is_moving(slot);
+        if !is_settled || !ctx.has_current_report(node) || ctx.state.open_recovery().is_some() {
+            continue;
+        }
+        let Some(why) = explain_unfit_node(ctx, service.spec_of(claim.version), node) else { continue };
+        let elsewhere =
+            PlacementRequest { excluded_node: Some(node), ..PlacementRequest::anywhere(slot, &service.spec) };
+        if choose_node(ctx, &elsewhere).is_ok() && explain_configured_address(ctx, &service.spec).is_none() {
+            stop_claim(ctx, slot, claim, format!("the address has to leave {node}: {why}"));
+        }
+    }
+}
