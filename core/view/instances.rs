@@ -264,6 +264,7 @@ fn explain_instance(
     let unenforced = report.map_or(&[][..], |report| &report.unenforced);
     because.extend(unenforced.iter().map(|what| match what.strip_prefix(STATE_FOLDER_NOTE) {
         Some(trouble) => format!("ITS STATE FOLDER ON {node} {trouble}"),
+        None if what.starts_with(quorate_model::address::ATTACH_NOTE) => what.clone(),
         None => format!("not enforced on {node}: {what}"),
     }));
     because.extend(ctx.running_move(slot).map(|id| format!("operation {id} moves it")));

@@ -146,7 +146,7 @@ fn isolation_outcome(
     ctx.lease_end(&claim.node)?;
     let grace = spec.isolation_grace();
     let over = expiry == Millis(0);
-    let low = spec.priority == Priority::Low;
+    let low = spec.priority == Priority::Low && grace == Millis(0);
     let lease = match (over, observed) {
         (true, _) => "lease has ended",
         (false, _) => "lease ends",

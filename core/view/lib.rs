@@ -1,6 +1,7 @@
 //! Builds the view that people see, as plain data: everything a node knows, as rows with an explanation each. This
 //! crate decides nothing; what is waiting and what happens next come from the planner's report.
 
+mod addresses;
 mod alerts;
 mod assets;
 mod builder;
@@ -60,6 +61,7 @@ mod work;
 
 use std::collections::BTreeMap;
 
+pub use addresses::AddressView;
 pub use alerts::{Alert, find_alerts};
 pub use assets::AssetView;
 pub use builder::ViewBuilder;

@@ -360,6 +360,9 @@ pub struct ServiceView {
     pub versions: Vec<VersionView>,
     /// Why the service is in this state, and what happens next.
     pub why: Arc<Explanation>,
+    /// Its floating addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<super::AddressView>,
     /// `HOST:PORT` of its healthy instances, if it has a port.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,

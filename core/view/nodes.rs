@@ -68,7 +68,10 @@ pub(super) fn node_view(
             ("http".to_owned(), record.facts.http_address.clone()),
         ]),
         segments: record.facts.endpoints.clone(),
-        executors: report.map_or_else(|| record.facts.executors.clone(), |report| report.executors.clone()),
+        executors: report.map_or_else(
+            || record.facts.executors.clone(),
+            |report| quorate_model::address::without_networks(&report.executors),
+        ),
         resources: NodeResources {
             capacity: record.facts.capacity,
             reserved: granted.reserved,

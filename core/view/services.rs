@@ -61,6 +61,7 @@ pub(super) fn service_view(
         spec: record.spec.clone(),
         runbook: record.spec.extras.runbook.clone(),
         group: record.spec.extras.group.clone(),
+        addresses: Vec::new(),
         endpoints: endpoints.collect(),
         assets: super::assets::asset_views(ctx.state, &record.spec.extras.assets),
         rollout: rollout_view(ctx.state, name),
@@ -384,8 +385,8 @@ fn describe_isolation(record: &ServiceRecord) -> String {
     let fate = match record.spec.priority {
         Priority::Critical => "keeps its instances running",
         _ if record.spec.keep_on_isolation => "keeps its instances running (on_isolation: keep)",
-        Priority::High | Priority::Normal => "stops its instances within their grace period",
-        Priority::Low => "kills its instances at once",
+        _ if record.spec.isolation_grace().0 == 0 => "kills its instances at once",
+        Priority::High | Priority::Normal | Priority::Low => "stops its instances within their grace period",
     };
     format!("{} has priority {}: a node that is cut off {fate}", record.spec.name, record.spec.priority)
 }

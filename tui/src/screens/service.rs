@@ -116,6 +116,9 @@ fn registry_lines(canvas: &Canvas<'_>, view: &ClusterView, s: &ServiceView) -> V
     if let Some(leader) = view.sessions.get(&s.name).and_then(|group| group.find_leader()) {
         offers.extend(pair("leader", &leader.identifier));
     }
+    for address in &s.addresses {
+        offers.extend(pair("address", &address.describe()));
+    }
     if !s.endpoints.is_empty() {
         offers.extend(pair("endpoints", &s.endpoints[..s.endpoints.len().min(20)].join(" ")));
     }

@@ -1,0 +1,97 @@
+//! Shows which node has each floating address of a service.
+
+use std::sync::Arc;
+
+use quorate_model::address::{ATTACH_NOTE, HostNetworks};
+use quorate_model::ids::{NodeId, ServiceName};
+use quorate_state::event::Severity;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::context::ViewContext;
+use crate::{InstanceState, InstanceView, ServiceView};
+
+/// A floating address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AddressView {
+    /// The IP address.
+    pub ip: String,
+    /// The node that has the address, or may still have it.
+    pub node: Option<NodeId>,
+    /// True if that node currently reports the instance that holds the address.
+    pub observed: bool,
+    /// The service to migrate in order to move the address.
+    pub held_by: ServiceName,
+    /// Why clients may be unable to reach the address on that node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trouble: Option<String>,
+}
+
+impl AddressView {
+    /// Says where the address is, such as `10.0.0.50 is on n2`.
+    pub fn describe(&self) -> String {
+        let ip = &self.ip;
+        match (&self.node, &self.trouble) {
+            (Some(node), Some(trouble)) => format!("{ip} is on {node}, but {trouble}"),
+            (Some(node), None) if self.observed => format!("{ip} is on {node}"),
+            (Some(node), None) => format!("{ip} was last known to be on {node}"),
+            (None, _) => format!("no node is known to have {ip}"),
+        }
+    }
+}
+
+/// Adds the addresses to a service's row. `instances` are those of the service and of its address holder.
+pub(super) fn add_addresses(ctx: &ViewContext<'_>, row: &mut ServiceView, instances: &[&Arc<InstanceView>]) {
+    let holder = row.name.address_holder().ok().filter(|_| row.spec.needs_address_holder());
+    for address in &row.spec.extras.addresses {
+        let instance = instances.iter().find(|instance| {
+            let is_down = matches!(
+                instance.state,
+                InstanceState::Waiting
+                    | InstanceState::Starting
+                    | InstanceState::Stopped
+                    | InstanceState::Failed
+            );
+            let spec = ctx.state.services.get(&instance.service).map(|it| it.spec_of(instance.version));
+            !is_down
+                && spec.is_some_and(|spec| spec.held_addresses().iter().any(|held| held.ip == address.ip))
+        });
+        let running = instance.filter(|it| it.observed && it.state == InstanceState::Running);
+        let trouble = running.and_then(|instance| {
+            let report = &ctx.input.observed.nodes.get(instance.node.as_ref()?)?.report;
+            let link_trouble = match HostNetworks::from_report(&report.executors)?.choose_network(address) {
+                Ok(network) => (!network.is_up).then(|| format!("{} has no link", network.interface)),
+                Err(why) => Some(why),
+            };
+            let note = format!("{ATTACH_NOTE}{} ", address.ip);
+            link_trouble.or_else(|| instance.why.because.iter().find(|line| line.starts_with(&note)).cloned())
+        });
+        row.addresses.push(AddressView {
+            ip: address.ip.to_string(),
+            node: instance.and_then(|instance| instance.node.clone()),
+            observed: running.is_some(),
+            held_by: holder.clone().unwrap_or_else(|| row.name.clone()),
+            trouble,
+        });
+    }
+    if row.replicas.wanted == 0 {
+        return;
+    }
+    let why = Arc::make_mut(&mut row.why);
+    for address in &row.addresses {
+        let sentence = format!("; {}", address.describe());
+        row.verdict.sentence.push_str(&sentence);
+        why.verdict.push_str(&sentence);
+        // Only the holder raises the alert, so that there is one for each problem.
+        if address.trouble.is_some() && holder.is_none() && row.verdict.level < Severity::Warning {
+            row.verdict.level = Severity::Warning;
+            "degraded".clone_into(&mut row.verdict.word);
+        }
+    }
+    why.because.extend(holder.map(|holder| {
+        format!("{holder} keeps the address beside one healthy instance; see quorate why {holder}")
+    }));
+    why.because.extend(row.spec.extras.address_of.iter().map(|owner| {
+        format!("{} holds the address of {owner}, and runs only beside a healthy instance of it", row.name)
+    }));
+}
