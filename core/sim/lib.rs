@@ -6,6 +6,7 @@
 //!
 //! Invariants are checked against the hosts, not against State. Equal seeds produce equal worlds, byte for byte.
 
+mod addresses;
 #[cfg(test)]
 mod cell_tests;
 mod cells;

@@ -186,6 +186,12 @@ pub(super) enum BugKind {
     PrepareAnyFolder,
     /// A node erases folders that it has put aside without checking State.
     EraseKeptData,
+    /// The leader does not wait for the kernel to remove an address.
+    AddressWithoutGrace,
+    /// The guard reports a stop, and leaves the address to the kernel.
+    StopLeavesAddress,
+    /// The guard does not read the clock again after it has renewed an address.
+    AddressReadsClockOnce,
     /// A view takes the last acknowledgement of a quorum as current, however old it is.
     ViewKeepsQuorum,
     /// A view takes the last report of each node as current, however old it is.

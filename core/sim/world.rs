@@ -239,7 +239,11 @@ impl SimWorld {
                 }
                 let next = ctx.random.draw_between(TICK_INTERVAL_US.0, TICK_INTERVAL_US.1);
                 ctx.schedule_after(next, SimEvent::TickHost { host: host.index });
-                if let Err((invariant, detail)) = self.checkers.check_host(host, ctx) {
+                let index = host.index;
+                let checked = self.checkers.check_host(host, ctx);
+                let checked =
+                    checked.and_then(|()| self.checkers.check_addresses(index, &self.hosts, ctx.now_us));
+                if let Err((invariant, detail)) = checked {
                     self.record_violation(invariant, detail);
                 }
             }

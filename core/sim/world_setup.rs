@@ -95,6 +95,9 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
     let hosts = hosts.collect();
     let (mut services, mut behaviours) = draw_services(random, options);
     draw_ending_services(seed, options, count, &mut services, &mut behaviours);
+    if is_drawn && is_new && options.planted_bugs == Default::default() {
+        crate::addresses::draw_addresses(seed, &mut services);
+    }
     let device = |random: &mut SimRandom| SimFenceDevice {
         fault: match random.draw_below(100) {
             0..55 => FenceDeviceFault::None,

@@ -18,6 +18,7 @@ use quorate_model::units::{BootMs, Millis, WallMs};
 
 use crate::CoverageEvent;
 use crate::host::SimHost;
+use crate::host::addresses::{awaits_removal, update_addresses};
 use crate::host::context::SimContext;
 use crate::host::folders::SimFolder;
 use crate::host::messages::{GuardCall, SimEvent};
@@ -40,6 +41,7 @@ pub(crate) fn receive_call(host: &mut SimHost, ctx: &mut SimContext, call: Guard
                     host.deadlines_back_at_us = ctx.now_us;
                 }
                 host.guard_state.deadlines_lifted = lifted;
+                update_addresses(host, ctx);
             }
         }
         GuardCall::Start(start) => accept_start(host, ctx, &start),
@@ -344,6 +346,7 @@ pub(crate) fn tick_guard(host: &mut SimHost, ctx: &mut SimContext) {
         return;
     }
     let now = host.clock_at(ctx.now_us);
+    update_addresses(host, ctx);
     let acts = host.can_guard_act();
     let forgets = ctx.has_bug(BugKind::ForgetDeadlines);
     let held = host.are_deadlines_held(ctx);
@@ -457,6 +460,7 @@ pub(crate) fn build_inventory(host: &SimHost, ctx: &SimContext) -> BTreeMap<Slot
             InstancePhase::Running if hangs => {
                 InstancePhase::Unknown("the engine does not answer".to_owned())
             }
+            phase if !phase.may_run() && awaits_removal(host, ctx, slot) => InstancePhase::Stopping,
             phase => phase.clone(),
         };
         let instance = known.map(|known| InstanceReport {

@@ -3,6 +3,7 @@
 //!
 //! This module handles power, boots and pauses. It makes none of a node's decisions.
 
+pub(super) mod addresses;
 pub(super) mod agent;
 pub(super) mod bug_effects;
 pub(super) mod cell;

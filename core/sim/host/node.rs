@@ -194,7 +194,7 @@ impl SimNode {
                 unarmed: None,
             },
             usage: NodeUsage::default(),
-            executors: host.facts.executors.clone(),
+            executors: super::addresses::report_executors(host),
             slots: self.inventory.clone().unwrap_or_default().into(),
             transfers: self.transfers.clone(),
             fencing: FencingReport { attempts: self.fencing.clone(), ..FencingReport::default() },

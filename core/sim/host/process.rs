@@ -81,6 +81,7 @@ pub(crate) struct RegisteredRun {
 /// The state that guard and twin share. It is lost on reboot.
 #[derive(Debug, Default)]
 pub(crate) struct GuardBootState {
+    pub(crate) addresses: super::addresses::KernelAddresses,
     pub(crate) registry: BTreeMap<SlotId, RegisteredRun>,
     pub(crate) valid_until: Option<BootMs>,
     /// The number of the terms under which the lease was issued.
@@ -99,6 +100,7 @@ impl GuardBootState {
     /// Marks every running instance as exited for an unknown reason.
     pub(super) fn all_are_gone(&mut self, now: BootMs) {
         self.arrived_machines.clear();
+        self.addresses.held.clear();
         for known in self.registry.values_mut().filter(|known| known.phase.may_run()) {
             known.phase =
                 InstancePhase::Exited(ExitReason { kind: ExitKind::Lost, code: None, signal: None });

@@ -22,6 +22,7 @@ mod liveness;
 mod migration;
 mod newest_data;
 mod no_livelock;
+mod one_address;
 mod one_fence;
 mod one_instance;
 mod parts;
@@ -272,12 +273,26 @@ impl InvariantCheckers {
         self.name_breach("what_lost_its_lease_is_dead_by_its_deadline", dead)
     }
 
+    /// Checks the floating addresses of one host; called at short intervals.
+    pub(super) fn check_addresses(
+        &self,
+        host: usize,
+        hosts: &[SimHost],
+        now_us: u64,
+    ) -> Result<(), InvariantBreach> {
+        self.name_breach(
+            "no_address_is_on_two_hosts",
+            one_address::check_addresses(&hosts[host], hosts, now_us),
+        )
+    }
+
     pub(super) fn excused_hosts(&self, hosts: &[SimHost], now_us: u64) -> Vec<usize> {
         excused_hosts::excused_hosts(hosts, &self.lease, now_us)
     }
 
     /// Checks, after the heal, that all wanted work runs.
     pub(super) fn check_liveness(&self, hosts: &[SimHost], ctx: &SimContext) -> Result<(), String> {
+        one_address::check_held(hosts)?;
         liveness::check_liveness(hosts, ctx)
     }
 

@@ -59,6 +59,10 @@ pub(super) fn check_preemptions(
         {
             continue;
         }
+        // Not a preemption: an address holder reserves nothing, and follows the instances of its service.
+        if service.spec.extras.address_of.is_some() {
+            continue;
+        }
         ctx.count_event(CoverageEvent::Preemptions);
         let stays = |(other, claim): &(&SlotId, &Claim)| {
             claim.stop.is_none() && !stops.contains_key(&(*other, claim.token))
