@@ -5,6 +5,8 @@
 #   tests/long.sh rounds [ROUNDS]             a cluster split three to two, with random timings; 50 rounds
 #   tests/long.sh soak [SECONDS] [SERVICES]   random faults on five nodes; 1800 seconds, 50 services
 #   tests/long.sh postgres [FAULTS]           PostgreSQL on three hosts through reboots, cuts, kills and moves; 100 faults
+#   tests/long.sh address [FAULTS]            nginx with a floating address through cuts, freezes, kills and moves; 300 faults
+#   tests/long.sh keepalived [ROUNDS]         the failover time of an address, beside keepalived; 15 rounds
 #   tests/long.sh upgrades [ROUNDS]           a cluster at work, changed from the released program to this one and back;
 #                                             10 rounds
 #   tests/long.sh deploys [COUNT]             what `deploy --wait` says, against the processes; 200 deployments
@@ -107,6 +109,14 @@ case "${1:-}" in
   postgres)
     export QUORATE_FAULTS="${2:-100}"
     test=data_faults::every_start_of_postgresql_has_every_acknowledged_row
+    ;;
+  address)
+    export QUORATE_FAULTS="${2:-300}"
+    test=floating::faults::never_do_two_hosts_answer_for_an_address
+    ;;
+  keepalived)
+    export QUORATE_ROUNDS="${2:-15}"
+    test=floating::benchmark::timed_an_address_fails_over_about_as_quickly_as_with_keepalived
     ;;
   upgrades)
     export QUORATE_ROUNDS="${2:-10}"

@@ -6,6 +6,7 @@ mod clock;
 mod data_faults;
 mod encryption;
 mod engines;
+mod floating;
 mod hosts;
 mod lab;
 mod leaders;

@@ -164,8 +164,9 @@ impl Cluster {
         self.await_voters(0, self.members.len());
     }
 
+    /// Waits until this many nodes vote, are alive and armed.
     #[track_caller]
-    fn await_voters(&self, at: usize, count: usize) {
+    pub fn await_voters(&self, at: usize, count: usize) {
         await_some("all nodes vote, hold a lease and are armed", || {
             let nodes = self.json(at, &["nodes"])?;
             let items = nodes["items"].as_array().cloned().unwrap_or_default();

@@ -12,6 +12,7 @@ declare -A TESTS_OF=(
   [cgroups]='^(limits::|twin::|watchdog::a_node_whose|contract::\w+::(one_that_takes_too_much_memory|timed_a_quarter))'
   [loop]='^power::'
   [netns]='^(partition::|cluster::hosts::|cluster::dns::the_c_library)'
+  [keepalived]='^partition::floating::benchmark::'
   [faketime]='^(partition::clock::|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
   [postgres]='^partition::data_faults::'
@@ -70,6 +71,9 @@ install_loop() { apt_install e2fsprogs mount; }
 
 has_netns() { has_root && has ip nft; }
 install_netns() { apt_install iproute2 nftables; }
+
+has_keepalived() { [ -x /usr/sbin/keepalived ]; }
+install_keepalived() { apt_install keepalived; }
 
 has_faketime() { compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null; }
 install_faketime() { apt_install libfaketime; }

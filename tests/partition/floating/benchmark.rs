@@ -1,0 +1,110 @@
+//! The time from the death of a host to the client's next answer, beside keepalived with its defaults on the same hosts.
+//! QUORATE_ROUNDS gives the number of deaths for each.
+
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
+use serde_json::json;
+
+use super::site::{ADDRESS, NGINX, Site};
+use super::witnesses::Witnesses;
+use crate::partition::rig::setting;
+
+const KEEPALIVED: &str = "/usr/sbin/keepalived";
+
+/// Starts keepalived and an nginx, which runs on every host all the time.
+fn start_keepalived(site: &Site, at: usize) -> Child {
+    let folder = tempfile::tempdir_in(site.0.dir.path()).unwrap().keep();
+    let file = format!(
+        "vrrp_instance web {{\ninterface mgmt\nvirtual_router_id 1\nvirtual_ipaddress {{\n{ADDRESS}\n}}\n}}\n"
+    );
+    std::fs::write(folder.join("conf"), file).unwrap();
+    let script = format!("{KEEPALIVED} -nlGP -f $PWD/conf -p $PWD/pid -r $PWD/vrrp 2>log &\n{NGINX}");
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", &script])
+        .current_dir(&folder)
+        .env("QUORATE_NODE", site.0.name(at))
+        .stdout(Stdio::null());
+    let child = site.0.lab.within(at, || command.spawn()).unwrap();
+    await_some("keepalived is a backup", || {
+        let log = std::fs::read_to_string(folder.join("log")).unwrap_or_default();
+        if log.contains("Entering BACKUP") { Ok(()) } else { Err(log) }
+    });
+    child
+}
+
+/// Kills the host with the address. Returns that host and the time until another one answers.
+fn measure_death(site: &Site, witnesses: &Witnesses) -> (usize, Duration) {
+    // The death falls anywhere between two heartbeats.
+    std::thread::sleep(Duration::from_millis(rand::random_range(1_000..2_000)));
+    let holder = witnesses.await_holder();
+    let began = Instant::now();
+    site.kill_host(holder);
+    (holder, witnesses.await_answer(began, |host| host != holder).1)
+}
+
+/// Prints the times of all rounds, and returns their median in seconds.
+fn measure(what: &str, round: impl FnMut() -> Duration) -> f64 {
+    let rounds = setting("QUORATE_ROUNDS").unwrap_or(1) as usize;
+    let mut times: Vec<Duration> = std::iter::repeat_with(round).take(rounds).collect();
+    times.sort();
+    println!("{what}: median {:.2?} of {times:.2?}", times[rounds / 2]);
+    times[rounds / 2].as_secs_f64()
+}
+
+#[test]
+fn timed_an_address_fails_over_about_as_quickly_as_with_keepalived() {
+    require("keepalived", std::path::Path::new(KEEPALIVED).exists());
+    let site = Site::prepared();
+    let witnesses = Witnesses::start(&site.0.lab, ADDRESS);
+    let mut children: Vec<Child> = (0..3).map(|at| start_keepalived(&site, at)).collect();
+    let peer = measure("keepalived", || {
+        witnesses.await_holder();
+        let (dead, time) = measure_death(&site, &witnesses);
+        site.plug(dead, true);
+        children.push(start_keepalived(&site, dead));
+        time
+    });
+    drop((witnesses, site));
+    for mut child in children {
+        child.wait().unwrap();
+    }
+
+    let [lan, default] = ["lan", "default"].map(|profile| {
+        let mut site = Site::prepared();
+        for at in 0..3 {
+            site.0.edit_file(at, |file| {
+                let kept = file.lines().filter(|line| {
+                    !["heartbeat:", "timing:", "log:"].iter().any(|key| line.starts_with(key))
+                });
+                format!("{}\ntiming: {{profile: {profile}}}\n", Vec::from_iter(kept).join("\n"))
+            });
+        }
+        site.0.form_of(&[0, 1, 2]);
+        site.deploy(json!({}));
+        let witnesses = Witnesses::start(&site.0.lab, ADDRESS);
+        let planned = measure(
+            &format!("a planned move with the profile {profile}, including the start of nginx"),
+            || {
+                site.await_calm();
+                let holder = witnesses.await_holder();
+                site.0.done(0, &["migrate", "web", "--wait"]);
+                witnesses.await_answer(Instant::now(), |host| host != holder);
+                witnesses.last_handover()
+            },
+        );
+        assert!(planned < 2.0, "{planned}");
+        measure(&format!("Quorate with the profile {profile}"), || {
+            site.await_calm();
+            let (dead, time) = measure_death(&site, &witnesses);
+            site.boot_host(dead);
+            time
+        })
+    });
+    println!("the profile lan takes {:.2} times as long as keepalived", lan / peer);
+    // A single round varies by a heartbeat interval and an election.
+    assert!(lan < peer + 3.0 && default < 10.0, "{lan}, {default}");
+}
