@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-# The last release, 0.5.0: all that it stored, said and was told has to be understood by every later one.
+# Release 0.5.0, which tests/compat runs against: every later one has to understand all that it stored, said and was told.
 released=fadb62b3772976778510ddffcb6ea8b455f80e03
 
 only=

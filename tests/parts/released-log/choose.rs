@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::command::Proposal;
-use quorate_core::ids::Revision;
-use quorate_core::state::State;
+use quorate_model::ids::Revision;
+use quorate_state::State;
+use quorate_state::command::Proposal;
 
 /// A log that may be taken.
 pub struct Candidate {

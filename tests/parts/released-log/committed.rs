@@ -3,8 +3,8 @@
 use super::raft_log::SimPayload;
 use super::world::SimWorld;
 use super::{SimOptions, recovery};
-use crate::command::Proposal;
-use crate::state::State;
+use quorate_state::State;
+use quorate_state::command::Proposal;
 
 /// Runs a world. Every entry that its newest node has applied, and the State that node came to.
 pub fn committed(seed: u64, options: &SimOptions) -> Option<(Vec<Vec<Proposal>>, State)> {

@@ -3,9 +3,9 @@
 use super::super::testkit::{Cluster, admission, asked};
 use super::{NODES, SeededRandom, any_proposal};
 use crate::command::{Command, Proposal};
-use crate::ids::ClusterId;
-use crate::level::FeatureLevel;
-use crate::state::{ClusterSettings, State};
+use crate::{ClusterSettings, State};
+use quorate_model::ids::ClusterId;
+use quorate_model::level::FeatureLevel;
 
 /// A log of so many entries, most of them in no sensible order.
 pub fn drawn(seed: u64, length: usize) -> Vec<Vec<Proposal>> {
@@ -18,7 +18,8 @@ pub fn drawn(seed: u64, length: usize) -> Vec<Vec<Proposal>> {
     log.push(vec![asked(Command::RaiseLevel { to: FeatureLevel::NEWEST })]);
     log.iter().for_each(|entry| drop(cluster.entry(entry)));
     while log.len() < length {
-        let entry: Vec<Proposal> = (0..dice.number_below(4)).map(|_| any_proposal(&mut dice, &cluster)).collect();
+        let entry: Vec<Proposal> =
+            (0..dice.number_below(4)).map(|_| any_proposal(&mut dice, &cluster)).collect();
         cluster.entry(&entry);
         log.push(entry);
     }

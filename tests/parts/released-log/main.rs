@@ -12,17 +12,17 @@ use std::{env, fs};
 
 use choose::{Candidate, choose};
 use format::{Entry, Log, Outcome, Released};
-use quorate_core::command::Proposal;
-use quorate_core::ids::Revision;
-use quorate_core::level::FeatureLevel;
-use quorate_core::sim::{SimOptions, committed::committed};
-use quorate_core::spec::{SpecDefaults, parse_services};
-use quorate_core::state::{State, codec, drawn};
+use quorate_model::ids::Revision;
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::{SpecDefaults, parse_services};
+use quorate_sim::{SimOptions, committed::committed};
+use quorate_state::command::Proposal;
+use quorate_state::{State, codec, drawn};
 use serde_bytes::ByteBuf;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Worlds of the simulator and drawn logs: how many there are to choose from, and how many are taken.
-const WORLDS: (u64, usize) = (60, 4);
+const WORLDS: (u64, usize) = (24, 4);
 const DRAWN: (u64, usize) = (20, 1);
 
 fn main() {

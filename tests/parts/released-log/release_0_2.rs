@@ -1,6 +1,6 @@
 //! Uses what came with release 0.2: files that are deployed whole, later keys of a service, and purges.
 
-use quorate_core::command::Command;
+use quorate_state::command::Command;
 
 use crate::writer::{Writer, parse, spec};
 

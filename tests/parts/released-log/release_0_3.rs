@@ -3,9 +3,9 @@
 #[path = "release_0_2.rs"]
 mod earlier;
 
-use quorate_core::access::{NewToken, Role, SecretPhase, TokenPurpose};
-use quorate_core::command::Command;
-use quorate_core::units::WallMs;
+use quorate_model::access::{NewToken, Role, SecretPhase, TokenPurpose};
+use quorate_model::units::WallMs;
+use quorate_state::command::Command;
 
 use crate::writer::{NODES, Writer, admission, parse};
 

@@ -3,13 +3,13 @@
 #[path = "release_0_3.rs"]
 mod earlier;
 
-use quorate_core::backup::{BackupStatus, SavedBackup};
-use quorate_core::command::{Command, RolloutAction};
-use quorate_core::event::Severity;
-use quorate_core::group::GroupRules;
-use quorate_core::incident::{Delivery, Incident, IncidentStatus, Notification};
-use quorate_core::spec::OnFailure;
-use quorate_core::units::{Millis, WallMs};
+use quorate_model::backup::{BackupStatus, SavedBackup};
+use quorate_model::group::GroupRules;
+use quorate_model::spec::OnFailure;
+use quorate_model::units::{Millis, WallMs};
+use quorate_state::command::{Command, RolloutAction};
+use quorate_state::event::Severity;
+use quorate_state::incident::{Delivery, Incident, IncidentStatus, Notification};
 
 use crate::writer::{Writer, parse, spec};
 

@@ -5,17 +5,17 @@ mod earlier;
 
 use std::sync::Arc;
 
-use quorate_core::access::{NewToken, Role, TokenPurpose};
-use quorate_core::asset::{ConfigBody, Digest, Package};
-use quorate_core::command::{
+use quorate_model::access::{NewToken, Role, TokenPurpose};
+use quorate_model::asset::{ConfigBody, Digest, Package};
+use quorate_model::group::GroupRules;
+use quorate_model::ids::{ClusterId, Epoch, Revision, Token};
+use quorate_model::job::RunKey;
+use quorate_model::session::{SessionId, SessionSpec};
+use quorate_model::units::Millis;
+use quorate_state::CellPromise;
+use quorate_state::command::{
     AssetChange, Command, DelegationAction, DelegationStep, JobAction, RunStep, SessionChange,
 };
-use quorate_core::group::GroupRules;
-use quorate_core::ids::{ClusterId, Epoch, Revision, Token};
-use quorate_core::job::RunKey;
-use quorate_core::session::{SessionId, SessionSpec};
-use quorate_core::state::CellPromise;
-use quorate_core::units::Millis;
 
 use crate::writer::{Writer, admission, parse, spec};
 

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use quorate_core::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
-use quorate_core::ids::{BootId, ClusterId, DiskId, MachineId, Revision, SlotId};
-use quorate_core::level::FeatureLevel;
-use quorate_core::spec::{Resources, ServiceSpec, SpecDefaults, parse_service};
-use quorate_core::state::{ClusterSettings, Rejection, Reply, State};
-use quorate_core::units::WallMs;
+use quorate_model::ids::{BootId, ClusterId, DiskId, MachineId, Revision, SlotId};
+use quorate_model::level::FeatureLevel;
+use quorate_model::spec::{Resources, ServiceSpec, SpecDefaults, parse_service};
+use quorate_model::units::WallMs;
+use quorate_state::command::{Actor, Command, NodeAdmission, NodeFacts, Proposal};
+use quorate_state::{ClusterSettings, Rejection, Reply, State};
 
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
