@@ -16,9 +16,10 @@ pub(super) fn holds_address(state: &State, slot: &SlotId) -> bool {
     state.services.get(&slot.service).is_some_and(|service| service.spec.holds_addresses())
 }
 
-/// Explains why clients could not reach the service through its addresses on this node.
+/// Explains why clients could not reach the service through its addresses on this node. One of several instances needs only
+/// a node on which the address holder could join it.
 pub(super) fn explain_unfit_node(ctx: &PlanContext<'_>, spec: &ServiceSpec, node: &NodeId) -> Option<String> {
-    if !spec.holds_addresses() {
+    if spec.extras.addresses.is_empty() {
         return None;
     }
     if ctx.node_record(node)?.facts.is_cell() {
@@ -30,9 +31,10 @@ pub(super) fn explain_unfit_node(ctx: &PlanContext<'_>, spec: &ServiceSpec, node
                 .to_owned(),
         );
     };
-    for address in spec.held_addresses() {
+    for address in &spec.extras.addresses {
         match networks.choose_network(address) {
-            Ok(network) if network.is_up => {}
+            Ok(network) if network.is_up || !spec.holds_addresses() => {}
+            Err(_) if networks.find_own(address.ip).is_some() && !spec.holds_addresses() => {}
             Ok(network) => {
                 return Some(format!("{}, the interface for {}, has no link", network.interface, address.ip));
             }
@@ -44,8 +46,15 @@ pub(super) fn explain_unfit_node(ctx: &PlanContext<'_>, spec: &ServiceSpec, node
 }
 
 fn is_serving_on(ctx: &PlanContext<'_>, service: &ServiceName, node: &NodeId) -> bool {
+    // A version without an address was told to listen on its node's own address only.
+    let has_address = |version| {
+        ctx.service_record(service).is_some_and(|it| !it.spec_of(version).extras.addresses.is_empty())
+    };
     ctx.state.claims_on_node(node).any(|(slot, claim)| {
-        slot.service == *service && ctx.is_healthy(slot, claim) && !ctx.is_stopping(slot, claim)
+        slot.service == *service
+            && has_address(claim.version)
+            && ctx.is_healthy(slot, claim)
+            && !ctx.is_stopping(slot, claim)
     })
 }
 
@@ -67,7 +76,8 @@ pub(super) fn explain_taken_address(
 }
 
 /// Finds an address that a host has without Quorate, for example from a keepalived that still runs.
-fn explain_configured_address(ctx: &PlanContext<'_>, spec: &ServiceSpec) -> Option<String> {
+pub(super) fn explain_configured_address(ctx: &PlanContext<'_>, spec: &ServiceSpec) -> Option<String> {
+    spec.held_addresses().first()?;
     ctx.observed.nodes.iter().filter(|(node, _)| !ctx.is_lost(node)).find_map(|(node, received)| {
         let networks = HostNetworks::from_report(&received.report.executors)?;
         spec.held_addresses().iter().find_map(|address| {

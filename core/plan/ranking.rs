@@ -43,6 +43,7 @@ fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let takes_from_host = |spec: &ServiceSpec| spec.workload.needs_exclusive_resource();
     one.resources == other.resources
         && one.placement == other.placement
+        && one.extras.addresses == other.extras.addresses
         && one.extras.assets.artifact == other.extras.assets.artifact
         && find_cell_obstacle(one) == find_cell_obstacle(other)
         && one.workload.executor_kind() == other.workload.executor_kind()

@@ -383,6 +383,11 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
     if ctx.interrupted.contains(slot) || ctx.is_ending(slot, claim) {
         return;
     }
+    // The new version could not start, so the old one keeps running.
+    let newest = ctx.service_record(&slot.service).map(|service| &service.spec);
+    if let Some(detail) = newest.and_then(|spec| crate::addresses::explain_configured_address(ctx, spec)) {
+        return ctx.report_operation_waiting(id, slot, WaitCause::Operator { detail }, None);
+    }
     match ctx.check_healthy_minimum(slot, rollout.policy.parallel) {
         Err(detail) => ctx.report_waiting(subject, WaitCause::Throttled { detail }, None),
         Ok(()) if ctx.reserve_token(slot) => {
