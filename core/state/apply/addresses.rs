@@ -8,7 +8,7 @@ use quorate_model::spec::ServiceSpec;
 use super::services::limit_exceeded;
 use super::{EntryApplier, limits, refused};
 use crate::command::Command;
-use crate::{Rejection, ServiceRecord};
+use crate::{Rejection, ServiceRecord, slot_range};
 
 impl EntryApplier<'_> {
     /// Refuses a spec with an address that belongs to a node or to another service.
@@ -97,7 +97,15 @@ impl EntryApplier<'_> {
         }
     }
 
-    /// Creates, changes, stops or deletes a service's address holder, after the service itself has changed.
+    /// True while the newest version waits for a window, its group or a promotion. The addresses change only afterwards.
+    fn is_served_by_older_version(&self, service: &ServiceRecord) -> bool {
+        let name = &service.spec.name;
+        let claims = || self.state.slots.range(slot_range(name)).flat_map(|(_, slot)| &slot.claims);
+        claims().any(|claim| claim.version != service.version && claim.stop.is_none())
+            && (self.is_unpromoted(name) || claims().all(|claim| claim.version != service.version))
+    }
+
+    /// Creates, changes, stops or deletes a service's address holder, after the service or its claims have changed.
     pub(super) fn update_address_holder(&mut self, name: &ServiceName) {
         let (Some(service), Ok(holder)) = (self.state.services.get(name), name.address_holder()) else {
             return;
@@ -106,6 +114,10 @@ impl EntryApplier<'_> {
         let wanted = service.spec.address_holder_spec().filter(|_| !service.deleting).map(Arc::new);
         let existing =
             self.state.services.get(&holder).filter(|it| it.spec.extras.address_of.is_some()).cloned();
+        let is_holding = existing.as_ref().is_some_and(|it| it.wanted_count() > 0);
+        if is_holding && !is_stopped && !service.deleting && self.is_served_by_older_version(service) {
+            return;
+        }
         // `check_addresses` has checked the limits. At the limit of operations, the next change replaces the holder.
         let _ = match (wanted, existing) {
             (None, None) => return,
@@ -120,5 +132,64 @@ impl EntryApplier<'_> {
                 self.redeploy_service(&spec, true, old, "deploy")
             }
         };
+    }
+}
+
+/// A service that is not exclusive keeps its address holder when one instance is left, so that this instance need not restart.
+pub(super) fn keep_address_holder(spec: Arc<ServiceSpec>, old: &ServiceRecord) -> Arc<ServiceSpec> {
+    if spec.holds_addresses() && spec.exclusive.is_none() && !old.exclusive {
+        return Arc::new(ServiceSpec { exclusive: Some(false), ..ServiceSpec::clone(&spec) });
+    }
+    spec
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::level::FeatureLevel;
+
+    use super::super::testkit::{Cluster, service};
+    use crate::command::Command;
+
+    fn deployed(keys: &str) -> Cluster {
+        let mut cluster = Cluster::of(&["n1", "n2"]);
+        cluster.ok(Command::RaiseLevel { to: FeatureLevel::ADDRESSES });
+        cluster.deploy("web", keys);
+        cluster.grant("web/0", "n1");
+        cluster
+    }
+
+    fn held_address(cluster: &Cluster) -> Option<String> {
+        let holder =
+            cluster.state.services.get(&service("web.address")).filter(|it| it.wanted_count() > 0)?;
+        Some(holder.spec.held_addresses()[0].ip.to_string())
+    }
+
+    #[test]
+    fn a_new_address_waits_for_its_rollout() {
+        let mut cluster = deployed("replicas: 2\naddress: 10.0.0.50");
+        cluster.deploy("web", "replicas: 2\naddress: 10.0.0.51");
+        assert_eq!(held_address(&cluster).unwrap(), "10.0.0.50");
+        cluster.grant("web/1", "n2");
+        assert_eq!(held_address(&cluster).unwrap(), "10.0.0.51");
+        cluster.ok(Command::StopService { service: service("web") });
+        assert_eq!(held_address(&cluster), None);
+    }
+
+    #[test]
+    fn the_last_of_several_instances_is_not_replaced() {
+        let mut cluster = deployed("replicas: 2\naddress: 10.0.0.50");
+        cluster.ok(Command::Scale { service: service("web"), replicas: 1 });
+        cluster.deploy("web", "address: 10.0.0.50");
+        let web = cluster.state.services.get(&service("web")).unwrap();
+        assert_eq!((web.version.0, web.exclusive, held_address(&cluster).is_some()), (1, false, true));
+    }
+
+    #[test]
+    fn scaling_an_exclusive_service_leaves_nothing_to_roll_back_and_keeps_the_address_claimed() {
+        let mut cluster = deployed("address: 10.0.0.50");
+        cluster.ok(Command::Scale { service: service("web"), replicas: 2 });
+        assert_eq!(cluster.state.rollouts.get(&service("web")).unwrap().previous, None);
+        let holder = &cluster.state.services.get(&service("web.address")).unwrap().spec;
+        assert_eq!(cluster.state.find_address_claim(holder).unwrap().1.to_string(), "web/0");
     }
 }

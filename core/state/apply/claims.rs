@@ -86,6 +86,7 @@ impl EntryApplier<'_> {
             self.begin_attempt(&key.clone(), shard, Runner::Node(node.clone()))?;
         }
         let reply = self.put_claim(slot, claim);
+        self.update_address_holder(&slot.service);
         if pending.is_some() {
             self.set_pending_data(slot, pending);
         }
@@ -251,6 +252,7 @@ impl EntryApplier<'_> {
         });
         self.abandon_pending_data(slot, token);
         self.end_attempt_of_claim(slot, &claim, evidence);
+        self.update_address_holder(&slot.service);
         self.forget_deleted_service(&slot.service);
         Ok(Reply::Accepted)
     }

@@ -26,7 +26,8 @@ impl EntryApplier<'_> {
         let previous = self.state.last_good_version(name).unwrap_or(old.version);
         let is_running = self.state.slots.range(slot_range(name)).any(|(_, slot)| !slot.claims.is_empty());
         // A restart, or a return to the last good version, needs no canaries and has no version to roll back to.
-        let is_new = cause != ROLLBACK_CAUSE && !old.spec_of(previous).has_same_instance_spec(&new.spec);
+        let way_back = new.spec.rolled_back_to(old.spec_of(previous));
+        let is_new = cause != ROLLBACK_CAUSE && !way_back.has_same_instance_spec(&new.spec);
         let stage = match self.state.group_rules(&new.spec) {
             _ if !is_new || !is_running => RolloutStage::Replacing,
             Some(rules) if !rules.is_open_at(self.at) => RolloutStage::Scheduled,

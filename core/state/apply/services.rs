@@ -7,6 +7,7 @@ use quorate_model::job::RunOutcome;
 use quorate_model::level::FeatureLevel;
 use quorate_model::spec::ServiceSpec;
 
+use super::addresses::keep_address_holder;
 use super::{CommandResult, EntryApplier, limits, not_found, refused};
 use crate::event::Event;
 use crate::{
@@ -33,6 +34,7 @@ impl EntryApplier<'_> {
             None => None,
             Some(_) => Some(self.require_live_service(&spec.name)?),
         };
+        let spec = &old.as_ref().map_or_else(|| spec.clone(), |old| keep_address_holder(spec.clone(), old));
         let stored = old.as_ref().map(|record| record.exclusive);
         let exclusive = spec.exclusive.or(stored).unwrap_or(spec.replicas <= 1);
         self.check_spec(spec, exclusive)?;
@@ -133,16 +135,15 @@ impl EntryApplier<'_> {
         if record.spec.replicas == replicas {
             return Ok(Reply::Unchanged);
         }
-        let mut spec = ServiceSpec { replicas, ..ServiceSpec::clone(&record.spec) };
-        if spec.holds_addresses() && !record.exclusive {
-            // The address stays with its holder, so that the last instance need not restart.
-            spec.exclusive = Some(false);
-        }
+        let spec = keep_address_holder(
+            Arc::new(ServiceSpec { replicas, ..ServiceSpec::clone(&record.spec) }),
+            &record,
+        );
         self.check_spec(&spec, record.exclusive)?;
         if spec.holds_addresses() != record.spec.holds_addresses() {
             record.version = Version(record.version.0 + 1);
         }
-        record.spec = Arc::new(spec);
+        record.spec = spec;
         self.store_deployment(record, "scale")
     }
 

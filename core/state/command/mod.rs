@@ -423,6 +423,11 @@ impl Command {
                 admission.facts.required_level().max(FeatureLevel::TOKENS)
             }
             Command::RecordRunEnd { .. } | Command::PurgeService { .. } => FeatureLevel::RUN_ENDS,
+            // Earlier releases logged every delegation at the level of cells, and their logs have to replay.
+            Command::ChangeDelegation(DelegationStep {
+                action: DelegationAction::Start { spec, .. },
+                ..
+            }) if spec.required_level() >= FeatureLevel::ADDRESSES => spec.required_level(),
             Command::ChangeData(..) | Command::SetMaxLoss(_) => FeatureLevel::DATA,
             Command::SteerJob(..)
             | Command::AdvanceRun(_)
