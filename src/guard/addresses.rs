@@ -75,7 +75,7 @@ impl Supervisor {
         false
     }
 
-    /// Removes the floating addresses of runs whose record cannot be read.
+    /// Removes the floating addresses of runs whose record is missing or cannot be read.
     pub(super) fn remove_unknown_addresses(&self) {
         let known: Vec<IpAddr> = self.list_runs().flat_map(|run| list_addresses(&run.record.start)).collect();
         if let Err(error) = remove_floating_addresses(|ip| !known.contains(&ip)) {

@@ -128,9 +128,6 @@ impl Supervisor {
             let group = self.cgroups.make_group(&id, record.placement.uses_slice)?;
             self.adopt_run(id, record, group);
         }
-        if !broken.is_empty() {
-            self.remove_unknown_addresses();
-        }
         let owned: BTreeSet<(SlotId, bool)> = self
             .slots
             .iter()
@@ -145,6 +142,9 @@ impl Supervisor {
                 }
                 self.orphan_groups.push(group);
             }
+        }
+        if !broken.is_empty() || !self.orphan_groups.is_empty() {
+            self.remove_unknown_addresses();
         }
         Ok(())
     }
