@@ -298,6 +298,9 @@ fn service_state(service: &ServiceView, instances: &[&InstanceView]) -> ServiceS
         {
             Some(format!("{name}: {}", service.verdict.sentence))
         }
+        0 if finished == 0 && service.addresses.iter().any(|it| it.observed != (wanted > 0)) => {
+            Some(format!("{name}: {}", service.verdict.sentence))
+        }
         0 => None,
         left => Some(format!("{name}: {} still to end", format_count(left, "instance", "instances"))),
     };

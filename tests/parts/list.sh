@@ -29,7 +29,7 @@ declare -A TESTS_OF=(
   [collector]='^cluster::monitoring::a_collector'
   # A test that needs one of these two has the program's name in its own.
   [haproxy]='^(cluster|partition)::.*haproxy'
-  [nginx]='^(cluster|partition)::.*nginx'
+  [nginx]='^(cluster|partition)::.*nginx|^partition::floating::'
   # Only `quorate bench` and tests/long.sh compare with etcd.
   [etcd]=''
   # cargo-deny, for the step `lints`.

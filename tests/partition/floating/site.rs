@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_rig::parts::require;
+use quorate_rig::parts::require_nginx;
 use quorate_rig::wait::await_some;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ pub struct Site(pub Cluster);
 impl Site {
     /// The hosts, without running nodes.
     pub fn prepared() -> Self {
-        require("nginx", std::path::Path::new("/usr/sbin/nginx").exists());
+        require_nginx();
         let site = Self(Cluster::prepared(5));
         for at in 0..=HTTP_HOST {
             // An old holder that forwards packets would hide a missing announcement.
