@@ -1,20 +1,39 @@
 """Follows who offers a service, and spreads calls over them."""
 
-import collections
+from __future__ import annotations
+
+import contextlib
 import copy
 import itertools
 import os
 import threading
+import time
+from typing import Any, Callable, NamedTuple
 
-from .client import CALL_TIMEOUT, Client, Error, parse_metadata, quote_name
+from .client import CALL_TIMEOUT, Client, Error, Unavailable, parse_metadata, quote_name
 
-Endpoint = collections.namedtuple("Endpoint", "id host port tags metadata")
+
+class Endpoint(NamedTuple):
+    """Where a healthy instance, or a registered program, is reached."""
+
+    id: str
+    host: str
+    port: int
+    tags: list[str]
+    metadata: Any
+
+
+class _Listing(NamedTuple):
+    endpoints: list[Endpoint]
+    version: str
+    is_stale: bool
+
 
 # How long a node may keep its answer back while nothing changes. One that hangs is noticed only after that.
 _WAIT_MS = 5000
 
 
-def _weigh_pair(key, endpoint):
+def _weigh_pair(key: object, endpoint: Endpoint) -> int:
     """FNV-1a, mixed once more since ids differ in their last byte alone."""
     total = 0xCBF29CE484222325
     for byte in f"{key}\0{endpoint.id}".encode():
@@ -23,46 +42,107 @@ def _weigh_pair(key, endpoint):
 
 
 class Resolver:
-    """The healthy `endpoints` of one service. While no node with a quorum answers they stay, and `is_stale` is true."""
+    """The healthy `endpoints` of one service. While no node with a quorum answers they stay, and `is_stale` is true.
 
-    def __init__(self, service, client=None):
+    Raises Unavailable if no node can tell at first whether the service has endpoints.
+    """
+
+    def __init__(self, service: str, client: Client | None = None) -> None:
+        self.service = service
         self._client = copy.copy(client or Client())
-        self._path = f"catalogue/{quote_name(service)}"
-        self._turns = itertools.count(os.getpid())
         self._is_closed = False
-        self._take_listing(self._client.call_any(self._path))
-        threading.Thread(target=self._follow_listing, name=f"quorate {service}", daemon=True).start()
+        self._on_change: Callable[[], None] = lambda: None
+        self._listing = _Listing([], "", True)
+        self._was_current = False
+        deadline = time.monotonic() + CALL_TIMEOUT
+        self._ask_each_node()
+        # A node that has just started knows within a heartbeat or two.
+        while self._listing.is_stale and not self._listing.endpoints:
+            if time.monotonic() > deadline:
+                raise Unavailable(f"no node can tell now where {service} runs; see `quorate catalogue {service}`")
+            time.sleep(0.1)
+            self._ask_each_node()
+        self._followers = {os.getpid(): object()}
+        self._start_following()
 
-    def pick_endpoint(self, near=None):
+    @property
+    def endpoints(self) -> list[Endpoint]:
+        return self._read_listing().endpoints
+
+    @property
+    def is_stale(self) -> bool:
+        return self._read_listing().is_stale or self._is_closed
+
+    def pick_endpoint(self, near: object = None) -> Endpoint | None:
         """Each in turn; or the same one for the key `near`, for as long as that is listed. None if there is none."""
         endpoints = self.endpoints
+        if not endpoints:
+            return None
         if near is not None:
-            return max(endpoints, key=lambda it: _weigh_pair(near, it), default=None)
-        return endpoints[next(self._turns) % len(endpoints)] if endpoints else None
+            return max(endpoints, key=lambda it: _weigh_pair(near, it))
+        return endpoints[next(self._turns) % len(endpoints)]
 
-    def close(self):
+    def close(self) -> None:
         self._is_closed = True
+        self._on_change()
 
-    def _take_listing(self, listing):
-        self.endpoints = [
-            Endpoint(it["id"], it["host"], it["port"], it["tags"], parse_metadata(it["metadata"])) for it in listing["endpoints"]
-        ]
-        self._index, self.is_stale = listing["index"], listing["stale"]
+    def _read_listing(self) -> _Listing:
+        # A forked child has no thread that follows. Its first caller starts one. A lock could be inherited while it is
+        # held, so the atomic setdefault chooses that caller.
+        caller = object()
+        if self._followers.setdefault(os.getpid(), caller) is caller and not self._is_closed:
+            self._listing = self._listing._replace(is_stale=True)
+            with contextlib.suppress(Error):
+                self._ask_each_node()
+            self._start_following()
+        return self._listing
 
-    def _follow_listing(self):
+    def _start_following(self) -> None:
+        self._turns = itertools.count(os.getpid())
+        threading.Thread(target=self._follow_listing, name=f"quorate {self.service}", daemon=True).start()
+
+    def _ask_each_node(self) -> None:
+        """Stops at the first current answer. Raises if no node answers."""
+        errors = []
+        for _ in range(self._client.count_nodes()):
+            try:
+                self._ask_node()
+            except Error as error:
+                errors.append(error)
+            if not self._listing.is_stale:
+                return
+        if len(errors) == self._client.count_nodes():
+            raise errors[-1]
+
+    def _ask_node(self) -> None:
+        """Waits for a change if the listing is current."""
+        known = self._listing
+        path, timeout = f"catalogue/{quote_name(self.service)}", CALL_TIMEOUT
+        if not known.is_stale:
+            path, timeout = f"{path}?index={known.version}&wait_ms={_WAIT_MS}", timeout + _WAIT_MS / 1000
+        answer = self._client.call_node(path, timeout=timeout)
+        try:
+            rows = answer["endpoints"]
+            endpoints = [Endpoint(it["id"], it["host"], it["port"], it["tags"], parse_metadata(it["metadata"])) for it in rows]
+            listing = _Listing(endpoints, answer["index"], answer["stale"])
+        except (KeyError, TypeError) as error:
+            self._client.switch_node()
+            raise Unavailable("the answer is not from a Quorate node") from error
+        if listing.is_stale:
+            self._client.switch_node()
+            # A node that is cut off may know less than was known here.
+            if not endpoints or (self._was_current and known.endpoints):
+                listing = known._replace(is_stale=True)
+        self._was_current |= not listing.is_stale
+        self._listing = listing
+
+    def _follow_listing(self) -> None:
         failures = 0
         while not self._is_closed:
-            path = f"{self._path}?index={'' if failures else self._index}&wait_ms={_WAIT_MS}"
             try:
-                listing = self._client.call_node(path, timeout=_WAIT_MS / 1000 + CALL_TIMEOUT)
+                self._ask_node()
             except Error:
-                listing = None
-            if listing and not listing["stale"]:
-                self._take_listing(listing)
-                failures = 0
-                continue
-            # What a node knows that is cut off may be older than what is known here.
-            if listing:
-                self._client.switch_node()
-            self.is_stale, failures = True, failures + 1
+                self._listing = self._listing._replace(is_stale=True)
+            self._on_change()
+            failures = failures + 1 if self._listing.is_stale else 0
             self._client.back_off(failures)
