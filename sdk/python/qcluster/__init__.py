@@ -1,0 +1,5 @@
+"""The import that programs written for QCluster use."""
+
+from quorate import QCluster
+
+__all__ = ["QCluster"]
