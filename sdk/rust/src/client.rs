@@ -36,6 +36,9 @@ pub enum Error {
 pub struct Client {
     /// The HTTP client, with the text of the certificates that it trusts.
     agent: Arc<Mutex<(Vec<u8>, Agent)>>,
+    /// The process that owns the connections of `agent`.
+    pid: u32,
+    first_ca_pem: Arc<[u8]>,
     ca_file: Option<PathBuf>,
     urls: Arc<[String]>,
     current: Arc<AtomicUsize>,
@@ -61,6 +64,8 @@ impl Client {
         }
         Ok(Self {
             agent: Arc::new(Mutex::new((ca_pem.to_vec(), make_agent(&roots)))),
+            pid: std::process::id(),
+            first_ca_pem: ca_pem.into(),
             ca_file: None,
             urls,
             current: Arc::default(),
@@ -108,9 +113,26 @@ impl Client {
         self.urls.len()
     }
 
-    /// The same, with a choice of node that is its own.
+    /// The same, with a choice of node that is its own. In a forked child it also has its own connections, because
+    /// parent and child would read each other's answers.
     pub(crate) fn detach(&self) -> Self {
-        Self { current: AtomicUsize::new(self.current.load(Ordering::Relaxed)).into(), ..self.clone() }
+        let (pid, pem) = (std::process::id(), &self.first_ca_pem);
+        let agent = if pid == self.pid {
+            self.agent.clone()
+        } else {
+            Arc::new(Mutex::new((pem.to_vec(), make_agent(&parse_roots(pem)))))
+        };
+        Self {
+            agent,
+            pid,
+            current: AtomicUsize::new(self.current.load(Ordering::Relaxed)).into(),
+            ..self.clone()
+        }
+    }
+
+    /// True in a forked child of the process that made this client.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.pid != std::process::id()
     }
 
     pub(crate) fn switch_node(&self) {
@@ -133,19 +155,27 @@ impl Client {
             .body(body.map(Value::to_string).unwrap_or_default());
         let request =
             request.map_err(|error| Error::Refused(format!("cannot ask {node} for {path}: {error}")))?;
+        let hint = match request.uri().port() {
+            Some(_) => "",
+            None => " (no port is given; a node's HTTP port is 7002 by default)",
+        };
         let fail = |why: &dyn std::fmt::Display| {
             self.switch_node();
-            Error::Unavailable(format!("{node}: {why}"))
+            Error::Unavailable(format!("{node}{hint}: {why}"))
         };
         let agent = self.current_agent();
         let mut answer = agent
             .run(agent.configure_request(request).timeout_global(Some(timeout)).build())
             .map_err(|error| fail(&error))?;
-        let json: Value =
-            serde_json::from_slice(&answer.body_mut().read_to_vec().map_err(|error| fail(&error))?)
-                .map_err(|error| fail(&error))?;
-        let message = json["error"]["message"].as_str().unwrap_or_default().to_owned();
-        match answer.status().as_u16() {
+        let bytes = answer.body_mut().read_to_vec().map_err(|error| fail(&error))?;
+        let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let (status, message) = (answer.status().as_u16(), json["error"]["message"].as_str());
+        // A proxy's own 404 does not say that a session or a service is gone.
+        if !json.is_object() || (status != 200 && message.is_none()) {
+            return Err(fail(&format!("status {status}, and the answer is not from a Quorate node")));
+        }
+        let message = message.unwrap_or_default().to_owned();
+        match status {
             200 => serde_json::from_value(json).map_err(|error| fail(&error)),
             404 => Err(Error::NotFound(message)),
             // A node that is behind may not know a new token yet.

@@ -14,6 +14,8 @@
 mod client;
 mod resolver;
 mod session;
+#[cfg(test)]
+mod tests;
 mod worker;
 
 pub use client::{Client, Error};

@@ -106,7 +106,7 @@ pub(crate) struct SharedSession {
     pub changed: Condvar,
 }
 
-/// Leaves its group when it is dropped.
+/// Leaves its group when it is dropped. In a forked child it behaves as if it were closed.
 pub struct Session(pub(crate) Arc<SharedSession>);
 
 impl Client {
@@ -157,7 +157,7 @@ impl SharedSession {
                 }
                 Err(error) => {
                     if matches!(error, Error::NotFound(_)) {
-                        (standing.id, standing.status) = Default::default();
+                        (standing.id, standing.status, standing.valid_until) = Default::default();
                     }
                     // Time is short now, so the next answer is not to wait for news.
                     standing.status.index.clear();
@@ -181,6 +181,9 @@ impl SharedSession {
     }
 
     fn close_session(&self) {
+        if self.client.is_inherited() {
+            return;
+        }
         let mut standing = lock(&self.standing);
         standing.is_closed = true;
         // Attempts that are under way get until the session runs out to stop.
@@ -195,31 +198,38 @@ impl SharedSession {
 }
 
 impl Session {
+    fn read_status<T>(&self, read: impl FnOnce(&Status) -> Option<T>) -> Option<T> {
+        if self.0.client.is_inherited() {
+            return None;
+        }
+        lock(&self.0.standing).valid_status().and_then(read)
+    }
+
+    /// True while the cluster has not been heard for a ttl, so that this program cannot know who leads.
+    pub fn is_stale(&self) -> bool {
+        self.read_status(|_| Some(())).is_none()
+    }
+
     /// False before it can be true for any other member, whatever happens to the network or to this process.
     pub fn is_leader(&self) -> bool {
-        lock(&self.0.standing).valid_status().is_some_and(|status| status.is_leader)
+        self.read_status(|status| Some(status.is_leader)) == Some(true)
     }
 
     /// Its token while it leads. A process may stand still between asking and acting: only storage can refuse that.
     pub fn fencing_token(&self) -> Option<String> {
-        Some(
-            lock(&self.0.standing)
-                .valid_status()
-                .filter(|status| status.is_leader)?
-                .leader
-                .as_ref()?
-                .token
-                .clone(),
-        )
+        self.read_status(|status| Some(status.leader.as_ref().filter(|_| status.is_leader)?.token.clone()))
     }
 
-    /// `None` if nobody leads, or the cluster has not been heard for a ttl.
+    /// `None` if nobody leads, or if the session [is stale](Self::is_stale).
     pub fn get_leader_info(&self) -> Option<LeaderInfo> {
-        lock(&self.0.standing).valid_status()?.leader.clone()
+        self.read_status(|status| status.leader.clone())
     }
 
     /// True as soon as it leads; false after this time.
     pub fn wait_until_leader(&self, timeout: Duration) -> bool {
+        if self.0.client.is_inherited() {
+            return false;
+        }
         let follows =
             |it: &mut Standing| !it.is_closed && !it.valid_status().is_some_and(|status| status.is_leader);
         drop(
@@ -233,6 +243,11 @@ impl Session {
 
     /// Why the last renewal failed, if it did.
     pub fn last_error(&self) -> Option<Error> {
+        if self.0.client.is_inherited() {
+            return Some(Error::Refused(
+                "the session belongs to the parent process; open a new one".to_owned(),
+            ));
+        }
         lock(&self.0.standing).last_error.clone()
     }
 

@@ -48,6 +48,9 @@ impl Attempt {
 impl Session {
     /// Works until it is closed, on as many attempts at once as `max_runs` says. `work` gives its output, or why it failed.
     pub fn serve_runs(&self, work: impl Fn(&Attempt) -> Result<String, String> + Sync) {
+        if self.0.client.is_inherited() {
+            return;
+        }
         // The last few thousand, and not only those that are listed: a node that is behind may list one again.
         let (mut begun, mut earlier, work) = (BTreeSet::new(), BTreeSet::new(), &work);
         std::thread::scope(|threads| {
