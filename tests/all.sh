@@ -6,7 +6,7 @@
 #   tests/all.sh STEP..     only these steps
 #
 #   format       rustfmt
-#   lints        clippy, ruff, licences, and the examples in the documentation
+#   lints        clippy, ruff, mypy, licences, and the examples in the documentation
 #   pure         unit tests, planning, screens, recorded releases, and the rules for files
 #   sim          simulated clusters
 #   functional   real nodes and engines, in tests that wait for a condition; several run at a time
@@ -99,6 +99,7 @@ run_lints() {
   cargo clippy "${cargo_flags[@]}" --all-targets --quiet -- -D warnings || return
   if has_testers; then
     "$(tests/parts/foreign.sh testers --built)/ruff" check --quiet --no-cache --select E,F,B --line-length 130 configs sdk tests || return
+    "$(tests/parts/foreign.sh mypy --built)/mypy" --strict --cache-dir /dev/null sdk/python/{quorate,qcluster} || return
   fi
   # Without cargo-deny, tests/tidy checks the licences and sources.
   if has_deny; then

@@ -2,6 +2,7 @@
 # Programs of other makers that the API is tried with: prints the folder that has them. Made once a machine.
 #
 #   foreign.sh testers      schemathesis, grpcio and ruff, from PyPI
+#   foreign.sh mypy         mypy, from PyPI
 #   foreign.sh prometheus   prometheus and promtool, from Debian's package, which is only unpacked
 #   foreign.sh collector    otel-tui, which holds OpenTelemetry's collector, from conda-forge by micromamba
 #   foreign.sh PART --built makes nothing
@@ -14,6 +15,10 @@ if [ ! -e "$folder/.done" ]; then
     testers)
       python3 -m venv --clear "$folder"
       "$folder/bin/pip" install --quiet --disable-pip-version-check schemathesis==4.32.5 grpcio-reflection ruff
+      ;;
+    mypy)
+      python3 -m venv --clear "$folder"
+      "$folder/bin/pip" install --quiet --disable-pip-version-check mypy==2.5.0
       ;;
     prometheus)
       mkdir -p "$folder" && cd "$folder"

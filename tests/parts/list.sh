@@ -131,8 +131,11 @@ has_python() { tests/parts/python.sh --built >/dev/null; }
 install_python() { { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } && tests/parts/python.sh; }
 
 # Other makers' programs: see foreign.sh.
-has_testers() { tests/parts/foreign.sh testers --built >/dev/null; }
-install_testers() { { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } && tests/parts/foreign.sh testers; }
+has_testers() { tests/parts/foreign.sh testers --built >/dev/null && tests/parts/foreign.sh mypy --built >/dev/null; }
+install_testers() {
+  { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } &&
+    tests/parts/foreign.sh testers && tests/parts/foreign.sh mypy
+}
 has_prometheus() { tests/parts/foreign.sh prometheus --built >/dev/null; }
 install_prometheus() { tests/parts/foreign.sh prometheus; }
 has_collector() { tests/parts/foreign.sh collector --built >/dev/null; }
