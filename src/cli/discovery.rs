@@ -41,7 +41,7 @@ pub fn resolve_access(global: &GlobalArgs) -> Result<(Vec<String>, Option<String
     let secret = match &global.secret_file {
         Some(file) if is_standard_stream(file) => Some(read_piped_secret(file)?),
         Some(file) => Some(read_secret(file)?),
-        None => access.secret,
+        None => access.secret.or_else(|| std::env::var("QUORATE_API_TOKEN").ok().filter(|it| !it.is_empty())),
     };
     Ok((endpoints, secret))
 }
@@ -80,7 +80,7 @@ fn read_access(dir: &Path) -> Result<Option<ClusterAccess>, ApiError> {
 
 fn read_secret(file: &Path) -> Result<String, ApiError> {
     match read_small_text(file) {
-        Ok(text) => Ok(text.trim().to_owned()),
+        Ok(text) => Ok(text.trim_start_matches('\u{feff}').trim().to_owned()),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Err(ApiError::usage(
             format!("the secret in {} cannot be read: {error}", file.display()),
             "name a file that holds only the cluster's secret or a token",

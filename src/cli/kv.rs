@@ -32,7 +32,7 @@ pub enum KvCommand {
         /// The key
         key: String,
         /// The value
-        #[arg(required_unless_present = "file")]
+        #[arg(required_unless_present = "file", allow_negative_numbers = true)]
         value: Option<String>,
         /// Read the value from this file, byte for byte; `-` reads stdin
         #[arg(short, long, conflicts_with = "value")]

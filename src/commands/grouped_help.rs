@@ -1,7 +1,7 @@
 //! The top-level help, which lists the commands by task. Clap itself can only print one flat list.
 
 use clap::error::ErrorKind;
-use clap::{Command, CommandFactory, Parser};
+use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
 
 use super::Cli;
 
@@ -32,9 +32,9 @@ const USAGE: &str = "quorate [OPTIONS]              open the cockpit
        quorate help <COMMAND>         show a command's options and examples";
 
 /// Parses this process's arguments. Exits after printing the help, the version or a usage error.
-pub(super) fn parse_arguments() -> Cli {
-    match Cli::try_parse() {
-        Ok(cli) => cli,
+pub(super) fn parse_arguments() -> (Cli, ArgMatches) {
+    match Cli::command().try_get_matches() {
+        Ok(matches) => (Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()), matches),
         // Only a request for help parses twice, so that no other command pays for the layout.
         Err(error) if error.kind() == ErrorKind::DisplayHelp => {
             build_grouped_command().try_get_matches().err().unwrap_or(error).exit()

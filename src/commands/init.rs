@@ -290,6 +290,7 @@ pub(super) fn own_client(global: &GlobalArgs, dir: &Path) -> Result<ApiClient, A
     ApiClient::from_options(&GlobalArgs {
         data_dir: Some(dir.to_owned()),
         endpoint: Vec::new(),
+        context: None,
         ..global.clone()
     })
 }

@@ -6,6 +6,7 @@ mod advice_tests;
 mod check;
 mod doctor;
 mod forced_quorum;
+mod given_options;
 mod gossip;
 mod grouped_help;
 mod init;
@@ -28,7 +29,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use futures::FutureExt;
 use quorate_cli::cluster::RaftCommand;
 use quorate_cli::cluster_commands::{ClusterCommand, run_cluster_command};
-use quorate_cli::output_format::{OutputFormat, json_line, print_bytes};
+use quorate_cli::output_format::{OutputFormat, json_line, print_bytes, print_note};
 use quorate_cli::snapshots::SnapshotCommand;
 use quorate_cli::{GlobalArgs, block_on, discovery, dry_run, explain, login, past, show};
 use quorate_host::{inherited, local_discovery};
@@ -135,9 +136,15 @@ pub fn run() -> ExitCode {
     inherited::keep_descriptors_private();
     // No child needs the join token, and a demo's nodes would use it to join a real cluster.
     let token = inherited::take_variable(TOKEN_VARIABLE);
-    let cli = grouped_help::parse_arguments();
+    let (mut cli, matches) = grouped_help::parse_arguments();
     let output = cli.global.output;
-    match run_command(cli, token) {
+    let notes = given_options::settle_options(&mut cli, &matches);
+    // A node runs for long, and its arguments may hold a join token.
+    drop(matches);
+    for note in notes.iter().flatten() {
+        print_note(&format!("note: {note}"));
+    }
+    match notes.and_then(|_| run_command(cli, token)) {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             print_error(&error, output);
@@ -147,17 +154,14 @@ pub fn run() -> ExitCode {
 }
 
 fn run_command(cli: Cli, token: Option<OsString>) -> Result<u8, ApiError> {
-    let Cli { mut global, attach, read_only, plain, command } = cli;
+    let Cli { global, attach: _, read_only, plain, command } = cli;
     check_global_options(&global, command.as_ref())?;
     match command {
-        None => {
-            global.endpoint.extend(attach);
-            match plain.as_deref().or(quorate_cockpit::attach::is_dumb_terminal().then_some("home")) {
-                Some(screen) => block_on(show::print_plain(&global, screen).boxed_local()).map(|()| 0),
-                None if global.past.is_asked() => past::open_cockpit(&global, read_only).map(|()| 0),
-                None => open_cockpit(&global, read_only),
-            }
-        }
+        None => match plain.as_deref().or(quorate_cockpit::attach::is_dumb_terminal().then_some("home")) {
+            Some(screen) => block_on(show::print_plain(&global, screen).boxed_local()).map(|()| 0),
+            None if global.past.is_asked() => past::open_cockpit(&global, read_only).map(|()| 0),
+            None => open_cockpit(&global, read_only),
+        },
         Some(_) if read_only || plain.is_some() => Err(ApiError::usage(
             "--read-only and --plain are for the cockpit, not for a command",
             "leave out the command, or the option",

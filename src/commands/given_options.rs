@@ -1,0 +1,143 @@
+//! Makes sure that no typed option is dropped in silence: each takes effect, is refused, or gets a note. An option that
+//! scripts could always pass without harm gets a note, so that those scripts keep working.
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use quorate_model::units::Millis;
+use quorate_proto::error::ApiError;
+
+use super::Cli;
+
+/// Options whose zero does not mean what it says: the command, the option's id, and the note.
+const ZERO_NOTES: [(&str, &str, &str); 5] = [
+    ("token create", "valid", "with --for 0s, the token never expires"),
+    ("kv put", "ttl", "with --ttl 0s, the key never expires"),
+    ("join-token", "valid", "with --for 0s, the token has already expired"),
+    ("join-token", "nodes", "with --nodes 0, no node can join; omit the option for any number of nodes"),
+    ("drain", "max_in_flight", "--max-in-flight 0 means the default, not an unlimited number"),
+];
+
+/// The innermost command of a command line, such as `kv put`.
+struct GivenCommand<'a> {
+    name: String,
+    matches: &'a ArgMatches,
+}
+
+impl<'a> GivenCommand<'a> {
+    fn find(mut matches: &'a ArgMatches) -> Self {
+        let mut names = Vec::new();
+        while let Some((name, inner)) = matches.subcommand() {
+            names.push(name);
+            matches = inner;
+        }
+        Self { name: names.join(" "), matches }
+    }
+
+    fn is_typed(&self, id: &str) -> bool {
+        self.matches.ids().any(|known| known == id)
+            && self.matches.value_source(id) == Some(ValueSource::CommandLine)
+    }
+
+    fn typed_values(&self, id: &str) -> Vec<&'a str> {
+        let values = if self.is_typed(id) { self.matches.get_raw(id) } else { None };
+        values.into_iter().flatten().filter_map(|value| value.to_str()).collect()
+    }
+
+    /// Returns a name that two arguments of the form `NAME=VALUE` give different values.
+    fn find_repeated_name(&self, id: &str) -> Option<&'a str> {
+        let mut pairs: Vec<_> =
+            self.typed_values(id).into_iter().filter_map(|it| it.split_once('=')).collect();
+        pairs.sort_unstable();
+        pairs.dedup();
+        pairs.windows(2).find(|two| two[0].0 == two[1].0).map(|two| two[0].0)
+    }
+}
+
+/// Lets typed options override the environment, refuses contradictions, and returns the notes to print.
+pub(super) fn settle_options(cli: &mut Cli, matches: &ArgMatches) -> Result<Vec<&'static str>, ApiError> {
+    let given = GivenCommand::find(matches);
+    let names_cluster = given.is_typed("endpoint") || given.is_typed("context") || !cli.attach.is_empty();
+    if names_cluster && matches!(given.name.as_str(), "init" | "install" | "uninstall") {
+        return Err(ApiError::usage(
+            format!("`quorate {}` works only on this host; nothing was done", given.name),
+            "run it on the node's host, without --endpoint and --context",
+        ));
+    }
+    choose_cluster(cli, &given)?;
+    refuse_repeated_names(&given)?;
+    let is_zero = |text: &&str| *text == "0" || text.parse::<Millis>().is_ok_and(|time| time.0 == 0);
+    let zeros = ZERO_NOTES
+        .iter()
+        .filter(|(name, id, _)| *name == given.name && given.typed_values(id).iter().any(is_zero));
+    Ok(zeros.map(|(_, _, note)| *note).chain(describe_unused_option(&given, names_cluster)).collect())
+}
+
+/// A variable that was exported for one cluster must not redirect a command that names another.
+fn choose_cluster(cli: &mut Cli, given: &GivenCommand<'_>) -> Result<(), ApiError> {
+    let (global, has_context) = (&mut cli.global, given.is_typed("context"));
+    if given.is_typed("data_dir") {
+        if has_context {
+            return Err(ApiError::usage(
+                "--context and --data-dir each name a cluster",
+                "give only one of them",
+            ));
+        }
+        global.context = None;
+    }
+    if (has_context || !cli.attach.is_empty()) && !given.is_typed("endpoint") {
+        global.endpoint.clear();
+    }
+    if has_context {
+        global.data_dir = None;
+        global.secret_file.take_if(|_| !given.is_typed("secret_file"));
+    }
+    global.endpoint.append(&mut cli.attach);
+    Ok(())
+}
+
+fn refuse_repeated_names(given: &GivenCommand<'_>) -> Result<(), ApiError> {
+    let repeated = match given.name.as_str() {
+        "settings set" | "group set" => given.find_repeated_name("changes"),
+        "gossip tags" => given.find_repeated_name("set").or_else(|| {
+            let mut set = given.typed_values("set").into_iter().filter_map(|it| Some(it.split_once('=')?.0));
+            set.find(|name| given.typed_values("remove").contains(name))
+        }),
+        _ => None,
+    };
+    let Some(name) = repeated else { return Ok(()) };
+    let remedy = match (given.name.as_str(), name) {
+        ("group set", "windows") => {
+            "give all windows in one value: windows='Sat 02:00-04:00; Sun 02:00-04:00'"
+        }
+        _ => "give it once",
+    };
+    Err(ApiError::usage(format!("{name:?} is given twice; nothing was changed"), remedy))
+}
+
+fn describe_unused_option(given: &GivenCommand<'_>, names_cluster: bool) -> Option<&'static str> {
+    let is_job_name = |text: &&str| text.parse::<quorate_model::ids::ServiceName>().is_ok();
+    let log_options = ["follow", "tail", "since", "timestamps", "grep", "node"];
+    Some(match given.name.as_str() {
+        "doctor" if names_cluster => {
+            "doctor examines this host's node, whatever --endpoint or --context names"
+        }
+        "node" if given.is_typed("data_dir") => "a node ignores --data-dir; set data_dir in its config file",
+        "logs" if !given.is_typed("slots") && log_options.iter().any(|id| given.is_typed(id)) => {
+            "the options apply only to the output of a service or an instance; name one from this list"
+        }
+        "job next" if given.is_typed("zone") && given.typed_values("what").iter().any(is_job_name) => {
+            "--zone applies only to a schedule in quotes; a job has the time_zone of its file"
+        }
+        "gossip run" if given.find_repeated_name("tag").is_some() => {
+            "a tag is given twice, and only its last value is used"
+        }
+        "migrate" if given.typed_values("to") == [""] => "--to is empty, so the scheduler chooses the node",
+        "publish" if given.typed_values("version") == [""] => {
+            "--version is empty, so the next number is used"
+        }
+        "kv put" if given.typed_values("value") == ["-"] => {
+            "the value is a dash; to read stdin, write `-f -`"
+        }
+        _ => return None,
+    })
+}
