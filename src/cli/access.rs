@@ -244,6 +244,9 @@ pub(super) async fn print_audit(client: &mut ApiClient, args: &AuditArgs) -> Res
         let at = at.map(format_time).unwrap_or_default();
         table.add_row([at, text("by"), text("from"), what.unwrap_or_default(), outcome]);
     }
+    if output == OutputFormat::Table && limit > 0 && response.records.len() == limit as usize {
+        print_note("there may be older records; raise --last to see them");
+    }
     match output {
         OutputFormat::Json => Ok(()),
         OutputFormat::Table => print(&table.render("nobody has changed anything yet")),

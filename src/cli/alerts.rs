@@ -1,6 +1,7 @@
 //! The commands that list alerts, test their receivers and silence them.
 
 use clap::Args;
+use quorate_model::text::clean_line;
 use quorate_model::units::Millis;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::ApiError;
@@ -93,18 +94,20 @@ async fn test_receivers(client: &mut ApiClient) -> Result<(), ApiError> {
 fn alerts_table(view: &ClusterView, filter: &str) -> String {
     let mut table = TextTable::new(["KEY", "LEVEL", "STATE", "WHAT"]);
     let incident = view.cluster.incident.as_ref().filter(|it| it.is_open());
-    for alert in
-        find_alerts(view).into_iter().filter(|it| it.key.contains(filter) || it.text.contains(filter))
-    {
+    for alert in find_alerts(view) {
         let state = match incident.filter(|it| it.told.contains_key(&alert.key)) {
             _ if alert.silenced_by.is_some() => "silenced",
             Some(_) => "firing",
             None => "pending",
         };
         let level = if alert.level == Severity::Critical { "critical" } else { "warning" };
-        table.add_row([alert.key, level.to_owned(), state.to_owned(), alert.text]);
+        table.add_match(
+            filter,
+            &alert,
+            [alert.key.clone(), level.to_owned(), state.to_owned(), alert.text.clone()],
+        );
     }
-    let mut text = table.render("no alerts") + &status_lines(view);
+    let mut text = table.render_matches(filter, "no alerts") + &status_lines(view);
     if !view.nodes.values().any(|node| node.has_receivers) {
         text += &format!("nobody is notified: {RECEIVER_REMEDY}\n");
     }
@@ -124,11 +127,16 @@ pub(super) fn status_lines(view: &ClusterView) -> String {
                 if reached.is_empty() { "nobody yet" } else { &reached }
             );
         }
-        text.extend(incident.list_failures().map(|why| format!("NOT NOTIFIED: {why}\n")));
+        text.extend(incident.list_failures().map(|why| format!("NOT NOTIFIED: {}\n", clean_line(why))));
     }
     for (key, it) in &view.cluster.silences {
-        let reason = if it.reason.is_empty() { String::new() } else { format!(": {}", it.reason) };
-        text += &format!("{key} is silenced until {} by {}{reason}\n", format_time(it.until.0), it.by);
+        let reason =
+            if it.reason.is_empty() { String::new() } else { format!(": {}", clean_line(&it.reason)) };
+        text += &format!(
+            "{key} is silenced until {} by {}{reason}\n",
+            format_time(it.until.0),
+            clean_line(&it.by)
+        );
     }
     text
 }

@@ -3,6 +3,7 @@
 use quorate_model::backup::BackupStatus;
 use quorate_model::ids::NodeId;
 use quorate_model::level::FeatureLevel;
+use quorate_model::text::clean_line;
 use quorate_proto::error::ApiError;
 use quorate_view::ClusterView;
 use serde_json::{Value, json};
@@ -34,7 +35,7 @@ fn backup_rows(view: &ClusterView) -> Vec<Value> {
 
 fn backups_table(view: &ClusterView, filter: &str) -> String {
     let mut table = TextTable::new(["NODE", "EVERY", "AGE", "REVISION", "FILE", "TROUBLE", "MISSING"]);
-    for (node, it) in view.cluster.backups.iter().filter(|(node, _)| node.as_str().contains(filter)) {
+    for (node, it) in &view.cluster.backups {
         let newest = it.newest.as_ref().map(|saved| {
             [
                 format_duration(view.at.0.saturating_sub(saved.at.0)),
@@ -43,17 +44,24 @@ fn backups_table(view: &ClusterView, filter: &str) -> String {
             ]
         });
         let [age, revision, file] = newest.unwrap_or_default();
-        table.add_row([
-            node.to_string(),
-            it.every.to_string(),
-            age,
-            revision,
-            file,
-            it.describe_trouble(view.at).unwrap_or_default(),
-            list_missing(view, node, it).join(", "),
-        ]);
+        table.add_match(
+            filter,
+            it,
+            [
+                node.to_string(),
+                it.every.to_string(),
+                age,
+                revision,
+                file,
+                it.describe_trouble(view.at).unwrap_or_default(),
+                list_missing(view, node, it).join(", "),
+            ],
+        );
     }
-    table.render("no node makes backups: write `backup: {dir: /mnt/backup}` into a node's file")
+    table.render_matches(
+        filter,
+        "no node makes backups: write `backup: {dir: /mnt/backup}` into a node's file",
+    )
 }
 
 /// Returns the lines for `status`: the age of the newest backup, and any problems.
@@ -70,10 +78,8 @@ pub(super) fn status_lines(view: &ClusterView) -> String {
     });
     newest
         .into_iter()
-        .chain(
-            all().filter_map(|(node, it)| {
-                Some(format!("! backup of {node} {}\n", it.describe_trouble(view.at)?))
-            }),
-        )
+        .chain(all().filter_map(|(node, it)| {
+            Some(format!("! backup of {node} {}\n", clean_line(&it.describe_trouble(view.at)?)))
+        }))
         .collect()
 }

@@ -202,6 +202,8 @@ fn deleted_table(view: &ClusterView, filter: &str) -> String {
     }
     let hint =
         instance.map(|slot| format!("\nto take back a folder that was put aside: quorate state {slot}\n"));
-    table.render("nothing is kept: no service with data was deleted recently, and no folder was put aside")
-        + &hint.unwrap_or_default()
+    table.render_matches(
+        filter,
+        "nothing is kept: no service with data was deleted recently, and no folder was put aside",
+    ) + &hint.unwrap_or_default()
 }

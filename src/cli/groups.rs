@@ -123,22 +123,26 @@ fn groups_table(view: &ClusterView, filter: &str) -> String {
         "JOBS",
         "WHY",
     ]);
-    for row in group_rows(view).filter(|row| json!(row).to_string().contains(filter)) {
+    for row in group_rows(view) {
         let GroupRow { demand, rules, .. } = &row;
-        table.add_row([
-            row.name.to_string(),
-            row.services.join(" "),
-            format!("{}/{}", row.healthy, row.wanted),
-            format_share(demand.instances, rules.instances),
-            format_share(demand.cpu, rules.cpu),
-            format_share(demand.memory, rules.memory),
-            rules.describe_windows(),
-            row.max_running.map_or_else(
-                || row.jobs.len().to_string(),
-                |limit| format!("{}, {limit} at once", row.jobs.len()),
-            ),
-            row.why.unwrap_or_default(),
-        ]);
+        table.add_match(
+            filter,
+            &row,
+            [
+                row.name.to_string(),
+                row.services.join(" "),
+                format!("{}/{}", row.healthy, row.wanted),
+                format_share(demand.instances, rules.instances),
+                format_share(demand.cpu, rules.cpu),
+                format_share(demand.memory, rules.memory),
+                rules.describe_windows(),
+                row.max_running.map_or_else(
+                    || row.jobs.len().to_string(),
+                    |limit| format!("{}, {limit} at once", row.jobs.len()),
+                ),
+                row.why.clone().unwrap_or_default(),
+            ],
+        );
     }
-    table.render("no groups: a service joins one by `group: NAME` in its file")
+    table.render_matches(filter, "no groups: a service joins one by `group: NAME` in its file")
 }

@@ -182,19 +182,27 @@ pub(super) async fn list_jobs(client: &mut ApiClient, args: &ListArgs) -> Result
 
 fn jobs_table(view: &ClusterView, filter: &str) -> String {
     let mut table = TextTable::new(["JOB", "STATE", "SCHEDULE", "NEXT", "LAST", "TAKES", "SUCCEEDED", "WHY"]);
-    for job in view.jobs.values().filter(|job| filter.is_empty() || json!(job).to_string().contains(filter)) {
+    for job in view.jobs.values() {
         let has_news =
             job.verdict.level > Severity::Ok || job.runs.first().is_some_and(|run| run.outcome.is_none());
-        table.add_row([
-            job.name.to_string(),
-            job.verdict.word.clone(),
-            job.triggers.clone(),
-            job.next.map(|at| format_time(at.0)).unwrap_or_default(),
-            job.runs.iter().find_map(|run| run.outcome).map(|it| it.name().to_owned()).unwrap_or_default(),
-            job.usual_ms.map(format_duration).unwrap_or_default(),
-            job.describe_success_rate(),
-            if has_news { job.verdict.sentence.clone() } else { String::new() },
-        ]);
+        table.add_match(
+            filter,
+            job,
+            [
+                job.name.to_string(),
+                job.verdict.word.clone(),
+                job.triggers.clone(),
+                job.next.map(|at| format_time(at.0)).unwrap_or_default(),
+                job.runs
+                    .iter()
+                    .find_map(|run| run.outcome)
+                    .map(|it| it.name().to_owned())
+                    .unwrap_or_default(),
+                job.usual_ms.map(format_duration).unwrap_or_default(),
+                job.describe_success_rate(),
+                if has_news { job.verdict.sentence.clone() } else { String::new() },
+            ],
+        );
     }
-    table.render("no jobs: deploy a file with `job: NAME` in place of `name:`")
+    table.render_matches(filter, "no jobs: deploy a file with `job: NAME` in place of `name:`")
 }

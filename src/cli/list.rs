@@ -52,10 +52,27 @@ pub(super) async fn print_list(
     if args.watch { watch_view(client, show).await } else { show(&fetch_view(client, args.local).await?) }
 }
 
-fn filter_rows(rows: Vec<Value>, filter: &str) -> Vec<Value> {
-    rows.into_iter().filter(|row| filter.is_empty() || row.to_string().contains(filter)).collect()
+pub(super) fn filter_rows(rows: Vec<Value>, filter: &str) -> Vec<Value> {
+    rows.into_iter().filter(|row| contains_text(row, filter)).collect()
 }
 
+/// True if a value of the row contains the filter. A filter with a double quote is also looked for in the row's JSON.
 pub(super) fn contains_text<T: Serialize>(row: &T, filter: &str) -> bool {
-    filter.is_empty() || serde_json::to_string(row).is_ok_and(|text| text.contains(filter))
+    filter.is_empty()
+        || (filter.contains('"') && serde_json::to_string(row).is_ok_and(|text| text.contains(filter)))
+        || serde_json::to_value(row).is_ok_and(|row| value_contains(&row, filter, false))
+}
+
+/// Every row has the same fields, so a field's name counts only if it is a flag that is set, or a user chose it.
+fn value_contains(value: &Value, filter: &str, has_chosen_names: bool) -> bool {
+    match value {
+        Value::Null | Value::Bool(_) => false,
+        Value::Number(number) => number.to_string().contains(filter),
+        Value::String(text) => text.contains(filter),
+        Value::Array(items) => items.iter().any(|item| value_contains(item, filter, false)),
+        Value::Object(fields) => fields.iter().any(|(name, value)| {
+            ((has_chosen_names || value.as_bool() == Some(true)) && name.contains(filter))
+                || value_contains(value, filter, matches!(name.as_str(), "labels" | "environment"))
+        }),
+    }
 }

@@ -1,5 +1,6 @@
 //! Prints the result of a write or the plan of a dry run, and waits for the write to finish if `--wait` is given.
 
+use quorate_model::text::clean_line;
 use quorate_proto as proto;
 use quorate_proto::PlanResponse;
 use quorate_proto::error::ApiError;
@@ -52,7 +53,8 @@ pub(super) async fn report_write(
     } else {
         let by = operation.map(|id| format!(", operation {id}")).unwrap_or_default();
         let same = if answer.changed { "" } else { " (it was so already)" };
-        let lines: String = details.iter().chain(&answer.notes).map(|line| format!("  {line}\n")).collect();
+        let lines: String =
+            details.iter().chain(&answer.notes).map(|line| format!("  {}\n", clean_line(line))).collect();
         print(&format!("{what}{same}: revision {}{by}\n{lines}", answer.revision))?;
     }
     match wait {
@@ -119,6 +121,7 @@ pub(super) fn print_plan(
     lines.extend(plan.waiting.iter().map(|waiting| format!("would wait: {waiting}")));
     lines.extend(plan.notes.iter().chain(&unless_empty(&plan.tolerance)).map(|note| format!("note: {note}")));
     lines.extend(plan.describe_worst_case());
+    let lines: Vec<String> = lines.iter().map(|line| clean_line(line)).collect();
     let binding = if plan.slots.is_empty() { String::new() } else { describe_binding(&plan.digest) };
     print(&format!("{}\n{binding}", lines.join("\n")))
 }

@@ -84,6 +84,9 @@ pub(super) async fn list_runs(client: &mut ApiClient, args: RunsArgs) -> Result<
         );
     }
     print(&runs_table(&runs))?;
+    if run.is_none() && runs.len() == limit as usize {
+        print_note("there may be older runs; raise --limit to see them");
+    }
     run.and(runs.first()).map_or(Ok(()), |run| print(&format!("\n{}", attempts_table(run))))
 }
 

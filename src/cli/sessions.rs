@@ -31,20 +31,24 @@ pub(super) async fn list_sessions(client: &mut ApiClient, args: &ListArgs) -> Re
 
 fn sessions_table(view: &ClusterView, filter: &str) -> String {
     let mut table = TextTable::new(["GROUP", "MEMBER", "ROLE", "TOKEN", "ADDRESS", "TTL", "SINCE"]);
-    for group in view.sessions.values().filter(|group| json!(group).to_string().contains(filter)) {
+    for group in view.sessions.values() {
         for it in group.members.iter().cloned() {
-            table.add_row([
-                group.group.to_string(),
-                it.identifier,
-                it.role,
-                it.token.unwrap_or_default(),
-                format_address(&it.host, it.port),
-                format_duration(it.ttl_ms),
-                format_time(it.since.0),
-            ]);
+            table.add_match(
+                filter,
+                &json!(it),
+                [
+                    group.group.to_string(),
+                    it.identifier,
+                    it.role,
+                    it.token.unwrap_or_default(),
+                    format_address(&it.host, it.port),
+                    format_duration(it.ttl_ms),
+                    format_time(it.since.0),
+                ],
+            );
         }
     }
-    table.render("no program holds a session")
+    table.render_matches(filter, "no program holds a session")
 }
 
 pub(super) async fn evict_member(client: &mut ApiClient, args: EvictArgs) -> Result<(), ApiError> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_model::ids::NodeId;
+use quorate_model::text::clean_line;
 use quorate_proto::error::ApiError;
 use quorate_view::{ClusterView, InstanceView, NodeView, Severity, unencrypted_nodes};
 use serde::Serialize;
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use crate::args::GlobalArgs;
 use crate::client::ApiClient;
 use crate::fetch::{FetchedView, fetch_any_view, fetch_view, watch_view};
-use crate::list::{ListArgs, ListFormat, contains_text, print_list};
+use crate::list::{ListArgs, ListFormat, filter_rows, print_list};
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::table::{TextTable, format_duration, format_time};
 use crate::what_if::{LossTolerance, fetch_outlook};
@@ -46,7 +47,7 @@ fn nodes_table(view: &ClusterView, filter: &str) -> String {
     let heading =
         ["NODE", "STATE", "ROLE", "LEASE", "LAST SEEN", "CPU", "MEMORY", "INSTANCES", "EXECUTORS", "NOTES"];
     let mut table = TextTable::new(heading);
-    for node in view.nodes.values().filter(|node| contains_text(node, filter)) {
+    for node in view.nodes.values() {
         let role = match (node.leader, node.voter) {
             (true, _) => "leader",
             (false, true) => "voter",
@@ -64,20 +65,24 @@ fn nodes_table(view: &ClusterView, filter: &str) -> String {
             (node.fence_methods.is_empty() && !node.cell).then_some("no fence method"),
             has_unusable_fence_method(node).then_some("a fence method that no node can use"),
         ];
-        table.add_row([
-            node.name.to_string(),
-            serialized_name(&node.state),
-            role.to_owned(),
-            format_duration(node.lease_left_ms),
-            node.heard_ms.map(|ms| format!("{} ago", format_duration(ms))).unwrap_or_default(),
-            format!("{}/{}", resources.reserved.cpu, resources.capacity.cpu),
-            format!("{}/{}", resources.reserved.memory.0, resources.capacity.memory),
-            node.instances.to_string(),
-            usable_executors(node),
-            notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
-        ]);
+        table.add_match(
+            filter,
+            node,
+            [
+                node.name.to_string(),
+                serialized_name(&node.state),
+                role.to_owned(),
+                format_duration(node.lease_left_ms),
+                node.heard_ms.map(|ms| format!("{} ago", format_duration(ms))).unwrap_or_default(),
+                format!("{}/{}", resources.reserved.cpu, resources.capacity.cpu),
+                format!("{}/{}", resources.reserved.memory.0, resources.capacity.memory),
+                node.instances.to_string(),
+                usable_executors(node),
+                notes.into_iter().flatten().collect::<Vec<_>>().join(", "),
+            ],
+        );
     }
-    table.render("no nodes: this one has not joined a cluster yet")
+    table.render_matches(filter, "no nodes: this one has not joined a cluster yet")
 }
 
 /// Lists the executors that the node can use now. The JSON and the cockpit explain why others are unavailable.
@@ -100,19 +105,23 @@ pub(super) async fn list_services(client: &mut ApiClient, args: &ListArgs) -> Re
 fn services_table(view: &ClusterView, filter: &str) -> String {
     let mut table =
         TextTable::new(["SERVICE", "PRIORITY", "EXCLUSIVE", "HEALTHY", "VERSION", "NODES", "VERDICT", "WHY"]);
-    for service in view.services.values().filter(|service| contains_text(service, filter)) {
-        table.add_row([
-            service.name.to_string(),
-            service.priority.to_string(),
-            if service.exclusive { "yes" } else { "no" }.to_owned(),
-            format!("{}/{}", service.replicas.healthy, service.replicas.wanted),
-            service.version.to_string(),
-            service.nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
-            service.verdict.word.clone(),
-            service.verdict.sentence.clone(),
-        ]);
+    for service in view.services.values() {
+        table.add_match(
+            filter,
+            service,
+            [
+                service.name.to_string(),
+                service.priority.to_string(),
+                if service.exclusive { "yes" } else { "no" }.to_owned(),
+                format!("{}/{}", service.replicas.healthy, service.replicas.wanted),
+                service.version.to_string(),
+                service.nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
+                service.verdict.word.clone(),
+                service.verdict.sentence.clone(),
+            ],
+        );
     }
-    table.render("no services: deploy one with `quorate deploy -f FILE`")
+    table.render_matches(filter, "no services: deploy one with `quorate deploy -f FILE`")
 }
 
 pub(super) async fn list_instances(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
@@ -123,22 +132,23 @@ pub(super) async fn list_instances(client: &mut ApiClient, args: &ListArgs) -> R
 fn instances_table(view: &ClusterView, filter: &str) -> String {
     let mut table =
         TextTable::new(["INSTANCE", "NODE", "STATE", "HEALTH", "TOKEN", "PID", "RESTARTS", "WAITS FOR"]);
-    for instance in view.instances.values().filter(|instance| contains_text(instance, filter)) {
-        table.add_row([
-            instance.slot.clone(),
-            instance.node.as_ref().map(ToString::to_string).unwrap_or_default(),
-            format!("{}{}", describe_state(instance), if instance.observed { "" } else { "?" }),
-            serialized_name(&instance.health),
-            instance.token.clone().unwrap_or_default(),
-            instance.pid.map(|pid| pid.to_string()).unwrap_or_default(),
-            instance.restarts.to_string(),
-            describe_waiting(instance),
-        ]);
+    for instance in view.instances.values() {
+        table.add_match(
+            filter,
+            instance,
+            [
+                instance.slot.clone(),
+                instance.node.as_ref().map(ToString::to_string).unwrap_or_default(),
+                format!("{}{}", describe_state(instance), if instance.observed { "" } else { "?" }),
+                serialized_name(&instance.health),
+                instance.token.clone().unwrap_or_default(),
+                instance.pid.map(|pid| pid.to_string()).unwrap_or_default(),
+                instance.restarts.to_string(),
+                describe_waiting(instance),
+            ],
+        );
     }
-    match filter {
-        "" => table.render("no instances: nothing is deployed"),
-        filter => table.render(&format!("no instance matches {filter:?}; `quorate why {filter}` says more")),
-    }
+    table.render_matches(filter, "no instances: nothing is deployed")
 }
 
 /// Shows an instance that completed its work as finished rather than stopped.
@@ -166,25 +176,29 @@ pub(super) async fn list_operations(client: &mut ApiClient, args: &ListArgs) -> 
 fn operations_table(view: &ClusterView, filter: &str) -> String {
     let mut table =
         TextTable::new(["ID", "KIND", "TARGET", "TO", "PHASE", "DONE", "BYTES", "LEFT", "RESULT"]);
-    for operation in view.operations.values().filter(|operation| contains_text(operation, filter)) {
+    for operation in view.operations.values() {
         let blocked = operation.blocked.iter().map(|blocked| format!("{}: {}", blocked.what, blocked.why));
-        table.add_row([
-            operation.id.to_string(),
-            serialized_name(&operation.kind),
-            operation.target.clone(),
-            operation.to.as_ref().map(ToString::to_string).unwrap_or_default(),
-            operation.phase.clone(),
-            format!("{}/{}", operation.done, operation.total),
-            if operation.bytes_total > 0 {
-                format!("{}/{}", operation.bytes, operation.bytes_total)
-            } else {
-                String::new()
-            },
-            operation.eta_ms.map(format_duration).unwrap_or_default(),
-            operation.result.clone().unwrap_or_else(|| blocked.collect::<Vec<_>>().join("; ")),
-        ]);
+        table.add_match(
+            filter,
+            operation,
+            [
+                operation.id.to_string(),
+                serialized_name(&operation.kind),
+                operation.target.clone(),
+                operation.to.as_ref().map(ToString::to_string).unwrap_or_default(),
+                operation.phase.clone(),
+                format!("{}/{}", operation.done, operation.total),
+                if operation.bytes_total > 0 {
+                    format!("{}/{}", operation.bytes, operation.bytes_total)
+                } else {
+                    String::new()
+                },
+                operation.eta_ms.map(format_duration).unwrap_or_default(),
+                operation.result.clone().unwrap_or_else(|| blocked.collect::<Vec<_>>().join("; ")),
+            ],
+        );
     }
-    table.render("no operations: nothing is being drained, moved, rolled out or fenced")
+    table.render_matches(filter, "no operations: nothing is being drained, moved, rolled out or fenced")
 }
 
 pub(super) async fn list_events(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
@@ -193,21 +207,26 @@ pub(super) async fn list_events(client: &mut ApiClient, args: &ListArgs) -> Resu
 
 pub(super) fn events_table(view: &ClusterView, filter: &str) -> String {
     let mut table = TextTable::new(["TIME", "REVISION", "LEVEL", "SUBJECT", "WHAT", "BY"]);
-    for event in view.events.iter().filter(|event| contains_text(event, filter)) {
-        table.add_row([
-            format_time(event.at.0),
-            event.revision.to_string(),
-            serialized_name(&event.level),
-            event.subject.clone(),
-            event.text.clone(),
-            event.by.clone().unwrap_or_default(),
-        ]);
+    for event in &view.events {
+        table.add_match(
+            filter,
+            event,
+            [
+                format_time(event.at.0),
+                event.revision.to_string(),
+                serialized_name(&event.level),
+                event.subject.clone(),
+                event.text.clone(),
+                event.by.clone().unwrap_or_default(),
+            ],
+        );
     }
-    table.render("no events")
+    table.render_matches(filter, "no events")
 }
 
 pub(super) async fn show_status(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
     let output = client.output;
+    let filter = args.filter.as_deref().unwrap_or_default();
     let show = move |fetched: &FetchedView, tolerance: Option<LossTolerance>| match output {
         OutputFormat::Json => print_json(&json!({
             "revision": fetched.view.revision,
@@ -221,10 +240,12 @@ pub(super) async fn show_status(client: &mut ApiClient, args: &ListArgs) -> Resu
             "countdowns": fetched.view.countdowns,
             "endangered": fetched.view.list_endangered_services(),
             "unencrypted": unencrypted_nodes(&fetched.view),
-            "nodes": json_rows(fetched.view.nodes.values()),
-            "services": json_rows(fetched.view.services.values()),
+            "nodes": filter_rows(json_rows(fetched.view.nodes.values()), filter),
+            "services": filter_rows(json_rows(fetched.view.services.values()), filter),
         })),
-        OutputFormat::Table => print(&status_text(&fetched.view, tolerance.and_then(|it| it.sentence))),
+        OutputFormat::Table => {
+            print(&status_text(&fetched.view, filter, tolerance.and_then(|it| it.sentence)))
+        }
     };
     if args.watch {
         return watch_view(client, |fetched| show(fetched, None)).await;
@@ -235,7 +256,7 @@ pub(super) async fn show_status(client: &mut ApiClient, args: &ListArgs) -> Resu
     show(&found, outlook.map(|outlook| LossTolerance::of_outlook(&outlook, &found.view)))
 }
 
-fn status_text(view: &ClusterView, tolerance: Option<String>) -> String {
+fn status_text(view: &ClusterView, filter: &str, tolerance: Option<String>) -> String {
     let mark = match view.verdict.level {
         Severity::Ok => "ok",
         Severity::Notice => "--",
@@ -244,7 +265,11 @@ fn status_text(view: &ClusterView, tolerance: Option<String>) -> String {
     };
     let mut text = format!(
         "{} ({}), seen from {}\n{}\n{mark} {}\n",
-        view.cluster.name, view.cluster.id, view.me, view.standing.sentence, view.verdict.sentence
+        view.cluster.name,
+        view.cluster.id,
+        view.me,
+        view.standing.sentence,
+        clean_line(&view.verdict.sentence)
     );
     text.extend(tolerance.map(|sentence| format!("-- {sentence}\n")));
     text.push_str(&state::status_lines(view));
@@ -272,8 +297,8 @@ fn status_text(view: &ClusterView, tolerance: Option<String>) -> String {
         text.push_str(&table.render(""));
         text.push('\n');
     }
-    text.push_str(&nodes_table(view, ""));
+    text.push_str(&nodes_table(view, filter));
     text.push('\n');
-    text.push_str(&services_table(view, ""));
+    text.push_str(&services_table(view, filter));
     text
 }

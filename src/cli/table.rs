@@ -1,7 +1,10 @@
 //! Formats tables, durations, sizes and times for people.
 
 use quorate_model::text::clean_line;
+use serde::Serialize;
 use unicode_width::UnicodeWidthStr;
+
+use crate::list::contains_text;
 
 /// A table with fixed column headings.
 pub struct TextTable(Grid);
@@ -15,6 +18,27 @@ impl TextTable {
     /// Adds a row; an empty cell shows as a dash.
     pub fn add_row<const N: usize>(&mut self, cells: [String; N]) {
         self.0.add_row(cells.to_vec());
+    }
+
+    /// Adds a row if the filter is in one of its cells, or in the item that the row shows.
+    pub(super) fn add_match<const N: usize>(
+        &mut self,
+        filter: &str,
+        item: &impl Serialize,
+        cells: [String; N],
+    ) {
+        if cells.iter().any(|cell| cell.contains(filter)) || contains_text(item, filter) {
+            self.add_row(cells);
+        }
+    }
+
+    /// Renders a filtered table. `empty` says that nothing exists, so it is used only without a filter.
+    pub(super) fn render_matches(&self, filter: &str, empty: &str) -> String {
+        if filter.is_empty() {
+            self.render(empty)
+        } else {
+            self.render(&format!("no row contains {filter:?}"))
+        }
     }
 
     /// Renders the table, or the message `empty` if there are no rows.
