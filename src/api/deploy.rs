@@ -254,7 +254,14 @@ pub(super) fn list_notes(state: &State, specs: &[Arc<ServiceSpec>]) -> Vec<Strin
                 None => line.clone(),
             };
             let times: Vec<String> = times.iter().map(to_phrase).collect();
-            format!("{name} runs next at {}", times.join(", then at "))
+            let times = times.join(", then at ");
+            if times.is_empty() {
+                format!("the schedule of {name} has no time in the future")
+            } else if state.jobs.get(name).is_some_and(|job| job.paused_by.is_some()) {
+                format!("{name} is paused; after `quorate job resume {name}`, it runs at {times}")
+            } else {
+                format!("{name} runs next at {times}")
+            }
         },
     );
     state.notes_on_services(specs).into_iter().chain(times).collect()

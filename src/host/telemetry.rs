@@ -107,9 +107,12 @@ impl Write for RotatingFile {
         if self.bytes > self.max_bytes {
             self.rotate()?;
         }
-        let written = self.file.write(line)?;
-        self.bytes += written as u64;
-        Ok(written)
+        // Each call brings one record. A line break in somebody's text must not look like the start of another.
+        let text = String::from_utf8_lossy(line);
+        let record = text.trim_end_matches('\n').replace('\n', "\\n").replace('\r', "\\r") + "\n";
+        self.file.write_all(record.as_bytes())?;
+        self.bytes += record.len() as u64;
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -134,6 +137,14 @@ mod tests {
         assert_eq!(text(&log.rotated_path(1)), "line 6 ....\n");
         assert_eq!(text(&log.rotated_path(KEPT_FILES)), "line 3 ....\n");
         assert!(!log.rotated_path(KEPT_FILES + 1).exists());
+    }
+
+    #[test]
+    fn a_record_is_one_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("quorate.log");
+        RotatingFile::open(&path, 100).unwrap().write_all(b"one\r\ntwo\n").unwrap();
+        assert_eq!(std::fs::read_to_string(path).unwrap(), "one\\r\\ntwo\n");
     }
 
     #[test]

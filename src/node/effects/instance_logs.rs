@@ -129,8 +129,10 @@ async fn open_logs(
         remedy: "ask again when that node is reached".to_owned(),
     };
     let state = context.applied_state();
-    let record =
-        state.nodes.get(node).ok_or_else(|| refused("that node is not known any more".to_owned()))?;
+    let record = state.nodes.get(node).ok_or_else(|| SubmitError::Refused {
+        because: format!("{node} is not a node of this cluster, so no output of {slot} can be read there"),
+        remedy: "see `quorate nodes`".to_owned(),
+    })?;
     if record.facts.is_cell() {
         return Err(SubmitError::Refused {
             because: format!("the output of {slot} is in the cell {node}"),
