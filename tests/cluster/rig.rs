@@ -445,6 +445,7 @@ pub fn program(path: &Path) -> Command {
     {
         command.env_remove(name);
     }
+    command.env_remove("QUORATE_API_TOKEN");
     command
 }
 
