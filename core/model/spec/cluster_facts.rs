@@ -76,6 +76,13 @@ impl ClusterFacts {
                     format!("write {constraint}; conditions can name {listed}")
                 }
             }
+            None if attribute == "service" => {
+                format!(
+                    "under placement, write {}: {}",
+                    if constraint.equal { "with" } else { "apart" },
+                    constraint.value
+                )
+            }
             None if self.labels.is_empty() => {
                 "give the nodes labels in their files, such as labels: {disk: ssd}, or write node == NAME"
                     .to_owned()

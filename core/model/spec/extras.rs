@@ -74,6 +74,9 @@ pub struct SpecExtras {
     /// The grace period after the lease has expired. See `ServiceSpec::isolation_grace`.
     #[serde(skip_serializing_if = "is_default")]
     pub isolated_grace: Option<Millis>,
+    /// The order and the placement relative to other services.
+    #[serde(skip_serializing_if = "is_default")]
+    pub relations: super::Relations,
 }
 
 impl SpecExtras {
@@ -84,6 +87,7 @@ impl SpecExtras {
             addresses,
             address_of,
             isolated_grace,
+            relations,
             runbook,
             min_uptime,
             update,
@@ -103,6 +107,7 @@ impl SpecExtras {
         [
             (!addresses.is_empty() || address_of.is_some(), FeatureLevel::ADDRESSES),
             (isolated_grace.is_some(), FeatureLevel::ADDRESSES),
+            (!relations.is_empty(), FeatureLevel::ADDRESSES),
             (runbook.is_some(), FeatureLevel::RUN_ENDS),
             (min_uptime.is_some(), FeatureLevel::RUN_ENDS),
             (update.is_some(), FeatureLevel::ROLLOUTS),

@@ -18,12 +18,11 @@ const MAX_HISTORY: u32 = 1_000;
 const YEAR: Millis = Millis(366 * DAY.0);
 
 /// The keys that only a job has.
-pub(super) const JOB_KEYS: [&str; 14] = [
+pub(super) const JOB_KEYS: [&str; 13] = [
     "job",
     "schedule",
     "time_zone",
     "spread",
-    "after",
     "overlap",
     "missed",
     "start_within",
@@ -35,10 +34,11 @@ pub(super) const JOB_KEYS: [&str; 14] = [
     "history",
 ];
 /// The keys that only a service has, each with the alternative for a job.
-pub(super) const SERVICE_ONLY_KEYS: [(&str, &str); 7] = [
+pub(super) const SERVICE_ONLY_KEYS: [(&str, &str); 8] = [
     ("name", "job: is its name"),
     ("replicas", "write shards: for a run in parts"),
     ("exclusive", "overlap: says how many runs there may be at once"),
+    ("needs", "placement.with runs a job only where a service runs"),
     ("restart", "write retries: 2"),
     ("health", "write timeout: for a run that hangs"),
     ("update", "the next attempt takes the new version"),

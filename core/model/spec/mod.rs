@@ -21,6 +21,8 @@ mod notes;
 mod parse;
 mod ports;
 mod process;
+mod relation_rules;
+mod relations;
 mod runtime;
 mod secrets;
 mod stored;
@@ -46,6 +48,8 @@ pub use job::JobPolicy;
 pub use keys::SERVICE_KEYS;
 pub use notes::{notes_on, notes_on_names, notes_on_unread_syntax};
 pub use parse::{EXECUTORS, SpecDefaults, parse_service, parse_services};
+pub use relation_rules::{RelationError, check_relations};
+pub use relations::Relations;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use update::{OnFailure, UpdatePolicy};
@@ -164,7 +168,7 @@ impl ServiceSpec {
     /// How long an instance keeps serving after it has left the catalogue. The default is zero unless callers have
     /// another instance to switch to.
     pub fn linger_time(&self) -> Millis {
-        let has_others = self.replicas > 1 && self.find_offered_port().is_some();
+        let has_others = (self.replicas > 1 || self.is_on_every_node()) && self.find_offered_port().is_some();
         self.extras.linger.unwrap_or(Millis(if has_others || self.needs_address_holder() {
             1_000
         } else {
@@ -283,6 +287,18 @@ pub struct Constraint {
     pub equal: bool,
     /// The value compared with.
     pub value: String,
+}
+
+impl Constraint {
+    /// True if the condition holds on the node with this name and these labels.
+    pub fn is_met(&self, node: &str, labels: &BTreeMap<String, String>) -> bool {
+        let value = if self.attribute == "node" {
+            Some(node)
+        } else {
+            labels.get(&self.attribute).map(String::as_str)
+        };
+        (value == Some(self.value.as_str())) == self.equal
+    }
 }
 
 impl fmt::Display for Constraint {

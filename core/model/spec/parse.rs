@@ -11,6 +11,7 @@ use super::keys::SERVICE_KEYS as KEY_TABLE;
 use super::machine::parse_machine;
 use super::misplaced::{check_executor_fits, check_spec_is_there, find_foreign_syntax};
 use super::process::{parse_memory, parse_process};
+use super::relations::{parse_relations, parse_replicas};
 use super::unit::parse_unit;
 use super::update::parse_update;
 use super::{
@@ -23,8 +24,8 @@ use crate::document::{
 };
 use crate::ids::{GroupName, ServiceName};
 use crate::spec::field_values::{
-    MAX_REPLICAS, PRIORITY_NAMES, normalize_relative_path, parse_constraint, parse_duration_range,
-    parse_signal, spell_plainly,
+    PRIORITY_NAMES, normalize_relative_path, parse_constraint, parse_duration_range, parse_signal,
+    spell_plainly,
 };
 use crate::units::{DAY, MAX_CPU_MILLIS, Millis};
 
@@ -38,13 +39,15 @@ const MAX_RUNBOOK_BYTES: usize = 1_000;
 /// Every executor by name.
 pub const EXECUTORS: [&str; 5] = ["process", "docker", "podman", "systemd", "libvirt"];
 
-const SERVICE_KEYS: [&str; 21] = [
+const SERVICE_KEYS: [&str; 23] = [
     "name",
     "address",
     "executor",
     "priority",
     "replicas",
     "exclusive",
+    "after",
+    "needs",
     "labels",
     "spec",
     "state",
@@ -120,12 +123,17 @@ pub fn parse_services(text: &str, defaults: &SpecDefaults) -> Result<Vec<Service
             }
             continue;
         };
-        if let Some(line) = seen.insert(service.name.clone(), root.position().line) {
+        if let Some((_, first)) = seen.insert(service.name.clone(), (services.len(), root.clone())) {
+            let line = first.position().line;
             let message = format!("the service {} is already described on line {line}", service.name);
             root.report_error::<()>(message, "keep one of the two, or rename one");
         }
         service.extras.group = service.extras.group.or_else(|| group.clone());
         services.push(service);
+    }
+    let find = |name: &ServiceName| seen.get(name).map(|(at, _)| &services[*at]);
+    if let Err(error) = super::check_relations(&services.iter().collect::<Vec<_>>(), &find) {
+        seen[&error.service].1.report_error::<()>(error.because, error.remedy);
     }
     if count == 0 && errors.is_empty() {
         let empty = DocumentNode {
@@ -187,9 +195,9 @@ pub(super) fn parse_service_document(
     let (labels, label_priority) = parse_labels(&map);
     let priority = parse_priority(&map, label_priority, defaults);
     let current_replicas = name.as_ref().and_then(|name| defaults.replicas.get(name)).copied().unwrap_or(1);
-    let replicas =
-        map.get("replicas").map_or(Some(current_replicas), |field| field.parse_whole(0..=MAX_REPLICAS));
+    let replicas = map.get("replicas").map_or(Some(current_replicas), |field| parse_replicas(&field));
     let exclusive = map.get("exclusive").and_then(|field| field.parse_bool());
+    let relations = parse_relations(&map, is_job);
     let executor = parse_executor(&map, defaults);
     let workload = executor.and_then(|kind| parse_workload(&map, kind));
     let state = map.get("state").and_then(|field| parse_state(&field, workload.as_ref()));
@@ -221,6 +229,7 @@ pub(super) fn parse_service_document(
         min_uptime,
         update,
         group,
+        relations,
         runbook: match runbook {
             Some(text) => Some(text?).filter(|text| !text.trim().is_empty()),
             None => None,
@@ -388,7 +397,7 @@ fn parse_placement(
     service: Option<&ServiceName>,
     defaults: &SpecDefaults,
 ) -> Option<Placement> {
-    let map = field.parse_fields(&["constraints", "affinity", "spread"])?;
+    let map = field.parse_fields(&["constraints", "affinity", "spread", "with", "apart", "rebalance"])?;
     let remedy = "write ATTRIBUTE == VALUE or ATTRIBUTE != VALUE, the attribute being node or a node label";
     let constraints = map.get("constraints").map_or(Some(Vec::new()), |field| {
         field

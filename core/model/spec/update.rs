@@ -72,14 +72,18 @@ impl std::str::FromStr for OnFailure {
 }
 
 impl ServiceSpec {
-    /// The spec that a rollback to `earlier` deploys. Exclusivity, the group and a service's replica count are not part
-    /// of a version, so they keep their current values.
+    /// The spec that a rollback to `earlier` deploys. Exclusivity, the group, the relations and a service's replica
+    /// count are not part of a version, so they keep their current values.
     #[must_use]
     pub fn rolled_back_to(&self, earlier: &Self) -> Self {
         Self {
             replicas: if self.extras.job.is_some() { earlier.replicas } else { self.replicas },
             exclusive: self.exclusive,
-            extras: super::SpecExtras { group: self.extras.group.clone(), ..earlier.extras.clone() },
+            extras: super::SpecExtras {
+                group: self.extras.group.clone(),
+                relations: self.extras.relations.clone(),
+                ..earlier.extras.clone()
+            },
             ..earlier.clone()
         }
     }

@@ -5,6 +5,7 @@ mod workload;
 
 use self::workload::workload_yaml;
 use crate::document::{YamlValue, yaml_text, yaml_text_list};
+use crate::ids::ServiceName;
 use crate::spec::field_values::signal_name;
 use crate::spec::{
     Affinity, ConfigUse, Constraint, HealthCheck, HealthProbe, HttpOptions, OnChange, Placement,
@@ -74,7 +75,9 @@ impl ServiceSpec {
         out.insert_if_some("group", self.extras.group.as_ref().map(yaml_text));
         out.insert("executor", yaml_text(self.workload.executor_kind()));
         out.insert("priority", yaml_text(self.priority));
-        out.insert("replicas", yaml_unquoted(self.replicas));
+        out.insert("replicas", yaml_unquoted(self.format_replicas()));
+        out.insert_if_some("after", yaml_names(&self.relations().after));
+        out.insert_if_some("needs", yaml_names(&self.relations().needs));
         out.insert_if_some("exclusive", self.exclusive.map(yaml_unquoted));
         out.insert(
             "labels",
@@ -105,7 +108,7 @@ impl ServiceSpec {
         let resources =
             [("cpu", yaml_cores(self.resources.cpu)), ("memory_mib", yaml_unquoted(self.resources.memory.0))];
         out.insert("resources", yaml_map(resources));
-        out.insert("placement", placement_yaml(&self.placement));
+        out.insert("placement", placement_yaml(&self.placement, self.relations()));
         out.insert_if_some("health", self.health_yaml());
         let mut stop = YamlMapBuilder::default();
         if !self.takes_stop_signal_of_image() {
@@ -178,7 +181,11 @@ fn yaml_cores(value: CpuMillis) -> YamlValue {
     yaml_unquoted(digits.trim_end_matches('0').trim_end_matches('.'))
 }
 
-fn placement_yaml(placement: &Placement) -> YamlValue {
+fn yaml_names(names: &[ServiceName]) -> Option<YamlValue> {
+    (!names.is_empty()).then(|| YamlValue::List(names.iter().map(yaml_text).collect()))
+}
+
+fn placement_yaml(placement: &Placement, relations: &super::Relations) -> YamlValue {
     let constraints = placement.constraints.iter().map(|c: &Constraint| yaml_text(c)).collect();
     let affinity = placement.affinity.iter().map(|Affinity { constraint, weight }| {
         yaml_map([("constraint", yaml_text(constraint)), ("weight", yaml_unquoted(weight))])
@@ -187,11 +194,14 @@ fn placement_yaml(placement: &Placement) -> YamlValue {
         Spread::Prefer => "prefer",
         Spread::Require => "require",
     };
-    yaml_map([
-        ("constraints", YamlValue::List(constraints)),
-        ("affinity", YamlValue::List(affinity.collect())),
-        ("spread", yaml_text(spread)),
-    ])
+    let mut out = YamlMapBuilder::default();
+    out.insert("constraints", YamlValue::List(constraints));
+    out.insert("affinity", YamlValue::List(affinity.collect()));
+    out.insert("spread", yaml_text(spread));
+    out.insert_if_some("with", relations.with.as_ref().map(yaml_text));
+    out.insert_if_some("apart", yaml_names(&relations.apart));
+    out.insert_if_some("rebalance", relations.auto_rebalance.then(|| yaml_text("auto")));
+    out.into_value()
 }
 
 fn probe_yaml(check: &HealthCheck) -> (&'static str, YamlValue) {

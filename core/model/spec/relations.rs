@@ -1,0 +1,166 @@
+//! The keys that relate a service to other services and to the set of nodes.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::health_check::is_default;
+use super::{MAX_REPLICAS, RestartWhen, ServiceSpec, Workload};
+use crate::document::{Field, Fields};
+use crate::ids::ServiceName;
+
+/// The most names in one list.
+const MAX_RELATED: usize = 16;
+const EVERY_NODE: &str = "every_node";
+
+/// How a service relates to others. Relations belong to the service and not to a version, so a rollback keeps them and
+/// cannot bring back a cycle.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Relations {
+    /// No instance is placed until these services are ready.
+    #[serde(skip_serializing_if = "is_default")]
+    pub after: Vec<ServiceName>,
+    /// Like `after`; in addition, the instances stop before these services stop, and when one of them is lost.
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs: Vec<ServiceName>,
+    /// The instances run only on nodes that run this service.
+    #[serde(skip_serializing_if = "is_default")]
+    pub with: Option<ServiceName>,
+    /// The instances share no node with these services.
+    #[serde(skip_serializing_if = "is_default")]
+    pub apart: Vec<ServiceName>,
+    /// True if each suitable node runs one instance, whatever the replica count is.
+    #[serde(skip_serializing_if = "is_default")]
+    pub every_node: bool,
+    /// True if instances move to better nodes without an operator's request.
+    #[serde(skip_serializing_if = "is_default")]
+    pub auto_rebalance: bool,
+}
+
+impl Relations {
+    /// True if none of the keys is used.
+    pub fn is_empty(&self) -> bool {
+        is_default(self)
+    }
+
+    /// The services that have to be ready before a start.
+    pub fn prerequisites(&self) -> impl Iterator<Item = &ServiceName> {
+        self.needs.iter().chain(&self.after)
+    }
+
+    /// The services without which no instance starts.
+    pub fn required(&self) -> impl Iterator<Item = &ServiceName> {
+        self.prerequisites().chain(&self.with)
+    }
+
+    /// Every service that a key names.
+    pub fn named(&self) -> impl Iterator<Item = &ServiceName> {
+        self.required().chain(&self.apart)
+    }
+
+    /// True if `placement.with` names this service.
+    pub fn is_with(&self, other: &ServiceName) -> bool {
+        self.with.as_ref() == Some(other)
+    }
+
+    /// The strongest relation to a service that a key names, such as `needs db`.
+    pub fn describe(&self, other: &ServiceName) -> String {
+        match (self.needs.contains(other), self.after.contains(other), self.is_with(other)) {
+            (true, _, true) => format!("needs {other} on the same node"),
+            (true, _, false) => format!("needs {other}"),
+            (false, true, true) => format!("starts after {other} on the same node"),
+            (false, true, false) => format!("starts after {other}"),
+            (false, false, true) => format!("runs with {other}"),
+            (false, false, false) => format!("stays apart from {other}"),
+        }
+    }
+}
+
+impl ServiceSpec {
+    /// The service's relations.
+    pub fn relations(&self) -> &Relations {
+        &self.extras.relations
+    }
+
+    /// True for `replicas: every_node`.
+    pub fn is_on_every_node(&self) -> bool {
+        self.extras.relations.every_node
+    }
+
+    /// The value of `replicas`, as a file has it.
+    pub fn format_replicas(&self) -> String {
+        if self.is_on_every_node() { EVERY_NODE.to_owned() } else { self.replicas.to_string() }
+    }
+
+    /// The number of instances in a summary: `x3`, or `on every node`.
+    pub fn describe_replicas(&self) -> String {
+        if self.is_on_every_node() { "on every node".to_owned() } else { format!("x{}", self.replicas) }
+    }
+
+    /// True if the service runs to completion, so that others wait for its end. Without a health check it would count
+    /// as healthy while it is still at work.
+    pub fn is_step(&self) -> bool {
+        self.restart.when != RestartWhen::Always && self.health.is_none()
+    }
+
+    /// True if an instance writes data to its host.
+    pub fn keeps_data_on_host(&self) -> bool {
+        let mounts = match &self.workload {
+            Workload::Container(container) => container.mounts.iter().any(|mount| !mount.read_only),
+            Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => false,
+        };
+        mounts || self.state_dir.is_some()
+    }
+}
+
+/// Parses `replicas`. For `every_node` the count is 1: the number on each node.
+pub(super) fn parse_replicas(field: &Field<'_>) -> Option<u32> {
+    match read_word(field).as_str() {
+        EVERY_NODE => Some(1),
+        word if word.starts_with("every") || ["all", "global", "system"].contains(&word) => field
+            .report_error(
+                "this is not a number of instances",
+                "write a number, or every_node for one on each node",
+            ),
+        _ => field.parse_whole(0..=MAX_REPLICAS),
+    }
+}
+
+fn read_word(field: &Field<'_>) -> String {
+    let text = field.is_scalar().then(|| field.to_yaml_value().to_inline_yaml()).unwrap_or_default();
+    text.trim_matches('"').to_lowercase().replace('-', "_")
+}
+
+pub(super) fn parse_relations(map: &Fields<'_>, is_job: bool) -> Relations {
+    let placement = map.get("placement").map(|field| field.entries()).unwrap_or_default();
+    let of_placement = |key: &str| {
+        placement
+            .iter()
+            .find(|(name, field)| *name == key && !field.is_null())
+            .map(|(_, field)| field.clone())
+    };
+    let modes = [("by_hand", false), ("auto", true)];
+    Relations {
+        // For a job, `after` is a trigger.
+        after: parse_names(map.get("after").filter(|_| !is_job), MAX_RELATED),
+        needs: parse_names(map.get("needs"), MAX_RELATED),
+        with: parse_names(of_placement("with"), 1).pop(),
+        apart: parse_names(of_placement("apart"), MAX_RELATED),
+        every_node: map.get("replicas").is_some_and(|field| read_word(&field) == EVERY_NODE),
+        auto_rebalance: of_placement("rebalance").and_then(|field| field.parse_choice(&modes)) == Some(true),
+    }
+}
+
+fn parse_names(field: Option<Field<'_>>, most: usize) -> Vec<ServiceName> {
+    let items = field.and_then(|field| field.parse_list(most)).unwrap_or_default();
+    let remedy = if most == 1 {
+        "write the name of a service"
+    } else {
+        "write names of services, such as [db, cache]"
+    };
+    let mut names: Vec<ServiceName> =
+        items.iter().filter_map(|item| item.parse_with(256, remedy, str::parse)).collect();
+    names.sort();
+    names.dedup();
+    names
+}
