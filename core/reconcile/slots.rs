@@ -243,6 +243,9 @@ impl LocalSlot<'_> {
                 {
                     return None;
                 }
+                if self.state.is_held(&self.slot.service) {
+                    return None;
+                }
                 let crashed = find_due_restart(instance, spec)?;
                 let in_place = crashed && spec.may_run_without_lease() && self.knows_its_claims();
                 if !in_place && !self.may_start_claim(claim) || self.is_moving_away(claim, instance) {

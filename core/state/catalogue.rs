@@ -169,7 +169,11 @@ impl<'a> Catalogue<'a> {
             .map(|(_, session)| session)
             .find(|session| session.leader_token.is_some() && !session.is_evicted);
         for (slot, record) in self.state.slots.range(slot_range(name)) {
-            if record.claims.is_empty() && slot.ordinal < service.spec.replicas {
+            let is_expected = || {
+                self.state.is_replica(service, slot)
+                    || (service.wanted_count() == 0 && slot.ordinal < service.spec.replicas)
+            };
+            if record.claims.is_empty() && is_expected() {
                 let why = if service.stopped { "the service is stopped" } else { "it is placed on no node" };
                 listing.absent.push((slot.to_string(), why.to_owned()));
             }

@@ -24,6 +24,7 @@ pub struct ChangeTracker {
     runs: RecordTable<SlotId, SlotRuns>,
     data: RecordTable<SlotId, SlotData>,
     open_runs: RecordTable<RunKey, JobRun>,
+    node_slots: RecordTable<ServiceName, crate::NodeSlots>,
     reports: BTreeMap<NodeId, SlotReports>,
     /// The nodes whose report mentions each slot, sorted by id.
     reporters: BTreeMap<SlotId, Vec<NodeId>>,
@@ -66,6 +67,7 @@ impl ChangeTracker {
         self.compare_state(state, &mut changes);
         self.compare_open_runs(state, &mut changes);
         self.compare_nodes(state, observed, verdicts, &mut changes);
+        add_related_slots(state, &mut changes);
         self.compare_reports::<I>(observed, &mut changes);
         for slot in &changes.slots {
             if self.is_slot_steady(state, observed, slot) && !I::needs_attention(state, observed, slot) {
@@ -95,6 +97,8 @@ impl ChangeTracker {
     fn compare_state(&mut self, state: &State, changes: &mut Changes) {
         changes.slots = state.slots.changed_keys(&self.slots).cloned().collect();
         changes.services = state.services.changed_keys(&self.services).cloned().collect();
+        changes.services.extend(state.node_slots.changed_keys(&self.node_slots).cloned());
+        self.node_slots = state.node_slots.clone();
         for name in &changes.services {
             let recorded = state.slots.range(slot_range(name)).map(|(slot, _)| slot);
             changes.slots.extend(recorded.chain(self.unsteady_slots.range(slot_range(name))).cloned());
@@ -209,5 +213,32 @@ impl ChangeTracker {
             }
             _ => false,
         }
+    }
+}
+
+/// Adds the slots that a change affects through a relation: those that are bound to a changed node, and those of the
+/// services that name a changed service.
+fn add_related_slots(state: &State, changes: &mut Changes) {
+    if !changes.nodes.is_empty() || !changes.claiming_nodes.is_empty() {
+        for (name, bound) in state.node_slots.iter() {
+            let is_affected = |node: &NodeId| {
+                changes.nodes.contains(node)
+                    || (changes.claiming_nodes.contains(node)
+                        && state.nodes.get(node).is_some_and(|it| it.cordoned))
+            };
+            let affected = bound.iter().filter(|(_, node)| is_affected(node));
+            changes
+                .slots
+                .extend(affected.map(|(ordinal, _)| SlotId { service: name.clone(), ordinal: *ordinal }));
+        }
+    }
+    if !state.referrers.is_empty() {
+        let mut changed: Vec<&ServiceName> = changes.slots.iter().map(|slot| &slot.service).collect();
+        changed.dedup();
+        let referrers: BTreeSet<&ServiceName> =
+            changed.into_iter().filter_map(|name| state.referrers.get(name)).flatten().collect();
+        changes.slots.extend(
+            referrers.into_iter().flat_map(|name| state.claims_of(name)).map(|(slot, _)| slot.clone()),
+        );
     }
 }

@@ -251,6 +251,7 @@ impl State {
             let service = self.services.get(&slot.service);
             data.home.as_ref().is_some_and(|home| home.node == *node)
                 && data.choice.is_none()
+                && self.bound_node(slot) != Some(node)
                 && service.is_some_and(|service| service.spec.state_dir.is_some() && !service.deleting)
         };
         self.data.iter().filter(|(slot, data)| is_needed(slot, data)).map(|(slot, _)| slot).collect()

@@ -17,6 +17,7 @@ mod data;
 mod delegated;
 mod fault_tolerance;
 mod former_services;
+mod holds;
 mod invariants;
 mod jobs;
 mod level;
@@ -24,12 +25,14 @@ mod lifted_deadlines;
 mod messages;
 mod node_extras;
 mod node_kinds;
+mod node_slots;
 mod operator_access;
 mod part;
 mod part_update;
 mod purges;
 mod quotas;
 mod records;
+mod relations;
 mod rollouts;
 mod runs;
 mod secret_change;
@@ -39,6 +42,7 @@ mod slot_table;
 mod table;
 mod tokens;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use addresses::{find_address, format_address};
@@ -47,8 +51,10 @@ pub use audit::AuditRecord;
 pub use data::{DataChoice, DataHome, DataReadiness, DisplacedData, PendingData, SlotData};
 pub use delegated::{DelegatedEnd, DelegatedRun, DelegatedSlot, delegated_name};
 pub use former_services::{FormerService, ReportedData};
+pub use holds::Hold;
 pub use jobs::{JobRecord, TIMELINE_STEP};
 pub use node_extras::CellPromise;
+pub use node_slots::NodeSlots;
 pub use operator_access::OperatorDenial;
 pub use part::{PartScope, PartSource};
 pub use part_update::PartUpdate;
@@ -75,6 +81,7 @@ pub use records::{
     OperationNote, OperationResult, PASS_BACK, PASS_RUNNING, PASS_STOPPED, RecoveryRecord, RememberedAnswers,
     RolloutRecord, ServiceRecord, SlotRecord, StopOrder, VersionRecord,
 };
+pub use relations::BrokenRelation;
 pub use rollouts::{RolloutProgress, RolloutStage};
 pub use runs::SlotRuns;
 pub use secret_change::SecretChange;
@@ -147,6 +154,18 @@ pub struct State {
     /// Silences by alert key. An expired silence stays until the next one is created.
     #[serde(skip)]
     pub silences: RecordTable<String, Silence>,
+    /// For each service, the services whose relations name it.
+    #[serde(skip)]
+    pub referrers: RecordTable<ServiceName, BTreeSet<ServiceName>>,
+    /// The slots of the services that run on every node.
+    #[serde(skip)]
+    pub node_slots: RecordTable<ServiceName, NodeSlots>,
+    /// The services that are held.
+    #[serde(skip)]
+    pub holds: RecordTable<ServiceName, Hold>,
+    /// The services that are being rebalanced, each with the revision of the request.
+    #[serde(skip)]
+    pub rebalancing: RecordTable<ServiceName, Revision>,
     /// The services that are jobs.
     #[serde(skip)]
     pub jobs: RecordTable<ServiceName, JobRecord>,

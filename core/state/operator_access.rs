@@ -67,6 +67,7 @@ impl OperatorCheck<'_> {
             }
             Command::Scale { service, .. }
             | Command::Restart { service }
+            | Command::ChangeHold(service, _)
             | Command::StopService { service }
             | Command::DeleteService { service }
             | Command::PurgeService { service }
@@ -98,6 +99,14 @@ impl OperatorCheck<'_> {
         }
         self.check_service(&spec.name)?;
         self.check_spec(spec)?;
+        // These relations also decide where the other service runs, and when it may stop.
+        let relations = spec.relations();
+        relations
+            .needs
+            .iter()
+            .chain(&relations.with)
+            .chain(&relations.apart)
+            .try_for_each(|other| self.check_service(other))?;
         // An instance can print what it is given, so a secret of an admin's service would not stay secret.
         for name in spec.extras.assets.configs.iter().map(|config| &config.name) {
             let is_secret =

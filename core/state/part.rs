@@ -144,6 +144,7 @@ impl PartSource {
                 sealed: change.sealed.clone(),
                 ..*change
             }),
+            holds: whole.holds.select(services.keys()),
             scope: Some(scope.clone()),
             services,
             operations,

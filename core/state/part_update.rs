@@ -37,6 +37,8 @@ pub struct PartUpdate {
     data: RowChanges<SlotId, SlotData>,
     #[serde(deserialize_with = "deserialize_trailing")]
     max_loss: Option<MaxLoss>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    holds: RowChanges<ServiceName, crate::Hold>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -78,6 +80,7 @@ impl PartUpdate {
             operations: part.operations.changes_since(&sent.operations),
             purges: part.purges.changes_since(&sent.purges),
             tokens: part.tokens.changes_since(&sent.tokens),
+            holds: part.holds.changes_since(&sent.holds),
             jobs: part.jobs.changes_since(&sent.jobs),
             open_runs: part.open_runs.changes_since(&sent.open_runs),
             configs: part.configs.changes_since(&sent.configs),
@@ -106,6 +109,7 @@ impl PartUpdate {
         part.operations.apply_changes(self.operations);
         part.purges.apply_changes(self.purges);
         part.tokens.apply_changes(self.tokens);
+        part.holds.apply_changes(self.holds);
         part.jobs.apply_changes(self.jobs);
         part.open_runs.apply_changes(self.open_runs);
         part.configs.apply_changes(self.configs);

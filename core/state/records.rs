@@ -182,7 +182,7 @@ pub struct VersionRecord {
 }
 
 impl ServiceRecord {
-    /// How many slots are wanted all the time.
+    /// How many slots are wanted all the time; with `every_node`, on each node. `State::count_replicas` has the total.
     pub fn wanted_count(&self) -> u32 {
         if self.stopped || self.deleting || self.is_job() { 0 } else { self.spec.replicas }
     }

@@ -76,6 +76,10 @@ sections! {
     21 delegated Written::IfUsed,
     22 data Written::From(FeatureLevel::DATA),
     23 max_loss Written::From(FeatureLevel::DATA),
+    26 referrers Written::IfUsed,
+    27 node_slots Written::IfUsed,
+    28 holds Written::IfUsed,
+    38 rebalancing Written::IfUsed,
     39 former_services Written::IfUsed,
 }
 

@@ -29,7 +29,7 @@ impl EntryApplier<'_> {
         let returning = self.check_migration_grant(slot, node, *operation)?;
         let refuse = |because: String, remedy: &str| Err(refused(because, remedy));
         let is_for_run = service.is_job() && self.state.is_slot_wanted(slot);
-        if slot.ordinal >= service.wanted_count() && !is_for_run && !returning {
+        if !self.state.is_replica(service, slot) && !is_for_run && !returning {
             return refuse(format!("{slot} is not wanted"), "look again");
         }
         if let Some(run) = self.state.finished_run(slot) {
@@ -56,7 +56,7 @@ impl EntryApplier<'_> {
         if record.witness {
             return refuse(format!("{node} is a witness and hosts nothing"), "choose another node");
         }
-        if record.cordoned && !returning {
+        if record.cordoned && !returning && !service.spec.is_on_every_node() {
             return refuse(format!("{node} is cordoned"), "choose another node, or uncordon it");
         }
         self.check_slot_is_free(slot, node, service)?;

@@ -107,6 +107,8 @@ impl EntryApplier<'_> {
         let mut local = spec.with_variables(variables.map(|(name, value)| (name.to_owned(), value)));
         let extras = &mut local.extras;
         (extras.update, extras.group, extras.linger, extras.source_digest) = Default::default();
+        // The parent sees to the relations; they name services that the cell does not have.
+        extras.relations = Default::default();
         let spec = Arc::new(ServiceSpec {
             name: name.clone(),
             replicas: 1,

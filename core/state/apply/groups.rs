@@ -78,7 +78,11 @@ fn find_excess(before: &State, after: &State) -> Option<String> {
         let sum_up = |state: &State| {
             let specs =
                 state.services.values().filter(|service| !service.deleting).map(|service| &*service.spec);
-            GroupDemand::of_services(specs.filter(|spec| spec.extras.group.as_ref() == Some(group)))
+            let members = specs.filter(|spec| spec.extras.group.as_ref() == Some(group));
+            // A service that runs on every node counts once for each of its nodes.
+            GroupDemand::of_services(members.flat_map(|spec| {
+                std::iter::repeat_n(spec, state.node_slots.get(&spec.name).map_or(1, crate::NodeSlots::len))
+            }))
         };
         let excess = after.groups.get(group)?.describe_excess(sum_up(before), sum_up(after))?;
         Some(format!("group {group} would exceed its quota of {excess}"))

@@ -13,6 +13,7 @@ mod data;
 mod data_moves;
 mod delegation;
 mod groups;
+mod holds;
 mod incidents;
 #[cfg(test)]
 mod inventory_tests;
@@ -23,6 +24,7 @@ mod kv;
 mod level_tests;
 pub mod limits;
 mod migration;
+mod node_slots;
 #[cfg(test)]
 mod node_tests;
 mod nodes;
@@ -34,9 +36,11 @@ mod operator_tests;
 mod purge_tests;
 #[cfg(test)]
 mod random_tests;
+mod rebalancing;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;
+mod relations;
 mod rollouts;
 mod runs;
 mod secret_change;
@@ -178,6 +182,9 @@ impl EntryApplier<'_> {
             return answer;
         }
         let result = self.check_not_stale(proposal).and_then(|()| self.run_command(&proposal.command));
+        if result.is_ok() {
+            self.follow_node_change(&proposal.command);
+        }
         let answer = Answer { revision: self.state.revision, result };
         self.audit.extend(AuditRecord::of_answer(proposal, &answer));
         if let Some(request) = &proposal.request_id {
@@ -192,6 +199,7 @@ impl EntryApplier<'_> {
         }
         self.check_not_delegated(command)?;
         self.check_not_address_holder(command)?;
+        self.check_against_relations(command)?;
         match command {
             Command::Bootstrap { cluster, name, settings } => self.bootstrap_cluster(cluster, name, settings),
             Command::Recover(recovery) => self.recover_cluster(recovery),
@@ -249,6 +257,8 @@ impl EntryApplier<'_> {
             Command::RecordBackup { node, status } => self.record_backup(node, status.as_ref()),
             Command::RecordIncident(incident) => self.record_incident(incident),
             Command::Silence { key, span, reason } => self.set_silence(key, *span, reason),
+            Command::ChangeHold(name, change) => self.change_hold(name, change),
+            Command::Rebalance(step) => self.change_rebalancing(step),
             Command::SteerJob(job, action) => self.steer_job(job, *action),
             Command::AdvanceRun(step) => self.advance_run(step),
             Command::SetGroupLimits(group, rules, max_running) => {
@@ -290,6 +300,7 @@ impl EntryApplier<'_> {
             | Command::ChangeSecret { .. }
             | Command::ConfirmSecret { .. }
             | Command::EndOldSecret
+            | Command::Rebalance(_)
             | Command::RequireEncryption { .. }
             | Command::RecordIncident(_)
             | Command::Silence { .. }
@@ -323,6 +334,7 @@ impl EntryApplier<'_> {
             }
             Command::Scale { service: id, .. }
             | Command::SteerJob(id, _)
+            | Command::ChangeHold(id, _)
             | Command::Restart { service: id }
             | Command::RollBack { service: id, .. }
             | Command::SteerRollout { service: id, .. }

@@ -158,7 +158,12 @@ impl EntryApplier<'_> {
         let drain = DrainRecord {
             node: node.clone(),
             max_in_flight,
-            total: (self.state.claims_on_node(node).count() + idle_data) as u32,
+            total: (self
+                .state
+                .claims_on_node(node)
+                .filter(|(slot, _)| self.state.moves_by_itself(slot))
+                .count()
+                + idle_data) as u32,
             was_cordoned: record.cordoned,
         };
         let id = self.begin_operation(OperationKind::Drain(drain), String::new())?;

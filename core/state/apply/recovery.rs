@@ -242,7 +242,9 @@ impl EntryApplier<'_> {
         let version = known.map_or(newest, |known| known.version);
         let known = known.is_some();
         let is_for_run = self.state.attempt_of_claim(&found.slot, token).is_some();
-        let wanted = (found.slot.ordinal < service.wanted_count() || is_for_run)
+        let wanted = (self.state.is_replica(service, &found.slot)
+            || self.state.awaits_its_node(service, &found.slot)
+            || is_for_run)
             && known
             && found.highest_token <= token;
         let spec = service.spec_of(version).clone();

@@ -36,7 +36,7 @@ impl EntryApplier<'_> {
         };
         let spec = &old.as_ref().map_or_else(|| spec.clone(), |old| keep_address_holder(spec.clone(), old));
         let stored = old.as_ref().map(|record| record.exclusive);
-        let exclusive = spec.exclusive.or(stored).unwrap_or(spec.replicas <= 1);
+        let exclusive = spec.exclusive.or(stored).unwrap_or(spec.replicas <= 1 && !spec.is_on_every_node());
         self.check_spec(spec, exclusive)?;
         match old {
             None => self.deploy_new_service(spec, exclusive),
@@ -94,6 +94,7 @@ impl EntryApplier<'_> {
             versions: vec![self.new_version_record(Version(1), spec, "deploy")],
             changed: self.state.revision,
         };
+        self.index_relations(&spec.name, spec.relations());
         self.state.services.insert(spec.name.clone(), record);
         if let Some(policy) = &spec.extras.job {
             self.update_job(&spec.name, None, policy);
@@ -182,6 +183,7 @@ impl EntryApplier<'_> {
         record.versions.insert(0, self.new_version_record(version, &record.spec, cause));
         record.changed = self.state.revision;
         trim_versions(self.state, &name, &mut record);
+        self.index_relations(&name, record.spec.relations());
         self.state.services.insert(name.clone(), record.clone());
         if let Some(policy) = &record.spec.extras.job {
             self.update_job(&name, old_policy.as_deref(), policy);
@@ -340,6 +342,7 @@ impl EntryApplier<'_> {
         });
         self.forget_runs(slots);
         self.forget_job(name);
+        self.forget_relations(name);
         self.forget_data(name);
         self.state.record_former_service(name, self.at);
         self.state.services.remove(name);
@@ -350,6 +353,9 @@ impl EntryApplier<'_> {
     /// Creates the wanted slots, and removes unwanted slots that never had a claim.
     fn adjust_slots(&mut self, name: &ServiceName) {
         let Some(service) = self.state.services.get(name) else { return };
+        if service.spec.is_on_every_node() {
+            return self.bind_node_slots(name);
+        }
         let replicas = service.spec.replicas;
         let changed = self.state.revision;
         for ordinal in 0..replicas {
@@ -396,7 +402,8 @@ impl EntryApplier<'_> {
             return Err(limit_exceeded(&format!("replicas of {name}"), u64::from(limits::REPLICAS), remedy));
         }
         let others = self.state.slots.len() - slots_of(self.state, name).len();
-        if others + spec.replicas as usize > limits::SLOTS {
+        let own = if spec.is_on_every_node() { self.state.nodes.len() } else { spec.replicas as usize };
+        if others + own > limits::SLOTS {
             return Err(limit_exceeded(
                 "slots of all services",
                 limits::SLOTS as u64,

@@ -6,6 +6,7 @@ mod data;
 mod delegation;
 mod jobs;
 mod nodes;
+mod placement;
 mod proposal;
 mod shell_line;
 mod steps;
@@ -17,6 +18,7 @@ pub use data::DataChange;
 pub use delegation::{DelegationAction, DelegationStep};
 pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
 pub use nodes::{FoundSlot, NodeAdmission, NodeFacts, Recovery, RecoveryCause};
+pub use placement::{HoldChange, RebalanceStep};
 pub use proposal::{Actor, Proposal};
 use quorate_model::access::{NewToken, Role, SecretPhase, TokenDigest, TokenPurpose};
 use quorate_model::backup::BackupStatus;
@@ -395,6 +397,10 @@ pub enum Command {
     ChangeData(SlotId, DataChange),
     /// Sets the default for how much data an instance may lose, for services that do not set their own.
     SetMaxLoss(MaxLoss),
+    /// Holds a service, or ends its hold.
+    ChangeHold(ServiceName, HoldChange),
+    /// Begins or ends the rebalancing of services.
+    Rebalance(RebalanceStep),
 }
 
 /// What happens to a slot after one of its runs has ended.
@@ -422,6 +428,7 @@ impl Command {
             Command::AdmitByToken { admission, .. } => {
                 admission.facts.required_level().max(FeatureLevel::TOKENS)
             }
+            Command::ChangeHold(..) | Command::Rebalance(_) => FeatureLevel::ADDRESSES,
             Command::RecordRunEnd { .. } | Command::PurgeService { .. } => FeatureLevel::RUN_ENDS,
             // Earlier releases logged every delegation at the level of cells, and their logs have to replay.
             Command::ChangeDelegation(DelegationStep {
@@ -544,6 +551,8 @@ pub(crate) fn describe_command(command: &Command) -> Option<String> {
         Command::SetMaxLoss(max_loss) => format!("settings set state.max_loss={max_loss}"),
         Command::ChangeData(slot, change) => change.to_command_line(slot)?,
         Command::ChangeAsset(name, change) => change.to_command_line(name),
+        Command::ChangeHold(name, change) => change.to_command_line(name)?,
+        Command::Rebalance(step) => step.to_command_line()?,
         Command::SteerJob(job, action) => action.to_command_line(job),
         Command::ChangeSession(SessionChange::Evict(group, identifier)) => {
             format!("evict {group} {identifier}")

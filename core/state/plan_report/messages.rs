@@ -64,6 +64,7 @@ fn describe_cause(cause: &WaitCause) -> String {
         WaitCause::Throttled { detail }
         | WaitCause::Operator { detail }
         | WaitCause::Other { detail }
+        | WaitCause::Relation { detail, .. }
         | WaitCause::Data { detail, .. } => detail.clone(),
     }
 }

@@ -240,6 +240,13 @@ pub enum WaitCause {
         /// Why the data are unreachable, and the operator's options.
         detail: String,
     },
+    /// Another service has to start, finish or stop first. Known since level 9.
+    Relation {
+        /// That service.
+        service: quorate_model::ids::ServiceName,
+        /// The relation and what is missing, as a sentence.
+        detail: String,
+    },
 }
 
 /// Why a node cannot take a slot.
@@ -267,12 +274,14 @@ pub enum Refusal {
     Taken(String, SlotId),
     /// Too little free disk space; holds the space that the artifact needs.
     Disk(quorate_model::units::MemoryMib),
+    /// A relation to another service rules the node out. Known since level 9.
+    Relation(String),
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = match self {
-            Refusal::NotAlive(why) => why.clone(),
+            Refusal::NotAlive(why) | Refusal::Relation(why) => why.clone(),
             Refusal::Cordoned => "cordoned".to_owned(),
             Refusal::Witness => "a witness hosts nothing".to_owned(),
             Refusal::Executor(why) => why.clone(),

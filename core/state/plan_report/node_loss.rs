@@ -68,6 +68,8 @@ pub enum FailoverTrigger {
     Loss,
     /// The instance runs on a surviving node, and is preempted there by one of higher priority.
     Preemption,
+    /// The instance stops with, or waits for, a service that it needs or runs with.
+    Relation,
     /// The node is fenced automatically.
     Fencing,
     /// The node must be silent for this many milliseconds.

@@ -1,0 +1,148 @@
+//! Refuses the commands that would break a relation or a hold, and keeps the index of who names whom.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::{Relations, ServiceSpec, check_relations};
+
+use super::{EntryApplier, refused};
+use crate::Rejection;
+use crate::command::Command;
+
+impl EntryApplier<'_> {
+    pub(super) fn check_against_relations(&self, command: &Command) -> Result<(), Rejection> {
+        match command {
+            Command::Deploy { spec } => self.check_deployed_relations(std::slice::from_ref(spec)),
+            Command::DeployServices { specs } => self.check_deployed_relations(specs),
+            Command::DeleteService { service } | Command::PurgeService { service } => {
+                self.check_not_required(service)
+            }
+            Command::Scale { service, .. } if self.state.node_slots.contains_key(service) => Err(refused(
+                format!("{service} runs on every node, so it cannot be scaled"),
+                format!(
+                    "change replicas or placement.constraints in its file, or stop it: quorate stop {service}"
+                ),
+            )),
+            Command::Restart { service } => self.check_not_held(service),
+            // Data without an instance have to be able to follow their slot.
+            Command::Migrate { slot, .. } if self.find_idle_data(slot).is_some() => {
+                self.check_not_held(&slot.service)
+            }
+            Command::Migrate { slot, .. } => self.check_may_move(&slot.service),
+            // A migration that has stopped its source has to be able to end.
+            Command::Grant { slot, node, operation: None, .. } => self.check_place(slot, node),
+            _ => Ok(()),
+        }
+    }
+
+    /// Judges a file as a whole, so the order of its services does not matter.
+    fn check_deployed_relations(&self, specs: &[Arc<ServiceSpec>]) -> Result<(), Rejection> {
+        let state = &*self.state;
+        let deployed: BTreeMap<&ServiceName, &ServiceSpec> =
+            specs.iter().map(|spec| (&spec.name, &**spec)).collect();
+        let find_stored =
+            |name: &ServiceName| state.services.get(name).filter(|it| !it.deleting).map(|it| &*it.spec);
+        let find = |name: &ServiceName| deployed.get(name).copied().or_else(|| find_stored(name));
+        for spec in specs {
+            let relations = spec.relations();
+            // A service that another one stays apart from may have been deleted since.
+            let is_new = |other: &&ServiceName| {
+                find_stored(&spec.name).is_none_or(|old| !old.relations().apart.contains(other))
+            };
+            if let Some(other) = relations
+                .required()
+                .chain(relations.apart.iter().filter(is_new))
+                .find(|other| find(other).is_none())
+            {
+                return Err(refused(
+                    format!("{} {}, but there is no such service", spec.name, relations.describe(other)),
+                    format!("correct the name, or deploy {other} first or in the same file"),
+                ));
+            }
+        }
+        let mut affected = BTreeSet::new();
+        let mut next: Vec<&ServiceName> = deployed.keys().copied().collect();
+        while let Some(name) = next.pop() {
+            if affected.insert(name) {
+                next.extend(state.referrers.get(name).into_iter().flatten());
+            }
+        }
+        let affected: Vec<&ServiceSpec> = affected.into_iter().filter_map(find).collect();
+        check_relations(&affected, &find).map_err(|error| refused(error.because, error.remedy))
+    }
+
+    fn check_not_required(&self, name: &ServiceName) -> Result<(), Rejection> {
+        let mut others =
+            self.state.referrers_of(name).filter(|other| !other.deleting).map(|other| &other.spec);
+        others.find(|other| other.relations().required().any(|it| it == name)).map_or(Ok(()), |other| {
+            Err(refused(
+                format!("{} {}, so {name} cannot be deleted", other.name, other.relations().describe(name)),
+                format!("delete {} first, or deploy it without that relation", other.name),
+            ))
+        })
+    }
+
+    pub(super) fn check_may_move(&self, name: &ServiceName) -> Result<(), Rejection> {
+        if self.state.node_slots.contains_key(name) {
+            return Err(refused(
+                format!("{name} runs on every node, so its instances do not move"),
+                "to take it off a node, drain the node or add a constraint",
+            ));
+        }
+        if let Some(host) = self.state.find_carrier(name)
+            && self.state.services.get(host).is_some_and(|host| host.spec.replicas == 1)
+        {
+            return Err(refused(
+                format!("{name} runs with {host}, so it cannot move alone"),
+                format!("move both: quorate migrate {host}"),
+            ));
+        }
+        self.check_not_held(name)
+    }
+
+    /// Refuses a grant that was planned before a hold, a relation or another grant was committed.
+    fn check_place(&self, slot: &SlotId, node: &NodeId) -> Result<(), Rejection> {
+        if let Some(bound) = self.state.bound_node(slot).filter(|bound| *bound != node) {
+            return Err(refused(format!("{slot} belongs on {bound}"), "look again"));
+        }
+        let mut avoided =
+            self.state.list_apart(&slot.service).into_iter().flat_map(|other| self.state.claims_of(other));
+        if let Some((other, _)) = avoided.find(|(_, claim)| claim.node == *node) {
+            return Err(refused(
+                format!("{slot} stays apart from {other}, which is on {node}"),
+                "look again",
+            ));
+        }
+        self.check_not_held(&slot.service)
+    }
+
+    /// Updates the index for a service's new relations. Must be called before its record is replaced.
+    pub(super) fn index_relations(&mut self, name: &ServiceName, new: &Relations) {
+        let old = self.state.services.get(name).map(|old| old.spec.relations().clone()).unwrap_or_default();
+        if old == *new {
+            return;
+        }
+        for other in old.named() {
+            if self.state.referrers.update(other, |names| names.remove(name) && names.is_empty())
+                == Some(true)
+            {
+                self.state.referrers.remove(other);
+            }
+        }
+        for other in new.named() {
+            if self.state.referrers.update(other, |names| names.insert(name.clone())).is_none() {
+                self.state.referrers.insert(other.clone(), BTreeSet::from([name.clone()]));
+            }
+        }
+        if !new.every_node {
+            self.state.node_slots.remove(name);
+        }
+    }
+
+    pub(super) fn forget_relations(&mut self, name: &ServiceName) {
+        self.index_relations(name, &Relations::default());
+        self.state.holds.remove(name);
+        self.state.rebalancing.remove(name);
+    }
+}
