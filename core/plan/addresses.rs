@@ -7,9 +7,10 @@ use quorate_state::State;
 use quorate_state::plan_report::WaitCause;
 
 use crate::context::PlanContext;
+use crate::holds::explain_held_move;
 use crate::placement::{PlacementRequest, choose_node};
 use crate::recovery::recovery_wait_cause;
-use crate::surplus_claims::stop_claim;
+use crate::relations::stop_order::stop_in_order;
 
 /// True if the slot's instance holds an address. Such a slot depends on its node's links, so it is never steady.
 pub(super) fn holds_address(state: &State, slot: &SlotId) -> bool {
@@ -103,11 +104,14 @@ pub(super) fn move_stranded_addresses(ctx: &mut PlanContext<'_>) {
         if !is_settled || !ctx.has_current_report(node) || ctx.state.open_recovery().is_some() {
             continue;
         }
+        if explain_held_move(ctx.state, &slot.service).is_some() {
+            continue;
+        }
         let Some(why) = explain_unfit_node(ctx, service.spec_of(claim.version), node) else { continue };
         let elsewhere =
             PlacementRequest { excluded_node: Some(node), ..PlacementRequest::anywhere(slot, &service.spec) };
         if choose_node(ctx, &elsewhere).is_ok() && explain_configured_address(ctx, &service.spec).is_none() {
-            stop_claim(ctx, slot, claim, format!("the address has to leave {node}: {why}"));
+            stop_in_order(ctx, slot, claim, format!("the address has to leave {node}: {why}"));
         }
     }
 }

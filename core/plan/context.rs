@@ -53,6 +53,8 @@ pub(super) struct PlanContext<'a> {
     pub ending: BTreeSet<(SlotId, Token)>,
     /// Claims that this pass orders to stop. Keyed by token, because the slot may have another instance that stays.
     stopping: BTreeSet<(SlotId, Token)>,
+    /// Claims that this pass wants to stop and that others may depend on, each with what the stop still waits for.
+    pub leaving: BTreeMap<(SlotId, Token), Option<WaitCause>>,
     /// Slots whose work this pass found to be finished.
     pub finished: BTreeSet<SlotId>,
     /// Slots for which this pass found newer data than State records.
@@ -104,6 +106,7 @@ impl<'a> PlanContext<'a> {
             interrupted: BTreeSet::new(),
             ending: BTreeSet::new(),
             stopping: BTreeSet::new(),
+            leaving: BTreeMap::new(),
             finished: BTreeSet::new(),
             discovered: BTreeSet::new(),
             rejoining: BTreeSet::new(),
@@ -175,10 +178,12 @@ impl<'a> PlanContext<'a> {
     }
 
     /// True if the claim's instance may be stopped to make room for another. An instance that is already stopping or
-    /// migrating, or that this pass has acted on, may not.
+    /// migrating, or that this pass has acted on, may not; nor may one that is held, or that others would stop with.
     pub fn can_be_preempted(&self, slot: &SlotId, claim: &Claim) -> bool {
         claim.stop.is_none()
             && !self.is_moving(slot)
+            && !self.state.is_held(&slot.service)
+            && !self.state.carries_others(&slot.service)
             && !self.reserved_tokens.contains(slot)
             && !self.interrupted.contains(slot)
             && !self.is_ending(slot, claim)
@@ -428,11 +433,13 @@ impl<'a> PlanContext<'a> {
     /// Like `check_may_interrupt`, but up to `may_miss` instances may be down, as set by a rollout's `parallel`.
     pub fn check_healthy_minimum(&self, slot: &SlotId, may_miss: u32) -> Result<(), String> {
         let Some(service) = self.service_record(&slot.service) else { return Ok(()) };
-        let wanted = service.wanted_count();
+        let wanted = self.state.count_replicas(service);
         if wanted <= may_miss || !self.may_be_available(slot) {
             return Ok(());
         }
-        let others = || self.slots_of(&slot.service).filter(|(id, _)| *id != slot && id.ordinal < wanted);
+        let others = || {
+            self.slots_of(&slot.service).filter(|(id, _)| *id != slot && self.state.is_replica(service, id))
+        };
         let is_available_or_finished = |id: &SlotId| self.is_available(id) || self.is_finished(id);
         let healthy_count = others().filter(|(id, _)| is_available_or_finished(id)).count();
         let minimum = (wanted - may_miss) as usize;
@@ -452,8 +459,7 @@ impl<'a> PlanContext<'a> {
 
     /// Another wanted slot of the same service that has no claim.
     pub fn other_unplaced_slot(&self, slot: &SlotId) -> Option<SlotId> {
-        let wanted = self.service_record(&slot.service)?.wanted_count();
-        let all = (0..wanted).map(|ordinal| SlotId { service: slot.service.clone(), ordinal });
+        let all = self.state.replica_slots(self.service_record(&slot.service)?);
         let unplaced = |other: &SlotId| self.is_wanted(other) && self.slot_claims(other).is_empty();
         all.into_iter().find(|other| other != slot && unplaced(other))
     }

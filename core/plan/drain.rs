@@ -14,6 +14,8 @@ use super::drain_data::move_idle_data;
 use super::migration::describe_held_back;
 use super::placement::{PlacementRequest, choose_node};
 use crate::context::PlanContext;
+use crate::holds::explain_held_move;
+use crate::relations::drain_order::{drain_without_move, explain_later_move, stop_for_drain};
 
 /// A drain gives up on a slot after this many failed migrations.
 const MAX_MOVE_FAILURES: usize = 3;
@@ -58,7 +60,8 @@ fn drive_drain(ctx: &mut PlanContext<'_>, id: OperationId, operation: &Operation
     // A running migration may still roll back to this node.
     let is_empty = claims.is_empty() && !drain_migrations(ctx, id).any(|(_, child, _)| child.ended.is_none());
     claims.sort_by_key(|(slot, _)| {
-        (Reverse(ctx.service_record(&slot.service).map(|s| s.spec.priority)), slot.ordinal, *slot)
+        let is_named = ctx.state.referrers.contains_key(&slot.service);
+        (Reverse(ctx.service_record(&slot.service).map(|s| s.spec.priority)), is_named, slot.ordinal, *slot)
     });
     let mut progress = DrainProgress { in_flight: 0, failure: None, busy: false, next: None };
     for (_, _, record) in drain_migrations(ctx, id).filter(|(_, child, _)| child.ended.is_none()) {
@@ -130,6 +133,13 @@ fn move_claim(
         let detail = format!("nothing is moved from {node} until it is heard or lost: {refusal}");
         return ctx.report_operation_waiting(id, slot, WaitCause::Throttled { detail }, None);
     }
+    if drain_without_move(ctx, id, slot, claim, progress) {
+        return;
+    }
+    if let Some(hold) = explain_held_move(ctx.state, &slot.service) {
+        progress.busy = true;
+        return ctx.report_operation_waiting(id, slot, hold, None);
+    }
     if let Some(service) = ctx.service_record(&slot.service).filter(|_| ctx.is_held_back(slot, claim)) {
         let detail = describe_held_back(ctx, slot, claim, service);
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator { detail }, None);
@@ -140,14 +150,15 @@ fn move_claim(
             explain_failed_preparation(ctx, slot).unwrap_or(WaitCause::Starting { node: node.clone() });
         return ctx.report_waiting(Subject::Operation(id), cause, None);
     }
-    if has_nothing_to_move(ctx, slot, claim) && ctx.reserve_token(slot) {
+    if has_nothing_to_move(ctx, slot, claim) && !ctx.has_used_token(slot) {
         progress.busy = true;
-        return ctx.push_command(Command::StopClaim {
-            slot: slot.clone(),
-            token: claim.token,
-            because: format!("{node} is drained, and it does not work there"),
-            operation: Some(id),
-        });
+        return stop_for_drain(
+            ctx,
+            id,
+            slot,
+            claim,
+            format!("{node} is drained, and it does not work there"),
+        );
     }
     let (failures, last) = move_failures(ctx, id, slot);
     if failures >= MAX_MOVE_FAILURES {
@@ -155,16 +166,13 @@ fn move_claim(
         let detail = format!("{slot} could not be moved: {last}; move it by hand: quorate migrate {slot}");
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator { detail }, None);
     }
-    if let Err(cause) = reserve_move(ctx, drain, slot, progress) {
-        if needs_help(&cause) && may_pause(ctx, node, slot) && ctx.reserve_token(slot) {
+    if let Err(cause) =
+        explain_later_move(ctx, slot, claim).map_or_else(|| reserve_move(ctx, drain, slot, progress), Err)
+    {
+        if needs_help(&cause) && may_pause(ctx, node, slot) && !ctx.has_used_token(slot) {
             progress.busy = true;
-            ctx.interrupted.insert(slot.clone());
-            return ctx.push_command(Command::StopClaim {
-                slot: slot.clone(),
-                token: claim.token,
-                because: format!("it fits on no other node, and will start again when {node} is uncordoned"),
-                operation: Some(id),
-            });
+            let because = format!("it fits on no other node, and will start again when {node} is uncordoned");
+            return stop_for_drain(ctx, id, slot, claim, because);
         }
         progress.busy |= !needs_help(&cause);
         return ctx.report_operation_waiting(id, slot, cause, None);

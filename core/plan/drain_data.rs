@@ -48,6 +48,9 @@ fn move_slot_data(
     if ctx.is_moving(slot) || ctx.state.is_data_in_use(slot) {
         return wait(ctx, format!("the newest data of {slot} are still on {node}"));
     }
+    if let Some(hold) = crate::holds::explain_hold(ctx.state, &slot.service) {
+        return wait(ctx, hold.to_string());
+    }
     if ctx.is_lost(node) {
         progress.failure.get_or_insert(format!("{node} was lost while it had the newest data of {slot}"));
         return true;

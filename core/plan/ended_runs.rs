@@ -4,7 +4,7 @@
 use quorate_model::ids::SlotId;
 use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{ExitKind, InstancePhase, InstanceReport, Observed, RunEnd};
-use quorate_model::spec::{ServiceSpec, Workload};
+use quorate_model::spec::ServiceSpec;
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::command::{Command, RunVerdict};
 use quorate_state::{Claim, ServiceRecord, SlotRuns, State};
@@ -236,7 +236,8 @@ pub(super) fn can_go_elsewhere(
         || claim.version != service.version
         || ctx.is_moving(slot)
         || !ctx.is_wanted(slot)
-        || keeps_data_on_host(&service.spec)
+        || service.spec.keeps_data_on_host()
+        || crate::holds::explain_held_move(ctx.state, &slot.service).is_some()
     {
         return false;
     }
@@ -245,13 +246,4 @@ pub(super) fn can_go_elsewhere(
         ..PlacementRequest::anywhere(slot, &service.spec)
     };
     choose_node(ctx, &request).is_ok_and(|choice| !ctx.is_avoided(slot, &choice.node))
-}
-
-/// True if the instance would start without its data on another node.
-fn keeps_data_on_host(spec: &ServiceSpec) -> bool {
-    let mounts = match &spec.workload {
-        Workload::Container(container) => container.mounts.iter().any(|mount| !mount.read_only),
-        Workload::Process(_) | Workload::Unit(_) | Workload::Machine(_) => false,
-    };
-    mounts || spec.state_dir.is_some()
 }

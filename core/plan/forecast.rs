@@ -7,8 +7,9 @@ use std::sync::Arc;
 use quorate_model::data::{DataFolder, DataMark, DataSource, choose_preparation};
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
 use quorate_model::observation::{
-    FenceAttemptReport, FenceOutcome, Health, InstancePhase, InstanceReport, InstanceUsage, NodeReport,
-    NodeVerdict, Observed, ReceivedReport, SlotReport, TransferOutcome, TransferReport, Verdicts,
+    ExitKind, ExitReason, FenceAttemptReport, FenceOutcome, Health, InstancePhase, InstanceReport,
+    InstanceUsage, NodeReport, NodeVerdict, Observed, ReceivedReport, SlotReport, TransferOutcome,
+    TransferReport, Verdicts,
 };
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::{Claim, DataReadiness, FencePhase, OperationKind, State, slot_range};
@@ -190,6 +191,19 @@ pub(super) fn complete_node_work(state: &State, node: &NodeId, report: &mut Node
         let next = match &claim.stop {
             Some(stop) => SlotReport { highest_token: stop.token, instance: None },
             None if state.data_readiness(slot, claim) == DataReadiness::Pending => continue,
+            None if is_awaited_step(state, slot)
+                && reported.is_none_or(|it| it.highest_token < claim.token || is_first_run(it)) =>
+            {
+                let phase = InstancePhase::Exited(ExitReason {
+                    kind: ExitKind::Completed,
+                    code: Some(0),
+                    signal: None,
+                });
+                SlotReport {
+                    highest_token: claim.token,
+                    instance: Some(InstanceReport { phase, ..running_instance(slot, claim) }),
+                }
+            }
             None if reported.is_some_and(|reported| {
                 reported.highest_token >= claim.token && !is_first_start(reported)
             }) =>
@@ -243,6 +257,16 @@ fn is_first_start(report: &SlotReport) -> bool {
             || (instance.phase == InstancePhase::Running && instance.health == Health::Starting);
         is_starting && instance.restarts == 0
     })
+}
+
+/// True if another service waits for the end of this one. The forecast assumes that its first run succeeds.
+fn is_awaited_step(state: &State, slot: &SlotId) -> bool {
+    state.referrers_of(&slot.service).any(|other| other.spec.relations().after.contains(&slot.service))
+        && state.services.get(&slot.service).is_some_and(|service| service.spec.is_step())
+}
+
+fn is_first_run(report: &SlotReport) -> bool {
+    report.instance.as_ref().is_some_and(|instance| instance.phase.may_run() && instance.restarts == 0)
 }
 
 fn running_instance(slot: &SlotId, claim: &Claim) -> InstanceReport {

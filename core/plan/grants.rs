@@ -9,11 +9,13 @@ use quorate_model::ids::{NodeId, OperationId, ServiceName, SlotId};
 use quorate_model::observation::KeptFolder;
 use quorate_state::command::Command;
 use quorate_state::plan_report::{Subject, WaitCause};
-use quorate_state::{Claim, EndedClaim, OperationKind, ServiceRecord};
+use quorate_state::{Claim, EndedClaim, OperationKind, ServiceRecord, slot_range};
 
 use crate::addresses::explain_taken_address;
 use crate::context::PlanContext;
 use crate::placement::{PlacementChoice, PlacementRequest, choose_node};
+use crate::relations::node_filter::{list_companions, rejoin_companions};
+use crate::relations::start_order::{explain_unmet, explain_unplaced};
 use crate::{data_placement, preemption, recovery};
 
 /// The folders of deleted services that nodes still keep, by slot.
@@ -50,41 +52,69 @@ pub(super) fn grant_free_slots(ctx: &mut PlanContext<'_>) {
             .iter()
             .for_each(|folder| kept_folders.entry(&folder.slot).or_default().push((node, folder)));
     }
-    for (name, service, slots) in services {
-        let duplicates = explain_duplicate_claims(ctx, name, service);
-        // Slots that are tied to no node are interchangeable, so the next slot can reuse the refusals of the last.
-        let mut last_refusals = None;
-        for &slot in slots {
-            if !can_grant_slot(ctx, slot, service) {
-                continue;
-            }
-            if let Some(detail) = duplicates.clone() {
-                ctx.report_waiting(Subject::Slot(slot.clone()), WaitCause::Other { detail }, None);
-            } else if ctx.migration_since_switchover(slot).is_none()
-                && !report_recovery_wait(ctx, slot, service)
-            {
-                let is_interchangeable = !ctx.is_full_pass()
-                    && ctx.slot_claims(slot).is_empty()
-                    && !ctx.is_moving(slot)
-                    && !service.versions.iter().any(|known| known.spec.state_dir.is_some())
-                    && ctx.state.kept_version(slot).is_none();
-                match last_refusals.filter(|_| is_interchangeable) {
-                    Some(refusals) => drop(ctx.refusals.insert(slot.clone(), refusals)),
-                    None => place_slot(ctx, slot, &choose_version(ctx, slot, service), &kept_folders),
-                }
-                last_refusals = ctx.refusals.get(slot).filter(|_| is_interchangeable).cloned();
-            }
+    let mut handled = BTreeSet::new();
+    for (_, service, _) in services {
+        grant_together(ctx, service, &kept_folders, &mut handled);
+    }
+}
+
+/// Places a service after the one that it runs with, and right before its companions, so that no other takes their room.
+fn grant_together<'a>(
+    ctx: &mut PlanContext<'a>,
+    service: &'a ServiceRecord,
+    kept_folders: &KeptFolders<'a>,
+    handled: &mut BTreeSet<&'a ServiceName>,
+) {
+    let name = &service.spec.name;
+    let host = service.spec.relations().with.as_ref().and_then(|host| ctx.service_record(host));
+    let has_free_slot = |ctx: &PlanContext<'_>| {
+        ctx.open_slots().range(slot_range(name)).any(|slot| can_grant_slot(ctx, slot, service))
+    };
+    if let Some(host) = host.filter(|_| !service.is_job() && has_free_slot(ctx)) {
+        grant_together(ctx, host, kept_folders, handled);
+    }
+    let is_related = host.is_some() || ctx.state.referrers.contains_key(name);
+    if is_related && !handled.insert(name) {
+        return;
+    }
+    let granted = ctx.grants.len();
+    grant_service(ctx, service, kept_folders);
+    if is_related && ctx.grants.len() > granted {
+        for companion in list_companions(ctx.state, name) {
+            grant_together(ctx, companion, kept_folders, handled);
         }
     }
 }
 
-/// All slots that a service should have.
-pub(super) fn wanted_slots(
-    name: &ServiceName,
-    service: &ServiceRecord,
-) -> impl Iterator<Item = SlotId> + use<> {
-    let service_name = name.clone();
-    (0..service.wanted_count()).map(move |ordinal| SlotId { service: service_name.clone(), ordinal })
+fn grant_service<'a>(ctx: &mut PlanContext<'a>, service: &'a ServiceRecord, kept_folders: &KeptFolders<'a>) {
+    let name = &service.spec.name;
+    let mut obstacle = None;
+    let duplicates = explain_duplicate_claims(ctx, name, service);
+    // Slots that are tied to no node are interchangeable, so the next slot can reuse the refusals of the last.
+    let mut last_refusals = None;
+    for slot in ctx.open_slots().range(slot_range(name)) {
+        if !can_grant_slot(ctx, slot, service) {
+            continue;
+        }
+        if let Some(detail) = duplicates.clone() {
+            ctx.report_waiting(Subject::Slot(slot.clone()), WaitCause::Other { detail }, None);
+        } else if let Some(cause) = obstacle.get_or_insert_with(|| explain_unplaced(ctx, service)).clone() {
+            ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
+        } else if ctx.migration_since_switchover(slot).is_none() && !report_recovery_wait(ctx, slot, service)
+        {
+            let is_interchangeable = !ctx.is_full_pass()
+                && ctx.slot_claims(slot).is_empty()
+                && !ctx.is_moving(slot)
+                && !service.spec.is_on_every_node()
+                && !service.versions.iter().any(|known| known.spec.state_dir.is_some())
+                && ctx.state.kept_version(slot).is_none();
+            match last_refusals.filter(|_| is_interchangeable) {
+                Some(refusals) => drop(ctx.refusals.insert(slot.clone(), refusals)),
+                None => place_slot(ctx, slot, &choose_version(ctx, slot, service), kept_folders),
+            }
+            last_refusals = ctx.refusals.get(slot).filter(|_| is_interchangeable).cloned();
+        }
+    }
 }
 
 /// True if the slot may get a new claim now. An exclusive slot must have no claim at all, because any claim may have a
@@ -177,6 +207,7 @@ fn place_slot<'a>(
             Some(PlacementChoice { node: node.clone(), because: format!("{node} ran it before") })
         });
     let in_place = in_place.or_else(|| service.is_job().then(|| avoid_unheard_node(ctx, &request))?);
+    let in_place = in_place.or_else(|| rejoin_companions(ctx, &request));
     match in_place.map_or_else(|| choose_node(ctx, &request), Ok) {
         Ok(PlacementChoice { node, because }) => {
             let data_node =
@@ -261,6 +292,13 @@ pub(super) fn try_grant_slot(
         return;
     }
     if let Some(cause) = explain_taken_address(ctx, slot, service.version) {
+        return ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
+    }
+    // A migration has checked this before it stopped its source.
+    if operation.is_none()
+        && let Some(cause) = explain_unmet(ctx, &service.spec, node)
+    {
+        ctx.reserved.reserve_instance(slot, node, &service.spec);
         return ctx.report_waiting(Subject::Slot(slot.clone()), cause, None);
     }
     let Some(record) = ctx.node_record(node).filter(|_| ctx.reserve_token(slot)) else { return };

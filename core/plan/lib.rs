@@ -17,6 +17,7 @@ mod evidence;
 mod fencing;
 mod forecast;
 mod grants;
+mod holds;
 mod job_attempts;
 mod key_expiry;
 mod last_look;
@@ -32,7 +33,9 @@ mod preview;
 mod preview_data;
 mod preview_lines;
 mod ranking;
+mod rebalance;
 mod recovery;
+mod relations;
 mod rollback;
 mod rollout;
 mod rollout_failure;
@@ -45,6 +48,7 @@ mod waiting;
 pub use consequences::list_changed_slots;
 pub use disks::{adds_data, has_sound_majority, may_keep_lease_without_disk};
 pub use evidence::evidence_checklist;
+pub use holds::plan_hold_expiry;
 pub use last_look::{PendingFenceAttempt, explain_withheld_fence};
 pub use node_loss::select_lost_nodes;
 pub use nodes::{DIVERGED, check_attestation, check_leaving, heard_by};
@@ -65,7 +69,7 @@ pub use crate::key_expiry::{TtlClock, plan_key_expiry};
 /// Returns the next commands, the waiting report and the next Raft membership change. Examines every slot, and every
 /// node for each placement. This is the reference for [`Planner`]; the simulator checks that both agree.
 pub fn plan(state: &State, observed: &Observed, verdicts: &Verdicts) -> Plan {
-    let wanted = state.services.iter().flat_map(|(name, service)| grants::wanted_slots(name, service));
+    let wanted = state.services.values().flat_map(|service| state.replica_slots(service));
     let slots = state.slots.keys().cloned().chain(wanted).collect();
     let claimed = ClaimedCapacity::from_state(state);
     run_pass(PlanContext::new(state, observed, verdicts, PlanScope::Full(&slots), &claimed))
@@ -76,6 +80,7 @@ pub fn plan(state: &State, observed: &Observed, verdicts: &Verdicts) -> Plan {
 pub struct Planner {
     tracker: ChangeTracker,
     claimed: ClaimedCapacity,
+    rebalance_clock: rebalance::RebalanceClock,
 }
 
 impl Planner {
@@ -102,6 +107,7 @@ impl SlotInterest for Planner {
         ended_runs::has_unrecorded_end(state, observed, slot)
             || data::has_outdated_claim(state, slot)
             || addresses::holds_address(state, slot)
+            || relations::stop_order::has_broken_relation(state, slot)
     }
 }
 
@@ -118,10 +124,12 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     data::follow_data(&mut ctx);
     drain::drive_drains(&mut ctx);
     surplus_claims::stop_surplus_claims(&mut ctx);
+    relations::stop_order::enforce_relations(&mut ctx);
     rollout::drive_rollouts(&mut ctx);
     // After all stops, so that an address leaves in the log entry that stops the instance beside it.
     addresses::move_stranded_addresses(&mut ctx);
     grants::grant_free_slots(&mut ctx);
+    rebalance::drive_rebalancing(&mut ctx);
     rollout_failure::roll_back_unplaceable(&mut ctx);
     membership::plan_membership(&mut ctx);
     waiting::explain_waiting_slots(&mut ctx);

@@ -18,6 +18,9 @@ use quorate_state::{
 use super::placement::{PlacementRequest, choose_node};
 use super::rollback;
 use crate::context::PlanContext;
+use crate::holds::explain_held_move;
+use crate::relations::start_order::explain_unmet;
+use crate::relations::stop_order::stop_dependants;
 use crate::{data_move, grants, live_migration};
 
 /// Added to the time a start may take before the new instance counts as failed.
@@ -174,6 +177,9 @@ fn explain_obsolete_move(ctx: &PlanContext<'_>, migration: &RunningMigration<'_>
     if migration.operation.cancelling {
         return Some("cancelled".to_owned());
     }
+    if let Some(hold) = explain_held_move(ctx.state, &migration.slot().service) {
+        return Some(hold.to_string());
+    }
     match migration.source_claim() {
         None => Some(format!("{} is not on {source} any more", migration.slot())),
         Some(claim) if ctx.is_ending(migration.slot(), claim) => {
@@ -312,6 +318,15 @@ fn drive_copying(ctx: &mut PlanContext<'_>, migration: &RunningMigration<'_>) {
     }
     if migration.has_state() && migration.record.passes < PASS_RUNNING {
         return record_copy_pass(ctx, migration, target, PASS_RUNNING, |ctx, why| migration.fail(ctx, why));
+    }
+    if let Some(cause) = explain_unmet(ctx, &migration.service.spec, target) {
+        return migration.fail(ctx, format!("{} could not start again: {cause}", migration.slot()));
+    }
+    if ctx.check_may_interrupt(migration.slot()).is_ok()
+        && let Some(cause) =
+            migration.source_claim().and_then(|claim| stop_dependants(ctx, migration.slot(), claim))
+    {
+        return migration.report_waiting(ctx, cause);
     }
     match ctx.check_may_interrupt(migration.slot()) {
         Err(detail) => match ctx.other_unplaced_slot(migration.slot()) {

@@ -20,6 +20,7 @@ use super::fencing::has_tools_for;
 use super::forecast::{as_leader, complete_node_work, complete_preparations};
 use super::preview::apply_commands;
 use super::preview_data::ReportedFolders;
+use super::relations::stop_order::has_broken_relation;
 
 /// Enough rounds for each priority to preempt the next lower one.
 const MAX_ROUNDS: usize = 16;
@@ -87,7 +88,12 @@ impl Planner {
                 }
                 for command in &plan.commands {
                     if let Command::StopClaim { slot, operation: None, .. } = command {
-                        stopped.entry(slot.clone()).or_insert(FailoverTrigger::Preemption);
+                        let trigger = if has_broken_relation(&after, slot) {
+                            FailoverTrigger::Relation
+                        } else {
+                            FailoverTrigger::Preemption
+                        };
+                        stopped.entry(slot.clone()).or_insert(trigger);
                     }
                 }
                 carry_out(&mut after, &mut forecast, &plan.commands);
@@ -239,7 +245,11 @@ fn find_trigger(
     is_fenced: bool,
 ) -> FailoverTrigger {
     if !state.services.get(&slot.service).is_some_and(|service| service.exclusive) {
-        FailoverTrigger::Loss
+        let mut required =
+            state.services.get(&slot.service).into_iter().flat_map(|it| it.spec.relations().required());
+        let is_lost_too =
+            |other| state.claims_of(other).map(|(_, its)| its.node == claim.node).min() == Some(true);
+        if required.any(is_lost_too) { FailoverTrigger::Relation } else { FailoverTrigger::Loss }
     } else if is_fenced {
         FailoverTrigger::Fencing
     } else if explain_useless_silence(state, claim, record).is_none() {

@@ -11,6 +11,7 @@ use quorate_state::NodeRecord;
 use quorate_state::plan_report::Refusal;
 
 use crate::context::PlanContext;
+use crate::relations::node_filter::NodeFilter;
 use crate::siblings::{SiblingInstances, zone_of};
 
 /// A slot to be placed, and the conditions.
@@ -96,13 +97,36 @@ pub(super) fn choose_node(
     ctx: &PlanContext<'_>,
     request: &PlacementRequest<'_>,
 ) -> Result<PlacementChoice, Vec<(NodeId, Refusal)>> {
+    let mut filter = NodeFilter::new(ctx, request);
+    let mut best = find_best_score(ctx, request, &filter);
+    // A move needs room for all companions. But a service that is down starts alone rather than not at all.
+    if best.is_err() && request.excluded_node.is_none() && !filter.companions.is_empty() {
+        filter.companions.clear();
+        best = find_best_score(ctx, request, &filter);
+    }
+    let (score, fitting) = best?;
+    Ok(match filter.explain_choice(request, score.id.0) {
+        Some(because) => PlacementChoice { node: score.id.0.clone(), because },
+        None => build_choice(request, score, fitting),
+    })
+}
+
+/// The best score, and the number of fitting nodes. That number is exact only if the filter allows every node.
+pub(super) fn find_best_score<'a>(
+    ctx: &PlanContext<'a>,
+    request: &PlacementRequest<'_>,
+    filter: &NodeFilter<'a>,
+) -> Result<(Score<'a>, usize), Vec<(NodeId, Refusal)>> {
     // If the rankings have no answer, rate every node, which also collects the refusals.
-    let (score, fitting) = look_up_best(ctx, request).map_or_else(|| rate_all_nodes(ctx, request), Ok)?;
-    Ok(build_choice(request, score, fitting))
+    look_up_best(ctx, request, filter).map_or_else(|| rate_all_nodes(ctx, request, filter), Ok)
 }
 
 /// The best score and the number of fitting nodes, if this pass's rankings can answer the request.
-fn look_up_best<'a>(ctx: &PlanContext<'a>, request: &PlacementRequest<'_>) -> Option<(Score<'a>, usize)> {
+fn look_up_best<'a>(
+    ctx: &PlanContext<'a>,
+    request: &PlacementRequest<'_>,
+    filter: &NodeFilter<'a>,
+) -> Option<(Score<'a>, usize)> {
     let spec = &*ctx.service_record(&request.slot.service)?.spec;
     if ctx.is_full_pass()
         || spec.holds_addresses()
@@ -111,19 +135,22 @@ fn look_up_best<'a>(ctx: &PlanContext<'a>, request: &PlacementRequest<'_>) -> Op
     {
         return None;
     }
-    ctx.rankings.borrow_mut().find_best(ctx, request, spec)
+    ctx.rankings.borrow_mut().find_best(ctx, request, spec, filter)
 }
 
 fn rate_all_nodes<'a>(
     ctx: &PlanContext<'a>,
     request: &PlacementRequest<'_>,
+    filter: &NodeFilter<'a>,
 ) -> Result<(Score<'a>, usize), Vec<(NodeId, Refusal)>> {
     let siblings = SiblingInstances::new(ctx, &request.slot.service);
     let rater = NodeRater::new(ctx, request, &siblings);
     let mut best = None;
     let mut refusals = Vec::new();
-    for (node, record) in ctx.state.nodes.iter() {
-        match rater.check_eligible(node, record).and_then(|()| rater.rate_node(node, record)) {
+    // For a slot that is bound to a node, the refusals of all others would only hide the one that matters.
+    let only = ctx.state.bound_node(request.slot).map(|bound| request.required_node.unwrap_or(bound));
+    for (node, record) in ctx.state.nodes.iter().filter(|(node, _)| only.is_none_or(|only| only == *node)) {
+        match rater.judge_node(node, record, filter) {
             Ok(score) => best = best.max(Some(score)),
             Err(refusal) => refusals.push((node.clone(), refusal)),
         }
@@ -191,6 +218,18 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         own.chain(self.avoided.iter().copied()).chain(self.request.previous_node).collect()
     }
 
+    /// Applies every filter, and scores a node that passes them.
+    pub fn judge_node(
+        &self,
+        node: &'a NodeId,
+        record: &NodeRecord,
+        filter: &NodeFilter<'a>,
+    ) -> Result<Score<'a>, Refusal> {
+        self.check_eligible(node, record)?;
+        filter.check_node(self, node)?;
+        self.rate_node(node, record)
+    }
+
     /// Applies the filters whose result cannot change within a pass.
     pub fn check_eligible(&self, node: &NodeId, record: &NodeRecord) -> Result<(), Refusal> {
         let request = self.request;
@@ -201,7 +240,8 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             return Err(Refusal::Witness);
         }
         let (_, received) = self.ctx.check_usable(node)?;
-        if (record.cordoned || record.leaving) && !request.ignores_cordon {
+        if (record.cordoned || record.leaving) && !request.ignores_cordon && !request.spec.is_on_every_node()
+        {
             return Err(Refusal::Cordoned);
         }
         if request.excluded_node == Some(node) {
@@ -256,17 +296,13 @@ impl<'r, 'a> NodeRater<'r, 'a> {
         // Checked last, so that `preemption` knows that a node refused for capacity passes every other filter.
         check_capacity(self.request, reserved.resources, record.facts.capacity)?;
         let ran_before = self.request.previous_node == Some(node);
-        let preferences = spec.placement.affinity.iter();
         Ok(Score {
             is_avoided: Reverse(self.avoided.contains(&node)),
             has_state: ran_before && self.request.keeps_data(),
             has_room: self.ctx.observed.disks.get(node).is_none_or(|trouble| !trouble.is_serious()),
             instances: Reverse(self.siblings.count_others_on(node, slot.ordinal)),
             instances_in_zone: Reverse(self.siblings.count_others_in(zone_of(record), slot.ordinal)),
-            affinity: preferences
-                .filter(|a| is_constraint_met(&a.constraint, node, record))
-                .map(|a| a.weight)
-                .sum(),
+            affinity: sum_affinity(spec, node, record),
             ran_before,
             load: Reverse(load_of(reserved.resources.saturating_add(spec.resources), record.facts.capacity)),
             all_instances: Reverse(reserved.instances),
@@ -279,6 +315,7 @@ impl<'r, 'a> NodeRater<'r, 'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CellObstacle {
     Ends,
+    Companion,
     Assets,
     StateFolder,
 }
@@ -286,6 +323,8 @@ pub(super) enum CellObstacle {
 pub(super) fn find_cell_obstacle(spec: &ServiceSpec) -> Option<CellObstacle> {
     if spec.extras.job.is_some() || spec.restart.when != RestartWhen::Always {
         Some(CellObstacle::Ends)
+    } else if spec.relations().with.is_some() {
+        Some(CellObstacle::Companion)
     } else if !spec.extras.assets.is_empty() {
         Some(CellObstacle::Assets)
     } else {
@@ -303,13 +342,14 @@ fn check_fits_cell(spec: &ServiceSpec, cell: &NodeId) -> Result<(), Refusal> {
                 "a state folder only with the constraint node == {cell}, since that could not leave again"
             )
         }
+        Some(CellObstacle::Companion) => "nothing with placement.with".to_owned(),
         Some(CellObstacle::Ends) => "no work that ends".to_owned(),
         Some(CellObstacle::Assets) => "nothing with an artifact or configuration".to_owned(),
     };
     Err(Refusal::Executor(format!("a cell takes {what}")))
 }
 
-fn check_capacity(
+pub(super) fn check_capacity(
     request: &PlacementRequest<'_>,
     reserved: Resources,
     capacity: Resources,
@@ -354,7 +394,12 @@ fn node_attribute(rule: &Constraint, node: &NodeId, record: &NodeRecord) -> Opti
 }
 
 fn is_constraint_met(rule: &Constraint, node: &NodeId, record: &NodeRecord) -> bool {
-    (node_attribute(rule, node, record).as_deref() == Some(rule.value.as_str())) == rule.equal
+    rule.is_met(node.as_str(), &record.facts.labels)
+}
+
+pub(super) fn sum_affinity(spec: &ServiceSpec, node: &NodeId, record: &NodeRecord) -> i32 {
+    let met = spec.placement.affinity.iter().filter(|it| is_constraint_met(&it.constraint, node, record));
+    met.map(|it| it.weight).sum()
 }
 
 fn load_of(reserved: Resources, capacity: Resources) -> u64 {

@@ -391,7 +391,7 @@ impl Forecast {
 }
 
 fn count_rounds(state: &State) -> usize {
-    let largest_service = state.services.values().map(|service| service.wanted_count() as usize).max();
+    let largest_service = state.services.values().map(|service| state.count_replicas(service) as usize).max();
     let fullest_node = state.nodes.keys().map(|node| state.slots.claimed_by(node).count()).max();
     let visits = state.nodes.len() + largest_service.unwrap_or(0) + fullest_node.unwrap_or(0);
     BASE_ROUNDS + (state.slots.len() * ROUNDS_PER_SLOT).min(MAX_RECORD_VISITS / visits.max(1))

@@ -1,7 +1,7 @@
 //! Describes the planner's commands as the lines of a preview.
 
 use quorate_model::evidence::Evidence;
-use quorate_state::command::{Command, OperationStep};
+use quorate_state::command::{Command, OperationStep, RebalanceStep, RunVerdict};
 use quorate_state::event::describe_placement;
 use quorate_state::{OperationKind, State};
 
@@ -32,6 +32,14 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
         Command::Fence { node, reason } => explained(format!("fencing of {node} will begin"), reason),
         Command::Advance { operation, step, .. } => {
             describe_step(&state.operations.get(operation)?.kind, step)
+        }
+        Command::Rebalance(RebalanceStep::Skip(name, because)) => {
+            explained(format!("{name} is not rebalanced"), because)
+        }
+        Command::RecordRunEnd { slot, verdict: RunVerdict::Finished, .. }
+            if state.referrers.contains_key(&slot.service) =>
+        {
+            plain(format!("{slot} runs to completion"))
         }
         // A migration is described by its first step instead. The others only record facts, or are not the planner's.
         Command::Migrate { .. }
@@ -69,6 +77,8 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
         | Command::SetOnFailure(_)
         | Command::SetGroupRules { .. }
         | Command::SteerJob(..)
+        | Command::ChangeHold(..)
+        | Command::Rebalance(_)
         | Command::AdvanceRun(_)
         | Command::SetGroupLimits(..)
         | Command::ChangeSession(_)

@@ -10,6 +10,7 @@ use quorate_state::NodeRecord;
 
 use crate::context::PlanContext;
 use crate::placement::{NodeRater, PlacementRequest, Score, find_cell_obstacle};
+use crate::relations::node_filter::NodeFilter;
 use crate::siblings::{SiblingInstances, zone_of};
 
 /// The maximum number of rankings kept in one pass. A service that shares no ranking costs one scan of all nodes.
@@ -60,11 +61,19 @@ impl<'a> NodeRankings<'a> {
         ctx: &PlanContext<'a>,
         request: &PlacementRequest<'_>,
         spec: &'a ServiceSpec,
+        filter: &NodeFilter<'a>,
     ) -> Option<(Score<'a>, usize)> {
         let service = &request.slot.service;
         self.siblings.take_if(|siblings| siblings.service != *service);
         let siblings = self.siblings.get_or_insert_with(|| SiblingInstances::new(ctx, service));
         siblings.catch_up(ctx);
+        if let Some(candidates) = &filter.candidates {
+            let rater = NodeRater::new(ctx, request, siblings);
+            let records = candidates.iter().filter_map(|node| ctx.node_record(node));
+            let best =
+                records.filter_map(|record| rater.judge_node(&record.facts.node, record, filter).ok()).max();
+            return best.map(|score| (score, candidates.len()));
+        }
 
         let new_slot = SlotId { service: service.clone(), ordinal: u32::MAX };
         let new_request = PlacementRequest::anywhere(&new_slot, spec);
@@ -74,7 +83,7 @@ impl<'a> NodeRankings<'a> {
             None => NodeRanking::new(&rater, spec),
         };
         ranking.catch_up(&rater);
-        let best = ranking.find_best(&NodeRater::new(ctx, request, siblings));
+        let best = ranking.find_best(&NodeRater::new(ctx, request, siblings), filter);
         if self.rankings.len() == MAX_RANKINGS {
             self.rankings.remove(0);
         }
@@ -131,10 +140,11 @@ impl<'a> NodeRanking<'a> {
     }
 
     /// The best node is either the top node of a zone, or a node that this slot is on, last ran on, or avoids.
-    fn find_best(&self, rater: &NodeRater<'_, 'a>) -> Option<(Score<'a>, usize)> {
+    fn find_best(&self, rater: &NodeRater<'_, 'a>, filter: &NodeFilter<'a>) -> Option<(Score<'a>, usize)> {
         let known = rater.nodes_known_to_slot();
+        let is_allowed = |score: &Score<'a>| filter.check_node(rater, score.id.0).is_ok();
         let firsts = self.by_zone.iter().filter_map(|(zone, ranked)| {
-            let first = ranked.iter().rev().find(|score| !known.contains(score.id.0))?;
+            let first = ranked.iter().rev().find(|score| !known.contains(score.id.0) && is_allowed(score))?;
             let in_zone = rater.siblings.count_others_in(*zone, rater.request.slot.ordinal);
             Some(Score { instances_in_zone: Reverse(in_zone), ..*first })
         });
@@ -143,7 +153,7 @@ impl<'a> NodeRanking<'a> {
         for (node, (record, ranked)) in known.iter().filter_map(|node| self.eligible.get_key_value(*node)) {
             let score = rater.rate_node(node, record).ok();
             fitting = fitting + usize::from(score.is_some()) - usize::from(ranked.is_some());
-            best = best.max(score);
+            best = best.max(score.filter(is_allowed));
         }
         best.map(|score| (score, fitting))
     }

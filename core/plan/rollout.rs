@@ -17,8 +17,10 @@ use quorate_state::{
 use super::ended_runs::has_finished_unrecorded;
 use super::rollout_failure::{choose_last_step, explain_dead_version, is_failing};
 use crate::context::PlanContext;
-use crate::grants::wanted_slots;
+use crate::holds::explain_hold;
 use crate::placement::{PlacementRequest, choose_node};
+use crate::relations::start_order::explain_unmet;
+use crate::relations::stop_order::stop_dependants;
 
 /// Begins the reason of a rollout that waits to be promoted. The operator's commands follow.
 pub(super) const HEALTHY_CANARY: &str = "the canary is healthy: ";
@@ -70,7 +72,7 @@ pub(super) fn drive_rollouts(ctx: &mut PlanContext<'_>) {
             policy.healthy_for = Millis(0);
         }
         // If the service has several instances, at least one keeps running.
-        policy.parallel = policy.parallel.min(service.wanted_count().saturating_sub(1)).max(1);
+        policy.parallel = policy.parallel.min(ctx.state.count_replicas(service).saturating_sub(1)).max(1);
         let head = progress
             .first_of_group
             .filter(|_| progress.stage != RolloutStage::Done)
@@ -87,6 +89,9 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead:
     if service.version > record.version {
         let because = format!("version {} came after version {}", service.version, record.version);
         return ctx.advance_operation(id, operation, OperationStep::Fail { because });
+    }
+    if let Some(hold) = explain_hold(ctx.state, name) {
+        return ctx.report_waiting(subject, hold, None);
     }
     // In a rollback, failing instances of the bad version serve nobody, so they are replaced without waiting their
     // turn.
@@ -186,9 +191,9 @@ fn drive_canaries(
     let is_canary = |slot: &SlotId| {
         rollout.progress.canaries.contains(&slot.ordinal) || has_new(slot) || ctx.is_finished(slot)
     };
-    let canaries: Vec<SlotId> = wanted_slots(name, rollout.service).filter(is_canary).collect();
-    let missing =
-        (rollout.policy.canary.min(rollout.service.wanted_count()) as usize).saturating_sub(canaries.len());
+    let canaries: Vec<SlotId> = ctx.state.replica_slots(rollout.service).filter(is_canary).collect();
+    let missing = (rollout.policy.canary.min(ctx.state.count_replicas(rollout.service)) as usize)
+        .saturating_sub(canaries.len());
     if missing > 0 && old.is_empty() {
         report_unhealthy_slots(ctx, rollout.id, rollout.record, rollout.service);
     }
@@ -249,7 +254,7 @@ fn replace_claims(
         }
         let was_stopping = ctx.is_stopping(slot, claim);
         replace_claim(ctx, rollout, slot, claim);
-        if !was_stopping && ctx.is_stopping(slot, claim) {
+        if !was_stopping && (ctx.is_stopping(slot, claim) || ctx.is_leaving(slot, claim)) {
             unproven.push((slot.clone(), None));
         }
     }
@@ -312,7 +317,7 @@ fn time_to_proof(
 }
 
 fn list_unproven(ctx: &PlanContext<'_>, rollout: &RunningRollout<'_>) -> Vec<UnprovenSlot> {
-    let wanted = wanted_slots(&rollout.record.service, rollout.service).filter(|slot| ctx.is_wanted(slot));
+    let wanted = ctx.state.replica_slots(rollout.service).filter(|slot| ctx.is_wanted(slot));
     let unproven = wanted.filter_map(|slot| {
         let claims = ctx.slot_claims(&slot);
         if claims.is_empty() {
@@ -352,7 +357,9 @@ fn report_unhealthy_slots(
         let mut claims = ctx.slot_claims(slot).iter();
         claims.any(|claim| ctx.is_healthy(slot, claim) || has_finished_unrecorded(ctx, slot, claim))
     };
-    let missing: Vec<String> = wanted_slots(&rollout.service, service)
+    let missing: Vec<String> = ctx
+        .state
+        .replica_slots(service)
         .filter(|slot| ctx.is_wanted(slot) && !is_ready(slot))
         .map(|slot| slot.to_string())
         .collect();
@@ -388,8 +395,15 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
     if let Some(detail) = newest.and_then(|spec| crate::addresses::explain_configured_address(ctx, spec)) {
         return ctx.report_operation_waiting(id, slot, WaitCause::Operator { detail }, None);
     }
-    match ctx.check_healthy_minimum(slot, rollout.policy.parallel) {
-        Err(detail) => ctx.report_waiting(subject, WaitCause::Throttled { detail }, None),
+    // The old instance keeps serving until its successor could start, such as after a migration step of the same file.
+    if let Some(cause) = explain_unmet(ctx, &rollout.service.spec, &node) {
+        return ctx.report_waiting(subject, cause, None);
+    }
+    let minimum = ctx
+        .check_healthy_minimum(slot, rollout.policy.parallel)
+        .map_err(|detail| WaitCause::Throttled { detail });
+    match minimum.and_then(|()| stop_dependants(ctx, slot, claim).map_or(Ok(()), Err)) {
+        Err(cause) => ctx.report_waiting(subject, cause, None),
         Ok(()) if ctx.reserve_token(slot) => {
             ctx.interrupted.insert(slot.clone());
             ctx.push_command(Command::StopClaim {

@@ -10,7 +10,6 @@ use quorate_state::{Claim, OperationKind, RolloutRecord, RolloutStage, ServiceRe
 
 use super::ended_runs::{self, ReportedEnd};
 use crate::context::PlanContext;
-use crate::grants::wanted_slots;
 use crate::placement::{PlacementRequest, choose_node};
 
 /// A version has failed after this many consecutive exits.
@@ -115,7 +114,7 @@ pub(super) fn explain_dead_version(
     rollout: &RolloutRecord,
     service: &ServiceRecord,
 ) -> Option<String> {
-    wanted_slots(&rollout.service, service).find_map(|slot| {
+    ctx.state.replica_slots(service).find_map(|slot| {
         if let Some(run) = ctx.state.finished_run(&slot) {
             let why = format!("{slot} {} on {}, and its restart policy leaves it so", run.end, run.node);
             return (!run.is_finished_well())

@@ -7,6 +7,7 @@ use quorate_state::command::Command;
 use quorate_state::{Claim, ServiceRecord, SlotRecord};
 
 use crate::context::PlanContext;
+use crate::relations::stop_order::stop_in_order;
 
 pub(super) fn stop_surplus_claims(ctx: &mut PlanContext<'_>) {
     for (slot, record) in ctx.open_records() {
@@ -23,7 +24,7 @@ pub(super) fn stop_surplus_claims(ctx: &mut PlanContext<'_>) {
         }
         if is_wanted {
             stop_duplicates(ctx, slot, record);
-        } else {
+        } else if !ctx.state.awaits_its_node(service, slot) {
             stop_unwanted(ctx, slot, record, service);
         }
     }
@@ -50,11 +51,13 @@ fn stop_unwanted(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecord, 
         format!("{name} is deleted")
     } else if service.stopped {
         format!("{name} is stopped")
+    } else if service.spec.is_on_every_node() {
+        format!("{name} runs once on each node that meets its constraints")
     } else {
         format!("{name} is scaled to {}", service.spec.replicas)
     };
     for claim in record.claims.iter().filter(|claim| claim.stop.is_none()) {
-        stop_claim(ctx, slot, claim, because.clone());
+        stop_in_order(ctx, slot, claim, because.clone());
     }
 }
 

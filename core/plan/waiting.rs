@@ -11,6 +11,7 @@ use quorate_state::{Claim, ServiceRecord};
 use super::placement::{PlacementRequest, choose_node};
 use super::{data_placement, evidence};
 use crate::context::PlanContext;
+use crate::holds::explain_hold;
 
 /// Explains every slot that is not as it should be.
 pub(super) fn explain_waiting_slots(ctx: &mut PlanContext<'_>) {
@@ -82,7 +83,10 @@ fn explain_claim(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceReco
             report_slot_waiting(ctx, slot, cause, Some(Millis(0)));
         }
         Some(NodeVerdict::Alive) | None if claim.stop.is_none() => {
-            explain_instance(ctx, slot, service, claim);
+            // An instance that only waits for its dependants to stop has nothing else to explain.
+            if !(ctx.is_leaving(slot, claim) && ctx.is_healthy(slot, claim)) {
+                explain_instance(ctx, slot, service, claim);
+            }
         }
         Some(NodeVerdict::Alive) | None => {}
     }
@@ -109,7 +113,11 @@ fn explain_instance(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceR
             phase_wait_cause(node, service.spec_of(claim.version), instance, age)
         }
     };
-    report_slot_waiting(ctx, slot, cause, left);
+    // Only a restart has a countdown here, and a hold suspends restarts.
+    match explain_hold(ctx.state, &slot.service).filter(|_| left.is_some()) {
+        Some(hold) => report_slot_waiting(ctx, slot, hold, None),
+        None => report_slot_waiting(ctx, slot, cause, left),
+    }
 }
 
 fn phase_wait_cause(
@@ -183,7 +191,9 @@ fn explain_missing_evidence(
     let items = evidence::evidence_items(ctx, slot, claim);
     let left = items.iter().filter_map(|item| item.left).min();
     let proven = items.iter().any(|item| item.holds);
-    let tie = data_placement::explain_tie_to(ctx, slot, &claim.node).filter(|_| ctx.is_wanted(slot));
+    let tie = data_placement::explain_tie_to(ctx, slot, &claim.node)
+        .or_else(|| explain_hold(ctx.state, &slot.service))
+        .filter(|_| ctx.is_wanted(slot));
     let then = (ctx.is_wanted(slot) && tie.is_none()).then(|| expected_node(ctx, slot, service)).flatten();
     // Reported first, because no evidence will let a slot start away from its data.
     if let Some(cause) = tie.filter(|_| ctx.is_lost(&claim.node) && !ctx.rejoining.contains(&claim.node)) {

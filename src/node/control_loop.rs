@@ -280,8 +280,10 @@ impl ControlLoop {
             );
             let steps = scheduler.next_steps(&input.state, &input.observed, &clocks);
             let mut plan = planner.next_plan(&steps.state, &input.observed, &input.verdicts);
+            plan.commands.extend(planner.next_automatic_move(&steps.state, &input.observed, &input.verdicts));
             steps.prepend_to(&mut plan);
             plan.commands.extend(quorate_plan::plan_window_openings(&input.state, system::wall_now()));
+            plan.commands.extend(quorate_plan::plan_hold_expiry(&input.state, system::wall_now()));
             let is_idle = plan.commands.is_empty() && plan.waiting.is_empty() && plan.membership.is_none();
             // Compare and free the old report outside of the lock, which every heartbeat takes.
             let before = lock(&context.node_reports).waiting.waiting.clone();

@@ -268,6 +268,7 @@ fn kind(cause: &WaitCause) -> &'static str {
         WaitCause::Operator { .. } => "operator",
         WaitCause::Recovery { .. } => "recovery",
         WaitCause::Other { .. } => "other",
+        WaitCause::Relation { .. } => "relation",
         WaitCause::Data { .. } => "data",
     }
 }

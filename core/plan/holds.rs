@@ -1,0 +1,29 @@
+//! Explains and ends holds. Each rule that would start, stop or move an instance asks `explain_hold` first.
+
+use quorate_model::ids::ServiceName;
+use quorate_model::units::WallMs;
+use quorate_state::State;
+use quorate_state::command::{Command, HoldChange};
+use quorate_state::plan_report::WaitCause;
+
+use crate::relations::node_filter::list_companions;
+
+/// Ends the holds whose time is over. Separate from the planner, which has no wall clock.
+pub fn plan_hold_expiry(state: &State, now: WallMs) -> Vec<Command> {
+    let expired = state.holds.iter().filter(|(_, hold)| hold.until <= now);
+    expired.map(|(name, hold)| Command::ChangeHold(name.clone(), HoldChange::Expire(hold.until))).collect()
+}
+
+pub(super) fn explain_hold(state: &State, name: &ServiceName) -> Option<WaitCause> {
+    let hold = state.holds.get(name)?.describe();
+    Some(WaitCause::Operator {
+        detail: format!("{name} is {hold}; to end the hold now: quorate unhold {name}"),
+    })
+}
+
+/// The hold of this service, or of one that would have to move with it.
+pub(super) fn explain_held_move(state: &State, name: &ServiceName) -> Option<WaitCause> {
+    explain_hold(state, name).or_else(|| {
+        list_companions(state, name).iter().find_map(|other| explain_hold(state, &other.spec.name))
+    })
+}

@@ -1,0 +1,16 @@
+//! The rules that relate services to one another: when an instance may start, where, and what has to stop first.
+//!
+//! None of these rules has a memory. A planned stop that waits for its dependants is decided again in every pass, and
+//! `PlanContext::leaving` keeps the dependants from being started again in the same pass.
+
+pub(crate) mod drain_order;
+pub(crate) mod node_filter;
+pub(crate) mod start_order;
+pub(crate) mod stop_order;
+
+use quorate_model::ids::ServiceName;
+use quorate_state::plan_report::WaitCause;
+
+fn wait_for(service: &ServiceName, detail: String) -> WaitCause {
+    WaitCause::Relation { service: service.clone(), detail }
+}

@@ -1,0 +1,109 @@
+//! Decides whether the services that an instance starts after are ready.
+
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::ServiceSpec;
+use quorate_state::plan_report::WaitCause;
+use quorate_state::{Claim, ServiceRecord};
+
+use super::node_filter::list_host_nodes;
+use super::wait_for;
+use crate::context::PlanContext;
+use crate::holds::explain_hold;
+
+/// Why no node is chosen for the service's instances now. The service of `placement.with` need not be ready yet, so that
+/// room is reserved and data move while it starts.
+pub(crate) fn explain_unplaced(ctx: &PlanContext<'_>, service: &ServiceRecord) -> Option<WaitCause> {
+    let spec = &*service.spec;
+    let relations = spec.relations();
+    let mut elsewhere = relations.prerequisites().filter(|other| !relations.is_with(other));
+    explain_hold(ctx.state, &spec.name)
+        .or_else(|| elsewhere.find_map(|other| explain_unready(ctx, spec, other, None)))
+        .or_else(|| {
+            let host = relations.with.as_ref().filter(|host| list_host_nodes(ctx, host).is_empty())?;
+            Some(wait_for(host, format!("{} runs with {host}, which runs on no node now", spec.name)))
+        })
+        .or_else(|| explain_stranded_dependant(ctx, service))
+}
+
+/// Why an instance of the service could not start on this node now.
+pub(crate) fn explain_unmet(ctx: &PlanContext<'_>, spec: &ServiceSpec, node: &NodeId) -> Option<WaitCause> {
+    let relations = spec.relations();
+    relations
+        .prerequisites()
+        .find_map(|other| explain_unready(ctx, spec, other, relations.is_with(other).then_some(node)))
+}
+
+fn explain_unready(
+    ctx: &PlanContext<'_>,
+    spec: &ServiceSpec,
+    name: &ServiceName,
+    node: Option<&NodeId>,
+) -> Option<WaitCause> {
+    let Some(other) = ctx.service_record(name) else {
+        // An address holder goes with its address, whoever depends on it.
+        return Some(wait_for(name, format!("{} depends on {name}, which no longer exists", spec.name)));
+    };
+    let is_needed = spec.relations().needs.contains(name);
+    let awaits_end = other.spec.is_step() && !is_needed;
+    // An instance that is being verified after a move may still be rolled back.
+    let serves = |(slot, claim): (&SlotId, &Claim)| {
+        node.is_none_or(|node| claim.node == *node)
+            && ctx.is_staying(slot, claim)
+            && ctx.is_healthy(slot, claim)
+            && ctx.is_available(slot)
+            && !(is_needed && ctx.migration_since_switchover(slot).is_some())
+    };
+    if !awaits_end && ctx.state.claims_of(name).any(serves) {
+        return None;
+    }
+    let ends =
+        || ctx.state.replica_slots(other).map(|slot| Some(ctx.state.finished_run(&slot)?.is_finished_well()));
+    let status = if other.wanted_count() == 0 {
+        "is stopped".to_owned()
+    } else if !is_needed && ends().min() == Some(Some(true)) {
+        return None;
+    } else if ends().any(|end| end == Some(false)) {
+        format!("has failed; to run it again: quorate restart {name}")
+    } else if awaits_end {
+        "has not finished yet".to_owned()
+    } else if ctx.state.claims_of(name).any(|(slot, claim)| ctx.is_leaving(slot, claim)) {
+        "is about to stop".to_owned()
+    } else if ctx.moving_slot_of(name).is_some() {
+        "is moving".to_owned()
+    } else {
+        node.map_or_else(|| "has no healthy instance".to_owned(), |node| format!("is not healthy on {node}"))
+    };
+    let verb = if is_needed { "needs" } else { "starts after" };
+    Some(wait_for(name, format!("{} {verb} {name}, which {status}", spec.name)))
+}
+
+/// An exclusive service does not fail over while an instance that needs it may still run on the lost node: a disk must
+/// not be mounted elsewhere while its last user may be writing.
+fn explain_stranded_dependant(ctx: &PlanContext<'_>, service: &ServiceRecord) -> Option<WaitCause> {
+    let name = &service.spec.name;
+    let mut hosts: Vec<&ServiceName> = service.exclusive.then_some(name).into_iter().collect();
+    let is_stranded = |claim: &Claim| {
+        ctx.is_lost(&claim.node)
+            && ctx.slots_of(name).any(|(_, own)| {
+                own.claims.is_empty() && own.last_ended.as_ref().is_some_and(|end| end.node == claim.node)
+            })
+    };
+    while let Some(host) = hosts.pop() {
+        let referrers = ctx.state.referrers_of(host).map(|other| &other.spec);
+        for other in
+            referrers.filter(|it| it.relations().is_with(host) && it.relations().needs.contains(host))
+        {
+            if let Some((slot, claim)) =
+                ctx.state.claims_of(&other.name).find(|(_, claim)| is_stranded(claim))
+            {
+                let detail = format!(
+                    "{slot} needs {name}, and nothing proves yet that {slot} has stopped on {}",
+                    claim.node
+                );
+                return Some(wait_for(&other.name, detail));
+            }
+            hosts.push(&other.name);
+        }
+    }
+    None
+}

@@ -1,0 +1,155 @@
+//! Stops dependants before the service that they need, and stops the instances that break a relation.
+
+use quorate_model::ids::SlotId;
+use quorate_state::plan_report::{Subject, WaitCause};
+use quorate_state::{BrokenRelation, Claim, State};
+
+use super::start_order::explain_unmet;
+use super::wait_for;
+use crate::context::PlanContext;
+use crate::holds::explain_hold;
+use crate::placement::{PlacementRequest, choose_node};
+use crate::surplus_claims::stop_claim;
+
+impl PlanContext<'_> {
+    /// True if this pass wants to stop the claim's instance once its dependants have stopped.
+    pub(crate) fn is_leaving(&self, slot: &SlotId, claim: &Claim) -> bool {
+        self.leaving.contains_key(&(slot.clone(), claim.token))
+    }
+
+    /// True if the claim is active, and nothing is known that will end it.
+    pub(crate) fn is_staying(&self, slot: &SlotId, claim: &Claim) -> bool {
+        self.state.is_claim_active(claim)
+            && self.is_wanted(slot)
+            && !self.is_stopping(slot, claim)
+            && !self.is_ending(slot, claim)
+            && !self.is_leaving(slot, claim)
+    }
+}
+
+/// Prepares the planned stop of an instance: stops the instances that cannot run without it. Returns what the stop has to
+/// wait for, or `None` once it may be ordered.
+pub(crate) fn stop_dependants(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<WaitCause> {
+    let (state, name) = (ctx.state, &slot.service);
+    if !state.referrers.contains_key(name) || !state.is_claim_active(claim) {
+        return None;
+    }
+    let key = (slot.clone(), claim.token);
+    if let Some(known) = ctx.leaving.get(&key) {
+        return known.clone();
+    }
+    ctx.leaving.insert(key.clone(), None);
+    let remains = |ctx: &PlanContext<'_>, is_local: bool| {
+        state
+            .claims_of(name)
+            .any(|(other, its)| (!is_local || its.node == claim.node) && ctx.is_staying(other, its))
+    };
+    let mut cause = None;
+    for dependant in state.referrers_of(name) {
+        let (other, relations) = (&dependant.spec.name, dependant.spec.relations());
+        let is_local = relations.is_with(name);
+        // `after` stops nothing, but of two services that are both stopped, the later one stops first.
+        let is_stopped_too = relations.after.contains(name) && dependant.wanted_count() == 0;
+        if !(relations.needs.contains(name) || is_stopped_too) || remains(ctx, is_local) {
+            continue;
+        }
+        let stops_first = |first: &SlotId| {
+            wait_for(other, format!("{first} stops before {slot}, because it {}", relations.describe(name)))
+        };
+        if let Some(moving) =
+            ctx.moving_slot_of(other).filter(|it| ctx.migration_since_switchover(it).is_some())
+        {
+            cause = Some(stops_first(moving));
+            continue;
+        }
+        for (first, its) in state.claims_of(other).filter(|(_, its)| !is_local || its.node == claim.node) {
+            if ctx.is_lost(&its.node) {
+                continue;
+            }
+            let is_running = ctx.is_wanted(first) && !ctx.is_stopping(first, its);
+            let obstacle = is_running
+                .then(|| explain_hold(state, other).or_else(|| stop_dependants(ctx, first, its)))
+                .flatten();
+            if is_running && obstacle.is_none() {
+                stop_claim(ctx, first, its, format!("it needs {name}, which is about to stop"));
+            }
+            cause = obstacle.or(cause).or_else(|| Some(stops_first(first)));
+        }
+    }
+    ctx.leaving.insert(key, cause.clone());
+    cause
+}
+
+/// Stops an instance once its dependants have stopped, and reports the wait until then.
+pub(crate) fn stop_in_order(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim, because: String) {
+    match stop_dependants(ctx, slot, claim) {
+        Some(cause) => ctx.report_waiting(Subject::Slot(slot.clone()), cause, None),
+        None => stop_claim(ctx, slot, claim, because),
+    }
+}
+
+pub(crate) fn has_broken_relation(state: &State, slot: &SlotId) -> bool {
+    let mut claims = state.slots.get(slot).into_iter().flat_map(|record| &record.claims);
+    claims.any(|claim| state.find_broken_relation(slot, claim).is_some())
+}
+
+/// Stops the instances that break a relation. `grants` then places them where their relations hold.
+pub(crate) fn enforce_relations(ctx: &mut PlanContext<'_>) {
+    // Until a recovery is over, a service that seems to be missing may run on a node that has not reported yet.
+    if ctx.state.open_recovery().is_some() {
+        return;
+    }
+    for (slot, record) in ctx.open_records() {
+        for claim in &record.claims {
+            let Some(broken) = ctx.state.find_broken_relation(slot, claim) else { continue };
+            if !ctx.is_wanted(slot)
+                || ctx.state.is_held(&slot.service)
+                || ctx.migration_since_switchover(slot).is_some()
+            {
+                continue;
+            }
+            match broken {
+                // There is no order left to keep, and by the next pass the needed service may have been replaced.
+                BrokenRelation::Needs(other) => {
+                    stop_claim(ctx, slot, claim, format!("it needs {other}, which is stopped or lost"))
+                }
+                BrokenRelation::With(other) => stop_in_order(
+                    ctx,
+                    slot,
+                    claim,
+                    format!("it runs with {other}, which is not on {}", claim.node),
+                ),
+                BrokenRelation::OtherNode(node) => {
+                    stop_in_order(ctx, slot, claim, format!("it belongs on {node}"))
+                }
+                BrokenRelation::Apart(other) => separate(ctx, slot, claim, other),
+            }
+        }
+    }
+}
+
+/// Separates two instances that shared a node before `apart` was deployed, as soon as this one can start elsewhere.
+fn separate(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &Claim, other: &SlotId) {
+    let Some(service) = ctx.service_record(&slot.service) else { return };
+    let is_settled = !ctx.is_moving(slot)
+        && !ctx.is_moving(other)
+        && !ctx.is_held_back(slot, claim)
+        && ctx.slot_claims(other).iter().any(|its| ctx.is_staying(other, its));
+    if !is_settled || ctx.check_may_interrupt(slot).is_err() {
+        return;
+    }
+    let request = PlacementRequest {
+        excluded_node: Some(&claim.node),
+        ..PlacementRequest::anywhere(slot, &service.spec)
+    };
+    if choose_node(ctx, &request)
+        .is_ok_and(|choice| explain_unmet(ctx, &service.spec, &choice.node).is_none())
+    {
+        stop_in_order(
+            ctx,
+            slot,
+            claim,
+            format!("it stays apart from {other}, which is on {} too", claim.node),
+        );
+    }
+}
