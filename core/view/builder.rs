@@ -57,6 +57,7 @@ struct ViewRows {
     sessions: OrdMap<ServiceName, Arc<super::SessionGroupView>>,
     data: OrdMap<String, Arc<super::DataView>>,
     data_tracker: DataRowTracker,
+    relation_tracker: crate::relations::RelationRowTracker,
     totals: ServiceTotals,
     job_tracker: JobRowTracker,
     seen_sessions: RecordTable<SessionId, SessionRecord>,
@@ -150,6 +151,7 @@ impl ViewBuilder {
             changes.slots.extend(rows.by_slot.keys().cloned());
             changes.services.extend(rows.services.keys().cloned());
         }
+        rows.relation_tracker.add_outdated(state, &mut changes);
         rows.update_changes(state);
         rows.update_registry(state);
         let assets = [state.configs.hash(), state.artifacts.hash()];

@@ -174,6 +174,7 @@ fn describe_wait(
         | WaitCause::Throttled { .. }
         | WaitCause::Health { .. }
         | WaitCause::Copying { .. }
+        | WaitCause::Relation { .. }
         | WaitCause::Other { .. } => None,
     }
 }

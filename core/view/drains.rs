@@ -64,14 +64,14 @@ fn list_paused<'a>(ctx: &ViewContext<'a>, node: &NodeId) -> Vec<&'a SlotId> {
     unsteady.filter(|slot| find_pausing_node(ctx, slot) == Some(node)).collect()
 }
 
-/// Counts the instances that have not left the node. An instance counts until its migration has ended, while its data
+/// Lists the instances that have not left the node. An instance counts until its migration has ended, while its data
 /// are on the node, and while it is stopped for the drain.
-pub(super) fn count_remaining(ctx: &ViewContext<'_>, node: &NodeId) -> usize {
+pub(super) fn list_remaining<'a>(ctx: &ViewContext<'a>, node: &'a NodeId) -> BTreeSet<&'a SlotId> {
     let state = ctx.state;
     let mut slots: BTreeSet<&SlotId> = state.slots.claimed_by(node).collect();
     slots.extend(list_moving_from(state, node).chain(state.list_needed_data(node)));
     slots.extend(list_paused(ctx, node));
-    slots.len()
+    slots
 }
 
 /// True if a cordoned node without instances may be switched off. Data left behind by a finished drain do not prevent

@@ -270,9 +270,11 @@ struct ServiceState {
 fn service_state(service: &ServiceView, instances: &[&InstanceView]) -> ServiceState {
     let name = service.name.to_string();
     let wanted = service.replicas.wanted;
+    // The ordinals of a service that runs on every node have gaps.
+    let limit = if service.spec.is_on_every_node() { u32::MAX } else { wanted };
     let is_wanted = |instance: &InstanceView| {
         instance.version == service.version
-            && instance.slot.parse::<SlotId>().is_ok_and(|slot| slot.ordinal < wanted)
+            && instance.slot.parse::<SlotId>().is_ok_and(|slot| slot.ordinal < limit)
     };
     let slots = |good: &dyn Fn(&InstanceView) -> bool| {
         let found = instances.iter().filter(|instance| is_wanted(instance) && good(instance));
@@ -285,14 +287,16 @@ fn service_state(service: &ServiceView, instances: &[&InstanceView]) -> ServiceS
         InstanceState::Starting | InstanceState::Running | InstanceState::Unknown => !is_wanted(instance),
         // An instance that is still wanted is covered by the wait for its replacement.
         InstanceState::RunningUnconfirmed => {
-            instance.slot.parse::<SlotId>().is_ok_and(|slot| slot.ordinal >= wanted)
+            instance.slot.parse::<SlotId>().is_ok_and(|slot| slot.ordinal >= limit)
         }
         // Without a quorum, a stop on a silent node is only inferred.
         InstanceState::Stopped => !instance.observed && !is_wanted(instance),
         InstanceState::Waiting | InstanceState::Failed => false,
     });
     let left = match ending.count() {
-        _ if good < wanted as usize => Some(format!("{name}: {}", service.verdict.sentence)),
+        _ if good < wanted as usize || (wanted == 0 && limit > 0) => {
+            Some(format!("{name}: {}", service.verdict.sentence))
+        }
         0 if service.spec.extras.update.is_some()
             && service.rollout.as_ref().is_some_and(|it| it.operation.is_some()) =>
         {

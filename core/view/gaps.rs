@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::evidence::Evidence;
-use quorate_model::ids::{Revision, ServiceName, SlotId};
+use quorate_model::ids::{Revision, SlotId};
 use quorate_model::observation::{Health, InstancePhase};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::plan_report::WaitCause;
@@ -34,7 +34,6 @@ pub(super) struct ServiceGaps {
 /// Finds and classifies the wanted slots of a service that have no healthy instance.
 pub(super) fn find_gaps(
     ctx: &ViewContext<'_>,
-    name: &ServiceName,
     service: &ServiceRecord,
     instances: &[Arc<InstanceView>],
 ) -> ServiceGaps {
@@ -44,8 +43,7 @@ pub(super) fn find_gaps(
         .map(|instance| instance.slot.as_str())
         .collect();
     let mut gaps = ServiceGaps::default();
-    for ordinal in 0..service.wanted_count() {
-        let slot = SlotId { service: name.clone(), ordinal };
+    for slot in ctx.state.replica_slots(service) {
         if healthy.contains(slot.to_string().as_str()) {
             continue;
         }

@@ -215,7 +215,8 @@ impl ClusterHistory {
             }
         }
         for (service, count) in missing {
-            let is_down = state.services.get(service).is_some_and(|record| count >= record.wanted_count());
+            let is_down =
+                state.services.get(service).is_some_and(|record| count >= state.count_replicas(record));
             let level = if is_down { Severity::Critical } else { Severity::Warning };
             note(service, if count == 1 && planned.contains(service) { Severity::Notice } else { level });
         }

@@ -22,7 +22,7 @@ pub(super) fn slot_views(ctx: &ViewContext<'_>, slot: &SlotId, record: &SlotReco
     let mut rows: Vec<InstanceView> =
         record.claims.iter().map(|claim| claim_view(ctx, slot, claim, service, &waiting)).collect();
     let occupies_slot = |claim: &Claim| service.exclusive || (claim.stop.is_none() && !ctx.is_gone(claim));
-    if (slot.ordinal < service.wanted_count() || ctx.state.is_slot_wanted(slot))
+    if (ctx.state.is_replica(service, slot) || ctx.state.is_slot_wanted(slot))
         && !record.claims.iter().any(occupies_slot)
     {
         rows.push(match ctx.state.finished_run(slot) {

@@ -44,6 +44,7 @@ mod outlook;
 mod past;
 mod program_output;
 mod quorum_status;
+mod relations;
 mod releases;
 mod rollouts;
 mod services;
@@ -105,6 +106,7 @@ pub use quorate_state::plan_report::{
     DataFate, FailoverTrigger, LostInstance, NOT_FORESEEN, NodeLoss, WITHOUT_NEWEST_DATA,
 };
 pub use quorate_state::{RolloutStage, TIMELINE_STEP};
+pub use relations::RelationsView;
 pub use releases::{UpgradeStatus, upgrade_status};
 pub use rollouts::{RollbackView, RolloutView, VersionView};
 pub use sessions::{MemberView, SessionGroupView};

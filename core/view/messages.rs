@@ -55,6 +55,7 @@ fn step_after_wait(ctx: &ViewContext<'_>, waiting: &Waiting) -> Option<NextStepV
         WaitCause::Stopping { node, .. } => {
             step(format!("it counts as stopped on {node}"), Some("the node confirms the stop"))
         }
+        WaitCause::Relation { service, .. } => step(format!("see quorate why {service}"), None),
         WaitCause::Starting { .. } => None,
         WaitCause::Backoff { node, .. } => step(format!("{node} starts it again"), None),
         WaitCause::Ended { .. } => Some(NextStepView {

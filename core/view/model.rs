@@ -356,6 +356,9 @@ pub struct ServiceView {
     /// The progress of the newest version, if that version replaced another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutView>,
+    /// Its relations to other services, and its hold.
+    #[serde(default, skip_serializing_if = "super::RelationsView::is_empty")]
+    pub relations: super::RelationsView,
     /// Its recent deployments, newest first.
     pub versions: Vec<VersionView>,
     /// Why the service is in this state, and what happens next.

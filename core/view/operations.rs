@@ -50,7 +50,10 @@ pub(super) fn operation_view(ctx: &ViewContext<'_>, id: OperationId, operation: 
         OperationKind::Drain(drain) => {
             // Once the drain has ended, instances that are placed on the node later must not count.
             let left = match running {
-                true => drains::count_remaining(ctx, &drain.node) as u64,
+                true => drains::list_remaining(ctx, &drain.node)
+                    .into_iter()
+                    .filter(|slot| ctx.state.moves_by_itself(slot))
+                    .count() as u64,
                 false => u64::from(drain.total - drains::count_moved(ctx.state, id, drain)),
             };
             let total = u64::from(drain.total).max(left);

@@ -20,7 +20,7 @@ use super::{DataView, data_advice, drains, ended_runs};
 use crate::context::ViewContext;
 use crate::instances::{is_healthy, is_in_order};
 use crate::wording::format_count;
-use crate::{messages, without_quorum};
+use crate::{messages, relations, without_quorum};
 
 pub(super) fn service_view(
     ctx: &ViewContext<'_>,
@@ -30,9 +30,10 @@ pub(super) fn service_view(
     data: &[Arc<DataView>],
     quorum_status: &QuorumStatus,
 ) -> ServiceView {
-    let replicas = count_replicas(record, instances);
+    let replicas = count_replicas(ctx.state.count_replicas(record), instances);
     let verdict = service_headline(ctx, name, record, instances, data, replicas, quorum_status);
     let mut why = explain_service(ctx, name, record, instances, &verdict);
+    relations::add_to_explanation(ctx.state, record, &mut why);
     data_advice::add_to_service(ctx, &mut why, data);
     let mut nodes: Vec<NodeId> = instances.iter().filter_map(|instance| instance.node.clone()).collect();
     nodes.sort();
@@ -64,6 +65,7 @@ pub(super) fn service_view(
         addresses: Vec::new(),
         endpoints: endpoints.collect(),
         assets: super::assets::asset_views(ctx.state, &record.spec.extras.assets),
+        relations: relations::RelationsView::of_service(ctx.state, record),
         rollout: rollout_view(ctx.state, name),
         versions: version_views(record),
     }
@@ -74,7 +76,7 @@ fn is_running(instance: &InstanceView) -> bool {
 }
 
 /// Counts replicas by slot. An unconfirmed instance counts as running, but not as healthy.
-fn count_replicas(record: &ServiceRecord, instances: &[Arc<InstanceView>]) -> ReplicaCounts {
+fn count_replicas(wanted: u32, instances: &[Arc<InstanceView>]) -> ReplicaCounts {
     let slots = |wanted: fn(&InstanceView) -> bool| {
         let mut slots: Vec<&str> = instances
             .iter()
@@ -85,7 +87,7 @@ fn count_replicas(record: &ServiceRecord, instances: &[Arc<InstanceView>]) -> Re
         slots.dedup();
         slots.len() as u32
     };
-    ReplicaCounts { wanted: record.wanted_count(), running: slots(is_running), healthy: slots(is_in_order) }
+    ReplicaCounts { wanted, running: slots(is_running), healthy: slots(is_in_order) }
 }
 
 /// Returns the instance whose state best explains the problem with these slots.
@@ -127,6 +129,7 @@ fn service_headline(
         return without_quorum::service_verdict(ctx, verdict, instances, replicas);
     }
     add_rollout_trouble(ctx.state, record, instances, &mut verdict);
+    relations::add_to_verdict(ctx.state, record, &mut verdict);
     verdict
 }
 
@@ -160,6 +163,13 @@ fn headline_with_quorum(
     if record.stopped {
         return ending("stopped", "stopped by an operator; nothing of it runs");
     }
+    if wanted == 0 && record.spec.is_on_every_node() {
+        return headline(
+            Severity::Warning,
+            "stuck",
+            "no node that is in service meets its constraints and has its executor".to_owned(),
+        );
+    }
     if wanted == 0 {
         return ending("stopped", "scaled to 0; nothing of it runs");
     }
@@ -177,7 +187,7 @@ fn headline_with_quorum(
             (None, None) => headline(Severity::Ok, "healthy", ready),
         };
     }
-    let gaps = find_gaps(ctx, name, record, instances);
+    let gaps = find_gaps(ctx, record, instances);
     let describe_gap = |slots: &[SlotId]| {
         let trouble = worst_instance(instances, slots).map(|instance| instance.why.verdict.clone());
         let trouble = failed.clone().or(trouble);
@@ -352,6 +362,8 @@ fn explain_service(
         "{name} is {}",
         if record.exclusive {
             "exclusive: a new instance starts only when the old one is proven stopped"
+        } else if record.spec.is_on_every_node() {
+            "tied to its nodes: a lost instance is not replaced elsewhere"
         } else if record.spec.state_dir.is_some() && ctx.state.max_loss_of(name) == MaxLoss::Nothing {
             "not exclusive: a lost instance needs no proof that it has stopped, but waits for its data"
         } else {

@@ -81,7 +81,7 @@ pub(super) fn describe_running_drain(ctx: &ViewContext<'_>, node: &NodeId) -> Op
     })?;
     let slots: Vec<&SlotId> = ctx.state.claims_on_node(node).map(|(slot, _)| slot).collect();
     let left = format_count(
-        super::drains::count_remaining(ctx, node),
+        super::drains::list_remaining(ctx, node).len(),
         "instance is still there",
         "instances are still there",
     );
