@@ -1,11 +1,12 @@
 //! Turns a [`Change`] into a command. A write and its dry run both pass through [`parse_change`], so they cannot differ.
 
 use quorate_model::ids::OperationId;
+use quorate_model::units::Millis;
 use quorate_proto::PlanChangesRequest;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_state::State;
-use quorate_state::command::{Command, DEFAULT_IN_FLIGHT};
+use quorate_state::command::{Command, DEFAULT_IN_FLIGHT, HoldChange, RebalanceStep};
 
 use crate::lookup::find_slot;
 use crate::ports::NodeApi;
@@ -38,6 +39,19 @@ pub(super) fn parse_change(state: &State, change: &Change) -> Result<Command, Ap
         Change::ChooseData(it) => super::data::data_command(state, it)?,
         Change::Restart(it) => Command::Restart { service: it.service.parse()? },
         Change::Scale(it) => Command::Scale { service: it.service.parse()?, replicas: it.replicas },
+        Change::Hold(it) => {
+            let change = HoldChange::Begin { span: Millis(it.for_ms), reason: format!("{:.250}", it.reason) };
+            Command::ChangeHold(it.service.parse()?, change)
+        }
+        Change::Unhold(it) => Command::ChangeHold(it.service.parse()?, HoldChange::Release),
+        Change::Rebalance(it) if it.cancel && !it.services.is_empty() => {
+            return Err(ApiError::usage("cancel ends the rebalancing of all services", "leave out services"));
+        }
+        Change::Rebalance(it) if it.cancel => Command::Rebalance(RebalanceStep::Cancel),
+        Change::Rebalance(it) => {
+            let names = what_if::check_length(&it.services, "services")?.iter().map(|name| name.parse());
+            Command::Rebalance(RebalanceStep::Begin(names.collect::<Result<_, _>>()?))
+        }
         Change::Stop(it) => Command::StopService { service: it.service.parse()? },
         Change::Start(it) => Command::Deploy { spec: deploy::spec_to_start(state, &it.service.parse()?)? },
         Change::Delete(it) => Command::DeleteService { service: it.service.parse()? },

@@ -50,7 +50,8 @@ pub(super) fn read_services(
             .pin_assets(&spec.name, &spec.extras.assets)
             .map_err(|rejection| write::rejection_error(&rejection, state.revision))?;
     }
-    for spec in specs.iter_mut().filter(|_| keep_replicas) {
+    for spec in specs.iter_mut().filter(|spec| keep_replicas && !spec.is_on_every_node()) {
+        spec.extras.relations.every_node = state.node_slots.contains_key(&spec.name);
         spec.replicas = known.get(&spec.name).copied().unwrap_or(spec.replicas);
     }
     let is_admin = Caller::current().is_none_or(|caller| caller.is_admin());
@@ -351,7 +352,9 @@ fn added_service(spec: &ServiceSpec) -> FieldChange {
         old: String::new(),
         new: match &spec.extras.job {
             Some(policy) => format!("job, {}", policy.describe_triggers()),
-            None => format!("{} x{}, {}", spec.workload.executor_kind(), spec.replicas, spec.priority),
+            None => {
+                format!("{} {}, {}", spec.workload.executor_kind(), spec.describe_replicas(), spec.priority)
+            }
         },
         by_hand: false,
     }

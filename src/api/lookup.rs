@@ -19,13 +19,16 @@ pub(super) fn find_slot(state: &State, text: &str) -> Result<SlotId, ApiError> {
     }
     let service =
         state.services.get(&text.parse::<ServiceName>()?).ok_or_else(|| not_found_error("service", text))?;
-    if service.wanted_count() > 1 {
+    if state.count_replicas(service) > 1 {
         return Err(ApiError::usage(
-            format!("service {text} has {} instances", service.wanted_count()),
+            format!("service {text} has {} instances", state.count_replicas(service)),
             format!("{NAME_ONE_REMEDY} {text}/0"),
         ));
     }
-    Ok(SlotId { service: service.spec.name.clone(), ordinal: 0 })
+    Ok(state
+        .replica_slots(service)
+        .next()
+        .unwrap_or_else(|| SlotId { service: service.spec.name.clone(), ordinal: 0 }))
 }
 
 pub(super) fn find_job(state: &State, text: &str) -> Result<ServiceName, ApiError> {

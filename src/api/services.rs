@@ -12,10 +12,10 @@ use quorate_proto::planned_change::Change;
 use quorate_proto::service_service_server::ServiceService;
 use quorate_proto::{
     CallResult, CancelOperationRequest, ChooseDataRequest, DeployServiceRequest, GetRequest,
-    ListInstancesResponse, ListOperationsResponse, ListRequest, ListServicesResponse, LogsRequest,
-    LogsResponse, MigrateServiceRequest, PlanChangesRequest, PlanResponse, RollBackServiceRequest,
-    ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest, WhyRequest, WhyResponse,
-    WriteResponse,
+    HoldServiceRequest, ListInstancesResponse, ListOperationsResponse, ListRequest, ListServicesResponse,
+    LogsRequest, LogsResponse, MigrateServiceRequest, PlanChangesRequest, PlanResponse, RebalanceRequest,
+    RollBackServiceRequest, ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest, WhyRequest,
+    WhyResponse, WriteResponse,
 };
 use quorate_state::command::Command;
 use quorate_state::plan_report::Preview;
@@ -114,6 +114,18 @@ impl ServiceService for ServicesApi {
 
     async fn purge_service(&self, request: Request<ServiceRequest>) -> WriteResult {
         submit_change(&*self.0, Change::Purge(request.into_inner())).await
+    }
+
+    async fn hold_service(&self, request: Request<HoldServiceRequest>) -> WriteResult {
+        submit_change(&*self.0, Change::Hold(request.into_inner())).await
+    }
+
+    async fn unhold_service(&self, request: Request<ServiceRequest>) -> WriteResult {
+        submit_change(&*self.0, Change::Unhold(request.into_inner())).await
+    }
+
+    async fn rebalance(&self, request: Request<RebalanceRequest>) -> WriteResult {
+        submit_change(&*self.0, Change::Rebalance(request.into_inner())).await
     }
 
     async fn scale_service(&self, request: Request<ScaleServiceRequest>) -> WriteResult {

@@ -1,6 +1,7 @@
 //! The commands that make one change: each makes one call, prints the result and, with `--wait`, shows the progress.
 
 use clap::{Args, Subcommand};
+use quorate_model::units::Millis;
 use quorate_proto as proto;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
@@ -22,6 +23,12 @@ pub enum ActionCommand {
     Scale(ScaleArgs),
     /// Move one instance to another node, or only its data if it is not running
     Migrate(MigrateArgs),
+    /// Suspend restarts, moves and failover of a service while you work on it
+    Hold(HoldArgs),
+    /// End the hold of a service
+    Unhold(ServiceArgs),
+    /// Move instances to spread their services over the nodes again
+    Rebalance(RebalanceArgs),
     /// Move all instances off a node, one by one
     Drain(DrainArgs),
     /// Stop placing new instances on a node
@@ -84,6 +91,38 @@ pub struct DrainArgs {
     /// Number of instances to move at the same time
     #[arg(long, default_value_t = quorate_state::command::DEFAULT_IN_FLIGHT, value_parser = parse_count)]
     pub(super) max_in_flight: u32,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  quorate hold db --for 2h --reason reindexing
+  quorate unhold db                end the hold early")]
+pub struct HoldArgs {
+    /// Name of the service
+    #[arg(value_parser = parse_service_name)]
+    service: String,
+    /// Duration of the hold, at most 7 days
+    #[arg(long = "for", default_value = "1h", value_name = "TIME")]
+    span: Millis,
+    /// What you are doing, for other operators
+    #[arg(long)]
+    reason: Option<String>,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  quorate rebalance --dry-run      list the moves
+  quorate rebalance --wait
+  quorate rebalance db             an exclusive service moves only if it is named")]
+pub struct RebalanceArgs {
+    /// Names of services; by default all that have several instances, are not exclusive and keep no data
+    #[arg(value_parser = parse_service_name, value_name = "SERVICE")]
+    services: Vec<String>,
+    /// Stop rebalancing after the move in progress
+    #[arg(long, conflicts_with_all = ["services", "wait"])]
+    cancel: bool,
     #[command(flatten)]
     wait: WaitArgs,
 }
@@ -170,6 +209,27 @@ pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand)
             let done = format!("migrating {slot}");
             let request = proto::MigrateServiceRequest { slot, to: to.unwrap_or_default(), options };
             (Change::Migrate(request), done, Some((wait, WaitGoal::None)))
+        }
+        ActionCommand::Hold(HoldArgs { service, span, reason }) => {
+            let done = format!(
+                "holding {service} for {span}, without restarts or failover (undo: quorate unhold {service})"
+            );
+            let request = proto::HoldServiceRequest {
+                service,
+                for_ms: span.0,
+                reason: reason.unwrap_or_default(),
+                options,
+            };
+            (Change::Hold(request), done, None)
+        }
+        ActionCommand::Unhold(ServiceArgs { service, wait }) => {
+            let change = Change::Unhold(service_request(&service));
+            (change, format!("{service} is no longer held"), Some((wait, WaitGoal::Services(vec![service]))))
+        }
+        ActionCommand::Rebalance(RebalanceArgs { services, cancel, wait }) => {
+            let done = if cancel { "rebalancing is cancelled" } else { "rebalancing" };
+            let change = Change::Rebalance(proto::RebalanceRequest { services, cancel, options });
+            (change, done.to_owned(), Some((wait, WaitGoal::Rebalanced)))
         }
         ActionCommand::Drain(DrainArgs { node, max_in_flight, wait }) => {
             let done = format!("draining {node} (undo: quorate uncordon {node})");

@@ -91,7 +91,7 @@ fn group_rows(view: &ClusterView) -> impl Iterator<Item = GroupRow<'_>> {
                 members
                     .iter()
                     .filter(|it| !it.deleting)
-                    .map(|it| &*it.spec)
+                    .flat_map(|it| it.counted_specs())
                     .chain(jobs().map(|it| &*it.spec)),
             ),
             jobs: jobs().map(|it| it.name.as_str()).collect(),

@@ -10,6 +10,7 @@ use quorate_model::units::Millis;
 use quorate_proto as proto;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_state::command::RebalanceStep;
 use quorate_view::{
     ClusterView, FollowedRun, InstanceState, NodeState, NodeView, OperationKindView, OperationView,
     ServiceFollower, ServiceProgress, has_left_cluster,
@@ -50,6 +51,8 @@ pub(super) enum WaitGoal {
     Services(Vec<String>),
     /// No instance of the service runs.
     Stopped(String),
+    /// No service is being rebalanced.
+    Rebalanced,
     /// The service is gone.
     Gone(String),
     /// The node is gone.
@@ -82,7 +85,7 @@ pub(super) async fn wait_for_goal(
                     let (runs, progress) = follower.follow(&fetched.view);
                     report_runs(client, runs, progress).await
                 }
-                None => goal_progress(&fetched.view, &goal),
+                None => goal_progress(&fetched.view, &goal, Revision(revision)),
             },
             // A leader change is no reason to give up before the deadline.
             Err(error) if matches!(error.code, ErrorCode::NoQuorum | ErrorCode::Unreachable) => match &goal {
@@ -174,7 +177,7 @@ async fn fetch_output(client: &mut ApiClient, slot: &str) -> Vec<String> {
     lines[first..].iter().map(|line| (*line).to_owned()).collect()
 }
 
-fn goal_progress(view: &ClusterView, goal: &WaitGoal) -> ServiceProgress {
+fn goal_progress(view: &ClusterView, goal: &WaitGoal, since: Revision) -> ServiceProgress {
     match goal {
         // `ServiceFollower` tracks services, because it has to compare successive views.
         WaitGoal::None | WaitGoal::Services(_) => ServiceProgress::Done("done".to_owned()),
@@ -197,8 +200,31 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal) -> ServiceProgress {
             None => ServiceProgress::Done(format!("{name} is gone")),
             Some((_, service)) => ServiceProgress::Doing(service.verdict.sentence.clone()),
         },
+        WaitGoal::Rebalanced => rebalance_progress(view, since),
         WaitGoal::Left(name) => leave_progress(view, name),
         WaitGoal::DataChosen(instance) => choice_progress(view, instance),
+    }
+}
+
+fn rebalance_progress(view: &ClusterView, since: Revision) -> ServiceProgress {
+    if view.services.values().any(|service| service.relations.rebalancing) {
+        let moving = view
+            .operations
+            .values()
+            .find(|it| it.kind == OperationKindView::Migration && it.result.is_none());
+        let describe = |it: &Arc<OperationView>| format!("moving {}{}", it.target, describe_waits(it));
+        return ServiceProgress::Doing(
+            moving.map_or_else(|| "looking for the next move".to_owned(), describe),
+        );
+    }
+    let texts = view.events.iter().filter(|event| event.revision > since).map(|event| event.text.as_str());
+    let skipped: Vec<&str> = texts.filter(|text| text.contains(RebalanceStep::SKIPPED)).collect();
+    if skipped.is_empty() {
+        return ServiceProgress::Done("rebalancing has ended".to_owned());
+    }
+    ServiceProgress::Failed {
+        because: skipped.join("; "),
+        remedy: "remove the cause, and run `quorate rebalance` again".to_owned(),
     }
 }
 

@@ -127,6 +127,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::Bootstrap { .. }
         | Command::ChangeAsset { .. }
         | Command::ChangeDelegation { .. }
+        | Command::ChangeHold { .. }
         | Command::ChangeSecret { .. }
         | Command::ChangeSession { .. }
         | Command::ChangeSettings { .. }
@@ -145,6 +146,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::MarkLost { .. }
         | Command::PurgeService { .. }
         | Command::RaiseLevel { .. }
+        | Command::Rebalance { .. }
         | Command::RecordBackup { .. }
         | Command::RecordIncident { .. }
         | Command::RecordRunEnd { .. }

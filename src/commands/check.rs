@@ -118,7 +118,13 @@ fn parse_with_any_executor(text: &str) -> Result<(Vec<ServiceSpec>, &'static str
 
 fn describe_service(spec: &ServiceSpec) -> String {
     let health = if spec.health.is_some() { "" } else { ", healthy as long as it runs" };
-    format!("{}: {} x{}, {}{health}", spec.name, spec.workload.executor_kind(), spec.replicas, spec.priority)
+    format!(
+        "{}: {} {}, {}{health}",
+        spec.name,
+        spec.workload.executor_kind(),
+        spec.describe_replicas(),
+        spec.priority
+    )
 }
 
 fn check_node_file(file: &Path, config: anyhow::Result<Config>) -> Result<FileReport, ApiError> {
