@@ -40,6 +40,7 @@ mod popups;
 mod preferences;
 mod program_style;
 mod queries;
+mod relation_text;
 mod rollouts;
 mod rows;
 mod screens;

@@ -70,6 +70,7 @@ pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Displa
     };
     let when = match instance.after {
         FailoverTrigger::Loss => "at once".to_owned(),
+        FailoverTrigger::Relation => "after the services that it depends on".to_owned(),
         FailoverTrigger::Preemption => "after giving up its room".to_owned(),
         FailoverTrigger::Fencing => format!("once {dead} is fenced"),
         FailoverTrigger::Silence(ms) => format!("after {} of silence", format::time_taken(ms)),

@@ -3,7 +3,6 @@
 use quorate_model::spec::{ServiceSpec, diff_services};
 use quorate_view::{ClusterView, ServiceView, VersionView};
 
-use crate::format;
 use crate::theme::TextRole;
 
 /// Lists how the specs differ from the deployed services.
@@ -16,7 +15,7 @@ pub(crate) fn describe_changes(specs: &[ServiceSpec], view: Option<&ClusterView>
                     "+ {}: new, {}, {}",
                     spec.name,
                     spec.extras.job.as_ref().map_or_else(
-                        || format::count_noun(spec.replicas as usize, "instance"),
+                        || crate::relation_text::describe_size(spec),
                         |job| job.describe_triggers()
                     ),
                     spec.priority

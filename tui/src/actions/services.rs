@@ -252,7 +252,7 @@ pub(crate) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
         let count = |count: u32| format::count_noun(count as usize, "instance");
         let found = app.find_service(service);
         let what = match cmd {
-            UiCommand::Start => count(found.map_or(0, |service| service.spec.replicas)),
+            UiCommand::Start => crate::relation_text::describe_size(&found?.spec),
             _ => format!("{} running", count(found.map_or(0, |service| service.replicas.running))),
         };
         Some(ConfirmedAction::Command {

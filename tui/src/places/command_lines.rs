@@ -57,6 +57,15 @@ pub(crate) const FORMS: &[CommandForm] = &[
         "delete a configuration with all its versions",
     ),
     form("unpublish", "NAME@VERSION", Act::ChangeServices, Impact::Final, "delete an artifact"),
+    form(
+        "hold",
+        "SERVICE",
+        Act::ChangeServices,
+        Impact::Change,
+        "suspend restarts, moves and failover for an hour",
+    ),
+    form("unhold", "SERVICE", Act::ChangeServices, Impact::Planned, "end the hold of a service"),
+    form("rebalance", "", Act::MoveWork, Impact::Planned, "spread services over the nodes again"),
     form("why", "NAME", Act::Look, Impact::Read, "explain a state"),
     form("evict", "GROUP MEMBER", Act::MoveWork, Impact::Change, "end a program's session"),
     form(

@@ -60,7 +60,7 @@ fn group_rows(view: &ClusterView) -> Vec<PlaceRow> {
         let rules = view.cluster.groups.get(name).cloned().unwrap_or_default();
         let jobs = view.jobs.values().filter(|job| job.group.as_ref() == Some(name)).map(|job| &*job.spec);
         let demand = GroupDemand::of_services(
-            members.iter().filter(|it| !it.deleting).map(|it| &*it.spec).chain(jobs),
+            members.iter().filter(|it| !it.deleting).flat_map(|it| it.counted_specs()).chain(jobs),
         );
         let healthy: u32 = members.iter().map(|it| it.replicas.healthy).sum();
         let wanted: u32 = members.iter().map(|it| it.replicas.wanted).sum();

@@ -103,7 +103,7 @@ fn summary_lines(
     out
 }
 
-/// Renders a service's session leader, endpoints and assets.
+/// Renders a service's relations, session leader, endpoints and assets.
 fn registry_lines(canvas: &Canvas<'_>, view: &ClusterView, s: &ServiceView) -> Vec<Line<'static>> {
     let pair = |label: &str, text: &str| {
         vec![
@@ -130,7 +130,9 @@ fn registry_lines(canvas: &Canvas<'_>, view: &ClusterView, s: &ServiceView) -> V
             );
         }
     }
-    [offers, assets].into_iter().filter(|spans| !spans.is_empty()).map(Line::from).collect()
+    let relations = crate::relation_text::list_relations(&s.relations);
+    let relations = relations.iter().flat_map(|(label, names)| pair(label, names)).collect();
+    [relations, offers, assets].into_iter().filter(|spans| !spans.is_empty()).map(Line::from).collect()
 }
 
 fn draw_versions(canvas: &mut Canvas<'_>, area: Rect, view: &ClusterView, s: &ServiceView, selected: usize) {

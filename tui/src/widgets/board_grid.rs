@@ -324,10 +324,13 @@ impl BoardGrid<'_> {
         };
         let name = format::fit_name(service.name.as_str(), usize::from(board.name_width - 3), glyphs.cut);
         let name = pad_text(&name, board.name_width - 3, false, glyphs.cut);
+        let relations = crate::relation_text::list_relations(&service.relations);
+        let relation = relations.first().map(|(label, names)| format!("{label} {names}")).unwrap_or_default();
         let (note, role) = match service.exclusive {
             _ if level > Severity::Ok || service.replicas.running == 0 => {
                 (service.verdict.word.as_str(), level_role(level.max(Severity::Notice)))
             }
+            _ if !relation.is_empty() => (relation.as_str(), TextRole::Dim),
             true if board.priority_width >= 20 => ("exclusive", TextRole::Dim),
             _ => ("", TextRole::Dim),
         };
