@@ -65,8 +65,8 @@ impl CellPair {
         let of_cell = SimOptions { upgrades: false, ..options.clone() };
         let of_parent =
             SimOptions { recoveries: false, operators: false, faults: options.faults / 3, ..of_cell.clone() };
-        let mut parent = SimWorld::new(seed, &of_parent);
-        let mut cell = SimWorld::new(random.next_bits(), &of_cell);
+        let mut parent = SimWorld::new(seed, &SimOptions { relations: Some(false), ..of_parent });
+        let mut cell = SimWorld::new(random.next_bits(), &SimOptions { relations: Some(false), ..of_cell });
         (parent.is_paired, cell.is_paired) = (true, true);
         parent.ctx.has_cell = true;
         cell.ctx.cell_setup = NodeId::new(CELL_NAME).ok().map(|name| CellSetup {

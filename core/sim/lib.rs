@@ -35,6 +35,7 @@ mod raft_log;
 mod raft_model;
 mod random;
 mod recovery;
+mod relations;
 #[cfg(test)]
 mod release_tests;
 mod releases;

@@ -17,7 +17,7 @@ use crate::host::context::SimContext;
 use crate::host::messages::{LogHistory, ProposalOrigin, SimEvent, SimMessage};
 use crate::random::SimRandom;
 use crate::scenario::describe_request;
-use crate::{CoverageEvent, data_choices, recovery, rollouts};
+use crate::{CoverageEvent, data_choices, recovery, relations, rollouts};
 
 /// The wait before a request is repeated, in microseconds of true time.
 const RETRY_INTERVAL_US: u64 = 900_000;
@@ -47,6 +47,8 @@ pub(super) struct SimOperator {
     rollout_random: Option<SimRandom>,
     /// Draws unprompted choices about data. Set only in some worlds.
     data_random: Option<SimRandom>,
+    /// Draws holds and requests to rebalance. Set only in worlds with related services.
+    pub(super) relation_random: Option<SimRandom>,
 }
 
 impl SimOperator {
@@ -66,6 +68,7 @@ impl SimOperator {
             upgrade_random: upgrade,
             rollout_random,
             data_random,
+            relation_random: None,
         }
     }
 
@@ -104,6 +107,9 @@ impl SimOperator {
         }
         if !self.has_deployed {
             self.has_deployed = true;
+            if self.relation_random.is_some() {
+                return self.add_request(ctx, Command::DeployServices { specs: self.services.clone() }, None);
+            }
             for spec in self.services.clone() {
                 self.add_request(ctx, Command::Deploy { spec }, None);
             }
@@ -121,6 +127,12 @@ impl SimOperator {
         }
         let random = self.rollout_random.as_mut().filter(|_| state.level >= FeatureLevel::ROLLOUTS);
         if let Some(command) = random.and_then(|random| rollouts::draw_command(random, &self.services, state))
+        {
+            self.add_request(ctx, command, None);
+        }
+        let random = self.relation_random.as_mut();
+        if let Some(command) =
+            random.and_then(|random| relations::draw_command(random, &self.services, state))
         {
             self.add_request(ctx, command, None);
         }
@@ -144,6 +156,7 @@ impl SimOperator {
         };
         let mut last_requests = super::jobs::list_last_requests(state, hosts, ctx.now_us);
         last_requests.extend(data_choices::list_last_requests(hosts, ctx));
+        last_requests.extend(relations::list_releases(state));
         last_requests.retain(|command| !is_open(command));
         for command in rollouts::list_approvals(state).into_iter().chain(last_requests) {
             self.add_request(ctx, command, None);

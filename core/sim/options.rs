@@ -21,6 +21,8 @@ pub struct SimOptions {
     pub upgrades: bool,
     /// True if some hosts may be agents.
     pub agents: bool,
+    /// Whether the world has related services; `None` draws that from the seed.
+    pub relations: Option<bool>,
     /// How long faults are injected, in milliseconds of true time.
     pub faults_ms: u64,
     /// How long the cluster may take to recover after the heal, in milliseconds of true time.
@@ -53,6 +55,7 @@ impl Default for SimOptions {
             recoveries: true,
             upgrades: true,
             agents: true,
+            relations: None,
             faults_ms: 24_000,
             heal_ms: 60_000,
             script: None,

@@ -180,6 +180,20 @@ pub(super) enum BugKind {
     IgnoreOverlap,
     /// Scheduled times pass without a run or a record.
     DropTicks,
+    /// The planner overlooks `after`.
+    IgnoreAfter,
+    /// `needs` orders starts, but no stops.
+    NeedsIsOnlyAfter,
+    /// The planner overlooks `placement.with`.
+    IgnoreWith,
+    /// The planner and `apply` overlook `placement.apart`.
+    IgnoreApart,
+    /// One node gets no slot of a service that runs on every node.
+    SkipOneNode,
+    /// A node restarts the instances of a held service.
+    RestartHeld,
+    /// Rebalancing makes moves that gain nothing.
+    RestlessRebalance,
     /// An agent's part contains no operations.
     PartWithoutOperations,
     /// A node that lacks the data of a generation prepares any folder that it has.
@@ -209,6 +223,8 @@ pub(super) enum BugKind {
 }
 
 impl BugKind {
+    pub(super) const OF_RELATIONS: [Self; 5] =
+        [Self::IgnoreAfter, Self::NeedsIsOnlyAfter, Self::IgnoreWith, Self::IgnoreApart, Self::SkipOneNode];
     pub(super) const OF_DATA: [Self; 2] = [Self::PrepareAnyFolder, Self::EraseKeptData];
     pub(super) const OF_JOBS: [Self; 4] =
         [Self::ForgetTicks, Self::ResumeInThePast, Self::IgnoreOverlap, Self::DropTicks];

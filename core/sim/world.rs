@@ -51,7 +51,8 @@ pub(super) struct SimWorld {
 impl SimWorld {
     pub(super) fn new(seed: u64, options: &SimOptions) -> Self {
         let mut random = SimRandom::new(seed);
-        let setup = world_setup::draw_world(seed, options, &mut random);
+        let mut setup = world_setup::draw_world(seed, options, &mut random);
+        let relation_random = super::relations::draw_relations(seed, options, &mut setup);
         let names = setup.hosts.iter().map(|host| (host.name.clone(), host.index)).collect();
         let routes = setup.hosts.iter().filter_map(|host| Some((host.disk.raft_id?, host.index))).collect();
         let no_random_faults = options.script.is_some() || !options.chance;
@@ -113,6 +114,7 @@ impl SimWorld {
             end_us: heal_us + options.heal_ms * 1_000,
         };
         super::jobs::set_up_jobs(seed, options, &mut world.hosts, &mut world.ctx);
+        world.operator.relation_random = relation_random;
         world.start_world();
         world
     }

@@ -74,6 +74,7 @@ pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
     crate::jobs::corrupt_jobs(ctx, state);
     crate::addresses::shorten_graces(ctx, state);
     crate::host::cell::forget_stop_times(ctx, state);
+    crate::relations::forget_relations(ctx, state);
     if ctx.has_bug(BugKind::UnequalApply) && host == 1 && state.revision.0 > 60 {
         state.cluster.kv_bytes += 1;
     }
@@ -208,6 +209,7 @@ pub(crate) fn distort_plan(ctx: &SimContext, state: &State, plan: &mut Plan) {
             evidence: Evidence::Silence { lease_epoch: LeaseEpoch(0), waited: Millis(state.revision.0) },
         }));
     }
+    crate::relations::keep_rebalancing(ctx, state, plan);
     if ctx.has_bug(BugKind::SilentPlan) {
         plan.waiting.clear();
     }
@@ -312,6 +314,9 @@ pub(crate) fn reconcile_input(
     let mut state = node.state.clone();
     if ctx.is_rule_off(SafetyRule::CurrentToken) {
         report.slots.values_mut().for_each(|slot| slot.highest_token = Token::default());
+    }
+    if ctx.has_bug(BugKind::RestartHeld) {
+        state.holds = RecordTable::new();
     }
     if ctx.has_bug(BugKind::StartForeignClaims)
         && let Some(own) = state.nodes.get(&host.name).cloned()

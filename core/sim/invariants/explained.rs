@@ -9,8 +9,10 @@ use crate::ground_truth::CheckResult;
 
 pub(super) fn check_explanations(state: &State, observed: &Observed, plan: &Plan) -> CheckResult {
     for (name, service) in state.services.iter() {
-        for ordinal in 0..service.spec.replicas {
-            let slot = SlotId { service: name.clone(), ordinal };
+        let of_job = (0..service.spec.replicas)
+            .filter(|_| service.is_job())
+            .map(|ordinal| SlotId { service: name.clone(), ordinal });
+        for slot in state.replica_slots(service).chain(of_job) {
             if !state.is_slot_wanted(&slot) {
                 continue;
             }

@@ -10,7 +10,7 @@ use quorate_model::observation::{InstancePhase, Observed};
 use quorate_model::units::{BootMs, Millis};
 use quorate_state::command::{Command, OperationStep, RunVerdict};
 use quorate_state::plan_report::Plan;
-use quorate_state::{OperationKind, ServiceRecord, State};
+use quorate_state::{OperationKind, State};
 
 use crate::ground_truth::{CheckResult, TrueEvent};
 use crate::host::SimHost;
@@ -50,11 +50,11 @@ impl MinimumChecker {
         let Some(leader) = hosts.iter().find(|host| host.name == observed.me) else { return Ok(()) };
         let stopped: BTreeSet<&SlotId> = copies.iter().map(|(slot, _)| *slot).collect();
         for (slot, token) in &copies {
-            let wanted = state.services.get(&slot.service).map_or(0, ServiceRecord::wanted_count);
-            if slot.ordinal >= wanted || !has_long_been_healthy(slot, *token, hosts, now_us) {
+            let Some(service) = state.services.get(&slot.service) else { continue };
+            if !state.is_replica(service, slot) || !has_long_been_healthy(slot, *token, hosts, now_us) {
                 continue;
             }
-            let others = (0..wanted).map(|ordinal| SlotId { service: slot.service.clone(), ordinal });
+            let others = state.replica_slots(service);
             let missing: Vec<String> = others
                 .filter(|other| {
                     other != *slot
@@ -84,7 +84,13 @@ impl MinimumChecker {
 
     /// True if the slot has a ready process, or had one so recently that the report of its exit may still be in
     /// transit.
-    fn has_run_lately(&self, slot: &SlotId, leader: &SimHost, hosts: &[SimHost], now_us: u64) -> bool {
+    pub(super) fn has_run_lately(
+        &self,
+        slot: &SlotId,
+        leader: &SimHost,
+        hosts: &[SimHost],
+        now_us: u64,
+    ) -> bool {
         let ended = self.0.get(slot).and_then(|clocks| clocks.get(leader.index));
         let lately = ended.is_some_and(|(boots, at)| {
             *boots == leader.boots && attentive_clock(leader, now_us).duration_since(*at) <= REPORT_DELAY
@@ -119,7 +125,7 @@ fn describe_reports(observed: &Observed, slot: &SlotId) -> String {
 }
 
 /// The instance that a command stops for a rollout, a migration or a drain.
-fn disturbed_instance<'a>(state: &'a State, command: &'a Command) -> Option<(&'a SlotId, Token)> {
+pub(super) fn disturbed_instance<'a>(state: &'a State, command: &'a Command) -> Option<(&'a SlotId, Token)> {
     match command {
         Command::StopClaim { slot, token, operation: Some(operation), .. } => {
             let kind = state.operations.get(operation).map(|operation| &operation.kind);

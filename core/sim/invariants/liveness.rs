@@ -7,8 +7,8 @@ use quorate_model::spec::RestartWhen;
 use quorate_state::event::Event;
 use quorate_state::plan_report::{Refusal, Subject, WaitCause};
 use quorate_state::{
-    MigrationPhase, NodeRecord, OperationKind, OperationResult, RolloutStage, ServiceRecord, State,
-    slot_range,
+    BrokenRelation, MigrationPhase, NodeRecord, OperationKind, OperationResult, RolloutStage, ServiceRecord,
+    State, slot_range,
 };
 
 use crate::host::SimHost;
@@ -54,6 +54,13 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
             ));
         }
     }
+    if let Some(name) = state.holds.keys().next() {
+        return Err(format!("{name} is still held"));
+    }
+    let is_at_rest = state.operations.values().all(|operation| operation.ended.is_some());
+    if let Some(name) = state.rebalancing.keys().next().filter(|_| is_at_rest) {
+        return Err(format!("{name} is still being rebalanced"));
+    }
     check_jobs(state, leader, hosts)?;
     check_wanted_slots(state, leader, hosts, ctx)
 }
@@ -92,8 +99,7 @@ fn check_wanted_slots(
             let left: Vec<_> = left.map(|(slot, record)| (slot, &record.claims)).collect();
             return Err(format!("{name} is still being deleted: {left:?}"));
         }
-        for ordinal in 0..service.wanted_count() {
-            let slot = SlotId { service: name.clone(), ordinal };
+        for slot in state.replica_slots(service) {
             if !state.is_slot_wanted(&slot) {
                 continue;
             }
@@ -110,6 +116,12 @@ fn check_wanted_slots(
                 }
                 return Err(format!("{slot} has {} claims; waiting: {:?}", claims.len(), why()));
             };
+            // Instances that a recovery has put on one node stay there while no other node fits.
+            let broken =
+                state.find_broken_relation(&slot, claim).filter(|it| !matches!(it, BrokenRelation::Apart(_)));
+            if broken.is_some() || (claim.stop.is_some() && !service.spec.relations().is_empty()) {
+                return Err(format!("{slot} has yet to stop: {broken:?}"));
+            }
             let host = hosts.iter().find(|host| host.name == claim.node);
             let runs = host.is_some_and(|host| {
                 let mut processes = host.processes.iter();
@@ -138,8 +150,7 @@ fn check_wanted_slots(
 /// stop while another instance of its service cannot be placed.
 fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind: &OperationKind) -> bool {
     let without_room = |service: &ServiceName| {
-        let wanted = 0..state.services.get(service).map_or(0, ServiceRecord::wanted_count);
-        let mut slots = wanted.map(|ordinal| SlotId { service: service.clone(), ordinal });
+        let mut slots = state.services.get(service).into_iter().flat_map(|it| state.replica_slots(it));
         slots.any(|slot| has_no_room(state, leader, hosts, &slot))
     };
     let takes_work = |record: &NodeRecord| !record.witness && !record.leaving;
@@ -153,8 +164,11 @@ fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind:
             let held_back = |service: &ServiceName| {
                 has_failed_rollout(state, service) || has_lost_rollout(state, service)
             };
-            let mut claims = state.claims_on_node(&drain.node);
-            leaving && claims.all(|(slot, _)| without_room(&slot.service) || held_back(&slot.service))
+            let slots = || state.slots.claimed_by(&drain.node);
+            let is_stuck = |slot: &SlotId| without_room(&slot.service) || held_back(&slot.service);
+            leaving
+                && slots()
+                    .all(|slot| is_stuck(slot) || (!state.moves_by_itself(slot) && slots().any(is_stuck)))
         }
         OperationKind::Rollout(rollout) => {
             let queued = state.rollouts.get(&rollout.service).filter(|it| it.stage == RolloutStage::Queued);
@@ -205,7 +219,8 @@ fn has_failed_rollout(state: &State, service: &ServiceName) -> bool {
     })
 }
 
-/// True if the planner reports that no node fits the slot, and each refusal is confirmed by what runs on the hosts.
+/// True if the planner reports that no node fits the slot, and each refusal is confirmed by what runs on the hosts. Also
+/// true if a service that the slot depends on is stopped or has no room.
 fn has_no_room(state: &State, leader: &SimNode, hosts: &[SimHost], slot: &SlotId) -> bool {
     let waiting = leader.leader_memory.as_ref().map(|memory| &memory.plan.waiting);
     let lines = waiting.and_then(|waiting| waiting.get(&Subject::Slot(slot.clone())));
@@ -215,7 +230,14 @@ fn has_no_room(state: &State, leader: &SimNode, hosts: &[SimHost], slot: &SlotId
         }
         _ => false,
     };
+    let required =
+        state.services.get(&slot.service).into_iter().flat_map(|it| it.spec.relations().required());
+    let is_down = |other: &ServiceRecord| {
+        other.wanted_count() == 0
+            || state.replica_slots(other).any(|it| has_no_room(state, leader, hosts, &it))
+    };
     lines.is_some_and(|lines| lines.iter().any(|line| fits_nowhere(&line.cause)))
+        || required.filter_map(|other| state.services.get(other)).any(is_down)
 }
 
 fn is_refusal_true(
@@ -246,6 +268,13 @@ fn is_refusal_true(
     match refusal {
         Refusal::Witness => record.witness,
         Refusal::Cordoned => record.leaving,
+        Refusal::Relation(_) => {
+            let is_there = |name: &ServiceName| others().any(|other| other.service == *name);
+            let host = state.services.get(&slot.service).and_then(|it| it.spec.relations().with.as_ref());
+            host.is_some_and(|host| !is_there(host))
+                || state.list_apart(&slot.service).into_iter().any(is_there)
+                || state.carries_others(&slot.service)
+        }
         Refusal::Taken(_, by) => others().any(|other| other == by),
         Refusal::Spread(_) => others().any(|other| other.service == slot.service),
         Refusal::Cpu(wanted, _) => {

@@ -28,6 +28,7 @@ mod one_instance;
 mod parts;
 mod preemption;
 mod recent_past;
+mod relations;
 mod view_catalogue;
 mod view_countdowns;
 mod view_data;
@@ -63,6 +64,7 @@ pub(super) struct InvariantCheckers {
     critical: critical::CriticalChecker,
     finished_work: finished_work::FinishedWorkChecker,
     jobs: jobs::JobChecker,
+    relations: relations::RelationHistory,
     data: data_history::DataHistory,
     full_pass: full_pass::FullPassChecker,
     views: views::ViewJudge,
@@ -159,6 +161,7 @@ impl InvariantCheckers {
             }
             _ => {}
         }
+        self.check_relations(event, hosts, ctx)?;
         let kept = self.acknowledged.check_event(event);
         self.name_breach("acknowledged_commands_are_never_lost", kept)?;
         let possible = self.no_livelock.check_event(event);
@@ -302,6 +305,7 @@ impl InvariantCheckers {
         hosts: &[SimHost],
         requests: &[OperatorRequest],
     ) -> Result<(), InvariantBreach> {
+        self.check_final_places(hosts)?;
         self.name_breach(
             "acknowledged_commands_are_never_lost",
             self.acknowledged.check_final_logs(hosts, requests),

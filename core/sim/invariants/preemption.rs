@@ -8,7 +8,7 @@ use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
 use quorate_model::observation::{InstancePhase, Observed, SlotReport};
 use quorate_model::spec::Resources;
 use quorate_state::command::{Command, RunVerdict};
-use quorate_state::plan_report::Plan;
+use quorate_state::plan_report::{Plan, WaitCause, Waiting};
 use quorate_state::{Claim, DataReadiness, ServiceRecord, State};
 
 use crate::CoverageEvent;
@@ -61,6 +61,15 @@ pub(super) fn check_preemptions(
         }
         // Not a preemption: an address holder reserves nothing, and follows the instances of its service.
         if service.spec.extras.address_of.is_some() {
+            continue;
+        }
+        // Not a preemption: the instance breaks a relation, or makes way for the stop of a service that it depends on.
+        let is_awaited =
+            |line: &Waiting| matches!(line.cause, WaitCause::Relation { .. } | WaitCause::Operator { .. });
+        let depends = service.spec.relations().with.is_some() || !service.spec.relations().needs.is_empty();
+        if state.find_broken_relation(slot, claim).is_some()
+            || (depends && plan.waiting.values().flatten().any(is_awaited))
+        {
             continue;
         }
         ctx.count_event(CoverageEvent::Preemptions);
