@@ -130,6 +130,9 @@ pub struct BenchScaleArgs {
     /// Instances on each node
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=50))]
     instances: u16,
+    /// Give every tenth service a relation: after, needs, with and apart in turn
+    #[arg(long)]
+    relations: bool,
 }
 
 /// How to measure a start.
@@ -246,7 +249,7 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
         }
         BenchCommand::Scale(args) => {
             let sizes: Vec<usize> = args.nodes.iter().map(|&nodes| nodes.into()).collect();
-            let report = scale::measure_scale(&sizes, args.instances.into())?;
+            let report = scale::measure_scale(&sizes, args.instances.into(), args.relations)?;
             print_report(&report, output, scale::ScaleReport::format_text)
         }
         BenchCommand::Cluster(args) => {

@@ -11,6 +11,7 @@ use quorate_detect::detect;
 use quorate_host::progress::print_progress;
 use quorate_model::lease::Lease;
 use quorate_model::observation::Health;
+use quorate_model::spec::ServiceSpec;
 use quorate_model::units::{Millis, WallMs};
 use quorate_plan::plan;
 use quorate_reconcile::reconcile;
@@ -91,20 +92,27 @@ impl ScaleReport {
 }
 
 /// Measures one cluster of each size.
-pub(super) fn measure_scale(sizes: &[usize], per_node: usize) -> anyhow::Result<ScaleReport> {
+pub(super) fn measure_scale(
+    sizes: &[usize],
+    per_node: usize,
+    has_relations: bool,
+) -> anyhow::Result<ScaleReport> {
     let mut rows = Vec::new();
     for &nodes in sizes {
         print_progress(&format!("{nodes} nodes with {per_node} instances each"));
-        rows.push(measure_size(nodes, per_node)?);
+        rows.push(measure_size(nodes, per_node, has_relations)?);
     }
     Ok(ScaleReport { rows })
 }
 
-fn measure_size(nodes: usize, per_node: usize) -> anyhow::Result<ScaleRow> {
+fn measure_size(nodes: usize, per_node: usize, has_relations: bool) -> anyhow::Result<ScaleRow> {
     let mut cluster = ModelCluster::new(nodes)?;
     let instances = nodes * per_node;
     cluster.report_all(None);
     cluster.deploy(instances)?;
+    if has_relations {
+        relate_services(&mut cluster)?;
+    }
     let placement = settle_cluster(&mut cluster)?;
     let waiting = cluster.plan().waiting.len();
     if waiting > 0 {
@@ -129,6 +137,23 @@ fn measure_size(nodes: usize, per_node: usize) -> anyhow::Result<ScaleRow> {
         view_ms,
         view_bytes,
     })
+}
+
+/// Relates every tenth service to the one before it.
+fn relate_services(cluster: &mut ModelCluster) -> anyhow::Result<()> {
+    let specs: Vec<&ServiceSpec> = cluster.state.services.values().map(|service| &*service.spec).collect();
+    let commands = specs.windows(2).step_by(10).enumerate().map(|(at, pair)| {
+        let (other, mut spec) = (pair[0].name.clone(), pair[1].clone());
+        let relations = &mut spec.extras.relations;
+        match at % 4 {
+            0 => relations.after.push(other),
+            1 => relations.needs.push(other),
+            2 => relations.with = Some(other),
+            _ => relations.apart.push(other),
+        }
+        Command::Deploy { spec: spec.into() }
+    });
+    cluster.commit(commands.collect())
 }
 
 pub(super) fn to_ms(took: Duration) -> f64 {
