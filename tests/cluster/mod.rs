@@ -53,6 +53,7 @@ mod plugins;
 mod programs;
 mod puts;
 mod python_sdk;
+mod relations;
 mod rest;
 pub mod rig;
 mod rollouts;
