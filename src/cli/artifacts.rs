@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quorate_assets::archive::pack_path;
+use quorate_assets::archive::{RefusedArchive, pack_path};
 use quorate_assets::chunk_store::digest_bytes;
 use quorate_host::progress::print_progress;
-use quorate_model::asset::{CHUNK_BYTES, check_version_name};
+use quorate_model::asset::{CHUNK_BYTES, MAX_CHUNKS, check_version_name};
 use quorate_model::ids::AssetName;
 use quorate_proto::artifact_service_client::ArtifactServiceClient;
 use quorate_proto::error::{ApiError, ErrorCode};
@@ -19,7 +19,7 @@ use quorate_proto::{
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
-use crate::output_format::{OutputFormat, print, print_json};
+use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::report::report_write;
 use crate::table::{TextTable, format_size, format_time};
 
@@ -35,7 +35,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 To use the artifact, set `artifact: shop` in the service file and deploy the service."
 )]
 pub struct PublishArgs {
-    /// A folder, a single file, or a .tar or .tar.gz to be unpacked; `-` reads such an archive from stdin; up to 4 GiB
+    /// A folder, a single file, or an archive to unpack (.tar, .tar.gz, .tar.xz, .tar.zst, .zip); `-` reads an archive
+    /// from stdin; up to 4 GiB
     path: PathBuf,
     /// The artifact's name
     #[arg(long)]
@@ -62,7 +63,21 @@ async fn upload_chunks(client: &mut ApiClient, path: &Path) -> Result<Vec<String
             .map_err(|error| usage(error.into()))?
             == 0
         {
-            return packer.await.map_err(|error| usage(error.into()))?.map(|()| chunks).map_err(usage);
+            let notes = packer.await.map_err(|error| usage(error.into()))?.map_err(|error| {
+                if error.is::<RefusedArchive>() {
+                    ApiError::rejected(format!("{error:#}"), "")
+                } else {
+                    usage(error)
+                }
+            })?;
+            notes.iter().for_each(|note| print_note(&format!("note: {note}")));
+            return Ok(chunks);
+        }
+        if chunks.len() == MAX_CHUNKS {
+            return Err(ApiError::rejected(
+                "the artifact has more than 4 GiB in its stored form",
+                "publish fewer files",
+            ));
         }
         let digest = digest_bytes(&bytes).to_string();
         if !write_call!(

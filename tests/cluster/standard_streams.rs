@@ -8,7 +8,7 @@ use crate::cluster::foreign::project_file;
 use crate::cluster::rig::{Cluster, QUORATE, program};
 
 /// Runs a line of bash in the test's folder, in which `q` is the program. Returns its exit code and all that it printed.
-fn run_shell(cluster: &Cluster, line: &str) -> (i32, String) {
+pub fn run_shell(cluster: &Cluster, line: &str) -> (i32, String) {
     let mut shell: Command = program("bash".as_ref());
     shell.current_dir(cluster.dir.path()).env("QUORATE_DATA_DIR", cluster.data(0));
     let script = format!("set -eo pipefail; q() {{ \"$0\" \"$@\"; }}; {line}");
@@ -46,7 +46,7 @@ fn a_dash_is_a_standard_stream_for_every_file() {
     for (line, code, words) in [
         ("tar -cz -C build . | q publish - --name packed", 0, "published packed@1"),
         ("tar -c -C build . | q publish - --name plain", 0, "published plain@1"),
-        ("q publish - --name zeros </dev/zero", 2, "is not a .tar or .tar.gz"),
+        ("q publish - --name zeros </dev/zero", 2, "is not a tar or zip"),
         (
             "q snapshot save - | gzip >b.gz; zcat b.gz | q snapshot verify -",
             0,

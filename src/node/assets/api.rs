@@ -32,7 +32,7 @@ impl AssetApi for NodeHandle {
         let inspect = move |store: &ChunkStore| {
             let missing = store.claim_missing(&chunks).len();
             ensure!(missing == 0, "{origin} lacks {missing} of its chunks; publish it again");
-            let unpacked_bytes = archive::inspect_archive(|| store.join_chunks(&chunks))?;
+            let unpacked_bytes = archive::inspect_archive(store.join_chunks(&chunks))?;
             let (digest, bytes) = store.measure_joined(&chunks)?;
             Ok(Package { version: String::new(), digest, bytes, unpacked_bytes, chunks, origin })
         };
