@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeSet;
 
 use quorate_model::ids::ServiceName;
-use quorate_model::job::{Timetable, format_in_zone};
+use quorate_model::job::{Timetable, explain_ignored_zone, format_in_zone};
 use quorate_model::spec::{
     ClusterFacts, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, parse_services,
 };
@@ -51,6 +51,11 @@ impl State {
             let old = self.job_policy(name);
             let has_new_times =
                 !policy.schedules.is_empty() && old.is_none_or(|old| !old.has_same_times(policy));
+            let mut added =
+                policy.schedules.iter().filter(|it| old.is_none_or(|old| !old.schedules.contains(it)));
+            if let Some(why) = added.find_map(|text| explain_ignored_zone(text, &policy.time_zone)) {
+                return Err(format!("{name}: schedule: {why}"));
+            }
             if has_new_times && Timetable::of_job(name, policy).next_after(now).is_none() {
                 let now = format_in_zone(now, &policy.time_zone);
                 return Err(format!(

@@ -172,6 +172,11 @@ pub async fn run_cluster_command(global: &GlobalArgs, command: ClusterCommand) -
     if matches!(&command, ClusterCommand::Version(args) if !args.needs_cluster()) {
         return version::print_own_version(global.output);
     }
+    if let ClusterCommand::Job(jobs::JobCommand::Next(args)) = &command
+        && args.is_schedule()
+    {
+        return jobs::show_schedule_times(global.output, args);
+    }
     let mut client = client::ApiClient::from_options(global)?;
     let client = &mut client;
     if global.dry_run {

@@ -2,7 +2,11 @@
 
 use clap::{Args, Subcommand};
 use quorate_host::system::wall_now;
-use quorate_model::job::{Timetable, check_schedule, describe_next_times, format_in_zone, parse_time_zone};
+use quorate_model::ids::ServiceName;
+use quorate_model::job::{
+    CrontabLine, Timetable, check_schedule, describe_next_times, explain_ignored_zone, format_in_zone,
+    notes_on_schedule, parse_time_zone,
+};
 use quorate_model::spec::JobPolicy;
 use quorate_proto::error::ApiError;
 use quorate_proto::job_service_client::JobServiceClient;
@@ -137,40 +141,68 @@ pub(super) async fn run_job_command(client: &mut ApiClient, command: JobCommand)
     report_write(client, &what, answer, None).await
 }
 
-async fn show_next_times(client: &mut ApiClient, args: NextTimesArgs) -> Result<(), ApiError> {
-    let usage = |why| ApiError::usage(why, "");
-    let after = args.after.map_or(Ok(wall_now()), |text| parse_moment(&text, wall_now())).map_err(usage)?;
-    let (name, policy) = if let Ok(name) = args.what.parse() {
-        let view = fetch_any_view(client, false).await?.view;
-        let job = view.jobs.get(&name);
-        if job.is_some_and(|job| job.paused) {
-            print_note(&format!(
-                "{name} is paused, so these times pass without a run: quorate job resume {name}"
-            ));
-        }
-        let policy = job.and_then(|job| job.spec.extras.job.clone());
-        (
-            name,
-            policy.ok_or_else(|| {
-                ApiError::not_found(format!("no job {:?}", args.what), "see `quorate jobs`")
-            })?,
-        )
-    } else {
-        check_schedule(&args.what, &args.zone).map_err(usage)?;
-        (
-            "schedule".parse()?,
-            JobPolicy { schedules: vec![args.what], time_zone: args.zone, ..JobPolicy::default() }.into(),
-        )
+impl NextTimesArgs {
+    /// True if the argument cannot be a job's name, so that no cluster is needed.
+    pub(super) fn is_schedule(&self) -> bool {
+        self.what.parse::<ServiceName>().is_err()
+    }
+}
+
+pub(super) fn show_schedule_times(output: OutputFormat, args: &NextTimesArgs) -> Result<(), ApiError> {
+    let line = CrontabLine::parse(&args.what);
+    let schedule = line.map_or(args.what.as_str(), |line| line.schedule);
+    check_schedule(schedule, &args.zone)
+        .and_then(|()| explain_ignored_zone(schedule, &args.zone).map_or(Ok(()), Err))
+        .map_err(|why| ApiError::usage(why, ""))?;
+    if let Some(line) = line {
+        print_note(&match line.to_command() {
+            Ok(_) => format!("note: this line of a crontab means {}", line.describe_as_keys()),
+            Err(why) => format!("note: {why}"),
+        });
+    }
+    let policy = JobPolicy {
+        schedules: vec![schedule.to_owned()],
+        time_zone: args.zone.clone(),
+        ..JobPolicy::default()
     };
-    if client.output == OutputFormat::Json {
-        let table = Timetable::of_job(&name, &policy);
+    print_next_times(output, &"schedule".parse()?, &policy, args)
+}
+
+async fn show_next_times(client: &mut ApiClient, args: NextTimesArgs) -> Result<(), ApiError> {
+    let name: ServiceName = args.what.parse()?;
+    let view = fetch_any_view(client, false).await?.view;
+    let job = view.jobs.get(&name);
+    if job.is_some_and(|job| job.paused) {
+        print_note(&format!(
+            "{name} is paused, so these times pass without a run: quorate job resume {name}"
+        ));
+    }
+    let policy = job
+        .and_then(|job| job.spec.extras.job.as_ref())
+        .ok_or_else(|| ApiError::not_found(format!("no job {:?}", args.what), "see `quorate jobs`"))?;
+    print_next_times(client.output, &name, policy, &args)
+}
+
+fn print_next_times(
+    output: OutputFormat,
+    name: &ServiceName,
+    policy: &JobPolicy,
+    args: &NextTimesArgs,
+) -> Result<(), ApiError> {
+    let after = args.after.as_ref().map_or(Ok(wall_now()), |text| parse_moment(text, wall_now()));
+    let after = after.map_err(|why| ApiError::usage(why, ""))?;
+    for note in policy.schedules.iter().flat_map(|text| notes_on_schedule(text, &policy.time_zone)) {
+        print_note(&format!("note: {note}"));
+    }
+    if output == OutputFormat::Json {
+        let table = Timetable::of_job(name, policy);
         let times = table
             .times_after(after)
             .take(args.count.into())
             .map(|at| json!({"at": at, "local": format_in_zone(at, &policy.time_zone)}));
         return print_json(&json!({"items": Vec::from_iter(times)}));
     }
-    let lines = describe_next_times(&name, &policy, after, args.count.into());
+    let lines = describe_next_times(name, policy, after, args.count.into());
     print(&if lines.is_empty() { "no time is to come\n".to_owned() } else { lines.join("\n") + "\n" })
 }
 

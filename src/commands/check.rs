@@ -11,6 +11,7 @@ use quorate_cli::output_format::{OutputFormat, print, print_json};
 use quorate_host::local_discovery::{NodeLockFile, default_data_dir, is_node_dir};
 use quorate_model::config::Config;
 use quorate_model::document::{ErrorCollector, Field, parse_documents};
+use quorate_model::job::describe_next_times;
 use quorate_model::spec::{
     EXECUTORS, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, parse_services,
 };
@@ -117,6 +118,20 @@ fn parse_with_any_executor(text: &str) -> Result<(Vec<ServiceSpec>, &'static str
 }
 
 fn describe_service(spec: &ServiceSpec) -> String {
+    if let Some(policy) = &spec.extras.job {
+        let next = describe_next_times(&spec.name, policy, quorate_host::system::wall_now(), 1);
+        let next = next.first().and_then(|line| line.split("  ").next()).map(|at| format!(", next at {at}"));
+        let runner = match &policy.workers {
+            Some(group) => format!("workers of {group}"),
+            None => spec.workload.executor_kind().to_string(),
+        };
+        return format!(
+            "{}: job ({runner}), runs {}{}",
+            spec.name,
+            policy.describe_triggers(),
+            next.unwrap_or_default()
+        );
+    }
     let health = if spec.health.is_some() { "" } else { ", healthy as long as it runs" };
     format!(
         "{}: {} {}, {}{health}",

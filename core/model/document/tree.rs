@@ -146,7 +146,7 @@ pub fn parse_documents(text: &str, errors: &ErrorCollector) -> Vec<DocumentNode>
                 let mark = error.marker();
                 let place =
                     TextPosition { line: clamp_to_u32(mark.line()), column: clamp_to_u32(mark.col() + 1) };
-                Err(error_at(place, error.info(), syntax_remedy(text, place.line)))
+                Err(error_at(place, error.info(), syntax_remedy(text, place)))
             }
         };
         if let Err(error) = done {
@@ -157,7 +157,13 @@ pub fn parse_documents(text: &str, errors: &ErrorCollector) -> Vec<DocumentNode>
     builder.documents
 }
 
-fn syntax_remedy(text: &str, line: u32) -> &'static str {
+const QUOTE_REMEDY: &str = "YAML reserves * and @ at the start of a value, so put it in quotes";
+
+fn syntax_remedy(text: &str, TextPosition { line, column }: TextPosition) -> &'static str {
+    let own_line = text.lines().nth((line as usize).saturating_sub(1)).unwrap_or_default();
+    if matches!(own_line.chars().nth((column as usize).saturating_sub(1)), Some('*' | '@')) {
+        return QUOTE_REMEDY;
+    }
     // A parser may notice a bad indentation only one line later or earlier.
     let mut around = text.lines().skip((line as usize).saturating_sub(2)).take(3);
     if around.any(|line| line[..line.len() - line.trim_start().len()].contains('\t')) {
@@ -242,6 +248,11 @@ impl<'f> TreeBuilder<'f> {
             // resolve it to that.
             Event::UnresolvedAlias(name) => match self.anchor_names.get(&*name).copied() {
                 Some(id) => self.expand_alias(id, place),
+                None if !name.starts_with(char::is_alphanumeric) => Err(error_at(
+                    place,
+                    format!("{} is read as an alias", quote_shortened(&format!("*{name}"))),
+                    QUOTE_REMEDY,
+                )),
                 None => Err(error_at(
                     place,
                     format!("{} repeats nothing", quote_shortened(&format!("*{name}"))),

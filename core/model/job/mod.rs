@@ -2,12 +2,16 @@
 //! wanted only while a run uses them, so leases, evidence and the guard apply to it unchanged.
 
 mod clock;
+mod crontab;
+mod dialects;
 mod run;
 mod schedule;
 #[cfg(test)]
 mod schedule_tests;
 
 pub use clock::{AgreedTime, WallClocks};
+pub use crontab::CrontabLine;
+pub use dialects::{explain_ignored_zone, notes_on_schedule};
 pub use run::{
     Attempt, AttemptEnd, JobRun, RunCause, RunKey, RunOutcome, RunResult, Runner, Shard, ShardStatus,
 };

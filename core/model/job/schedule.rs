@@ -10,6 +10,8 @@ use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::crontab::CrontabLine;
+use super::dialects::{FIELDS, advise_on_field, explain_foreign_schedule};
 use crate::document::nearest_word;
 use crate::ids::ServiceName;
 use crate::spec::JobPolicy;
@@ -70,7 +72,13 @@ pub fn parse_time_zone(name: &str) -> Result<String, String> {
 
 /// Rejects a schedule that is invalid or would never trigger.
 pub fn check_schedule(text: &str, zone: &str) -> Result<(), String> {
-    let first = Schedule::parse(text, zone)?.next_after(WallMs(0));
+    let explain = |error| match CrontabLine::parse(text) {
+        Some(line) if Schedule::parse(line.schedule, zone).is_ok() => {
+            format!("this line of a crontab includes a command; write {}", line.describe_as_keys())
+        }
+        _ => explain_foreign_schedule(text).unwrap_or(error),
+    };
+    let first = Schedule::parse(text, zone).map_err(explain)?.next_after(WallMs(0));
     check_steps(text)?;
     first.map(drop).ok_or_else(|| format!("{text:?} never comes: no year has such a day"))
 }
@@ -164,14 +172,8 @@ impl Schedule {
             .sloppy_ranges(true)
             .build();
         let cron = parser.parse(&pattern).map_err(|error| {
-            let field = find_wrong_field(&parser, &words).unwrap_or_default();
-            let why = error.to_string();
-            let hint = if why.contains("Range out of bounds") {
-                "; a range runs upwards, so write 55-5 as 55-59,0-5"
-            } else {
-                ""
-            };
-            format!("{text:?} is no schedule: {field}{}{hint}", why.trim_end_matches('.'))
+            let why = explain_wrong_field(&parser, &pattern).unwrap_or_else(|| error.to_string());
+            format!("{text:?} is no schedule: {}", why.trim_end_matches('.'))
         })?;
         Ok(Self::Pattern(cron.into(), zone))
     }
@@ -216,14 +218,16 @@ impl Schedule {
 }
 
 /// The parser does not report which field it rejects, so each field is parsed on its own.
-fn find_wrong_field(parser: &CronParser, fields: &[&str]) -> Option<String> {
-    let names = ["second", "minute", "hour", "day", "month", "weekday", "year"];
-    let at = (0..fields.len()).find(|at| {
+fn explain_wrong_field(parser: &CronParser, pattern: &str) -> Option<String> {
+    let fields: Vec<&str> = pattern.split(' ').collect();
+    let kinds = &FIELDS[usize::from(fields.len() == 5)..];
+    fields.iter().zip(kinds).enumerate().find_map(|(at, (field, kind))| {
         let mut alone = vec!["*"; fields.len()];
-        alone[*at] = fields[*at];
-        parser.parse(&alone.join(" ")).is_err()
-    })?;
-    Some(format!("its {} is {}: ", names.get(at + usize::from(fields.len() == 5))?, fields[at]))
+        alone[at] = field;
+        let error = parser.parse(&alone.join(" ")).err()?;
+        let why = advise_on_field(field, *kind).unwrap_or_else(|| error.to_string());
+        Some(format!("its {} is {field}: {why}", kind.0))
+    })
 }
 
 impl Timetable {

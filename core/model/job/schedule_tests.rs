@@ -1,6 +1,6 @@
 //! Schedules as people write them, and around changes of the clock.
 
-use super::{Timetable, check_schedule, format_utc, parse_time_zone};
+use super::{Timetable, check_schedule, format_utc, notes_on_schedule, parse_time_zone};
 use crate::spec::JobPolicy;
 use crate::units::{Millis, WallMs};
 
@@ -79,6 +79,17 @@ fn what_is_wrong_or_never_comes_is_refused_with_its_reason() {
         ("TZ=UTC 0-59/90 * * * * *", "@every 90s"),
         ("0 0 */45 * *", "once every month"),
         ("55-5 * * * *", "runs upwards"),
+        ("0 22-5 * * *", "22-5 as 22-23,0-5"),
+        ("0 21-5/2 * * *", "as 21,23,1,3,5"),
+        ("0 0 * * friday-mon", "as FRI-SAT,SUN-MON"),
+        ("0 0 1 nov-feb *", "as NOV-DEC,JAN-FEB"),
+        ("0 8-24 * * *", "write 8-23"),
+        ("H 3 * * *", "spread"),
+        ("MAILTO=root", "raises an alert"),
+        ("PATH=/bin", "spec.environment"),
+        ("cron(0 12 * * ? *)", "\"0 0 12 * * ? *\""),
+        ("0 12 ? * 2-6 *", "write MON-FRI"),
+        ("rate(5 minutes)", "@every 5m"),
         ("* * * *", "5 fields"),
         ("@every 10ms", "from 1s"),
         ("@at soon", "no time"),
@@ -90,4 +101,29 @@ fn what_is_wrong_or_never_comes_is_refused_with_its_reason() {
         assert!(refusal.contains(reason), "{refusal}");
     }
     assert_eq!(parse_time_zone("america/new york").unwrap(), "America/New_York");
+}
+
+#[test]
+fn a_schedule_of_another_dialect_keeps_its_times_and_has_a_note_whose_remedy_works() {
+    for (schedule, kept, remedy, corrected, meant) in [
+        ("0 3 */1 * MON", "01T03", "+MON", "0 3 */1 * +MON", "04T03"),
+        ("0 3 1-7 * */7", "01T03", "+*/7", "0 3 1-7 * +*/7", "03T03"),
+        ("0 0 9 ? * 2-4", "05T09", "write MON-WED", "0 0 9 ? * MON-WED", "04T09"),
+        ("0 0 9 ? * 6L", "30T09", "write FRI#L", "0 0 9 ? * FRI#L", "29T09"),
+        ("0 0 9 ? * 6#3", "16T09", "write FRI#3", "0 0 9 ? * FRI#3", "15T09"),
+        ("*/45 * * * *", "01T00", "@every 45m", "@every 45m", "01T00"),
+        ("TZ=Etc/GMT+3 0 9 * * *", "01T12", "UTC-3", "TZ=Europe/Moscow 0 9 * * *", "01T06"),
+        (
+            "@at 2027-01-09 09:00[Asia/Tokyo]",
+            "09T09",
+            "CRON_TZ=Asia/Tokyo @at",
+            "CRON_TZ=Asia/Tokyo @at 2027-01-09 09:00",
+            "09T00",
+        ),
+    ] {
+        let first = |text| format_utc(timetable(text, "UTC").next_after(midnight("2027-01-01")).unwrap());
+        assert_eq!([&first(schedule)[8..13], &first(corrected)[8..13]], [kept, meant], "{schedule}");
+        assert!(notes_on_schedule(schedule, "UTC").concat().contains(remedy), "{schedule}");
+        assert!(notes_on_schedule(corrected, "UTC").is_empty(), "{corrected}");
+    }
 }

@@ -4,13 +4,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::field_values::parse_duration_range;
-use super::{RestartWhen, ServiceSpec};
-use crate::document::{Field, Fields};
+use super::{ProcessWorkload, RestartWhen, ServiceSpec};
+use crate::document::{Field, Fields, MAX_DOCUMENT_BYTES};
 use crate::ids::ServiceName;
-use crate::job::{MAX_WAITING_RUNS, check_schedule, parse_time_zone};
+use crate::job::{CrontabLine, MAX_WAITING_RUNS, check_schedule, parse_time_zone};
 use crate::units::{DAY, Millis};
 
 const MAX_SCHEDULES: usize = 16;
+/// Long enough for a line of a crontab with its command.
+const MAX_SCHEDULE_BYTES: usize = 1_024;
 const MAX_SHARDS: u32 = 256;
 const MAX_OVERLAP: u32 = 32;
 const MAX_RETRIES: u32 = 20;
@@ -122,6 +124,11 @@ impl JobPolicy {
 }
 
 impl ServiceSpec {
+    /// True if this is the spec of a start for a job. Such a spec has the attempt's variables in place of a policy.
+    pub fn is_job_attempt(&self) -> bool {
+        self.workload.environment().is_some_and(|all| all.contains_key("QUORATE_ATTEMPT"))
+    }
+
     /// Converts the service into a job, with one exclusive slot for each shard of each concurrent run.
     #[must_use]
     pub fn into_job(mut self, policy: JobPolicy) -> Self {
@@ -164,7 +171,10 @@ pub(super) fn parse_job(map: &Fields<'_>) -> Option<JobPolicy> {
         })
     };
     Some(JobPolicy {
-        schedules: map.get("schedule").and_then(|it| parse_schedules(&it, &time_zone)).unwrap_or_default(),
+        schedules: map
+            .get("schedule")
+            .and_then(|it| parse_schedules(&it, &time_zone, find_pasted_line(map).is_some()))
+            .unwrap_or_default(),
         time_zone,
         spread: time("spread", 0).unwrap_or(defaults.spread),
         after: name("after"),
@@ -186,12 +196,44 @@ pub(super) fn parse_job(map: &Fields<'_>) -> Option<JobPolicy> {
     })
 }
 
-fn parse_schedules(field: &Field<'_>, zone: &str) -> Option<Vec<String>> {
+/// Returns the schedule's text if it is a whole line of a crontab, and nothing else in the file says what to run.
+fn find_pasted_line(map: &Fields<'_>) -> Option<String> {
+    let names_program = |key: &str| ["command", "runtime", "image", "unit", "vm_image"].contains(&key);
+    if map.get("spec").is_some_and(|spec| spec.entries().iter().any(|(key, _)| names_program(key))) {
+        return None;
+    }
+    let text = map.get("schedule").filter(Field::is_scalar)?.parse_text(MAX_DOCUMENT_BYTES)?;
+    CrontabLine::parse(&text).is_some().then_some(text)
+}
+
+/// The process that a pasted line of a crontab runs. `parse_job` reports the mistakes in the line.
+pub(super) fn find_pasted_process(map: &Fields<'_>) -> Option<ProcessWorkload> {
+    let text = find_pasted_line(map)?;
+    let line = CrontabLine::parse(&text)?;
+    Some(ProcessWorkload {
+        command: line.to_command().unwrap_or_default(),
+        user: line.user.map(str::to_owned),
+        environment: Default::default(),
+        working_dir: None,
+        port: None,
+        limits: Default::default(),
+    })
+}
+
+fn parse_schedules(field: &Field<'_>, zone: &str, takes_command: bool) -> Option<Vec<String>> {
     let remedy = "write \"30 2 * * *\" (minute hour day month weekday), \"@daily\", \"@every 5m\" or \"@at 2027-01-31 09:00\"";
     let parse = |text: &str| {
+        let text = match CrontabLine::parse(text).filter(|_| takes_command) {
+            Some(line) => line.to_command().map(|_| line.schedule)?,
+            None => text,
+        };
         check_schedule(text, zone).map(|()| text.split_whitespace().collect::<Vec<_>>().join(" "))
     };
-    field.parse_list(MAX_SCHEDULES)?.iter().map(|item| item.parse_with(512, remedy, parse)).collect()
+    field
+        .parse_list(MAX_SCHEDULES)?
+        .iter()
+        .map(|item| item.parse_with(MAX_SCHEDULE_BYTES, remedy, parse))
+        .collect()
 }
 
 /// Parses a mapping with two keys, or a scalar as shorthand for the first key.
@@ -242,13 +284,37 @@ mod tests {
     }
 
     #[test]
+    fn a_pasted_line_of_a_crontab_gives_the_schedule_and_the_command() {
+        for (line, schedule, spec) in [
+            (r"30 2 * * * date +\%F >> log", "30 2 * * *", "command: [/bin/sh, -c, 'date +%F >> log']"),
+            ("'@daily root cd / && x'", "@daily", "user: root, command: [/bin/sh, -c, 'cd / && x']"),
+            (
+                "0 3 * * MON backup\nspec: {user: me}",
+                "0 3 * * MON",
+                "user: me, command: [/bin/sh, -c, backup]",
+            ),
+        ] {
+            let written_out = one(&format!("job: a\nschedule: '{schedule}'\nspec: {{{spec}}}"));
+            assert_eq!(one(&format!("job: a\nschedule: {line}")), written_out);
+        }
+        for (line, reason) in [("0 3 * * * date +%F", "percent sign"), ("0 0 3 * * MOM", "its weekday")] {
+            let errors = parse_service(&format!("job: a\nschedule: {line}"), &SpecDefaults::default());
+            assert!(errors.unwrap_err().to_string().contains(reason), "{line}");
+        }
+    }
+
+    #[test]
     fn mistakes_of_those_who_know_other_tools_name_the_way() {
         for (keys, way) in [
             ("name: a\nschedule: daily", "job: in place of name:"),
             ("job: a\nreplicas: 2", "shards"),
             ("job: a\nconcurrencyPolicy: Forbid", "overlap"),
-            ("job: a\nschedule: */5 * * * *", "quote"),
-            ("job: a\nschedule: @daily", "quotes"),
+            ("job: a\nschedule: */5 * * * *", "put it in quotes"),
+            (
+                "job: a\nschedule: 0 3 * * * /bin/backup",
+                r#"write schedule: "0 3 * * *" and spec: {command: [/bin/sh"#,
+            ),
+            ("job: a\nschedule: @daily", "put it in quotes"),
         ] {
             let errors =
                 parse_service(&format!("{keys}\nspec: {{command: [run]}}"), &SpecDefaults::default())

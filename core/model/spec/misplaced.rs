@@ -20,8 +20,8 @@ const FOREIGN_SYNTAXES: [(&str, &str, &str); 7] = [
 ];
 const UNIT_REMEDY: &str = "write name: web and spec: {command: [program, argument]}; to run the unit as it is, \
                            executor: systemd and spec: {unit: web.service}";
-const CRONTAB_REMEDY: &str = "write a job for each line: job: backup, schedule: \"30 2 * * *\" and \
-                              spec: {command: [program, argument]}";
+const CRONTAB_REMEDY: &str =
+    "write a job for each line: job: NAME, and schedule: with the whole line in single quotes";
 /// The most leading comment lines that are skipped.
 const MAX_COMMENT_LINES: usize = 200;
 /// A longer suggested `spec` is abbreviated.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::{HealthProbe, ServiceSpec, UnitSource, UnitWorkload, Workload};
 use crate::document::command_text;
 use crate::ids::ServiceName;
+use crate::job::notes_on_schedule;
 
 /// Shell operators.
 const SHELL_OPERATORS: [&str; 11] = ["&&", "||", "|", ";", "&", ">", ">>", "<", "2>", "2>&1", "&>"];
@@ -24,6 +25,17 @@ pub fn notes_on(spec: &ServiceSpec) -> Vec<String> {
     let mut notes: Vec<String> = notes_on_unread_syntax(spec).collect();
     if let Some(folder) = spec.workload.working_dir().filter(|folder| folder.starts_with(['~', '$'])) {
         notes.push(format!("spec.working_dir: {folder} is taken as written; write the whole path"));
+    }
+    if let Some(policy) = &spec.extras.job {
+        let of_schedules =
+            policy.schedules.iter().flat_map(|text| notes_on_schedule(text, &policy.time_zone));
+        notes.extend(of_schedules.map(|note| format!("schedule: {note}")));
+        if commands_of(spec).iter().any(|(_, command)| command.iter().any(|word| word.contains(r"\%"))) {
+            notes.push(
+                r"spec.command: \% is passed on with its backslash, which only cron removes; write %"
+                    .to_owned(),
+            );
+        }
     }
     let file = spec.extras.assets.configs.iter().find_map(|config| config.path.as_ref());
     if let Some(path) =

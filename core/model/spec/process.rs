@@ -14,6 +14,10 @@ use crate::units::{MAX_CPU_MILLIS, MAX_MEMORY_MIB, MemoryMib, SizeUnit};
 const MAX_IO_BYTES: u64 = 1 << 50;
 
 pub(super) fn parse_process(map: &Fields<'_>) -> Option<ProcessWorkload> {
+    let pasted = super::job::find_pasted_process(map);
+    if pasted.is_some() && map.get("spec").is_none() {
+        return pasted;
+    }
     let own = ["command", "environment", "working_dir", "user", "port"];
     let keys = [&own[..], &RUNTIME_KEYS, &LIMIT_KEYS].concat();
     let map = parse_spec_fields(map, &keys, "write spec: {command: [program, argument]}")?;
@@ -21,9 +25,12 @@ pub(super) fn parse_process(map: &Fields<'_>) -> Option<ProcessWorkload> {
     let command = match (map.get("runtime"), map.get("command")) {
         (Some(runtime), _) => build_command(&map, &runtime, limits),
         (None, Some(field)) => refuse_runtime_keys(&map).and_then(|()| parse_command(&field)),
-        (None, None) => {
-            map.report_missing("command", "write command: [program, argument], or runtime and program")
-        }
+        (None, None) => match &pasted {
+            Some(pasted) => refuse_runtime_keys(&map).map(|()| pasted.command.clone()),
+            None => {
+                map.report_missing("command", "write command: [program, argument], or runtime and program")
+            }
+        },
     };
     let environment = parse_environment(&map, VariableNames::Any);
     let working_dir = parse_optional(map.get("working_dir"), |field| {
@@ -40,7 +47,7 @@ pub(super) fn parse_process(map: &Fields<'_>) -> Option<ProcessWorkload> {
         command: command?,
         environment: environment?,
         working_dir: working_dir?,
-        user: user?,
+        user: user?.or(pasted.and_then(|pasted| pasted.user)),
         port: port?,
         limits: limits?,
     })
