@@ -53,6 +53,10 @@ fn read_end(claim: &Claim, instance: &InstanceReport) -> Option<AttemptEnd> {
         _ => return None,
     };
     let (detail, output) = match (outcome, &claim.stop) {
+        (RunOutcome::Succeeded, _) if matches!(&end, RunEnd::Exited(reason) if reason.signal.is_some()) => (
+            "it left background processes, which were killed; end the script with `wait`".to_owned(),
+            String::new(),
+        ),
         (RunOutcome::Succeeded, _) => Default::default(),
         (RunOutcome::Lost, Some(stop)) => (stop.because.clone(), String::new()),
         _ => (format!("on {} it {end}", claim.node), instance.last_output().collect::<Vec<_>>().join("\n")),

@@ -129,6 +129,10 @@ pub(super) fn run_view(state: &State, key: &RunKey, run: &JobRun) -> RunView {
     let result = run.result.as_ref().filter(|_| !state.open_runs.contains_key(key));
     let (word, detail) = result
         .map_or_else(|| describe_progress(state, key, run), |it| (it.outcome.name(), it.detail.clone()));
+    // A successful attempt has a detail only if there is something to warn of.
+    let ends = run.all_attempts().filter_map(|it| Some(&it.end.as_ref()?.result));
+    let warning = ends.filter(|it| it.outcome == RunOutcome::Succeeded).find(|it| !it.detail.is_empty());
+    let detail = warning.filter(|_| detail.is_empty()).map_or(detail, |it| it.detail.clone());
     let shards = (0..).zip(&run.shards);
     RunView {
         job: key.job.clone(),

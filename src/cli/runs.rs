@@ -182,7 +182,9 @@ pub(super) async fn follow_run(client: &mut ApiClient, job: String, number: u64)
     match output {
         OutputFormat::Json => print_json(&run)?,
         OutputFormat::Table if outcome == RunOutcome::Succeeded => {
-            print_note(&format!("{sentence} in {}", format_duration(run.took_ms.unwrap_or(0))));
+            let took = format_duration(run.took_ms.unwrap_or(0));
+            let separator = if run.detail.is_empty() { "" } else { "; " };
+            print_note(&format!("run {number} of {job} succeeded in {took}{separator}{}", run.detail));
         }
         OutputFormat::Table => {}
     }

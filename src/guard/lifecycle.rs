@@ -215,6 +215,9 @@ impl Supervisor {
         // Kill any processes that outlived the main process.
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
         if !empty {
+            if run.awaits_leftovers(now) {
+                return;
+            }
             run.went_on |= !run.has_engine() && run.record.ending.is_none();
             run.kill();
         } else if run.exit.is_some()

@@ -18,6 +18,11 @@ use super::records::{RunEnding, RunRecord};
 use crate::instance_cgroup::{InstanceCgroup, UsageReading, cpu_between};
 use crate::supervisor::ReplyTo;
 
+/// How long the other processes of a job may run after its main process, so that a `tee` or `logger` can finish.
+const JOB_LEFTOVER_TIME: Millis = Millis(2_000);
+/// The same for a service, whose restart waits meanwhile.
+const SERVICE_LEFTOVER_TIME: Millis = Millis(200);
+
 /// How a main process ended, as the kernel reported it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RawExit {
@@ -79,6 +84,8 @@ pub struct InstanceRun {
     pub engine_end: Option<EngineRunEnd>,
     /// True if other processes were still running after the main process exited by itself.
     pub went_on: bool,
+    /// When the guard first found such processes.
+    leftovers_since: Option<BootMs>,
     /// When the guard began to wait for the engine's exit report.
     pub awaiting_exit_since: Option<BootMs>,
     /// When the guard began to wait for the last output to reach the log.
@@ -110,6 +117,7 @@ impl InstanceRun {
             lease_end_handled: false,
             killed_while_alive: false,
             went_on: false,
+            leftovers_since: None,
             next_start: None,
             engine_end: None,
             awaiting_exit_since: None,
@@ -191,6 +199,17 @@ impl InstanceRun {
         }
     }
 
+    /// True while the processes that outlived the main process may still finish. A stop or the expiry of the lease ends
+    /// this wait at once.
+    pub fn awaits_leftovers(&mut self, now: BootMs) -> bool {
+        let limit =
+            if self.record.start.spec.is_job_attempt() { JOB_LEFTOVER_TIME } else { SERVICE_LEFTOVER_TIME };
+        !self.has_engine()
+            && self.record.ending.is_none()
+            && matches!(self.exit, Some(RawExit::Code(_)))
+            && now.duration_since(*self.leftovers_since.get_or_insert(now)) < limit
+    }
+
     /// Kills all processes of the run. Callers repeat this until none is left.
     pub fn kill(&mut self) {
         self.killed_while_alive |= self.exit.is_none();
@@ -227,7 +246,8 @@ impl InstanceRun {
             RawExit::Unknown => (None, None),
         };
         let memory_kills = self.group.as_ref().map_or(0, InstanceCgroup::memory_kills);
-        let kind = match &self.record.ending {
+        // A stop that arrived after the main process had exited must not make finished work run again.
+        let kind = match self.record.ending.as_ref().filter(|_| self.leftovers_since.is_none()) {
             Some(ending) if ending.kind == ExitKind::Stopped && self.killed_while_alive => ExitKind::Killed,
             Some(ending) => ending.kind,
             None if matches!(
