@@ -14,18 +14,21 @@ use quorate_host::file_modes::{OWNER_FILE, OWNER_ONLY, PASS_THROUGH, make_folder
 use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
 use quorate_host::layout::{DataLayout, slot_dir_name};
 use quorate_host::system::Account;
-use quorate_model::ids::SlotId;
+use quorate_model::ids::{SlotId, Token};
 use quorate_model::spec::{
     HealthProbe, Mount, ProcessWorkload, ServiceSpec, UnitSource, UnitWorkload, Workload,
 };
 use rustix::fs::{AtFlags, Gid, Uid, chownat, symlinkat, unlinkat};
 
 use super::archive::unpack_archive;
+use super::artifact_copy::{fingerprint_tree, make_programs_executable, with_write_access};
 
 /// Where a container finds its artifact.
-const MOUNTED_ARTIFACT: &str = "/artifact";
+pub(super) const MOUNTED_ARTIFACT: &str = "/artifact";
 /// The file that lists the configuration versions that the instance has been given.
 const KNOWN_VERSIONS: &str = "versions";
+/// The file with the token of a job's last attempt, and the fingerprint of the artifact copy that it was given.
+const CLEAN_COPY: &str = "clean";
 /// The file that lists the configurations written to the instance's persistent folder.
 const LASTING_CONFIGS: &str = "lasting";
 
@@ -100,6 +103,32 @@ impl<'a> InstanceFiles<'a> {
         self.copy_dir.exists()
     }
 
+    /// Removes a job's artifact copy if an earlier attempt has changed it. Otherwise a run would depend on which node it
+    /// lands on. An unchanged copy is kept, because a job may run every second.
+    pub fn discard_changed_copy(&self, token: Token) -> io::Result<()> {
+        if !self.spec.is_job_attempt() || !self.is_unpacked() {
+            return Ok(());
+        }
+        let noted = fs::read(self.slot_dir.join(CLEAN_COPY)).unwrap_or_default();
+        let is_usable = serde_json::from_slice::<(String, u64)>(&noted).is_ok_and(|(attempt, clean)| {
+            attempt == token.to_string() || fingerprint_tree(&self.copy_dir) == Some(clean)
+        });
+        if is_usable {
+            return Ok(());
+        }
+        OpenFolder::open(&self.slot_dir)?.remove_all(self.copy_dir.file_name().unwrap_or_default())
+    }
+
+    /// Records the state of a job's artifact copy, for [`Self::discard_changed_copy`].
+    pub fn note_clean_copy(&self, token: Token) -> io::Result<()> {
+        if self.spec.is_job_attempt()
+            && let Some(clean) = fingerprint_tree(&self.copy_dir)
+        {
+            fs::write(self.slot_dir.join(CLEAN_COPY), serde_json::to_vec(&(token.to_string(), clean))?)?;
+        }
+        Ok(())
+    }
+
     /// Removes the files of other versions, and prepares the slot's folder for this one.
     pub fn clear_slot(&self, layout: &DataLayout, slot: &SlotId) -> io::Result<()> {
         remove_slot_files(layout, slot, self.copy_dir.file_name())?;
@@ -127,12 +156,15 @@ impl<'a> InstanceFiles<'a> {
         let files = closed.join("files");
         make_folder(&closed, OWNER_ONLY)?;
         unpack_archive(archive, &files)?;
+        make_programs_executable(self.spec, &files)?;
         let folder = OpenFolder::open(&files)?;
         // Link the state folder into the copy, so that data written there survive this version.
         if let Some((link, state)) = self.find_state_link() {
             let (above, name) = self.open_parent(&files, &link)?;
-            above.remove_all(name)?;
-            symlinkat(self.instance_dir.join(state), &above, name)?;
+            with_write_access(&above, || {
+                above.remove_all(name)?;
+                Ok(symlinkat(self.instance_dir.join(state), &above, name)?)
+            })?;
         }
         if folder.stat()?.st_uid != self.account.uid {
             let uid = Some(Uid::from_raw(self.account.uid));
@@ -161,9 +193,10 @@ impl<'a> InstanceFiles<'a> {
         let name = parts.next_back().unwrap_or_default();
         for part in parts {
             folder = match folder.open_folder(part) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => folder
-                    .create_folder(part, 0o755)
-                    .and_then(|made| self.give_to_account(&made).map(|()| made))?,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    with_write_access(&folder, || folder.create_folder(part, 0o755))
+                        .and_then(|made| self.give_to_account(&made).map(|()| made))?
+                }
                 opened => opened?,
             };
         }
@@ -220,12 +253,14 @@ impl<'a> InstanceFiles<'a> {
             self.open_parent(base, &path).context("a part of its path is a link, or no folder")?,
             ".new-config",
         );
-        folder.remove_all(new)?;
-        let mut file = folder.create_file(new)?;
-        file.set_permissions(Permissions::from_mode(OWNER_FILE))?;
-        file.write_all(text)?;
-        self.give_to_account(&file)?;
-        Ok(folder.rename(new, &folder, name)?)
+        Ok(with_write_access(&folder, || {
+            folder.remove_all(new)?;
+            let mut file = folder.create_file(new)?;
+            file.set_permissions(Permissions::from_mode(OWNER_FILE))?;
+            file.write_all(text)?;
+            self.give_to_account(&file)?;
+            folder.rename(new, &folder, name)
+        })?)
     }
 
     /// Records the spec's configuration versions, for [`read_known_versions`].

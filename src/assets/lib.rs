@@ -1,6 +1,7 @@
 //! The files of artifacts and configurations on one host. Does not know about the cluster.
 
 pub mod archive;
+mod artifact_copy;
 pub mod chunk_store;
 pub mod instance_files;
 pub mod sealing;

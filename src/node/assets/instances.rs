@@ -195,6 +195,9 @@ impl LoadedAssets {
         with_store(context, move |store| {
             let files = open_files(&node, &id.slot, &spec)?;
             files
+                .discard_changed_copy(id.token)
+                .context("the files of its last attempt cannot be removed")?;
+            files
                 .clear_slot(&node.local_work.layout, &id.slot)
                 .context("the files of its last version cannot be removed")?;
             if let Some(package) = self.package.filter(|_| !files.is_unpacked()) {
@@ -223,6 +226,7 @@ impl LoadedAssets {
                 }
             }
             files.note_known_versions()?;
+            files.note_clean_copy(id.token)?;
             variables.extend(spec.workload.environment().cloned().unwrap_or_default());
             Ok(files.point_spec_at_files(variables.into_iter().collect()))
         })
@@ -273,7 +277,7 @@ async fn tend_slot(context: &Arc<NodeContext>, slot: &SlotId) -> anyhow::Result<
         Some((spec, token)) if !spec.extras.assets.is_empty() => {
             rewrite_configs(context, slot, token, spec.clone()).await
         }
-        // A job keeps its copy for the next run.
+        // A job keeps its copy for the next run, which uses it only if it is unchanged.
         None if service.is_some_and(|it| it.is_job() && !it.spec.extras.assets.is_empty()) => Ok(()),
         plain
             if find_instance(context, slot).is_some_and(|it| {
