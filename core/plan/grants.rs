@@ -171,7 +171,7 @@ fn choose_version<'a>(
     let kept_version = ctx.state.kept_version(slot).and_then(|_| ctx.state.service_to_start(slot));
     kept_version
         .filter(|kept_version| explain_taken_address(ctx, slot, kept_version.version).is_none())
-        .filter(|kept_version| can_place(kept_version) || !can_place(newest))
+        .filter(|kept_version| newest.is_job() || can_place(kept_version) || !can_place(newest))
         .unwrap_or(Cow::Borrowed(newest))
 }
 

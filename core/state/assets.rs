@@ -90,7 +90,8 @@ impl State {
         Ok(pinned)
     }
 
-    /// The assets of each service's current version, and of the older versions that still have claims.
+    /// The assets of each service's current version, and of the older versions that still have claims or that a
+    /// job is held at.
     pub fn assets_in_use(&self) -> impl Iterator<Item = (&ServiceName, &ServiceAssets)> {
         let users = self
             .services
@@ -98,7 +99,11 @@ impl State {
             .filter(|(_, service)| service.versions.iter().any(|known| !known.spec.extras.assets.is_empty()));
         users.flat_map(|(name, service)| {
             let claims = self.slots.range(slot_range(name)).flat_map(|(_, slot)| &slot.claims);
-            let versions: BTreeSet<_> = claims.map(|claim| claim.version).chain([service.version]).collect();
+            let versions: BTreeSet<_> = claims
+                .map(|claim| claim.version)
+                .chain([service.version])
+                .chain(self.held_job_version(name))
+                .collect();
             versions.into_iter().map(move |version| (name, &service.spec_of(version).extras.assets))
         })
     }

@@ -89,6 +89,22 @@ impl State {
         })
     }
 
+    /// The version that a job's attempts use while its newest version waits for the rollout of its group.
+    pub fn held_job_version(&self, name: &ServiceName) -> Option<Version> {
+        let progress = self.rollouts.get(name)?;
+        progress.previous.filter(|_| progress.stage == RolloutStage::Queued && self.jobs.contains_key(name))
+    }
+
+    /// Explains why a job does not use its newest version, if it does not.
+    pub fn describe_held_job(&self, name: &ServiceName) -> Option<String> {
+        let held = self.held_job_version(name)?;
+        let newest = self.services.get(name)?.version;
+        Some(format!(
+            "{name} runs version {held} until the services of its group are rolled out; to use version {newest} now: \
+             quorate rollout promote {name}"
+        ))
+    }
+
     /// True if the slot's work has finished in any version. Finished work is not rerun in the old version while a
     /// promotion is pending.
     pub(super) fn has_finished_once(&self, slot: &SlotId) -> bool {

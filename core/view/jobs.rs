@@ -142,6 +142,8 @@ fn job_view(
         data_advice::judge_data(&mut verdict, data, |_| false);
     }
     let mut why = explain_job(job, &service.spec, &verdict, &runs, instances);
+    why.because.extend(state.describe_held_job(name));
+    why.because.extend(state.rollouts.get(name).and_then(|it| it.rollback.clone()).map(|(_, reason)| reason));
     data_advice::add_to_service(ctx, &mut why, data);
     Some(JobView {
         name: name.clone(),
@@ -287,9 +289,13 @@ fn explain_job(
         runs.iter().filter(|run| job.last_failure.as_ref().is_some_and(|(number, _)| *number == run.run));
     let output = failed.flat_map(|run| &run.attempts).rfind(|it| it.outcome.is_some_and(RunOutcome::is_bad));
     let output = output.into_iter().flat_map(|it| it.output.lines()).map(|line| format!("it wrote: {line}"));
-    // A successful run does not explain why a job is paused or idle.
+    // A successful run does not explain why a job is paused or idle. But a failure that is listed without the later
+    // successes would look like the job's present state.
+    let is_notable = |run: &RunView| run.outcome != Some(RunOutcome::Succeeded) || !run.detail.is_empty();
+    let oldest_notable = runs.iter().take(SHOWN_PAST_RUNS).rfind(|run| is_notable(run));
     let is_reason = |run: &&RunView| {
-        run.outcome != Some(RunOutcome::Succeeded) || !matches!(verdict.word.as_str(), "paused" | "idle")
+        oldest_notable.is_some_and(|oldest| run.run >= oldest.run)
+            || !matches!(verdict.word.as_str(), "paused" | "idle")
     };
     let others = runs.iter().take(SHOWN_PAST_RUNS).filter(is_reason).map(describe_run);
     let others =

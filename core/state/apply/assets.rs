@@ -76,6 +76,7 @@ impl EntryApplier<'_> {
         let followers = self.state.services.values().filter(|service| {
             !is_held && !service.deleting && service.spec.extras.assets.configs.iter().any(is_behind)
         });
+        let before = self.state.clone();
         let mut specs = Vec::new();
         let mut replies = vec![Reply::Numbered(number)];
         for mut old in followers.cloned().collect::<Vec<_>>() {
@@ -97,6 +98,7 @@ impl EntryApplier<'_> {
             return Ok(Reply::Unchanged);
         }
         self.queue_by_group(&specs, &replies[1..]);
+        self.join_group_rollouts(&before, &specs);
         let named: BTreeSet<u64> = self
             .remembered_assets()
             .flat_map(|assets| &assets.configs)

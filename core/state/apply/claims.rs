@@ -90,7 +90,7 @@ impl EntryApplier<'_> {
         if pending.is_some() {
             self.set_pending_data(slot, pending);
         }
-        if is_outdated {
+        if is_outdated && self.state.held_job_version(&slot.service).is_none() {
             self.begin_missed_rollout(&slot.service);
         } else if self.state.has_finished_once(slot) && self.is_unpromoted(&slot.service) {
             // The next recorded end will overwrite the finished run, so remember this slot as a canary.

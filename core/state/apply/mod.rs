@@ -12,6 +12,7 @@ mod cluster;
 mod data;
 mod data_moves;
 mod delegation;
+mod group_jobs;
 mod groups;
 mod holds;
 mod incidents;

@@ -52,6 +52,9 @@ impl EntryApplier<'_> {
             self.state.operations.get(&id).map(|it| it.kind.clone())
         {
             self.note_rollout_end(&rollout.service, well);
+            if well {
+                self.release_group_jobs(&rollout.service);
+            }
         }
         self.abandon_data_move(id);
         let what = self.change_operation(id, |operation| {

@@ -134,6 +134,10 @@ impl EntryApplier<'_> {
         let step = match action {
             RolloutAction::Pause => OperationStep::Pause,
             RolloutAction::Resume => OperationStep::Resume,
+            RolloutAction::Promote if self.state.held_job_version(name).is_some() => {
+                self.release_job(name);
+                return Ok(Reply::Accepted);
+            }
             RolloutAction::Promote => OperationStep::Promote,
             RolloutAction::Undo => {
                 return self.undo_rollout(name, &format!("{} asked for it", self.requester_name()));
@@ -192,6 +196,7 @@ impl EntryApplier<'_> {
             return Ok(Reply::Unchanged);
         }
         self.state.rollouts.insert(name.clone(), progress);
+        self.release_group_jobs(name);
         Ok(self.record_step(id, step))
     }
 

@@ -69,6 +69,7 @@ impl EntryApplier<'_> {
             }
         }
         self.queue_by_group(specs, &replies);
+        self.join_group_rollouts(&before, specs);
         Ok(Reply::Each(replies))
     }
 
@@ -174,11 +175,13 @@ impl EntryApplier<'_> {
         let version = record.version;
         let old = self.state.services.get(&name);
         let old_policy = old.and_then(|old| old.spec.extras.job.clone());
-        // A job has no rollout: its next attempt takes the new version.
+        // A job has no rollout: its next attempt takes the new version, unless its group holds it back.
         let raised = old.is_some_and(|old| old.version != version && !old.is_job());
         let starts_again = old.is_some_and(|old| old.stopped) && self.state.level >= FeatureLevel::TOKENS;
         if raised {
             self.reset_progress(&record, cause);
+        } else if old.is_some_and(|old| old.version != version) {
+            self.reset_job_progress(&record, cause);
         }
         record.versions.insert(0, self.new_version_record(version, &record.spec, cause));
         record.changed = self.state.revision;
