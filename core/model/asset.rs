@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::env_file::EnvSyntax;
 use crate::ids::{NameError, NodeId};
 use crate::units::{MemoryMib, WallMs};
 
@@ -66,8 +67,8 @@ pub struct ConfigBody {
     /// For a secret, the chunk that holds its key. The key is stored separately so that no log or snapshot is enough to
     /// decrypt the secret.
     pub sealed_by: Option<Digest>,
-    /// Why the content cannot be parsed as environment variables, if it cannot.
-    pub env_error: Option<String>,
+    /// How the content is read as environment variables.
+    pub env_syntax: EnvSyntax,
 }
 
 /// The content of an artifact: a tar archive, optionally compressed with gzip.

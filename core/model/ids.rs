@@ -40,6 +40,14 @@ pub enum NameError {
         /// The first invalid character.
         character: char,
     },
+    /// A character that is allowed only later in a name.
+    #[error("{what} {name:?} must start with a letter or digit; write a name such as app{name}")]
+    InvalidStart {
+        /// Which kind of name.
+        what: &'static str,
+        /// The name as given.
+        name: String,
+    },
     /// A compound id (slot, token, ...) of the wrong form.
     #[error("{text:?} is not {form}")]
     Malformed {
@@ -62,6 +70,9 @@ fn check_name(what: &'static str, name: &str) -> Result<(), NameError> {
         .enumerate()
         .find(|&(at, c)| !(c.is_ascii_alphanumeric() || (at > 0 && matches!(c, '-' | '.' | '_'))));
     match bad {
+        Some((0, '-' | '.' | '_')) if check_name(what, &name[1..]).is_ok() => {
+            Err(NameError::InvalidStart { what, name: name.to_owned() })
+        }
         Some((_, character)) => Err(NameError::InvalidCharacter { what, name: name.to_owned(), character }),
         None => Ok(()),
     }

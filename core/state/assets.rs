@@ -79,7 +79,7 @@ impl State {
                     ),
                 }
             })?;
-            if let Some(error) = found.content.env_error.as_ref().filter(|_| config.path.is_none()) {
+            if let Some(error) = found.content.env_syntax.error().filter(|_| config.path.is_none()) {
                 return Err(refuse(
                     format!("takes {name} as variables, and {error}"),
                     "write one NAME=value on each line".to_owned(),

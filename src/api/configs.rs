@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::asset::{ConfigBody, MAX_CONFIG_BYTES};
-use quorate_model::env_file::parse_env_file;
+use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::{AssetName, Revision};
+use quorate_model::level::FeatureLevel;
 use quorate_model::spec::{OnChange, decode_text};
 use quorate_proto::config_service_server::ConfigService;
 use quorate_proto::error::ApiError;
@@ -20,7 +21,7 @@ use quorate_state::command::{Actor, AssetChange, Command, Proposal};
 use tonic::{Request, Response};
 
 use super::artifacts::{load_state_for_assets, rejected_error};
-use super::{deploy, operator_access, read, write};
+use super::{deploy, env_notes, operator_access, read, write};
 use crate::ports::NodeApi;
 use crate::write::WriteResult;
 
@@ -155,6 +156,7 @@ impl ConfigWrite {
         let mut response = write::answer_to_proto(&answer);
         let after = read::load_state(node_api, false).await.unwrap_or_else(|_| Arc::new(self.try_out()));
         (response.changes, response.notes) = self.describe_effects(&after);
+        response.notes.extend(env_notes::notes_on_put(node_api, &after, &self.name).await);
         let changed = after.services.iter().filter(|(name, record)| {
             !record.stopped && response.changes.iter().any(|change| change.service == name.as_str())
         });
@@ -203,6 +205,7 @@ impl ConfigWrite {
                 .map_or("stays as it is".to_owned(), |diff| format!("would change:\n{}", diff.trim_end())),
             Err(_) => "would be new".to_owned(),
         };
+        plan.notes.extend(env_notes::notes_on_put(node_api, &after, &self.name).await);
         plan.notes.extend(notes.into_iter().chain([format!("{} {diff}", self.name)]));
         Ok(Response::new(PlanResponse { changes, ..plan }))
     }
@@ -213,10 +216,10 @@ impl ConfigsApi {
         &self,
         name: &AssetName,
         text: bytes::Bytes,
+        env_syntax: EnvSyntax,
         is_secret: bool,
     ) -> Result<ConfigBody, ApiError> {
-        let mut body =
-            ConfigBody { bytes: text.to_vec(), sealed_by: None, env_error: parse_env_file(&text).err() };
+        let mut body = ConfigBody { bytes: text.to_vec(), sealed_by: None, env_syntax };
         if is_secret {
             let (key, sealed) =
                 self.0.assets().seal_config(name.clone(), text).await.map_err(rejected_error)?;
@@ -234,7 +237,17 @@ impl ConfigsApi {
             )));
         }
         let before = load_state_for_assets(&*self.0).await?;
-        let body = self.build_body(&name, text, request.secret || is_secret(&before, &name)).await?;
+        let syntax = EnvSyntax::choose(&text, before.level >= FeatureLevel::ADDRESSES);
+        let mut body =
+            self.build_body(&name, text.clone(), syntax, request.secret || is_secret(&before, &name)).await?;
+        // A pipeline that puts the same file after an upgrade must neither change a value nor restart a service.
+        if let Ok((_, newest)) = require_version(&before, &name, 0)
+            && (newest.bytes == body.bytes || newest.bytes == text[..])
+            && (newest.env_syntax.error().is_none()
+                || before.assets_in_use().any(|(_, assets)| assets.configs.iter().any(|it| it.name == name)))
+        {
+            body.env_syntax = newest.env_syntax.clone();
+        }
         Ok(ConfigWrite {
             before,
             name,
@@ -251,7 +264,15 @@ impl ConfigsApi {
         let (newest, _) = require_version(&before, &name, 0)?;
         let mut body = require_earlier(&before, &name, request.to, newest)?.1.clone();
         if body.sealed_by.is_none() {
-            body = self.build_body(&name, body.bytes.clone().into(), is_secret(&before, &name)).await?.into();
+            body = self
+                .build_body(
+                    &name,
+                    body.bytes.clone().into(),
+                    body.env_syntax.clone(),
+                    is_secret(&before, &name),
+                )
+                .await?
+                .into();
         }
         Ok(ConfigWrite {
             before,

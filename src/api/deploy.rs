@@ -15,7 +15,7 @@ use quorate_state::{Reply, State, VersionRecord, codec};
 
 use crate::lookup::not_found_error;
 use crate::ports::NodeApi;
-use crate::{operator_access, read, what_if, write};
+use crate::{env_notes, operator_access, read, what_if, write};
 
 /// The number of attempts when someone else changes the same service concurrently.
 const MAX_ATTEMPTS: u32 = 5;
@@ -140,7 +140,17 @@ async fn deploy_services(
             {
                 attempt += 1;
             }
-            outcome => return outcome.map(|replies| describe_deploy(&state, &specs, &replies)),
+            outcome => {
+                let mut response = describe_deploy(&state, &specs, &outcome?);
+                response.notes.extend(env_notes::notes_on_deploy(node_api, &state, &specs).await);
+                if specs.iter().any(|spec| spec.extras.job.is_some() && spec.extras.group.is_some())
+                    && let Ok(after) = node_api.read_linearizable(read::READ_TIMEOUT).await
+                {
+                    let held = specs.iter().filter_map(|spec| after.describe_held_job(&spec.name));
+                    response.notes.extend(held.take(MAX_TOLD_JOBS));
+                }
+                return Ok(response);
+            }
         }
     }
 }

@@ -13,6 +13,7 @@ mod cluster;
 mod configs;
 mod data;
 mod deploy;
+mod env_notes;
 mod gossip;
 mod history;
 mod jobs;

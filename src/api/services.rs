@@ -61,9 +61,10 @@ impl ServiceService for ServicesApi {
         let state = self.0.applied_state();
         let specs = deploy::read_services(&*self.0, &state, &spec, keep_replicas)?;
         let changes = specs.iter().flat_map(|spec| deploy::list_changes(&state, spec)).collect();
-        let notes = deploy::list_notes(&state, &specs);
+        let mut notes = deploy::list_notes(&state, &specs);
         let commands = deploy::deploy_commands(&state, &specs);
         let preview = self.preview_commands(commands).await?;
+        notes.extend(crate::env_notes::notes_on_deploy(&*self.0, &state, &specs).await);
         Ok(Response::new(PlanResponse { changes, notes, ..read::plan_to_proto(preview) }))
     }
 

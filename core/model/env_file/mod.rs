@@ -1,91 +1,77 @@
-//! Parses `NAME=value` lines, as in a `.env` file. Nothing is expanded. Errors never quote the text, because it may be
-//! a secret.
+//! Reads a configuration as environment variables. Errors and notes never quote a value, because it may be a secret.
+
+mod dotenv;
+mod literal;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::document::decode_text;
 
-/// Parses the variables of a file. If a name occurs twice, the later value wins.
-pub fn parse_env_file(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
+/// Variables by name.
+pub type Variables = BTreeMap<String, String>;
+
+/// The rules by which one version of a configuration is read. They are stored with the version, so that an upgrade
+/// changes no password. The first two variants have the encoding of the `Option<String>` that release 0.6 stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EnvSyntax {
+    /// The rules of release 0.6: few escapes, and no references.
+    Literal,
+    /// The content is not a list of variables, for this reason.
+    Invalid(String),
+    /// What Docker Compose and python-dotenv agree on. Requires level 9.
+    Dotenv,
+}
+
+impl EnvSyntax {
+    /// Chooses the rules for a new version. Content that reads the same by both gets those that every release knows.
+    pub fn choose(bytes: &[u8], allows_dotenv: bool) -> Self {
+        let literal = Self::Literal.parse(bytes);
+        match if allows_dotenv { Self::Dotenv.parse(bytes) } else { literal.clone() } {
+            Err(error) => Self::Invalid(error),
+            parsed if parsed == literal => Self::Literal,
+            Ok(_) => Self::Dotenv,
+        }
+    }
+
+    /// Parses the variables of a file. If a name occurs twice, the later value wins.
+    pub fn parse(&self, bytes: &[u8]) -> Result<Variables, String> {
+        match self {
+            Self::Literal => literal::parse_variables(&decode_lines(bytes)?),
+            Self::Invalid(error) => Err(error.clone()),
+            Self::Dotenv => Ok(dotenv::parse_file(&decode_lines(bytes)?)?.variables),
+        }
+    }
+
+    /// Why the content is not a list of variables, if it is not.
+    pub fn error(&self) -> Option<&str> {
+        match self {
+            Self::Invalid(error) => Some(error),
+            Self::Literal | Self::Dotenv => None,
+        }
+    }
+
+    /// Lists the places that Docker Compose or python-dotenv would read differently, or that are probably mistakes.
+    pub fn list_notes(&self, bytes: &[u8]) -> Vec<String> {
+        let Ok(variables) = self.parse(bytes) else { return Vec::new() };
+        match decode_lines(bytes).and_then(|text| dotenv::parse_file(&text)) {
+            Ok(file) if file.variables == variables => file.describe_notes(),
+            _ => vec![
+                "this version is read as in release 0.6, where ${NAME} and escapes such as \\t stay as written; to have \
+                 them replaced, finish the upgrade and put a changed file (a new comment is enough)"
+                    .to_owned(),
+            ],
+        }
+    }
+}
+
+fn decode_lines(bytes: &[u8]) -> Result<String, String> {
     let text = decode_text(bytes)
         .ok()
         .filter(|text| !text.contains('\0'))
         .ok_or("it is no text in UTF-8 or UTF-16")?;
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let mut rest = text.trim_start_matches('\u{feff}').trim_start();
-    let mut variables = BTreeMap::new();
-    while !rest.is_empty() {
-        let line = rest.lines().next().unwrap_or_default();
-        let line_error =
-            |what: &str| format!("line {} {what}", text[..text.len() - rest.len()].matches('\n').count() + 1);
-        let after = if line.starts_with('#') {
-            &rest[line.len()..]
-        } else {
-            let (left, _) = line.split_once('=').ok_or_else(|| line_error("is not NAME=value"))?;
-            let name = left.strip_prefix("export ").unwrap_or(left).trim();
-            if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
-                return Err(line_error("has no name of a variable before its ="));
-            }
-            let (value, after) = split_value(&rest[left.len() + 1..]).map_err(line_error)?;
-            variables.insert(name.to_owned(), value);
-            after
-        };
-        rest = after.trim_start();
-    }
-    Ok(variables)
-}
-
-/// Splits the text into its leading value and the remainder. A quoted value may span lines.
-fn split_value(text: &str) -> Result<(String, &str), &'static str> {
-    let mut chars = text.trim_start_matches([' ', '\t']).chars();
-    let Some(quote @ ('"' | '\'')) = chars.next() else {
-        let (line, after) = text.split_once('\n').unwrap_or((text, ""));
-        let end = [" #", "\t#"].iter().filter_map(|mark| line.find(mark)).min().unwrap_or(line.len());
-        return Ok((line[..end].trim().to_owned(), after));
-    };
-    let mut value = String::new();
-    loop {
-        match chars.next().ok_or("opens a quote that is not closed")? {
-            c if c == quote => break,
-            '\\' if quote == '"' => match chars.next() {
-                Some('n') => value.push('\n'),
-                Some(c @ ('"' | '\\' | '$')) => value.push(c),
-                other => value.extend(['\\'].into_iter().chain(other)),
-            },
-            c => value.push(c),
-        }
-    }
-    let after = chars.as_str().trim_start_matches([' ', '\t']);
-    if after.is_empty() || after.starts_with(['\n', '#']) {
-        Ok((value, after))
-    } else {
-        Err("goes on after its closing quote")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn files_as_people_save_them_read_alike() {
-        let text = "# shop\nexport A = 1 # one\n\nB=\"x \\\"y\\\"\\n\" # two\nC='a\n$b'\nD=\nE=p#w=d";
-        let wanted = [("A", "1"), ("B", "x \"y\"\n"), ("C", "a\n$b"), ("D", ""), ("E", "p#w=d")];
-        let windows = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
-        let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [text.as_bytes(), windows.as_bytes(), &wide] {
-            assert_eq!(
-                parse_env_file(bytes),
-                Ok(wanted.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
-            );
-        }
-    }
-
-    #[test]
-    fn a_mistake_is_named_by_its_line_alone() {
-        for line in ["hunter2", "B='hunter2", "B='a'hunter2", "hunter2 x=1"] {
-            let error = parse_env_file(format!("A=1\n\n{line}\n").as_bytes()).unwrap_err();
-            assert!(error.starts_with("line 3 ") && !error.contains("hunter2"), "{error}");
-        }
-    }
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
 }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use quorate_model::asset::{ConfigBody, Package};
+use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::AssetName;
+use quorate_model::level::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 /// A change to a configuration or an artifact.
@@ -27,6 +29,13 @@ pub enum AssetChange {
 }
 
 impl AssetChange {
+    pub(super) fn required_level(&self) -> FeatureLevel {
+        match self {
+            Self::PutConfig { body, .. } if body.env_syntax == EnvSyntax::Dotenv => FeatureLevel::ADDRESSES,
+            _ => FeatureLevel::JOBS,
+        }
+    }
+
     /// The equivalent command line.
     pub fn to_command_line(&self, name: &AssetName) -> String {
         match self {

@@ -424,6 +424,7 @@ impl Command {
             Command::DeployServices { specs } => {
                 specs.iter().map(|spec| spec.required_level()).fold(FeatureLevel::RUN_ENDS, FeatureLevel::max)
             }
+            Command::ChangeAsset(_, change) => change.required_level(),
             Command::AdmitNode(admission) => admission.facts.required_level(),
             Command::AdmitByToken { admission, .. } => {
                 admission.facts.required_level().max(FeatureLevel::TOKENS)
@@ -440,7 +441,6 @@ impl Command {
             | Command::AdvanceRun(_)
             | Command::SetGroupLimits(..)
             | Command::ChangeSession(_)
-            | Command::ChangeAsset(..)
             | Command::ChangeDelegation(_)
             | Command::CreateToken {
                 token: NewToken { purpose: TokenPurpose::Calls(Role::Program), .. },

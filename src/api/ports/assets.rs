@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use quorate_history::snapshot_extras::SnapshotKeys;
-use quorate_model::asset::{Digest, Package};
+use quorate_model::asset::{ConfigBody, Digest, Package};
 use quorate_model::ids::{AssetName, NodeId};
 use quorate_state::State;
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,8 @@ pub trait AssetApi: Send + Sync {
     fn survey_copies(&self, package: Arc<Package>) -> BoxFuture<'_, Vec<(NodeId, HeldChunks)>>;
     /// Encrypts a secret. Returns the digest of the chunk that holds the key, and the ciphertext.
     fn seal_config(&self, name: AssetName, text: Bytes) -> BoxFuture<'_, anyhow::Result<(Digest, Vec<u8>)>>;
+    /// Returns the content of a configuration, decrypted if it is a secret. It must not reach a client.
+    fn open_config(&self, name: AssetName, body: Arc<ConfigBody>) -> BoxFuture<'_, anyhow::Result<Vec<u8>>>;
     /// Returns the key of the cluster's CA, and those keys of this State's secrets that some node has.
     fn export_keys(&self, state: Arc<State>) -> BoxFuture<'_, anyhow::Result<SnapshotKeys>>;
     /// Reads these chunks one at a time, from this node or another. Skips those that no node has.

@@ -11,7 +11,7 @@ use quorate_api::ports::{AssetApi, HeldChunks};
 use quorate_assets::chunk_store::ChunkStore;
 use quorate_assets::{archive, sealing};
 use quorate_history::snapshot_extras::SnapshotKeys;
-use quorate_model::asset::{Digest, Package};
+use quorate_model::asset::{ConfigBody, Digest, Package};
 use quorate_model::ids::{AssetName, NodeId};
 use quorate_state::State;
 
@@ -67,6 +67,14 @@ impl AssetApi for NodeHandle {
             let digest = self.store_chunk(Bytes::copy_from_slice(&key)).await?;
             transfer::make_second_copy(&self.0, &[digest]).await?;
             Ok((digest, sealing::seal_config(&key, &name, &text)?))
+        }
+        .boxed()
+    }
+
+    fn open_config(&self, name: AssetName, body: Arc<ConfigBody>) -> BoxFuture<'_, anyhow::Result<Vec<u8>>> {
+        async move {
+            let Some(key) = body.sealed_by else { return Ok(body.bytes.clone()) };
+            sealing::open_config(&load_key(&self.0, key).await?, &name, &body.bytes)
         }
         .boxed()
     }

@@ -10,7 +10,7 @@ use quorate_assets::sealing::open_config;
 use quorate_host::system::boot_now;
 use quorate_model::asset::Package;
 use quorate_model::effect::{Effect, StartInstance};
-use quorate_model::env_file::parse_env_file;
+use quorate_model::env_file::Variables;
 use quorate_model::ids::{SlotId, Token};
 use quorate_model::observation::{Health, InstancePhase, InstanceReport};
 use quorate_model::spec::{ConfigUse, OnChange, ServiceSpec};
@@ -138,6 +138,14 @@ async fn load_config(
     open_config(&key, name, &body.bytes)
 }
 
+fn parse_variables(state: &State, config: &ConfigUse, text: &[u8]) -> anyhow::Result<Variables> {
+    let (_, found) = state
+        .configs
+        .find_version(&config.name, config.version)
+        .with_context(|| format!("configs: version {} of {} is gone", config.version, config.name))?;
+    found.content.env_syntax.parse(text).map_err(anyhow::Error::msg)
+}
+
 fn open_files<'a>(
     context: &NodeContext,
     slot: &SlotId,
@@ -222,7 +230,7 @@ impl LoadedAssets {
                     Some(path) => files
                         .write_config(at, path, text)
                         .with_context(|| format!("configs: {path} cannot be written"))?,
-                    None => variables.extend(parse_env_file(text).map_err(anyhow::Error::msg)?),
+                    None => variables.extend(parse_variables(&node.applied_state(), config, text)?),
                 }
             }
             files.note_known_versions()?;

@@ -1,6 +1,7 @@
 //! Configurations and artifacts in State, and what the planner makes of them.
 
 use quorate_model::asset::{ConfigBody, Digest, Package};
+use quorate_model::env_file::EnvSyntax;
 use quorate_model::ids::Version;
 use quorate_model::spec::{SpecDefaults, parse_service};
 use quorate_model::units::MemoryMib;
@@ -15,7 +16,12 @@ fn change_app(change: AssetChange) -> Command {
 
 fn put_config(byte: u8, env_error: Option<String>) -> Command {
     change_app(AssetChange::PutConfig {
-        body: ConfigBody { bytes: vec![byte], sealed_by: None, env_error }.into(),
+        body: ConfigBody {
+            bytes: vec![byte],
+            sealed_by: None,
+            env_syntax: env_error.map_or(EnvSyntax::Literal, EnvSyntax::Invalid),
+        }
+        .into(),
         replaces: None,
         is_held: false,
     })
