@@ -22,6 +22,7 @@
 #   tests/long.sh elections [CHANGES]         programs that are killed, frozen and cut off, beside etcdctl; 500 changes
 #   tests/long.sh requests [COUNT]            calls by DNS and SDK during rollouts; 100,000
 #   tests/long.sh package [MEGABYTES]         an artifact on five nodes, with a kill and flipped bits; 300
+#   tests/long.sh formats                     archives, .env files and schedules beside other programs, on a new seed
 #   tests/long.sh storage [FAULTS]            Raft's files under power losses, failed calls and damage; 10,000 faults
 #
 # QUORATE_SEED repeats the timings and faults of a run, which prints its own; QUORATE_KEEP=1 keeps the
@@ -44,6 +45,10 @@ case "${1:-}" in
     ;;
   cells)
     exec cargo run --release --bin quorate -- sim --cells --seeds "$QUORATE_SEED..$((QUORATE_SEED + ${2:-3000} - 1))"
+    ;;
+  formats)
+    tests/parts/foreign.sh formats
+    exec cargo test --test system -- --nocapture formats::
     ;;
   storage)
     QUORATE_FAULTS="${2:-10000}" exec cargo test -p quorate-raft --lib -- --nocapture fault_tests::

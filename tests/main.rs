@@ -5,4 +5,5 @@ mod cluster;
 mod cockpit;
 mod compat;
 mod demo;
+mod formats;
 mod partition;

@@ -3,6 +3,7 @@
 #
 #   foreign.sh testers      schemathesis, grpcio and ruff, from PyPI
 #   foreign.sh mypy         mypy, from PyPI
+#   foreign.sh formats      python-dotenv and cronsim, from PyPI
 #   foreign.sh prometheus   prometheus and promtool, from Debian's package, which is only unpacked
 #   foreign.sh collector    otel-tui, which holds OpenTelemetry's collector, from conda-forge by micromamba
 #   foreign.sh PART --built makes nothing
@@ -19,6 +20,10 @@ if [ ! -e "$folder/.done" ]; then
     mypy)
       python3 -m venv --clear "$folder"
       "$folder/bin/pip" install --quiet --disable-pip-version-check mypy==2.5.0
+      ;;
+    formats)
+      python3 -m venv --clear "$folder"
+      "$folder/bin/pip" install --quiet --disable-pip-version-check python-dotenv==1.2.5 cronsim==2.9 tzdata==2026.6
       ;;
     prometheus)
       mkdir -p "$folder" && cd "$folder"

@@ -25,6 +25,7 @@ declare -A TESTS_OF=(
   [released]='^compat::(mixed::|rollouts::|upgrade::|callers::the_released_command_line)'
   [python]='^compat::callers::a_program_of_the_released_api'
   [testers]='^cluster::rest::drawn_requests'
+  [formats]='^(formats::|cluster::brought_files::archives)'
   [prometheus]='^cluster::(monitoring::the_rules_rest|tls_clients::prometheus)'
   [collector]='^cluster::monitoring::a_collector'
   # A test that needs one of these two has the program's name in its own.
@@ -136,6 +137,8 @@ install_testers() {
   { python3 -c 'import ensurepip' 2>/dev/null || apt_install python3-venv; } &&
     tests/parts/foreign.sh testers && tests/parts/foreign.sh mypy
 }
+has_formats() { has bsdtar xz zstd pzstd && tests/parts/foreign.sh formats --built >/dev/null; }
+install_formats() { apt_install libarchive-tools xz-utils zstd python3-venv && tests/parts/foreign.sh formats; }
 has_prometheus() { tests/parts/foreign.sh prometheus --built >/dev/null; }
 install_prometheus() { tests/parts/foreign.sh prometheus; }
 has_collector() { tests/parts/foreign.sh collector --built >/dev/null; }
