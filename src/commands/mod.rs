@@ -134,6 +134,9 @@ enum LocalCommand {
 pub fn run() -> ExitCode {
     quorate_host::system::limit_allocator_memory();
     inherited::keep_descriptors_private();
+    if let Some(code) = quorate_host::tether::run_if_tether() {
+        return code;
+    }
     // No child needs the join token, and a demo's nodes would use it to join a real cluster.
     let token = inherited::take_variable(TOKEN_VARIABLE);
     let (mut cli, matches) = grouped_help::parse_arguments();

@@ -10,6 +10,24 @@ pub fn send_to_group(group: u32, signal: i32) {
     raw_kill(-libc::pid_t::try_from(group).unwrap_or(0), signal);
 }
 
+/// True if this process ignores the signal, as it does with SIGHUP under `nohup`.
+pub fn is_ignored(signal: i32) -> bool {
+    let status = crate::system::read_text("/proc/self/status").unwrap_or_default();
+    let mask =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
+}
+
+/// Keeps a signal from ending this process. Unlike ignoring the signal, this is not inherited by children.
+#[expect(unsafe_code, reason = "the caller has no runtime that would handle signals")]
+pub(crate) fn survive(signal: i32) {
+    extern "C" fn do_nothing(_: libc::c_int) {}
+    if !is_ignored(signal) {
+        // SAFETY: the handler does nothing.
+        unsafe { libc::signal(signal, do_nothing as *const () as libc::sighandler_t) };
+    }
+}
+
 #[expect(unsafe_code, reason = "the wrapped call takes named signals only, and a spec may name any number")]
 fn raw_kill(pid: libc::pid_t, signal: i32) {
     // Never signal 0 (the caller's own group), -1 (every process) or 1 (init).

@@ -1,7 +1,6 @@
 //! Enforces the limits of one plugin call. This process is a subreaper, so it finds every process that the plugin
 //! leaves behind, without needing root or control groups.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -12,15 +11,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use quorate_model::config::PluginConfig;
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper,
-    setpriority_pgrp, wait,
-};
+use rustix::process::{Pid, Signal, getpid, kill_process_group, set_child_subreaper, setpriority_pgrp};
 use serde_json::{Value, json};
 
 use super::{PROTOCOL_VERSION, PluginCall, shorten_text};
+use crate::descendants::{kill_descendants, list_descendants};
 use crate::layout::DEFAULT_PATH;
-use crate::system::{Account, ProcessStat, process_ids, resident_kib};
+use crate::system::{Account, resident_kib};
 
 /// The limit for stdout and for stderr, each.
 const MAX_OUTPUT_BYTES: u64 = 1 << 20;
@@ -51,7 +48,7 @@ fn run_call(call: &PluginCall) -> anyhow::Result<Value> {
         let stdout = threads.spawn(|| read_output(stdout, &has_flooded));
         let stderr = threads.spawn(|| read_output(stderr, &has_flooded));
         let ended = wait_within_limits(&mut child, plugin, &has_flooded);
-        kill_descendants();
+        kill_descendants(&[]);
         (ended, stdout.join().unwrap_or_default(), stderr.join().unwrap_or_default())
     });
     set_child_subreaper(None)?;
@@ -133,7 +130,7 @@ fn wait_within_limits(
             break format!("did not answer within {}", plugin.timeout);
         }
         if surveyed.elapsed() > SURVEY_INTERVAL {
-            let all = list_descendants();
+            let all = list_descendants(&[]);
             if all.len() > MAX_PROCESSES {
                 break format!("ran more than {MAX_PROCESSES} processes");
             }
@@ -147,39 +144,6 @@ fn wait_within_limits(
     // Kill the whole group at once, so that no process escapes by forking.
     let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
     bail!("{excess} and was killed")
-}
-
-fn list_descendants() -> Vec<u32> {
-    let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-    for (pid, stat) in process_ids().into_iter().filter_map(|pid| Some((pid, ProcessStat::read(pid)?))) {
-        children.entry(stat.parent).or_default().push(pid);
-    }
-    let mut found = Vec::new();
-    let mut open = vec![std::process::id()];
-    while let Some(parent) = open.pop() {
-        let next = children.remove(&parent).unwrap_or_default();
-        found.extend(&next);
-        open.extend(next);
-    }
-    found
-}
-
-/// Kills descendants until this process has no child. As a subreaper, it then has no other descendants either.
-fn kill_descendants() {
-    let own_group = rustix::process::getpgrp();
-    let began = Instant::now();
-    while let Ok(reaped) = wait(WaitOptions::NOHANG) {
-        if reaped.is_some() {
-            continue;
-        }
-        for pid in list_descendants().into_iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
-            let _ = match rustix::process::getpgid(Some(pid)) {
-                Ok(group) if group != own_group => kill_process_group(group, Signal::KILL),
-                _ => kill_process(pid, Signal::KILL),
-            };
-        }
-        sleep((began.elapsed() / 10).clamp(POLL_INTERVAL, Duration::from_secs(5)));
-    }
 }
 
 fn interpret_answer(

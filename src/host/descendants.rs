@@ -1,0 +1,49 @@
+//! Finds and kills the descendants of this process. A subreaper inherits their orphans, so it finds all of them without
+//! root or control groups, whatever process groups and sessions they have made.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, WaitOptions, getpgid, getpgrp, kill_process, kill_process_group, wait};
+
+use crate::system::{ProcessStat, process_ids};
+
+/// Lists the descendants, except the `spared` processes and their own descendants.
+pub fn list_descendants(spared: &[u32]) -> Vec<u32> {
+    let mut children: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+    for pid in process_ids().into_iter().filter(|pid| !spared.contains(pid)) {
+        if let Some(stat) = ProcessStat::read(pid) {
+            children.entry(stat.parent).or_default().push(pid);
+        }
+    }
+    let mut found = Vec::new();
+    let mut open = vec![std::process::id()];
+    while let Some(parent) = open.pop() {
+        let next = children.remove(&parent).unwrap_or_default();
+        found.extend(&next);
+        open.extend(next);
+    }
+    found
+}
+
+/// Kills and reaps descendants until only the `spared` ones are left. Waits for those that cannot be killed.
+pub fn kill_descendants(spared: &[u32]) {
+    let began = Instant::now();
+    while let Ok(reaped) = wait(WaitOptions::NOHANG) {
+        if reaped.is_some() {
+            continue;
+        }
+        let found = list_descendants(spared);
+        if found.is_empty() && !spared.is_empty() {
+            return;
+        }
+        for pid in found.into_iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
+            // Kill a whole group at once, so that no process escapes by forking.
+            let _ = match getpgid(Some(pid)) {
+                Ok(group) if group != getpgrp() => kill_process_group(group, Signal::KILL),
+                _ => kill_process(pid, Signal::KILL),
+            };
+        }
+        std::thread::sleep((began.elapsed() / 10).clamp(Duration::from_millis(5), Duration::from_secs(5)));
+    }
+}
