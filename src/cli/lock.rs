@@ -2,25 +2,27 @@
 //!
 //! The command must stop before the lock can pass to another holder. The lock counts as held for one TTL from the
 //! moment the last successful renewal was sent, which is no later than the leader's own count starts. The command's
-//! process group is killed shortly before that deadline, or by a watcher in the group if this process dies. Unlike a
-//! job, the command has no guard: it keeps running if only this process is frozen.
+//! tether kills everything that the command started shortly before that deadline, or at once if this process dies.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
-use std::process::Stdio;
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use clap::Args;
+use futures::FutureExt;
+use futures::stream::{self, StreamExt};
+use quorate_host::descendants::{kill_descendants, list_descendants};
 use quorate_host::progress::print_progress;
-use quorate_host::signal::send_to_group;
+use quorate_host::signal::is_ignored;
 use quorate_host::system;
 use quorate_host::system::boot_now;
+use quorate_host::tether::{Tether, TetherOrder, TetherReport, TetherSettings};
 use quorate_model::units::{BootMs, Millis};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::session_service_client::SessionServiceClient;
 use quorate_proto::{KeepSessionRequest, OpenSessionRequest, SessionHandle};
 use serde_json::json;
-use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -29,16 +31,18 @@ use crate::client::{ApiClient, write_call};
 use crate::output_format::{OutputFormat, print, print_json};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// The command is killed this long before the session can expire.
-const KILL_MARGIN: Millis = Millis(50);
+/// The command is killed a tenth of the TTL before the session can expire, but no earlier than this.
+const MAX_KILL_MARGIN: Millis = Millis(1_000);
+/// How long killed processes may take to end before the user is told about them.
+const KILL_PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   quorate lock schema -- ./migrate.sh
   quorate lock maintenance               hold the lock until Ctrl-C
 
-Exits with the command's exit code. If the lock is lost, the command's process group is killed and
-the exit code is 1.")]
+Exits with the command's exit code. Every process that the command started is killed when the
+command ends or the lock is lost. If the lock is lost, the exit code is 1.")]
 pub struct LockArgs {
     /// The lock's name
     name: String,
@@ -53,7 +57,7 @@ pub struct LockArgs {
     command: Vec<OsString>,
 }
 
-/// The fencing token and its expiry time, while the lock is held.
+/// The fencing token and the time at which the command must be killed, while the lock is held.
 type Holding = Option<(String, BootMs)>;
 
 pub(super) async fn hold_lock(client: &mut ApiClient, args: LockArgs) -> Result<(), ApiError> {
@@ -68,9 +72,23 @@ pub(super) async fn hold_lock(client: &mut ApiClient, args: LockArgs) -> Result<
     };
     let SessionHandle { session } = write_call!(client, SessionServiceClient::open_session, request)?;
     let (holding_sender, holding) = watch::channel(None);
-    let outcome = tokio::select! {
-        error = keep_renewing(client, &session, &args, &holding_sender) => Err(error),
-        code = use_lock(output, &args, holding) => code.map_err(|error| ApiError::from_error(&error)),
+    // If the tether is killed, the command's processes become children of this process. A shell that executed this
+    // program may have left it other children.
+    let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
+    let earlier_children = list_descendants(&[]);
+    let mut tether = None;
+    let outcome = {
+        let mut renewing = std::pin::pin!(keep_renewing(client, &session, &args, &holding_sender).fuse());
+        let outcome = tokio::select! {
+            error = &mut renewing => Err(error),
+            code = use_lock(output, &args, holding, &mut tether) => code.map_err(|error| ApiError::from_error(&error)),
+        };
+        // Closing the session passes the lock on at once, so it is renewed until every process is gone.
+        tokio::select! {
+            () = renewing.then(|_| std::future::pending::<()>()) => {}
+            () = end_command(tether, earlier_children) => {}
+        }
+        outcome
     };
     // If no node accepts this call, the session expires by itself.
     drop(
@@ -91,7 +109,7 @@ async fn keep_renewing(
     let mut index = String::new();
     let mut last_holder = String::new();
     loop {
-        let valid_until = boot_now() + args.ttl;
+        let valid_until = boot_now() + (args.ttl - Millis(args.ttl.0 / 10).min(MAX_KILL_MARGIN));
         let request = KeepSessionRequest { session: session.to_owned(), index: std::mem::take(&mut index) };
         match timeout(Duration::from_millis(args.ttl.0 / 2), async {
             write_call!(client, SessionServiceClient::keep_session, request)
@@ -120,28 +138,19 @@ async fn keep_renewing(
     }
 }
 
-/// A process group that is killed when this value is dropped. If this process dies, the group's first member sees its
-/// input close and kills the group.
-struct TiedGroup(tokio::process::Child);
-
-impl TiedGroup {
-    fn open() -> std::io::Result<Self> {
-        Command::new("/bin/sh")
-            .args(["-c", "trap '' INT TERM; read -r _; kill -KILL 0"])
-            .stdin(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .map(Self)
-    }
-
-    fn group_id(&self) -> u32 {
-        self.0.id().unwrap_or(0)
-    }
-}
-
-impl Drop for TiedGroup {
-    fn drop(&mut self) {
-        send_to_group(self.group_id(), libc::SIGKILL);
+/// Kills everything that the command started, and waits until it is gone.
+async fn end_command(tether: Option<Tether>, spared: Vec<u32>) {
+    let Some(mut tether) = tether else { return };
+    let mut ending = std::pin::pin!(async {
+        if !tether.kill_all().await {
+            drop(tokio::task::spawn_blocking(move || kill_descendants(&spared)).await);
+        }
+    });
+    if timeout(KILL_PATIENCE, &mut ending).await.is_err() {
+        print_progress(
+            "waiting for processes of the command that cannot be killed; they probably run as another account",
+        );
+        ending.await;
     }
 }
 
@@ -149,19 +158,19 @@ async fn use_lock(
     output: OutputFormat,
     args: &LockArgs,
     mut holding: watch::Receiver<Holding>,
+    tether: &mut Option<Tether>,
 ) -> anyhow::Result<i32> {
-    let mut interrupts = signal(SignalKind::interrupt())?;
-    let mut terminations = signal(SignalKind::terminate())?;
+    let others = [libc::SIGHUP, libc::SIGQUIT, libc::SIGUSR1, libc::SIGUSR2];
+    let mut signals = stream::SelectAll::new();
+    for number in
+        others.into_iter().filter(|number| !is_ignored(*number)).chain([libc::SIGINT, libc::SIGTERM])
+    {
+        let mut arrivals = signal(SignalKind::from_raw(number))?;
+        signals.push(stream::poll_fn(move |context| arrivals.poll_recv(context)).map(move |()| number));
+    }
     // Ctrl-Z would stop this process alone, and leave the command running.
     let _stops = signal(SignalKind::from_raw(libc::SIGTSTP))?;
-    let mut next_signal = async || {
-        tokio::select! {
-            _ = interrupts.recv() => libc::SIGINT,
-            _ = terminations.recv() => libc::SIGTERM,
-        }
-    };
-    let is_held =
-        |holding: &Holding| holding.as_ref().is_some_and(|(_, until)| boot_now() + KILL_MARGIN < *until);
+    let is_held = |holding: &Holding| holding.as_ref().is_some_and(|(_, until)| boot_now() < *until);
     let mut answers = holding.clone();
     let give_up = async {
         // Wait for the first response too, so that a timeout of 0 still acquires a free lock.
@@ -170,43 +179,51 @@ async fn use_lock(
             timeout(Duration::from_secs(2), answers.changed())
         );
     };
-    let (token, _) = tokio::select! {
+    let (token, deadline) = tokio::select! {
         biased;
         held = holding.wait_for(is_held) => held?.clone().unwrap_or_default(),
         () = give_up => anyhow::bail!("{} was not free in time", args.name),
-        number = next_signal() => return Ok(128 + number),
+        Some(number) = signals.next() => return Ok(128 + number),
     };
-    let group = TiedGroup::open()?;
-    let mut child = None;
-    match args.command.split_first() {
-        Some((program, rest)) => {
-            let started = Command::new(program)
-                .args(rest)
-                .env("QUORATE_FENCING_TOKEN", token)
-                .process_group(group.group_id().cast_signed())
-                .spawn();
-            child = Some(
-                started
-                    .map_err(|error| anyhow::anyhow!("{} cannot be started: {error}", program.display()))?,
-            );
+    let lost_error = || anyhow::anyhow!("{} is lost: no quorum has renewed it for {}", args.name, args.ttl);
+    let Some((program, arguments)) = args.command.split_first() else {
+        match output {
+            OutputFormat::Json => print_json(&json!({"lock": args.name, "token": token}))?,
+            OutputFormat::Table => print(&format!("holding {} with token {token}\n", args.name))?,
         }
-        None if output == OutputFormat::Json => print_json(&json!({"lock": args.name, "token": token}))?,
-        None => print(&format!("holding {} with token {token}\n", args.name))?,
-    }
-    // Poll the deadline, because timers do not advance while the host is suspended.
-    while is_held(&holding.borrow()) {
-        if let Some(status) = child.as_mut().map(|child| child.try_wait()).transpose()?.flatten() {
-            return Ok(status.code().unwrap_or(128 + status.signal().unwrap_or(0)));
-        }
-        match timeout(POLL_INTERVAL, next_signal()).await {
-            Ok(_) if child.is_none() => return Ok(0),
-            Ok(number) => {
-                [number, libc::SIGCONT]
-                    .into_iter()
-                    .for_each(|number| send_to_group(group.group_id(), number));
+        // Poll the deadline, because timers do not advance while the host is suspended.
+        while is_held(&holding.borrow()) {
+            if timeout(POLL_INTERVAL, signals.next()).await.is_ok() {
+                return Ok(0);
             }
-            Err(_) => {}
         }
+        return Err(lost_error());
+    };
+    let settings = TetherSettings { account: None, deadline: Some(deadline) };
+    let tether = tether.insert(Tether::spawn(program, &settings, |command| {
+        command.args(arguments).env("QUORATE_FENCING_TOKEN", token);
+    })?);
+    loop {
+        let order = tokio::select! {
+            Ok(()) = holding.changed() => TetherOrder::Extend(holding.borrow().as_ref().ok_or_else(lost_error)?.1),
+            Some(number) = signals.next() => match number {
+                libc::SIGINT | libc::SIGTERM => TetherOrder::SignalAll(number),
+                _ => TetherOrder::SignalCommand(number),
+            },
+            report = tether.next_report() => match report {
+                Some(TetherReport::Exited(status)) => {
+                    let status = ExitStatus::from_raw(status);
+                    return Ok(status.code().unwrap_or(128 + status.signal().unwrap_or(0)));
+                }
+                Some(TetherReport::WantsTerminal) => anyhow::bail!(
+                    "{} tried to use the terminal, which is not possible under a lock; give it its input from a file or a pipe",
+                    program.display()
+                ),
+                Some(TetherReport::NotStarted(why)) => anyhow::bail!("{} cannot be started: {why}", program.display()),
+                Some(TetherReport::Expired) => return Err(lost_error()),
+                None => anyhow::bail!("{} was killed, because the process that watched it has died", program.display()),
+            },
+        };
+        tether.send_order(order).await;
     }
-    anyhow::bail!("{} is lost: no quorum has renewed it for {}", args.name, args.ttl)
 }
