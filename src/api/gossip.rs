@@ -8,7 +8,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use quorate_gossip::{
     Coordinate, GossipEngine, GossipError, GossipEvent, GossipKey, GossipMember, KeyId, KeyUsage,
-    MemberFilter, QueryProgress, QueryRequest, is_pattern_match,
+    QueryProgress, QueryRequest, is_pattern_match,
 };
 use quorate_host::ports::Caller;
 use quorate_proto as proto;
@@ -25,6 +25,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::stream_limit::StreamLimit;
+use crate::member_patterns::{expand_pattern, parse_filter};
 use crate::ports::{LocalMember, NodeApi, name_gossip_event};
 
 /// How long to wait for a join or a key change to spread.
@@ -106,14 +107,6 @@ impl GossipApi {
         }
         Ok(true)
     }
-}
-
-fn parse_filter(names: Vec<String>, tags: &[String]) -> Result<MemberFilter, ApiError> {
-    let parse_tag = |tag: &String| {
-        let pair = tag.split_once('=').map(|(key, pattern)| (key.to_owned(), pattern.to_owned()));
-        pair.ok_or_else(|| usage_error("a tag is written KEY=PATTERN"))
-    };
-    Ok(MemberFilter { names, tags: tags.iter().map(parse_tag).collect::<Result<_, _>>()? })
 }
 
 fn member_to_proto(member: &GossipMember, origin: Option<&Coordinate>) -> MemberRow {
@@ -202,14 +195,16 @@ impl GossipService for GossipApi {
     ) -> CallResult<ListMembersResponse> {
         let proto::ListMembersRequest { members: names, tags, status, near } = request.into_inner();
         let handle = self.require_member()?.handle;
-        let filter = parse_filter(names, &tags)?;
+        let members = handle.members();
+        let filter = parse_filter(&names, &tags, &members)?;
+        let statuses = ["alive", "suspect", "failed", "left"];
+        let status = expand_pattern(&status, statuses)?;
         let is_status = |it: &str| status.is_empty() || is_pattern_match(&status, it);
-        if !["alive", "suspect", "failed", "left"].into_iter().any(is_status) {
+        if !statuses.into_iter().any(is_status) {
             return Err(usage_error("a status is alive, suspect, failed or left").into());
         }
         let near =
             if near.is_empty() { handle.read_engine(|engine, _| engine.name().to_owned()) } else { near };
-        let members = handle.members();
         let origin = members.iter().find(|member| member.name == near);
         let origin = origin.ok_or_else(|| gossip_error(GossipError::UnknownMember(near.clone())))?.coordinate;
         let wanted =
@@ -243,7 +238,7 @@ impl GossipService for GossipApi {
     ) -> CallResult<Self::AskMembersStream> {
         let proto::AskMembersRequest { name, payload, members, tags, timeout_ms } = request.into_inner();
         let handle = self.require_member()?.handle;
-        let filter = parse_filter(members, &tags)?;
+        let filter = parse_filter(&members, &tags, &handle.members())?;
         let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
         // Take a stream permit before sending the query, so that a rejection has no side effects.
         let permit = self.streams.admit_stream(futures::stream::empty())?;

@@ -19,6 +19,7 @@ mod history;
 mod jobs;
 mod kv;
 mod lookup;
+mod member_patterns;
 mod metrics;
 mod nodes;
 mod operator_access;

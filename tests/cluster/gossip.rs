@@ -200,7 +200,7 @@ fn events_and_queries_reach_handlers_as_text_and_leaving_is_no_failure() {
         r#"echo "$QUORATE_EVENT $SERF_USER_EVENT $SERF_TAG_ROLE $(cat)" >> $SERF_SELF_NAME.notes"#,
     );
     rig.write_handler("answer", r#"printf '%s has %s\033[2J' "$QUORATE_SELF_NAME" "$(cat)""#);
-    rig.write_handler("hang", "sleep 600 & echo $! > hang.pid; wait");
+    rig.write_handler("hang", "setsid sleep 600 & echo $! > hang.pid; wait");
     let handlers = ["--handler", "query:load=answer", "--handler", "member-join,member-leave,user=note"];
     rig.join(0, "first.key", &[&handlers[..], &["--tag", "role=db"]].concat());
     rig.join(1, "first.key", &[&handlers[..], &["--tag", "role=web"]].concat());
@@ -330,4 +330,34 @@ fn agents_find_one_another_by_way_of_a_voter() {
     cluster.ready(0);
     (1..3).for_each(|at| cluster.join(at));
     await_json(|| cluster.json(2, &["query", "ping"]), |it| it["acks"] == json!(["n1", "n2", "n3"]));
+}
+
+#[test]
+fn handlers_and_filters_follow_the_habits_of_serf() {
+    let rig = GossipRig::new();
+    let daemon = "setsid sh -c 'echo $$ >daemon.pid; exec sleep 120' >/dev/null 2>&1 &";
+    let script = format!("{daemon}\nuntil [ -s daemon.pid ]; do sleep 0.1; done; echo $STAGE\n");
+    fs::write(rig.path("start"), script).unwrap();
+    fs::set_permissions(rig.path("start"), fs::Permissions::from_mode(0o755)).unwrap();
+    let mut command = rig.command(0, &["gossip", "run", "--name", "web-12", "--bind", &rig.address(0)]);
+    command.args(["--tag", "role=web", "--tag", "lang=c++", "--handler", "query:start=start"]);
+    command.args(["--handler", "query:os=uname"]).env("STAGE", "live").env("PATH", "/usr/bin:/bin");
+    let _member = OwnedProcess::spawn(&mut command, &rig.path("m0.out"));
+    rig.await_statuses(0, &["alive"]);
+    let ask = |name, option, pattern| {
+        rig.json(0, &["query", name, option, pattern, "--timeout", "30s"]).unwrap()["answers"][0]["text"]
+            .clone()
+    };
+    assert_eq!(ask("start", "--member", "web-.*"), "live\n");
+    for tag in ["role=^(web|db)$", "role=w.*", "lang=c++"] {
+        assert_eq!(ask("os", "--tag", tag), "Linux\n", "{tag}");
+    }
+    assert_eq!(ask("os", "--member", "web-[0-9]"), Value::Null);
+    let found = rig.json(0, &["members", r"web-\d+", "--status", "(alive|left)"]).unwrap();
+    assert_eq!(list_field(&found, "name"), ["web-12"]);
+    assert_refused(rig.run(0, &["members", "web-[0"]), 2, "not a valid regular expression");
+    assert_refused(rig.run(0, &["members", "--tag", "role=db", "--tag", "role=web"]), 2, "given twice");
+    let daemon: u32 = rig.read("daemon.pid").trim().parse().unwrap();
+    assert!(runs(daemon.into()));
+    send(daemon, Signal::KILL);
 }

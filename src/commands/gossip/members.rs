@@ -19,8 +19,9 @@ use serde_json::json;
   quorate members 'web-*' --tag zone=a
   quorate members --status 'suspect|failed' -o json
 
-In a pattern, * matches any characters and | separates alternatives. Gossip status is only a hint:
-the cluster uses leases, not gossip, to decide that a node is lost.")]
+In a pattern, * matches any characters and | separates alternatives. A regular expression such as
+web-[0-9]+ works too, and must match the whole value. Gossip status is only a hint: the cluster uses
+leases, not gossip, to decide that a node is lost.")]
 pub(crate) struct MembersArgs {
     /// Only members whose name matches one of these
     #[arg(value_name = "PATTERN")]

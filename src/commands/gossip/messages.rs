@@ -124,6 +124,9 @@ pub(super) async fn ask_members(client: &mut ApiClient, args: QueryArgs) -> Resu
                 &json!({ "acks": acks, "answers": answers, "silent": silent, "unfinished": unfinished }),
             )?;
         }
+        OutputFormat::Table if acks.is_empty() && silent.is_empty() => {
+            print_note("0 asked: no running member matches; `quorate members` lists their names and tags");
+        }
         OutputFormat::Table => {
             let asked = acks.len() + silent.len();
             print_note(&format!("{asked} asked, {} reached, {} answered", acks.len(), answers.len()));

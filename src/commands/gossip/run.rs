@@ -18,6 +18,7 @@ use quorate_gossip::{
 };
 use quorate_host::local_discovery::{NodeLockFile, is_node_dir};
 use quorate_host::progress::print_progress;
+use quorate_host::subprocess::find_program;
 use quorate_host::telemetry::LogFormat;
 use quorate_host::{own_address, system, telemetry};
 use quorate_model::config::{Address, HandlerConfig, HandlerEvents};
@@ -94,7 +95,7 @@ fn parse_handler(text: &str) -> Result<(HandlerEvents, String), String> {
         Some((events, path)) => (events.parse()?, path),
         None => (HandlerEvents::default(), text),
     };
-    let path = std::path::absolute(path).ok().filter(|path| path.is_file());
+    let path = std::path::absolute(path).ok().filter(|path| path.is_file()).or_else(|| find_program(path));
     let path = path.and_then(|path| path.into_os_string().into_string().ok());
     Ok((events, path.ok_or("no such file; a handler is the path of a program, without arguments")?))
 }

@@ -2,8 +2,9 @@
 //! stdout. No shell takes part, and nothing that another member sent becomes an argument.
 
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -14,9 +15,9 @@ use quorate_host::file_modes::find_entry_open_to_others;
 use quorate_host::layout::DEFAULT_PATH;
 use quorate_host::system;
 use quorate_host::system::Account;
+use quorate_host::tether::{Tether, TetherOrder, TetherReport, TetherSettings};
 use quorate_model::config::HandlerConfig;
 use quorate_model::text::clean_line;
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 use tokio::sync::mpsc;
@@ -36,10 +37,10 @@ struct HandlerRun {
 pub(super) struct EventHandlers(Vec<(HandlerConfig, mpsc::Sender<HandlerRun>)>);
 
 impl EventHandlers {
-    pub(super) fn start(configs: &[HandlerConfig], dir: &Path) -> Self {
+    pub(super) fn start(configs: &[HandlerConfig], dir: &Path, is_node: bool) -> Self {
         let start = |config: &HandlerConfig| {
             let (queue, runs) = mpsc::channel(MAX_WAITING_RUNS);
-            tokio::spawn(serve_runs(config.clone(), dir.to_owned(), runs));
+            tokio::spawn(serve_runs(config.clone(), dir.to_owned(), is_node, runs));
             (config.clone(), queue)
         };
         Self(configs.iter().map(start).collect())
@@ -76,9 +77,14 @@ fn answer_if_query(event: &GossipEvent, gossip: &GossipHandle, output: Option<Ve
     }
 }
 
-async fn serve_runs(config: HandlerConfig, dir: PathBuf, mut runs: mpsc::Receiver<HandlerRun>) {
+async fn serve_runs(
+    config: HandlerConfig,
+    dir: PathBuf,
+    is_node: bool,
+    mut runs: mpsc::Receiver<HandlerRun>,
+) {
     while let Some(run) = runs.recv().await {
-        let output = run_handler(&config, &dir, &run).await.inspect_err(|error| {
+        let output = run_handler(&config, &dir, is_node, &run).await.inspect_err(|error| {
             let (kind, name) = name_gossip_event(&run.event).unwrap_or_default();
             tracing::warn!(
                 config.path,
@@ -92,20 +98,13 @@ async fn serve_runs(config: HandlerConfig, dir: PathBuf, mut runs: mpsc::Receive
     }
 }
 
-/// Kills a handler's process group when dropped, so on every exit path.
-struct HandlerGroup(Option<Pid>);
-
-impl Drop for HandlerGroup {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            // Usually the group is already empty.
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
-}
-
 /// Runs a handler and returns its stdout.
-async fn run_handler(config: &HandlerConfig, dir: &Path, run: &HandlerRun) -> anyhow::Result<Vec<u8>> {
+async fn run_handler(
+    config: &HandlerConfig,
+    dir: &Path,
+    is_node: bool,
+    run: &HandlerRun,
+) -> anyhow::Result<Vec<u8>> {
     let is_query = matches!(run.event, GossipEvent::Query(_));
     if let GossipEvent::Query(query) = &run.event {
         ensure!(
@@ -114,39 +113,46 @@ async fn run_handler(config: &HandlerConfig, dir: &Path, run: &HandlerRun) -> an
         );
     }
     let (name, tags) = run.gossip.read_engine(|engine, _| (engine.name().to_owned(), engine.tags().clone()));
-    let mut command = prepare_command(config)?;
-    for (key, value) in list_variables(&run.event, &name, &tags) {
-        command.env(format!("QUORATE_{key}"), &value).env(format!("SERF_{key}"), value);
-    }
-    let mut child = command.env("QUORATE_DATA_DIR", dir).spawn().context("it cannot be started")?;
-    let group = HandlerGroup(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
-    let stdin = child.stdin.take();
-    let stdout = child.stdout.take();
-    let stderr = child.stderr.take();
+    let (path, account) = resolve_handler(config)?;
+    let is_other_account = account.uid != rustix::process::geteuid().as_raw();
+    let settings =
+        TetherSettings { account: is_other_account.then_some((account.uid, account.gid)), deadline: None };
+    let mut tether = Tether::spawn(path.as_os_str(), &settings, |command| {
+        // The environment of a node, or of another account, may hold secrets.
+        prepare_command(command, &account, !is_node && !is_other_account);
+        for (key, value) in list_variables(&run.event, &name, &tags) {
+            command.env(format!("QUORATE_{key}"), &value).env(format!("SERF_{key}"), value);
+        }
+        command.env("QUORATE_DATA_DIR", dir);
+    })
+    .context("it cannot be started")?;
+    let stdin = tether.child.stdin.take();
+    let stdout = tether.child.stdout.take();
+    let stderr = tether.child.stderr.take();
     let write = async {
         if let Some(mut stdin) = stdin {
             // A handler that does not read is no failure.
             let _ = stdin.write_all(&format_input(&run.event)).await;
         }
     };
-    let wait = async {
-        let status = child.wait().await;
-        // Processes that the handler left behind would keep the pipes open.
-        drop(group);
-        status
-    };
     let all = async {
         tokio::join!(
             write,
-            wait,
+            tether.next_report(),
             read_head(stdout, MAX_ANSWER_BYTES + 1),
             read_head(stderr, MAX_LOGGED_BYTES)
         )
     };
-    let Ok(((), status, output, errors)) = timeout(Duration::from_millis(config.timeout.0), all).await else {
+    let Ok(((), report, output, errors)) = timeout(Duration::from_millis(config.timeout.0), all).await else {
         bail!("it did not end within {} and was killed", config.timeout);
     };
-    let status = status?;
+    let status = match report {
+        Some(TetherReport::Exited(status)) => ExitStatus::from_raw(status),
+        Some(TetherReport::NotStarted(why)) => bail!("it cannot be started: {why}"),
+        _ => bail!("it was stopped or killed"),
+    };
+    // A handler may restart a daemon, which has to keep running.
+    tether.send_order(TetherOrder::Release).await;
     ensure!(status.success(), "{status}: {}", String::from_utf8_lossy(&errors).trim());
     ensure!(
         !is_query || output.len() <= MAX_ANSWER_BYTES,
@@ -157,14 +163,14 @@ async fn run_handler(config: &HandlerConfig, dir: &Path, run: &HandlerRun) -> an
 
 /// Checks for problems that would make every run of this handler fail.
 pub fn check_handler(config: &HandlerConfig) -> anyhow::Result<()> {
-    prepare_command(config).map(drop).with_context(|| format!("the handler {} cannot run", config.path))
+    resolve_handler(config).map(drop).with_context(|| format!("the handler {} cannot run", config.path))
 }
 
-fn prepare_command(config: &HandlerConfig) -> anyhow::Result<Command> {
-    let own = Account::current()?;
+/// Returns the program of a handler, and the account that runs it.
+fn resolve_handler(config: &HandlerConfig) -> anyhow::Result<(PathBuf, Account)> {
     let account = match &config.user {
         Some(name) => Account::find(name)?.with_context(|| format!("there is no account {name:?}"))?,
-        None => own.clone(),
+        None => Account::current()?,
     };
     // Do not resolve symbolic links: a program may choose its behaviour by the name it is called by.
     let path = std::path::absolute(&config.path)?;
@@ -174,19 +180,21 @@ fn prepare_command(config: &HandlerConfig) -> anyhow::Result<Command> {
     {
         bail!("others than root can change {}; close it, or name a user for the handler", entry.display());
     }
-    let mut command = Command::new(path);
+    Ok((path, account))
+}
+
+/// `inherits` passes on the member's environment and working directory.
+fn prepare_command(command: &mut Command, account: &Account, inherits: bool) {
     command.env_clear().envs([("PATH", DEFAULT_PATH), ("LANG", "C.UTF-8"), ("HOME", &account.home)]);
-    if account.uid != own.uid {
-        command.uid(account.uid).gid(account.gid);
+    if inherits {
+        // These would direct a handler's own `quorate` commands away from its member.
+        let withheld = ["QUORATE_ENDPOINT", "QUORATE_CONTEXT", "QUORATE_SECRET_FILE"];
+        command.envs(std::env::vars_os().filter(|(name, _)| withheld.iter().all(|other| name != other)));
+    } else {
+        command.current_dir("/");
     }
-    command
-        .current_dir("/")
-        .process_group(0)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     system::with_original_umask(command.as_std_mut());
-    Ok(command)
 }
 
 /// Returns the environment variables of an event, without their `QUORATE_` or `SERF_` prefix.

@@ -45,7 +45,7 @@ pub fn start_member(
     let clock = TokioClock::default();
     let engine = GossipEngine::new(config, StartValues::from_system()?, clock.now())?;
     let events = broadcast::Sender::new(WATCHED_EVENTS);
-    let handlers = EventHandlers::start(handlers, dir);
+    let handlers = EventHandlers::start(handlers, dir, is_node);
     let reactions = MemberReactions { dir: dir.to_owned(), handlers, events: events.clone() };
     let (handle, running) = drive_engine(engine, transport, clock, reactions);
     Ok((LocalMember { handle, events, is_node }, running))
