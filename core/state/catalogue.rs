@@ -1,6 +1,7 @@
 //! Service discovery: the endpoints of each service, computed from State and this node's reports. Nothing is stored, so
 //! an entry cannot outlive its instance, and a node without quorum can still answer.
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
@@ -12,7 +13,7 @@ use serde::Serialize;
 use crate::{Claim, ServiceRecord, State, codec, find_address, slot_range};
 
 /// The tag of the endpoint that leads the session group named after the service.
-const LEADER_TAG: &str = "leader";
+pub const LEADER_TAG: &str = "leader";
 /// Begins the reason for leaving out an instance whose engine does not answer.
 const NOT_KNOWN: &str = "it is not known to run";
 
@@ -110,6 +111,17 @@ impl<'a> Catalogue<'a> {
         Self { state, observed, is_stale: !is_acknowledged, suspects: suspects.collect() }
     }
 
+    /// Marks every listing as stale if this node has not yet applied what the cluster decided in its absence.
+    #[must_use]
+    pub fn while_catching_up(self, is_catching_up: bool) -> Self {
+        Self { is_stale: self.is_stale || is_catching_up, ..self }
+    }
+
+    /// True if services may exist that this node does not know of.
+    pub fn is_stale(&self) -> bool {
+        self.is_stale
+    }
+
     /// Lists a service. A deployed service lists only its instances, so no program can divert its traffic by
     /// registering.
     pub fn list_service(&self, name: &ServiceName) -> Listing {
@@ -188,6 +200,10 @@ impl<'a> Catalogue<'a> {
                     continue;
                 }
                 let (host, port) = find_address(self.state, spec, node);
+                if self.is_foreign_loopback(&host, node) {
+                    listing.absent.push((id, format!("on {node}: its port is published only on {host}")));
+                    continue;
+                }
                 let leads = leader.is_some_and(|it| {
                     it.spec.identifier == id || (&it.spec.host, it.spec.port) == (&host, port)
                 });
@@ -207,6 +223,15 @@ impl<'a> Catalogue<'a> {
         }
         listing.is_stale |= has_unknown && listing.endpoints.is_empty();
         listing
+    }
+
+    /// True if `host` is a loopback address of another host. A caller that dialled it would reach its own host instead.
+    fn is_foreign_loopback(&self, host: &str, node: &NodeId) -> bool {
+        let is_loopback = |host: &str| host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+        let host_of =
+            |node: &NodeId| Some(self.state.nodes.get(node)?.facts.endpoints.first()?.host.as_str());
+        is_loopback(host)
+            && host_of(node).is_some_and(|own| !is_loopback(own) && Some(own) != host_of(&self.observed.me))
     }
 
     fn explain_absence(&self, slot: &SlotId, claim: &Claim, suspects: &Suspects<'_>) -> Option<String> {
@@ -256,6 +281,9 @@ impl<'a> Catalogue<'a> {
                 listing
                     .absent
                     .push((id, if *is_evicted { "it was evicted" } else { "it names no host" }.to_owned()));
+            } else if !can_be_dialled(&spec.host) {
+                let why = format!("callers cannot connect to {}; register the host's own address", spec.host);
+                listing.absent.push((id, why));
             } else {
                 let tags = list_tags(spec.tags.iter().map(String::as_str), leader_token.is_some());
                 listing.endpoints.push(ServiceEndpoint {
@@ -269,6 +297,23 @@ impl<'a> Catalogue<'a> {
             }
         }
         listing
+    }
+}
+
+/// False for an address that names no single host, such as the 0.0.0.0 that a server listens on, and for a mistyped one.
+fn can_be_dialled(host: &str) -> bool {
+    match host.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        Ok(IpAddr::V4(address)) => {
+            address.octets()[0] != 0 && !address.is_multicast() && !address.is_broadcast()
+        }
+        // A link-local address needs the name of an interface, which differs from host to host.
+        Ok(IpAddr::V6(address)) => {
+            !address.is_unspecified() && !address.is_multicast() && !address.is_unicast_link_local()
+        }
+        Err(_) => {
+            host.strip_suffix('.').unwrap_or(host).split('.').all(|label| (1..=63).contains(&label.len()))
+                && !host.chars().all(|c| c.is_ascii_digit() || c == '.')
+        }
     }
 }
 

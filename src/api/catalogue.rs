@@ -55,12 +55,13 @@ fn listing_to_proto(node_api: &dyn NodeApi, service: &str, tag: &str, listing: &
 #[tonic::async_trait]
 impl CatalogueService for CatalogueApi {
     async fn list_catalogue(&self, _: Request<ListCatalogueRequest>) -> CallResult<ListCatalogueResponse> {
+        let stale = self.0.is_catalogue_stale();
         let all = self.0.list_catalogue().await.map_err(ApiError::from)?;
         let items = all
             .iter()
             .map(|(name, listing)| listing_to_proto(&*self.0, name.as_str(), "", listing))
             .collect();
-        Ok(Response::new(ListCatalogueResponse { items }))
+        Ok(Response::new(ListCatalogueResponse { items, stale }))
     }
 
     async fn get_listing(&self, request: Request<GetListingRequest>) -> CallResult<proto::Listing> {

@@ -3,13 +3,15 @@
 use clap::Args;
 use quorate_proto::catalogue_service_client::CatalogueServiceClient;
 use quorate_proto::error::ApiError;
-use quorate_proto::{GetListingRequest, ListCatalogueRequest, Listing};
+use quorate_proto::{GetListingRequest, ListCatalogueRequest, ListCatalogueResponse, Listing};
 use quorate_state::format_address;
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
 use crate::output_format::{OutputFormat, print, print_json, print_note};
-use crate::table::{TextTable, format_duration};
+use crate::table::TextTable;
+
+const NOT_KNOWN: &str = "this node cannot tell whether there are endpoints; ask a node that has a quorum";
 
 #[derive(Debug, Args)]
 pub struct CatalogueArgs {
@@ -26,12 +28,12 @@ pub struct CatalogueArgs {
 pub(super) async fn show_catalogue(client: &mut ApiClient, args: CatalogueArgs) -> Result<(), ApiError> {
     let output = client.output;
     let Some(service) = args.service else {
-        let items =
-            write_call!(client, CatalogueServiceClient::list_catalogue, ListCatalogueRequest {})?.items;
+        let ListCatalogueResponse { items, stale } =
+            write_call!(client, CatalogueServiceClient::list_catalogue, ListCatalogueRequest {})?;
         return if output == OutputFormat::Json {
-            print_json(&json!({"items": items}))
+            print_json(&json!({"items": items, "stale": stale}))
         } else {
-            print_listings(items, "nothing is deployed or registered")
+            print_listings(items, if stale { NOT_KNOWN } else { "nothing is deployed or registered" })
         };
     };
     let mut request =
@@ -41,6 +43,7 @@ pub(super) async fn show_catalogue(client: &mut ApiClient, args: CatalogueArgs) 
         match output {
             _ if std::mem::replace(&mut request.index, listing.index.clone()) == listing.index => {}
             OutputFormat::Json => print_json(&listing)?,
+            OutputFormat::Table if listing.stale => print_listings(vec![listing], NOT_KNOWN)?,
             OutputFormat::Table => {
                 print_listings(vec![listing], &format!("nobody offers {}", request.service))?;
             }
@@ -50,11 +53,8 @@ pub(super) async fn show_catalogue(client: &mut ApiClient, args: CatalogueArgs) 
 }
 
 fn print_listings(listings: Vec<Listing>, empty: &str) -> Result<(), ApiError> {
-    if let Some(stale) = listings.iter().find(|it| it.stale) {
-        print_note(&format!(
-            "STALE: this node has heard no quorum for {}, and tells what it knew last",
-            format_duration(stale.age_ms)
-        ));
+    if listings.iter().any(|it| it.stale) {
+        print_note("STALE: this node lacks a quorum or recent reports, so it shows what it last knew");
     }
     let mut table = TextTable::new(["SERVICE", "ID", "ADDRESS", "NODE", "TAGS", "LEFT OUT"]);
     for Listing { service, endpoints, absent, .. } in listings {

@@ -220,7 +220,10 @@ impl ControlLoop {
         if !context.views.listings.is_empty() {
             self.last_activity = Instant::now();
             let context = context.clone();
-            self.compute(&input, move |it| context.views.listings.update_all(&it.state, &it.observed)).await;
+            self.compute(&input, move |it| {
+                context.views.listings.update_all(&context.open_catalogue(&it.state, &it.observed));
+            })
+            .await;
         }
         self.facts_sync.submit_changes(&input.state, &own);
         (self.session_expiry, self.cell_wakeup) = (None, None);

@@ -19,7 +19,7 @@ use quorate_model::level::FeatureLevel;
 use quorate_model::observation::{FenceTest, Observed, Verdicts};
 use quorate_model::session::SessionId;
 use quorate_model::spec::SpecDefaults;
-use quorate_state::catalogue::{Catalogue, Listing};
+use quorate_state::catalogue::Listing;
 use quorate_state::command::{Command, NodeAdmission, Proposal};
 use quorate_state::plan_report::{JointLoss, Preview};
 use quorate_state::{Answer, Reply, ReportedData, State, catalogue};
@@ -140,12 +140,18 @@ impl NodeApi for NodeHandle {
     }
 
     fn list_catalogue(&self) -> BoxFuture<'_, Result<Vec<(ServiceName, Listing)>, SubmitError>> {
-        self.ask_planner(|state, observed, _| {
-            let all = Catalogue::new(state, observed);
+        let context = self.0.clone();
+        self.ask_planner(move |state, observed, _| {
+            let all = context.open_catalogue(state, observed);
             let names = std::collections::BTreeSet::from_iter(catalogue::list_names(state));
             names.into_iter().map(|name| (name.clone(), all.list_service(name))).collect()
         })
         .boxed()
+    }
+
+    fn is_catalogue_stale(&self) -> bool {
+        let state = self.0.applied_state();
+        self.0.open_catalogue(&state, &self.0.observe_cluster(&state, boot_now())).is_stale()
     }
 
     fn assets(&self) -> &dyn quorate_api::ports::AssetApi {

@@ -304,6 +304,9 @@ pub trait NodeApi: Send + Sync + 'static {
     /// Returns the current listing of every service.
     fn list_catalogue(&self) -> BoxFuture<'_, Result<Vec<(ServiceName, Listing)>, SubmitError>>;
 
+    /// True if services or nodes may exist that this node does not know of.
+    fn is_catalogue_stale(&self) -> bool;
+
     /// The node's store for artifacts and secrets.
     fn assets(&self) -> &dyn super::AssetApi;
 }

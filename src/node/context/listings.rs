@@ -7,14 +7,37 @@ use std::time::{Duration, Instant};
 
 use quorate_model::ids::ServiceName;
 use quorate_model::observation::Observed;
+use quorate_model::units::Millis;
 use quorate_state::State;
 use quorate_state::catalogue::{Catalogue, Listing};
 use tokio::sync::watch;
 
+use super::NodeContext;
 use crate::lock::lock;
 
 /// How long a listing is kept without a watcher. DNS clients hold no subscription between two queries.
 const KEPT_UNWATCHED: Duration = Duration::from_secs(10);
+/// For this long, the entries that a new leader has not applied may be those of its predecessor.
+const NEW_LEADER_TIME: Millis = Millis(2_000);
+
+impl NodeContext {
+    /// Returns the catalogue. A node that returns hears of the quorum before it has applied the log, and must not deny
+    /// what was registered in its absence.
+    pub(crate) fn open_catalogue<'a>(&self, state: &'a State, observed: &'a Observed) -> Catalogue<'a> {
+        let is_catching_up = if observed.raft.leading {
+            let status = self.replica.status.borrow();
+            status.applied < status.last_log
+                && observed
+                    .raft
+                    .leading_since
+                    .is_none_or(|at| observed.now.duration_since(at) < NEW_LEADER_TIME)
+        } else {
+            self.replica.raft.member().is_ok()
+                && state.revision.0 < lock(&self.node_reports).revision_at_return
+        };
+        Catalogue::new(state, observed).while_catching_up(is_catching_up)
+    }
+}
 
 struct UsedListing {
     current: watch::Sender<Arc<Listing>>,
@@ -43,7 +66,7 @@ impl UsedListings {
         lock(&self.0).entry(service).or_insert(used).current.subscribe()
     }
 
-    pub fn update_all(&self, state: &State, observed: &Observed) {
+    pub fn update_all(&self, catalogue: &Catalogue<'_>) {
         let mut used = Vec::new();
         lock(&self.0).retain(|name, listing| {
             used.push((name.clone(), listing.current.clone()));
@@ -51,7 +74,6 @@ impl UsedListings {
                 || (listing.last_used.elapsed() < KEPT_UNWATCHED
                     && !listing.current.borrow().endpoints.is_empty())
         });
-        let catalogue = Catalogue::new(state, observed);
         for (name, current) in used {
             let new = catalogue.list_service(&name);
             if **current.borrow() != new {

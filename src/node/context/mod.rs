@@ -41,7 +41,7 @@ use quorate_model::observation::{NodeReport, Observed, RaftObserved};
 use quorate_model::units::BootMs;
 use quorate_raft::RaftRole;
 use quorate_state::State;
-use quorate_state::catalogue::{Catalogue, Listing};
+use quorate_state::catalogue::Listing;
 use tokio::sync::watch;
 
 use crate::context::leadership::Leadership;
@@ -209,7 +209,8 @@ impl NodeContext {
         }
         self.refresh_reports().await;
         let state = self.applied_state();
-        let first = Catalogue::new(&state, &self.observe_cluster(&state, boot_now())).list_service(&service);
+        let first =
+            self.open_catalogue(&state, &self.observe_cluster(&state, boot_now())).list_service(&service);
         let changes = self.views.listings.insert(service, first);
         self.wakeups.control.notify_one();
         changes

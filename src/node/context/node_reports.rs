@@ -18,6 +18,9 @@ use quorate_state::plan_report::{Subject, Waiting};
 
 use crate::peers::protocol::LeaderReport;
 
+/// After this long without a report from the leader, a node may have much of the log to catch up on.
+const LONG_ABSENCE: Millis = Millis(5_000);
+
 /// How long the leader has to keep answering that it does not know this node before the removal is believed.
 const REMOVAL_CONFIRMATION_TIME: Millis = Millis(3_000);
 
@@ -62,6 +65,9 @@ pub struct NodeReports {
     removed_since: Option<BootMs>,
     /// How old the leader's last quorum acknowledgement was when it last sent a message.
     pub leader_quorum_age: Option<Millis>,
+    last_leader_report: Option<BootMs>,
+    /// The leader's revision when this node first heard it after a start or a long absence.
+    pub revision_at_return: u64,
 }
 
 /// The values of `NodeReports::version` at which a node's status and its resource usage last changed.
@@ -227,6 +233,9 @@ impl NodeReports {
 
     /// Stores the reports that the leader forwards. This node's own report is newer and is kept.
     pub fn receive_leader_report(&mut self, me: &NodeId, leader_report: LeaderReport, now: BootMs) {
+        if self.last_leader_report.replace(now).is_none_or(|last| now.duration_since(last) > LONG_ABSENCE) {
+            self.revision_at_return = leader_report.revision.0;
+        }
         self.leader_heard = Some(now);
         self.removed_since = None;
         self.leader_quorum_age = leader_report.quorum_ack_age;
