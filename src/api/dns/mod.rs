@@ -1,33 +1,37 @@
 //! Serves the catalogue over DNS, on UDP and TCP. It answers only for its own domains, and never forwards a query.
 
+mod datagrams;
+mod messages;
+mod parent_names;
 mod zone;
 
+use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use hickory_server::Server;
-use hickory_server::net::runtime::Time;
-use hickory_server::proto::op::{Edns, Header, HeaderCounts, Metadata, OpCode, ResponseCode};
-use hickory_server::proto::rr::DNSClass;
-use hickory_server::proto::rr::rdata::opt::EdnsOption;
-use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
-use hickory_server::zone_handler::MessageResponseBuilder;
 use quorate_model::config::DnsConfig;
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
-use self::zone::{Zone, ZoneAnswer};
+use self::datagrams::DatagramSocket;
+use self::messages::{DnsTransport, MAX_QUERY_BYTES, respond};
+use self::zone::Zone;
 use crate::ports::NodeApi;
 
-/// The largest UDP payload that avoids IP fragmentation on common paths.
-const MAX_DATAGRAM_BYTES: u16 = 1_232;
-const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The EDNS option code for extended errors, and the error "stale answer" (RFC 8914).
-const STALE_ANSWER: (u16, [u8; 2]) = (15, [0, 3]);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after a socket error, such as a lack of file descriptors.
+const ERROR_DELAY: Duration = Duration::from_millis(20);
+const MAX_CONNECTIONS: usize = 512;
+const MAX_OPEN_DATAGRAMS: usize = 1_024;
 
 /// The bound UDP and TCP sockets of the DNS server.
 pub struct DnsPort {
-    datagrams: UdpSocket,
+    datagrams: DatagramSocket,
     listener: TcpListener,
     domains: Vec<String>,
 }
@@ -36,62 +40,72 @@ impl DnsPort {
     /// Binds the sockets to the configured address.
     pub async fn open(config: &DnsConfig) -> anyhow::Result<Self> {
         let address = std::net::SocketAddr::new(config.host, config.port);
-        let (datagrams, listener) = tokio::try_join!(UdpSocket::bind(address), TcpListener::bind(address))
-            .with_context(|| format!("dns: cannot listen on {address}"))?;
+        let (datagrams, listener) =
+            tokio::try_join!(DatagramSocket::bind(address), TcpListener::bind(address))
+                .with_context(|| format!("dns: cannot listen on {address}"))?;
         Ok(Self { datagrams, listener, domains: config.domains.clone() })
     }
 
-    /// Answers queries from this node's catalogue until the server fails.
+    /// Answers queries from this node's catalogue until the node ends.
     pub async fn serve(self, node: Arc<dyn NodeApi>) {
-        let mut server = Server::new(Zone { node, domains: self.domains });
-        server.register_socket(self.datagrams);
-        server.register_listener(self.listener, IDLE_TIMEOUT, 32);
-        if let Err(error) = server.block_until_done().await {
-            tracing::error!(%error, "DNS is not served any more");
-        }
+        let zone = Arc::new(Zone { node, domains: self.domains, started_at: Instant::now() });
+        tokio::join!(
+            serve_datagrams(Arc::new(self.datagrams), zone.clone()),
+            serve_connections(self.listener, zone)
+        );
     }
 }
 
-#[tonic::async_trait]
-impl RequestHandler for Zone {
-    async fn handle_request<R: ResponseHandler, T: Time>(
-        &self,
-        request: &Request,
-        mut reply: R,
-    ) -> ResponseInfo {
-        let answer = match request.request_info().map(|info| info.query.original()) {
-            _ if request.metadata.op_code != OpCode::Query => ZoneAnswer::with_code(ResponseCode::NotImp),
-            _ if request.edns.as_ref().is_some_and(|requested| requested.version() > 0) => {
-                ZoneAnswer::with_code(ResponseCode::BADVERS)
-            }
-            Ok(query) if matches!(query.query_class(), DNSClass::IN | DNSClass::ANY) => {
-                self.answer_question(query.name(), query.query_type()).await
-            }
-            Ok(_) => ZoneAnswer::with_code(ResponseCode::Refused),
-            Err(_) => ZoneAnswer::with_code(ResponseCode::FormErr),
+async fn serve_datagrams(socket: Arc<DatagramSocket>, zone: Arc<Zone>) {
+    let permits = Arc::new(Semaphore::new(MAX_OPEN_DATAGRAMS));
+    let mut buffer = vec![0; MAX_QUERY_BYTES.into()];
+    while let Ok(permit) = permits.clone().acquire_owned().await {
+        let Ok((length, path)) = socket.receive(&mut buffer).await else {
+            sleep(ERROR_DELAY).await;
+            continue;
         };
-        let mut metadata = Metadata::response_from_request(&request.metadata);
-        metadata.response_code = answer.code;
-        metadata.authoritative = matches!(answer.code, ResponseCode::NoError | ResponseCode::NXDomain);
-        let edns = request.edns.as_ref().map(|requested| {
-            let mut edns = Edns::new();
-            edns.set_max_payload(requested.max_payload().clamp(512, MAX_DATAGRAM_BYTES))
-                .set_rcode_high(answer.code.high());
-            if answer.is_stale {
-                edns.options_mut().insert(EdnsOption::Unknown(STALE_ANSWER.0, STALE_ANSWER.1.to_vec()));
+        let (query, socket, zone) = (buffer[..length].to_vec(), socket.clone(), zone.clone());
+        tokio::spawn(async move {
+            if let Some(response) = respond(&zone, &query, path.asked_address(), DnsTransport::Udp).await
+                && let Err(error) = socket.send(&response, &path).await
+            {
+                tracing::debug!(%error, "a DNS response could not be sent");
             }
-            edns
+            drop(permit);
         });
-        let response = MessageResponseBuilder::new(&request.queries, edns.as_ref()).build(
-            metadata,
-            &answer.records,
-            [],
-            &answer.authority,
-            &answer.additional,
-        );
-        reply
-            .send_response(response)
-            .await
-            .unwrap_or_else(|_| Header { metadata, counts: HeaderCounts::default() }.into())
     }
+}
+
+async fn serve_connections(listener: TcpListener, zone: Arc<Zone>) {
+    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+    loop {
+        let Ok((mut stream, _)) = listener.accept().await else {
+            sleep(ERROR_DELAY).await;
+            continue;
+        };
+        open.retain(|task| !task.is_finished());
+        if open.len() >= MAX_CONNECTIONS
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+        }
+        let zone = zone.clone();
+        open.push_back(tokio::spawn(async move {
+            // A broken stream fails on its first read instead.
+            let _ = stream.set_nodelay(true);
+            while let Ok(Ok(())) = timeout(IDLE_TIMEOUT, answer_next_query(&mut stream, &zone)).await {}
+        }));
+    }
+}
+
+async fn answer_next_query(stream: &mut TcpStream, zone: &Zone) -> io::Result<()> {
+    let length = stream.read_u16().await?;
+    if length > MAX_QUERY_BYTES {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut query = vec![0; length.into()];
+    stream.read_exact(&mut query).await?;
+    let asked = stream.local_addr()?.ip();
+    let response = respond(zone, &query, asked, DnsTransport::Tcp).await.ok_or(io::ErrorKind::InvalidData)?;
+    stream.write_all(&[&(response.len() as u16).to_be_bytes()[..], &response[..]].concat()).await
 }

@@ -1,26 +1,29 @@
 //! The DNS names and records of the catalogue, in the same forms as Consul's. Every record has a TTL of 0.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use hickory_server::proto::op::ResponseCode;
-use hickory_server::proto::rr::rdata::{CNAME, PTR, SOA, SRV};
+use hickory_server::proto::rr::rdata::{CNAME, NS, PTR, SOA, SRV};
 use hickory_server::proto::rr::{Name, RData, Record, RecordType};
 use quorate_model::ids::{NodeId, ServiceName};
 use quorate_state::State;
-use quorate_state::catalogue::{ServiceEndpoint, list_names};
+use quorate_state::catalogue::{ServiceEndpoint, list_names, weigh_endpoint};
 use rand::seq::SliceRandom;
 
-use crate::ports::{NodeApi, RaftView};
+use super::parent_names::{find_services_below, is_below};
+use crate::ports::NodeApi;
 
-/// The number of endpoints in an answer, chosen at random. This many fit in one TCP message with their addresses.
-const MAX_ENDPOINTS: usize = 128;
+/// The most endpoints in an answer. About this many fit in one TCP message with their addresses.
+const MAX_ENDPOINTS: usize = 512;
 const MAX_ALIASES: usize = 4;
 
 pub(super) struct Zone {
     pub node: Arc<dyn NodeApi>,
     pub domains: Vec<String>,
+    pub started_at: Instant,
 }
 
 #[derive(Default)]
@@ -49,9 +52,18 @@ fn to_name(text: &str) -> Option<Name> {
     Name::from_labels(text.trim_end_matches('.').split('.').map(str::as_bytes)).ok()
 }
 
-/// True if this node decides alone, and so needs to hear from nobody.
-fn is_only_voter(raft: &RaftView) -> bool {
-    raft.role == "leader" && raft.members.iter().filter(|member| member.voter).count() == 1
+/// Returns the address of a host, unless it takes another DNS server to find it.
+fn parse_host(host: &str) -> Option<IpAddr> {
+    let is_localhost = host.trim_end_matches('.').eq_ignore_ascii_case("localhost");
+    if is_localhost {
+        Some(Ipv4Addr::LOCALHOST.into())
+    } else {
+        host.parse().ok().map(|it: IpAddr| it.to_canonical())
+    }
+}
+
+fn has_tag(endpoint: &ServiceEndpoint, tag: Option<&str>) -> bool {
+    tag.is_none_or(|tag| endpoint.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
 }
 
 fn host_of_node<'a>(state: &'a State, node: &NodeId) -> Option<&'a str> {
@@ -59,15 +71,20 @@ fn host_of_node<'a>(state: &'a State, node: &NodeId) -> Option<&'a str> {
 }
 
 impl Zone {
-    pub async fn answer_question(&self, name: &Name, kind: RecordType) -> ZoneAnswer {
-        let mut answer = self.look_up(name, kind).await;
+    /// `asked` is the address at which the question arrived.
+    pub async fn answer_question(&self, name: &Name, kind: RecordType, asked: IpAddr) -> ZoneAnswer {
+        let mut answer = self.look_up(name, kind, asked).await;
         // Stub resolvers do not follow an alias themselves.
         let mut followed = vec![name.clone()];
         while let Some(RData::CNAME(CNAME(alias))) = answer.records.last().map(|record| record.data.clone())
             && followed.len() <= MAX_ALIASES
             && !followed.contains(&alias)
         {
-            let found = self.look_up(&alias, kind).await.records.into_iter();
+            let found = self.look_up(&alias, kind, asked).await;
+            if found.code == ResponseCode::ServFail {
+                return found;
+            }
+            let found = found.records.into_iter();
             answer.records.extend(
                 found.filter(|it| it.record_type().is_ip_addr() || it.record_type() == RecordType::CNAME),
             );
@@ -76,7 +93,7 @@ impl Zone {
         answer
     }
 
-    async fn look_up(&self, name: &Name, kind: RecordType) -> ZoneAnswer {
+    async fn look_up(&self, name: &Name, kind: RecordType, asked: IpAddr) -> ZoneAnswer {
         let state = self.node.applied_state();
         let text: String = name
             .iter()
@@ -103,17 +120,27 @@ impl Zone {
         }
         let [zone, server, contact] =
             ["", "ns.", "hostmaster."].map(|label| to_name(&format!("{label}{domain}")).unwrap_or_default());
-        let soa = RData::SOA(SOA::new(server, contact, state.revision.0 as u32, 3_600, 600, 86_400, 0));
+        let soa =
+            RData::SOA(SOA::new(server.clone(), contact, state.revision.0 as u32, 3_600, 600, 86_400, 0));
         let (subject, class) =
             inside.strip_suffix(".dc1").unwrap_or(inside).rsplit_once('.').unwrap_or_default();
         let found = match (subject.trim_start_matches('.'), class) {
-            ("", "" | "service" | "node" | "addr") => Some(ZoneAnswer::with_records(
-                name,
-                (inside.is_empty() && kind == RecordType::SOA).then(|| soa.clone()),
-            )),
-            (subject, "service") => self.answer_service(&state, name, kind, subject, domain).await,
+            _ if inside.is_empty() => {
+                let all = [soa.clone(), RData::NS(NS(server.clone()))].into_iter();
+                let wanted = all.filter(|data| kind == RecordType::ANY || data.record_type() == kind);
+                let glue = (kind == RecordType::NS).then(|| Record::from_rdata(server, 0, asked.into()));
+                Some(ZoneAnswer {
+                    additional: Vec::from_iter(glue),
+                    ..ZoneAnswer::with_records(name, wanted)
+                })
+            }
+            ("", "ns") => Some(answer_hosts(name, kind, &[&asked.to_string()])),
+            ("", "" | "service" | "node" | "addr") => Some(ZoneAnswer::default()),
+            (subject, "service") => self.answer_service_or_parent(&state, name, kind, subject, domain).await,
             (subject, tag) if tag.starts_with('_') => {
-                self.answer_service(&state, name, kind, &format!("{subject}.{class}"), domain).await
+                let subject = format!("{subject}.{tag}");
+                self.answer_service_or_parent(&state, name, kind, subject.trim_start_matches('.'), domain)
+                    .await
             }
             (subject, "node") => {
                 let host = state
@@ -121,18 +148,19 @@ impl Zone {
                     .keys()
                     .find(|node| node.as_str().eq_ignore_ascii_case(subject))
                     .and_then(|node| host_of_node(&state, node));
+                let is_parent = || state.nodes.keys().any(|node| is_below(&[node.as_str()], subject));
                 host.map(|host| answer_hosts(name, kind, &[host]))
+                    .or_else(|| is_parent().then(ZoneAnswer::default))
             }
             (subject, "addr") => {
                 parse_hex_address(subject).map(|address| answer_hosts(name, kind, &[&address.to_string()]))
             }
             _ => None,
         };
-        // A node that has not heard a leader for a whole lease cannot know which services and nodes were added since.
+        // A node that is out of contact with the quorum cannot know which services and nodes were added since.
         let is_unknown = || {
             (class == "service" || class == "node" || class.starts_with('_'))
-                && self.node.staleness_ms() > state.cluster.settings.terms.lease.0
-                && !is_only_voter(&self.node.raft_view())
+                && self.node.is_catalogue_stale()
         };
         let mut answer = found.unwrap_or_else(|| {
             ZoneAnswer::with_code(if is_unknown() { ResponseCode::ServFail } else { ResponseCode::NXDomain })
@@ -141,6 +169,29 @@ impl Zone {
             return answer;
         }
         answer.authority = answer.records.is_empty().then(|| Record::from_rdata(zone, 0, soa));
+        answer
+    }
+
+    async fn answer_service_or_parent(
+        &self,
+        state: &State,
+        name: &Name,
+        kind: RecordType,
+        subject: &str,
+        domain: &str,
+    ) -> Option<ZoneAnswer> {
+        let mut answer = self.answer_service(state, name, kind, subject, domain).await;
+        if answer.as_ref().is_some_and(|answer| answer.code != ResponseCode::NXDomain) {
+            return answer;
+        }
+        for (service, tag) in find_services_below(state, subject) {
+            let listing = self.node.watch_listing(service.clone()).await.borrow().clone();
+            if listing.endpoints.iter().any(|it| has_tag(it, tag)) {
+                return Some(ZoneAnswer::default());
+            } else if listing.is_stale {
+                answer = Some(ZoneAnswer::with_code(ResponseCode::ServFail));
+            }
+        }
         answer
     }
 
@@ -154,17 +205,29 @@ impl Zone {
     ) -> Option<ZoneAnswer> {
         let (service, tag) = find_service(state, subject)?;
         let listing = self.node.watch_listing(service).await.borrow().clone();
-        let has_tag = |it: &&ServiceEndpoint| {
-            tag.is_none_or(|tag| it.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
-        };
+        // A node that has just started knows only some of the endpoints, and a load balancer would remove the others.
+        let lease = Duration::from_millis(state.cluster.settings.terms.lease.0);
+        if listing.is_stale && self.started_at.elapsed() < lease {
+            return Some(ZoneAnswer::with_code(ResponseCode::ServFail));
+        }
         let mut seen = BTreeSet::new();
         let mut endpoints: Vec<_> = listing
             .endpoints
             .iter()
-            .filter(has_tag)
-            .filter(|it| seen.insert((&it.host, (kind == RecordType::SRV).then_some(it.port))))
+            .filter(|it| has_tag(it, tag))
+            .filter(|it| {
+                seen.insert((
+                    parse_host(&it.host).ok_or(&it.host),
+                    (kind == RecordType::SRV).then_some(it.port),
+                ))
+            })
             .collect();
-        endpoints.shuffle(&mut rand::rng());
+        if kind == RecordType::SRV {
+            // Every node cuts an answer that is too long to the same endpoints.
+            endpoints.sort_by_cached_key(|it| (it.port == 0, weigh_endpoint(&it.host, &it.id)));
+        } else {
+            endpoints.shuffle(&mut rand::rng());
+        }
         endpoints.truncate(MAX_ENDPOINTS);
         let answer = match kind {
             // Clients take NXDOMAIN as a fact. After SERVFAIL they ask the next server, or keep what they have.
@@ -198,8 +261,7 @@ fn find_service<'t>(state: &State, subject: &'t str) -> Option<(ServiceName, Opt
 
 /// Answers with the hosts that are IP addresses, or else with one CNAME. DNS does not allow both, or two CNAMEs.
 fn answer_hosts(name: &Name, kind: RecordType, hosts: &[&str]) -> ZoneAnswer {
-    let addresses: Vec<RData> =
-        hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok()).map(RData::from).collect();
+    let addresses: Vec<RData> = hosts.iter().filter_map(|host| parse_host(host)).map(RData::from).collect();
     if addresses.is_empty() {
         let alias = hosts.iter().filter_map(|host| to_name(host)).find(|host| host != name);
         return ZoneAnswer::with_records(name, alias.map(|host| RData::CNAME(CNAME(host))));
@@ -212,18 +274,19 @@ fn answer_hosts(name: &Name, kind: RecordType, hosts: &[&str]) -> ZoneAnswer {
 
 fn answer_ports(state: &State, name: &Name, domain: &str, endpoints: &[&ServiceEndpoint]) -> ZoneAnswer {
     let mut answer = ZoneAnswer::default();
-    for ServiceEndpoint { node, host, port, .. } in endpoints {
-        let address = host.parse::<IpAddr>().ok();
+    let mut targets = BTreeSet::new();
+    for ServiceEndpoint { node, host, port, .. } in endpoints.iter().filter(|it| it.port != 0) {
+        let address = parse_host(host);
         let target = match (address, node) {
             (None, _) => host.clone(),
             (_, Some(node)) if host_of_node(state, node) == Some(host) => format!("{node}.node.{domain}"),
             (Some(IpAddr::V4(address)), _) => format!("{:08x}.addr.{domain}", address.to_bits()),
             (Some(IpAddr::V6(address)), _) => format!("{:032x}.addr.{domain}", address.to_bits()),
         };
+        let is_new = targets.insert(target.clone());
         let Some(target) = to_name(&target) else { continue };
-        let glue = address
-            .map(|address| Record::from_rdata(target.clone(), 0, address.into()))
-            .filter(|glue| !answer.additional.contains(glue));
+        let glue =
+            address.filter(|_| is_new).map(|address| Record::from_rdata(target.clone(), 0, address.into()));
         answer.additional.extend(glue);
         answer.records.push(Record::from_rdata(name.clone(), 0, RData::SRV(SRV::new(1, 1, *port, target))));
     }
