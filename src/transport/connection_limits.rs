@@ -31,6 +31,9 @@ use crate::tls_accept::AcceptedStream;
 pub const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a write may stay blocked because the peer does not read.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long, and how much, a peer may keep sending after its response.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_DISCARDED_BYTES: usize = 128 << 20;
 /// How long to wait after a failed accept, typically because the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -316,6 +319,26 @@ impl Connected for LimitedConnection {
 }
 
 impl LimitedConnection {
+    /// Discards input until the peer closes the connection, for a limited time. Closing with unread input would reset
+    /// the connection, and a peer that is still sending would never read why its request was refused.
+    pub async fn close_gracefully(mut self) {
+        let mut discarded = 0;
+        let draining = std::future::poll_fn(|context| -> Poll<io::Result<()>> {
+            let mut buffer = [0; 16 << 10];
+            while discarded < MAX_DISCARDED_BYTES {
+                self.check_may_stay(context)?;
+                let mut part = ReadBuf::new(&mut buffer);
+                ready!(Pin::new(&mut self.stream).poll_read(context, &mut part))?;
+                if part.filled().is_empty() {
+                    break;
+                }
+                discarded += part.filled().len();
+            }
+            Poll::Ready(Ok(()))
+        });
+        drop(tokio::time::timeout(CLOSE_TIMEOUT, draining).await);
+    }
+
     /// Returns an error if the connection must be closed. Registers the task to be woken on eviction or timeout.
     fn check_may_stay(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if self.auth.0.is_closed.load(Ordering::Acquire) {

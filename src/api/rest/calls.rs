@@ -56,7 +56,9 @@ pub(super) async fn answer_call(
     let request = build_request(route, method.input(), url, body)?;
     if method.is_server_streaming() {
         let messages = open_call(api, call.name, request).await?;
-        return Ok(stream_answer(&method, messages, span.map_or(Duration::MAX, Duration::from_millis)));
+        let stream = stream_answer(&method, messages, span.map_or(Duration::MAX, Duration::from_millis));
+        // Without this header, nginx holds a stream back until its buffer is full.
+        return Ok(([("x-accel-buffering", "no")], stream).into_response());
     }
     let outcome = match (call.dry_run.filter(|_| is_dry_run), options) {
         (Some(DryRun::Call(name)), _) => make_call(api, name, request).await,

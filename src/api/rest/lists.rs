@@ -24,7 +24,8 @@ use crate::lookup::not_found_error;
 use crate::read;
 
 pub(super) const INDEX_HEADER: &str = "quorate-index";
-const DEFAULT_WAIT_MS: u64 = 60_000;
+/// With its jitter, this is below the usual timeouts of proxies: 60 s in nginx, and 50 s in Debian's HAProxy.
+const DEFAULT_WAIT_MS: u64 = 45_000;
 const MAX_WAIT_MS: u64 = 600_000;
 
 /// One list of the view. A request with an id selects a single row.

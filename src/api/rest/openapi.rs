@@ -98,7 +98,11 @@ fn describe_list(schemas: &mut SchemaGenerator, list: &ViewList, is_one: bool) -
             json!({"type": "string"}),
             "The header of an earlier answer: wait for a change.",
         ),
-        query_parameter("wait_ms", whole_number(u64::MAX), "For so long; a minute by default, ten at most."),
+        query_parameter(
+            "wait_ms",
+            whole_number(u64::MAX),
+            "For so long; 45 s by default, ten minutes at most.",
+        ),
     ];
     parameters.extend(is_one.then(|| {
         path_parameter("id", if list.noun == "operation" { whole_number(u64::MAX) } else { text_like(NAME) })

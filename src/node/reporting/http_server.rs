@@ -65,10 +65,16 @@ async fn serve_request(mut connection: LimitedConnection, routes: Router) {
             let _ = refuse.try_send(status);
         }
     });
-    let status = tokio::select! {
-        _ = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(metered), answer) => return,
-        Some(status) = refusals.recv() => status,
+    let refusal = tokio::select! {
+        served = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(metered), answer) => match served {
+            Ok(()) => None,
+            Err(_) => return,
+        },
+        Some(status) = refusals.recv() => Some(status),
     };
-    // A caller that has gone needs no answer.
-    drop(refuse_head(connection, status).await);
+    match refusal {
+        // A caller that has gone needs no answer.
+        Some(status) => drop(refuse_head(connection, status).await),
+        None => connection.close_gracefully().await,
+    }
 }
