@@ -172,6 +172,13 @@ impl IncidentTracker {
         self.unrecorded = Some(incident);
     }
 
+    /// Keeps the next retry on this node, because the other nodes do not know that a receiver has asked for a pause.
+    pub fn keep_retry_here(&mut self, view: &ClusterView) {
+        if let Some(sender) = self.unrecorded.as_mut().and_then(|it| it.delivery.sender.as_mut()) {
+            sender.clone_from(&view.me);
+        }
+    }
+
     fn is_attempt_due(&mut self, delivery: &Delivery, now: BootMs) -> bool {
         if self.retry.0 != delivery.failures {
             let delay = ((1 << delivery.failures.min(10)) - 1) * 500;

@@ -69,8 +69,10 @@ impl ConfigFile<'_> {
 
     pub(super) fn parse_traces(&self) -> Option<HttpTarget> {
         let mut target = parse_target(&self.get("traces.endpoint")?, self.get("traces.headers"))?;
-        let base = target.url.0.trim_end_matches('/').trim_end_matches("/v1/traces");
-        target.url.0 = format!("{base}/v1/traces");
+        let (path, query) =
+            target.url.0.split_at(target.url.0.find(['?', '#']).unwrap_or(target.url.0.len()));
+        let base = path.trim_end_matches('/').trim_end_matches("/v1/traces");
+        target.url.0 = format!("{base}/v1/traces{query}");
         Some(target)
     }
 }

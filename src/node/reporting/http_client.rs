@@ -1,24 +1,87 @@
 //! Posts JSON to a server named in a node's config file. Errors never include the URL, which may be a secret.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, USER_AGENT};
+use futures::StreamExt;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, RETRY_AFTER, USER_AGENT};
+use http::{Response, StatusCode};
+use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
 use quorate_host::host_tls::{connect_tls, verifying_config};
 use quorate_host::http_request::{Connection, send_http_request};
 use quorate_model::config::HttpTarget;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 use url::{Position, Url};
 
-/// Succeeds on a status of 2xx. Follows no redirect.
-pub async fn post_json(target: &HttpTarget, body: String, limit: Duration) -> Result<(), String> {
-    let sent = tokio::time::timeout(limit, send_request(target, body)).await;
-    sent.map_err(|_| format!("no answer within {} s", limit.as_secs()))?.map_err(|error| format!("{error:#}"))
+const MAX_BODY_BYTES: usize = 4_096;
+const BODY_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3_600);
+
+/// Why a message was not delivered.
+#[derive(Debug, Default)]
+pub struct DeliveryError {
+    /// The cause, which viewers may read.
+    pub message: String,
+    /// The response's status; `None` if there was no response.
+    pub status: Option<StatusCode>,
+    /// The pause that the server asked for.
+    pub retry_after: Option<Duration>,
+    /// The beginning of the response. It may repeat the URL, so it belongs only in the node's log.
+    pub body: String,
 }
 
-async fn send_request(target: &HttpTarget, body: String) -> anyhow::Result<()> {
+impl From<String> for DeliveryError {
+    fn from(message: String) -> Self {
+        Self { message, ..Self::default() }
+    }
+}
+
+/// Succeeds on a status of 2xx, and returns the beginning of the response. Follows no redirect.
+pub async fn post_json(target: &HttpTarget, body: String, limit: Duration) -> Result<String, DeliveryError> {
+    let (response, _connection) = timeout(limit, send_request(target, body))
+        .await
+        .map_err(|_| format!("no answer within {} s", limit.as_secs()))?
+        .map_err(|error| format!("{error:#}"))?;
+    let status = response.status();
+    let retry_after = response.headers().get(RETRY_AFTER).and_then(|it| parse_retry_after(it.to_str().ok()?));
+    let body = read_beginning(response.into_body()).await;
+    if status.is_success() {
+        return Ok(body);
+    }
+    Err(DeliveryError { message: format!("it answered {status}"), status: Some(status), retry_after, body })
+}
+
+/// Parses a date or a number of seconds. Some chat services send a fraction.
+fn parse_retry_after(text: &str) -> Option<Duration> {
+    let pause = match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok()?,
+        Err(_) => httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok()?,
+    };
+    Some(pause.min(MAX_RETRY_AFTER))
+}
+
+/// The status alone decides the outcome, so a slow or broken body is not an error.
+async fn read_beginning(body: Incoming) -> String {
+    let parts = axum::body::Body::new(body).into_data_stream().take_until(tokio::time::sleep(BODY_TIMEOUT));
+    let mut parts = std::pin::pin!(parts);
+    let mut bytes = Vec::new();
+    while bytes.len() < MAX_BODY_BYTES
+        && let Some(Ok(part)) = parts.next().await
+    {
+        bytes.extend_from_slice(&part);
+    }
+    bytes.truncate(MAX_BODY_BYTES);
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+async fn send_request(
+    target: &HttpTarget,
+    body: String,
+) -> anyhow::Result<(Response<Incoming>, AbortOnDropHandle<hyper::Result<()>>)> {
     let url = Url::parse(&target.url.0).context("its URL cannot be read")?;
     let mut request = http::Request::post(&url[Position::BeforePath..Position::AfterQuery])
         .header(HOST, &url[Position::BeforeHost..Position::AfterPort])
@@ -42,7 +105,5 @@ async fn send_request(target: &HttpTarget, body: String) -> anyhow::Result<()> {
         "https" => Box::new(connect_tls(stream, host, verifying_config()?).await?),
         _ => Box::new(stream),
     };
-    let status = send_http_request(stream, request).await?.0.status();
-    ensure!(status.is_success(), "it answered {status}");
-    Ok(())
+    Ok(send_http_request(stream, request).await?)
 }

@@ -1,6 +1,7 @@
 //! Sends the notification of an incident to webhooks, programs and mailboxes. The caller decides when one is due.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::join_all;
@@ -9,14 +10,18 @@ use quorate_host::subprocess::{ProgramCall, find_program, run_program};
 use quorate_model::config::NotifyReceiver;
 use quorate_model::ids::NodeId;
 use quorate_model::plugin::plugin_name;
+use quorate_model::text::clean_line;
 use quorate_state::ClusterRecord;
 use quorate_state::incident::{Incident, IncidentStatus};
 use quorate_view::Severity;
 use serde_json::{Value, json};
 
-use crate::reporting::http_client::post_json;
+use crate::reporting::http_client::{DeliveryError, post_json};
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The receivers that have asked for a pause, each with its end and the error to report meanwhile.
+pub type PausedReceivers = BTreeMap<String, (Instant, String)>;
 
 /// Sends the notification concurrently to all receivers that have not had it. Returns the outcome for each.
 pub async fn notify_receivers(
@@ -24,14 +29,33 @@ pub async fn notify_receivers(
     cluster: &ClusterRecord,
     node: &NodeId,
     incident: &Incident,
+    paused: &mut PausedReceivers,
 ) -> Vec<(String, Result<(), String>)> {
     let message = &build_message(cluster, node, incident);
     let due = receivers.iter().filter(|(name, _)| !incident.delivery.reached.contains(name));
     let mut sending = Vec::new();
+    let mut outcomes = Vec::new();
+    paused.retain(|_, (until, _)| *until > Instant::now());
     for (name, receiver) in due {
-        sending.push(async move { (name.clone(), send_message(receiver, message).await) });
+        match paused.get(name) {
+            Some((_, why)) => outcomes.push((name.clone(), Err(why.clone()))),
+            None => sending.push(async move { (name.clone(), send_message(receiver, message).await) }),
+        }
     }
-    join_all(sending).await
+    for (name, outcome) in join_all(sending).await {
+        let outcome = outcome.map_err(|DeliveryError { mut message, retry_after, body, .. }| {
+            if !body.is_empty() {
+                tracing::error!("{name} says: {:.300}", clean_line(&body));
+            }
+            if let Some(pause) = retry_after {
+                message = format!("{message}, and asked for a pause of {:.0} s", pause.as_secs_f64());
+                paused.insert(name.clone(), (Instant::now() + pause, message.clone()));
+            }
+            message
+        });
+        outcomes.push((name, outcome));
+    }
+    outcomes
 }
 
 fn build_message(cluster: &ClusterRecord, node: &NodeId, incident: &Incident) -> Value {
@@ -70,16 +94,18 @@ fn quote_for_chat(text: &str) -> String {
     )
 }
 
-async fn send_message(receiver: &NotifyReceiver, message: &Value) -> Result<(), String> {
+async fn send_message(receiver: &NotifyReceiver, message: &Value) -> Result<(), DeliveryError> {
     let text_of = |field: &str| message[field].as_str().unwrap_or_default().to_owned();
     let (command, input) = match receiver {
-        NotifyReceiver::Webhook(target) => return post_json(target, message.to_string(), SEND_TIMEOUT).await,
+        NotifyReceiver::Webhook(target) => {
+            return post_json(target, message.to_string(), SEND_TIMEOUT).await.map(drop);
+        }
         NotifyReceiver::Command(command) => (command, format!("{message}\n")),
         NotifyReceiver::Mail(to, command) => {
             (command, format_mail(to, &text_of("title"), &text_of("details")))
         }
     };
-    let (program, arguments) = command.split_first().ok_or("its command is empty")?;
+    let (program, arguments) = command.split_first().ok_or_else(|| "its command is empty".to_owned())?;
     if let Some(name) = plugin_name(program) {
         return call_plugin::<Value>(
             name,
@@ -88,7 +114,8 @@ async fn send_message(receiver: &NotifyReceiver, message: &Value) -> Result<(), 
             SEND_TIMEOUT,
         )
         .await
-        .map(drop);
+        .map(drop)
+        .map_err(DeliveryError::from);
     }
     let variables = [
         ("QUORATE_INCIDENT", "incident"),
@@ -109,7 +136,7 @@ async fn send_message(receiver: &NotifyReceiver, message: &Value) -> Result<(), 
     }
     // The program's output may hold credentials, and the error is shown to viewers.
     tracing::error!("{program} says: {}", output.describe_output());
-    Err(format!("{program} failed ({}); the node's log has its output", output.status))
+    Err(format!("{program} failed ({}); the node's log has its output", output.status).into())
 }
 
 /// Subject and text are encoded, so that no line is too long and nothing in them becomes a header.

@@ -12,7 +12,7 @@ use quorate_view::{IncidentStep, IncidentTracker, Severity};
 use super::view_publisher::QuietViewer;
 use crate::context::NodeContext;
 use crate::leader::proposals;
-use crate::reporting::notifications::notify_receivers;
+use crate::reporting::notifications::{PausedReceivers, notify_receivers};
 
 const UNRECORDED_FILE: &str = "incident.json";
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,6 +24,7 @@ pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
     let mut unrecorded: Option<Incident> =
         tokio::fs::read(&file).await.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
     let mut tracker = IncidentTracker::new(config, unrecorded.clone());
+    let mut paused = PausedReceivers::new();
     let mut viewer = QuietViewer::default();
     let mut ticker = aligned_interval(Duration::from_millis((config.after.0 / 10).min(1_000)));
     while !config.receivers.is_empty() && !*context.wakeups.stopping.borrow() {
@@ -56,8 +57,11 @@ pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
                 drop(proposals::submit(&context, &proposal, SUBMIT_TIMEOUT).await);
             }
             Some(IncidentStep::Deliver(incident)) => {
-                let outcomes = send_notification(&context, &incident).await;
+                let outcomes = send_notification(&context, &incident, &mut paused).await;
                 tracker.note_delivery(&view, incident, outcomes);
+                if !paused.is_empty() {
+                    tracker.keep_retry_here(&view);
+                }
                 // Record the delivery without delay. If this node dies before that, another node sends the notification
                 // again.
                 continue;
@@ -68,10 +72,15 @@ pub(crate) async fn watch_alerts(context: Arc<NodeContext>) {
     }
 }
 
-async fn send_notification(context: &NodeContext, incident: &Incident) -> Vec<(String, Result<(), String>)> {
+async fn send_notification(
+    context: &NodeContext,
+    incident: &Incident,
+    paused: &mut PausedReceivers,
+) -> Vec<(String, Result<(), String>)> {
     let receivers = &context.options.config.notify.receivers;
     let outcomes =
-        notify_receivers(receivers, &context.applied_state().cluster, context.node_id(), incident).await;
+        notify_receivers(receivers, &context.applied_state().cluster, context.node_id(), incident, paused)
+            .await;
     for (receiver, outcome) in &outcomes {
         match outcome {
             Ok(()) => {
@@ -105,6 +114,7 @@ pub(crate) async fn test_receivers(context: &NodeContext) -> Vec<(String, Result
             notification,
             delivery: Delivery::default(),
         },
+        &mut PausedReceivers::new(),
     )
     .await
 }
