@@ -1,7 +1,8 @@
 //! Reads registry credentials from the files that `docker login` and `podman login` write, as described in
-//! containers-auth.json(5). Only inline entries are read; credential helpers are not called.
+//! containers-auth.json(5). A file holds a login itself, or names the credential helper that has it.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 
 use base64::Engine as _;
@@ -12,10 +13,14 @@ use http::HeaderValue;
 use quorate_host::system::read_text;
 use serde::Deserialize;
 
+use super::credential_helpers::ask_helper;
+
 #[derive(Deserialize, Default)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct RegistryAuthFile {
     auths: BTreeMap<String, RegistryLogin>,
+    cred_helpers: Option<BTreeMap<String, String>>,
+    creds_store: Option<String>,
 }
 
 #[derive(Deserialize, Default)]
@@ -27,6 +32,8 @@ struct RegistryLogin {
 
 /// Docker's own registry, as images and these files name it.
 const DOCKER_HUB: &str = "docker.io";
+/// The name under which `docker login` stores the login for that registry.
+const DOCKER_HUB_SERVER: &str = "https://index.docker.io/v1/";
 const DOCKER_HUB_HOSTS: [&str; 3] = [DOCKER_HUB, "index.docker.io", "registry-1.docker.io"];
 
 /// The header that carries credentials to an engine.
@@ -73,13 +80,57 @@ fn normalize_key(key: &str) -> String {
     if is_address || path.is_empty() { host.to_owned() } else { format!("{host}/{path}") }
 }
 
-/// Returns the credentials for an image: the most specific matching entry in the first file that has a match.
-pub(super) fn find_credentials(files: &[PathBuf], image: &str) -> Option<DockerCredentials> {
-    files.iter().find_map(|file| parse_credentials(&read_text(file).ok()?, image))
+/// Returns the credentials for an image from the first file that has any, or else the reason why there are none.
+pub(super) async fn find_credentials(files: &[PathBuf], image: &str) -> Result<DockerCredentials, String> {
+    let registry = image_registry(image);
+    let mut problem = None;
+    for path in files {
+        let file = match read_text(path).and_then(|text| parse_file(&text)) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => {
+                problem.get_or_insert(format!("{} cannot be read: {error}", path.display()));
+                continue;
+            }
+        };
+        if let Some((helper, server)) = find_helper(&file, registry) {
+            match ask_helper(helper, server).await {
+                Ok(login) => {
+                    return Ok(DockerCredentials { serveraddress: Some(registry.to_owned()), ..login });
+                }
+                Err(error) => problem = Some(format!("{error:#}")),
+            }
+        }
+        if let Some(login) = find_inline_login(&file, image) {
+            return Ok(login);
+        }
+    }
+    let files = Vec::from_iter(files.iter().map(|path| path.display().to_string()));
+    Err(problem.unwrap_or_else(|| format!("there is none in {}", files.join(" or "))))
 }
 
-fn parse_credentials(text: &str, image: &str) -> Option<DockerCredentials> {
-    let file: RegistryAuthFile = serde_json::from_str(text).ok()?;
+/// The parser's own message could quote a secret, so an error names only the line.
+fn parse_file(text: &str) -> io::Result<RegistryAuthFile> {
+    serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        .map_err(|error| io::Error::other(format!("its JSON has a mistake in line {}", error.line())))
+}
+
+/// Returns the helper for a registry, and the name under which the helper stores the registry's login.
+fn find_helper<'f>(file: &'f RegistryAuthFile, registry: &'f str) -> Option<(&'f str, &'f str)> {
+    let own = file.cred_helpers.iter().flatten().find(|(key, _)| normalize_key(key) == registry);
+    let (helper, server) = match own {
+        Some((key, helper)) => (helper, key.as_str()),
+        None if registry == DOCKER_HUB => (file.creds_store.as_ref()?, DOCKER_HUB_SERVER),
+        None => {
+            let key = file.auths.keys().find(|key| normalize_key(key) == registry);
+            (file.creds_store.as_ref()?, key.map_or(registry, String::as_str))
+        }
+    };
+    (!helper.is_empty()).then_some((helper.as_str(), server))
+}
+
+/// Returns the most specific matching entry.
+fn find_inline_login(file: &RegistryAuthFile, image: &str) -> Option<DockerCredentials> {
     let repository = full_repository(image);
     let covers = |name: &str| {
         repository.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -122,6 +173,10 @@ pub(super) fn encode_for_engine(mut request: BollardRequest) -> BollardRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse_credentials(text: &str, image: &str) -> Option<DockerCredentials> {
+        find_inline_login(&parse_file(text).ok()?, image)
+    }
 
     fn users(entries: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
         let auths: serde_json::Map<String, serde_json::Value> = entries

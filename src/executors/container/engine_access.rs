@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
+use bollard::{API_DEFAULT_VERSION, Docker};
 use quorate_host::file_owners::FileOwners;
 use quorate_host::ports::{CgroupPlacement, EngineFact};
 use quorate_host::system::{Account, process_users};
@@ -240,20 +240,6 @@ pub(super) async fn find_engine(
     }))
 }
 
-/// The newest API version that both sides support.
-fn common_api_version(theirs: &str) -> ClientVersion {
-    let newest = API_DEFAULT_VERSION;
-    let number = |text: &str| text.parse::<usize>().ok();
-    match theirs.split_once('.').map(|(major, minor)| (number(major), number(minor))) {
-        Some((Some(major_version), Some(minor_version)))
-            if (major_version, minor_version) < (newest.major_version, newest.minor_version) =>
-        {
-            ClientVersion { major_version, minor_version }
-        }
-        _ => ClientVersion { major_version: newest.major_version, minor_version: newest.minor_version },
-    }
-}
-
 async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<ReachableEngine, Unavailable> {
     let kind = engine_name(engine);
     let unusable = |why: String| {
@@ -278,10 +264,11 @@ async fn connect_engine(engine: ContainerEngine, socket: &Path) -> Result<Reacha
     }
     let info: EngineInfo =
         raw_api::get_json(socket, "/info").await.map_err(|why| unusable(why.into_message()))?;
-    let api_version = common_api_version(&ping.api_version);
-    let docker = Docker::connect_with_unix(&socket.display().to_string(), REQUEST_TIMEOUT_S, &api_version)
-        .map_err(|error| unusable(error.to_string()))?
-        .with_request_modifier(encode_for_engine);
+    // The library puts no version into its requests, so each engine answers in its own newest form.
+    let docker =
+        Docker::connect_with_unix(&socket.display().to_string(), REQUEST_TIMEOUT_S, API_DEFAULT_VERSION)
+            .map_err(|error| unusable(error.to_string()))?
+            .with_request_modifier(encode_for_engine);
     let metadata = std::fs::metadata(socket).map_err(|error| unusable(error.to_string()))?;
     let is_reported =
         info.rootless || info.security_options.iter().flatten().any(|one| one.contains("rootless"));

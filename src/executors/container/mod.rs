@@ -3,6 +3,7 @@
 //! run.
 
 mod create_request;
+mod credential_helpers;
 mod credentials;
 mod engine_access;
 mod errors;

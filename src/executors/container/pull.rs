@@ -37,14 +37,17 @@ pub(super) async fn ensure_image(
     report_progress(format!("pulling {image}"));
     let options =
         CreateImageOptions { from_image: Some(with_default_tag(image)), ..CreateImageOptions::default() };
-    let mut events =
-        reached.docker.create_image(Some(options), None, credentials::find_credentials(files, image));
+    // A public image needs no login, so a missing one matters only if the pull fails.
+    let login = credentials::find_credentials(files, image).await;
+    let describe_failure =
+        |why: &str| describe_pull_failure(image, why, login.as_ref().err().map(String::as_str));
+    let mut events = reached.docker.create_image(Some(options), None, login.clone().ok());
     let mut progress = PullProgress::new(reached.engine);
     let mut last_reported = String::new();
     while let Some(event) = events.next().await {
-        let event = event.map_err(|error| describe_pull_failure(image, &errors::describe_error(&error)))?;
+        let event = event.map_err(|error| describe_failure(&errors::describe_error(&error)))?;
         if let Some(why) = event.error_detail.as_ref().and_then(|detail| detail.message.as_deref()) {
-            return Err(describe_pull_failure(image, why));
+            return Err(describe_failure(why));
         }
         progress.record_layer(&event);
         let message = progress.describe_pull(image);
@@ -58,16 +61,22 @@ pub(super) async fn ensure_image(
         .docker
         .inspect_image(image)
         .await
-        .map_err(|error| describe_pull_failure(image, &errors::describe_error(&error)))?;
+        .map_err(|error| describe_failure(&errors::describe_error(&error)))?;
     Ok(())
 }
 
-fn describe_pull_failure(image: &str, why: &str) -> String {
+fn describe_pull_failure(image: &str, why: &str, missing_login: Option<&str>) -> String {
     let registry = credentials::image_registry(image);
     let why = why.trim();
-    let denied = ["denied", "unauthorized", "authentication"].iter().any(|word| why.contains(word));
-    let remedy = if denied {
-        format!("log in to {registry} on this node, or name an image that may be fetched")
+    let words =
+        ["denied", "unauthorized", "authentication", "auth credentials", "forbidden", "failed to authorize"];
+    let denied = words.iter().any(|word| why.to_lowercase().contains(word));
+    let remedy = if let Some(cause) = missing_login.filter(|_| denied) {
+        format!("no login was sent: {cause}; log in to {registry} as the node's account")
+    } else if denied {
+        format!(
+            "the node's login was refused; log in to {registry} again as the node's account, or check the image's name"
+        )
     } else {
         format!(
             "see that the name is right and that {registry} can be reached from this node, or load the image by hand"

@@ -38,8 +38,6 @@ impl RawApiError {
 pub(super) struct PingReply {
     pub(super) is_podman: bool,
     pub(super) version: String,
-    /// The newest version of its API.
-    pub(super) api_version: String,
 }
 
 /// Pings an engine. Engines answer a ping immediately, even on a busy host.
@@ -51,7 +49,7 @@ pub(super) async fn ping_engine(socket: &Path) -> Result<PingReply, RawApiError>
     // As in `Libpod/4.3.1 (linux)` or `Docker/20.10.24+dfsg1 (linux)`.
     let version = word("server").split(['/', ' ', '+', '~']).nth(1).unwrap_or_default().to_owned();
     let podman = head.contains_key("libpod-api-version");
-    Ok(PingReply { is_podman: podman, version, api_version: word("api-version").to_owned() })
+    Ok(PingReply { is_podman: podman, version })
 }
 
 /// Gets `path` and reads its JSON.
