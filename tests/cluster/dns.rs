@@ -5,6 +5,7 @@ use std::process::Command;
 use quorate_rig::parts::require;
 
 use crate::cluster::foreign::{Curl, run_to_success};
+use crate::cluster::proxies::register;
 use crate::cluster::rig::{Cluster, free_ports};
 
 /// What dig says, with single blanks between the words.
@@ -18,7 +19,7 @@ pub fn run_dig(port: u16, question: &str) -> String {
 fn start_registry(dns: &str) -> Cluster {
     let cluster =
         Cluster::prepared(1).also(0, &format!("dns: {{{dns}, domains: [quorate, Consul.]}}\n")).form();
-    cluster.deploy(0, "name: Shop.eu\nlabels: {tags: 'blue, v1.2'}\nspec: {command: [sleep, '600'], port: 8080}\n---\nname: down\nspec: {command: [/none]}");
+    cluster.deploy(0, "name: Shop.eu\nlabels: {tags: 'blue, v1.2'}\nspec: {command: [sleep, '600'], port: 8080}\n---\nname: down\nspec: {command: [/none]}\n---\nname: portless\nspec: {command: [sleep, '600']}");
     let curl = Curl::of_node(&cluster, 0);
     let named = [
         ("cache", "192.0.2.7"),
@@ -29,6 +30,11 @@ fn start_registry(dns: &str) -> Cluster {
         ("hosted", "b.example"),
         ("inner", "n1.node.quorate"),
         ("outer", "inner.service.quorate"),
+        ("local", "localhost"),
+        ("nowhere", "0.0.0.0"),
+        ("nowhere", "::"),
+        ("nowhere", "224.0.0.1"),
+        ("nowhere", "10.0.0.256"),
         ("ring", "ring.service.quorate"),
         ("Shop.eu", "192.0.2.66"),
         ("blue.shop.eu", "192.0.2.66"),
@@ -40,6 +46,7 @@ fn start_registry(dns: &str) -> Cluster {
         curl.expect_json(&format!(r#"POST /sessions/{group} {{"identifier": "p{at}", "host": "{host}", "port": 70, "campaign": true, "ttl_ms": 600000}}"#), 200);
     }
     cluster.await_text("catalogue", "Shop.eu/0 127.0.0.1:8080");
+    cluster.await_text("catalogue", "portless/0 127.0.0.1");
     cluster
 }
 
@@ -79,6 +86,23 @@ const CASES: &[(&str, &[&str])] = &[
     ("many.service.quorate +noedns +ignore", &["flags: qr aa tc"]),
     ("many.service.quorate +ignore", &["ANSWER: 60", "(UDP)"]),
     ("many.service.quorate SRV", &["ANSWER: 60", "(TCP)"]),
+    ("many.service.quorate SRV +bufsize=8192 +ignore", &["flags: qr aa rd;", "ANSWER: 60", "ADDITIONAL: 61", "(UDP)"]),
+    ("many.service.quorate SRV +bufsize=2800 +ignore", &["flags: qr aa rd;", "ANSWER: 60", "(UDP)"]),
+    ("_tcp.service.quorate", &["NOERROR", "ANSWER: 0", "0 IN SOA"]),
+    ("_blue.service.quorate", &["NOERROR", "ANSWER: 0"]),
+    ("_green.service.quorate", &["NXDOMAIN"]),
+    ("_tcp.dc1.consul", &["NOERROR", "ANSWER: 0"]),
+    ("eu._tcp.service.quorate", &["NOERROR", "ANSWER: 0"]),
+    ("eu.service.quorate", &["NOERROR", "ANSWER: 0"]),
+    ("2.shop.eu.service.quorate", &["NOERROR", "ANSWER: 0"]),
+    ("quorate NS", &["NS ns.quorate.", "ns.quorate. 0 IN A 127.0.0.1"]),
+    ("ns.quorate", &["ANSWER: 1", "A 127.0.0.1"]),
+    ("quorate ANY", &["ANSWER: 2", "IN SOA"]),
+    ("quorate AXFR +comments", &["NOTIMP"]),
+    ("portless.service.quorate SRV", &["NOERROR", "ANSWER: 0"]),
+    ("local.service.quorate", &["ANSWER: 1", "A 127.0.0.1"]),
+    ("nowhere.service.quorate SRV", &["NXDOMAIN"]),
+    ("quorate +header-only", &["FORMERR"]),
     ("quorate +edns=1 +noednsnegotiation", &["BADVERS"]),
 ];
 
@@ -117,4 +141,19 @@ fn the_c_library_resolves_services() {
     assert!(getent("hosts cache").starts_with("2001:db8::7"));
     assert!(getent("hosts 192.0.2.7").contains("cache.service.quorate"));
     assert_eq!(getent("ahosts many").matches("STREAM").count(), 60);
+}
+
+#[test]
+fn answers_come_from_the_address_asked_and_are_always_cut_to_the_same_endpoints() {
+    let port = free_ports(1)[0];
+    let cluster = Cluster::prepared(1).also(0, &format!("dns: {{port: {port}, host: 0.0.0.0}}\n")).form();
+    let asked = ["-r", "@127.0.0.9", "-p", &port.to_string(), "+short", "ns.quorate"];
+    assert_eq!(run_to_success(Command::new("dig").args(asked)).trim(), "127.0.0.9");
+
+    let curl = Curl::of_node(&cluster, 0);
+    (1..=150).for_each(|number| register(&curl, "many", &format!("127.0.1.{number}")));
+    assert!(run_dig(port, "many.service.quorate SRV").contains("ANSWER: 150"));
+    let [first, second] = [(); 2].map(|()| run_dig(port, "many.service.quorate SRV +ignore +short"));
+    assert!((20..150).contains(&first.matches("addr.quorate").count()), "{first}");
+    assert_eq!(first, second);
 }
