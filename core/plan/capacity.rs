@@ -14,8 +14,9 @@ use quorate_state::{Claim, MigrationRecord, OperationKind, State};
 pub(super) struct NodeReservation {
     pub resources: Resources,
     pub instances: u32,
-    /// Slots whose instance uses a resource that exists once per host: a port or a systemd unit.
-    host_exclusive: Vec<(SlotId, Arc<ServiceSpec>)>,
+    /// Slots whose instance uses a resource that exists once per host: a port or a systemd unit. Each has its automatic
+    /// ports, once it is granted.
+    host_exclusive: Vec<(SlotId, Arc<ServiceSpec>, Vec<u16>)>,
 }
 
 static NOTHING_RESERVED: NodeReservation = NodeReservation {
@@ -69,7 +70,7 @@ impl ClaimedCapacity {
     fn add_claim(&mut self, state: &State, slot: &SlotId, claim: &Claim) {
         let reserved = self.0.entry(claim.node.clone()).or_insert_with(|| NOTHING_RESERVED.clone());
         match spec_of(state, slot, claim) {
-            Some(spec) => reserved.add_instance(slot, spec),
+            Some(spec) => reserved.add_instance(slot, spec, state.ports_of(slot, claim.token)),
             None => reserved.instances += 1,
         }
     }
@@ -107,7 +108,7 @@ impl<'a> ReservedCapacity<'a> {
     pub fn reserve_instance(&mut self, slot: &SlotId, node: &NodeId, spec: &Arc<ServiceSpec>) {
         let reserved =
             self.raised.entry(node.clone()).or_insert_with(|| self.claimed.claimed_on(node).clone());
-        reserved.add_instance(slot, spec);
+        reserved.add_instance(slot, spec, &[]);
         self.incoming.entry(slot.service.clone()).or_default().push((slot.ordinal, node.clone()));
         self.history.push(node.clone());
     }
@@ -123,22 +124,22 @@ impl<'a> ReservedCapacity<'a> {
 }
 
 impl NodeReservation {
-    fn add_instance(&mut self, slot: &SlotId, spec: &Arc<ServiceSpec>) {
+    fn add_instance(&mut self, slot: &SlotId, spec: &Arc<ServiceSpec>, drawn: &[u16]) {
         self.resources = self.resources.saturating_add(spec.resources);
         self.instances += 1;
-        if spec.workload.needs_exclusive_resource() {
-            self.host_exclusive.push((slot.clone(), spec.clone()));
+        if spec.needs_exclusive_resource() || !drawn.is_empty() {
+            self.host_exclusive.push((slot.clone(), spec.clone(), drawn.to_vec()));
         }
     }
 
     /// Returns a refusal if another slot on this node already uses a port or unit that the instance needs. The slot's
     /// own claim is ignored, because that claim ends before the instance starts again.
     pub fn find_collision(&self, slot: &SlotId, spec: &ServiceSpec) -> Option<Refusal> {
-        if !spec.workload.needs_exclusive_resource() {
+        if !spec.needs_exclusive_resource() {
             return None;
         }
-        self.host_exclusive.iter().filter(|(other, _)| other != slot).find_map(|(other, theirs)| {
-            spec.workload.describe_collision(&theirs.workload).map(|what| Refusal::Taken(what, other.clone()))
+        self.host_exclusive.iter().filter(|(other, ..)| other != slot).find_map(|(other, theirs, drawn)| {
+            spec.describe_collision(theirs, drawn).map(|what| Refusal::Taken(what, other.clone()))
         })
     }
 }

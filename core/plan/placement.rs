@@ -317,6 +317,7 @@ pub(super) enum CellObstacle {
     Ends,
     Companion,
     Assets,
+    Ports,
     StateFolder,
 }
 
@@ -327,6 +328,8 @@ pub(super) fn find_cell_obstacle(spec: &ServiceSpec) -> Option<CellObstacle> {
         Some(CellObstacle::Companion)
     } else if !spec.extras.assets.is_empty() {
         Some(CellObstacle::Assets)
+    } else if spec.has_ports_to_resolve() {
+        Some(CellObstacle::Ports)
     } else {
         spec.state_dir.as_ref().map(|_| CellObstacle::StateFolder)
     }
@@ -343,6 +346,7 @@ fn check_fits_cell(spec: &ServiceSpec, cell: &NodeId) -> Result<(), Refusal> {
             )
         }
         Some(CellObstacle::Companion) => "nothing with placement.with".to_owned(),
+        Some(CellObstacle::Ports) => "nothing with named or automatic ports".to_owned(),
         Some(CellObstacle::Ends) => "no work that ends".to_owned(),
         Some(CellObstacle::Assets) => "nothing with an artifact or configuration".to_owned(),
     };

@@ -41,7 +41,7 @@ struct NodeRanking<'a> {
 
 /// True if both specs rank the nodes the same way, apart from where their own instances run.
 fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let takes_from_host = |spec: &ServiceSpec| spec.workload.needs_exclusive_resource();
+    let takes_from_host = |spec: &ServiceSpec| spec.needs_exclusive_resource();
     one.resources == other.resources
         && one.placement == other.placement
         && one.extras.addresses == other.extras.addresses

@@ -258,6 +258,9 @@ impl LocalSlot<'_> {
             Some(_) | None => 0,
         };
         let mut spec_to_run = attempt_spec.map_or_else(|| spec.clone(), Arc::new);
+        if spec.has_ports_to_resolve() {
+            spec_to_run = Arc::new(spec_to_run.with_ports(self.state.ports_of(self.slot, claim.token)));
+        }
         // Only a service that may lose no data is tied to its generation; any other may lose its folder while it runs.
         if data_generation.is_some() && self.state.max_loss_of(&self.slot.service) == MaxLoss::Nothing {
             Arc::make_mut(&mut spec_to_run).extras.data_generation = data_generation;

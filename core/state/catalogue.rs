@@ -46,6 +46,9 @@ pub struct ServiceEndpoint {
     pub tags: Vec<String>,
     /// The metadata that a program registered with.
     pub metadata: String,
+    /// The named ports. Without any, a listing has the same index as on earlier releases.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, u16>,
 }
 
 /// The weight of an endpoint for a key in rendezvous hashing: the key goes to the heaviest endpoint. Removing an
@@ -199,7 +202,8 @@ impl<'a> Catalogue<'a> {
                     listing.absent.push((id, format!("on {node}: {why}")));
                     continue;
                 }
-                let (host, port) = find_address(self.state, spec, node);
+                let drawn = self.state.ports_of(slot, claim.token);
+                let (host, port) = find_address(self.state, spec, node, drawn);
                 if self.is_foreign_loopback(&host, node) {
                     listing.absent.push((id, format!("on {node}: its port is published only on {host}")));
                     continue;
@@ -218,6 +222,7 @@ impl<'a> Catalogue<'a> {
                     port,
                     tags,
                     metadata: String::new(),
+                    ports: spec.ports_by_name(drawn),
                 });
             }
         }
@@ -293,6 +298,7 @@ impl<'a> Catalogue<'a> {
                     port: spec.port,
                     tags,
                     metadata: spec.metadata.clone(),
+                    ports: BTreeMap::new(),
                 });
             }
         }

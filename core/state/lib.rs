@@ -29,6 +29,7 @@ mod node_slots;
 mod operator_access;
 mod part;
 mod part_update;
+mod ports;
 mod purges;
 mod quotas;
 mod records;
@@ -58,6 +59,7 @@ pub use node_slots::NodeSlots;
 pub use operator_access::OperatorDenial;
 pub use part::{PartScope, PartSource};
 pub use part_update::PartUpdate;
+pub use ports::SlotPorts;
 pub use purges::PurgeRecord;
 pub use quorate_model::access::SecretPhase;
 use quorate_model::asset::{AssetVersion, ConfigBody, Package};
@@ -196,6 +198,9 @@ pub struct State {
     /// Where the data of each slot with a state folder are.
     #[serde(skip)]
     pub data: RecordTable<SlotId, SlotData>,
+    /// The automatic ports of the claims that have any.
+    #[serde(skip)]
+    pub ports: RecordTable<SlotId, SlotPorts>,
     /// The default for how much data an instance may lose.
     #[serde(skip)]
     pub max_loss: MaxLoss,

@@ -137,6 +137,7 @@ impl PartSource {
         let runs = jobs.keys().flat_map(|job| whole.open_runs_of(job)).map(|(key, _)| key);
         let mut part = State {
             nodes,
+            ports: whole.ports.select(slots.iter().copied()),
             slots: whole.slots.select(slots).into(),
             open_runs: whole.open_runs.select(runs),
             secret_change: whole.secret_change.as_ref().map(|change| SecretChange {

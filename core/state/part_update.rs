@@ -39,6 +39,8 @@ pub struct PartUpdate {
     max_loss: Option<MaxLoss>,
     #[serde(deserialize_with = "deserialize_trailing")]
     holds: RowChanges<ServiceName, crate::Hold>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    ports: RowChanges<SlotId, super::SlotPorts>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -85,6 +87,7 @@ impl PartUpdate {
             open_runs: part.open_runs.changes_since(&sent.open_runs),
             configs: part.configs.changes_since(&sent.configs),
             artifacts: part.artifacts.changes_since(&sent.artifacts),
+            ports: part.ports.changes_since(&sent.ports),
             data: part.data.changes_since(&sent.data),
             max_loss: Some(part.max_loss).filter(|max_loss| *max_loss != sent.max_loss),
         }
@@ -114,6 +117,7 @@ impl PartUpdate {
         part.open_runs.apply_changes(self.open_runs);
         part.configs.apply_changes(self.configs);
         part.artifacts.apply_changes(self.artifacts);
+        part.ports.apply_changes(self.ports);
         part.data.apply_changes(self.data);
         part.max_loss = self.max_loss.unwrap_or(part.max_loss);
     }

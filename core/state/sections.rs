@@ -80,6 +80,7 @@ sections! {
     27 node_slots Written::IfUsed,
     28 holds Written::IfUsed,
     38 rebalancing Written::IfUsed,
+    29 ports Written::IfUsed,
     39 former_services Written::IfUsed,
 }
 

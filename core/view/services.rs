@@ -44,7 +44,8 @@ pub(super) fn service_view(
             .node
             .as_ref()
             .filter(|node| spec.find_offered_port().is_some() && !ctx.is_silent(node))?;
-        let (host, port) = find_address(ctx.state, spec, node);
+        let drawn = ctx.state.ports_of(&instance.slot.parse().ok()?, instance.token.as_ref()?.parse().ok()?);
+        let (host, port) = find_address(ctx.state, spec, node, drawn);
         Some(format_address(&host, port))
     });
     ServiceView {

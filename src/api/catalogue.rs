@@ -41,6 +41,7 @@ fn listing_to_proto(node_api: &dyn NodeApi, service: &str, tag: &str, listing: &
         port: it.port.into(),
         tags: it.tags,
         metadata: it.metadata,
+        ports: it.ports.into_iter().map(|(name, port)| (name, port.into())).collect(),
     });
     proto::Listing {
         service: service.to_owned(),

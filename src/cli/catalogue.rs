@@ -59,10 +59,12 @@ fn print_listings(listings: Vec<Listing>, empty: &str) -> Result<(), ApiError> {
     let mut table = TextTable::new(["SERVICE", "ID", "ADDRESS", "NODE", "TAGS", "LEFT OUT"]);
     for Listing { service, endpoints, absent, .. } in listings {
         for it in endpoints {
+            let mut named = Vec::from_iter(it.ports.iter().map(|(name, port)| format!(" {name}={port}")));
+            named.sort();
             table.add_row([
                 service.clone(),
                 it.id,
-                format_address(&it.host, it.port as u16),
+                format_address(&it.host, it.port as u16) + &named.concat(),
                 it.node,
                 it.tags.join(","),
                 String::new(),

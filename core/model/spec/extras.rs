@@ -77,6 +77,9 @@ pub struct SpecExtras {
     /// The order and the placement relative to other services.
     #[serde(skip_serializing_if = "is_default")]
     pub relations: super::Relations,
+    /// The names of the service's ports.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ports: super::NamedPorts,
 }
 
 impl SpecExtras {
@@ -91,6 +94,7 @@ impl SpecExtras {
             runbook,
             min_uptime,
             update,
+            ports,
             group,
             job,
             assets,
@@ -111,6 +115,7 @@ impl SpecExtras {
             (runbook.is_some(), FeatureLevel::RUN_ENDS),
             (min_uptime.is_some(), FeatureLevel::RUN_ENDS),
             (update.is_some(), FeatureLevel::ROLLOUTS),
+            (!is_default(ports), FeatureLevel::ADDRESSES),
             (group.is_some(), FeatureLevel::ROLLOUTS),
             (job.is_some(), FeatureLevel::JOBS),
             (!assets.is_empty(), FeatureLevel::JOBS),
@@ -126,6 +131,7 @@ impl SpecExtras {
             addresses: self.addresses.clone(),
             isolated_grace: self.isolated_grace,
             job: self.job.clone(),
+            ports: self.ports.clone(),
             source_digest: self.source_digest,
             assets: self.assets.fixed_part(),
             ..Self::default()

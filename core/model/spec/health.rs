@@ -4,6 +4,7 @@ use core::cell::Cell;
 use core::net::Ipv6Addr;
 use std::collections::BTreeMap;
 
+use super::named_ports::{AUTO, read_word};
 use super::process::{parse_command, parse_optional};
 use super::{ExecutorKind, HealthCheck, HealthProbe, HttpOptions};
 use crate::document::{Field, Fields, quote_shortened};
@@ -37,7 +38,12 @@ pub(super) struct HealthSection {
     pub(super) min_uptime: Option<Millis>,
 }
 
-pub(super) fn parse_health(field: &Field<'_>, executor: Option<ExecutorKind>) -> Option<HealthSection> {
+/// With `has_ports`, the service declares ports, so a probe may name one or use the main one.
+pub(super) fn parse_health(
+    field: &Field<'_>,
+    executor: Option<ExecutorKind>,
+    has_ports: bool,
+) -> Option<HealthSection> {
     let has_foreign_probe = Cell::new(false);
     let map = field.parse_fields_with_hints(&KEYS, |key| {
         has_foreign_probe.set(has_foreign_probe.get() || FOREIGN_PROBES.contains(&key));
@@ -55,7 +61,7 @@ pub(super) fn parse_health(field: &Field<'_>, executor: Option<ExecutorKind>) ->
     }
     let is_misnamed = has_foreign_probe.get() && PROBES.iter().all(|probe| map.get(probe).is_none());
     // The error for the misnamed probe already suggests the right name; also reporting a missing probe would confuse.
-    let probe = if is_misnamed { None } else { parse_probe(&map, executor) };
+    let probe = if is_misnamed { None } else { parse_probe(&map, executor, has_ports) };
     let host = parse_optional(map.get("host"), |field| parse_host(&field));
     let interval = length("interval", Millis(50));
     let timeout = length("timeout", Millis(10));
@@ -118,7 +124,11 @@ fn explain_foreign_http_key(key: &str) -> Option<(String, String)> {
     Some((format!("the key {} is unknown", quote_shortened(key)), remedy.to_owned()))
 }
 
-fn parse_probe(map: &Fields<'_>, executor: Option<ExecutorKind>) -> Option<(HealthProbe, HttpOptions)> {
+fn parse_probe(
+    map: &Fields<'_>,
+    executor: Option<ExecutorKind>,
+    has_ports: bool,
+) -> Option<(HealthProbe, HttpOptions)> {
     let remedy = "write one of http, tcp, exec and grpc, such as http: {port: 8080, path: /healthz}";
     let given: Vec<_> = PROBES.iter().filter_map(|k| Some((*k, map.get(k)?))).collect();
     let (kind, field) = match given.as_slice() {
@@ -140,6 +150,8 @@ fn parse_probe(map: &Fields<'_>, executor: Option<ExecutorKind>) -> Option<(Heal
         return host.report_error("a program is run, and no address is asked", "remove host");
     }
     let port = |map: &Fields<'_>| match map.get("port") {
+        None if has_ports => Some(AUTO),
+        Some(field) if has_ports && read_word(&field).is_some() => Some(AUTO),
         Some(field) => field.parse_unsigned(1..=65_535).and_then(|port| u16::try_from(port).ok()),
         None => map.report_missing("port", "write port: 8080"),
     };

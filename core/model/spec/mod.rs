@@ -17,6 +17,7 @@ mod keys;
 mod machine;
 mod misplaced;
 mod mounts;
+mod named_ports;
 mod notes;
 mod parse;
 mod ports;
@@ -46,6 +47,7 @@ pub(crate) use health::parse_header;
 pub use health_check::{DEFAULT_MIN_UPTIME, HealthCheck, HealthProbe, HttpOptions};
 pub use job::JobPolicy;
 pub use keys::SERVICE_KEYS;
+pub use named_ports::{AUTO_PORTS, NamedPorts};
 pub use notes::{notes_on, notes_on_names, notes_on_unread_syntax};
 pub use parse::{EXECUTORS, SpecDefaults, parse_service, parse_services};
 pub use relation_rules::{RelationError, check_relations};
@@ -158,6 +160,7 @@ impl ServiceSpec {
             .as_ref()
             .is_some_and(|check| check.host.is_some() || check.http != HttpOptions::default());
         let uses = [
+            (self.has_ports_to_resolve(), FeatureLevel::ADDRESSES),
             (has_check_keys, FeatureLevel::RUN_ENDS),
             (self.required_plugins().next().is_some(), FeatureLevel::ROLLOUTS),
         ];
@@ -176,7 +179,7 @@ impl ServiceSpec {
         }))
     }
 
-    /// The port of the host that callers are sent to.
+    /// The port of the host that callers are sent to; 0 if it is automatic.
     pub fn find_offered_port(&self) -> Option<u16> {
         let is_on_host = match &self.workload {
             Workload::Container(container) => container.network.as_deref() == Some("host"),
@@ -189,7 +192,7 @@ impl ServiceSpec {
             }
             HealthProbe::Exec { .. } => None,
         });
-        self.workload.host_ports().first().map(|port| port.host).or(probed)
+        self.list_host_ports(&[]).first().map(|(_, port)| port.host).or(probed)
     }
 
     /// True if the container's image may choose the stop signal.

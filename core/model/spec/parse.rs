@@ -10,6 +10,7 @@ use super::job::{JOB_KEYS, parse_job};
 use super::keys::SERVICE_KEYS as KEY_TABLE;
 use super::machine::parse_machine;
 use super::misplaced::{check_executor_fits, check_spec_is_there, find_foreign_syntax};
+use super::named_ports::{find_entry, parse_named_ports};
 use super::process::{parse_memory, parse_process};
 use super::relations::{parse_relations, parse_replicas};
 use super::unit::parse_unit;
@@ -209,8 +210,13 @@ pub(super) fn parse_service_document(
     let placement = map
         .get("placement")
         .map_or(Some(Placement::default()), |field| parse_placement(&field, name.as_ref(), defaults));
-    let health =
-        map.get("health").map_or(Some(HealthSection::default()), |field| parse_health(&field, executor));
+    let has_ports =
+        ["port", "ports"].into_iter().filter_map(|key| find_entry(&map.get("spec")?, key)).any(|field| {
+            field.is_scalar() || !field.entries().is_empty() || (field.is_list() && !field.is_empty_list())
+        });
+    let health = map
+        .get("health")
+        .map_or(Some(HealthSection::default()), |field| parse_health(&field, executor, has_ports));
     let stop = parse_stop_policy(&map, executor);
     let restart = parse_restart_policy(&map);
     let keep = parse_keep_on_isolation(&map, exclusive);
@@ -226,6 +232,7 @@ pub(super) fn parse_service_document(
         addresses: super::address::parse_addresses(&map, &workload)?,
         max_loss: max_loss.flatten(),
         names_sigterm: names_signal && stop.signal == SIGTERM && matches!(workload, Workload::Container(_)),
+        ports: parse_named_ports(&map, &workload)?,
         min_uptime,
         update,
         group,

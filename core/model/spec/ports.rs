@@ -4,6 +4,7 @@
 use core::net::IpAddr;
 use std::fmt;
 
+use super::named_ports::{AUTO, format_port, parse_host_port};
 use super::{PortMapping, Transport};
 use crate::document::{Field, quote_shortened};
 
@@ -18,6 +19,7 @@ impl PortMapping {
     /// or one mapping uses all addresses.
     pub fn does_overlap(&self, other: &Self) -> bool {
         self.host == other.host
+            && self.host != AUTO
             && self.transport == other.transport
             && (self.specific_address() == other.specific_address()
                 || self.specific_address().is_none()
@@ -47,7 +49,13 @@ impl PortMapping {
 /// Formats the mapping as in a service file.
 impl fmt::Display for PortMapping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&format!("{}{}:{}/{}", self.address_prefix(), self.host, self.container, self.transport))
+        f.pad(&format!(
+            "{}{}:{}/{}",
+            self.address_prefix(),
+            format_port(self.host),
+            self.container,
+            self.transport
+        ))
     }
 }
 
@@ -72,8 +80,9 @@ fn parse_port(item: &Field<'_>) -> Option<PortMapping> {
     if item.is_scalar() {
         return item.parse_with(128, REMEDY, parse_port_text);
     }
-    let map = item.parse_fields(&["address", "host", "container", "transport"])?;
+    let map = item.parse_fields(&["address", "host", "container", "transport", "name"])?;
     let number = |key: &str, remedy: &str| match map.get(key) {
+        Some(field) if key == "host" => parse_host_port(&field),
         Some(field) => field.parse_whole(1..=65_535),
         None => map.report_missing(key, remedy),
     };
@@ -118,7 +127,7 @@ fn parse_port_text(text: &str) -> Result<PortMapping, String> {
         let port = text.parse::<u16>().ok().filter(|port| digits && *port > 0);
         port.ok_or_else(|| invalid(&format!("{} is no number from 1 to 65535", quote_shortened(text))))
     };
-    let host = number(host)?;
+    let host = if host.eq_ignore_ascii_case("auto") { AUTO } else { number(host)? };
     let container = number(container)?;
     Ok(PortMapping { address: at.map(parse_address).transpose()?, host, container, transport })
 }

@@ -18,7 +18,7 @@ pub(super) fn parse_process(map: &Fields<'_>) -> Option<ProcessWorkload> {
     if pasted.is_some() && map.get("spec").is_none() {
         return pasted;
     }
-    let own = ["command", "environment", "working_dir", "user", "port"];
+    let own = ["command", "environment", "working_dir", "user", "port", "ports"];
     let keys = [&own[..], &RUNTIME_KEYS, &LIMIT_KEYS].concat();
     let map = parse_spec_fields(map, &keys, "write spec: {command: [program, argument]}")?;
     let limits = parse_limits(&map);
@@ -64,7 +64,7 @@ fn refuse_runtime_keys(map: &Fields<'_>) -> Option<()> {
 
 /// Parses the port that an instance listens on, which is reserved on its host and passed in its environment.
 pub(super) fn parse_listen_port(map: &Fields<'_>) -> Option<Option<u16>> {
-    parse_optional(map.get("port"), |field| field.parse_whole(1..=65_535))
+    parse_optional(map.get("port"), |field| super::named_ports::parse_host_port(&field))
 }
 
 /// Parses the `spec` mapping, accepting the given keys.

@@ -11,7 +11,7 @@ use crate::spec::field_values::{ABSOLUTE_REMEDY, MAX_PATH_BYTES, VariableNames, 
 const MAX_NAME_BYTES: usize = 255;
 const SERVICE_SUFFIX: &str = ".service";
 /// The keys that only a transient unit accepts.
-const TRANSIENT_KEYS: [&str; 5] = ["command", "environment", "working_dir", "user", "port"];
+const TRANSIENT_KEYS: [&str; 6] = ["command", "environment", "working_dir", "user", "port", "ports"];
 
 pub(super) fn parse_unit(map: &Fields<'_>) -> Option<UnitWorkload> {
     let keys = [&["unit"][..], &TRANSIENT_KEYS, &LIMIT_KEYS].concat();

@@ -414,24 +414,6 @@ impl Workload {
         }
     }
 
-    /// True if the workload occupies a host port or unit that no other instance on the host can share.
-    pub fn needs_exclusive_resource(&self) -> bool {
-        !self.host_ports().is_empty() || self.host_unit().is_some()
-    }
-
-    /// Describes a port or unit that both workloads would occupy on the same host.
-    pub fn describe_collision(&self, other: &Workload) -> Option<String> {
-        let theirs = other.host_ports();
-        let taken = |port: &PortMapping| theirs.iter().any(|one| one.does_overlap(port));
-        let port = self
-            .host_ports()
-            .into_iter()
-            .find(taken)
-            .map(|port| format!("port {}", port.describe_host_port()));
-        let unit = self.host_unit().filter(|unit| other.host_unit() == Some(unit));
-        port.or_else(|| unit.map(|unit| format!("unit {unit}")))
-    }
-
     /// A required value that the workload lacks, with the remedy. A workload that was parsed from a file never lacks
     /// one.
     pub fn missing_requirement(&self) -> Option<(&'static str, &'static str)> {

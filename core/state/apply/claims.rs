@@ -66,6 +66,7 @@ impl EntryApplier<'_> {
         let pending = self.check_data_for_grant(slot, *version, node, *operation)?;
         let spec = service.spec_of(*version);
         self.check_addresses_are_free(slot, spec)?;
+        let ports = self.state.draw_ports(slot, spec, node)?;
         let claim = Claim {
             token: self.state.current_token(),
             node: node.clone(),
@@ -87,6 +88,7 @@ impl EntryApplier<'_> {
         }
         let reply = self.put_claim(slot, claim);
         self.update_address_holder(&slot.service);
+        self.state.record_ports(slot, ports);
         if pending.is_some() {
             self.set_pending_data(slot, pending);
         }
@@ -344,6 +346,7 @@ impl EntryApplier<'_> {
             change(record);
             record.changed = revision;
         });
+        self.state.release_ports(slot);
     }
 
     /// True if the claim's version has a state folder. Uses the current spec if the claim has ended.

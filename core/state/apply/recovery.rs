@@ -241,11 +241,14 @@ impl EntryApplier<'_> {
         let known = service.versions.iter().find(|known| known.spec.run_digest() == digest);
         let version = known.map_or(newest, |known| known.version);
         let known = known.is_some();
+        let has_lost_ports =
+            service.spec_of(version).count_auto_ports() > self.state.ports_of(&found.slot, token).len();
         let is_for_run = self.state.attempt_of_claim(&found.slot, token).is_some();
         let wanted = (self.state.is_replica(service, &found.slot)
             || self.state.awaits_its_node(service, &found.slot)
             || is_for_run)
             && known
+            && !has_lost_ports
             && found.highest_token <= token;
         let spec = service.spec_of(version).clone();
         let Some(record) = self.state.nodes.get(node).cloned() else { return false };
@@ -271,7 +274,9 @@ impl EntryApplier<'_> {
             self.adopt_data(&found.slot, version, node, token);
         }
         if !wanted && is_active {
-            let because = if known {
+            let because = if known && has_lost_ports {
+                "the recovered cluster does not know its automatic ports"
+            } else if known {
                 "it is not wanted, or was told to stop already"
             } else {
                 "it was started by a spec that the recovered cluster does not know"

@@ -98,7 +98,7 @@ impl ServiceSpec {
                 .then(|| YamlValue::List(assets.configs.iter().map(config_yaml).collect())),
         );
         out.insert_if_some("sgrid_variables", assets.sgrid_variables.then(|| yaml_unquoted(true)));
-        out.insert("spec", workload_yaml(&self.workload));
+        out.insert("spec", workload_yaml(&self.workload, &self.extras.ports));
         if let Some(dir) = &self.state_dir {
             let mut state = YamlMapBuilder::default();
             state.insert("dir", yaml_text(dir));
@@ -131,7 +131,7 @@ impl ServiceSpec {
     fn health_yaml(&self) -> Option<YamlValue> {
         let mut out = YamlMapBuilder::default();
         if let Some(check) = &self.health {
-            let (kind, probe) = probe_yaml(check);
+            let (kind, probe) = probe_yaml(check, self.extras.ports.probed.as_deref());
             out.insert(kind, probe);
             out.insert_if_some("host", check.host.as_ref().map(yaml_text));
             out.insert("interval", yaml_duration(check.interval));
@@ -204,19 +204,20 @@ fn placement_yaml(placement: &Placement, relations: &super::Relations) -> YamlVa
     out.into_value()
 }
 
-fn probe_yaml(check: &HealthCheck) -> (&'static str, YamlValue) {
+fn probe_yaml(check: &HealthCheck, port_name: Option<&str>) -> (&'static str, YamlValue) {
+    let port_yaml = |port| port_name.map_or_else(|| workload::port_yaml(port), yaml_text);
     match &check.probe {
         HealthProbe::Http { port, path } => {
             let mut out = YamlMapBuilder::default();
-            out.insert("port", yaml_unquoted(port));
+            out.insert("port", port_yaml(*port));
             out.insert("path", yaml_text(path));
             insert_http_options(&mut out, &check.http);
             ("http", out.into_value())
         }
-        HealthProbe::Tcp { port } => ("tcp", yaml_map([("port", yaml_unquoted(port))])),
+        HealthProbe::Tcp { port } => ("tcp", yaml_map([("port", port_yaml(*port))])),
         HealthProbe::Exec { command } => ("exec", yaml_map([("command", yaml_text_list(command))])),
         HealthProbe::Grpc { port, service } => {
-            ("grpc", yaml_map([("port", yaml_unquoted(port)), ("service", yaml_text(service))]))
+            ("grpc", yaml_map([("port", port_yaml(*port)), ("service", yaml_text(service))]))
         }
     }
 }

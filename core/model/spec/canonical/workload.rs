@@ -4,19 +4,41 @@ use std::collections::BTreeMap;
 
 use crate::document::{YamlValue, yaml_text, yaml_text_list};
 use crate::spec::canonical::{YamlMapBuilder, yaml_cores, yaml_unquoted};
+use crate::spec::named_ports::format_port;
 use crate::spec::{
-    ContainerWorkload, MachineBoot, MachineGraphics, MachineNetwork, MachineWorkload, Mount, ProcessWorkload,
-    PullPolicy, ResourceLimits, UnitSource, UnitWorkload, Workload,
+    ContainerWorkload, MachineBoot, MachineGraphics, MachineNetwork, MachineWorkload, Mount, NamedPorts,
+    PortMapping, ProcessWorkload, PullPolicy, ResourceLimits, UnitSource, UnitWorkload, Workload,
 };
 
-pub(super) fn workload_yaml(workload: &Workload) -> YamlValue {
+pub(super) fn workload_yaml(workload: &Workload, names: &NamedPorts) -> YamlValue {
     let mut out = YamlMapBuilder::default();
     match workload {
         Workload::Process(process) => insert_process(&mut out, process),
-        Workload::Container(container) => insert_container(&mut out, container),
+        Workload::Container(container) => insert_container(&mut out, container, names),
         Workload::Unit(unit) => insert_unit(&mut out, unit),
         Workload::Machine(machine) => insert_machine(&mut out, machine),
     }
+    if !names.own.is_empty() {
+        out.insert(
+            "ports",
+            YamlValue::Map(names.own.iter().map(|(name, port)| (name.clone(), port_yaml(*port))).collect()),
+        );
+    }
+    out.into_value()
+}
+
+pub(super) fn port_yaml(port: u16) -> YamlValue {
+    yaml_unquoted(format_port(port))
+}
+
+fn mapping_yaml(port: &PortMapping, name: Option<&String>) -> YamlValue {
+    let Some(name) = name else { return yaml_text(port) };
+    let mut out = YamlMapBuilder::default();
+    out.insert("name", yaml_text(name));
+    out.insert_if_some("address", port.address.as_ref().map(yaml_text));
+    out.insert("host", port_yaml(port.host));
+    out.insert("container", yaml_unquoted(port.container));
+    out.insert("transport", yaml_text(port.transport));
     out.into_value()
 }
 
@@ -44,11 +66,11 @@ fn insert_process(out: &mut YamlMapBuilder, process: &ProcessWorkload) {
     out.insert("environment", yaml_text_map(&process.environment));
     out.insert_if_some("working_dir", process.working_dir.as_ref().map(yaml_text));
     out.insert_if_some("user", process.user.as_ref().map(yaml_text));
-    out.insert_if_some("port", process.port.map(yaml_unquoted));
+    out.insert_if_some("port", process.port.map(port_yaml));
     insert_limits(out, process.limits);
 }
 
-fn insert_container(out: &mut YamlMapBuilder, container: &ContainerWorkload) {
+fn insert_container(out: &mut YamlMapBuilder, container: &ContainerWorkload, names: &NamedPorts) {
     out.insert("image", yaml_text(&container.image));
     let pull = match container.pull {
         PullPolicy::Missing => "missing",
@@ -61,7 +83,12 @@ fn insert_container(out: &mut YamlMapBuilder, container: &ContainerWorkload) {
     out.insert("environment", yaml_text_map(&container.environment));
     out.insert_if_some("working_dir", container.working_dir.as_ref().map(yaml_text));
     out.insert_if_some("user", container.user.as_ref().map(yaml_text));
-    let ports = container.ports.iter().map(yaml_text).collect::<Vec<_>>();
+    let ports = container
+        .ports
+        .iter()
+        .enumerate()
+        .map(|(at, port)| mapping_yaml(port, names.published.get(&at)))
+        .collect::<Vec<_>>();
     out.insert_if_some("ports", (!ports.is_empty()).then_some(YamlValue::List(ports)));
     let mounts = container.mounts.iter().map(Mount::to_yaml_value).collect::<Vec<_>>();
     out.insert_if_some("mounts", (!mounts.is_empty()).then_some(YamlValue::List(mounts)));
@@ -74,7 +101,7 @@ fn insert_unit(out: &mut YamlMapBuilder, unit: &UnitWorkload) {
     match &unit.source {
         UnitSource::Existing(name) => out.insert("unit", yaml_text(name)),
         UnitSource::Transient { command, environment, working_dir, user, port } => {
-            out.insert_if_some("port", port.map(yaml_unquoted));
+            out.insert_if_some("port", port.map(port_yaml));
             out.insert("command", yaml_text_list(command));
             out.insert("environment", yaml_text_map(environment));
             out.insert_if_some("working_dir", working_dir.as_ref().map(yaml_text));
