@@ -128,6 +128,13 @@ fn phase_wait_cause(
 ) -> (WaitCause, Option<Millis>) {
     match &instance.phase {
         InstancePhase::Starting => (WaitCause::Starting { node }, None),
+        InstancePhase::Running if instance.health == Health::Unhealthy && spec.extras.withdraws => {
+            let detail = format!(
+                "{}; it stays out of the catalogue and is not restarted (health.on_failure: withdraw)",
+                instance.last_probe()
+            );
+            (WaitCause::Health { node, detail }, None)
+        }
         InstancePhase::Running if instance.health == Health::Unhealthy => {
             let end = ExitReason { kind: ExitKind::Unhealthy, code: None, signal: None };
             let left =

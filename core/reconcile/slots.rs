@@ -390,7 +390,7 @@ fn find_due_restart(instance: &InstanceReport, spec: &ServiceSpec) -> Option<boo
         InstancePhase::StartFailed(_) => {
             (&failed, Millis(0), instance.restarts > 0 && instance.last_exit.is_some())
         }
-        InstancePhase::Running if instance.health == Health::Unhealthy => {
+        InstancePhase::Running if instance.health == Health::Unhealthy && !spec.extras.withdraws => {
             (&unhealthy, instance.phase_age, true)
         }
         InstancePhase::Starting

@@ -80,6 +80,9 @@ pub struct SpecExtras {
     /// The names of the service's ports.
     #[serde(skip_serializing_if = "is_default")]
     pub ports: super::NamedPorts,
+    /// True if an instance that fails its health check only leaves the catalogue, and is not restarted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub withdraws: bool,
 }
 
 impl SpecExtras {
@@ -95,6 +98,7 @@ impl SpecExtras {
             min_uptime,
             update,
             ports,
+            withdraws,
             group,
             job,
             assets,
@@ -116,6 +120,7 @@ impl SpecExtras {
             (min_uptime.is_some(), FeatureLevel::RUN_ENDS),
             (update.is_some(), FeatureLevel::ROLLOUTS),
             (!is_default(ports), FeatureLevel::ADDRESSES),
+            (*withdraws, FeatureLevel::ADDRESSES),
             (group.is_some(), FeatureLevel::ROLLOUTS),
             (job.is_some(), FeatureLevel::JOBS),
             (!assets.is_empty(), FeatureLevel::JOBS),

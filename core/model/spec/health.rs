@@ -10,7 +10,7 @@ use super::{ExecutorKind, HealthCheck, HealthProbe, HttpOptions};
 use crate::document::{Field, Fields, quote_shortened};
 use crate::units::{DAY, Millis};
 
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 12] = [
     "http",
     "tcp",
     "exec",
@@ -22,6 +22,7 @@ const KEYS: [&str; 11] = [
     "successes",
     "start_period",
     "min_uptime",
+    "on_failure",
 ];
 const PROBES: [&str; 4] = ["http", "tcp", "exec", "grpc"];
 /// The names that other tools use for probes.
@@ -36,6 +37,7 @@ const MAX_HEADERS: usize = 32;
 pub(super) struct HealthSection {
     pub(super) check: Option<HealthCheck>,
     pub(super) min_uptime: Option<Millis>,
+    pub(super) withdraws: bool,
 }
 
 /// With `has_ports`, the service declares ports, so a probe may name one or use the main one.
@@ -57,7 +59,7 @@ pub(super) fn parse_health(
     };
     let min_uptime = length("min_uptime", Millis(0));
     if KEYS.iter().all(|key| (*key == "min_uptime") == map.get(key).is_some()) {
-        return Some(HealthSection { check: None, min_uptime: min_uptime? });
+        return Some(HealthSection { check: None, min_uptime: min_uptime?, withdraws: false });
     }
     let is_misnamed = has_foreign_probe.get() && PROBES.iter().all(|probe| map.get(probe).is_none());
     // The error for the misnamed probe already suggests the right name; also reporting a missing probe would confuse.
@@ -68,6 +70,9 @@ pub(super) fn parse_health(
     let failures = count("failures", 3);
     let successes = count("successes", 1);
     let start_period = length("start_period", Millis(0));
+    let withdraws = map
+        .get("on_failure")
+        .map_or(Some(false), |field| field.parse_choice(&[("restart", false), ("withdraw", true)]));
     let (probe, http) = probe?;
     let check = HealthCheck {
         probe,
@@ -79,7 +84,7 @@ pub(super) fn parse_health(
         host: host?,
         http,
     };
-    Some(HealthSection { check: Some(check), min_uptime: min_uptime? })
+    Some(HealthSection { check: Some(check), min_uptime: min_uptime?, withdraws: withdraws? })
 }
 
 /// Hints for keys from other orchestrators, and for keys at the wrong nesting level.

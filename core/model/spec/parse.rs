@@ -223,7 +223,7 @@ pub(super) fn parse_service_document(
     let runbook = map.get("runbook").map(|field| field.parse_text(MAX_RUNBOOK_BYTES));
     let update = map.get("update").and_then(|field| parse_update(&field));
     let group = map.get("group").and_then(|field| parse_group(&field));
-    let (HealthSection { check, min_uptime }, stop, workload) = (health?, stop?, workload?);
+    let (HealthSection { check, min_uptime, withdraws }, stop, workload) = (health?, stop?, workload?);
     let StopSection { policy: stop, names_signal, linger, isolated_grace } = stop;
     let extras = SpecExtras {
         assets: super::assets::parse_assets(&map, &workload)?,
@@ -233,6 +233,7 @@ pub(super) fn parse_service_document(
         max_loss: max_loss.flatten(),
         names_sigterm: names_signal && stop.signal == SIGTERM && matches!(workload, Workload::Container(_)),
         ports: parse_named_ports(&map, &workload)?,
+        withdraws,
         min_uptime,
         update,
         group,
