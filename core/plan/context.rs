@@ -409,7 +409,7 @@ impl<'a> PlanContext<'a> {
 
     /// True unless current reports show that the slot has no healthy instance. The optimistic default matters for a new
     /// leader, which has no current report of most instances.
-    fn may_be_available(&self, slot: &SlotId) -> bool {
+    pub fn may_be_available(&self, slot: &SlotId) -> bool {
         let could_be_healthy = |claim: &Claim| {
             let reported = self.reported_instance(slot, claim);
             let is_reported_healthy = reported.is_some_and(|instance| match instance.phase {
@@ -434,6 +434,8 @@ impl<'a> PlanContext<'a> {
     pub fn check_healthy_minimum(&self, slot: &SlotId, may_miss: u32) -> Result<(), String> {
         let Some(service) = self.service_record(&slot.service) else { return Ok(()) };
         let wanted = self.state.count_replicas(service);
+        // A spare stands in for a missing instance, so it may stop only while none is missing.
+        let may_miss = if self.state.is_wanted_spare(slot) { 0 } else { may_miss };
         if wanted <= may_miss || !self.may_be_available(slot) {
             return Ok(());
         }

@@ -224,7 +224,16 @@ fn place_slot<'a>(
                     format!("{because}; the data it had on {data_node} stay there, in {folder}")
                 }
             };
+            let because = if ctx.state.is_wanted_spare(slot) {
+                format!("{because}; it is the spare instance of a rollout")
+            } else {
+                because
+            };
             try_grant_slot(ctx, slot, service, &node, None, because);
+        }
+        // No other service is stopped for the sake of a spare instance.
+        Err(refusals) if ctx.state.is_wanted_spare(slot) => {
+            drop(ctx.refusals.insert(slot.clone(), refusals.into()))
         }
         Err(refusals) => match preemption::make_room(ctx, slot, service, &refusals) {
             Some(detail) => {

@@ -191,7 +191,9 @@ fn drive_canaries(
     let is_canary = |slot: &SlotId| {
         rollout.progress.canaries.contains(&slot.ordinal) || has_new(slot) || ctx.is_finished(slot)
     };
-    let canaries: Vec<SlotId> = ctx.state.replica_slots(rollout.service).filter(is_canary).collect();
+    let spare = ctx.state.wanted_spare(name).filter(has_new);
+    let canaries: Vec<SlotId> =
+        ctx.state.replica_slots(rollout.service).filter(is_canary).chain(spare).collect();
     let missing = (rollout.policy.canary.min(ctx.state.count_replicas(rollout.service)) as usize)
         .saturating_sub(canaries.len());
     if missing > 0 && old.is_empty() {
@@ -318,7 +320,7 @@ fn time_to_proof(
 
 fn list_unproven(ctx: &PlanContext<'_>, rollout: &RunningRollout<'_>) -> Vec<UnprovenSlot> {
     let wanted = ctx.state.replica_slots(rollout.service).filter(|slot| ctx.is_wanted(slot));
-    let unproven = wanted.filter_map(|slot| {
+    let unproven = wanted.chain(ctx.state.wanted_spare(&rollout.record.service)).filter_map(|slot| {
         let claims = ctx.slot_claims(&slot);
         if claims.is_empty() {
             return choose_node(ctx, &PlacementRequest::anywhere(&slot, &rollout.service.spec))
@@ -401,6 +403,7 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
     }
     let minimum = ctx
         .check_healthy_minimum(slot, rollout.policy.parallel)
+        .and_then(|()| check_spare(ctx, slot))
         .map_err(|detail| WaitCause::Throttled { detail });
     match minimum.and_then(|()| stop_dependants(ctx, slot, claim).map_or(Ok(()), Err)) {
         Err(cause) => ctx.report_waiting(subject, cause, None),
@@ -414,5 +417,21 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
             });
         }
         Ok(()) => {}
+    }
+}
+
+/// With `start_first`, an instance that may be serving stops only while the spare instance serves in its place.
+fn check_spare(ctx: &PlanContext<'_>, slot: &SlotId) -> Result<(), String> {
+    let Some(spare) = ctx.state.wanted_spare(&slot.service).filter(|spare| spare != slot) else {
+        return Ok(());
+    };
+    if !ctx.may_be_available(slot) || (ctx.is_available(&spare) && !ctx.is_moving(&spare)) {
+        Ok(())
+    } else if ctx.slot_claims(&spare).is_empty() {
+        Err(format!(
+            "the spare instance {spare} needs a node first: see `quorate why {spare}`, or deploy with update.order: stop_first"
+        ))
+    } else {
+        Err(format!("the spare instance {spare} has to be healthy first"))
     }
 }

@@ -76,8 +76,10 @@ pub(super) fn roll_back_unplaceable(ctx: &mut PlanContext<'_>) {
             continue;
         };
         let was_replaced = |slot| ctx.state.slots.get(slot).is_some_and(|record| record.last_ended.is_some());
-        let Some((slot, refusals)) =
-            ctx.refusals.range(slot_range(&rollout.service)).find(|(slot, _)| was_replaced(slot))
+        let Some((slot, refusals)) = ctx
+            .refusals
+            .range(slot_range(&rollout.service))
+            .find(|(slot, _)| was_replaced(slot) && !ctx.state.is_wanted_spare(slot))
         else {
             continue;
         };
@@ -114,7 +116,7 @@ pub(super) fn explain_dead_version(
     rollout: &RolloutRecord,
     service: &ServiceRecord,
 ) -> Option<String> {
-    ctx.state.replica_slots(service).find_map(|slot| {
+    ctx.state.replica_slots(service).chain(ctx.state.wanted_spare(&rollout.service)).find_map(|slot| {
         if let Some(run) = ctx.state.finished_run(&slot) {
             let why = format!("{slot} {} on {}, and its restart policy leaves it so", run.end, run.node);
             return (!run.is_finished_well())

@@ -53,6 +53,8 @@ fn stop_unwanted(ctx: &mut PlanContext<'_>, slot: &SlotId, record: &SlotRecord, 
         format!("{name} is stopped")
     } else if service.spec.is_on_every_node() {
         format!("{name} runs once on each node that meets its constraints")
+    } else if service.spare_slot().as_ref() == Some(slot) {
+        format!("{name} has replicas: {}, and needs no spare instance now", service.spec.replicas)
     } else {
         format!("{name} is scaled to {}", service.spec.replicas)
     };

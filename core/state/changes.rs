@@ -21,6 +21,7 @@ pub struct ChangeTracker {
     nodes: RecordTable<NodeId, NodeRecord>,
     services: RecordTable<ServiceName, ServiceRecord>,
     slots: RecordTable<SlotId, SlotRecord>,
+    rollouts: RecordTable<ServiceName, crate::RolloutProgress>,
     runs: RecordTable<SlotId, SlotRuns>,
     data: RecordTable<SlotId, SlotData>,
     open_runs: RecordTable<RunKey, JobRun>,
@@ -109,6 +110,9 @@ impl ChangeTracker {
                 .claiming_nodes
                 .extend(records.flat_map(|record| &record.claims).map(|claim| claim.node.clone()));
         }
+        let rolling = state.rollouts.changed_keys(&self.rollouts);
+        changes.slots.extend(rolling.filter_map(|name| state.services.get(name)?.spare_slot()));
+        self.rollouts = state.rollouts.clone();
         changes.slots.extend(state.runs.changed_keys(&self.runs).cloned());
         changes.slots.extend(state.data.changed_keys(&self.data).cloned());
         self.data = state.data.clone();

@@ -40,6 +40,7 @@ mod secret_change;
 mod sections;
 mod service_files;
 mod slot_table;
+mod spare;
 mod table;
 mod tokens;
 

@@ -196,8 +196,12 @@ impl ServiceRecord {
     pub fn linger_time(&self, version: Version) -> Millis {
         // Include the previous deployment: a service that was scaled down to one had several instances a moment ago.
         let recent = self.versions.iter().filter(|known| known.version == version).take(2);
-        let by_default =
-            recent.map(|known| known.spec.linger_time()).max().filter(|_| self.wanted_count() > 0);
+        let for_spare = self.spec.extras.starts_first.then(|| self.spec.linger_time());
+        let by_default = recent
+            .map(|known| known.spec.linger_time())
+            .chain(for_spare)
+            .max()
+            .filter(|_| self.wanted_count() > 0);
         self.spec.extras.linger.or(by_default).unwrap_or_default()
     }
 }

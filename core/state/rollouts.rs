@@ -86,6 +86,7 @@ impl State {
             progress.stage < RolloutStage::Replacing
                 && !progress.canaries.contains(&slot.ordinal)
                 && !self.has_finished_once(slot)
+                && !self.is_wanted_spare(slot)
         })
     }
 

@@ -66,6 +66,7 @@ impl State {
     pub fn is_slot_wanted(&self, slot: &SlotId) -> bool {
         self.services.get(&slot.service).is_some_and(|service| match &service.spec.extras.job {
             Some(policy) => self.is_wanted_by_run(slot, policy),
+            None if service.spec.extras.starts_first && self.is_wanted_spare(slot) => true,
             None => self.is_replica(service, slot) && self.finished_run(slot).is_none(),
         })
     }

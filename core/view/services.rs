@@ -86,7 +86,10 @@ fn count_replicas(wanted: u32, instances: &[Arc<InstanceView>]) -> ReplicaCounts
             .collect();
         slots.sort_unstable();
         slots.dedup();
-        slots.len() as u32
+        // A spare instance counts only while it stands in for another.
+        let has_extra = slots.len() as u32 > record.wanted_count().max(1)
+            && record.spare_slot().is_some_and(|spare| slots.contains(&spare.to_string().as_str()));
+        slots.len() as u32 - u32::from(has_extra)
     };
     ReplicaCounts { wanted, running: slots(is_running), healthy: slots(is_in_order) }
 }

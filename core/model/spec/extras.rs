@@ -83,6 +83,9 @@ pub struct SpecExtras {
     /// True if an instance that fails its health check only leaves the catalogue, and is not restarted.
     #[serde(skip_serializing_if = "is_default")]
     pub withdraws: bool,
+    /// True if a rollout starts a spare instance before it stops an old one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub starts_first: bool,
 }
 
 impl SpecExtras {
@@ -99,6 +102,7 @@ impl SpecExtras {
             update,
             ports,
             withdraws,
+            starts_first,
             group,
             job,
             assets,
@@ -121,6 +125,7 @@ impl SpecExtras {
             (update.is_some(), FeatureLevel::ROLLOUTS),
             (!is_default(ports), FeatureLevel::ADDRESSES),
             (*withdraws, FeatureLevel::ADDRESSES),
+            (*starts_first, FeatureLevel::ADDRESSES),
             (group.is_some(), FeatureLevel::ROLLOUTS),
             (job.is_some(), FeatureLevel::JOBS),
             (!assets.is_empty(), FeatureLevel::JOBS),

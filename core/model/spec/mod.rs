@@ -171,7 +171,8 @@ impl ServiceSpec {
     /// How long an instance keeps serving after it has left the catalogue. The default is zero unless callers have
     /// another instance to switch to.
     pub fn linger_time(&self) -> Millis {
-        let has_others = (self.replicas > 1 || self.is_on_every_node()) && self.find_offered_port().is_some();
+        let has_others = (self.replicas > 1 || self.is_on_every_node() || self.extras.starts_first)
+            && self.find_offered_port().is_some();
         self.extras.linger.unwrap_or(Millis(if has_others || self.needs_address_holder() {
             1_000
         } else {

@@ -14,7 +14,7 @@ use super::named_ports::{find_entry, parse_named_ports};
 use super::process::{parse_memory, parse_process};
 use super::relations::{parse_relations, parse_replicas};
 use super::unit::parse_unit;
-use super::update::parse_update;
+use super::update::{parse_order, parse_update};
 use super::{
     Affinity, ContainerEngine, ExecutorKind, Placement, Priority, Resources, RestartPolicy, RestartWhen,
     SIGTERM, ServiceSpec, SpecExtras, Spread, StopPolicy, UnitSource, UnitWorkload, Workload,
@@ -234,6 +234,7 @@ pub(super) fn parse_service_document(
         names_sigterm: names_signal && stop.signal == SIGTERM && matches!(workload, Workload::Container(_)),
         ports: parse_named_ports(&map, &workload)?,
         withdraws,
+        starts_first: map.get("update").and_then(|field| parse_order(&field)).unwrap_or(false),
         min_uptime,
         update,
         group,
@@ -260,6 +261,9 @@ pub(super) fn parse_service_document(
         keep_on_isolation: keep?,
         extras,
     };
+    if let Some((why, remedy)) = spec.find_start_first_conflict(exclusive == Some(true)) {
+        return map.get("update")?.report_error(format!("start_first is not possible: {why}"), remedy);
+    }
     Some(match job {
         Some(policy) => spec.into_job(policy),
         None => spec,

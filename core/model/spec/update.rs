@@ -72,6 +72,32 @@ impl std::str::FromStr for OnFailure {
 }
 
 impl ServiceSpec {
+    /// Why this service cannot use `update.order: start_first`, and the remedy.
+    pub fn find_start_first_conflict(&self, is_exclusive: bool) -> Option<(&'static str, &'static str)> {
+        let conflicts = [
+            (self.is_on_every_node(), "every node already has its one instance", "remove update.order"),
+            (
+                self.state_dir.is_some(),
+                "the spare instance would serve without the service's data",
+                "remove update.order, or state",
+            ),
+            (
+                self.restart.when != super::RestartWhen::Always,
+                "the spare instance would repeat work that is meant to end",
+                "remove update.order, or write restart: always",
+            ),
+            (
+                is_exclusive,
+                "the service is exclusive, so a new instance may not run beside the old one",
+                "write exclusive: false, or remove update.order",
+            ),
+        ];
+        conflicts
+            .into_iter()
+            .find(|(applies, ..)| *applies && self.extras.starts_first)
+            .map(|(_, why, remedy)| (why, remedy))
+    }
+
     /// The spec that a rollback to `earlier` deploys. Exclusivity, the group, the relations and a service's replica
     /// count are not part of a version, so they keep their current values.
     #[must_use]
@@ -89,9 +115,22 @@ impl ServiceSpec {
     }
 }
 
+/// Parses `update.order`. Returns true for `start_first`.
+pub(super) fn parse_order(update: &Field<'_>) -> Option<bool> {
+    super::named_ports::find_entry(update, "order")?
+        .parse_choice(&[("stop_first", false), ("start_first", true)])
+}
+
 pub(super) fn parse_update(field: &Field<'_>) -> Option<UpdatePolicy> {
-    let map =
-        field.parse_fields(&["parallel", "canary", "healthy_for", "deadline", "on_failure", "approve"])?;
+    let map = field.parse_fields(&[
+        "parallel",
+        "canary",
+        "healthy_for",
+        "deadline",
+        "on_failure",
+        "approve",
+        "order",
+    ])?;
     let defaults = UpdatePolicy::default();
     let count = |key, least: u32| map.get(key)?.parse_whole(least..=MAX_REPLICAS);
     let time = |key, least| map.get(key)?.parse_duration(Millis(least)..=DAY);

@@ -29,7 +29,11 @@ impl EntryApplier<'_> {
         let returning = self.check_migration_grant(slot, node, *operation)?;
         let refuse = |because: String, remedy: &str| Err(refused(because, remedy));
         let is_for_run = service.is_job() && self.state.is_slot_wanted(slot);
-        if !self.state.is_replica(service, slot) && !is_for_run && !returning {
+        if !self.state.is_replica(service, slot)
+            && !is_for_run
+            && !returning
+            && !self.state.is_wanted_spare(slot)
+        {
             return refuse(format!("{slot} is not wanted"), "look again");
         }
         if let Some(run) = self.state.finished_run(slot) {

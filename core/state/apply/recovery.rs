@@ -246,6 +246,7 @@ impl EntryApplier<'_> {
         let is_for_run = self.state.attempt_of_claim(&found.slot, token).is_some();
         let wanted = (self.state.is_replica(service, &found.slot)
             || self.state.awaits_its_node(service, &found.slot)
+            || self.state.is_wanted_spare(&found.slot)
             || is_for_run)
             && known
             && !has_lost_ports

@@ -359,7 +359,7 @@ impl EntryApplier<'_> {
         if service.spec.is_on_every_node() {
             return self.bind_node_slots(name);
         }
-        let replicas = service.spec.replicas;
+        let replicas = service.spec.replicas + u32::from(service.spare_slot().is_some());
         let changed = self.state.revision;
         for ordinal in 0..replicas {
             let slot = SlotId { service: name.clone(), ordinal };
@@ -395,6 +395,12 @@ impl EntryApplier<'_> {
             return Err(refused(
                 format!("{name} is exclusive and cannot keep running without a lease"),
                 "set `on_isolation: by_priority`, or `exclusive: false`",
+            ));
+        }
+        if let Some((why, remedy)) = spec.find_start_first_conflict(exclusive) {
+            return Err(refused(
+                format!("{name} cannot use update.order: start_first, because {why}"),
+                remedy,
             ));
         }
         if let Some((what, remedy)) = spec.workload.missing_requirement() {

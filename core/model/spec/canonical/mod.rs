@@ -119,7 +119,10 @@ impl ServiceSpec {
         stop.insert_if_some("linger", self.extras.linger.map(yaml_duration));
         out.insert("stop", stop.into_value());
         out.insert("restart", restart_yaml(self.restart));
-        out.insert_if_some("update", self.extras.update.map(update_yaml));
+        out.insert_if_some(
+            "update",
+            self.extras.update.map(|policy| update_yaml(policy, self.extras.starts_first)),
+        );
         out.insert("on_isolation", yaml_text(if self.keep_on_isolation { "keep" } else { "by_priority" }));
         out.insert_if_some("runbook", self.extras.runbook.as_ref().map(yaml_text));
         if let Some(policy) = &self.extras.job {
@@ -271,8 +274,9 @@ fn restart_yaml(restart: RestartPolicy) -> YamlValue {
     yaml_map([("policy", yaml_text(policy)), ("backoff", yaml_unquoted(backoff))])
 }
 
-fn update_yaml(policy: UpdatePolicy) -> YamlValue {
+fn update_yaml(policy: UpdatePolicy, starts_first: bool) -> YamlValue {
     let mut out = YamlMapBuilder::default();
+    out.insert_if_some("order", starts_first.then(|| yaml_text("start_first")));
     out.insert("parallel", yaml_unquoted(policy.parallel));
     out.insert("canary", yaml_unquoted(policy.canary));
     out.insert("healthy_for", yaml_duration(policy.healthy_for));
