@@ -254,6 +254,9 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             // Nodes of every release can read this variant.
             return Err(Refusal::Executor(trouble.describe_with_remedy(node)));
         }
+        if request.spec.extras.assets.has_templates() && !record.keeps_log() {
+            return Err(Refusal::Executor("an agent has no catalogue to render templates from".to_owned()));
+        }
         check_executor(request.spec, record, received)?;
         if let Some(why) = crate::addresses::explain_unfit_node(self.ctx, request.spec, node) {
             return Err(Refusal::Executor(why));

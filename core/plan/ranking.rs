@@ -46,6 +46,7 @@ fn has_same_needs(one: &ServiceSpec, other: &ServiceSpec) -> bool {
         && one.placement == other.placement
         && one.extras.addresses == other.extras.addresses
         && one.extras.assets.artifact == other.extras.assets.artifact
+        && one.extras.assets.has_templates() == other.extras.assets.has_templates()
         && find_cell_obstacle(one) == find_cell_obstacle(other)
         && one.workload.executor_kind() == other.workload.executor_kind()
         && one.required_plugins().eq(other.required_plugins())

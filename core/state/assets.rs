@@ -64,7 +64,7 @@ impl State {
                 })?;
             version.clone_from(&package.version);
         }
-        for config in &mut pinned.configs {
+        for config in pinned.configs.iter_mut().filter(|config| config.is_stored()) {
             let name = &config.name;
             let wanted = config.version;
             let (number, found) = self.configs.find_version(name, wanted).ok_or_else(|| {

@@ -108,7 +108,7 @@ impl OperatorCheck<'_> {
             .chain(&relations.apart)
             .try_for_each(|other| self.check_service(other))?;
         // An instance can print what it is given, so a secret of an admin's service would not stay secret.
-        for name in spec.extras.assets.configs.iter().map(|config| &config.name) {
+        for name in spec.extras.assets.stored_configs().map(|config| &config.name) {
             let is_secret =
                 self.state.configs.versions_of(name).any(|(_, it)| it.content.sealed_by.is_some());
             if is_secret && !known.is_some_and(|record| uses_config(&record.spec, name)) {
@@ -180,5 +180,5 @@ impl OperatorCheck<'_> {
 }
 
 fn uses_config(spec: &ServiceSpec, name: &AssetName) -> bool {
-    spec.extras.assets.configs.iter().any(|config| config.name == *name)
+    spec.extras.assets.stored_configs().any(|config| config.name == *name)
 }

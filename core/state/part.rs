@@ -165,7 +165,7 @@ impl PartSource {
         let mut configs = Vec::new();
         let mut artifacts = Vec::new();
         for (_, assets) in part.assets_in_use() {
-            configs.extend(assets.configs.iter().map(|config| (config.name.clone(), config.version)));
+            configs.extend(assets.stored_configs().map(|config| (config.name.clone(), config.version)));
             if let Some((name, version)) = &assets.artifact {
                 let known =
                     whole.artifacts.versions_of(name).find(|(_, known)| known.content.version == *version);

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
-use quorate_model::observation::{Health, InstancePhase, InstanceReport, InstanceUsage, STATE_FOLDER_NOTE};
+use quorate_model::observation::{
+    CONFIG_NOTE, Health, InstancePhase, InstanceReport, InstanceUsage, STATE_FOLDER_NOTE,
+};
 use quorate_model::spec::Priority;
 use quorate_state::event::describe_placement;
 use quorate_state::plan_report::{WaitCause, Waiting};
@@ -265,6 +267,7 @@ fn explain_instance(
     because.extend(unenforced.iter().map(|what| match what.strip_prefix(STATE_FOLDER_NOTE) {
         Some(trouble) => format!("ITS STATE FOLDER ON {node} {trouble}"),
         None if what.starts_with(quorate_model::address::ATTACH_NOTE) => what.clone(),
+        None if what.starts_with(CONFIG_NOTE) => format!("{slot} {what}"),
         None => format!("not enforced on {node}: {what}"),
     }));
     because.extend(ctx.running_move(slot).map(|id| format!("operation {id} moves it")));

@@ -134,6 +134,7 @@ fn service_headline(
     }
     add_rollout_trouble(ctx.state, record, instances, &mut verdict);
     relations::add_to_verdict(ctx.state, record, &mut verdict);
+    super::assets::add_config_trouble(instances, &mut verdict);
     verdict
 }
 

@@ -124,7 +124,7 @@ impl ConfigWrite {
             notes.push(format!("the earlier versions of {name} stay unsealed in logs and snapshots; change the passwords that they hold"));
         }
         for (service, record) in after.services.iter() {
-            let Some(config) = record.spec.extras.assets.configs.iter().find(|config| config.name == *name)
+            let Some(config) = record.spec.extras.assets.stored_configs().find(|config| config.name == *name)
             else {
                 continue;
             };
@@ -293,7 +293,7 @@ impl ConfigService for ConfigsApi {
         let state = read::load_state(&*self.0, false).await?;
         let mut users: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
         for (service, assets) in state.assets_in_use() {
-            for config in &assets.configs {
+            for config in assets.stored_configs() {
                 users
                     .entry((&config.name, (!wanted_name.is_empty()).then_some(config.version)))
                     .or_default()

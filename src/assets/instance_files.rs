@@ -5,7 +5,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{PermissionsExt, fchown};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
@@ -68,6 +68,16 @@ pub fn remove_slot_files(layout: &DataLayout, slot: &SlotId, kept: Option<&OsStr
         .filter(|name| Some(name.as_os_str()) != kept)
         .try_for_each(|name| folder.remove_all(name))?;
     if kept.is_none() { fs::remove_dir(slot_dir) } else { Ok(()) }
+}
+
+/// A candidate keeps the folder and the extension of its file, because programs resolve includes and formats by those.
+fn name_candidate(path: &str) -> String {
+    let (folder, name) = path.split_at(path.rfind('/').map_or(0, |slash| slash + 1));
+    format!("{folder}.new.{name}")
+}
+
+fn digest_text(text: &[u8]) -> [u8; 8] {
+    xxhash_rust::xxh3::xxh3_64(text).to_le_bytes()
 }
 
 impl<'a> InstanceFiles<'a> {
@@ -246,9 +256,7 @@ impl<'a> InstanceFiles<'a> {
             &self.instance_dir,
             InstanceOwner::of_workload(&self.spec.workload, &self.account),
         )?;
-        let (base, path) = self
-            .find_lasting_path(path)
-            .map_or((&self.copy_dir, path.into()), |path| (&self.instance_dir, path));
+        let (base, path) = self.locate_config(path);
         let ((folder, name), new) = (
             self.open_parent(base, &path).context("a part of its path is a link, or no folder")?,
             ".new-config",
@@ -261,6 +269,47 @@ impl<'a> InstanceFiles<'a> {
             self.give_to_account(&file)?;
             folder.rename(new, &folder, name)
         })?)
+    }
+
+    /// Returns the folder that holds a configuration of a process or unit, and the file's path below it.
+    fn locate_config(&self, path: &str) -> (&PathBuf, PathBuf) {
+        self.find_lasting_path(path).map_or((&self.copy_dir, path.into()), |path| (&self.instance_dir, path))
+    }
+
+    /// Writes a file that is yet to be checked beside the configuration at `path`, and returns its full path.
+    pub fn write_candidate(&self, at: usize, path: &str, text: &[u8]) -> anyhow::Result<PathBuf> {
+        let candidate = name_candidate(path);
+        self.write_config(at, &candidate, text)?;
+        let (base, path) = self.locate_config(&candidate);
+        Ok(std::path::absolute(base.join(path))?)
+    }
+
+    /// Removes the file that [`Self::write_candidate`] wrote.
+    pub fn remove_candidate(&self, path: &str) -> anyhow::Result<()> {
+        let (base, path) = self.locate_config(&name_candidate(path));
+        let (folder, name) = self.open_parent(base, &path)?;
+        Ok(folder.remove_all(name)?)
+    }
+
+    /// True if the instance started with this content in the file with index `at`, or was last notified of it.
+    pub fn is_delivered(&self, at: usize, text: &[u8]) -> bool {
+        fs::read(self.delivery_record(at)).is_ok_and(|known| known == digest_text(text))
+    }
+
+    /// Records the content for [`Self::is_delivered`]. `None` marks a file that is about to change.
+    pub fn note_delivered(&self, at: usize, text: Option<&[u8]>) -> anyhow::Result<()> {
+        // Private, because the digest of a secret would let other accounts test guesses.
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(OWNER_FILE)
+            .open(self.delivery_record(at))?;
+        Ok(file.write_all(&text.map(digest_text).unwrap_or_default())?)
+    }
+
+    fn delivery_record(&self, at: usize) -> PathBuf {
+        self.slot_dir.join(format!("delivered.{at}"))
     }
 
     /// Records the spec's configuration versions, for [`read_known_versions`].

@@ -5,3 +5,4 @@ mod artifact_copy;
 pub mod chunk_store;
 pub mod instance_files;
 pub mod sealing;
+pub mod template;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_model::spec::{EXECUTORS, SpecDefaults, decode_text, parse_services};
+use quorate_model::spec::{EXECUTORS, ServiceSpec, SpecDefaults, decode_text, parse_services};
 use quorate_proto as proto;
 use quorate_proto::error::ApiError;
 use quorate_proto::service_service_client::ServiceServiceClient;
@@ -72,6 +72,7 @@ pub fn read_spec(file: &Path) -> Result<String, ApiError> {
 pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) -> Result<(), ApiError> {
     let DeployArgs { file: FileArgs { file, keep_replicas }, wait } = args;
     let spec = read_spec(&file)?;
+    check_templates(&guess_services(&spec))?;
     deleted::tell_left_data(client, &guess_names(&spec)).await?;
     let options = Some(client.write_options());
     let answer = write_call!(
@@ -89,17 +90,39 @@ pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) ->
 /// Guesses the names of a file's services without asking the node. They are needed for warnings before the deploy, and
 /// for nodes of release 0.1, whose response does not include them.
 fn guess_names(spec: &str) -> Vec<String> {
+    guess_services(spec).iter().map(|service| service.name.to_string()).collect()
+}
+
+/// Refuses a service file that contains a template with a syntax error.
+pub fn check_templates(services: &[ServiceSpec]) -> Result<(), ApiError> {
+    for service in services {
+        for config in service.extras.assets.configs.iter().filter(|config| config.is_template) {
+            quorate_assets::template::check_syntax(config.text.as_deref().unwrap_or_default()).map_err(
+                |why| {
+                    ApiError::usage(
+                        format!("{}: configs: {}: {why}", service.name, config.name),
+                        "correct the template under text",
+                    )
+                },
+            )?;
+        }
+    }
+    Ok(())
+}
+
+fn guess_services(spec: &str) -> Vec<ServiceSpec> {
     let parsed = EXECUTORS.iter().find_map(|executor| {
         let defaults = SpecDefaults { executor: (*executor).to_owned(), ..SpecDefaults::default() };
         parse_services(spec, &defaults).ok()
     });
-    parsed.unwrap_or_default().iter().map(|service| service.name.to_string()).collect()
+    parsed.unwrap_or_default()
 }
 
 pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Result<(), ApiError> {
     let output = client.output;
     let FileArgs { file, keep_replicas } = args;
     let spec = read_spec(&file)?;
+    check_templates(&guess_services(&spec))?;
     let plan = write_call!(
         client,
         ServiceServiceClient::plan_service,

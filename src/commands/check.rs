@@ -95,6 +95,7 @@ fn check_file(file: &Path) -> Result<FileReport, ApiError> {
     }
     let (specs, executor) = parse_with_any_executor(&text)
         .map_err(|errors| ApiError::usage(format!("{}: {errors}", file.display()), ""))?;
+    quorate_cli::deploy::check_templates(&specs)?;
     let mut notes: Vec<String> = specs.iter().flat_map(notes_on).collect();
     notes.extend(notes_on_names(&specs.iter().collect::<Vec<_>>(), std::iter::empty()));
     if executor != EXECUTORS[0] {

@@ -102,6 +102,9 @@ enum LocalCommand {
     /// Wait until stopped; this is the process of a service that only holds a floating address
     #[command(hide = true)]
     HoldAddress,
+    /// Render a template under a memory limit; nodes start this automatically
+    #[command(hide = true)]
+    RenderTemplate,
     /// Run a small sample service for demonstrations and tests
     #[command(hide = true)]
     Workload(quorate_demo::sample_workload::WorkloadArgs),
@@ -246,6 +249,7 @@ fn run_local_command(
             quorate_node::run(&args, &local_discovery::default_data_dir()).map(|()| 0)
         }
         LocalCommand::Plugin(command) => plugin::run_plugin_command(command).map(|()| 0),
+        LocalCommand::RenderTemplate => quorate_assets::template::render_standard_input().map(|()| 0),
         LocalCommand::Guard(args) => quorate_guard::run(args).map(|()| 0),
         LocalCommand::Bench(command) => quorate_bench::run(command, output).map(|()| 0),
         LocalCommand::Completions { shell } => {

@@ -126,7 +126,7 @@ async fn probe_by_program(
     let probe = async {
         match engine {
             Some(engine) => engine.exec_command(&target.owner, &target.run, command).await,
-            None => probe_command(target, command).await,
+            None => run_as_instance(&target.layout, &target.node, &target.start, command).await,
         }
     };
     let timed_out = |_| {
@@ -156,9 +156,15 @@ impl Drop for KillGroupOnDrop {
     }
 }
 
-async fn probe_command(target: &ProbeTarget, command: &[String]) -> Result<String, String> {
+/// Runs a command on the host with an instance's account, folder and environment. Dropping the future kills it.
+pub async fn run_as_instance(
+    layout: &DataLayout,
+    node: &NodeId,
+    start: &StartInstance,
+    command: &[String],
+) -> Result<String, String> {
     let [program, arguments @ ..] = command else { return Err("the command is empty".to_owned()) };
-    let workload = &target.start.spec.workload;
+    let workload = &start.spec.workload;
     let node_account = Account::current().map_err(|error| error.to_string())?;
     let account = match workload.host_user() {
         None => node_account.clone(),
@@ -168,7 +174,7 @@ async fn probe_command(target: &ProbeTarget, command: &[String]) -> Result<Strin
     };
     let folder = match workload.working_dir() {
         Some(folder) => PathBuf::from(folder),
-        None => target.layout.instance_dir(&target.start.id.slot),
+        None => layout.instance_dir(&start.id.slot),
     };
     let failed = |error: io::Error| format!("{program}: {error}");
     let (output, writer) = pipe_with(PipeFlags::CLOEXEC).map_err(|error| failed(error.into()))?;
@@ -177,7 +183,7 @@ async fn probe_command(target: &ProbeTarget, command: &[String]) -> Result<Strin
     command
         .args(arguments)
         .env_clear()
-        .envs(process_environment(&target.layout, &target.node, &target.start, &account))
+        .envs(process_environment(layout, node, start, &account))
         .current_dir(&folder)
         .process_group(0)
         .stdin(Stdio::null())
@@ -233,9 +239,7 @@ fn explain_spawn_error(program: &str, folder: &Path, error: &io::Error) -> Strin
             format!("{program} is there, but what its first line names to run it is not")
         }
         io::ErrorKind::NotFound => {
-            format!(
-                "{program} was not found on this node: install it, or give its full path under health.exec"
-            )
+            format!("{program} was not found on this node: install it, or give its full path")
         }
         _ => format!("cannot run {program}: {error}"),
     }

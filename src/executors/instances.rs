@@ -157,6 +157,20 @@ impl Instances {
         self.shared.lock_inventory().slot_reports(boot_now())
     }
 
+    /// Returns the request that started an instance.
+    pub fn find_start(&self, id: &InstanceId) -> Option<StartInstance> {
+        self.shared.lock_inventory().starts.get(id).cloned()
+    }
+
+    /// Sets or clears the note, in a run's report, that one of its configuration files is not up to date.
+    pub fn set_config_trouble(&self, run: &RunId, trouble: Option<String>) {
+        let mut inventory = self.shared.lock_inventory();
+        if let Some(observed) = inventory.runs.get_mut(run).filter(|it| it.config_trouble != trouble) {
+            observed.config_trouble = trouble;
+            self.shared.notify_change();
+        }
+    }
+
     /// Returns the executors of this host, each with the reason if it is unavailable.
     pub fn executor_facts(&self) -> Vec<ExecutorFact> {
         let inventory = self.shared.lock_inventory();
@@ -335,7 +349,7 @@ impl InstancesShared {
             let task = tokio::spawn(self.clone().run_health_check(run, target, check, begun));
             HealthCheckTask { tracker: HealthTracker::new(was_healthy), _task: AbortOnDropHandle::new(task) }
         });
-        ObservedRun { begun, min_uptime, check, attach_notes: BTreeMap::new(), _attach_tasks: attach_tasks }
+        ObservedRun { begun, min_uptime, check, config_trouble: None, attach_notes: BTreeMap::new(), _attach_tasks: attach_tasks }
     }
 
     fn probe_target(

@@ -56,6 +56,8 @@ pub(super) struct InstanceInventory {
 pub(super) struct ObservedRun {
     /// When the main process started. Time spent pulling an image does not count as uptime.
     pub(super) begun: BootMs,
+    /// Why a configuration file of the run is not up to date.
+    pub(super) config_trouble: Option<String>,
     /// How long the run must last before it counts as healthy.
     pub(super) min_uptime: Millis,
     /// Its health check, if it has one.
@@ -145,6 +147,7 @@ impl InstanceInventory {
             return;
         };
         instance.unenforced.extend(observed.attach_notes.values().flatten().cloned());
+        instance.unenforced.extend(observed.config_trouble.clone());
         if let Some(task) = &observed.check {
             instance.health = task.tracker.health();
             if !task.tracker.last_detail().is_empty() {

@@ -33,6 +33,7 @@ mod missing_driver;
 use std::sync::Arc;
 
 pub use container::{ContainerExecutor, EngineAccess};
+pub use health_probe::run_as_instance;
 pub use instances::Instances;
 #[cfg(feature = "libvirt")]
 pub use libvirt::{DomainType, LibvirtExecutor};

@@ -109,7 +109,7 @@ pub fn describe_missing_secrets(state: &State, held: &BTreeSet<Digest>) -> Vec<S
     let described = names.into_iter().map(|name| {
         let is_lacking = |number: u64| lacking.contains(&(name, number));
         let users = state.assets_in_use().filter(|(_, assets)| {
-            assets.configs.iter().any(|config| config.name == *name && is_lacking(config.version))
+            assets.stored_configs().any(|config| config.name == *name && is_lacking(config.version))
         });
         let users = describe_users(users.map(|(service, _)| service.as_str()).collect());
         let is_newest = state.configs.find_version(name, 0).is_some_and(|(newest, _)| is_lacking(newest));

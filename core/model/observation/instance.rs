@@ -13,6 +13,8 @@ use crate::units::{Millis, WallMs};
 /// The prefix of a note about an instance's state folder. The note is listed under `unenforced`, because release 0.1
 /// has no other field for it.
 pub const STATE_FOLDER_NOTE: &str = "its state folder ";
+/// The prefix of a note, also under `unenforced`, that a configuration file could not be updated.
+pub const CONFIG_NOTE: &str = "keeps its previous ";
 
 /// One instance, running or just ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-pub use instance::{ExitKind, ExitReason, Health, InstancePhase, InstanceReport, RunEnd, STATE_FOLDER_NOTE};
+pub use instance::{
+    CONFIG_NOTE, ExitKind, ExitReason, Health, InstancePhase, InstanceReport, RunEnd, STATE_FOLDER_NOTE,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use slot_reports::{SlotReport, SlotReports};

@@ -3,13 +3,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::field_values::{normalize_relative_path, parse_signal};
-use super::process::parse_optional;
+use super::health_check::is_default;
+use super::process::{parse_command, parse_optional};
 use super::{ExecutorKind, Workload};
 use crate::asset::check_version_name;
 use crate::document::{Field, Fields};
 use crate::ids::AssetName;
 
 const MAX_CONFIGS: usize = 32;
+const MAX_TEXT_BYTES: usize = 64 * 1024;
 const SIGHUP: i32 = 1;
 
 /// The files that a node puts in place before an instance starts. A deploy fills in the versions that the service file
@@ -39,6 +41,27 @@ pub struct ConfigUse {
     pub path: Option<String>,
     /// What happens when a new version is stored.
     pub on_change: OnChange,
+    /// The content, if the service file contains it. The name then refers to no stored configuration.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub text: Option<String>,
+    /// True if the content is a template over the catalogue.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_template: bool,
+    /// The command that has to accept a file before it is put in place. The file's path is appended.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub check: Vec<String>,
+}
+
+impl ConfigUse {
+    /// True if the content is a stored configuration.
+    pub fn is_stored(&self) -> bool {
+        self.text.is_none()
+    }
+
+    /// True if the instance simply gets a copy of a stored version.
+    pub fn is_plain(&self) -> bool {
+        self.is_stored() && !self.is_template && self.check.is_empty()
+    }
 }
 
 /// What a new version of a configuration does to a service.
@@ -70,12 +93,23 @@ impl ServiceAssets {
         *self == Self::default()
     }
 
+    /// The configurations that the service takes from the cluster's store.
+    pub fn stored_configs(&self) -> impl Iterator<Item = &ConfigUse> {
+        self.configs.iter().filter(|config| config.is_stored())
+    }
+
+    /// True if an instance's node needs the catalogue.
+    pub fn has_templates(&self) -> bool {
+        self.configs.iter().any(|config| config.is_template)
+    }
+
     /// The assets without the parts that may change while an instance runs.
     pub(super) fn fixed_part(&self) -> Self {
         let mut fixed = self.clone();
         for config in &mut fixed.configs {
             if let OnChange::Rewrite(_) = std::mem::replace(&mut config.on_change, OnChange::Nothing) {
                 config.version = 0;
+                config.text.iter_mut().for_each(String::clear);
             }
         }
         fixed
@@ -132,9 +166,22 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
             name,
             version: 0,
             on_change: OnChange::Rollout,
+            text: None,
+            is_template: false,
+            check: Vec::new(),
         });
     }
-    let map = item.parse_fields(&["name", "version", "as", "path", "on_change", "signal"])?;
+    let map = item.parse_fields(&[
+        "name",
+        "version",
+        "as",
+        "path",
+        "on_change",
+        "signal",
+        "text",
+        "template",
+        "check",
+    ])?;
     let name = parse_name(
         &map.get("name").or_else(|| map.report_missing("name", "name one of `quorate configs`"))?,
     )?;
@@ -152,6 +199,9 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
     let signal = parse_optional(map.get("signal"), |field| {
         field.parse_with(32, "write a name such as SIGHUP", parse_signal)
     })?;
+    let text = parse_optional(map.get("text"), |field| field.parse_text(MAX_TEXT_BYTES))?;
+    let is_template = map.get("template").map_or(Some(false), |field| field.parse_bool())?;
+    let check = map.get("check").map_or(Some(Vec::new()), |field| parse_command(&field))?;
     let choices = [
         OnChange::Rollout,
         OnChange::Rewrite(signal.or(Some(SIGHUP))),
@@ -161,10 +211,24 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
     let on_change = match map.get("on_change") {
         Some(field) => field.parse_choice(&choices.map(|choice| (choice.name(), choice)))?,
         None if version > 0 => OnChange::Nothing,
-        None if signal.is_some() => OnChange::Rewrite(signal),
+        None if signal.is_some() || is_template => OnChange::Rewrite(signal),
         None => OnChange::Rollout,
     };
     match on_change {
+        _ if !is_file && (text.is_some() || is_template || !check.is_empty()) => {
+            item.report_error("text, template and check apply only to files", "write as: file")
+        }
+        _ if text.is_some() && version > 0 => {
+            item.report_error("only a stored configuration has versions", "remove version, or text")
+        }
+        _ if is_container && !check.is_empty() => item.report_error(
+            "a check runs on the host, so a container cannot have one",
+            "remove check, or run the program with executor: process",
+        ),
+        OnChange::Rollout | OnChange::Nothing if is_template => item.report_error(
+            "the file of a template changes with the catalogue while the program runs",
+            "write on_change: signal, or rewrite if the program watches the file",
+        ),
         OnChange::Rewrite(_) if !is_file => item.report_error(
             "the variables of a running program cannot change",
             "write on_change: rollout, or as: file",
@@ -172,7 +236,7 @@ fn parse_config_use(item: &Field<'_>, is_container: bool) -> Option<ConfigUse> {
         _ if signal.is_some() && on_change != OnChange::Rewrite(signal) => {
             item.report_error("this signal would never be sent", "write on_change: signal, or remove signal")
         }
-        _ => Some(ConfigUse { name, version, path, on_change }),
+        _ => Some(ConfigUse { name, version, path, on_change, text, is_template, check }),
     }
 }
 

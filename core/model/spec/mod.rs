@@ -161,6 +161,7 @@ impl ServiceSpec {
             .is_some_and(|check| check.host.is_some() || check.http != HttpOptions::default());
         let uses = [
             (self.has_ports_to_resolve(), FeatureLevel::ADDRESSES),
+            (!self.extras.assets.configs.iter().all(ConfigUse::is_plain), FeatureLevel::ADDRESSES),
             (has_check_keys, FeatureLevel::RUN_ENDS),
             (self.required_plugins().next().is_some(), FeatureLevel::ROLLOUTS),
         ];

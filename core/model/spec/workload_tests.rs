@@ -551,20 +551,23 @@ fn ports_overlap_at_the_same_address_or_at_all_of_them() {
 
 #[test]
 fn what_two_instances_cannot_both_have_of_a_host_is_named() {
-    let run = |executor: &str, spec: &str| one(&with(executor, spec)).workload;
+    let run = |executor: &str, spec: &str| one(&with(executor, spec));
     let web = run("docker", "image: a, ports: ['81:80', '10.0.0.1:80:80']");
     let other = run("podman", "image: b, ports: ['80:8080']");
-    assert_eq!(web.describe_collision(&other).as_deref(), Some("port 10.0.0.1:80/tcp"));
-    assert_eq!(other.describe_collision(&web).as_deref(), Some("port 80/tcp"));
+    assert_eq!(web.describe_collision(&other, &[]).as_deref(), Some("port 10.0.0.1:80/tcp"));
+    assert_eq!(other.describe_collision(&web, &[]).as_deref(), Some("port 80/tcp"));
     let unit = run("systemd", "unit: nginx.service");
-    assert_eq!(unit.describe_collision(&unit).as_deref(), Some("unit nginx.service"));
-    assert_eq!(unit.describe_collision(&run("systemd", "unit: db.service")), None);
-    assert_eq!(unit.describe_collision(&web), None);
+    assert_eq!(unit.describe_collision(&unit, &[]).as_deref(), Some("unit nginx.service"));
+    assert_eq!(unit.describe_collision(&run("systemd", "unit: db.service"), &[]), None);
+    assert_eq!(unit.describe_collision(&web, &[]), None);
     for alone in [
         run("docker", "image: a"),
         run("systemd", "command: [/a]"),
         run("libvirt", "vm_image: /a, vm_memory: 16"),
     ] {
-        assert!(!alone.needs_exclusive_resource() && alone.describe_collision(&alone).is_none(), "{alone:?}");
+        assert!(
+            !alone.needs_exclusive_resource() && alone.describe_collision(&alone, &[]).is_none(),
+            "{alone:?}"
+        );
     }
 }

@@ -71,7 +71,10 @@ impl EntryApplier<'_> {
             self.emit_note("config", name, Severity::Ok, format!("version {number} was put"));
         }
         let is_behind = |config: &ConfigUse| {
-            config.name == *name && config.on_change != OnChange::Nothing && config.version != number
+            config.is_stored()
+                && config.name == *name
+                && config.on_change != OnChange::Nothing
+                && config.version != number
         };
         let followers = self.state.services.values().filter(|service| {
             !is_held && !service.deleting && service.spec.extras.assets.configs.iter().any(is_behind)
@@ -136,7 +139,9 @@ impl EntryApplier<'_> {
         {
             let configs = Arc::make_mut(&mut known.spec).extras.assets.configs.iter_mut();
             configs
-                .filter(|it| it.name == *name && matches!(it.on_change, OnChange::Rewrite(_)))
+                .filter(|it| {
+                    it.is_stored() && it.name == *name && matches!(it.on_change, OnChange::Rewrite(_))
+                })
                 .for_each(|it| it.version = number);
         }
     }

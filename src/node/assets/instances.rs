@@ -19,7 +19,7 @@ use quorate_reconcile::reconcile;
 use quorate_state::{State, codec};
 
 use super::transfer::fetch_chunks;
-use super::{load_key, with_store};
+use super::{load_key, rendered, with_store};
 use crate::context::NodeContext;
 use crate::context::node_assets::NodeAssets;
 use crate::lock::lock;
@@ -36,7 +36,7 @@ struct Unready;
 pub(crate) struct SlotTurn(Arc<NodeAssets>, SlotId);
 
 impl SlotTurn {
-    async fn wait_for(context: &NodeContext, slot: &SlotId) -> Self {
+    pub(super) async fn wait_for(context: &NodeContext, slot: &SlotId) -> Self {
         while !lock(&context.assets.busy_slots).insert(slot.clone()) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -87,11 +87,13 @@ pub(crate) async fn prepare_start(
     require_wanted()?;
     lock(&context.assets.slots_with_files).insert(start.id.slot.clone());
     let placed = async {
-        match loaded?.place_all(context, &start).await {
+        let spec = match loaded?.place_all(context, &start).await {
             // A chunk may have turned out to be damaged. Fetch it again from another node, and retry once.
             Err(_) => LoadedAssets::load(context, &start).await?.place_all(context, &start).await,
             placed => placed,
-        }
+        }?;
+        rendered::place_first(context, &start, &spec).await?;
+        anyhow::Ok(spec)
     };
     let spec = placed.await.unwrap_or_else(|error| {
         let mut failed = start.spec.with_variables([]);
@@ -119,10 +121,13 @@ fn find_package(state: &State, spec: &ServiceSpec) -> anyhow::Result<Option<Arc<
     found.transpose()
 }
 
-async fn load_config(
+pub(super) async fn load_config(
     context: &NodeContext,
-    ConfigUse { name, version, .. }: &ConfigUse,
+    ConfigUse { name, version, text, .. }: &ConfigUse,
 ) -> anyhow::Result<Vec<u8>> {
+    if let Some(text) = text {
+        return Ok(text.clone().into_bytes());
+    }
     let body = context
         .applied_state()
         .configs
@@ -138,7 +143,7 @@ async fn load_config(
     open_config(&key, name, &body.bytes)
 }
 
-fn parse_variables(state: &State, config: &ConfigUse, text: &[u8]) -> anyhow::Result<Variables> {
+pub(super) fn parse_variables(state: &State, config: &ConfigUse, text: &[u8]) -> anyhow::Result<Variables> {
     let (_, found) = state
         .configs
         .find_version(&config.name, config.version)
@@ -227,6 +232,7 @@ impl LoadedAssets {
             }
             for (at, (config, text)) in spec.extras.assets.configs.iter().zip(&self.texts).enumerate() {
                 match &config.path {
+                    Some(_) if !config.is_plain() => {}
                     Some(path) => files
                         .write_config(at, path, text)
                         .with_context(|| format!("configs: {path} cannot be written"))?,
@@ -247,8 +253,10 @@ pub(crate) async fn tend_instances(context: Arc<NodeContext>) {
     let Some(instances) = &context.local_work.instances else { return };
     let mut tables = context.replica.table_changes.clone();
     let mut runs = instances.subscribe_changes();
+    let mut followers = rendered::Followers::default();
     loop {
         let slots = lock(&context.assets.slots_with_files).clone();
+        followers.follow_runs(&context, &slots);
         let mut has_failed = false;
         for slot in slots {
             if let Err(error) = tend_slot(&context, &slot).await {
@@ -267,7 +275,7 @@ pub(crate) async fn tend_instances(context: Arc<NodeContext>) {
     }
 }
 
-fn find_instance(context: &NodeContext, slot: &SlotId) -> Option<InstanceReport> {
+pub(super) fn find_instance(context: &NodeContext, slot: &SlotId) -> Option<InstanceReport> {
     context.local_work.instances.as_ref()?.list_slots().remove(slot)?.instance
 }
 
@@ -309,6 +317,7 @@ async fn rewrite_configs(
     let mut signals = BTreeSet::new();
     for (at, config) in spec.extras.assets.configs.iter().enumerate() {
         if let (OnChange::Rewrite(signal), Some(path)) = (config.on_change, &config.path)
+            && config.is_plain()
             && known.get(at) != Some(&config.version)
         {
             changed.push((at, path.clone(), load_config(context, config).await?));
@@ -325,26 +334,34 @@ async fn rewrite_configs(
             find_instance(&node, &slot)
                 .filter(|it| it.id.token == token && it.phase == InstancePhase::Running)
         };
-        let Some(instance) = find_running() else { return Ok(()) };
+        if find_running().is_none() {
+            return Ok(());
+        }
         let files = open_files(&node, &slot, &spec)?;
         changed.iter().try_for_each(|(at, path, text)| files.write_config(*at, path, text))?;
-        // An instance that has just started may have no signal handler yet, and the signal would kill it. An instance
-        // that is slow to start may be waiting for this very file, so the delay is limited.
-        anyhow::ensure!(
-            signals.is_empty()
-                || instance.health != Health::Starting
-                || instance.phase_age >= SIGNAL_SETUP_TIME,
-            Unready
-        );
         for signal in signals {
-            let pid = find_running()
-                .and_then(|it| rustix::process::Pid::from_raw(it.pid?.cast_signed()))
-                .context("it has no process to signal")?;
-            rustix::process::test_kill_process(pid).context("it cannot be signalled")?;
-            quorate_host::signal::send(pid.as_raw_nonzero().get().cast_unsigned(), signal);
+            let instance = find_running().context("it has no process to signal")?;
+            anyhow::ensure!(can_take_signal(&instance), Unready);
+            send_signal(&instance, signal)?;
         }
         tracing::info!(%slot, "it has its new configuration");
         files.note_known_versions()
     })
     .await
+}
+
+/// An instance that has just started may have no signal handler yet, and a signal would kill it. An instance that is
+/// slow to start may be waiting for the very file that changed, so the delay is limited.
+pub(super) fn can_take_signal(instance: &InstanceReport) -> bool {
+    instance.health != Health::Starting || instance.phase_age >= SIGNAL_SETUP_TIME
+}
+
+pub(super) fn send_signal(instance: &InstanceReport, signal: i32) -> anyhow::Result<()> {
+    let pid = instance
+        .pid
+        .and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed()))
+        .context("it has no process to signal")?;
+    rustix::process::test_kill_process(pid).context("it cannot be signalled")?;
+    quorate_host::signal::send(pid.as_raw_nonzero().get().cast_unsigned(), signal);
+    Ok(())
 }

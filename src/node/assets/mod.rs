@@ -4,6 +4,8 @@ mod api;
 mod copies;
 mod export;
 mod instances;
+mod rendered;
+mod template_values;
 mod transfer;
 
 use quorate_assets::chunk_store::ChunkStore;

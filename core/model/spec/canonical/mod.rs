@@ -63,7 +63,15 @@ impl ServiceSpec {
             } else {
                 format!("{}#{}", config.name, earlier + 1)
             };
-            let values = config_yaml(config).leaf_values().into_iter().skip(1);
+            // A whole file does not fit on the line of a change.
+            let text = config.text.as_ref().map(|text| {
+                format!(
+                    "{} bytes, digest {:08x}",
+                    text.len(),
+                    xxhash_rust::xxh3::xxh3_64(text.as_bytes()) >> 32
+                )
+            });
+            let values = config_yaml(&ConfigUse { text, ..config.clone() }).leaf_values().into_iter().skip(1);
             leaves.extend(values.map(|(key, value)| (format!("configs[{name}].{key}"), value)));
         }
         leaves
@@ -261,6 +269,9 @@ fn config_yaml(config: &ConfigUse) -> YamlValue {
     if let OnChange::Rewrite(Some(signal)) = config.on_change {
         out.insert("signal", yaml_text(signal_name(signal)));
     }
+    out.insert_if_some("template", config.is_template.then(|| yaml_unquoted(true)));
+    out.insert_if_some("check", (!config.check.is_empty()).then(|| yaml_text_list(&config.check)));
+    out.insert_if_some("text", config.text.as_ref().map(yaml_text));
     out.into_value()
 }
 

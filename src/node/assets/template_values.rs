@@ -1,0 +1,90 @@
+//! The values that a template sees: the catalogue, and its own instance. docs/front.md lists them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_host::system::boot_now;
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::ServiceName;
+use quorate_state::catalogue::{Catalogue, Listing, ServiceEndpoint, list_names};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use crate::context::NodeContext;
+
+#[derive(PartialEq, Serialize)]
+struct ListedService {
+    labels: BTreeMap<String, String>,
+    endpoints: Vec<ServiceEndpoint>,
+}
+
+/// The catalogue as the templates of one instance last saw it.
+#[derive(Default)]
+pub(super) struct TemplateValues {
+    services: BTreeMap<ServiceName, ListedService>,
+    /// True once a refresh has found no stale listing.
+    pub(super) was_complete: bool,
+    /// The leader keeps a node's reports current only while some listing is watched there.
+    subscription: Option<watch::Receiver<Arc<Listing>>>,
+}
+
+impl TemplateValues {
+    /// Reads the catalogue again. Returns true if the values have changed.
+    pub(super) async fn refresh(&mut self, context: &Arc<NodeContext>, own: &ServiceName) -> bool {
+        if self.subscription.is_none() {
+            self.subscription = Some(context.watch_listing(own.clone()).await);
+        }
+        let context = context.clone();
+        let listed = tokio::task::spawn_blocking(move || {
+            let state = context.applied_state();
+            let observed = context.observe_cluster(&state, boot_now());
+            let catalogue = Catalogue::new(&state, &observed);
+            let listings = BTreeSet::from_iter(list_names(&state))
+                .into_iter()
+                .map(|name| (name.clone(), catalogue.list_service(name)));
+            (Vec::from_iter(listings), state.clone())
+        });
+        let Ok((listings, state)) = listed.await else { return false };
+        self.was_complete |= listings.iter().all(|(_, listing)| !listing.is_stale);
+        let services = listings.into_iter().map(|(name, listing)| {
+            let deployed = state.services.get(&name).filter(|service| !service.is_job());
+            let labels = deployed.map(|service| service.spec.labels.clone()).unwrap_or_default();
+            let endpoints =
+                merge_endpoints(listing, self.services.get(&name).map_or(&[], |known| &known.endpoints));
+            (name, ListedService { labels, endpoints })
+        });
+        let services = services.collect();
+        std::mem::replace(&mut self.services, services) != self.services
+    }
+
+    pub(super) fn to_json(&self, context: &NodeContext, start: &StartInstance) -> Value {
+        let mut services = json!(self.services);
+        let lists = services
+            .as_object_mut()
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, it)| it["endpoints"].as_array_mut());
+        // An endpoint is serialized without empty `ports`, but an undefined name is an error in a template.
+        lists.flatten().filter(|it| it["ports"].is_null()).for_each(|it| it["ports"] = json!({}));
+        let instance = json!({
+            "id": start.id.slot.to_string(),
+            "node": context.node_id(),
+            "host": start.host,
+            "port": start.spec.find_offered_port().unwrap_or_default(),
+            "ports": start.spec.ports_by_name(&[]),
+        });
+        json!({"services": services, "instance": instance})
+    }
+}
+
+/// A stale listing may lack instances that still serve, so it removes no endpoint.
+fn merge_endpoints(listing: Listing, known: &[ServiceEndpoint]) -> Vec<ServiceEndpoint> {
+    let mut endpoints = listing.endpoints;
+    if listing.is_stale {
+        let listed: BTreeSet<String> = endpoints.iter().map(|it| it.id.clone()).collect();
+        endpoints.extend(known.iter().filter(|it| !listed.contains(&it.id)).cloned());
+    }
+    endpoints.sort_by(|one, other| (one.id.len(), &one.id).cmp(&(other.id.len(), &other.id)));
+    endpoints
+}
