@@ -13,6 +13,7 @@ mod init;
 mod install;
 mod local_cockpit;
 mod plugin;
+mod recipes;
 mod recovery;
 mod recovery_losses;
 mod rejoin;
@@ -110,6 +111,9 @@ enum LocalCommand {
     Workload(quorate_demo::sample_workload::WorkloadArgs),
     /// Validate service files and node files without starting anything
     Check(check::CheckArgs),
+    /// Print a ready-made service file, such as one for a proxy
+    #[command(subcommand)]
+    Recipe(recipes::Recipe),
     /// Test a plugin by calling it manually
     #[command(subcommand)]
     Plugin(plugin::PluginCommand),
@@ -225,6 +229,7 @@ fn run_local_command(
         LocalCommand::Demo(args) => return quorate_demo::run(args, global.data_dir, output).map(|()| 0),
         LocalCommand::Sim(args) => return sim::run_sim(&args, output),
         LocalCommand::Check(args) => return check::check_files(&args, output).map(|()| 0),
+        LocalCommand::Recipe(recipe) => return recipes::print_recipe(&recipe, output).map(|()| 0),
         LocalCommand::Explain(args) => return explain::explain_keys(&args, output).map(|()| 0),
         LocalCommand::Node(args) if args.check => return check::check_node(&args.config, output).map(|()| 0),
         LocalCommand::Init(args) => return init::init_cluster(&args, &global).map(|()| 0),

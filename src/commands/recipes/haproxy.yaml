@@ -1,0 +1,71 @@
+# HAProxy in front of every service with the label `host`, such as labels: {host: shop.example}.
+# Separate several names with commas. The service with host: "*" gets all other requests.
+# Each node needs HAProxy 2.6 or later: apt install haproxy
+name: "@NAME@"
+replicas: every_node
+@ADDRESS@
+priority: high
+spec:
+  command: [haproxy, -W, -db, -f, haproxy.cfg]
+  ports: {http: @PORT@, health: auto}
+health:
+  http: {port: health, path: /healthz}
+  timeout: 2s
+  min_uptime: 1s
+# SIGUSR1 lets requests in progress finish.
+stop: {signal: SIGUSR1, grace: 10s}
+configs:
+  - name: haproxy.cfg
+    template: true
+    check: [haproxy, -c, -f]
+    on_change: signal
+    signal: SIGUSR2
+    text: |
+      global
+        # After a reload, the old process serves its open connections for at most this long.
+        hard-stop-after 5m
+        maxconn 4000
+        no strict-limits
+        .if streq("$USER",root)
+          user haproxy
+          group haproxy
+        .endif
+
+      defaults
+        mode http
+        balance roundrobin
+        option forwardfor
+        # Without this, a reload closes idle connections just as clients reuse them.
+        option idle-close-on-response
+        # If an instance refuses the connection, try another one.
+        retries 3
+        option redispatch 1
+        timeout connect 2s
+        timeout http-request 10s
+        timeout client 1m
+        timeout server 1m
+        default-server check init-addr libc,none
+
+      frontend health
+        bind 127.0.0.1:{{ instance.ports.health }}
+        monitor-uri /healthz
+
+      frontend http
+        bind @BIND@
+        http-request set-var(txn.host) req.hdr(host),field(1,:)
+      {% for name, service in services | items if service.labels.host is defined %}
+        {% for host in service.labels.host | words %}
+          {% if host is hostname %}
+        use_backend service:{{ name }} if { var(txn.host) -m str -i {{ host }} }
+          {% elif host | verbatim == "*" %}
+        default_backend service:{{ name }}
+          {% endif %}
+        {% endfor %}
+      {% endfor %}
+      {% for name, service in services | items if service.labels.host is defined %}
+
+      backend service:{{ name }}
+        {% for endpoint in service.endpoints if endpoint.port %}
+        server {{ endpoint.node }}:{{ loop.index }} {{ endpoint.host | with_port(endpoint.port) }}
+        {% endfor %}
+      {% endfor %}
