@@ -68,7 +68,10 @@ pub(super) fn max_step_time(state: &State, commands: &[Command]) -> Millis {
             .get(slot)?
             .claims
             .iter()
-            .map(|claim| service.spec_of(claim.version).stop.grace + service.linger_time(claim.version))
+            .map(|claim| {
+                let spec = service.spec_of(claim.version);
+                service.linger_time(claim.version) + spec.stop.grace + spec.extras.hooks.max_time_after()
+            })
             .max()
     };
     let time_of = |command: &Command| match command {

@@ -321,6 +321,7 @@ pub(super) enum CellObstacle {
     Companion,
     Assets,
     Ports,
+    Hooks,
     Withdrawal,
     StateFolder,
 }
@@ -334,6 +335,8 @@ pub(super) fn find_cell_obstacle(spec: &ServiceSpec) -> Option<CellObstacle> {
         Some(CellObstacle::Assets)
     } else if spec.has_ports_to_resolve() {
         Some(CellObstacle::Ports)
+    } else if spec.extras.hooks != Default::default() {
+        Some(CellObstacle::Hooks)
     } else if spec.extras.withdraws {
         Some(CellObstacle::Withdrawal)
     } else {
@@ -354,6 +357,7 @@ fn check_fits_cell(spec: &ServiceSpec, cell: &NodeId) -> Result<(), Refusal> {
         Some(CellObstacle::Companion) => "nothing with placement.with".to_owned(),
         Some(CellObstacle::Ports) => "nothing with named or automatic ports".to_owned(),
         Some(CellObstacle::Withdrawal) => "nothing with health.on_failure: withdraw".to_owned(),
+        Some(CellObstacle::Hooks) => "nothing with before_start or after_stop".to_owned(),
         Some(CellObstacle::Ends) => "no work that ends".to_owned(),
         Some(CellObstacle::Assets) => "nothing with an artifact or configuration".to_owned(),
     };

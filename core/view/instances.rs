@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
 use quorate_model::observation::{
-    CONFIG_NOTE, Health, InstancePhase, InstanceReport, InstanceUsage, STATE_FOLDER_NOTE,
+    CONFIG_NOTE, HOOK_NOTE, Health, InstancePhase, InstanceReport, InstanceUsage, STATE_FOLDER_NOTE,
 };
 use quorate_model::spec::Priority;
 use quorate_state::event::describe_placement;
@@ -316,6 +316,10 @@ fn describe_present_state(
     state: InstanceState,
 ) -> String {
     let node = &claim.node;
+    let hook = ctx
+        .instance_report(slot, claim)
+        .map(InstanceReport::last_probe)
+        .filter(|it| it.starts_with(HOOK_NOTE));
     match state {
         InstanceState::Waiting => format!("{slot} waits"),
         InstanceState::Starting if messages::waits_for_data(&ctx.current_slot_waits(slot)) => {
@@ -323,8 +327,9 @@ fn describe_present_state(
         }
         InstanceState::Starting => {
             let is_cell = ctx.state.nodes.get(node).is_some_and(|record| record.facts.is_cell());
-            let detail =
-                ctx.instance_report(slot, claim).filter(|it| is_cell && !it.health_detail.is_empty());
+            let detail = ctx
+                .instance_report(slot, claim)
+                .filter(|it| (is_cell || hook.is_some()) && !it.health_detail.is_empty());
             format!(
                 "{slot} starts on {node}{}",
                 detail.map(|it| format!(": {}", it.health_detail)).unwrap_or_default()
@@ -358,7 +363,9 @@ fn describe_present_state(
             };
             format!("{slot} is RUNNING-UNCONFIRMED on {node}: {then}")
         }
-        InstanceState::Stopping => format!("{slot} stops on {node}"),
+        InstanceState::Stopping => {
+            format!("{slot} stops on {node}{}", hook.map(|it| format!(": {it}")).unwrap_or_default())
+        }
         InstanceState::Stopped => {
             format!("{slot} does not run on {node} any more")
         }

@@ -71,8 +71,8 @@ pub struct ProcessLaunch {
     pub start: StartInstance,
     /// The control group it is started in.
     pub group: Option<InstanceCgroup>,
-    /// The account, looked up in advance.
-    pub prepared: Box<PreparedLaunch>,
+    /// The account, looked up in advance; `None` for the later steps of a run with hooks.
+    pub prepared: Option<Box<PreparedLaunch>>,
     /// How the slot's last run here ended.
     pub previous_exit: Option<ExitReason>,
 }

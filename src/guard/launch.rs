@@ -60,6 +60,18 @@ pub fn prepare_launch(
     if let Some(why) = &start.spec.extras.assets.failure {
         bail!("{why}");
     }
+    let prepared = look_up_account(start)?;
+    let staged = copied.filter(|operation| layout.staging_dir(*operation).is_dir());
+    make_instance_folders(
+        layout,
+        start,
+        staged,
+        InstanceOwner::of_workload(&start.spec.workload, &prepared.account),
+    )?;
+    Ok(prepared)
+}
+
+fn look_up_account(start: &StartInstance) -> anyhow::Result<PreparedLaunch> {
     let own = Account::current().context("cannot look up the node's account")?;
     let account = match start.spec.workload.host_user() {
         None => own.clone(),
@@ -73,8 +85,6 @@ pub fn prepare_launch(
         let other = account.name;
         bail!("spec.user: the node runs as {own}, which may not switch to {other}; run it as root");
     }
-    let staged = copied.filter(|operation| layout.staging_dir(*operation).is_dir());
-    make_instance_folders(layout, start, staged, InstanceOwner::of_workload(&start.spec.workload, &account))?;
     Ok(PreparedLaunch { account, switches_account: switch })
 }
 
@@ -84,10 +94,14 @@ enum RunOutput {
     Log(File),
 }
 
-fn open_output(layout: &DataLayout, log: &GuardLog, launch: &ProcessLaunch) -> anyhow::Result<RunOutput> {
+fn open_output(
+    layout: &DataLayout,
+    log: &GuardLog,
+    launch: &ProcessLaunch,
+    account: &Account,
+) -> anyhow::Result<RunOutput> {
     let id = &launch.start.id;
     let restart = launch.start.restart;
-    let account = &launch.prepared.account;
     let folder = layout.logs_dir(&id.slot);
     let file = open_instance_output(&folder).context("cannot open the output file")?;
     if rustix::process::getuid().is_root() {
@@ -95,7 +109,9 @@ fn open_output(layout: &DataLayout, log: &GuardLog, launch: &ProcessLaunch) -> a
         fchown(&file, Some(account.uid), Some(account.gid)).context("cannot give it its output file")?;
     }
     let after = launch.previous_exit.as_ref().map(ToString::to_string).unwrap_or_default();
-    if let Err(error) = note_run_start(&folder, wall_now(), RunStart { token: id.token, restart, after }) {
+    if launch.prepared.is_some()
+        && let Err(error) = note_run_start(&folder, wall_now(), RunStart { token: id.token, restart, after })
+    {
         log.write_line(&format!("{id}: its start is missing in its log: {error}"));
     }
     Ok(match open_output_pipe(layout, id, restart, account) {
@@ -117,19 +133,25 @@ pub fn launch_process(
     let Workload::Process(workload) = &start.spec.workload else {
         bail!("{}: is not a native process", start.id)
     };
-    let PreparedLaunch { account, switches_account: switch } = &**prepared;
-    let (output, pipe) = match open_output(layout, log, launch)? {
+    let PreparedLaunch { account, switches_account: switch } = match prepared {
+        Some(prepared) => &**prepared,
+        None => &look_up_account(start)?,
+    };
+    let (output, pipe) = match open_output(layout, log, launch, account)? {
         RunOutput::Pipe(output) => (output.pipe.try_clone()?, Some(output)),
         RunOutput::Log(file) => (file, None),
     };
-    let program = workload.command.first().context("spec.command: is empty; name a program")?;
+    let hook = crate::hooks::find_current_hook(start);
+    let (command_key, words) =
+        hook.as_ref().map_or(("spec.command", &workload.command), |(key, hook)| (key, &hook.command));
+    let program = words.first().context("spec.command: is empty; name a program")?;
     let mut environment = process_environment(layout, node, start, account);
-    let mut command = match plugin_name(program) {
+    let mut command = match plugin_name(program).filter(|_| hook.is_none()) {
         Some(name) => prepare_launcher(layout.root(), name, &mut environment)?,
         None => Command::new(program),
     };
     command
-        .args(&workload.command[1..])
+        .args(&words[1..])
         .env_clear()
         .envs(&environment)
         .stdin(Stdio::null())
@@ -164,7 +186,7 @@ pub fn launch_process(
         Err(error) if reached == Some(LaunchStep::Program as u8) => {
             let search_path = environment.get("PATH").map_or("", String::as_str);
             let attempt = ProgramStart { program, folder: &folder, search_path, account };
-            Err(anyhow!("spec.command: {}", explain_program_error(&attempt, &error)))
+            Err(anyhow!("{command_key}: {}", explain_program_error(&attempt, &error)))
         }
         Err(error) => {
             let key = if workload.working_dir.is_some() { "spec.working_dir" } else { "spec.user" };

@@ -39,6 +39,7 @@ mod client;
 mod connection;
 mod guard_log;
 mod handshake;
+mod hooks;
 mod instance_cgroup;
 mod launch;
 mod launch_errors;

@@ -17,6 +17,7 @@ use quorate_model::units::{BootMs, Millis};
 use rustix::process::{Pid, WaitOptions, WaitStatus, wait, waitpid};
 
 use crate::background_io::DiskJob;
+use crate::hooks::RunOutcome;
 use crate::output_pipe::{OutputProgress, output_progress};
 use crate::records::EndedRunRecord;
 use crate::reset;
@@ -199,7 +200,8 @@ impl Supervisor {
         if run.has_engine() && !run.has_started() && run.engine_end.is_some() {
             return self.cancel_engine_start(id);
         }
-        let due = run.record.ending.as_ref().is_some_and(|ending| ending.kill_at <= now);
+        let due = run.record.ending.as_ref().is_some_and(|ending| ending.kill_at <= now)
+            || (run.has_started() && run.hook_step().is_some_and(|step| step.kill_at <= now));
         if run.exit.is_none() && !due {
             return;
         }
@@ -214,6 +216,7 @@ impl Supervisor {
         }
         // Kill any processes that outlived the main process.
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
+        let ended = run.step_outcome();
         if !empty {
             if run.awaits_leftovers(now) {
                 return;
@@ -225,7 +228,7 @@ impl Supervisor {
             && !self.is_awaiting_output(id, now)
             && self.release_addresses(id)
         {
-            self.close_run(id, now);
+            self.finish_step(id, ended, now);
         }
     }
 
@@ -370,10 +373,9 @@ impl Supervisor {
         (run.has_engine() && !awaits_twin && RunId::of_start(&run.record.start) == *run_id).then_some(run)
     }
 
-    fn close_run(&mut self, id: &SlotId, now: BootMs) {
+    pub(super) fn close_run(&mut self, id: &SlotId, outcome: RunOutcome, now: BootMs) {
         let Some(slot) = self.slots.get_mut(id) else { return };
         let Some(run) = slot.run.take() else { return };
-        let reason = run.exit_reason();
         // Remove the record before the group. Otherwise the twin could find a record without a group and report the run
         // as unkillable.
         self.runs.remove(id);
@@ -382,21 +384,25 @@ impl Supervisor {
         }
         self.twin.note_change(id);
         self.twin.rearm_after(id);
-        self.log.write_line(&format!("{}: ended, {}", run.record.start.id, describe_exit(&reason)));
+        let how = outcome.as_ref().map_or_else(|_| "not started".to_owned(), describe_exit);
+        self.log.write_line(&format!("{}: ended, {how}", run.record.start.id));
         // After a clean stop the slot is reported as empty. Any other exit, including a stop that needed a kill, stays
         // visible until the next start or stop.
-        let report_exit = !slot.history.stopped || reason.kind == ExitKind::Killed;
+        let report_exit =
+            !slot.history.stopped || outcome.as_ref().is_ok_and(|reason| reason.kind == ExitKind::Killed);
         slot.history.ended = report_exit.then(|| EndedRunRecord {
             id: run.record.start.id.clone(),
             boot: self.boot.clone(),
             restart: run.record.start.restart,
             started_at: run.record.started_at,
             ended_at: now,
-            outcome: Ok(reason.clone()),
+            outcome: outcome.clone(),
             previous_exit: slot.history.last_exit.clone(),
         });
-        slot.history.last_exit = Some(reason);
-        slot.history.last_ran = now.duration_since(run.record.started_on_boot_clock);
+        if let Ok(reason) = outcome {
+            slot.history.last_exit = Some(reason);
+            slot.history.last_ran = now.duration_since(run.record.started_on_boot_clock);
+        }
         self.background_io.queue_job(DiskJob::Save(id.clone(), Box::new(slot.history.clone())));
         self.changed = true;
         if let Some(start) = run.next_start

@@ -29,7 +29,10 @@ impl Supervisor {
                         id: record.start.id.clone(),
                         spec: record.start.spec.run_digest(),
                         phase: match &record.ending {
-                            None if !run.has_started() => InstancePhase::Starting,
+                            None if run.settled_outcome().is_some() => InstancePhase::Stopping,
+                            None if !run.has_started() || run.hook_step().is_some() => {
+                                InstancePhase::Starting
+                            }
                             None => InstancePhase::Running,
                             Some(_) => InstancePhase::Stopping,
                         },
@@ -39,7 +42,7 @@ impl Supervisor {
                         last_run_length: slot.history.last_ran,
                         restarts: record.start.restart,
                         health: Health::Unchecked,
-                        health_detail: String::new(),
+                        health_detail: run.describe_hook(),
                         unenforced: match &record.start.spec.workload {
                             Workload::Process(_) => cgroups.unenforced_limits(&limits),
                             Workload::Unit(_) => cgroups.unenforced_unit_limits(&limits),

@@ -39,8 +39,8 @@ pub enum StartStage {
     AwaitingTwin {
         /// The number of the request that the twin must confirm; 0 if there is no twin.
         twin_request: u64,
-        /// What the start needs.
-        prepared: Box<PreparedLaunch>,
+        /// What the start needs; `None` for the later steps of a run with hooks.
+        prepared: Option<Box<PreparedLaunch>>,
         /// The request to answer.
         reply_to: ReplyTo,
     },
@@ -80,6 +80,8 @@ pub struct InstanceRun {
     pub killed_while_alive: bool,
     /// The start that follows once this run is gone.
     pub next_start: Option<StartInstance>,
+    /// Why the current step could not be launched, in a run that still has `after_stop` to run.
+    pub launch_error: Option<String>,
     /// The engine's report of how the run ended.
     pub engine_end: Option<EngineRunEnd>,
     /// True if other processes were still running after the main process exited by itself.
@@ -119,6 +121,7 @@ impl InstanceRun {
             went_on: false,
             leftovers_since: None,
             next_start: None,
+            launch_error: None,
             engine_end: None,
             awaiting_exit_since: None,
             awaiting_output_since: None,

@@ -25,7 +25,7 @@ use crate::instance_cgroup::InstanceCgroup;
 use crate::launch::PreparedLaunch;
 use crate::protocol::GuardReply;
 use crate::records::{EndedRunRecord, RunRecord};
-use crate::run::{InstanceRun, StartStage};
+use crate::run::{InstanceRun, RawExit, StartStage};
 use crate::supervisor::{ReplyTo, SlotAction, Supervisor};
 
 /// The most launches in progress at once. Further launches wait.
@@ -170,7 +170,7 @@ impl Supervisor {
                 let mut run = InstanceRun::new(record, self.layout.instance_dir(id), group, true);
                 run.stage = StartStage::AwaitingTwin {
                     twin_request: number,
-                    prepared: Box::new(prepared),
+                    prepared: Some(Box::new(prepared)),
                     reply_to: to,
                 };
                 self.slots.entry(id.clone()).or_default().run = Some(run);
@@ -204,7 +204,7 @@ impl Supervisor {
             None => {}
         }
         let record = RunRecord {
-            start: start.clone(),
+            start: crate::hooks::at_first_step(start, boot_now()),
             node,
             placement,
             boot: self.boot.clone(),
@@ -238,6 +238,13 @@ impl Supervisor {
             self.slots.get(id).and_then(|slot| self.check_start_lease(slot, &start, now).err())
         };
         match refusal {
+            Some(error) if matches!(run.stage, StartStage::AwaitingTwin { prepared: None, .. }) => {
+                let outcome = run
+                    .settled_outcome()
+                    .cloned()
+                    .or_else(|| run.record.ending.as_ref().map(|_| Ok(run.exit_reason())));
+                self.close_run(id, outcome.unwrap_or_else(|| Err(error.to_string())), now);
+            }
             Some(error) => self.drop_unstarted_run(id, to, error),
             None => match self.add_addresses(id) {
                 Ok(()) => self.launch_run(id, start),
@@ -294,7 +301,9 @@ impl Supervisor {
                 }
                 let start = run.record.start.id.clone();
                 let save_result = self.runs.save(&run.record);
-                if let Some(slot) = self.slots.get_mut(&id) {
+                // A restart without a lease has to show the earlier run at each step.
+                let is_hook = run.hook_step().is_some();
+                if let Some(slot) = self.slots.get_mut(&id).filter(|_| !is_hook) {
                     slot.history.ended = None;
                 }
                 self.twin.note_change(&id);
@@ -304,6 +313,14 @@ impl Supervisor {
                 }
                 self.changed = true;
                 self.push_reply(to, Ok(()));
+            }
+            Err(why) if !run.record.start.spec.extras.hooks.after_stop.is_empty() => {
+                self.push_reply(to, Err(ExecutorError::Failed(format!("{id}: {why}"))));
+                // Ends like a process, so that the next step waits for the output pipe to close.
+                if let Some(run) = self.slots.get_mut(&id).and_then(|slot| slot.run.as_mut()) {
+                    (run.stage, run.exit) = (StartStage::Started, Some(RawExit::Unknown));
+                    run.launch_error = Some(why);
+                }
             }
             Err(why) => {
                 let start = run.record.start.clone();

@@ -81,8 +81,10 @@ impl SupervisedSlot {
     fn to_guarded_slot(&self, boot: &BootId) -> GuardedSlot {
         let run = self.run.as_ref().map(|run| {
             let unhealthy = |ending: &RunEnding| ending.kind == ExitKind::Unhealthy;
-            let replaceable =
-                run.record.ending.as_ref().is_none_or(unhealthy) && run.exit.is_none() && run.has_started();
+            let replaceable = run.record.ending.as_ref().is_none_or(unhealthy)
+                && run.exit.is_none()
+                && run.has_started()
+                && run.hook_step().is_none();
             let start = &run.record.start;
             GuardedRun { token: start.id.token, restart: start.restart, replaceable }
         });
@@ -430,7 +432,10 @@ impl Supervisor {
         let now = boot_now();
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
         run.next_start = None;
+        let has_stopped = run.settled_outcome().is_some();
         match &mut run.record.ending {
+            // The node repeats its stop, which must not interrupt `after_stop`.
+            None if has_stopped => {}
             Some(ending) => ending.kill_at = ending.kill_at.min(now + stop.grace),
             None => {
                 run.ask_to_end(ExitKind::Stopped, stop.signal, stop.grace, now);

@@ -15,6 +15,8 @@ use crate::units::{Millis, WallMs};
 pub const STATE_FOLDER_NOTE: &str = "its state folder ";
 /// The prefix of a note, also under `unenforced`, that a configuration file could not be updated.
 pub const CONFIG_NOTE: &str = "keeps its previous ";
+/// The prefix of [`InstanceReport::health_detail`] while a hook runs in place of the program.
+pub const HOOK_NOTE: &str = "it is running ";
 
 /// One instance, running or just ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

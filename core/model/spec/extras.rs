@@ -86,6 +86,12 @@ pub struct SpecExtras {
     /// True if a rollout starts a spare instance before it stops an old one.
     #[serde(skip_serializing_if = "is_default")]
     pub starts_first: bool,
+    /// The commands that run before and after the program.
+    #[serde(skip_serializing_if = "is_default")]
+    pub hooks: super::Hooks,
+    /// Set only in a guard's record of a run, while a hook runs in place of the program.
+    #[serde(skip_serializing_if = "is_default")]
+    pub hook_step: Option<Box<super::HookStep>>,
 }
 
 impl SpecExtras {
@@ -103,6 +109,7 @@ impl SpecExtras {
             ports,
             withdraws,
             starts_first,
+            hooks,
             group,
             job,
             assets,
@@ -113,6 +120,7 @@ impl SpecExtras {
             health_http: _,
             names_start_period: _,
             names_sigterm: _,
+            hook_step: _,
             source_digest: _,
             data_generation: _,
         } = self;
@@ -126,6 +134,7 @@ impl SpecExtras {
             (!is_default(ports), FeatureLevel::ADDRESSES),
             (*withdraws, FeatureLevel::ADDRESSES),
             (*starts_first, FeatureLevel::ADDRESSES),
+            (!is_default(hooks), FeatureLevel::ADDRESSES),
             (group.is_some(), FeatureLevel::ROLLOUTS),
             (job.is_some(), FeatureLevel::JOBS),
             (!assets.is_empty(), FeatureLevel::JOBS),
@@ -141,6 +150,7 @@ impl SpecExtras {
             addresses: self.addresses.clone(),
             isolated_grace: self.isolated_grace,
             job: self.job.clone(),
+            hooks: self.hooks.clone(),
             ports: self.ports.clone(),
             source_digest: self.source_digest,
             assets: self.assets.fixed_part(),

@@ -121,6 +121,7 @@ impl ServiceSpec {
     pub fn max_start_time(&self) -> Millis {
         let checked = self.health.as_ref().map_or(Millis(0), HealthCheck::max_start_time);
         checked.max(self.extras.min_uptime.unwrap_or(DEFAULT_MIN_UPTIME))
+            + self.extras.hooks.max_time_before()
     }
 }
 

@@ -166,6 +166,7 @@ const FOREIGN: &[(&str, &str)] = &[
     ("update_config", "update"), ("strategy", "update"), ("max_parallel", "update.parallel"), ("parallelism", "update.parallel"),
     ("min_healthy_time", "update.healthy_for"), ("healthy_deadline", "update.deadline"), ("auto_revert", "update.on_failure"),
     ("failure_action", "update.on_failure"), ("auto_promote", "update.approve"),
+    ("exec_start_pre", "before_start"), ("pre_start", "before_start"), ("exec_stop_post", "after_stop"), ("post_stop", "after_stop"),
     ("env", "spec.environment"), ("env_vars", "spec.environment"), ("envs", "spec.environment"), ("variables", "spec.environment"),
     ("volumes", "spec.mounts"), ("volume_mounts", "spec.mounts"), ("binds", "spec.mounts"),
     ("cmd", "spec.command"), ("args", "spec.command"), ("exec_start", "spec.command"), ("run", "spec.command"),

@@ -96,6 +96,9 @@ fn commands_of(spec: &ServiceSpec) -> Vec<(&'static str, &[String])> {
     if let Some(HealthProbe::Exec { command }) = spec.health.as_ref().map(|health| &health.probe) {
         commands.push(("health.exec.command", command));
     }
+    for (key, hooks) in spec.extras.hooks.by_key() {
+        commands.extend(hooks.iter().map(|hook| (key, &hook.command[..])));
+    }
     commands
 }
 

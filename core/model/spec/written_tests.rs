@@ -64,7 +64,7 @@ fn a_refusal_says_what_to_write() {
             "name: a\nimage: nginx:latest\nports: ['8080:80']",
             "image, ports belong under spec; write executor: docker and spec: {image: \"nginx:latest\", ports: [\"8080:80\"]}",
         ),
-        ("name: a\nspec: {command: [x]}\nstop: {command: [y]}", "there is no stop hook"),
+        ("name: a\nspec: {command: [x]}\nstop: {command: [y]}", "write after_stop:"),
         ("name: a\nspec: {command: [x]}\nenv_file: .env", "configs: [{name: NAME, as: env}]"),
         ("MAILTO=root\n*/5 2 * * * /bin/backup", "this is a crontab"),
         ("name: a\nexecutor: podman\nimage: nginx", "image belongs under spec; write spec: {image: nginx}"),
@@ -171,6 +171,7 @@ fn taken_keys() -> BTreeSet<String> {
             "{RUN}state: {{dir: a}}\nresources: {{cpu: 1}}\nstop: {{grace: 1s}}\nrestart: {{policy: never}}"
         ),
         format!("{RUN}placement: {{affinity: [{{constraint: a == b}}]}}\nupdate: {{canary: 1}}"),
+        format!("{RUN}before_start: {{command: [a]}}\nafter_stop: {{command: [a]}}"),
         "job: a\nspec: {command: [a]}\nconfigs: [{name: a}]".to_owned(),
     ];
     let probes = ["http: {port: 1}", "tcp: {port: 1}", "grpc: {port: 1}", "exec: {command: [a]}"];
@@ -200,6 +201,29 @@ fn every_key_that_is_taken_is_explained_and_documented() {
         include_str!("../../../docs/artifacts.md")
     );
     assert_eq!(SERVICE_KEYS.undocumented_keys(page), Vec::<&str>::new(), "the manual says it otherwise");
+}
+
+#[test]
+fn the_keys_of_a_proxied_service_are_written_back_and_need_their_level() {
+    for line in [
+        "before_start: [[a, b], {command: [c], timeout: 5m}]\nafter_stop: [[d]]",
+        "health: {tcp: {port: 1}, on_failure: withdraw}",
+        "update: {order: start-first}",
+        "configs: [{name: a, template: true, check: [b, -c], text: \"{{ c }}\\n\"}]",
+    ] {
+        let spec = one(&format!("{RUN}{line}"));
+        assert_eq!(one(&spec.to_yaml()), spec);
+        assert_eq!(spec.required_level(), FeatureLevel::ADDRESSES, "{line}");
+    }
+    for (line, words) in [
+        ("before_start: [a, b]", "a list of its own"),
+        ("executor: systemd\nafter_stop: [[a]]", "only for native processes"),
+        ("state: data\nupdate: {order: start_first}", "without the service's data"),
+        ("configs: [{name: a, template: true, on_change: rollout}]", "changes with the catalogue"),
+        ("configs: [{name: a, text: b, as: env}]", "only to files"),
+    ] {
+        assert!(error(&format!("{RUN}{line}")).message.contains(words), "{line}");
+    }
 }
 
 #[test]

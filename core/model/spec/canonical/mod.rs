@@ -118,6 +118,7 @@ impl ServiceSpec {
         out.insert("resources", yaml_map(resources));
         out.insert("placement", placement_yaml(&self.placement, self.relations()));
         out.insert_if_some("health", self.health_yaml());
+        out.0.extend(self.extras.hooks.to_yaml_pairs());
         let mut stop = YamlMapBuilder::default();
         if !self.takes_stop_signal_of_image() {
             stop.insert("signal", yaml_text(signal_name(self.stop.signal)));

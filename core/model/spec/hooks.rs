@@ -1,0 +1,110 @@
+//! `before_start` and `after_stop`: commands that run before and after an instance's program, as part of the same run.
+
+use serde::{Deserialize, Serialize};
+
+use super::Workload;
+use super::process::parse_command;
+use crate::document::{Field, Fields, YamlValue, yaml_text_list};
+use crate::observation::ExitReason;
+use crate::units::{BootMs, Millis};
+
+const MAX_HOOKS: usize = 16;
+const DEFAULT_TIMEOUT: Millis = Millis(60_000);
+const MAX_TIMEOUT: Millis = Millis(3_600_000);
+
+/// The commands around an instance's program.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Hooks {
+    /// Each has to succeed, in this order, before the program starts.
+    pub before_start: Vec<Hook>,
+    /// These run in order once the program's processes are gone.
+    pub after_stop: Vec<Hook>,
+}
+
+/// One command of [`Hooks`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Hook {
+    /// Program and arguments.
+    pub command: Vec<String>,
+    /// The command is killed after this long.
+    pub timeout: Millis,
+}
+
+/// The hook that a run is executing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HookStep {
+    /// The hook's position in its list.
+    pub index: usize,
+    /// When its timeout expires.
+    pub kill_at: BootMs,
+    /// During `after_stop`: how the program ended, or why it did not start. `None` during `before_start`.
+    pub outcome: Option<Result<ExitReason, String>>,
+}
+
+impl Hooks {
+    /// The hook of a step, with its key in the service file.
+    pub fn find_hook(&self, step: &HookStep) -> Option<(String, &Hook)> {
+        let (key, hooks) = self.by_key()[usize::from(step.outcome.is_some())];
+        Some((format!("{key}[{}]", step.index), hooks.get(step.index)?))
+    }
+
+    /// The longest time that `before_start` may take.
+    pub fn max_time_before(&self) -> Millis {
+        Millis(self.before_start.iter().map(|hook| hook.timeout.0).sum())
+    }
+
+    /// The longest time that `after_stop` may take.
+    pub fn max_time_after(&self) -> Millis {
+        Millis(self.after_stop.iter().map(|hook| hook.timeout.0).sum())
+    }
+
+    pub(super) fn by_key(&self) -> [(&'static str, &[Hook]); 2] {
+        [("before_start", &self.before_start), ("after_stop", &self.after_stop)]
+    }
+
+    pub(super) fn to_yaml_pairs(&self) -> impl Iterator<Item = (String, YamlValue)> {
+        let to_yaml = |hook: &Hook| {
+            YamlValue::Map(vec![
+                ("command".to_owned(), yaml_text_list(&hook.command)),
+                ("timeout".to_owned(), YamlValue::Unquoted(hook.timeout.to_string())),
+            ])
+        };
+        let used = self.by_key().into_iter().filter(|(_, hooks)| !hooks.is_empty());
+        used.map(move |(key, hooks)| (key.to_owned(), YamlValue::List(hooks.iter().map(to_yaml).collect())))
+    }
+}
+
+pub(super) fn parse_hooks(service: &Fields<'_>, workload: &Workload) -> Option<Hooks> {
+    let [before_start, after_stop] = ["before_start", "after_stop"].map(|key| match service.get(key) {
+        None => Some(Vec::new()),
+        Some(field) if !matches!(workload, Workload::Process(_)) || service.get("workers").is_some() => field
+            .report_error(
+                format!("{key} is available only for native processes that a node runs"),
+                "move the commands into the program's entry point, or write executor: process",
+            ),
+        Some(field) => field.parse_list(MAX_HOOKS)?.iter().map(parse_hook).collect(),
+    });
+    Some(Hooks { before_start: before_start?, after_stop: after_stop? })
+}
+
+fn parse_hook(item: &Field<'_>) -> Option<Hook> {
+    // `[a, b]` could be one command or two.
+    if item.is_scalar() {
+        return item.report_error(
+            "each command is a list of its own",
+            "write [[program, argument]], or {command: [program, argument], timeout: 5m}",
+        );
+    }
+    if item.is_list() {
+        return Some(Hook { command: parse_command(item)?, timeout: DEFAULT_TIMEOUT });
+    }
+    let map = item.parse_fields(&["command", "timeout"])?;
+    let command =
+        map.get("command").or_else(|| map.report_missing("command", "write command: [program, argument]"))?;
+    let timeout = map
+        .get("timeout")
+        .map_or(Some(DEFAULT_TIMEOUT), |field| field.parse_duration(Millis(100)..=MAX_TIMEOUT));
+    Some(Hook { command: parse_command(&command)?, timeout: timeout? })
+}

@@ -1,0 +1,140 @@
+//! Runs `before_start` and `after_stop`. A run with hooks is a sequence of main processes in one control group, so each
+//! hook has the run's token, limits and deadline.
+//!
+//! A step begins only once the group is empty, and takes the same way as any start: the record is stored, the twin
+//! confirms it, and the lease is checked. The record names the step, so the next guard continues from there.
+
+use std::sync::Arc;
+
+use quorate_model::effect::StartInstance;
+use quorate_model::ids::SlotId;
+use quorate_model::observation::{ExitKind, ExitReason, HOOK_NOTE, RunEnd};
+use quorate_model::spec::{Hook, HookStep, Hooks};
+use quorate_model::units::BootMs;
+
+use crate::records::RunRecord;
+use crate::run::{InstanceRun, StartStage};
+use crate::supervisor::{NO_REPLY, Supervisor};
+
+/// How a run's program ended, or why it did not start.
+pub type RunOutcome = Result<ExitReason, String>;
+
+/// The hook that this start runs in place of the program, with its key in the service file.
+pub fn find_current_hook(start: &StartInstance) -> Option<(String, &Hook)> {
+    start.spec.extras.hooks.find_hook(start.spec.extras.hook_step.as_ref()?)
+}
+
+/// The start as it is first recorded: at its first `before_start` command, if it has one.
+pub fn at_first_step(start: &StartInstance, now: BootMs) -> StartInstance {
+    let first = find_step(&start.spec.extras.hooks, 0, None, now);
+    if first.is_some() { at_step(start, first) } else { start.clone() }
+}
+
+fn at_step(start: &StartInstance, step: Option<HookStep>) -> StartInstance {
+    let mut start = start.clone();
+    Arc::make_mut(&mut start.spec).extras.hook_step = step.map(Box::new);
+    start
+}
+
+fn find_step(hooks: &Hooks, index: usize, outcome: Option<RunOutcome>, now: BootMs) -> Option<HookStep> {
+    let step = HookStep { index, kill_at: now, outcome };
+    Some(HookStep { kill_at: now + hooks.find_hook(&step)?.1.timeout, ..step })
+}
+
+impl InstanceRun {
+    pub fn hook_step(&self) -> Option<&HookStep> {
+        self.record.start.spec.extras.hook_step.as_deref()
+    }
+
+    /// The run's outcome, if the run has reached `after_stop`.
+    pub fn settled_outcome(&self) -> Option<&RunOutcome> {
+        self.hook_step()?.outcome.as_ref()
+    }
+
+    /// Names the hook that is running, for the report. Empty if there is none.
+    pub fn describe_hook(&self) -> String {
+        let hook = find_current_hook(&self.record.start);
+        hook.map(|(key, hook)| format!("{HOOK_NOTE}{key}, for at most {}", hook.timeout)).unwrap_or_default()
+    }
+
+    /// How the step whose processes are all gone has ended. A hook that failed by itself is an error.
+    pub fn step_outcome(&self) -> RunOutcome {
+        if let Some(why) = &self.launch_error {
+            return Err(why.clone());
+        }
+        let reason = self.exit_reason();
+        let has_failed = self.record.ending.is_none() && reason.kind != ExitKind::Completed;
+        let Some((key, hook)) = find_current_hook(&self.record.start).filter(|_| has_failed) else {
+            return Ok(reason);
+        };
+        let program = hook.command.first().map_or("", String::as_str);
+        Err(if self.killed_while_alive {
+            format!(
+                "{key}: {program} did not end within {}; raise its timeout if it needs longer",
+                hook.timeout
+            )
+        } else {
+            format!("{key}: {program} {}", RunEnd::Exited(reason))
+        })
+    }
+}
+
+impl Supervisor {
+    /// Continues a run whose current step has no process left: begins the next step, or closes the run.
+    pub(super) fn finish_step(&mut self, id: &SlotId, ended: RunOutcome, now: BootMs) {
+        let Some(run) = self.slots.get(id).and_then(|slot| slot.run.as_ref()) else { return };
+        let hooks = &run.record.start.spec.extras.hooks;
+        if let Err(why) = &ended {
+            self.log.write_line(&format!("{}: {why}", run.record.start.id));
+        }
+        let (index, outcome) = match run.hook_step() {
+            Some(HookStep { index, outcome: Some(outcome), .. }) => (index + 1, outcome.clone()),
+            Some(step) if ended.is_ok() && run.record.ending.is_none() => {
+                let next = find_step(hooks, step.index + 1, None, now);
+                return self.begin_step(id, next, now);
+            }
+            Some(_) | None => (0, ended),
+        };
+        // Without a lease the instance may already run elsewhere, where a late cleanup could harm it.
+        let is_cut_short = run.lease_end_handled
+            || self.lease.is_none_or(|lease| now >= lease.valid_until)
+            || run
+                .record
+                .ending
+                .as_ref()
+                .is_some_and(|it| matches!(it.kind, ExitKind::Killed | ExitKind::LeaseExpired));
+        match find_step(hooks, index, Some(outcome.clone()), now).filter(|_| !is_cut_short) {
+            Some(next) => self.begin_step(id, Some(next), now),
+            None => self.close_run(id, outcome, now),
+        }
+    }
+
+    /// Begins a hook, or with `None` the program itself.
+    fn begin_step(&mut self, id: &SlotId, step: Option<HookStep>, now: BootMs) {
+        let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
+        let outcome = step.as_ref().and_then(|step| step.outcome.clone());
+        let record = RunRecord {
+            // The program's uptime does not include its preparation.
+            started_on_boot_clock: if step.is_none() { now } else { run.record.started_on_boot_clock },
+            start: at_step(&run.record.start, step),
+            pid: None,
+            start_time: 0,
+            ending: None,
+            ..run.record.clone()
+        };
+        if let Err(error) = self.runs.save(&record) {
+            return self.close_run(id, outcome.unwrap_or_else(|| Err(format!("{error:#}"))), now);
+        }
+        self.twin.note_change(id);
+        run.stage = StartStage::AwaitingTwin {
+            twin_request: self.twin.request_reload(now),
+            prepared: None,
+            reply_to: NO_REPLY,
+        };
+        (run.record, run.launch_error) = (record, None);
+        (run.exit, run.pidfd, run.awaiting_output_since) = (None, None, None);
+        (run.is_child, run.killed_while_alive, run.went_on) = (true, false, false);
+        self.changed = true;
+        self.try_launch(id, now);
+    }
+}
