@@ -31,6 +31,7 @@ mod planted_bugs;
 mod playback;
 mod pre_vote;
 mod previews;
+mod proxied;
 mod raft_log;
 mod raft_model;
 mod random;

@@ -160,6 +160,10 @@ pub(super) enum BugKind {
     KillCritical,
     /// A rollout replaces all instances of a service at once.
     HastyRollout,
+    /// A rollout with `start_first` stops an old instance as soon as its spare is granted.
+    StopBeforeSpare,
+    /// Automatic ports are chosen without regard to the other claims on the node.
+    IgnoreTakenPorts,
     /// The leader sees every instance as unhealthy, and concludes that it may replace all of them at once.
     BlindRollout,
     /// Another attempt to fence a node is ordered while one is in progress.

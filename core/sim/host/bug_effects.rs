@@ -81,6 +81,7 @@ pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
     if ctx.has_bug(BugKind::ForgetClaimsOfLost) {
         forget_lost_claims(state);
     }
+    crate::proxied::corrupt_ports(ctx, state);
     if ctx.has_bug(BugKind::ForgetFinishedWork) {
         state.runs = RecordTable::new();
     }
@@ -187,6 +188,7 @@ pub(crate) fn distort_plan(ctx: &SimContext, state: &State, plan: &mut Plan) {
     if ctx.has_bug(BugKind::HastyRollout) {
         stop_all_replicas(state, plan);
     }
+    crate::proxied::distort_plan(ctx, state, plan);
     if ctx.has_bug(BugKind::IdlePreemption) {
         let claims = state.slots.iter().filter_map(|(slot, record)| Some((slot, record.claims.first()?)));
         let running = claims.into_iter().find(|(_, claim)| claim.stop.is_none());

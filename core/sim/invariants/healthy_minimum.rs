@@ -151,7 +151,7 @@ fn processes_of<'a>(
 }
 
 /// True if the claim's process has been healthy long enough for the leader to know, and is not being stopped.
-fn has_long_been_healthy(slot: &SlotId, token: Token, hosts: &[SimHost], now_us: u64) -> bool {
+pub(super) fn has_long_been_healthy(slot: &SlotId, token: Token, hosts: &[SimHost], now_us: u64) -> bool {
     processes_of(slot, hosts).any(|(host, process)| {
         let run = host.guard_state.registry.get(slot).filter(|run| run.serial == process.serial);
         process.token == token

@@ -26,9 +26,11 @@ mod one_address;
 mod one_fence;
 mod one_instance;
 mod parts;
+mod ports;
 mod preemption;
 mod recent_past;
 mod relations;
+mod start_first;
 mod view_catalogue;
 mod view_countdowns;
 mod view_data;
@@ -152,6 +154,8 @@ impl InvariantCheckers {
                 if !ctx.has_cell {
                     let kept = self.minimum.check_plan(state, observed, plan, hosts, ctx.now_us);
                     self.name_breach("an_operation_never_breaks_a_minimum", kept)?;
+                    let spared = start_first::check_plan(&self.minimum, planned, hosts, ctx.now_us);
+                    self.name_breach("start_first_keeps_the_healthy_count", spared)?;
                 }
                 // Planted bugs change plans, and each bug must be found by its own checker, not by this one.
                 if !ctx.has_planted_bugs() || self.only_invariant == Some(SAME_AS_FULL_PASS) {
@@ -262,6 +266,7 @@ impl InvariantCheckers {
         self.name_breach("nothing_starts_under_a_token_that_is_not_current", current)?;
         let fits = capacity::check_capacity(host, hosts, &self.evidence, &excused);
         self.name_breach("capacity_is_never_exceeded", fits)?;
+        self.name_breach("each_automatic_port_has_one_process", ports::check_ports(&hosts[host], process))?;
         let whole = self.migration.check_start(host, process, hosts, ctx.now_us);
         self.name_breach("a_migration_loses_no_state", whole)?;
         let newest = newest_data::check_start(&self.data, host, process, hosts, ctx);

@@ -143,7 +143,7 @@ pub(super) async fn load_config(
     open_config(&key, name, &body.bytes)
 }
 
-pub(super) fn parse_variables(state: &State, config: &ConfigUse, text: &[u8]) -> anyhow::Result<Variables> {
+fn parse_variables(state: &State, config: &ConfigUse, text: &[u8]) -> anyhow::Result<Variables> {
     let (_, found) = state
         .configs
         .find_version(&config.name, config.version)
@@ -151,7 +151,7 @@ pub(super) fn parse_variables(state: &State, config: &ConfigUse, text: &[u8]) ->
     found.content.env_syntax.parse(text).map_err(anyhow::Error::msg)
 }
 
-fn open_files<'a>(
+pub(super) fn open_files<'a>(
     context: &NodeContext,
     slot: &SlotId,
     spec: &'a ServiceSpec,

@@ -25,6 +25,7 @@ mod operations;
 mod outlook;
 mod preemption;
 mod previews;
+mod proxied;
 mod random;
 mod rebalance;
 mod recovery;
