@@ -69,6 +69,7 @@ mod services;
 mod shared_host;
 mod standard_streams;
 mod state_folders;
+mod templates;
 mod terminal;
 mod tls_clients;
 mod two_hosts;

@@ -8,6 +8,7 @@ mod deaths;
 mod folders;
 mod guest;
 mod health;
+mod hooks;
 mod http_checks;
 mod lifecycle;
 mod limits;
