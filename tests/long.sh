@@ -21,6 +21,7 @@
 #   tests/long.sh ticks [COUNT]               jobs over three leader kills and a cut; 1,000 ticks
 #   tests/long.sh elections [CHANGES]         programs that are killed, frozen and cut off, beside etcdctl; 500 changes
 #   tests/long.sh requests [COUNT]            calls by DNS and SDK during rollouts; 100,000
+#   tests/long.sh front [COUNT]               requests through HAProxy and a floating address, in rollouts and drains; 100,000
 #   tests/long.sh package [MEGABYTES]         an artifact on five nodes, with a kill and flipped bits; 300
 #   tests/long.sh formats                     archives, .env files and schedules beside other programs, on a new seed
 #   tests/long.sh storage [FAULTS]            Raft's files under power losses, failed calls and damage; 10,000 faults
@@ -97,6 +98,10 @@ case "${1:-}" in
     export QUORATE_REQUESTS="${2:-100000}"
     folder=cluster
     test=catalogue::no_request_fails_during_rollouts
+    ;;
+  front)
+    export QUORATE_REQUESTS="${2:-100000}"
+    test=front::no_request_fails_behind_haproxy_through_rollouts_and_drains
     ;;
   package)
     export QUORATE_MEGABYTES="${2:-300}"

@@ -7,6 +7,7 @@ mod data_faults;
 mod encryption;
 mod engines;
 mod floating;
+mod front;
 mod hosts;
 mod lab;
 mod leaders;
