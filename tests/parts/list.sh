@@ -16,7 +16,6 @@ declare -A TESTS_OF=(
   [faketime]='^(partition::clock::|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
   [postgres]='^partition::(data_faults|front)::'
-  [haproxy]='^partition::front::'
   [docker]='^(contract::(docker|faults|refusals)::|partition::engines::container::|updates::an_updated_node|cluster::(configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
   [podman]='^(contract::(podman::|faults::a_podman)|updates::an_updated_node)'
   [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
@@ -86,9 +85,6 @@ install_fencing() { apt_install fence-agents openipmi ipmitool; }
 
 has_postgres() { [ -x /usr/lib/postgresql/15/bin/postgres ] && id postgres >/dev/null 2>&1; }
 install_postgres() { apt_install postgresql-15; }
-
-has_haproxy() { [ -x /usr/sbin/haproxy ]; }
-install_haproxy() { apt_install haproxy; }
 
 has_docker() { has_root && has dockerd && [ -x /bin/busybox ] && docker version >/dev/null 2>&1; }
 install_docker() { apt_install busybox-static; }
