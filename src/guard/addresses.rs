@@ -56,7 +56,7 @@ impl Supervisor {
         let mut interfaces = None;
         for run in self.slots.values_mut().filter_map(|slot| slot.run.as_mut()) {
             let is_launched = !matches!(run.stage, StartStage::AwaitingTwin { .. });
-            if !run.record.start.spec.holds_addresses() || !is_launched {
+            if !run.record.start.spec.holds_addresses() || !is_launched || run.settled_outcome().is_some() {
                 continue;
             }
             let interfaces = interfaces.get_or_insert_with(read_interfaces);

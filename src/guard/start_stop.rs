@@ -246,6 +246,8 @@ impl Supervisor {
                 self.close_run(id, outcome.unwrap_or_else(|| Err(error.to_string())), now);
             }
             Some(error) => self.drop_unstarted_run(id, to, error),
+            // The addresses left with the program, and nothing would answer on them now.
+            None if run.settled_outcome().is_some() => self.launch_run(id, start),
             None => match self.add_addresses(id) {
                 Ok(()) => self.launch_run(id, start),
                 Err(why) => {

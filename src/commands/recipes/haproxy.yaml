@@ -12,8 +12,8 @@ health:
   http: {port: health, path: /healthz}
   timeout: 2s
   min_uptime: 1s
-# SIGUSR1 lets requests in progress finish.
-stop: {signal: SIGUSR1, grace: 10s}
+# SIGUSR1 lets requests in progress finish. A node that is cut off gives up at once, so that the address moves soon.
+stop: {signal: SIGUSR1, grace: 10s, isolated_grace: 0s}
 configs:
   - name: haproxy.cfg
     template: true
