@@ -97,8 +97,6 @@ pub(super) fn draw_world(seed: u64, options: &SimOptions, random: &mut SimRandom
     draw_ending_services(seed, options, count, &mut services, &mut behaviours);
     if is_drawn && is_new && options.planted_bugs == Default::default() {
         crate::addresses::draw_addresses(seed, &mut services);
-    }
-    if is_drawn && is_new && options.planted_bugs == Default::default() {
         crate::proxied::draw_keys(seed, &mut services);
     }
     let device = |random: &mut SimRandom| SimFenceDevice {
