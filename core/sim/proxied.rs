@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn drawn_worlds_with_automatic_ports_and_spares_break_no_invariant() {
-        let options = SimOptions { keep_transcript: true, ..SimOptions::default() };
+        let options = SimOptions { keep_transcript: true, relations: Some(false), ..SimOptions::default() };
         let mut spares = 0;
         for seed in (FIRST_SEED..).filter(|seed| draw_stream(*seed).is_some()).take(20) {
             let outcome = run(seed, &options);

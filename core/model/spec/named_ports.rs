@@ -163,7 +163,7 @@ pub(super) fn find_entry<'a>(field: &Field<'a>, key: &str) -> Option<Field<'a>> 
 pub(super) fn parse_named_ports(service: &Fields<'_>, workload: &Workload) -> Option<NamedPorts> {
     let mut ports = NamedPorts::default();
     let mut names = Vec::new();
-    match (find_entry(&service.get("spec")?, "ports"), workload) {
+    match (service.get("spec").and_then(|spec| find_entry(&spec, "ports")), workload) {
         (None, _) => {}
         (Some(field), Workload::Container(_)) => {
             for (at, item) in field.parse_list(usize::MAX)?.iter().enumerate() {

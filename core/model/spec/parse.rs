@@ -40,7 +40,7 @@ const MAX_RUNBOOK_BYTES: usize = 1_000;
 /// Every executor by name.
 pub const EXECUTORS: [&str; 5] = ["process", "docker", "podman", "systemd", "libvirt"];
 
-const SERVICE_KEYS: [&str; 23] = [
+const SERVICE_KEYS: [&str; 25] = [
     "name",
     "address",
     "executor",

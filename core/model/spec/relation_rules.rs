@@ -125,7 +125,7 @@ fn check_with<'a>(spec: &'a ServiceSpec, find: FindSpec<'_, 'a>) -> Result<(), R
     for host in &list_hosts(spec, find)[1..] {
         let target = &host.name;
         let together = format!("{name} runs with {target}");
-        if let Some(what) = spec.workload.describe_collision(&host.workload) {
+        if let Some(what) = spec.describe_collision(host, &[]) {
             return refuse(spec, format!("{together}, but both use {what}"), "change it for one of them");
         }
         for own in &spec.placement.constraints {

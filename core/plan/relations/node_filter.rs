@@ -79,8 +79,7 @@ impl<'a> NodeFilter<'a> {
         }
         let companions = list_companions(ctx.state, name).into_iter().map(|service| {
             let spec = &service.spec;
-            let is_alone =
-                spec.placement.spread == Spread::Require || spec.workload.needs_exclusive_resource();
+            let is_alone = spec.placement.spread == Spread::Require || spec.needs_exclusive_resource();
             let share = if is_alone { 1 } else { spec.replicas.div_ceil(request.spec.replicas.max(1)) };
             Companion { service, share, excluded: list_excluded(ctx, &spec.name) }
         });

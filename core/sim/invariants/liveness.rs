@@ -150,7 +150,12 @@ fn check_wanted_slots(
 /// stop while another instance of its service cannot be placed.
 fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind: &OperationKind) -> bool {
     let without_room = |service: &ServiceName| {
-        let mut slots = state.services.get(service).into_iter().flat_map(|it| state.replica_slots(it)).chain(state.wanted_spare(service));
+        let mut slots = state
+            .services
+            .get(service)
+            .into_iter()
+            .flat_map(|it| state.replica_slots(it))
+            .chain(state.wanted_spare(service));
         slots.any(|slot| has_no_room(state, leader, hosts, &slot))
     };
     let takes_work = |record: &NodeRecord| !record.witness && !record.leaving;
