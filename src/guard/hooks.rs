@@ -132,7 +132,7 @@ impl Supervisor {
             reply_to: NO_REPLY,
         };
         (run.record, run.launch_error) = (record, None);
-        (run.exit, run.pidfd, run.awaiting_output_since) = (None, None, None);
+        (run.exit, run.pidfd, run.awaiting_output_since, run.leftovers_since) = (None, None, None, None);
         (run.is_child, run.killed_while_alive, run.went_on) = (true, false, false);
         self.changed = true;
         self.try_launch(id, now);

@@ -87,7 +87,7 @@ pub struct InstanceRun {
     /// True if other processes were still running after the main process exited by itself.
     pub went_on: bool,
     /// When the guard first found such processes.
-    leftovers_since: Option<BootMs>,
+    pub leftovers_since: Option<BootMs>,
     /// When the guard began to wait for the engine's exit report.
     pub awaiting_exit_since: Option<BootMs>,
     /// When the guard began to wait for the last output to reach the log.
@@ -209,6 +209,7 @@ impl InstanceRun {
             if self.record.start.spec.is_job_attempt() { JOB_LEFTOVER_TIME } else { SERVICE_LEFTOVER_TIME };
         !self.has_engine()
             && self.record.ending.is_none()
+            && self.hook_step().is_none()
             && matches!(self.exit, Some(RawExit::Code(_)))
             && now.duration_since(*self.leftovers_since.get_or_insert(now)) < limit
     }

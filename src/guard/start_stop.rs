@@ -339,7 +339,7 @@ impl Supervisor {
         {
             // The run stays open until its addresses are gone, like one whose process has exited.
             run.stage = StartStage::Started;
-            run.exit = Some(crate::run::RawExit::Unknown);
+            run.exit = Some(RawExit::Unknown);
             run.ask_to_end(ExitKind::Failed, libc::SIGKILL, Millis(0), boot_now());
             return self.push_reply(to, Err(error));
         }
