@@ -288,7 +288,7 @@ impl<'a> InstanceFiles<'a> {
     pub fn remove_candidate(&self, path: &str) -> anyhow::Result<()> {
         let (base, path) = self.locate_config(&name_candidate(path));
         let (folder, name) = self.open_parent(base, &path)?;
-        Ok(folder.remove_all(name)?)
+        Ok(with_write_access(&folder, || folder.remove_all(name))?)
     }
 
     /// True if the instance started with this content in the file with index `at`, or was last notified of it.

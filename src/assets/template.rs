@@ -45,7 +45,7 @@ pub fn render_template(source: &str, values: Value) -> anyhow::Result<String> {
 }
 
 /// Reads `[template, values]` as JSON from stdin, and writes the file to stdout. This limits the memory of the whole
-/// process: a few lines of template can ask for any amount, so a node renders in a child process.
+/// process: anyone who may deploy can write a template, so a node does not rely on the limits of the engine alone.
 pub fn render_standard_input() -> anyhow::Result<()> {
     for (resource, limit) in [(Resource::Data, MAX_MEMORY_BYTES), (Resource::Core, 0)] {
         // This fails only where a lower limit is already in force.
@@ -76,6 +76,9 @@ fn build_environment<'s>() -> anyhow::Result<Environment<'s>> {
 }
 
 fn describe_error(error: minijinja::Error) -> anyhow::Error {
+    if error.kind() == minijinja::ErrorKind::OutOfFuel {
+        return anyhow::anyhow!("the template needs too much memory or too many steps");
+    }
     let detail = error.detail().map(|detail| format!(": {detail}")).unwrap_or_default();
     anyhow::anyhow!("line {} of the template: {}{detail}", error.line().unwrap_or(1), error.kind())
 }

@@ -349,7 +349,14 @@ impl InstancesShared {
             let task = tokio::spawn(self.clone().run_health_check(run, target, check, begun));
             HealthCheckTask { tracker: HealthTracker::new(was_healthy), _task: AbortOnDropHandle::new(task) }
         });
-        ObservedRun { begun, min_uptime, check, config_trouble: None, attach_notes: BTreeMap::new(), _attach_tasks: attach_tasks }
+        ObservedRun {
+            begun,
+            min_uptime,
+            check,
+            config_trouble: None,
+            attach_notes: BTreeMap::new(),
+            _attach_tasks: attach_tasks,
+        }
     }
 
     fn probe_target(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_host::system::boot_now;
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::ServiceName;
-use quorate_state::catalogue::{Catalogue, Listing, ServiceEndpoint, list_names};
+use quorate_state::catalogue::{Listing, ServiceEndpoint, list_names};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -39,7 +39,7 @@ impl TemplateValues {
         let listed = tokio::task::spawn_blocking(move || {
             let state = context.applied_state();
             let observed = context.observe_cluster(&state, boot_now());
-            let catalogue = Catalogue::new(&state, &observed);
+            let catalogue = context.open_catalogue(&state, &observed);
             let listings = BTreeSet::from_iter(list_names(&state))
                 .into_iter()
                 .map(|name| (name.clone(), catalogue.list_service(name)));
