@@ -99,7 +99,7 @@ pub fn find_alerts(view: &ClusterView) -> Vec<Alert> {
             add(&format!("backup/{name}"), Severity::Warning, format!("backup of {name} {why}"));
         }
         if let Some(why) = &node.parent_trouble {
-            add("parent", Severity::Warning, format!("this cell is out of touch with its parent: {why}"));
+            add("parent", Severity::Warning, format!("this cell cannot reach its parent: {why}"));
         }
         for (plugin, why) in
             node.plugins.iter().filter_map(|(plugin, it)| Some((plugin, it.trouble.as_ref()?)))

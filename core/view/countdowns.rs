@@ -83,16 +83,16 @@ fn describe_wait(
                 None => "is free to start elsewhere".to_owned(),
             };
             match proven {
-                Some(item) => line(action, item.detail.clone(), "the old one is proven stopped".to_owned()),
+                Some(item) => line(action, item.detail.clone(), "the old instance has stopped".to_owned()),
                 None if timed => line(
                     action,
-                    format!("{node} is silent; its deadline there is guarded"),
+                    format!("{node} will have stopped it by then"),
                     format!("sooner if {node} is fenced"),
                 ),
                 None => line(
                     "stays blocked".to_owned(),
                     format!("it may still run on {node}"),
-                    format!("{action} once {node} is back, fenced or attested dead"),
+                    format!("{action} once {node} is fenced or attested dead"),
                 ),
             }
         }
@@ -118,16 +118,12 @@ fn describe_wait(
         WaitCause::Health { node, detail } if timed => {
             line(format!("will be restarted on {node}"), detail.clone(), String::new())
         }
-        WaitCause::Fencing { operation: None, detail, .. } => line(
-            "will be fenced".to_owned(),
-            detail.clone(),
-            "its instances can start elsewhere once it is off".to_owned(),
-        ),
-        WaitCause::Fencing { detail, .. } => line(
-            "is being fenced".to_owned(),
-            detail.clone(),
-            "its instances can start elsewhere once it is off".to_owned(),
-        ),
+        WaitCause::Fencing { operation: None, detail, .. } => {
+            line("will be fenced".to_owned(), detail.clone(), "its instances can then fail over".to_owned())
+        }
+        WaitCause::Fencing { detail, .. } => {
+            line("is being fenced".to_owned(), detail.clone(), "its instances can then fail over".to_owned())
+        }
         WaitCause::Data { detail, .. } => {
             line("waits for its data".to_owned(), detail.clone(), String::new())
         }

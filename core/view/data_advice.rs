@@ -32,7 +32,7 @@ pub fn list_ways_out(data: &DataView, now: WallMs) -> Vec<WayOut> {
     if data.choice.is_some() {
         ways.push(way("the choice is withdrawn".to_owned(), "--keep"));
     } else if !data.displaced.is_empty() {
-        ways.push(way("it keeps its current data, and the mark is cleared".to_owned(), "--keep"));
+        ways.push(way("it keeps its current data, and the alert is cleared".to_owned(), "--keep"));
     }
     ways.extend(data.other_copies().map(|copy| {
         way(format!("it starts on {}", copy.describe(now)), &format!("--use-copy {}", copy.name()))
@@ -47,7 +47,10 @@ fn describe_wait(data: &DataView) -> Option<String> {
 
 fn describe_mark(data: &DataView) -> Option<String> {
     let DataView { instance, displaced, .. } = data;
-    Some(format!("{instance} {}; to settle that: quorate state {instance}", displaced.last()?.describe()))
+    Some(format!(
+        "{instance} {}; to choose which data to use: quorate state {instance}",
+        displaced.last()?.describe()
+    ))
 }
 
 /// The reasons that `why` gives about the data of an instance.

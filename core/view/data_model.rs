@@ -119,7 +119,7 @@ impl DataCopyView {
             DataCopyKind::LeftBehind => "the data left behind",
             DataCopyKind::Older => "the older copy",
         };
-        let lost = if self.reachable { "" } else { ", out of reach now" };
+        let lost = if self.reachable { "" } else { ", now unreachable" };
         format!("{what} on {}{}{lost}", self.node, describe_contents(self.bytes, self.written_at, now))
     }
 }

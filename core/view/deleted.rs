@@ -28,7 +28,7 @@ pub fn describe_deletion(view: &ClusterView, service: &ServiceName) -> Option<St
     Some(match retention_ms {
         None | Some(0) => format!("what {service} stored {place} is erased at once"),
         Some(retention_ms) => format!(
-            "whatever {service} stored stays {place} for {}: a service deployed by that name goes on with it. Its logs \
+            "whatever {service} stored stays {place} for {}: a service deployed with the same name will reuse the data. Its logs \
              are erased",
             format_days(Millis(retention_ms))
         ),

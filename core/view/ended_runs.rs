@@ -45,7 +45,7 @@ pub(super) fn finished_row(
             verdict: describe_finished(ctx, slot, run),
             because: describe_output(&run.output)
                 .chain(describe_failed_work(ctx, slot, run))
-                .chain(["its restart policy leaves it so, on every node".to_owned()])
+                .chain(["its restart policy does not restart it on any node".to_owned()])
                 .collect(),
             evidence: Vec::new(),
             next: vec![step_to_run_again(slot)],
@@ -101,7 +101,7 @@ pub(super) fn describe_failing_nodes(ctx: &ViewContext<'_>, slot: &SlotId) -> Op
         runs.failing_nodes.iter().map(|(node, _)| node).filter(|node| runs.is_avoided(node, now)).collect();
     let first = nodes.first()?;
     Some(format!(
-        "it failed again and again on {}, so other nodes come first for half an hour; quorate migrate {slot} --to \
+        "it failed repeatedly on {}, so other nodes are preferred for half an hour; quorate migrate {slot} --to \
          {first} tries it there again",
         join_with_and(&nodes)
     ))
@@ -130,7 +130,7 @@ pub(super) fn steps_after_failed_rollout(service: &ServiceRecord) -> [NextStepVi
         step(
             "the instances of this version are replaced",
             format!(
-                "you go back: quorate rollback {}; or deploy a mended file: quorate deploy -f FILE",
+                "you roll back: quorate rollback {}; or deploy a corrected file: quorate deploy -f FILE",
                 service.spec.name
             ),
         ),

@@ -147,7 +147,7 @@ pub(super) fn explain_unusable_methods(
         return match ctx.state.nodes.len() {
             0 | 1 => Vec::new(),
             _ => vec![
-                "it has no fence method: only its return, guarded silence or your word frees what it holds"
+                "it has no fence method: its exclusive instances wait until it returns, its guard must have stopped them, or you attest that it is dead"
                     .to_owned(),
             ],
         };

@@ -120,7 +120,7 @@ impl ServiceFollower {
         *in_a_row += failures;
         let how = run.how;
         let why = if !run.is_retried {
-            Some(format!("{how}, and its restart policy leaves it so"))
+            Some(format!("{how}, and its restart policy does not restart it"))
         } else if run.was_killed_by_check {
             Some(how.clone())
         } else if *in_a_row >= MAX_FAILURES {
@@ -134,7 +134,8 @@ impl ServiceFollower {
             output: instance.output.clone(),
             is_first: self.failed.insert(service.name.to_string()),
         });
-        let remedy = format!("`quorate logs {}` and `quorate why {}` tell more", instance.slot, service.name);
+        let remedy =
+            format!("`quorate logs {}` and `quorate why {}` show details", instance.slot, service.name);
         why.map(|why| failure(format!("{} does not run: {why}", service.name), remedy))
     }
 
@@ -218,7 +219,7 @@ fn explain_rollback(service: &ServiceView, since: Revision) -> Option<ServicePro
     let rollback = service.rollout.as_ref()?.rollback.as_ref().filter(|it| it.revision > since)?;
     Some(failure(
         format!("{name}: {}", rollback.sentence),
-        format!("`quorate logs {name}` and `quorate versions {name}` tell more"),
+        format!("`quorate logs {name}` and `quorate versions {name}` show details"),
     ))
 }
 
@@ -243,7 +244,7 @@ fn explain_failed_rollout(
     let has_failed = result.starts_with("failed") || result.starts_with("cancelled");
     let holds = newest == first || instances.iter().any(|instance| instance.version < service.version);
     let remedy =
-        format!("`quorate why {}` and `quorate why operation/{}` tell more", service.name, rollout.id);
+        format!("`quorate why {}` and `quorate why operation/{}` show details", service.name, rollout.id);
     (has_failed && holds).then(|| {
         failure(format!("the rollout of {}, operation {}: {result}", service.name, rollout.id), remedy)
     })

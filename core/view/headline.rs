@@ -225,7 +225,7 @@ pub(super) fn alarm_part(view: &ClusterView) -> Option<HeadlinePart> {
 
 fn parent_part(view: &ClusterView) -> Option<HeadlinePart> {
     let why = view.nodes.values().find_map(|node| node.parent_trouble.as_ref())?;
-    Some(HeadlinePart::new(Severity::Warning, format!("This cell is out of touch with its parent: {why}")))
+    Some(HeadlinePart::new(Severity::Warning, format!("This cell cannot reach its parent: {why}")))
 }
 
 fn plugins_part(view: &ClusterView) -> Option<HeadlinePart> {
@@ -262,7 +262,7 @@ fn services_part(view: &ClusterView, totals: &ServiceTotals) -> HeadlinePart {
         0 => String::new(),
         more => format!(
             ", and {}",
-            format_count(more, "other service needs a look", "other services need a look")
+            format_count(more, "other service needs attention", "other services need attention")
         ),
     };
     let Headline { level, word, sentence } = &worst.verdict;
@@ -301,7 +301,9 @@ fn jobs_part(view: &ClusterView, troubled: &BTreeSet<ServiceName>) -> Option<Hea
     };
     let more = match troubled.len() - 1 {
         0 => String::new(),
-        more => format!(", and {}", format_count(more, "other job needs a look", "other jobs need a look")),
+        more => {
+            format!(", and {}", format_count(more, "other job needs attention", "other jobs need attention"))
+        }
     };
     Some(HeadlinePart::new(first.verdict.level, format!("Job {}{more}", first.why.verdict)))
 }
@@ -346,7 +348,7 @@ pub(super) fn links_part(view: &ClusterView) -> Option<HeadlinePart> {
     let worst = found.next()?;
     let more = match found.count() {
         0 => String::new(),
-        more => format!("; {} more", format_count(more, "link verdict", "link verdicts")),
+        more => format!("; {} more", format_count(more, "network problem", "network problems")),
     };
     if let Some(split) = describe_partition(view) {
         return Some(HeadlinePart::new(Severity::Critical, format!("{split}{more}")));

@@ -146,9 +146,9 @@ fn waiting_slot_view(
     let mut because: Vec<String> = waiting.iter().map(|waiting| waiting.cause.to_string()).collect();
     if because.is_empty() {
         because.push(if ctx.is_leader_report_fresh() {
-            "the leader has not looked at it yet".to_owned()
+            "the leader has not scheduled it yet".to_owned()
         } else {
-            "no leader is heard here, and only a leader grants".to_owned()
+            "this node cannot reach a leader, and only a leader places instances".to_owned()
         });
     }
     let verdict = match super::drains::find_pausing_node(ctx, slot) {
@@ -243,7 +243,7 @@ fn explain_instance(
         if let Some(linger) = linger.filter(|linger| {
             linger.0 > 0 && ctx.instance_report(slot, claim).is_some_and(InstanceReport::is_healthy)
         }) {
-            because.push(format!("it has left the catalogue, and serves on for {linger} (stop.linger)"));
+            because.push(format!("it has left the catalogue, and keeps serving for {linger} (stop.linger)"));
         }
     }
     let operation = claim.operation.map(|id| format!(" by operation {id}")).unwrap_or_default();
@@ -358,7 +358,7 @@ fn describe_present_state(
                 (_, _) if ctx.quorum_advice.is_some() => "nothing replaces it from here without a quorum",
                 (_, _) if messages::waits_for_data(&waiting) => "it waits for its data, which are there",
                 (false, _) => "replaced elsewhere meanwhile",
-                (true, true) => "free to start elsewhere once its guarded deadline has passed",
+                (true, true) => "free to start elsewhere once that node's guard must have stopped it",
                 (true, false) => "blocked until fenced or confirmed",
             };
             format!("{slot} is RUNNING-UNCONFIRMED on {node}: {then}")
@@ -402,7 +402,7 @@ fn unclaimed_view(
 ) -> InstanceView {
     let why = Explanation {
         subject: report.id.to_string(),
-        verdict: format!("{slot} still runs on {node} under a token that is void; {node} stops it"),
+        verdict: format!("{slot} still runs on {node} with an outdated fencing token; {node} stops it"),
         because: vec![format!("token {} has ended or was never known here", report.id.token)],
         evidence: Vec::new(),
         next: Vec::new(),

@@ -152,7 +152,7 @@ fn isolation_outcome(
         (false, _) => "lease ends",
     };
     match (over, low) {
-        (false, true) => of(Some(expiry), false, "IS KILLED".to_owned(), format!("{lease}; low: at once")),
+        (false, true) => of(Some(expiry), false, "IS KILLED".to_owned(), format!("{lease}; low priority")),
         (false, false) => of(
             Some(expiry),
             false,
@@ -160,9 +160,9 @@ fn isolation_outcome(
             format!("{lease}, then grace {}", grace.format_rounded()),
         ),
         (true, true) if observed => {
-            of(Some(killed), false, "IS KILLED".to_owned(), format!("{lease}; low: at once"))
+            of(Some(killed), false, "IS KILLED".to_owned(), format!("{lease}; low priority"))
         }
-        (true, true) => of(None, true, "KILLED".to_owned(), format!("{lease}; low: at once")),
+        (true, true) => of(None, true, "KILLED".to_owned(), format!("{lease}; low priority")),
         (true, false) if observed || killed > Millis(0) => of(
             Some(killed),
             false,
@@ -170,7 +170,7 @@ fn isolation_outcome(
             format!("{lease}, grace {}", grace.format_rounded()),
         ),
         (true, false) => {
-            of(None, true, "STOPPED".to_owned(), format!("{lease}, grace {} is over", grace.format_rounded()))
+            of(None, true, "STOPPED".to_owned(), format!("{lease}, {} grace is over", grace.format_rounded()))
         }
     }
 }
@@ -189,7 +189,7 @@ fn describe_replacement(
         OtherSide::MayDecide => "others",
         OtherSide::Unknown => "others, if they have quorum,",
         OtherSide::CannotDecide => {
-            return ("nobody replaces it: probably no side has a quorum".to_owned(), None);
+            return ("no failover until quorum returns".to_owned(), None);
         }
     };
     let blocked = format!("blocked elsewhere until {} is fenced or back", claim.node);
@@ -227,7 +227,7 @@ fn describe_past_end(
     // This node's own report is as fresh as the view, so the age needs no adjustment.
     let ago = |report: &InstanceReport| round_to_seconds(report.phase_age).format_rounded();
     match &known.instance {
-        None => Some(("STOPPED".to_owned(), "lease has ended; nothing of it is left here".to_owned())),
+        None => Some(("STOPPED".to_owned(), "lease has ended; it no longer runs here".to_owned())),
         Some(report) => match &report.phase {
             InstancePhase::Exited(end) => {
                 let word = match end.kind {

@@ -213,12 +213,12 @@ fn describe_turn(state: &State, key: &RunKey) -> String {
     if state.find_free_slots(&key.job).is_none() {
         let begun = state.open_runs_of(&key.job).filter(|(_, run)| run.has_begun());
         return format!(
-            "overlap allows no other beside run {}",
+            "runs may not overlap, and run {} is still active",
             join_with_and(begun.map(|(key, _)| key.number))
         );
     }
     state.run_limit_of(&key.job).map_or_else(
-        || "the leader has not looked at it yet".to_owned(),
+        || "the leader has not scheduled it yet".to_owned(),
         |(group, most)| format!("group {group} is at its max_running of {most}"),
     )
 }

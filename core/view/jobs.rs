@@ -124,7 +124,7 @@ fn job_view(
     });
     let (level, (word, sentence)) = match trouble {
         _ if service.deleting => {
-            (Severity::Notice, ("deleting", "it is forgotten once its runs have stopped".to_owned()))
+            (Severity::Notice, ("deleting", "it will be deleted once its runs have stopped".to_owned()))
         }
         Some(trouble) => (Severity::Warning, trouble),
         None => {
@@ -178,7 +178,7 @@ fn find_trouble(
         return Some((
             "overdue",
             format!(
-                "its run of {} never came; that takes a leader, and the clocks of most voters",
+                "the run due at {} was not started; scheduling needs a leader, and most voters must agree on the time",
                 format_time(next)
             ),
         ));
@@ -205,7 +205,7 @@ fn find_trouble(
     {
         return Some((
             "late",
-            format!("its times are left out since {}; {}", format_time(since), describe_run(run)),
+            format!("scheduled runs have been skipped since {}; {}", format_time(since), describe_run(run)),
         ));
     }
     if let Some(run) = open
@@ -313,7 +313,7 @@ fn explain_job(
     next.extend(
         job.last_failure
             .as_ref()
-            .map(|_| step("it is tried now".to_owned(), Some(format!("you run it: quorate job run {name}")))),
+            .map(|_| step("it runs again".to_owned(), Some(format!("you run it: quorate job run {name}")))),
     );
     next.extend(
         spec.extras

@@ -45,7 +45,7 @@ fn step_after_wait(ctx: &ViewContext<'_>, waiting: &Waiting) -> Option<NextStepV
             } else if waiting.left.is_some() {
                 step(what, Some(&format!("{node} stays silent")))
             } else {
-                step(what, Some(&format!("{node} comes back, is fenced, or is attested dead")))
+                step(what, Some(&format!("{node} is fenced or attested dead")))
             }
         }
         WaitCause::NoNodeFits { .. } => step("it starts".to_owned(), Some("a node fits")),
@@ -64,7 +64,7 @@ fn step_after_wait(ctx: &ViewContext<'_>, waiting: &Waiting) -> Option<NextStepV
             condition: Some("nobody restarts or deploys it".to_owned()),
         }),
         WaitCause::Operation { operation, .. } => step(operations::describe_progress(ctx, *operation), None),
-        WaitCause::Throttled { .. } => step("it is its turn".to_owned(), Some("another move ends")),
+        WaitCause::Throttled { .. } => step("its move begins".to_owned(), Some("another move ends")),
         WaitCause::Health { node, .. } if waiting.left.is_some() => {
             step(format!("{node} will restart it"), Some("it stays unhealthy"))
         }

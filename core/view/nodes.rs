@@ -173,7 +173,9 @@ pub(super) fn describe_node(
     match (state, &record.standing) {
         (NodeState::Fenced, NodeStanding::Lost { proof: Some(proof), .. }) => describe_proof(id, proof),
         (_, _) if record.inventory == InventoryStatus::Taken => {
-            format!("{id} reported what it runs; it rejoins once it has stopped what is not its own")
+            format!(
+                "{id} reported what it runs; it will rejoin once it has stopped the instances that were reassigned"
+            )
         }
         (_, _) if record.inventory == InventoryStatus::Unheard => {
             format!("{id} has not been heard since the cluster was recovered: what runs there is not known")
@@ -195,10 +197,10 @@ pub(super) fn describe_node(
             format!("{id} was alive when last heard from{silent}")
         }
         (_, NodeStanding::Alive) if is_isolated(ctx, id) && id == ctx.me() => {
-            format!("{id}, this node, holds no lease: it starts nothing until it is let back in")
+            format!("{id}, this node, holds no lease: it starts nothing until it has rejoined")
         }
         (_, NodeStanding::Alive) if is_isolated(ctx, id) => {
-            format!("{id} is heard, but holds no lease: it starts nothing until it is let back in")
+            format!("{id} is heard, but holds no lease: it starts nothing until it has rejoined")
         }
         (_, NodeStanding::Alive) if record.leaving => format!("{id} is alive and leaving for good"),
         (_, NodeStanding::Alive) if record.cordoned => format!("{id} is alive and cordoned"),
@@ -242,8 +244,9 @@ fn list_reasons(ctx: &ViewContext<'_>, id: &NodeId, record: &NodeRecord, state: 
     because.extend(work::describe_running_drain(ctx, id));
     if !record.witness && !record.facts.armed {
         if !ctx.state.are_deadlines_lifted(id) && !record.facts.is_cell() {
-            because
-                .push("guard and twin cannot both stop what it runs: its silence proves nothing".to_owned());
+            because.push(
+                "its guard cannot guarantee to stop its instances, so its silence proves nothing".to_owned(),
+            );
         }
         because.extend(record.facts.unarmed.as_ref().map(|it| format!("{}; {}", it.why, it.remedy)));
     }
@@ -306,10 +309,10 @@ fn next_node_step(
             Some(format!("{id} does not come back")),
         ),
         NodeState::Lost | NodeState::Fenced => {
-            step(format!("{id} is let back in"), None, Some("it answers again".to_owned()))
+            step(format!("{id} rejoins"), None, Some("it answers again".to_owned()))
         }
         NodeState::Alive if record.leaving => {
-            step(format!("{id} is forgotten"), None, Some("it holds nothing any more".to_owned()))
+            step(format!("{id} is forgotten"), None, Some("it has no instances left".to_owned()))
         }
         NodeState::Alive => None,
     }

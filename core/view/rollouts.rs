@@ -113,9 +113,11 @@ pub(super) fn describe_rollout(state: &State, service: &ServiceRecord) -> Option
         }
         RolloutStage::Queued => format!("version {version} waits for its turn in the group"),
         RolloutStage::Canary if service.spec.extras.update.is_some_and(|policy| policy.needs_approval) => {
-            format!("a canary tries version {version}; the others wait for quorate rollout promote {name}")
+            format!(
+                "a canary is testing version {version}; the others wait for quorate rollout promote {name}"
+            )
         }
-        RolloutStage::Canary => format!("a canary tries version {version}"),
+        RolloutStage::Canary => format!("a canary is testing version {version}"),
         RolloutStage::Replacing | RolloutStage::Done => match rollout.rollback {
             Some(rollback) => rollback.sentence,
             None => format!("operation {id} replaces them with version {version}"),

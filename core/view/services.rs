@@ -157,12 +157,14 @@ fn headline_with_quorum(
         ),
     };
     if record.deleting {
-        return ending("deleting", "it is being forgotten");
+        return ending("deleting", "it is being deleted");
     }
     if let Some((slot, _)) = ctx.state.find_delegation(name).filter(|_| record.stopped) {
         return ending(
             "stopped",
-            &format!("it is {slot} of the parent cluster, and runs here only by its word and lease"),
+            &format!(
+                "it is {slot} of the parent cluster, and runs here only while the parent assigns it and renews the lease"
+            ),
         );
     }
     if record.stopped {
@@ -255,7 +257,7 @@ fn headline_of_ended_work(
     let sentence = ended_runs::describe_finished(ctx, &slot, ctx.state.finished_run(&slot)?);
     let sentence = match ended.len() {
         1 => sentence,
-        all if failed.is_none() => format!("all {all} have ended well; {sentence}"),
+        all if failed.is_none() => format!("all {all} have finished successfully; {sentence}"),
         _ => sentence,
     };
     Some(Headline { level, word: word.to_owned(), sentence })
@@ -392,7 +394,7 @@ fn describe_way_back(name: &ServiceName, record: &ServiceRecord) -> Option<NextS
     let way = match (record.deleting, record.stopped, record.spec.replicas) {
         (true, ..) => return None,
         (false, true, 1..) => format!("you start it: quorate start {name}"),
-        (false, _, 0) => format!("you give it instances: quorate scale {name} 1"),
+        (false, _, 0) => format!("you scale it up: quorate scale {name} 1"),
         (false, false, _) => return None,
     };
     Some(NextStepView { what: "it runs again".to_owned(), when_ms: None, condition: Some(way) })

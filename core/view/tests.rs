@@ -527,7 +527,7 @@ fn what_runs_under_a_void_token_is_shown_until_it_is_gone() {
     s.report("web/0", "n2", void, InstancePhase::Running, Health::Healthy);
     let view = s.view(None);
     assert!(view.instances.contains_key("web/0@1.1"));
-    assert!(why_text(&view, "web/0@1.1").contains("a token that is void; n2 stops it"));
+    assert!(why_text(&view, "web/0@1.1").contains("an outdated fencing token; n2 stops it"));
 }
 
 #[test]

@@ -166,7 +166,7 @@ impl ArtifactService for ArtifactsApi {
                 _ if state.assign_packages(&node).contains(&(package.clone(), true)) => {
                     "it is copying".to_owned()
                 }
-                _ => "nothing runs this version, and other nodes keep it".to_owned(),
+                _ => "no instance uses this version, and other nodes store it".to_owned(),
             };
             ArtifactCopy {
                 node: node.to_string(),

@@ -245,7 +245,7 @@ impl ClusterService for ClusterApi {
         let permit = self.save_permit.clone().try_acquire_owned().map_err(|_| {
             ApiError::rejected(
                 "another snapshot is being saved from this node",
-                "wait for its end, or ask another node",
+                "wait until it finishes, or ask another node",
             )
         })?;
         let state = self.node_api.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;

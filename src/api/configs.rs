@@ -121,7 +121,7 @@ impl ConfigWrite {
         let mut notes = Vec::new();
         let newest = after.configs.find_version(name, 0).map_or(0, |(number, _)| number);
         if newest > 1 && is_secret(after, name) && !is_secret(&self.before, name) {
-            notes.push(format!("the earlier versions of {name} stay unsealed in logs and snapshots; change the passwords that they hold"));
+            notes.push(format!("the earlier versions of {name} remain unencrypted in logs and snapshots; change the passwords that they hold"));
         }
         for (service, record) in after.services.iter() {
             let Some(config) = record.spec.extras.assets.stored_configs().find(|config| config.name == *name)
@@ -141,7 +141,7 @@ impl ConfigWrite {
                         .map(|signal| format!(", and {}", quorate_model::spec::signal_name(signal)))
                         .unwrap_or_default();
                     notes.push(format!(
-                        "the instances of {service} run on; all get the new file at once{signal_note}"
+                        "the instances of {service} keep running; all get the new file at once{signal_note}"
                     ));
                 }
                 _ => {}

@@ -44,7 +44,7 @@ pub fn build_gossip_routes(member: LocalMember) -> Routes {
         GossipApi { find_member: Box::new(move || Some(member.clone())), streams: StreamLimit::default() };
     let refuse = async || {
         let remedy = "it answers members, event, query, monitor and gossip";
-        let error = ApiError::rejected("this is a member of gossip without a cluster", remedy);
+        let error = ApiError::rejected("this is a standalone gossip member without a cluster", remedy);
         Status::from(error).into_http::<axum::body::Body>()
     };
     Routes::new(GossipServiceServer::new(api)).into_axum_router().fallback(refuse).into()
@@ -308,7 +308,7 @@ impl GossipService for GossipApi {
             let remedy = "check the key, --cluster, that its name is free, and UDP and TCP both ways";
             return Err(ApiError::new(
                 ErrorCode::Unknown,
-                "no member there has let this one in; it goes on trying",
+                "no member at those addresses has accepted this member; it will keep trying",
                 remedy,
             )
             .into());

@@ -57,7 +57,7 @@ impl JobService for JobsApi {
         let ListRunsRequest { job, run, states, runner, since_ms, limit, local } = request.into_inner();
         if let Some(unknown) = states.iter().find(|it| !list_run_states().contains(&it.as_str())) {
             return Err(ApiError::usage(
-                format!("{unknown:?} is no state of a run"),
+                format!("{unknown:?} is not a valid run state"),
                 format!("there are {}", list_run_states().join(", ")),
             )
             .into());

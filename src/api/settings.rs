@@ -77,7 +77,7 @@ pub(super) fn group_command(state: &State, request: &SetGroupRequest) -> Result<
             None => return Ok(Command::SetGroupRules { group, rules }),
             Some("" | "none") => None,
             Some(text) => Some(text.parse().map_err(|_| {
-                ApiError::usage(format!("max_running: {text:?} is no whole number"), "write one, or none")
+                ApiError::usage(format!("max_running: {text:?} is not a whole number"), "write one, or none")
             })?),
         };
     Ok(Command::SetGroupLimits(group, rules, max_running))

@@ -54,8 +54,8 @@ pub(super) async fn check_expected_plan(
         None if preview.digest.eq_ignore_ascii_case(options.expected_plan.trim()) => Ok(()),
         None => Err(ApiError::new(
             ErrorCode::StaleRevision,
-            "its consequences are not those of the plan any more; nothing was changed",
-            "look at the plan again",
+            "the plan has changed since the dry run; nothing was changed",
+            "repeat the dry run and review the new plan",
         )),
     }
 }

@@ -224,7 +224,7 @@ impl From<SubmitError> for ApiError {
                 ErrorCode::Unknown,
                 format!("outcome unknown: {why}"),
                 request.map_or_else(
-                    || "look before you repeat it".to_owned(),
+                    || "check whether the change took effect before you repeat it".to_owned(),
                     |request| format!("repeat it with request {request}: it is never applied twice"),
                 ),
             ),

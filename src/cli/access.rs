@@ -126,7 +126,7 @@ pub(super) async fn run_secret_command(
                     node.name
                 )
             });
-            "every node uses the new secret; the old one is taken until `quorate secret end-old`\n\
+            "every node uses the new secret; the old one is accepted until `quorate secret end-old`\n\
              before that, give programs a new copy of ca.pem, which has both CAs, and give people new tokens\n"
                 .to_owned()
                 + &cells.collect::<String>()
@@ -157,7 +157,7 @@ async fn create_token(
     }
     print(&format!("{}\n", created.token))?;
     print_note(&format!(
-        "\nit is shown this once. Its holder types, and pastes it when asked:\n  quorate login {}",
+        "\nthe token is shown only once. To use it, run this command and paste the token when asked:\n  quorate login {}",
         client.endpoint()
     ));
     if !created.unrestricted_nodes.is_empty() {

@@ -69,10 +69,12 @@ impl ApiClient {
 
     /// Creates a client for these endpoints and this secret.
     pub fn new(endpoints: Vec<String>, secret: Option<String>) -> Result<Self, ApiError> {
-        let secret = secret
-            .map(|text| ClusterSecret::new(&text))
-            .transpose()
-            .map_err(|error| ApiError::usage(error.to_string(), "name the file as the node made it"))?;
+        let secret = secret.map(|text| ClusterSecret::new(&text)).transpose().map_err(|error| {
+            ApiError::usage(
+                error.to_string(),
+                "use the unmodified secret file from the node's data directory",
+            )
+        })?;
         Ok(Self {
             endpoints,
             bearer: SecretInterceptor::with_optional(secret),

@@ -104,9 +104,10 @@ fn read_body(file: &Path) -> Result<Vec<u8>, ApiError> {
     match read {
         Err(error) => Err(ApiError::usage(format!("{} cannot be read: {error}", file.display()), "")),
         // The previous command in the pipeline has probably failed.
-        Ok(0) if is_piped => {
-            Err(ApiError::usage("nothing came on standard input", "to put nothing, write -f /dev/null"))
-        }
+        Ok(0) if is_piped => Err(ApiError::usage(
+            "standard input was empty",
+            "to store an empty configuration, use -f /dev/null",
+        )),
         Ok(_) => Ok(bytes),
     }
 }

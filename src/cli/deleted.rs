@@ -90,7 +90,9 @@ fn require_data(view: &ClusterView, name: &ServiceName) -> Result<(), ApiError> 
         return Ok(());
     }
     Err(ApiError::not_found(
-        format!("there is no service {name}, and no node that is heard keeps data of one"),
+        format!(
+            "there is no service {name}, and no reachable node has data of a deleted service with that name"
+        ),
         "see `quorate services` and `quorate deleted`",
     ))
 }
@@ -101,7 +103,7 @@ fn confirm_purge(view: &ClusterView, name: &ServiceName) -> Result<(), ApiError>
         ApiError::usage(message, format!("`quorate delete {name} --purge --yes` does not ask"))
     };
     if !std::io::stdin().is_terminal() {
-        return Err(not_confirmed("nobody is there to confirm that the data are to be erased"));
+        return Err(not_confirmed("erasing data needs confirmation, but there is no terminal to ask on"));
     }
     let mut nodes: Vec<&str> = left_data(view, name).iter().map(|(node, _)| node.as_str()).collect();
     nodes.extend(view.services.get(name).into_iter().flat_map(|row| &row.nodes).map(NodeId::as_str));
@@ -132,8 +134,7 @@ pub(super) async fn tell_left_data(client: &mut ApiClient, names: &[String]) -> 
         }
         if let Some((node, kept)) = left_data(&fetched.view, &name).first() {
             print(&format!(
-                "{name}: an earlier service of that name left data on {node}, in {}; it goes on with them if it \
-                 starts there, as it does where it can\n",
+                "{name}: an earlier service of that name left data on {node}, in {}; the service will start there if possible, and reuse the data\n",
                 kept.path
             ))?;
         }

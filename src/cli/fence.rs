@@ -165,7 +165,7 @@ async fn test_fence_devices(client: &mut ApiClient, node: String) -> Result<(), 
         return Ok(());
     }
     Err(ApiError::failed(
-        format!("no level of {node} can be relied on, as {} sees it", answer.by),
+        format!("no fence method of {node} works from {}", answer.by),
         "fix what each method reports, and test again",
     ))
 }

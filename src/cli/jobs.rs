@@ -110,7 +110,7 @@ pub(super) async fn run_job_command(client: &mut ApiClient, command: JobCommand)
                     print_json(&json!({"revision": answer.revision, "job": job, "run": run}))
                 }
                 OutputFormat::Table => print(&format!(
-                    "run {run} of {job} is asked for; to follow it: quorate job logs {job} {run} -f\n"
+                    "run {run} of {job} was requested; to follow it: quorate job logs {job} {run} -f\n"
                 )),
             };
         }
@@ -203,7 +203,11 @@ fn print_next_times(
         return print_json(&json!({"items": Vec::from_iter(times)}));
     }
     let lines = describe_next_times(name, policy, after, args.count.into());
-    print(&if lines.is_empty() { "no time is to come\n".to_owned() } else { lines.join("\n") + "\n" })
+    print(&if lines.is_empty() {
+        "no future runs are scheduled\n".to_owned()
+    } else {
+        lines.join("\n") + "\n"
+    })
 }
 
 pub(super) async fn list_jobs(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {

@@ -180,7 +180,7 @@ fn read_value(file: &Path) -> Result<Vec<u8>, ApiError> {
     read.map_err(|error| ApiError::usage(format!("{} cannot be read: {error}", file.display()), ""))?;
     if value.len() as u64 > MAX_VALUE_BYTES {
         let message = format!("{} is larger than {MAX_VALUE_BYTES} bytes", file.display());
-        return Err(ApiError::usage(message, "no value may be so large: keep it elsewhere"));
+        return Err(ApiError::usage(message, "store large files as artifacts with `quorate publish`"));
     }
     Ok(value)
 }

@@ -40,7 +40,7 @@ fn links_json(view: &ClusterView, filter: &str) -> Value {
 fn format_links(view: &ClusterView, filter: &str) -> String {
     let links = &view.links;
     if links.rows.is_empty() {
-        return "no links: this node knows no other that has a log\n".to_owned();
+        return "no links: this node knows no other nodes, apart from agents\n".to_owned();
     }
     let mut text = String::new();
     for verdict in &links.verdicts {
@@ -61,7 +61,7 @@ fn format_links(view: &ClusterView, filter: &str) -> String {
     }
     text.push_str(&format_arbiters(links));
     text.push_str(
-        "\na time: round trip; XX: down for; <-: heard, but not answered, for; *: this node; ?: old word\n",
+        "\nTIME: round trip; XX TIME: down for this long; <- TIME: one-way for this long; *: this node; ?: outdated report\n",
     );
     if links.left_out > 0 {
         text.push_str(&format!("{} working links of others are left out\n", links.left_out));

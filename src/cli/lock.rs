@@ -126,7 +126,7 @@ async fn keep_renewing(
             }
             Ok(Err(error)) if error.code == ErrorCode::NotFound => {
                 return ApiError::failed(
-                    format!("{} is lost: the session was evicted, or ran out", args.name),
+                    format!("{} is lost: the session was evicted or has expired", args.name),
                     "",
                 );
             }

@@ -52,7 +52,7 @@ pub(super) async fn report_write(
         print_json(&object)?;
     } else {
         let by = operation.map(|id| format!(", operation {id}")).unwrap_or_default();
-        let same = if answer.changed { "" } else { " (it was so already)" };
+        let same = if answer.changed { "" } else { " (no change)" };
         let lines: String =
             details.iter().chain(&answer.notes).map(|line| format!("  {}\n", clean_line(line))).collect();
         print(&format!("{what}{same}: revision {}{by}\n{lines}", answer.revision))?;
@@ -131,7 +131,7 @@ pub(super) fn describe_binding(digest: &str) -> String {
     if digest.is_empty() {
         String::new()
     } else {
-        format!("to do exactly this or nothing: --expect {digest}\n")
+        format!("to apply this only if the plan is unchanged: --expect {digest}\n")
     }
 }
 
@@ -164,7 +164,7 @@ fn change_lines(changes: &[proto::FieldChange]) -> Vec<String> {
 fn describe_change(change: &proto::FieldChange) -> String {
     let text = change.to_text();
     if change.by_hand && change.path == "replicas" {
-        return format!("{text} (scaled to {} by hand; --keep-replicas leaves that)", change.old);
+        return format!("{text} (scaled to {} by hand; --keep-replicas keeps that number)", change.old);
     }
     text
 }
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(
             change_lines(&changes),
             [
-                "web: replicas 3 -> 1 (scaled to 3 by hand; --keep-replicas leaves that), environment RELEASE 1 -> 2",
+                "web: replicas 3 -> 1 (scaled to 3 by hand; --keep-replicas keeps that number), environment RELEASE 1 -> 2",
                 "api: new, process x2, normal",
                 "job: starts again, label team shop (new), environment OLD yes (removed)",
             ]

@@ -66,7 +66,8 @@ async fn fetch_runs(
 pub(super) async fn list_runs(client: &mut ApiClient, args: RunsArgs) -> Result<(), ApiError> {
     let RunsArgs { job, run, state, on, since, limit, local } = args;
     let since = since.map(|text| parse_moment(&text, quorate_host::system::wall_now())).transpose();
-    let since_ms = since.map_err(|why| ApiError::usage("--since is no time", why))?.unwrap_or_default().0;
+    let since_ms =
+        since.map_err(|why| ApiError::usage("--since is not a valid time", why))?.unwrap_or_default().0;
     let states = state.iter().map(|word| word.trim().to_lowercase().replace(['-', ' '], "_")).collect();
     let request = ListRunsRequest {
         job: job.unwrap_or_default(),
@@ -109,7 +110,7 @@ fn runs_table(runs: &[RunView]) -> String {
             run.detail.clone(),
         ]);
     }
-    table.render("no such runs are remembered")
+    table.render("no matching runs in the history")
 }
 
 fn attempts_table(run: &RunView) -> String {

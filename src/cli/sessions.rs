@@ -53,7 +53,7 @@ fn sessions_table(view: &ClusterView, filter: &str) -> String {
 
 pub(super) async fn evict_member(client: &mut ApiClient, args: EvictArgs) -> Result<(), ApiError> {
     let what =
-        format!("evicted {} from {}; its session ends once it must have noticed", args.member, args.group);
+        format!("evicted {} from {}; its session will end when its lease expires", args.member, args.group);
     let request = EvictMemberRequest {
         group: args.group,
         identifier: args.member,

@@ -111,7 +111,7 @@ pub(super) async fn wait_for_goal(
                     return Err(ApiError::new(
                         ErrorCode::Unknown,
                         format!("not done after {}: {text}", args.timeout),
-                        "it goes on; look with `quorate status`",
+                        "the change continues in the background; check it with `quorate status`",
                     ));
                 }
             }
@@ -259,7 +259,7 @@ fn leave_progress(view: &ClusterView, name: &str) -> ServiceProgress {
     match drain.map(|drain| (drain, drain.result.as_deref())) {
         Some((drain, Some(result))) if result != "done" => ServiceProgress::Failed {
             because: format!("{name} has not left: its drain, operation {}, ended: {result}", drain.id),
-            remedy: format!("`quorate why operation/{}` tells more", drain.id),
+            remedy: format!("`quorate why operation/{}` shows details", drain.id),
         },
         Some((drain, None)) => ServiceProgress::Doing(format!(
             "instances left on {name}: {}{}",
@@ -304,7 +304,7 @@ fn operation_progress(view: &ClusterView, operation: &OperationView) -> ServiceP
         }
         Some(result) => ServiceProgress::Failed {
             because: format!("operation {id} ended: {result}"),
-            remedy: format!("`quorate why operation/{id}` tells more"),
+            remedy: format!("`quorate why operation/{id}` shows details"),
         },
         None => ServiceProgress::Doing(format!(
             "{} {}/{}{left}{}",

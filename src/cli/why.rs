@@ -135,6 +135,6 @@ async fn fetch_hint(client: &mut ApiClient, node: &str) -> Option<String> {
     let status = member.status;
     let age = format_duration(member.age_ms);
     Some(format!(
-        "gossip has listed it as {status} for {age}: {accusers} got no answer; that is a hint, and decides nothing"
+        "gossip has listed it as {status} for {age}: {accusers} got no answer; this is only a hint, and triggers no failover"
     ))
 }

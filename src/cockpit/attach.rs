@@ -69,7 +69,7 @@ pub fn show_cockpit(
         })?;
         runtime.shutdown_background();
         match ended {
-            CockpitExit::Panicked(why) => bail!("the cockpit broke off and gave the terminal back: {why}"),
+            CockpitExit::Panicked(why) => bail!("the cockpit crashed: {why}"),
             CockpitExit::Left
             | CockpitExit::StopNode
             | CockpitExit::Stopped

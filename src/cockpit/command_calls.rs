@@ -47,7 +47,7 @@ pub(super) async fn call_api(
     command: &Command,
     options: WriteOptions,
 ) -> Result<WriteResponse, Status> {
-    let unknown = || Status::invalid_argument("the cockpit cannot ask for this");
+    let unknown = || Status::invalid_argument("the cockpit does not support this command");
     let deploy = async |channel, specs: &[Arc<ServiceSpec>], options| {
         let spec = specs.iter().map(|spec| spec.to_yaml()).collect::<Vec<_>>().join("---\n");
         ServiceServiceClient::new(channel)

@@ -210,7 +210,7 @@ impl RequestSender {
                         None => false,
                     };
                     let no_demo = || {
-                        Err("only the cockpit that started a demo steers its nodes; use `quorate demo ctl`"
+                        Err("only the cockpit that started a demo controls its nodes; use `quorate demo ctl`"
                             .to_owned())
                     };
                     let outcome =
@@ -260,7 +260,7 @@ async fn submit_command(
     let mut last = ApiError::new(ErrorCode::Unreachable, "no node answers", "it was not sent; try again");
     while let Ok(Some(channel)) = timeout_at(deadline, attached.wait_for_channel()).await {
         match timeout_at(deadline, command_calls::call_api(channel, command, options.clone())).await {
-            Ok(Ok(answer)) => return Ok(if answer.changed { "" } else { "it was so already" }.to_owned()),
+            Ok(Ok(answer)) => return Ok(if answer.changed { "" } else { "no change was needed" }.to_owned()),
             Ok(Err(status)) => last = ApiError::from_status(&status),
             Err(_) => {
                 let remedy = "look at the events before asking again";

@@ -74,7 +74,7 @@ impl UserConfig {
 
     fn load_from(path: &Path) -> Result<Self, ApiError> {
         let invalid = |why: String| {
-            let remedy = format!("mend {} or move it away", path.display());
+            let remedy = format!("correct or remove {}", path.display());
             ApiError::usage(why, remedy)
         };
         match std::fs::metadata(path) {

@@ -153,7 +153,7 @@ fn check_node_file(file: &Path, config: anyhow::Result<Config>) -> Result<FileRe
             .map_err(|error| ApiError::usage(format!("{}: {error:#}", file.display()), ""))?;
     }
     let startup = match (has_data, config.bootstrap, config.join.addresses.is_empty()) {
-        (true, ..) => "goes on with the data there".to_owned(),
+        (true, ..) => "continues with the data there".to_owned(),
         (false, true, _) => "creates a new cluster, since the folder holds no data of a node".to_owned(),
         (false, false, false) => "joins a cluster".to_owned(),
         (false, false, true) => "waits to be told which cluster to join (--join and --token-file)".to_owned(),

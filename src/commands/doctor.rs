@@ -115,7 +115,7 @@ fn explain_missing_node(dir: &Path) -> Finding {
         let remedy = format!("start it: {}", super::rejoin::start_command(dir));
         return found(Level::Wrong, "node", format!("the node of {} does not run", dir.display()), remedy);
     }
-    let remedy = "begin a cluster by `quorate init`, or join one by `quorate join TOKEN`";
+    let remedy = "create a cluster with `quorate init`, or join one with `quorate join TOKEN`";
     found(Level::Wrong, "node", format!("there is no node in {}", dir.display()), remedy)
 }
 
@@ -134,7 +134,7 @@ fn check_start_at_boot(dir: &Path) -> Option<Finding> {
         true => found(Level::Ok, "boot", "systemd starts the node with this host", ""),
         false => {
             let remedy = super::rejoin::start_at_boot_advice(dir);
-            found(Level::Note, "boot", "nothing of systemd starts the node with this host", remedy)
+            found(Level::Note, "boot", "no systemd unit starts the node at boot", remedy)
         }
     })
 }
@@ -203,11 +203,11 @@ fn check_deadlines(node: &NodeView) -> Finding {
         _ if node.armed => found(
             Level::Ok,
             "deadlines",
-            "what may not run without a lease is ended in time, whatever fails",
+            "the guard will stop instances in time if this node's lease expires",
             "",
         ),
         Some(why) => found(Level::Wrong, "deadlines", &*why.why, &*why.remedy),
-        None => found(Level::Note, "deadlines", "not known yet who would hold them", "ask again in a moment"),
+        None => found(Level::Note, "deadlines", "the guard has not reported yet", "ask again in a moment"),
     }
 }
 
@@ -220,7 +220,7 @@ fn check_reported_disk(node: &NodeView) -> Option<Finding> {
 fn check_disk(usage: &NodeUsage) -> Option<Finding> {
     let total = usage.disk_total.0;
     let free = total.saturating_sub(usage.disk_used.0);
-    let text = format!("{} of {} are free where the data lie", MemoryMib(free), usage.disk_total);
+    let text = format!("{} of {} are free in the data directory", MemoryMib(free), usage.disk_total);
     (total > 0).then(|| match free * 100 < total * MIN_FREE_PERCENT {
         true => found(Level::Wrong, "disk", text, "make room: a node that cannot write starts nothing"),
         false => found(Level::Ok, "disk", text, ""),
@@ -231,8 +231,7 @@ fn check_fencing(view: &ClusterView, node: &NodeView) -> Vec<Finding> {
     let methods: Vec<&FenceMethodView> = node.fencing.levels.iter().flatten().collect();
     if methods.is_empty() {
         // A single node has no peer that could fence it.
-        let text =
-            "no other node can switch this host off: what is critical waits for a person if it is lost";
+        let text = "no other node can switch this host off: if it is lost, its critical services will wait for an operator";
         let remedy = "name its power switch or BMC under fencing in the node's file";
         return (view.nodes.len() > 1)
             .then(|| found(Level::Note, "fencing", text, remedy))
@@ -293,7 +292,7 @@ async fn check_clock(node: &NodeView) -> Option<Finding> {
             Level::Wrong,
             "clock",
             format!("the clock of {name} is {} off this one's", format_duration(difference)),
-            "have both set by NTP; leases do not depend on it, but times in logs and events do",
+            "synchronize both clocks with NTP; leases do not depend on it, but times in logs and events do",
         ),
         false => found(Level::Ok, "clock", format!("{name} has the same time"), ""),
     })

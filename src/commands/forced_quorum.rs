@@ -136,7 +136,7 @@ pub(super) async fn recover_quorum(global: &GlobalArgs, args: &RecoverArgs) -> R
     let dir = node_dir(global);
     let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
     let Some(identity) = read_identity(&dir).map_err(|error| unchanged_error(&error))? else {
-        let message = format!("{} is no data directory of a node; nothing was changed", dir.display());
+        let message = format!("{} is not a node's data directory; nothing was changed", dir.display());
         return Err(rejection_error(
             message,
             "run this on a survivor's host, with --data-dir if its data are elsewhere",
@@ -366,7 +366,7 @@ fn check_member(request: &Request<'_>, log: &SurvivorLog, member: &MemberStatus)
         (Ok(_), true) if member.log_position().is_some_and(|theirs| theirs > log.last) => {
             Err(rejection_error(
                 format!(
-                    "the log of {node} is longer than that of {me}: going on from here would lose its end"
+                    "the log of {node} is longer than that of {me}: recovering from this node would lose the newest entries"
                 ),
                 format!("run it on the host of {node}, while {me} is running"),
             ))

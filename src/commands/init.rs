@@ -147,7 +147,7 @@ pub(super) fn join_cluster(
         config.as_ref().and_then(|config| config.data_dir.clone()).filter(|_| global.data_dir.is_none());
     let dir = configured_dir.map_or_else(|| node_dir(global), PathBuf::from);
     let running = find_running_node(&dir).map_err(|error| unreadable_dir_error(&error))?;
-    let usage = |why: String| ApiError::usage(why, "give what `quorate join-token` printed");
+    let usage = |why: String| ApiError::usage(why, "pass the token that `quorate join-token` printed");
     args.token.take_argument(args.text.take());
     args.token.take_variable(variable).map_err(usage)?;
     let member_view = running.as_ref().filter(|_| is_node_dir(&dir));
@@ -259,7 +259,7 @@ fn leave_own_cluster(
     }
     if is_unit_active() {
         let mut error = already_runs(running, dir, ", and systemd would start it again");
-        "`quorate uninstall` takes it out of systemd's hands; then join".clone_into(&mut error.remedy);
+        "`quorate uninstall` removes its systemd unit; then join".clone_into(&mut error.remedy);
         return Err(error);
     }
     stop_node(dir, running.pid).map_err(failed)?;

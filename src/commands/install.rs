@@ -56,7 +56,7 @@ impl fmt::Display for Step {
             }
             Self::RemoveUnit => write!(f, "remove {UNIT_DIR}/{UNIT}"),
             Self::StopNode { pid, .. } => {
-                write!(f, "stop the node that runs in the background (pid {pid}); what it runs goes on")
+                write!(f, "stop the node that runs in the background (pid {pid}); its instances keep running")
             }
             Self::Systemctl(arguments) => write!(f, "systemctl {}", arguments.join(" ")),
         }
@@ -147,7 +147,7 @@ pub(super) fn install_unit(global: &GlobalArgs) -> Result<(), ApiError> {
     let file = config_file(&dir);
     if !is_node_dir(&dir) || !file.exists() {
         let message = format!("there is no node in {}", dir.display());
-        let remedy = "first begin a cluster by `quorate init`, or join one by `quorate join TOKEN`";
+        let remedy = "first create a cluster with `quorate init`, or join one with `quorate join TOKEN`";
         return Err(ApiError::not_found(message, remedy));
     }
     let steps = (|| {
@@ -195,11 +195,11 @@ pub(super) fn uninstall_unit(global: &GlobalArgs) -> Result<(), ApiError> {
 
 fn check_host(global: &GlobalArgs) -> Result<(), ApiError> {
     if !Path::new(SYSTEMD).is_dir() {
-        let remedy = "have what starts programs here run `quorate node --config FILE` at boot";
+        let remedy = "configure this host's init system to run `quorate node --config FILE` at boot";
         return Err(ApiError::rejected("this host does not run systemd", remedy));
     }
     if !global.dry_run && !rustix::process::getuid().is_root() {
-        return Err(ApiError::denied("only root may install a unit", "run it by sudo"));
+        return Err(ApiError::denied("only root may install a unit", "run the command with sudo"));
     }
     Ok(())
 }

@@ -38,10 +38,7 @@ pub fn attach_to_local_node(dir: &Path) -> Result<(), ApiError> {
     match show_cockpit(run(options))? {
         CockpitExit::StopNode => {
             stop_node(dir, lock.pid).map_err(failed)?;
-            println!(
-                "node {} is stopped; what it ran goes on under its guard until the lease ends",
-                lock.node
-            );
+            println!("node {} is stopped; its instances keep running until the lease expires", lock.node);
         }
         CockpitExit::Left
         | CockpitExit::Stopped

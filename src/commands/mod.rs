@@ -214,7 +214,7 @@ fn check_global_options(global: &GlobalArgs, command: Option<&CliCommand>) -> Re
     if global.past.is_asked() && !can_show_past {
         let remedy =
             "--at, --replay and --seen-by are for the cockpit, status, why and the lists, without --watch";
-        return Err(ApiError::usage("this command does not work on the past; nothing was done", remedy));
+        return Err(ApiError::usage("this command cannot use recorded history; nothing was done", remedy));
     }
     Ok(())
 }
@@ -248,9 +248,9 @@ fn run_local_command(
         },
         LocalCommand::Workload(args) => quorate_demo::sample_workload::run(&args),
         LocalCommand::Node(mut args) => {
-            args.token
-                .take_variable(token)
-                .map_err(|why| ApiError::usage(why, "give what `quorate join-token` printed, in one way"))?;
+            args.token.take_variable(token).map_err(|why| {
+                ApiError::usage(why, "pass the token from `quorate join-token` exactly once")
+            })?;
             quorate_node::run(&args, &local_discovery::default_data_dir()).map(|()| 0)
         }
         LocalCommand::Plugin(command) => plugin::run_plugin_command(command).map(|()| 0),

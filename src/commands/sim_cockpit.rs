@@ -53,10 +53,10 @@ pub fn play_simulation(seed: u64, options: &SimOptions, title: &str) -> Result<O
         // Restores the terminal, which also ends the player.
         drop(screen);
         runtime.shutdown_background();
-        let playback = driver.join().map_err(|_| anyhow::anyhow!("the simulator broke off"))?;
+        let playback = driver.join().map_err(|_| anyhow::anyhow!("the simulator crashed"))?;
         match exit {
             CockpitExit::Panicked(why) => {
-                anyhow::bail!("the cockpit broke off and gave the terminal back: {why}")
+                anyhow::bail!("the cockpit crashed: {why}")
             }
             _ => Ok(playback.has_ended().then(|| playback.into_outcome())),
         }
@@ -141,16 +141,15 @@ impl SimulationPlayer {
             | CockpitRequest::TestFence { id, .. }
             | CockpitRequest::SaveFile { id, .. }
             | CockpitRequest::ControlDemoNode { id, .. } => {
-                let outcome =
-                    Err("this cluster is simulated: nothing that is asked here reaches it".to_owned());
+                let outcome = Err("this cluster is simulated: it does not accept commands".to_owned());
                 self.feed.send(Msg::CommandResult { id, outcome });
             }
             CockpitRequest::PreviewPlan { id, .. } | CockpitRequest::PreviewCommands { id, .. } => {
-                let outcome = Err("a simulated cluster plans for itself alone".to_owned());
+                let outcome = Err("previews are not available in a simulation".to_owned());
                 self.feed.send(Msg::PlanPreview { id, outcome });
             }
             CockpitRequest::ForecastFence { id, .. } => {
-                let outcome = Err("a simulated cluster plans for itself alone".to_owned());
+                let outcome = Err("previews are not available in a simulation".to_owned());
                 self.feed.send(Msg::FenceForecast { id, outcome });
             }
             CockpitRequest::Logs(LogRequest::Open { stream, .. }) => {

@@ -57,7 +57,7 @@ impl RunningDemo {
         };
         match scenario_run.apply_command(command, Instant::now()) {
             Ok(done) => ControlReply { done: vec![done], ..ControlReply::default() },
-            Err(why) => ControlReply::with_refusal(ErrorCode::Rejected, why, "the demo itself goes on"),
+            Err(why) => ControlReply::with_refusal(ErrorCode::Rejected, why, "the demo keeps running"),
         }
     }
 
@@ -154,7 +154,7 @@ impl RunningDemo {
         let Some(relay) = &self.relay else {
             return ControlReply::with_refusal(
                 ErrorCode::Rejected,
-                "the nodes of this demo reach each other directly, so no way can be cut",
+                "the nodes of this demo reach each other directly, so no link can be cut",
                 "start it without --direct",
             );
         };

@@ -52,7 +52,10 @@ impl DemoDir {
         let used =
             !dir.join("demo.lock").exists() && fs::read_dir(dir).is_ok_and(|mut all| all.next().is_some());
         if used {
-            bail!("{} holds other things than a demo; choose an empty or a new directory", dir.display());
+            bail!(
+                "{} contains files that do not belong to a demo; choose an empty or a new directory",
+                dir.display()
+            );
         }
         make_data_dir(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let dir = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
@@ -128,7 +131,7 @@ fn wait_for_lock(lock: &mut File, dir: &Path) -> anyhow::Result<()> {
             .filter(|pid| ProcessStat::read(*pid).is_some_and(|s| !s.is_dead()));
         if let Some(pid) = holder {
             bail!(
-                "a demo already runs in {} (pid {pid}); steer it with `quorate demo ctl`, end it, or choose another --dir",
+                "a demo already runs in {} (pid {pid}); control it with `quorate demo ctl`, end it, or choose another --dir",
                 dir.display()
             );
         }
@@ -162,7 +165,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("thesis.tex"), "years of work").unwrap();
         let error = DemoDir::acquire(dir.path()).unwrap_err().to_string();
-        assert!(error.contains("other things"), "{error}");
+        assert!(error.contains("do not belong to a demo"), "{error}");
     }
 
     #[test]

@@ -243,7 +243,7 @@ async fn start_and_serve(
     let mut last_failed = Vec::new();
     loop {
         let request = tokio::select! {
-            request = requests.recv() => Some(request.context("the demo's door is closed")?),
+            request = requests.recv() => Some(request.context("the demo's control socket is closed")?),
             ended = &mut cockpit => return check_cockpit_end(ended?),
             () = wait_until(demo.next_step_time()) => None,
             // The cockpit's line counts down to the next step.
@@ -286,6 +286,6 @@ fn check_cockpit_end(ended: anyhow::Result<CockpitExit>) -> anyhow::Result<()> {
         CockpitExit::Left | CockpitExit::StopNode | CockpitExit::Stopped | CockpitExit::TerminalFailed(_) => {
             Ok(())
         }
-        CockpitExit::Panicked(why) => anyhow::bail!("the cockpit broke off: {why}"),
+        CockpitExit::Panicked(why) => anyhow::bail!("the cockpit crashed: {why}"),
     }
 }

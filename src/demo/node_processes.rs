@@ -156,7 +156,7 @@ impl NodeProcesses {
     /// Resumes a frozen node.
     pub(super) async fn thaw_node(&mut self, node: &str) -> anyhow::Result<String> {
         let pid = self.send_signal(node, Signal::CONT, false).await?;
-        Ok(format!("node {node} (pid {pid}) goes on"))
+        Ok(format!("node {node} (pid {pid}) was resumed"))
     }
 
     async fn send_signal(&mut self, node: &str, signal: Signal, stopped: bool) -> anyhow::Result<u32> {

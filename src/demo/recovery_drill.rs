@@ -31,7 +31,7 @@ impl RunningDemo {
             .await?;
         self.processes.restart_node(node, &self.reaper_pipe).await?;
         ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr).trim());
-        Ok(format!("node {node} goes on alone, in a new epoch"))
+        Ok(format!("node {node} continues alone, in a new epoch"))
     }
 
     pub(super) async fn rejoin_node(&mut self, node: &str) -> anyhow::Result<String> {
@@ -51,6 +51,6 @@ impl RunningDemo {
             .and_then(|()| std::fs::remove_dir_all(dir.join("raft")))?;
         self.write_node_files(own, Some((&other.bind_address(), &token)))?;
         self.processes.restart_node(node, &self.reaper_pipe).await?;
-        Ok(format!("node {node} has joined anew"))
+        Ok(format!("node {node} has rejoined"))
     }
 }

@@ -47,7 +47,7 @@ fn a_cell_runs_what_its_parent_places_there_and_both_say_what_is_wrong() {
     cell.expect_text("uncordon n1", "");
 
     parent.kill(0);
-    cell.await_text("status", "out of touch with its parent");
+    cell.await_text("status", "cannot reach its parent");
     cell.running(0, "web.0", 0);
     parent.start(0, &[]);
     cell.running(0, "web.0", 1);

@@ -43,7 +43,7 @@ fn a_change_is_a_rollout_a_signal_or_nothing_and_has_a_way_back() {
     cluster.expect_text("config diff app", "-blue +red");
     cluster.expect_failure("config delete app", "uses app");
 
-    put_config(&cluster, "app --secret --wait", "green\n", "stay unsealed");
+    put_config(&cluster, "app --secret --wait", "green\n", "remain unencrypted");
     cluster.expect_text("stop signal --wait", "signal");
     cluster.expect_text("config rollback app --wait", "rolled back app");
     cluster.expect_text("configs", "app 5 secret");

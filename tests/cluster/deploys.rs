@@ -104,7 +104,7 @@ fn waiting_ends_well_only_when_what_was_asked_for_runs_and_else_says_what_happen
     expect(&run(&["start", "web", "--wait"]), 0);
     assert_eq!(pids(&cluster, "web").into_iter().filter(|pid| runs(*pid)).count(), 3);
     let said = expect(&run(&["start", "web"]), 0);
-    assert!(said.contains("it was so already"), "{said}");
+    assert!(said.contains("no change"), "{said}");
 
     // Scaled down: done when the last one has ended.
     let lazy = "trap \"sleep 1; exit\" TERM; while :; do sleep 0.05; done";

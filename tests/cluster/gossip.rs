@@ -280,7 +280,7 @@ fn root_runs_no_handler_that_others_can_change_and_takes_no_key_that_others_can_
     );
     fs::set_permissions(rig.path("first.key"), fs::Permissions::from_mode(0o644)).unwrap();
     assert_refused(rig.run(1, &["gossip", "run", "--key-file", "first.key"]), 2, "chmod 600");
-    assert_refused(rig.run(1, &["gossip", "run", "--join", &rig.address(0)]), 2, "takes the members' key");
+    assert_refused(rig.run(1, &["gossip", "run", "--join", &rig.address(0)]), 2, "requires the members' key");
 }
 
 #[test]

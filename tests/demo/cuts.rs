@@ -198,7 +198,7 @@ fn what_cannot_be_cut_is_refused_with_what_there_is() {
     let (status, said) = code(&["cut", "n9"]);
     assert!(status == Some(4) && said.contains("it has n1"), "{said}");
     let (status, said) = code(&["cut", "n1"]);
-    assert!(status == Some(2) && said.contains("no way between"), "{said}");
+    assert!(status == Some(2) && said.contains("no link between"), "{said}");
     let (status, said) = code(&["heal", "n1", "--segment", "c"]);
     assert!(status == Some(4) && said.contains("a, b"), "{said}");
     let (status, said) = code(&["scenario", "next"]);

@@ -96,7 +96,7 @@ fn a_cell_that_is_cut_off_keeps_its_services_by_their_priorities_and_nothing_has
             );
         }
         let said = String::from_utf8(cluster.run(CELL[0], &["status"]).stdout).unwrap();
-        assert!(said.contains("out of touch with its parent"), "{said}");
+        assert!(said.contains("cannot reach its parent"), "{said}");
         for slot in &staying {
             assert!(cluster.await_life(&mut reader, slot, &CELL).first < changed, "{slot} was started again");
         }

@@ -144,14 +144,19 @@ pub(crate) fn judge_all_losses(outlook: &Outlook, view: &ClusterView) -> Option<
             None => (format!("Do not lose {names}. Without {node}, {QUORUM_LOSS}"), TextRole::Warning),
         },
         None if open > 0 => (
-            format!("May any one node die? So far yes: {} of {all} are checked.", all.saturating_sub(open)),
+            format!(
+                "Checking whether any one node may die: {} of {all} are safe so far.",
+                all.saturating_sub(open)
+            ),
             TextRole::Inferred,
         ),
         None if !with_data.is_empty() => (
             format!("Any one node may die, but data would stay behind on {}.", format::name_some(&with_data)),
             TextRole::Notice,
         ),
-        None => ("Any one node may die: all it runs starts elsewhere by itself.".to_owned(), TextRole::Dim),
+        None => {
+            ("Any one node may die: its instances would fail over automatically.".to_owned(), TextRole::Dim)
+        }
     })
 }
 

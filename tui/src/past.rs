@@ -57,7 +57,7 @@ impl App {
     /// Returns to the live view, if there is one.
     pub(crate) fn leave_past(&mut self) {
         let Some(view) = self.held_view.take() else {
-            let why = if self.settings.is_replay { "a bundle has no present" } else { "no node answers" };
+            let why = if self.settings.is_replay { "a replay has no live view" } else { "no node answers" };
             return self.show_notice(Severity::Notice, why);
         };
         self.show_view(view);

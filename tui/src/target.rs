@@ -89,7 +89,7 @@ impl App {
         }
         self.role
             .filter(|role| !role.includes(needed))
-            .map(|role| format!("it takes the role {needed}, and yours is {role}"))
+            .map(|role| format!("it requires the role {needed}, and yours is {role}"))
     }
 
     /// True if keys reach the screen, rather than a popup or an unfinished key sequence.

@@ -180,11 +180,7 @@ fn offer_arguments(app: &App, entry: &CommandEntry, verb: &str, arguments: &[&st
                 let (name, _, state) = describe_subject(app, &subject).filter(|(name, ..)| is_begun(name))?;
                 Some(match app.can_run_on(cmd, &subject) || cmd == UiCommand::Fence {
                     true => offer(&name, &state, OfferedAction::RunOn(cmd, subject)),
-                    false => offer(
-                        &name,
-                        &format!("not possible as things stand: {state}"),
-                        OfferedAction::Refused,
-                    ),
+                    false => offer(&name, &format!("not possible now: {state}"), OfferedAction::Refused),
                 })
             });
             offers.take(MAX_OFFERS).collect()

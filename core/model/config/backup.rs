@@ -45,11 +45,11 @@ impl ConfigFile<'_> {
             return if is_off {
                 None
             } else {
-                section.report_error("backups have nowhere to go", "write dir: /mnt/backup, or a command")
+                section.report_error("backups have no destination", "write dir: /mnt/backup, or a command")
             };
         }
         let check_path = |path: &str| {
-            if path.starts_with('/') { Ok(path.to_owned()) } else { Err("this is no full path") }
+            if path.starts_with('/') { Ok(path.to_owned()) } else { Err("this is not an absolute path") }
         };
         let every = self
             .get("backup.every")

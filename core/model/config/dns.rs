@@ -44,5 +44,5 @@ fn parse_domain(text: &str) -> Result<String, &'static str> {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len()) && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
     };
-    if domain.split('.').all(is_label) { Ok(domain) } else { Err("this is no domain") }
+    if domain.split('.').all(is_label) { Ok(domain) } else { Err("this is not a valid domain") }
 }

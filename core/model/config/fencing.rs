@@ -107,14 +107,18 @@ fn parse_device(item: &Field<'_>, map: &Fields<'_>) -> Option<FenceDevice> {
     let field = map.get(key)?;
     match key {
         "agent" => {
-            refuse_keys(map, &["connect"], "an agent is told everything in its parameters")?;
+            refuse_keys(map, &["connect"], "a fence agent is configured only through parameters")?;
             let agent =
                 field.parse_with(MAX_TEXT_BYTES, "write a name such as fence_ipmilan", check_agent_name)?;
             let parameters = parse_parameters(map)?;
             Some(FenceDevice::Agent { agent, parameters, password_file: parse_password_file(map)? })
         }
         "exec" => {
-            refuse_keys(map, &["connect"], "a program is told everything in its arguments and parameters")?;
+            refuse_keys(
+                map,
+                &["connect"],
+                "a fence program is configured only through its arguments and parameters",
+            )?;
             let command = field.parse_text_list(64, 16 * 1024)?;
             if !command.first().is_some_and(|program| is_runnable_program(program)) {
                 let remedy = "name a program in the PATH of the nodes, or its whole path";
@@ -127,7 +131,7 @@ fn parse_device(item: &Field<'_>, map: &Fields<'_>) -> Option<FenceDevice> {
             refuse_keys(
                 map,
                 &["parameters", "password_file"],
-                "an engine is told only the guest and connect",
+                "this device accepts only the guest's name and connect",
             )?;
             let engine = [GuestEngine::Docker, GuestEngine::Podman, GuestEngine::Virsh]
                 .into_iter()
@@ -175,7 +179,7 @@ fn parse_parameters(map: &Fields<'_>) -> Option<BTreeMap<String, String>> {
         let lower = key.to_lowercase();
         if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-') {
             return value.report_error(
-                "this is no parameter's name",
+                "this is not a valid parameter name",
                 "write it as the agent's metadata does, such as ip",
             );
         }
@@ -208,7 +212,7 @@ fn parse_password_file(map: &Fields<'_>) -> Option<Option<String>> {
         Some(Some(path))
     } else {
         field.report_error(
-            "this is no whole path",
+            "this is not an absolute path",
             "write a path from the root, such as /etc/quorate/bmc.password",
         )
     }

@@ -115,7 +115,7 @@ fn parse_tags(field: &Field<'_>) -> Option<BTreeMap<String, String>> {
         let value = pair.text?;
         if !is_plain_name(pair.name) || value.chars().any(char::is_control) {
             let remedy = "use up to 64 letters, digits and . _ - : / as its key, and one line as its value";
-            return pair.field.report_error("this is no tag", remedy);
+            return pair.field.report_error("this is not a valid tag", remedy);
         }
         tags.insert(pair.name.to_owned(), value);
     }
@@ -129,8 +129,9 @@ fn parse_tags(field: &Field<'_>) -> Option<BTreeMap<String, String>> {
 fn parse_handler(item: &Field<'_>) -> Option<HandlerConfig> {
     let map = item.parse_fields(&["events", "path", "timeout", "user"])?;
     let remedy = "write {events: \"user:deploy\", path: /usr/local/bin/deploy}";
-    let check_path =
-        |path: &str| if path.starts_with('/') { Ok(path.to_owned()) } else { Err("this is no full path") };
+    let check_path = |path: &str| {
+        if path.starts_with('/') { Ok(path.to_owned()) } else { Err("this is not an absolute path") }
+    };
     let path = map.get("path").or_else(|| map.report_missing("path", remedy));
     let timeout = map.get("timeout").and_then(|field| field.parse_duration(Millis(100)..=Millis(3_600_000)));
     Some(HandlerConfig {
@@ -163,7 +164,7 @@ mod tests {
         for (section, said) in [
             ("{}", "no port"),
             ("{port: 1, tags: {'a b': c}}", "no tag"),
-            ("{port: 1, handlers: [{path: relative}]}", "no full path"),
+            ("{port: 1, handlers: [{path: relative}]}", "not an absolute path"),
             ("{port: 1, handlers: [{path: /a, events: member-joined}]}", "is none of"),
         ] {
             let error = parse(&format!("node_id: n1\ngossip: {section}")).unwrap_err().to_string();

@@ -38,7 +38,7 @@ impl ConfigFile<'_> {
         match settings.set(name, &text) {
             Ok(()) => true,
             Err(SettingsError::Value { value, expected, .. }) => {
-                field.report_error::<()>(format!("{value:?} is not a value of it"), expected);
+                field.report_error::<()>(format!("{value:?} is not a value that this key accepts"), expected);
                 false
             }
             Err(error) => {
@@ -55,7 +55,7 @@ impl ConfigFile<'_> {
         let ([Some(first), _] | [None, Some(first)]) = &fields else { return };
         let native_keys = ["timing.raft_heartbeat", "timing.election_min", "timing.election_max"];
         if let Some(other) = native_keys.iter().find(|key| self.get(key).is_some()) {
-            first.report_error::<()>(format!("{other} says the same in another way"), "keep one of the two");
+            first.report_error::<()>(format!("{other} sets the same value"), "keep one of the two");
             return;
         }
         let raft = &mut settings.raft;

@@ -104,13 +104,13 @@ fn parse_receiver(item: &Field<'_>, plugins: &[PluginConfig]) -> Option<(String,
                 field.parse_text(900)?
             };
             if to.trim().is_empty() || to.trim().contains(char::is_control) {
-                return field.report_error("this is no address", "write mail: oncall@example.org");
+                return field.report_error("this is not a valid address", "write mail: oncall@example.org");
             }
             let command = command
                 .map_or_else(|| Some(["sendmail", "-t", "-i"].map(str::to_owned).into()), parse_command)?;
             ("mail", NotifyReceiver::Mail(to.trim().to_owned(), command))
         }
-        _ => return item.report_error("this is not one receiver", RECEIVER_REMEDY),
+        _ => return item.report_error("a receiver needs exactly one destination", RECEIVER_REMEDY),
     };
     Some((
         map.get("name").and_then(|field| field.parse_text(64)).unwrap_or_else(|| kind.to_owned()),

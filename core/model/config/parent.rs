@@ -38,7 +38,7 @@ impl ConfigFile<'_> {
     /// Rejects the keys that need a Raft log or the whole State, which an agent lacks.
     pub(super) fn check_agent_keys(&self) {
         if let Some(field) = self.get("bootstrap").filter(|field| field.parse_bool() == Some(true)) {
-            field.report_error::<()>("an agent cannot begin a cluster", "let it join one");
+            field.report_error::<()>("an agent cannot create a cluster", "let it join one");
         }
         for key in ["backup.dir", "backup.command", "dns.port", "notify.receivers", "parent.name"] {
             if let Some(field) = self.get(key).filter(|field| !field.is_empty_list()) {

@@ -54,7 +54,7 @@ fn empty_file_error() -> crate::document::DocumentError {
         line: 1,
         column: 1,
         field: "node_id".to_owned(),
-        message: "the file says nothing".to_owned(),
+        message: "the file is empty".to_owned(),
         remedy: "write at least node_id: followed by a name such as n1".to_owned(),
     }
 }
@@ -216,7 +216,7 @@ impl<'a> ConfigFile<'a> {
             let host = match map.get("host") {
                 Some(field) => field.parse_with(512, remedy, |text| match check_host(text) {
                     Ok(()) if !["0.0.0.0", "::"].contains(&text) => Ok(text.to_owned()),
-                    _ => Err(format!("{text:?} is not a host to dial")),
+                    _ => Err(format!("{text:?} is not a valid host")),
                 }),
                 None => map.report_missing("host", remedy),
             };
@@ -232,7 +232,7 @@ impl<'a> ConfigFile<'a> {
             if endpoints[..at].iter().any(|other| other.segment == one.segment) {
                 field.report_error::<()>(
                     format!("the segment {} is named twice", one.segment),
-                    "give one address a segment",
+                    "list only one address for each segment",
                 );
             }
         }
@@ -256,8 +256,10 @@ impl<'a> ConfigFile<'a> {
             "on" | "true" | "yes" => Some("/dev/watchdog".to_owned()),
             "off" | "false" | "no" => None,
             _ if text.starts_with('/') => Some(text),
-            _ => field
-                .report_error("this is no device", "write on, off or the whole path, such as /dev/watchdog0"),
+            _ => field.report_error(
+                "this is not a device path",
+                "write on, off or the whole path, such as /dev/watchdog0",
+            ),
         }
     }
 

@@ -57,8 +57,9 @@ fn parse_plugin(item: &Field<'_>) -> Option<PluginConfig> {
     let remedy = "write {name: network, path: /opt/plugins/network}";
     let require = |key| map.get(key).or_else(|| map.report_missing(key, remedy));
     let name = require("name").and_then(|field| field.parse_with(256, remedy, str::parse));
-    let check_path =
-        |path: &str| if path.starts_with('/') { Ok(path.to_owned()) } else { Err("this is no full path") };
+    let check_path = |path: &str| {
+        if path.starts_with('/') { Ok(path.to_owned()) } else { Err("this is not an absolute path") }
+    };
     let path = require("path").and_then(|field| field.parse_with(1_000, remedy, check_path));
     let time = |key, most| map.get(key)?.parse_duration(Millis(100)..=Millis(most));
     let config = map.get("config").and_then(|field| field.parse_text_pairs(32, 1_024)).unwrap_or_default();

@@ -169,7 +169,9 @@ fn single_timings_change_a_profile_and_unsafe_ones_are_refused_by_name() {
         error("timing: {profile: lan, election_max: 600ms}").message.contains("longest election timeout")
     );
     assert!(
-        error("timing: {election_min: 200ms}\nraft: {heartbeat_timeout: 1s}").message.contains("another way")
+        error("timing: {election_min: 200ms}\nraft: {heartbeat_timeout: 1s}")
+            .message
+            .contains("sets the same value")
     );
     let unsafe_raft = error("raft: {heartbeat_timeout: 10s, election_timeout: 10s}");
     assert_eq!((unsafe_raft.line, unsafe_raft.field.as_str()), (2, "raft"));
@@ -188,7 +190,7 @@ fn wrong_keys_and_values_are_refused_where_they_stand() {
         (
             "plugin: {enable: true, plugins: [{name: a, path: a}]}",
             "plugin.plugins[0].path",
-            "no full path",
+            "not an absolute path",
             "/opt",
         ),
         (
@@ -203,7 +205,7 @@ fn wrong_keys_and_values_are_refused_where_they_stand() {
             "no plugin",
             "enable",
         ),
-        ("notify: {receivers: [{name: a}]}", "notify.receivers[0]", "not one receiver", "webhook"),
+        ("notify: {receivers: [{name: a}]}", "notify.receivers[0]", "exactly one destination", "webhook"),
         ("split_brain: {enable: false}", "split_brain.enable", "cannot be switched off", "exclusive: false"),
         ("split_brain: {role: boss}", "split_brain.role", "not a value", "member"),
         ("split_brain: {role: witness, weight: 3}", "split_brain.weight", "never leads", "remove"),
@@ -221,7 +223,7 @@ fn wrong_keys_and_values_are_refused_where_they_stand() {
         (
             "addresses: [{segment: a, host: 0.0.0.0, port: 1}]",
             "addresses[0].host",
-            "not a host to dial",
+            "not a valid host",
             "address",
         ),
         ("labels: {node: x}", "labels.node", "label", "node is taken"),
@@ -246,13 +248,13 @@ fn wrong_keys_and_values_are_refused_where_they_stand() {
         (
             "fencing: {methods: [{agent: fence_x, password_file: secret}]}",
             "fencing.methods[0].password_file",
-            "no whole path",
+            "not an absolute path",
             "/etc",
         ),
         (
             "fencing: {methods: [{docker: n1, parameters: {}}]}",
             "fencing.methods[0].parameters",
-            "told only the guest",
+            "accepts only the guest",
             "remove",
         ),
         ("fencing: {methods: [{docker: --all}]}", "fencing.methods[0].docker", "cannot be passed", "engine"),

@@ -48,7 +48,7 @@ fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, 
         }
     }
     if !rest.is_empty() {
-        return Err(encoding_error(&text, "the file ends within a letter of UTF-16".to_owned()));
+        return Err(encoding_error(&text, "the file ends in the middle of a UTF-16 character".to_owned()));
     }
     Ok(Cow::Owned(text))
 }

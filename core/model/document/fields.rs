@@ -178,7 +178,7 @@ impl<'a> Field<'a> {
             return self.report_error("the text contains a zero byte", "remove it");
         }
         if text.len() > max_bytes {
-            let message = format!("the text has {} bytes; at most {max_bytes} are taken", text.len());
+            let message = format!("the text has {} bytes; at most {max_bytes} are allowed", text.len());
             return self.report_error(message, "shorten it");
         }
         Some(text.clone())
@@ -216,7 +216,7 @@ impl<'a> Field<'a> {
             DocumentValue::Scalar { .. } | DocumentValue::Map(_) => return Some(vec![self.clone()]),
         };
         if items.len() > max {
-            let message = format!("the list has {} entries; at most {max} are taken", items.len());
+            let message = format!("the list has {} entries; at most {max} are allowed", items.len());
             return self.report_error(message, "shorten it");
         }
         let field = |(at, node)| Field { node, path: format!("{}[{at}]", self.path), faults: self.faults };
@@ -230,13 +230,13 @@ impl<'a> Field<'a> {
             && text.contains(is_read_by_shell)
         {
             let remedy = format!("write it as a list: {}", suggest_list(text));
-            return self.report_error("this is a list, never one text for a shell", remedy);
+            return self.report_error("this must be a list, never one text for a shell", remedy);
         }
         let texts: Vec<String> =
             self.parse_list(max)?.iter().map(|item| item.parse_text(max_bytes)).collect::<Option<_>>()?;
         let bytes: usize = texts.iter().map(String::len).sum();
         if bytes > max_bytes {
-            let message = format!("the list has {bytes} bytes; at most {max_bytes} are taken");
+            let message = format!("the list has {bytes} bytes; at most {max_bytes} are allowed");
             return self.report_error(message, "shorten it");
         }
         Some(texts)
@@ -314,7 +314,7 @@ impl<'a> Field<'a> {
     pub fn parse_pairs(&self, max: usize) -> Option<Vec<(&'a str, Field<'a>)>> {
         let DocumentValue::Map(entries) = &self.node.value else { return self.report_no_mapping() };
         if entries.len() > max {
-            let message = format!("the mapping has {} keys; at most {max} are taken", entries.len());
+            let message = format!("the mapping has {} keys; at most {max} are allowed", entries.len());
             return self.report_error(message, "shorten it");
         }
         Some(entries.iter().map(|entry| (entry.key.as_str(), self.child_field(entry))).collect())

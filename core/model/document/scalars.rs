@@ -46,7 +46,7 @@ impl Field<'_> {
             Some(near) => format!("did you mean {near}? it takes {}", known.join(", ")),
             None => format!("it takes {}", known.join(", ")),
         };
-        self.report_error(format!("{} is not a value of it", quote_shortened(text)), remedy)
+        self.report_error(format!("{} is not a value that this key accepts", quote_shortened(text)), remedy)
     }
 
     /// True or false.

@@ -123,7 +123,7 @@ fn explain_foreign_http_key(key: &str) -> Option<(String, String)> {
         "redirect" | "redirects" => "write follow_redirects: true",
         "status" | "statuses" | "codes" | "matcher" | "accepted_status" | "expected_statuses"
         | "success_codes" | "expected_codes" => "write expected_status: [200, 204]",
-        "method" => "remove it: it is asked by GET",
+        "method" => "remove it: the probe always uses GET",
         _ => return None,
     };
     Some((format!("the key {} is unknown", quote_shortened(key)), remedy.to_owned()))
@@ -138,7 +138,7 @@ fn parse_probe(
     let given: Vec<_> = PROBES.iter().filter_map(|k| Some((*k, map.get(k)?))).collect();
     let (kind, field) = match given.as_slice() {
         [one] => one,
-        [] => return map.as_field().report_error("the health check asks nothing", remedy),
+        [] => return map.as_field().report_error("the health check has no probe", remedy),
         [_, (second, field), ..] => {
             return field.report_error(format!("{second} is one probe too many"), remedy);
         }
@@ -152,7 +152,7 @@ fn parse_probe(
     if *kind == "exec"
         && let Some(host) = map.get("host")
     {
-        return host.report_error("a program is run, and no address is asked", "remove host");
+        return host.report_error("an exec probe does not use an address", "remove host");
     }
     let port = |map: &Fields<'_>| match map.get("port") {
         None if has_ports => Some(AUTO),
@@ -238,8 +238,10 @@ pub(crate) fn parse_header(name: &str, value: &Field<'_>) -> Option<(String, Str
     }
     let text = value.parse_text_or_empty(4_096)?;
     if !text.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
-        return value
-            .report_error("a header holds letters, digits and signs of ASCII", "write it without others");
+        return value.report_error(
+            "a header may contain only printable ASCII characters",
+            "remove the other characters",
+        );
     }
     Some((name.to_owned(), text))
 }
@@ -272,7 +274,7 @@ fn parse_host(field: &Field<'_>) -> Option<String> {
         let is_name = !host.contains(':') || host.parse::<Ipv6Addr>().is_ok();
         let known = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
         if host.is_empty() || !is_name || !host.chars().all(known) || ["0.0.0.0", "::"].contains(&host) {
-            return Err(format!("{} is not a host to ask", quote_shortened(text)));
+            return Err(format!("{} is not a valid host", quote_shortened(text)));
         }
         Ok(host.to_owned())
     })
@@ -294,7 +296,7 @@ mod tests {
         assert_eq!((spec.health, spec.extras.min_uptime), (None, Some(Millis(2_000))));
         let spec = one(&with("{min_uptime: 0s, tcp: {port: 1}}"));
         assert_eq!((spec.health.is_some(), spec.extras.min_uptime), (true, Some(Millis(0))));
-        assert!(error(&with("{min_uptime: 2s, interval: 1s}")).message.contains("asks nothing"));
+        assert!(error(&with("{min_uptime: 2s, interval: 1s}")).message.contains("has no probe"));
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub(super) fn check_image_name(text: &str) -> Result<String, String> {
     }
     let (name, digest) = text.split_once('@').map_or((text, None), |(name, digest)| (name, Some(digest)));
     if digest.is_some_and(|digest| !is_digest(digest)) {
-        return reject("what follows @ is no digest");
+        return reject("the part after @ is not a valid digest");
     }
     // A colon before the last slash is a registry's port.
     let (repository, tag) = match name.rsplit_once(':') {

@@ -160,7 +160,7 @@ pub fn parse_service(text: &str, defaults: &SpecDefaults) -> Result<ServiceSpec,
             line: 1,
             column: 1,
             field: String::new(),
-            message: format!("{count} services are described where one belongs"),
+            message: format!("{count} services are described, but only one is expected"),
             remedy: "remove the others".to_owned(),
         }
         .into()),

@@ -29,7 +29,7 @@ pub(super) fn build_command(
     let kind = runtime.parse_choice(&words);
     if let Some(command) = map.get("command") {
         let remedy = "keep one of the two: runtime with program, options and arguments, or command alone";
-        return command.report_error("runtime makes the command by itself", remedy);
+        return command.report_error("runtime and command cannot be used together", remedy);
     }
     let program = match map.get("program") {
         Some(field) => field.parse_text(4_096).and_then(|text| {
@@ -55,7 +55,7 @@ pub(super) fn build_command(
     let arguments = arguments?;
     if kind == ProgramRuntime::Binary && !options.is_empty() {
         let remedy = "write them under arguments";
-        return map.get("options")?.report_error("a binary is run by nothing that takes options", remedy);
+        return map.get("options")?.report_error("runtime: binary does not support options", remedy);
     }
     let heap = limits?.memory.map(|memory| memory.0 * HEAP_PERCENT / 100);
     let mut command: Vec<String> = Vec::new();

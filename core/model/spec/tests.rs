@@ -138,7 +138,7 @@ fn wrong_values_are_refused_where_they_stand() {
             "placement.affinity[0].weight",
             "-100 to 100",
         ),
-        ("health: {interval: 1s}", "health", "asks nothing"),
+        ("health: {interval: 1s}", "health", "has no probe"),
         ("health: {tcp: {port: 1}, http: {port: 1}}", "health.tcp", "too many"),
         ("health: {tcp: {port: 70000}}", "health.tcp.port", "65535"),
         ("health: {tcp: {port: 1}, interval: 10}", "health.interval", "length of time"),

@@ -64,7 +64,7 @@ fn nobody_is_said_to_replace_anything_while_no_side_has_a_quorum() {
     };
     let rows = told(&s);
     assert!(rows.contains("batch/0") && !rows.contains("others") && !rows.contains("elsewhere"), "{rows}");
-    assert!(rows.contains("nobody replaces it: probably no side has a quorum"), "{rows}");
+    assert!(rows.contains("no failover until quorum returns"), "{rows}");
     // Both on one side would be enough.
     s.verdicts.sides = vec![
         PartitionSide { majority: true, ..split::side(&["n2", "n3"], true, false) },

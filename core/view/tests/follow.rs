@@ -112,7 +112,7 @@ fn work_that_ends_well_is_done_and_work_that_fails_for_good_is_not() {
         if code == 0 {
             assert_eq!(progress, ServiceProgress::Done("web finished".to_owned()));
         } else {
-            assert!(reason(&progress).contains("its restart policy leaves it so"), "{progress:?}");
+            assert!(reason(&progress).contains("its restart policy does not restart it"), "{progress:?}");
         }
     }
 }

@@ -102,7 +102,7 @@ async fn read_body(body: Body) -> Result<Bytes, RestError> {
         RestError::bad_request(format!("the body is larger than {} MiB, or cut off", MAX_REQUEST_BYTES >> 20))
             .with_status(StatusCode::PAYLOAD_TOO_LARGE)
     };
-    read.map_err(|_| RestError::bad_request("the body did not come in time"))?.map_err(too_large)
+    read.map_err(|_| RestError::bad_request("the request body timed out"))?.map_err(too_large)
 }
 
 fn parse_options(api: &RestApi, url: &mut UrlArguments) -> Result<WriteOptions, RestError> {
@@ -146,7 +146,7 @@ fn build_request(
         && descriptor.fields().all(|field| route.place_of(&field) != FieldPlace::Body)
     {
         object = serde_json::from_str(&body_text()?)
-            .map_err(|error| RestError::bad_request(format!("the body is no JSON object: {error}")))?;
+            .map_err(|error| RestError::bad_request(format!("the body is not a JSON object: {error}")))?;
     }
     let mut request = DynamicMessage::new(descriptor.clone());
     let mut missing = None;

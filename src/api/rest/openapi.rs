@@ -20,9 +20,9 @@ use crate::cluster::RaftJson;
 const NAME: &str = "[A-Za-z0-9][A-Za-z0-9._-]{0,62}";
 const FAILURES: [(&str, &str); 8] = [
     ("400", "The request is invalid."),
-    ("401", "The token is missing, unknown or ended."),
-    ("403", "The token's role is too small."),
-    ("404", "There is no such thing."),
+    ("401", "The token is missing, unknown or expired."),
+    ("403", "The token's role does not allow this call."),
+    ("404", "The object does not exist."),
     ("409", "It has changed since (`stale_revision`), or a rule forbids it (`rejected`)."),
     ("413", "The body is too large."),
     ("503", "This node has no quorum, or is stopping. Nothing was changed."),
@@ -101,7 +101,7 @@ fn describe_list(schemas: &mut SchemaGenerator, list: &ViewList, is_one: bool) -
         query_parameter(
             "wait_ms",
             whole_number(u64::MAX),
-            "For so long; 45 s by default, ten minutes at most.",
+            "How long to wait; 45 s by default, ten minutes at most.",
         ),
     ];
     parameters.extend(is_one.then(|| {
@@ -125,8 +125,11 @@ fn describe_call(schemas: &mut SchemaGenerator, route: &RestRoute, call: &Call) 
     };
     operation["summary"] = json!(read_comment(&method.parent_file(), method.path()));
     if method.output().get_field_by_name("operation").is_some() {
-        operation["responses"]["202"] =
-            describe_content("Committed; the work goes on.", "application/json", answer.clone());
+        operation["responses"]["202"] = describe_content(
+            "The change is committed; the operation continues in the background.",
+            "application/json",
+            answer.clone(),
+        );
     }
     let parameters = operation["parameters"].as_array_mut()?;
     if call.dry_run.is_some() {
@@ -140,7 +143,7 @@ fn describe_call(schemas: &mut SchemaGenerator, route: &RestRoute, call: &Call) 
     parameters.extend(
         method
             .is_server_streaming()
-            .then(|| query_parameter("for_ms", whole_number(u64::MAX), "End the answer after so long.")),
+            .then(|| query_parameter("for_ms", whole_number(u64::MAX), "Close the stream after this time.")),
     );
     operation["responses"]["200"] = if streams_text(&method) {
         describe_content("What it wrote.", "text/plain", json!({}))
@@ -181,7 +184,7 @@ fn describe_request(
                 operation["requestBody"] = json!({"description": "A service file.", "required": true, "content": {"application/json": file, "application/yaml": file}});
             }
             FieldPlace::Options => parameters.extend([
-                query_parameter("request_id", text_like("[A-Za-z0-9._-]{1,64}(:[1-9][0-9]{0,17})?"), "Repeated with the same one, a write is done once."),
+                query_parameter("request_id", text_like("[A-Za-z0-9._-]{1,64}(:[1-9][0-9]{0,17})?"), "A write that is repeated with the same id is applied only once."),
                 query_parameter("expected_revision", whole_number(u64::MAX), "Refuse it if its subject changed after this."),
                 query_parameter("expected_plan", json!({"type": "string"}), "Refuse it unless its dry run has this `digest`."),
                 query_parameter("operator", json!({"type": "string"}), "Who asks, for the audit trail."),

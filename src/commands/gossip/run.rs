@@ -137,7 +137,7 @@ fn load_keys(args: &RunMemberArgs, dir: &Path) -> Result<Keyring, ApiError> {
         None => {
             let remedy =
                 "copy the file keyring from the directory of one of them, and name it with --key-file";
-            return Err(ApiError::usage("joining takes the members' key", remedy));
+            return Err(ApiError::usage("joining requires the members' key", remedy));
         }
     };
     save_keyring(dir, &keys).map_err(failed)?;
@@ -225,7 +225,7 @@ async fn serve_member(
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => {
             member.handle.call_engine(GossipEngine::leave);
-            timeout(GOODBYE_TIMEOUT, running).await.context("the goodbye did not get out in time")?;
+            timeout(GOODBYE_TIMEOUT, running).await.context("the other members were not notified in time that this member is leaving")?;
         }
     }
     sleep(LINGER).await;
@@ -267,7 +267,7 @@ async fn warn_if_alone(member: LocalMember) {
     sleep(JOIN_PATIENCE).await;
     if member.handle.read_engine(|engine, _| engine.is_alone()) {
         print_progress(
-            "no member has let this one in yet; it goes on trying. One with another key or --cluster does not answer, \
+            "no member has accepted this member yet; it will keep trying. A member with another key or --cluster does not answer, \
              and UDP and TCP have to be open both ways",
         );
     }

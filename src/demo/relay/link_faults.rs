@@ -60,7 +60,7 @@ pub(crate) enum ScopeError {
     #[error("the demo has no segment {0}")]
     Segment(String),
     /// There is no link between these nodes.
-    #[error("there is no way between these nodes")]
+    #[error("there is no link between these nodes")]
     NoLink,
 }
 

@@ -28,7 +28,7 @@ pub(super) fn make_waves(period: Duration) {
         }
         if phase as u64 > waves {
             waves += 1;
-            println!("wave {waves} of load is over");
+            println!("finished load cycle {waves}");
         }
         std::thread::sleep(STEP - busy);
     }

@@ -22,7 +22,7 @@ pub(crate) fn ask_cancel(app: &mut App, by: Chord) {
     let RowSubject::Operation(id) = app.current_subject() else { return };
     let Some(o) = app.find_operation(id) else { return };
     if !o.cancellable {
-        let why = o.result.clone().unwrap_or_else(|| format!("it is past that in phase {}", o.phase));
+        let why = o.result.clone().unwrap_or_else(|| format!("it has already reached phase {}", o.phase));
         app.show_notice(Severity::Notice, format!("operation {id} cannot be cancelled: {why}"));
         return;
     }
@@ -76,7 +76,7 @@ pub(crate) fn ask_quit(app: &mut App, by: Chord) {
         "all nodes and services of the demo end, nothing is left".to_owned()
     } else {
         format!(
-            "on {}: {} run on until their deadlines; to move them, drain it before",
+            "on {}: {} will keep running until the lease expires; to move them, drain the node first",
             app.first_node.as_ref().map_or("this node", NodeId::as_str),
             format::count_noun(here, "instance")
         )

@@ -23,7 +23,7 @@ pub(crate) fn describe_actions(dialog: &Dialog) -> Vec<(String, TextRole)> {
     let line = |action: &ConfirmedAction| match action {
         ConfirmedAction::Command { what, .. } | ConfirmedAction::Program { what, .. } => what.clone(),
         ConfirmedAction::Fence(node) => format!("fence node {node}"),
-        ConfirmedAction::Attest(node) => format!("record your word that node {node} is dead"),
+        ConfirmedAction::Attest(node) => format!("declare node {node} dead, without checking that it is off"),
         ConfirmedAction::Demo(action, node) => format!("{} node {node} of the demo", action.control_name()),
         ConfirmedAction::Leave => "end the demo and everything it started".to_owned(),
         ConfirmedAction::StopNode => "stop this node's process".to_owned(),

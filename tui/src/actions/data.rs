@@ -29,7 +29,7 @@ fn list_decisions(app: &App, data: &DataView) -> Vec<DataDecision> {
     if data.choice.is_some() {
         decisions.push(keep("withdraw the choice of other data"));
     } else if !data.displaced.is_empty() {
-        decisions.push(keep("keep the current data, and clear the mark"));
+        decisions.push(keep("keep the current data, and clear the alert"));
     }
     decisions.extend(data.other_copies().filter_map(|copy| {
         let change =

@@ -140,7 +140,7 @@ fn impact_lines(view: &ClusterView, node: &NodeView) -> Vec<(String, TextRole)> 
         out.push((text, role));
     }
     if node.leader {
-        out.push(("it leads: another will be elected".into(), TextRole::Warning));
+        out.push(("it is the leader: another node will be elected".into(), TextRole::Warning));
     }
     out
 }
@@ -207,8 +207,8 @@ fn ask_fence(app: &mut App, node: &NodeView, named: &str, by: Chord) -> Vec<Cock
 fn ask_attest(app: &mut App, view: &ClusterView, node: &NodeView, named: &str, by: Chord) {
     let name = &node.name;
     let because = node.why.because.iter().map(|b| (b.clone(), TextRole::Base)).collect();
-    let title = format!("ATTEST {named}: you made sure that it is dead");
-    let undo = "none: what starts elsewhere on your word runs twice if you are wrong";
+    let title = format!("ATTEST {named}: declare it dead");
+    let undo = "none: if the node is still running, its exclusive services will run twice";
     let mut dialog =
         Dialog::new(title, Confirmation::TypeNameAndReason, by, vec![ConfirmedAction::Attest(name.clone())])
             .with_section("BLAST RADIUS", impact_lines(view, node));

@@ -200,7 +200,7 @@ pub(crate) fn ask_migrate(app: &mut App, slot: SlotId, from: Option<NodeId>, to:
             None => "it stops here before it starts there".to_owned(),
         };
         notes.push((how, TextRole::Base));
-        notes.push(("if it is not healthy there, it comes back".to_owned(), TextRole::Base));
+        notes.push(("if it does not become healthy there, it is moved back".to_owned(), TextRole::Base));
     }
     let about = vec![slot.to_string(), slot.service.to_string()];
     let undo = "cancel the operation ({cancel}) while it runs; move it back afterwards";
@@ -229,7 +229,7 @@ pub(crate) fn ask_about_services(app: &mut App, cmd: UiCommand, by: Chord) {
     let (verb, undo): (&str, &str) = match cmd {
         UiCommand::Restart => ("restart", "none: the old instances are gone; the spec stays as it is"),
         UiCommand::Delete => {
-            ("delete", "none for its spec, which is forgotten: to keep that, stop it instead")
+            ("delete", "none: its definition is deleted; to keep the definition, stop the service instead")
         }
         UiCommand::Start => ("start", "stop it again"),
         _ => ("stop", "start it again ({start})"),

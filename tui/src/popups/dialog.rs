@@ -250,7 +250,7 @@ fn draw_foot(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dialog) {
     let left = dialog.armed_left_ms(app.now_ms);
     if fence::explain_refusal(app, dialog).is_some() {
         let line = Line::from(vec![
-            canvas.styled_span("cannot be confirmed as it stands     ", TextRole::Critical),
+            canvas.styled_span("cannot be confirmed now     ", TextRole::Critical),
             canvas.styled_span("esc", TextRole::Key),
             canvas.styled_span(" cancels", TextRole::Base),
         ]);

@@ -89,8 +89,8 @@ pub(crate) fn explain_refusal(app: &App, dialog: &Dialog) -> Option<String> {
     let terms = fence_terms(view, node);
     match &question.answer {
         _ if !terms.allowed => Some(format!("not allowed: {}", terms.allowance)),
-        None => Some("the planner has not answered yet what it leads to".to_owned()),
-        Some(Err(why)) => Some(format!("not known what it leads to: {why}")),
+        None => Some("the preview is not ready yet".to_owned()),
+        Some(Err(why)) => Some(format!("the preview failed: {why}")),
         Some(Ok(_)) => None,
     }
 }
@@ -154,7 +154,7 @@ fn method_lines(terms: &FenceTerms) -> Vec<(String, TextRole)> {
 
 fn impact_lines(question: &FenceQuestion, node: &NodeView) -> Vec<(String, TextRole)> {
     let answer = match &question.answer {
-        None => return vec![("asking the planner what it leads to".into(), TextRole::Dim)],
+        None => return vec![("asking the planner for a preview".into(), TextRole::Dim)],
         Some(Err(why)) => return vec![(clean(why), TextRole::Critical)],
         Some(Ok(answer)) => answer,
     };
@@ -199,7 +199,7 @@ fn impact_lines(question: &FenceQuestion, node: &NodeView) -> Vec<(String, TextR
     let costs = answer.quorum.contains("NO QUORUM");
     out.push((clean(&answer.quorum), if costs { TextRole::Critical } else { TextRole::Base }));
     if node.leader {
-        out.push(("it leads: another will be elected".into(), TextRole::Warning));
+        out.push(("it is the leader: another node will be elected".into(), TextRole::Warning));
     }
     out
 }

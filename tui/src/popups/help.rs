@@ -130,7 +130,7 @@ fn help_lines(app: &App, help: &Help) -> Vec<Line<'static>> {
     let g = app.theme.glyphs;
     for text in [
         format!(
-            "{} as it should be   {} worth knowing   {} waits or is less safe   {} does not run",
+            "{} healthy   {} notice   {} waiting or degraded   {} down",
             g.ok, g.notice, g.warning, g.critical
         ),
         "? and a dim style: not observed from here, but inferred from what was last heard".to_owned(),

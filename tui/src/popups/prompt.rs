@@ -116,9 +116,9 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, prompt: &Prompt) {
             crate::format::clean(&format!("{} {}", line.form.words, line.arguments.join(" "))),
             "   enter continues, esc cancels",
         ),
-        PromptKind::Search { .. } => ("search: ".to_owned(), "   enter finds older, n/N go on, esc ends"),
+        PromptKind::Search { .. } => ("search: ".to_owned(), "   enter finds older, n/N repeat, esc closes"),
         PromptKind::Scale { service, now } => {
-            (format!("instances of {service} (now {now}): "), "   enter goes on, esc cancels")
+            (format!("instances of {service} (now {now}): "), "   enter continues, esc cancels")
         }
     };
     canvas.fill_area(bar, TextRole::Input);

@@ -24,11 +24,11 @@ const REMEDIES: [(UiCommand, &str); 10] = [
     (UiCommand::Uncordon, "lets instances be placed there again"),
     (UiCommand::Rollback, "replaces its instances with an earlier version"),
     (UiCommand::Edit, "change what it runs or needs; you see the plan first"),
-    (UiCommand::Scale, "want fewer instances, or more"),
+    (UiCommand::Scale, "changes the number of instances"),
     (UiCommand::Cancel, "stops it, and undoes what can be undone"),
     (UiCommand::ChooseData, "lists the copies of its data; nothing is erased"),
     (UiCommand::Fence, "powers the whole node off; nothing runs twice"),
-    (UiCommand::Attest, "your word: if you are wrong, a service runs twice"),
+    (UiCommand::Attest, "declares it dead; if you are wrong, a service runs twice"),
     (UiCommand::ShowLogs, "see what it printed"),
 ];
 

@@ -88,8 +88,7 @@ fn detail_lines(
         push_section(&mut out, theme, width, &format!("LEVEL {number}{all}"), &clean_items(items));
     }
     if n.fencing.levels.is_empty() {
-        let text = "no method: configure fencing.methods in the file of this node; until then only its return, \
-                    guarded silence, or your word frees what it holds";
+        let text = "no method: configure fencing.methods in the file of this node; until then its exclusive instances wait until it returns, its guard must have stopped them, or you attest that it is dead";
         push_section(&mut out, theme, width, "LEVELS", &[(text.to_owned(), TextRole::Warning)]);
     }
     push_section(&mut out, theme, width, "GUARD and twin", &clean_items(describe_guards(n)));

@@ -64,7 +64,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
             app,
             ctx,
             TableId::Changes,
-            "CHANGES by people and faults",
+            "RECENT CHANGES",
             "the events have every step",
         );
     }

@@ -156,8 +156,8 @@ fn foresee_failure(view: &ClusterView, segment: &str) -> String {
     let cut: Vec<String> = here.difference(&elsewhere).map(|(from, to)| format!("{from} to {to}")).collect();
     match cut.len() {
         _ if here.is_empty() || view.links.left_out > 0 => String::new(),
-        0 => "; if it failed, every link has another way".to_owned(),
+        0 => "; if it failed, all nodes would still be connected".to_owned(),
         _ if elsewhere.is_empty() => "; if it failed, every node would be alone".to_owned(),
-        _ => format!("; if it failed, no way would be left from {}", format::name_some(&cut)),
+        _ => format!("; if it failed, no link would be left from {}", format::name_some(&cut)),
     }
 }

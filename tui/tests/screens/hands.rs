@@ -109,7 +109,7 @@ fn a_role_is_offered_only_what_it_may_do() {
     let mut cockpit = Keys::over(fixtures::to_be_fenced(), 120, 35);
     cockpit.take(Msg::Role(Role::Operator));
     assert!(!cockpit.screen().contains("A attest"));
-    assert_shows(cockpit.press("A"), &["F fence n2", "it takes the role admin, and yours is operator"]);
+    assert_shows(cockpit.press("A"), &["F fence n2", "it requires the role admin, and yours is operator"]);
 }
 
 #[test]

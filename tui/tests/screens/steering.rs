@@ -64,7 +64,7 @@ fn esc_cancels_and_says_that_nothing_was_done() {
 fn fencing_needs_the_planners_word_the_name_a_reason_and_a_second_key_in_time() {
     let mut cockpit = Keys::over(fixtures::to_be_fenced(), 120, 40);
     cockpit.all(&["2", "F", "type:n2", "tab", "type:it burns", "ctrl-x"]);
-    assert!(cockpit.screen().contains("the planner has not answered yet"), "{}", cockpit.screen());
+    assert!(cockpit.screen().contains("the preview is not ready yet"), "{}", cockpit.screen());
     cockpit.foresees(Ok(fixtures::foresight(1_200)));
     cockpit.all(&["backtab", "backspace", "ctrl-x"]);
     assert!(cockpit.screen().contains("type n2 first"), "{}", cockpit.screen());
@@ -358,7 +358,7 @@ fn in_a_demo_leaving_ends_everything_and_therefore_asks() {
 #[test]
 fn the_reference_names_every_key_once() {
     let reference = quorate_tui::command_reference();
-    assert!(reference.contains("| fence | `F` | name, reason, ctrl-x | power this node off and prove it, or the node that blocks what is chosen |"));
+    assert!(reference.contains("| fence | `F` | name, reason, ctrl-x | power off this node, or the node that blocks the selected service |"));
     assert_eq!(reference.matches("| `D` |").count(), 1);
 }
 
