@@ -133,7 +133,7 @@ fn fold_change(state: &State, events: &[&EventRecord], at: usize) -> Option<Chan
         at: record.at,
         by: record.by.as_deref().map(|by| operator_name(by).to_owned()),
         subject: record.subject(),
-        what: record.describe(),
+        what: crate::shown_events::describe_event(record),
         outcome: String::new(),
         level: Some(record.severity()).filter(|level| *level > Severity::Notice).unwrap_or(Severity::Ok),
         took_ms: None,

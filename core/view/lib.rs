@@ -50,6 +50,7 @@ mod rollouts;
 mod services;
 mod sessions;
 mod shown_events;
+mod stored_wording;
 #[cfg(test)]
 mod tests;
 mod totals;
@@ -110,6 +111,7 @@ pub use relations::RelationsView;
 pub use releases::{UpgradeStatus, upgrade_status};
 pub use rollouts::{RollbackView, RolloutView, VersionView};
 pub use sessions::{MemberView, SessionGroupView};
+pub use stored_wording::reword_rejection;
 pub use traces::{TraceSpan, effect_span, operation_spans, request_span};
 pub use why::{explain_subject, explain_subjects};
 pub use wording::{format_count, operator_name};

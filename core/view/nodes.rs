@@ -213,7 +213,10 @@ fn list_reasons(ctx: &ViewContext<'_>, id: &NodeId, record: &NodeRecord, state: 
         // These reasons were stored when the node was declared lost, so their durations are not current.
         (NodeStanding::Lost { because, .. }, _) if because.is_empty() => Vec::new(),
         (NodeStanding::Lost { because, .. }, _) => {
-            vec![format!("when {id} was declared lost: {}", because.join("; "))]
+            vec![format!(
+                "when {id} was declared lost: {}",
+                crate::stored_wording::reword_event(&because.join("; "))
+            )]
         }
         (NodeStanding::Alive, _) if is_stranded(ctx, id) => {
             vec![format!("{id} answers probes, but only a leader with a quorum can renew a lease")]

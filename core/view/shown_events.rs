@@ -7,6 +7,7 @@ use quorate_state::plan_report::format_bytes;
 
 use crate::context::ViewInput;
 use crate::model::{EventView, NoteView};
+use crate::stored_wording::reword_event;
 
 /// Builds the rows of events. Events never change once added, so the previous view's rows are reused.
 pub(super) fn event_views(input: &ViewInput<'_>) -> Vec<Arc<EventView>> {
@@ -29,14 +30,27 @@ pub(super) fn event_views(input: &ViewInput<'_>) -> Vec<Arc<EventView>> {
     events
 }
 
-fn event_view(record: &EventRecord) -> Arc<EventView> {
-    let text = match &record.event {
+/// Describes an event for people.
+pub(super) fn describe_event(record: &EventRecord) -> String {
+    match &record.event {
         Event::ServiceDeployed { service, version, cause } if cause == ROLLBACK => {
             format!("{service} was rolled back, as version {version}")
         }
-        Event::OperationAdvanced { what, .. } => with_readable_bytes(what).unwrap_or_else(|| what.clone()),
-        _ => record.describe(),
-    };
+        Event::OperationAdvanced { what, .. } => {
+            with_readable_bytes(what).unwrap_or_else(|| reword_event(what))
+        }
+        // These quote an operator or a program, whose words must not be changed.
+        Event::NodeAttested { .. }
+        | Event::Recovered { .. }
+        | Event::RunEnded { .. }
+        | Event::OperationEnded { .. }
+        | Event::Noted { .. } => record.describe(),
+        _ => reword_event(&record.describe()),
+    }
+}
+
+fn event_view(record: &EventRecord) -> Arc<EventView> {
+    let text = describe_event(record);
     Arc::new(EventView {
         revision: record.revision,
         at: record.at,
@@ -53,7 +67,7 @@ pub(super) const ROLLBACK: &str = "rollback";
 impl NoteView {
     /// Describes the step for people. Programs read the exact number of bytes from `text`.
     pub fn describe(&self) -> String {
-        with_readable_bytes(&self.text).unwrap_or_else(|| self.text.clone())
+        with_readable_bytes(&self.text).unwrap_or_else(|| reword_event(&self.text))
     }
 }
 
@@ -62,4 +76,24 @@ fn with_readable_bytes(text: &str) -> Option<String> {
     let (start, pass) = text.rsplit_once(" bytes in pass ")?;
     let (start, bytes) = start.rsplit_once("copied ")?;
     Some(format!("{start}copied {} in pass {pass}", format_bytes(bytes.parse().ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::Revision;
+    use quorate_model::units::WallMs;
+
+    use super::*;
+
+    #[test]
+    fn stored_phrases_are_reworded_but_an_operators_words_are_not() {
+        let shown =
+            |event| describe_event(&EventRecord { revision: Revision(7), at: WallMs(0), by: None, event });
+        assert_eq!(shown(Event::OldSecretEnded), "the old secret is no longer accepted");
+        let reason = "its rack is not taken any more".to_owned();
+        assert!(
+            shown(Event::NodeAttested { node: "n1".parse().unwrap(), reason: reason.clone() })
+                .ends_with(&reason)
+        );
+    }
 }

@@ -11,6 +11,7 @@ use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::{CallResult, RequestId as RequestIdProto, WriteOptions, WriteResponse};
 use quorate_state::command::{Actor, Command, Proposal};
 use quorate_state::{Answer, Rejection, Reply, State, limits};
+use quorate_view::reword_rejection;
 use tonic::Response;
 
 use crate::ports::{NodeApi, SubmitError};
@@ -249,13 +250,15 @@ pub(crate) fn rejection_error(rejection: &Rejection, revision: Revision) -> ApiE
     let (code, message, remedy) = match rejection {
         Rejection::NotFound { .. } => (ErrorCode::NotFound, rejection.to_string(), String::new()),
         Rejection::Stale { .. } => (ErrorCode::StaleRevision, rejection.to_string(), String::new()),
-        Rejection::Refused { because, remedy } => {
-            (ErrorCode::Rejected, format!("rejected: {because}"), remedy.clone())
-        }
+        Rejection::Refused { because, remedy } => (
+            ErrorCode::Rejected,
+            format!("rejected: {}", reword_rejection(because)),
+            reword_rejection(remedy),
+        ),
         Rejection::Limit { what, limit, remedy } => (
             ErrorCode::Rejected,
             format!("rejected: {what} would exceed the limit of {limit}"),
-            remedy.clone(),
+            reword_rejection(remedy),
         ),
         Rejection::Settings(_) | Rejection::Unreadable { .. } => {
             (ErrorCode::Rejected, format!("rejected: {rejection}"), String::new())

@@ -139,7 +139,7 @@ fn a_join_token_serves_once_and_holds_no_secret() {
     cluster.start(2, &["--token", &token]);
     await_some("the next one is told why not", || {
         let told = std::fs::read_to_string(cluster.dir.path().join("n3.err")).unwrap();
-        if told.contains("has served") { Ok(()) } else { Err(told) }
+        if told.contains("has reached its limit") { Ok(()) } else { Err(told) }
     });
     cluster.kill(2);
     // It is good for nothing else.

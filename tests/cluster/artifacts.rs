@@ -106,7 +106,7 @@ fn a_package_reaches_five_nodes_whole_and_goes_back_with_its_configuration() {
     cluster.expect_text("rollback shop --wait", "shop@red");
     await_all(&cluster, &[&first, &second, &first]);
     cluster.expect_failure("unpublish shop@red", "shop uses shop");
-    cluster.expect_failure("publish build --name shop --version red", "with other files");
+    cluster.expect_failure("publish build --name shop --version red", "with different files");
     cluster.expect_text("delete shop --wait", "shop");
     await_some("the unpacked copies are gone", || {
         (0..5)
