@@ -76,7 +76,6 @@ pub(super) fn build_headline(
         parent_part(view),
         plugins_part(view),
         Some(services_part(view, totals)),
-        failed_deploy_part(view, totals),
         jobs_part(view, troubled_jobs),
     ];
     let mut parts: Vec<HeadlinePart> = single.into_iter().flatten().collect();
@@ -88,6 +87,9 @@ pub(super) fn build_headline(
     parts.extend(
         releases::describe_mixed_releases(view).map(|sentence| HeadlinePart::new(Severity::Notice, sentence)),
     );
+    parts.extend(failed_deploy_part(view, totals));
+    // Problems come first, because a narrow screen cuts the sentence off.
+    parts.sort_by_key(|part| part.level < Severity::Warning);
     let level = parts.iter().map(|part| part.level).max().unwrap_or(Severity::Ok);
     // Only the most severe parts supply the word, so "moving" and "stuck" appear only if nothing worse does.
     let words: BTreeSet<&str> =

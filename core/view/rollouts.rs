@@ -71,11 +71,12 @@ pub(super) fn add_rollout_trouble(
                 format!("{} on {node} (restarted {})", canary.slot, format_count(count, "time", "times"))
             }
         };
-        if !canaries.is_empty() {
-            verdict.sentence += &format!("; canary: {}", join_some(canaries.iter().map(describe)));
-        }
+        let named = join_some(canaries.iter().map(describe));
         if canaries.iter().any(|canary| canary.restarts > 0) {
             verdict.level = verdict.level.max(Severity::Warning);
+            verdict.sentence = format!("failing canary: {named}; {}", verdict.sentence);
+        } else if !canaries.is_empty() {
+            verdict.sentence += &format!("; canary: {named}");
         }
     } else if let Some(because) = rollout.rollback.as_ref().and_then(RollbackView::failure)
         && verdict.word == "healthy"

@@ -197,7 +197,10 @@ fn headline_lines(canvas: &Canvas<'_>, app: &App, view: &ClusterView, area: Rect
     let shown = if doubt.is_empty() { level } else { Severity::Notice };
     let head = format!(" {} {}{doubt}: ", level_glyph(shown, canvas.glyphs()), word.to_uppercase());
     let inset = " ".repeat(3);
-    let text = format!("{}{}", head.trim_start(), format::clean(&v.sentence));
+    // The board announces a failed deploy in a banner of its own.
+    let without_deploy = v.sentence.split_once(". The last deploy of ").filter(|_| app.is_home());
+    let sentence = without_deploy.map_or(v.sentence.as_str(), |(before, _)| before);
+    let text = format!("{}{}", head.trim_start(), format::clean(sentence));
     let most = usize::from(area.height).saturating_sub(out.len()).max(1);
     let mut parts = format::wrap_text(&text, width.saturating_sub(4));
     if parts.len() > most {
