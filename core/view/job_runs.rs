@@ -1,9 +1,7 @@
 //! The rows of job runs. Scripts rely on the field names.
 
 use quorate_model::ids::{NodeId, ServiceName};
-use quorate_model::job::{
-    Attempt, JobRun, RunCause, RunKey, RunOutcome, Runner, Shard, ShardStatus, format_utc,
-};
+use quorate_model::job::{Attempt, JobRun, RunCause, RunKey, RunOutcome, Runner, Shard, ShardStatus};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::State;
 use schemars::JsonSchema;
@@ -232,7 +230,7 @@ fn describe_wait(state: &State, key: &RunKey, shard: &Shard) -> Option<String> {
             "attempt {} {}; the next is at {}",
             shard.attempts.len(),
             shard.last_result()?,
-            format_utc(WallMs(at.0 / 1_000 * 1_000))
+            crate::wording::format_job_time(at, "UTC")
         ));
     }
     let group = policy.workers.as_ref()?;

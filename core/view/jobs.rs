@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_model::ids::{ServiceName, SlotId};
-use quorate_model::job::{JobRun, RunKey, RunOutcome, format_in_zone};
+use quorate_model::job::{JobRun, RunKey, RunOutcome};
 use quorate_model::spec::{JobPolicy, ServiceSpec};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::event::Severity;
@@ -16,6 +16,7 @@ use super::model::{Explanation, Headline, InstanceState, InstanceView, NextStepV
 use super::rollouts::version_views;
 use super::{DataView, data_advice};
 use crate::job_model::JobView;
+use crate::wording::format_job_time;
 
 /// The grace period before a run that has not started counts as late, unless `start_within` sets another.
 const LATE_AFTER: Millis = Millis(60_000);
@@ -173,7 +174,7 @@ fn find_trouble(
 ) -> Option<(&'static str, String)> {
     let job = state.jobs.get(name)?;
     let policy = state.job_policy(name)?;
-    let format_time = |at| format_in_zone(at, &policy.time_zone);
+    let format_time = |at| format_job_time(at, &policy.time_zone);
     if let Some(next) = job.next.filter(|next| has_come(*next + LATE_AFTER)) {
         return Some((
             "overdue",
@@ -241,7 +242,7 @@ fn describe_job(job: &JobRecord, policy: &JobPolicy, runs: &[RunView]) -> (&'sta
         (_, Some(run), _) if run.state == "waiting" => ("waiting", describe_run(run)),
         (_, Some(run), _) => ("running", describe_run(run)),
         (.., Some(next)) => {
-            ("scheduled", format!("its next run is {}", format_in_zone(next, &policy.time_zone)))
+            ("scheduled", format!("its next run is at {}", format_job_time(next, &policy.time_zone)))
         }
         _ if policy.schedules.is_empty() => ("idle", format!("it runs {}", policy.describe_triggers())),
         _ if job.through.is_none() => (
@@ -305,7 +306,7 @@ fn explain_job(
     let mut next = held_up.map(|why| why.next.clone()).unwrap_or_default();
     let tick = job.next.zip(spec.extras.job.as_ref()).filter(|_| verdict.word != "scheduled");
     next.extend(tick.map(|(at, policy)| {
-        step(format!("its next run is {}", format_in_zone(at, &policy.time_zone)), None)
+        step(format!("its next run is at {}", format_job_time(at, &policy.time_zone)), None)
     }));
     next.extend(job.paused_by.as_ref().map(|_| {
         step("the schedule resumes".to_owned(), Some(format!("you resume it: quorate job resume {name}")))

@@ -93,7 +93,7 @@ pub use past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};
 pub use program_output::{EscapeFilter, OutputItem, OutputLine};
 pub use quorate_model::disk::{DiskCondition, DiskTrouble};
 use quorate_model::ids::NodeId;
-pub use quorate_model::job::{RunOutcome, describe_next_times};
+pub use quorate_model::job::RunOutcome;
 pub use quorate_model::observation::{
     ExecutorFact, Health, InstanceUsage, KeptFolder, NodeUsage, Unavailable,
 };
@@ -114,7 +114,7 @@ pub use sessions::{MemberView, SessionGroupView};
 pub use stored_wording::reword_rejection;
 pub use traces::{TraceSpan, effect_span, operation_spans, request_span};
 pub use why::{explain_subject, explain_subjects};
-pub use wording::{format_count, operator_name};
+pub use wording::{format_count, format_job_time, operator_name};
 
 pub use crate::context::ViewInput;
 pub use crate::fence_terms::{FenceTerms, fence_terms};

@@ -1,6 +1,7 @@
 //! Words for counts, lists, ages and names.
 
-use quorate_model::units::Millis;
+use quorate_model::job::{format_in_zone, format_utc};
+use quorate_model::units::{Millis, WallMs};
 
 /// More items than this are counted instead of named.
 pub(super) const MAX_NAMED: usize = 3;
@@ -20,6 +21,16 @@ pub(super) fn format_ago(age: Millis) -> String {
     match age {
         age if age.0 < 60_000 => "just now".to_owned(),
         age => format!("{} ago", round_for_display(age).format_rounded()),
+    }
+}
+
+/// Formats a job's time in UTC, like every other time in the cockpit, and adds the local time if the job has another
+/// zone: `2027-01-04 01:30:00Z (Mon 02:30:00 CET)`.
+pub fn format_job_time(at: WallMs, zone: &str) -> String {
+    let utc = format_utc(WallMs(at.0 / 1_000 * 1_000)).replace('T', " ");
+    match format_in_zone(at, zone).splitn(3, ' ').collect::<Vec<_>>()[..] {
+        [weekday, _date, time] if zone != "UTC" => format!("{utc} ({weekday} {time})"),
+        _ => utc,
     }
 }
 
@@ -63,4 +74,16 @@ fn join_words<T: ToString>(items: impl IntoIterator<Item = T>, word: &str) -> St
 /// Returns an operator's name without the origin of the request, which follows in parentheses.
 pub fn operator_name(by: &str) -> &str {
     by.split(" (").next().unwrap_or(by)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jobs_time_is_in_utc_with_the_local_time_beside_it() {
+        let at = WallMs(1_798_761_599_250);
+        assert_eq!(format_job_time(at, "UTC"), "2026-12-31 23:59:59Z");
+        assert_eq!(format_job_time(at, "Europe/Berlin"), "2026-12-31 23:59:59Z (Fri 00:59:59 CET)");
+    }
 }

@@ -379,7 +379,10 @@ fn plan_to_preview(plan: PlanResponse) -> PlanPreview {
             .iter()
             .any(|step| text.split_once(step).is_some_and(|(slot, _)| moved.contains(&slot)))
     };
-    let waiting = plan.waiting.iter().chain(&plan.notes).map(|text| (Severity::Warning, text));
+    // The times of a new job are information, and must not make the operator confirm twice.
+    let level_of =
+        |text: &str| if text.contains(" runs next at ") { Severity::Notice } else { Severity::Warning };
+    let waiting = plan.waiting.iter().chain(&plan.notes).map(|text| (level_of(text), text));
     let actions = plan.actions.iter().filter(|text| !is_step_of_move(text) && !text.ends_with(" is done"));
     let warnings = [" fails: ", " is undone: ", " is put aside", " leaves its data", " gives up the data"];
     let actions = actions.map(|text| {

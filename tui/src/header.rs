@@ -1,5 +1,6 @@
 //! The rows above every screen: the node and its quorum status, the verdict, and the tabs.
 
+use quorate_model::access::Role;
 use quorate_view::{ClusterKind, ClusterView, Severity};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
@@ -25,6 +26,10 @@ pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
         ClusterKind::Demo => "DEMO ",
         ClusterKind::Sim => "SIM ",
     };
+    let title = match view.cluster.name.as_str() {
+        "demo" if kind == "DEMO " => "DEMO".to_owned(),
+        name => format!("{kind}{name}"),
+    };
     let leads = if quorum_status.leader.as_ref() == Some(&view.me) {
         match quorum_status.quorum_ack_age_ms.map(|ms| ms + app.view_age_ms()) {
             Some(ms) if quorum_status.quorum && ms < format::FRESH_MS => ", leader".to_owned(),
@@ -45,24 +50,16 @@ pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
     // With a quorum, avoid the status sentence: it contains an age, which would cause constant repaints.
     let long = match quorum_status.quorum {
         true => format!(
-            " {kind}{} {sep} on {}{leads} {sep} quorum {}/{} voters, {} to spare",
-            view.cluster.name,
-            view.me,
-            quorum_status.voters_heard,
-            quorum_status.voters,
-            quorum_status.voters_spare
+            " {title} {sep} on {}{leads} {sep} quorum {}/{} voters, {} to spare",
+            view.me, quorum_status.voters_heard, quorum_status.voters, quorum_status.voters_spare
         ),
         false => {
-            format!(
-                " {kind}{} {sep} on {}{leads} {sep} {side}{}",
-                view.cluster.name, view.me, quorum_status.sentence
-            )
+            format!(" {title} {sep} on {}{leads} {sep} {side}{}", view.me, quorum_status.sentence)
         }
     };
     // The leader comes last, so that truncation never hides whether this side has a quorum.
     let short = format!(
-        " {kind}{} {sep} on {} {sep} {} {}/{} voters{}",
-        view.cluster.name,
+        " {title} {sep} on {} {sep} {} {}/{} voters{}",
         view.me,
         if quorum_status.quorum { "quorum" } else { "NO QUORUM" },
         quorum_status.voters_heard,
@@ -72,7 +69,7 @@ pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
     let room = usize::from(area.width).saturating_sub(right_width);
     let mut lefts = vec![long, short];
     if view.nodes.len() == 1 && view.cluster.kind == ClusterKind::Real {
-        let join = format!("{sep} others join by `quorate join-token`");
+        let join = format!("{sep} add hosts: `quorate join-token`");
         let leaderless = format!(
             " {} {sep} on {} {sep} {}/{} voters {join}",
             view.cluster.name, view.me, quorum_status.voters_heard, quorum_status.voters
@@ -90,7 +87,7 @@ pub(crate) fn draw_header(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: 
     if let Some(side) = losing {
         let state = format!("LOSING QUORUM {}/{}", side.voters, side.voters_total);
         lefts = vec![
-            format!(" {kind}{} {sep} on {} {sep} {state} voters", view.cluster.name, view.me),
+            format!(" {title} {sep} on {} {sep} {state} voters", view.me),
             format!(" {kind}{state} on {}", view.me),
         ];
     }
@@ -135,16 +132,19 @@ fn status_words(app: &App, view: &ClusterView, width: u16) -> Vec<(String, Optio
     if !app.alerts.is_empty() {
         words.push(button(format!("ALERTS {}", app.alerts.len()), UiCommand::Alerts));
     }
+    // Outside incidents, plain lists have no clock, so that they cause no output while nothing changes.
+    let is_list = matches!(app.location.screen, ScreenId::Services | ScreenId::Events | ScreenId::Place(_));
+    let has_clock = (app.is_incident || !is_list) && width >= 80 && view.cluster.kind != ClusterKind::Sim;
     let role = if app.settings.is_read_only {
         Some("READ-ONLY".to_owned())
     } else {
-        app.role.map(|role| role.to_string())
+        // A narrow screen names only a role that restricts the operator.
+        app.role.filter(|role| width >= 100 || *role != Role::Admin).map(|role| role.to_string())
     };
     words.extend(role.map(|role| (role, None)));
-    // Only the home screen has a clock, so that other screens cause no output while nothing changes.
-    if app.location.screen == ScreenId::Overview && width >= 100 && view.cluster.kind != ClusterKind::Sim {
+    if has_clock {
         let time = format::clock_time(view.at);
-        words.push((if app.is_incident { time } else { format!("{}Z", &time[..5]) }, None));
+        words.push((if app.is_incident && width >= 100 { time } else { format!("{}Z", &time[..5]) }, None));
     }
     words.push(match app.data_age_ms(view) {
         _ if app.frozen => button("PICTURE HELD".to_owned(), UiCommand::FreezeView),

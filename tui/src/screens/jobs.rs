@@ -1,7 +1,8 @@
 //! The job screens: all jobs on a timeline with their open runs, and one job with its runs.
 
 use quorate_model::ids::ServiceName;
-use quorate_view::{ClusterView, describe_next_times};
+use quorate_model::job::Timetable;
+use quorate_view::{ClusterView, format_job_time};
 use ratatui::layout::Rect;
 
 use crate::app::App;
@@ -51,9 +52,9 @@ pub(crate) fn draw_one(
         );
     };
     let count = if job.next.is_some() { usize::from(area.height / 7).min(5) } else { 0 };
-    let times = describe_next_times(name, policy, view.at, count)
-        .into_iter()
-        .map(|time| (format!("next: {time}"), TextRole::Dim));
+    let timetable = Timetable::of_job(name, policy);
+    let times = timetable.times_after(view.at).take(count);
+    let times = times.map(|at| (format!("next: {}", format_job_time(at, &policy.time_zone)), TextRole::Dim));
     let facts: Vec<_> = [(format!("{}; version {}", job.triggers, job.version), TextRole::Base)]
         .into_iter()
         .chain(times)
@@ -62,7 +63,7 @@ pub(crate) fn draw_one(
     push_section(&mut lines, canvas.theme, usize::from(area.width), "", &facts);
     let (top, rest) = split_top(area, lines.len() as u16 + 2);
     let inner =
-        canvas.draw_rule(top, &format!("0 JOB {name}"), &format!("all runs: quorate runs {name}"), false);
+        canvas.draw_rule(top, &format!("[0] JOB {name}"), &format!("all runs: quorate runs {name}"), false);
     canvas.draw_lines(inner, &lines, 0);
     let (runs, reasons) = split_top(rest, (rest.height / 2).max(10));
     draw_table_pane(
