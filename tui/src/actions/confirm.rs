@@ -77,7 +77,7 @@ fn forecast_lines(view: &ClusterView, about: &[String], age_ms: u64) -> Vec<(Str
     let when = |ms: Option<u64>| match ms.map(|ms| ms.saturating_sub(age_ms)) {
         Some(0) => "now".to_owned(),
         Some(ms) => format!("in {}", format::time_left(ms)),
-        None => "no time set".to_owned(),
+        None => "meanwhile".to_owned(),
     };
     let mut list: Vec<&Countdown> = view.countdowns.iter().collect();
     list.sort_by_cached_key(|c| crate::rows::countdowns::default_order(c));

@@ -16,7 +16,7 @@ use crate::popup_state::picker::Picker;
 use crate::rows::RowSubject;
 use crate::subjects::selected_nodes;
 use crate::theme::{TextRole, Theme};
-use crate::widgets::explanation::evidence_lines;
+use crate::widgets::node_evidence::{evidence_lines, reason_lines};
 
 pub(crate) fn instances_on<'a>(view: &'a ClusterView, node: &NodeId) -> Vec<&'a InstanceView> {
     view.instances.values().filter(|i| i.node.as_ref() == Some(node)).map(|i| &**i).collect()
@@ -206,14 +206,14 @@ fn ask_fence(app: &mut App, node: &NodeView, named: &str, by: Chord) -> Vec<Cock
 
 fn ask_attest(app: &mut App, view: &ClusterView, node: &NodeView, named: &str, by: Chord) {
     let name = &node.name;
-    let because = node.why.because.iter().map(|b| (b.clone(), TextRole::Base)).collect();
+    let because = reason_lines(&quorate_view::fence_terms(view, node));
     let title = format!("ATTEST {named}: declare it dead");
     let undo = "none: if the node is still running, its exclusive services will run twice";
     let mut dialog =
         Dialog::new(title, Confirmation::TypeNameAndReason, by, vec![ConfirmedAction::Attest(name.clone())])
             .with_section("BLAST RADIUS", impact_lines(view, node));
     dialog.name_to_type = name.to_string();
-    let after = vec![("EVIDENCE", evidence_lines(&node.why, app.view_age_ms())), ("BECAUSE", because)];
+    let after = vec![("EVIDENCE", evidence_lines(view, node, app.view_age_ms())), ("BECAUSE", because)];
     ask_confirmation_with(app, dialog, &[name.to_string()], undo, after);
 }
 

@@ -8,7 +8,7 @@ use crossterm::event::KeyEvent;
 use quorate_model::ids::NodeId;
 use quorate_view::Severity;
 use ratatui::layout::Rect;
-use ratatui::text::{Line, Span};
+use ratatui::text::Line;
 
 use crate::actions::confirm::run_confirmed;
 use crate::actions::services::ask_migrate;
@@ -23,7 +23,7 @@ use crate::popup_state::Popup;
 use crate::popup_state::dialog::{BoardMove, Dialog, docked_height};
 use crate::popups::{editor, fence};
 use crate::theme::TextRole;
-use crate::widgets::explanation::push_section;
+use crate::widgets::explanation::push_labelled;
 
 /// The most routine steps of a plan that are listed above the other sections.
 const MAX_INLINE_STEPS: usize = 10;
@@ -126,8 +126,9 @@ fn dialog_width(columns: u16, dialog: &Dialog) -> u16 {
     if dialog.board_move.is_some() {
         return columns;
     }
-    let most = if dialog.fence.is_some() { 140 } else { 100 };
-    most.min(columns.saturating_sub(2))
+    let most = if dialog.confirmation == Confirmation::TypeNameAndReason { 140 } else { 100 };
+    // A margin of a few columns would show only fragments of the screen below.
+    if columns < most + 8 { columns } else { most }
 }
 
 fn dialog_lines(app: &App, dialog: &Dialog) -> Vec<Line<'static>> {
@@ -164,26 +165,6 @@ fn dialog_lines(app: &App, dialog: &Dialog) -> Vec<Line<'static>> {
     }
     push_labelled(&mut lines, app, inside, "STEPS", &later_steps);
     lines
-}
-
-/// Adds items with their heading at the left of the first; a long heading has a line of its own.
-fn push_labelled(
-    out: &mut Vec<Line<'static>>,
-    app: &App,
-    width: usize,
-    mut heading: &str,
-    items: &[(String, TextRole)],
-) {
-    const LABEL_WIDTH: usize = 12;
-    let mut lines = Vec::new();
-    push_section(&mut lines, &app.theme, width.saturating_sub(LABEL_WIDTH), "", items);
-    let label = |text: &str| Span::styled(format!("{text:LABEL_WIDTH$}"), app.theme.style_for(TextRole::Dim));
-    if heading.len() > LABEL_WIDTH {
-        out.push(label(std::mem::take(&mut heading)).into());
-    }
-    out.extend(lines.into_iter().map(|line| {
-        Line::from(vec![label(std::mem::take(&mut heading)), Span::styled(line.to_string(), line.style)])
-    }));
 }
 
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, dialog: &Dialog) {

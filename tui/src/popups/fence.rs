@@ -4,9 +4,8 @@
 //! The operator must confirm exactly the forecast on screen. The dialog cannot be confirmed until the planner has
 //! answered, the forecast is frozen while the dialog is armed, and the command is bound to the forecast's revision.
 
-use quorate_view::{ClusterView, EvidenceView, FenceTerms, NodeView, WITHOUT_NEWEST_DATA, fence_terms};
-use ratatui::text::{Line, Span};
-use unicode_width::UnicodeWidthStr;
+use quorate_view::{FenceTerms, NodeView, WITHOUT_NEWEST_DATA, fence_terms};
+use ratatui::text::Line;
 
 use crate::app::App;
 use crate::format;
@@ -15,7 +14,8 @@ use crate::msg::{CockpitRequest, DisplacedSlot, FenceForecast};
 use crate::popup_state::Popup;
 use crate::popup_state::dialog::{Dialog, FenceQuestion};
 use crate::theme::TextRole;
-use crate::widgets::explanation::push_section;
+use crate::widgets::explanation::{push_labelled, push_section};
+use crate::widgets::node_evidence::{evidence_lines, reason_lines};
 
 /// The minimum interval between two requests to the planner.
 const MIN_ASK_INTERVAL_MS: u64 = 1_000;
@@ -29,8 +29,6 @@ const MAX_NAMED: usize = 4;
 const MAX_FORECAST_LINES: usize = 8;
 /// The planner's prefix for an instance beyond the horizon of its forecast. Such an instance may still find a node.
 const NOT_FORESEEN: &str = "not foreseen";
-/// From this width on, the displaced instances and the evidence are side by side.
-const TWO_COLUMN_WIDTH: usize = 92;
 
 /// Requests a new forecast if the current one is outdated. Does nothing while the dialog is armed, because the operator
 /// must confirm what is shown.
@@ -108,46 +106,31 @@ pub(crate) fn question_lines(app: &App, question: &FenceQuestion, width: usize) 
     let terms = fence_terms(view, node);
     let (word, role) =
         if terms.allowed { ("ALLOWED", TextRole::Ok) } else { ("NOT ALLOWED", TextRole::Critical) };
-    push_section(&mut out, theme, width, "", &[(clean(&format!("{word}: {}", terms.allowance)), role)]);
-    push_section(&mut out, theme, width, "", &method_lines(&terms));
-    push_section(&mut out, theme, width, "", &[(clean(&format!("UNDO: {}", terms.undo)), TextRole::Base)]);
-    let age = app.view_age_ms();
-    let heading = if node.why.evidence.is_empty() { "" } else { "EVIDENCE by other ways, one suffices" };
-    if width >= TWO_COLUMN_WIDTH {
-        let column = width / 2;
-        let mut left = Vec::new();
-        push_section(&mut left, theme, column - 2, "BLAST RADIUS", &impact_lines(question, node));
-        let mut right = Vec::new();
-        push_section(&mut right, theme, width - column, "BECAUSE", &reason_lines(&terms));
-        let evidence = evidence_lines(view, node, age, width - column);
-        push_section(&mut right, theme, width - column, heading, &evidence);
-        out.extend(join_columns(left, right, column));
-    } else {
-        push_section(&mut out, theme, width, "BLAST RADIUS", &impact_lines(question, node));
-        // A small screen shows only the first two reasons; `why` shows them all.
-        let reasons: Vec<_> = reason_lines(&terms).into_iter().take(2).collect();
-        push_section(&mut out, theme, width, "", &reasons);
-        push_section(&mut out, theme, width, heading, &evidence_lines(view, node, age, width));
-    }
-    push_section(&mut out, theme, width, "IF YOU DO NOTHING", &forecast_lines(app, question));
+    let mut section =
+        |heading, items: &[(String, TextRole)]| push_labelled(&mut out, app, width, heading, items);
+    section("WILL BE DONE", &method_lines(&terms, node));
+    section("", &[(format!("{word}: {}", terms.allowance), role)]);
+    // The warning about a live node must be visible without scrolling.
+    let (alive, because): (Vec<_>, Vec<_>) =
+        reason_lines(&terms).into_iter().partition(|(_, role)| *role == TextRole::Critical);
+    section("", &alive);
+    section("BLAST RADIUS", &impact_lines(question, node));
+    section("IF YOU DO NOTHING", &forecast_lines(app, question));
+    section("UNDO", &[(terms.undo.clone(), TextRole::Base)]);
+    section("EVIDENCE", &evidence_lines(view, node, app.view_age_ms()));
+    section("BECAUSE", &because);
     if let Some(Ok(answer)) = &question.answer {
         let lines = |texts: &[String], role| texts.iter().map(|text| (clean(text), role)).collect::<Vec<_>>();
-        push_section(
-            &mut out,
-            theme,
-            width,
-            "WILL BE DONE, in order",
-            &lines(&answer.actions, TextRole::Base),
-        );
-        push_section(&mut out, theme, width, "AND WILL WAIT", &lines(&answer.waiting, TextRole::Warning));
+        section("STEPS", &lines(&answer.actions, TextRole::Base));
+        section("WILL WAIT", &lines(&answer.waiting, TextRole::Warning));
     }
     out
 }
 
-fn method_lines(terms: &FenceTerms) -> Vec<(String, TextRole)> {
-    let line = |(at, level): (usize, &String)| {
-        let lead = if at == 0 { "by" } else { "else by" };
-        (clean(&format!("{lead} {level}, then read back")), TextRole::Base)
+fn method_lines(terms: &FenceTerms, node: &NodeView) -> Vec<(String, TextRole)> {
+    let line = |(at, level): (usize, &String)| match at {
+        0 => (format!("fence {} by {level}; no undo", node.name), TextRole::Title),
+        _ => (format!("if that fails, by {level}"), TextRole::Base),
     };
     terms.methods.iter().enumerate().map(line).collect()
 }
@@ -204,47 +187,6 @@ fn impact_lines(question: &FenceQuestion, node: &NodeView) -> Vec<(String, TextR
     out
 }
 
-fn reason_lines(terms: &FenceTerms) -> Vec<(String, TextRole)> {
-    let alive = terms.because.first().is_some_and(|first| first.contains(" is ALIVE"));
-    let role = |at: usize| if at == 0 && alive { TextRole::Critical } else { TextRole::Base };
-    terms.because.iter().enumerate().map(|(at, text)| (clean(text), role(at))).collect()
-}
-
-/// Describes each kind of evidence briefly, with as many on a line as fit. Timed evidence shows a countdown.
-fn evidence_lines(view: &ClusterView, node: &NodeView, age_ms: u64, width: usize) -> Vec<(String, TextRole)> {
-    let short = |item: &EvidenceView| match (item.kind.as_str(), item.left_ms) {
-        (_, _) if item.holds => format!("{}: {}", item.kind.replace('_', " "), item.detail),
-        ("silence", Some(ms)) => {
-            let left = format::time_left(ms.saturating_sub(age_ms));
-            let armed = if node.armed { ", was armed" } else { "" };
-            format!("silence: {left} to go{armed}")
-        }
-        ("fenced", _) => match crate::rows::fencing::running_fence(node, view) {
-            Some(operation) => {
-                format!("fenced: {}", crate::rows::fencing::describe_progress(operation, age_ms))
-            }
-            None if node.fencing.waiting.is_some() => "fenced: FAILED".to_owned(),
-            None => "fenced: not yet".to_owned(),
-        },
-        ("stop_acknowledged", _) => "stop acknowledged".to_owned(),
-        ("rebooted", _) => "rebooted, empty".to_owned(),
-        ("attested", _) => "attested by you".to_owned(),
-        (kind, _) => format!("{}: {}", kind.replace('_', " "), item.detail),
-    };
-    let mut out: Vec<(String, TextRole)> = Vec::new();
-    for item in &node.why.evidence {
-        let (tick, role) = if item.holds { ("[x]", TextRole::Ok) } else { ("[ ]", TextRole::Base) };
-        let text = clean(&format!("{tick} {}", short(item)));
-        match out.last_mut() {
-            Some((line, same)) if *same == role && line.width() + text.width() + 6 <= width => {
-                line.push_str(&format!("  {text}"));
-            }
-            _ => out.push((text, role)),
-        }
-    }
-    out
-}
-
 /// Lists what happens without fencing, limited to the node and its instances.
 fn forecast_lines(app: &App, question: &FenceQuestion) -> Vec<(String, TextRole)> {
     let Some(Ok(answer)) = &question.answer else { return vec![("not known yet".into(), TextRole::Dim)] };
@@ -261,7 +203,10 @@ fn forecast_lines(app: &App, question: &FenceQuestion) -> Vec<(String, TextRole)
     };
     let freed =
         |what: &str| what.split_once(" is free to start elsewhere").is_some_and(|(slot, _)| starts(slot));
-    let is_relevant = |what: &str| concerns(what) && !freed(what);
+    // Likewise, omit which node does the fencing if another line announces it.
+    let is_announced = answer.if_not_fenced.iter().any(|line| line.what.starts_with("fencing of "));
+    let is_repeated = |what: &str| freed(what) || (is_announced && what.contains(" fences "));
+    let is_relevant = |what: &str| concerns(what) && !is_repeated(what);
     let list: Vec<_> = answer.if_not_fenced.iter().filter(|line| is_relevant(&line.what)).collect();
     let mut out: Vec<(String, TextRole)> = list
         .iter()
@@ -276,25 +221,4 @@ fn forecast_lines(app: &App, question: &FenceQuestion) -> Vec<(String, TextRole)
         out.push((format!("and {} more", list.len() - MAX_FORECAST_LINES), TextRole::Dim));
     }
     out
-}
-
-/// Joins two columns of lines side by side.
-fn join_columns(left: Vec<Line<'static>>, right: Vec<Line<'static>>, column: usize) -> Vec<Line<'static>> {
-    let rows = left.len().max(right.len());
-    let mut sides = (left.into_iter(), right.into_iter());
-    let row = |_| {
-        let mut spans = styled_spans(sides.0.next());
-        let used: usize = spans.iter().map(Span::width).sum();
-        spans.push(Span::raw(" ".repeat(column.saturating_sub(used))));
-        spans.extend(styled_spans(sides.1.next()));
-        Line::from(spans)
-    };
-    (0..rows).map(row).collect()
-}
-
-/// Returns a line's spans, with the line's style applied to each.
-fn styled_spans(line: Option<Line<'static>>) -> Vec<Span<'static>> {
-    let Some(line) = line else { return Vec::new() };
-    let style = line.style;
-    line.spans.into_iter().map(|span| Span::styled(span.content, style.patch(span.style))).collect()
 }

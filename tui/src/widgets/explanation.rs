@@ -2,7 +2,7 @@
 
 use quorate_model::spec::MaxLoss;
 use quorate_view::{Explanation as Answer, OperationView};
-use ratatui::text::Line;
+use ratatui::text::{Line, Span};
 
 use crate::app::App;
 use crate::rows::{RowSubject, operations};
@@ -79,8 +79,28 @@ pub(crate) fn push_section(
     }
 }
 
+/// Adds items with their heading at the left of the first; a long heading has a line of its own.
+pub(crate) fn push_labelled(
+    out: &mut Vec<Line<'static>>,
+    app: &App,
+    width: usize,
+    mut heading: &str,
+    items: &[(String, TextRole)],
+) {
+    const LABEL_WIDTH: usize = 12;
+    let mut lines = Vec::new();
+    push_section(&mut lines, &app.theme, width.saturating_sub(LABEL_WIDTH), "", items);
+    let label = |text: &str| Span::styled(format!("{text:LABEL_WIDTH$}"), app.theme.style_for(TextRole::Dim));
+    if heading.len() > LABEL_WIDTH && !items.is_empty() {
+        out.push(label(std::mem::take(&mut heading)).into());
+    }
+    out.extend(lines.into_iter().map(|line| {
+        Line::from(vec![label(std::mem::take(&mut heading)), Span::styled(line.to_string(), line.style)])
+    }));
+}
+
 /// Renders the evidence checklist.
-pub(crate) fn evidence_lines(answer: &Answer, age_ms: u64) -> Vec<(String, TextRole)> {
+fn evidence_lines(answer: &Answer, age_ms: u64) -> Vec<(String, TextRole)> {
     let line = |e: &quorate_view::EvidenceView| {
         let (tick, role) = if e.holds { ("[x]", TextRole::Ok) } else { ("[ ]", TextRole::Base) };
         let left = e.left_ms.map(|ms| format!(", {} to go", format::time_left(ms.saturating_sub(age_ms))));
@@ -88,6 +108,7 @@ pub(crate) fn evidence_lines(answer: &Answer, age_ms: u64) -> Vec<(String, TextR
         // An open item must not read as if it had happened.
         let kind = match kind.as_str() {
             "fenced" | "rebooted" | "attested" if !e.holds => format!("not {kind}"),
+            "stop acknowledged" if !e.holds => "no stop acknowledged".to_owned(),
             _ => kind,
         };
         (format!("{tick} {kind}: {}{}", e.detail, left.unwrap_or_default()), role)

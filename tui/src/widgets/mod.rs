@@ -6,6 +6,7 @@ pub(crate) mod explanation;
 pub(crate) mod fencing_summary;
 pub(crate) mod graph;
 pub(crate) mod link_matrix;
+pub(crate) mod node_evidence;
 pub(crate) mod split_picture;
 pub(crate) mod table;
 pub(crate) mod yaml_colours;

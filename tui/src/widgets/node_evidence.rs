@@ -1,0 +1,47 @@
+//! The sections that the fence and attest dialogs share: a node's state, and the evidence that it is off.
+
+use quorate_view::{ClusterView, FenceTerms, NodeView};
+
+use crate::format::{self, clean};
+use crate::rows::fencing::{describe_progress, running_fence};
+use crate::theme::TextRole;
+
+/// Describes the node's present state. The silence that was measured when the node was declared lost would contradict
+/// it, and the planned fencing has its own section.
+pub(crate) fn reason_lines(terms: &FenceTerms) -> Vec<(String, TextRole)> {
+    let alive = terms.because.first().is_some_and(|first| first.contains(" is ALIVE"));
+    let role = |at: usize| if at == 0 && alive { TextRole::Critical } else { TextRole::Base };
+    let is_shown =
+        |text: &&String| !text.contains(" was declared lost: ") && !text.contains(" after fencing.delay ");
+    terms.because.iter().filter(is_shown).enumerate().map(|(at, text)| (clean(text), role(at))).collect()
+}
+
+/// Describes each kind of evidence briefly. Timed evidence shows a countdown.
+pub(crate) fn evidence_lines(view: &ClusterView, node: &NodeView, age_ms: u64) -> Vec<(String, TextRole)> {
+    let mut missing = Vec::new();
+    let mut out = Vec::new();
+    for item in &node.why.evidence {
+        let open = |text: String| (format!("[ ] {text}"), TextRole::Base);
+        match (item.kind.as_str(), item.left_ms) {
+            _ if item.holds => out.push((format!("[x] {}", item.detail), TextRole::Ok)),
+            ("silence", Some(ms)) => {
+                out.push(open(format!("silence: {} to go", format::time_left(ms.saturating_sub(age_ms)))));
+            }
+            ("fenced", _) => match running_fence(node, view) {
+                Some(operation) => {
+                    out.push(open(format!("fencing: {}", describe_progress(operation, age_ms))))
+                }
+                None if node.fencing.waiting.is_some() => missing.push("fencing FAILED"),
+                None => missing.push("not fenced"),
+            },
+            ("stop_acknowledged", _) => missing.push("no stop confirmed"),
+            ("rebooted", _) => missing.push("not rebooted"),
+            ("attested", _) => missing.push("not attested"),
+            _ => out.push(open(item.detail.clone())),
+        }
+    }
+    if !missing.is_empty() {
+        out.push((format!("[ ] {}", missing.join(", ")), TextRole::Base));
+    }
+    out
+}
