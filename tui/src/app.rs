@@ -113,6 +113,9 @@ pub struct App {
     pub(crate) alerts: Vec<RowSubject>,
     /// True if the home screen shows the incident layout instead of the board.
     pub(crate) is_incident: bool,
+    /// True from the start of an incident until the first input. Meanwhile the cursor stays on the worst service, so
+    /// that its remedies are offered.
+    follows_worst: bool,
     /// The extra rows for a bad verdict and its remedies stay until this time, so that the layout does not jump.
     pub(crate) unsettled_until_ms: u64,
     /// Rows keep their order until this time, because the operator is moving the cursor.
@@ -198,6 +201,7 @@ impl App {
             last_shell_line: String::new(),
             alerts: Vec::new(),
             is_incident: false,
+            follows_worst: false,
             unsettled_until_ms: 0,
             order_held_until_ms: 0,
             is_wide: false,
@@ -226,7 +230,9 @@ impl App {
         }
         if was_incident != self.is_incident && self.location.screen == ScreenId::Overview {
             self.location.focus = 0;
-            // Start on the worst service, so that the remedies for it are offered.
+            self.follows_worst = self.is_incident;
+        }
+        if self.follows_worst {
             let services = self.table_mut(TableId::TopServices);
             (services.cursor, services.selected_id) = (0, None);
         }
@@ -328,6 +334,7 @@ impl App {
     /// Handles the side effects of any input: dismisses a notice that was read, and stops awaiting a service.
     pub(crate) fn note_input(&mut self) {
         self.awaited_service = None;
+        self.follows_worst = false;
         self.expire_notice(READ_NOTICE_MS);
     }
 

@@ -1,13 +1,14 @@
 //! Describes a split cluster: its sides, the three lines above every screen, and the one countdown that matters most.
 //! A side with half of the voters or fewer is never described as having a quorum, whatever its last report said.
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, SlotId};
+use quorate_model::spec::MaxLoss;
 use quorate_view::{ClusterKind, ClusterView, NodeState, NodeView, Severity, SideView};
 
 use crate::app::App;
 use crate::commands::UiCommand;
 use crate::format;
-use crate::rows::{fencing, level_role};
+use crate::rows::{RowSubject, fencing, level_role};
 use crate::theme::TextRole;
 
 /// One side of a split, or several distant sides that share a box.
@@ -62,6 +63,7 @@ pub(crate) fn list_sides(view: &ClusterView, most: usize) -> Vec<Side<'_>> {
                 last.nodes.extend(nodes);
                 last.voters += side.voters;
                 last.is_scattered = true;
+                last.heard_ms = last.heard_ms.into_iter().chain(side.heard_ms).min();
             }
             None => sides.push(Side {
                 nodes: nodes.collect(),
@@ -79,18 +81,20 @@ pub(crate) fn list_sides(view: &ClusterView, most: usize) -> Vec<Side<'_>> {
 }
 
 /// Says what happened, which side the operator is on, and what to do. Each line comes in several lengths, the longest
-/// first. Returns `None` if the view's own verdict says it better: during an election, or if only a node has failed.
+/// first. Returns `None` if the view's own verdict says it better: during an election or a recovery.
 pub(crate) fn summarize_split(app: &App, view: &ClusterView) -> Option<[Vec<String>; 3]> {
     let status = &view.standing;
     let partition = view.links.verdicts.iter().find(|verdict| verdict.kind == "clean_partition");
     let is_minority =
         (!status.quorum && status.voters_heard < status.voters_needed) || find_losing_side(view).is_some();
-    if !app.is_partitioned() || (partition.is_none() && !is_minority) || quorate_view::has_left_cluster(view)
-    {
+    if !app.is_partitioned() || quorate_view::has_left_cluster(view) {
         return None;
     }
     let sides = list_sides(view, 2);
     let [mine, far] = &sides[..] else { return None };
+    if partition.is_none() && !is_minority {
+        return summarize_lost_nodes(app, view, far);
+    }
     let (here, there) = (format::name_some(&mine.names()), format::name_some(&far.names()));
     let since = partition.map(|verdict| verdict.since_ms).or(far.heard_ms);
     let since =
@@ -116,12 +120,51 @@ pub(crate) fn summarize_split(app: &App, view: &ClusterView) -> Option<[Vec<Stri
         (true, false) if mine.voters * 2 == mine.voters_total => ("one of two halves", "It is read-only"),
         (true, false) => ("the minority side", "It is read-only"),
     };
-    let position = vec![
-        format!("You are on {side}: {here}, with {voters}. {state}."),
-        format!("You are on {side} ({voters}). {state}."),
-    ];
-    let advice = if is_minority { advise_minority(view, mine, far) } else { advise_majority(app, far) };
+    // The verdict says what is left running only if no side has a quorum.
+    let position = match view.verdict.sentence.split(". ").find(|part| part.starts_with("Everything ")) {
+        Some(left) => vec![format!("{left}. With {voters}, the cluster is read-only."), format!("{left}.")],
+        None => vec![
+            format!("You are on {side}: {here}, with {voters}. {state}."),
+            format!("You are on {side} ({voters}). {state}."),
+        ],
+    };
+    let advice = if is_minority {
+        advise_minority(view, mine, far)
+    } else {
+        advise_majority(app, far, "Repair the network")
+    };
     Some([happened, position, advice])
+}
+
+/// The three lines for lost nodes, while the rest of the cluster has a quorum.
+fn summarize_lost_nodes(app: &App, view: &ClusterView, far: &Side<'_>) -> Option<[Vec<String>; 3]> {
+    let status = &view.standing;
+    let lost: Vec<_> = far.nodes.iter().filter(|it| it.state == NodeState::Lost).map(|it| &it.name).collect();
+    let has_other_trouble = view.cluster.recovery.as_ref().is_some_and(|recovery| recovery.open)
+        || view.nodes.values().any(|node| node.disk.is_some());
+    if lost.is_empty() || !status.quorum || has_other_trouble {
+        return None;
+    }
+    let names = format::name_some(&lost);
+    let since = far.heard_ms.map(|ms| format!(" for {}", format::time_span(ms + app.view_age_ms())));
+    let (word, subject) = if lost.len() == 1 { ("NODE", "It") } else { ("NODES", "They") };
+    let happened = format!("{word} LOST: no answer from {names}{}.", since.unwrap_or_default());
+    let quorum = format!("The cluster has quorum ({} of {} voters).", status.voters_heard, status.voters);
+    let troubled = app.alerts.iter().filter_map(|subject| match subject {
+        RowSubject::Service(name) => {
+            app.find_service(name).filter(|it| it.verdict.level >= Severity::Warning).map(|it| &it.name)
+        }
+        _ => None,
+    });
+    let impact = match &troubled.collect::<Vec<_>>()[..] {
+        [] => "No service needs attention.".to_owned(),
+        names => format!("Not healthy: {}.", format::name_some(names)),
+    };
+    Some([
+        vec![format!("{happened} {subject} may be down, frozen or cut off."), happened],
+        vec![format!("{quorum} {impact}"), quorum],
+        advise_majority(app, far, &format!("Bring {names} back")),
+    ])
 }
 
 fn advise_minority(view: &ClusterView, mine: &Side<'_>, far: &Side<'_>) -> Vec<String> {
@@ -158,25 +201,43 @@ fn advise_minority(view: &ClusterView, mine: &Side<'_>, far: &Side<'_>) -> Vec<S
     }
 }
 
-fn advise_majority(app: &App, far: &Side<'_>) -> Vec<String> {
+/// Advises the side with a quorum. `repair` is the remedy that loses nothing.
+fn advise_majority(app: &App, far: &Side<'_>, repair: &str) -> Vec<String> {
     let mut standing = far.nodes.iter().filter(|node| node.state != NodeState::Fenced);
     let Some((node, held)) = standing.find_map(|node| Some((node, node.fencing.exclusive.first()?))) else {
-        return vec!["Repair the network. No exclusive service waits for the other side.".to_owned()];
+        return vec![format!("{repair}. No exclusive service is waiting for a fence.")];
     };
     let name = &node.name;
     let short = if node.fencing.operation.is_some() {
-        return vec![format!("Wait for {name} to be powered off, then repair the network.")];
+        return vec![format!("Wait until {name} has been powered off. {repair} afterwards.")];
     } else if node.fencing.levels.is_empty() {
         let key = app.keymap.name_key(UiCommand::Attest);
-        format!("Repair the network, or power {name} off yourself and attest it ({key})")
+        format!("{repair}, or power {name} off yourself and attest it ({key})")
     } else {
-        format!("Repair the network, or fence {name} now ({})", app.keymap.name_key(UiCommand::Fence))
+        format!("{repair}, or fence {name} now ({})", app.keymap.name_key(UiCommand::Fence))
     };
-    vec![
-        format!("{short}: {held} cannot start elsewhere while it may run there."),
-        format!("{short} to free {held}."),
-        format!("{short}."),
-    ]
+    // Fencing does not bring data along, so it must not be offered as if it cost nothing.
+    let service = held.parse::<SlotId>().ok().and_then(|slot| app.find_service(&slot.service));
+    let cluster_limit = app.view.as_ref().and_then(|view| view.cluster.max_loss);
+    match service.filter(|it| it.spec.state_dir.is_some()).map(|it| it.spec.extras.max_loss.or(cluster_limit))
+    {
+        Some(Some(MaxLoss::Nothing)) => vec![
+            format!(
+                "{repair}: {held} needs its data on {name}, so fencing alone will not start it elsewhere."
+            ),
+            format!("{repair}: {held} needs its data on {name}."),
+        ],
+        Some(_) => vec![
+            format!("{short} to start {held} elsewhere, WITHOUT its data on {name}."),
+            format!("{short}: {held} then loses its data."),
+            format!("{repair}: the data of {held} are on {name}."),
+        ],
+        None => vec![
+            format!("{short}: {held} cannot start elsewhere while it may run there."),
+            format!("{short} to free {held}."),
+            format!("{short}."),
+        ],
+    }
 }
 
 /// Returns the most consequential thing that will happen automatically: a fencing, or else the soonest countdown.

@@ -161,7 +161,9 @@ impl<'a> SplitPicture<'a> {
             (true, true) => (Severity::Ok, "has quorum"),
             (true, false) => (Severity::Notice, "probably has quorum"),
             (false, true) if self.view.standing.quorum && !is_large => (Severity::Critical, "losing quorum"),
-            (false, false) if is_large => (Severity::Warning, "no answer"),
+            (false, false) if is_large || side.is_scattered || side.nodes.len() == 1 => {
+                (Severity::Warning, "no answer")
+            }
             (false, _) => (Severity::Critical, "no quorum"),
         };
         let state = format!("{} {state}", level_glyph(level, canvas.glyphs()));
@@ -247,13 +249,17 @@ impl<'a> SplitPicture<'a> {
         if let Some(it) = self.view.countdowns.iter().filter(is_about).min_by_key(|it| it.done) {
             let action = format!("{}{}", it.action.to_lowercase(), if it.observed { "" } else { "?" });
             let left = it.in_ms.filter(|_| !it.done).map(|ms| ms.saturating_sub(self.app.view_age_ms()));
+            let in_words =
+                format!("{}{}", if it.observed { "" } else { "probably " }, it.action.to_lowercase());
             return match left.filter(|ms| *ms > 0).map(format::time_left) {
                 Some(left) => (
-                    vec![format!("{action} ({left} left)"), format!("{action} {left}"), action],
+                    vec![format!("{in_words} ({left} left)"), format!("{action} {left}"), action],
                     TextRole::Warning,
                 ),
-                None if it.done => (vec![action], TextRole::Critical),
-                None => (vec![action], if side.is_mine { TextRole::Notice } else { TextRole::Warning }),
+                None if it.done => (vec![in_words, action], TextRole::Critical),
+                None => {
+                    (vec![in_words, action], if side.is_mine { TextRole::Notice } else { TextRole::Warning })
+                }
             };
         }
         let words = |texts: &[&str], role| (texts.iter().map(|text| (*text).to_owned()).collect(), role);
@@ -271,6 +277,9 @@ impl<'a> SplitPicture<'a> {
         match (side.is_mine, side.has_quorum) {
             (true, true) if worst.observed && level == Severity::Ok => {
                 words(&[state_name(worst.state)], TextRole::Ok)
+            }
+            (true, _) if worst.observed && worst.displaced && worst.state == InstanceState::Running => {
+                words(&["running without its data", "runs without data", "lacks data"], TextRole::Warning)
             }
             (true, _) if worst.observed => {
                 words(&[state_name(worst.state)], level_role(level.max(Severity::Notice)))

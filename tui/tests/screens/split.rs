@@ -1,7 +1,8 @@
 //! The picture of a split, from both sides and in its first seconds.
 
 use quorate_model::spec::Priority;
-use quorate_view::{ClusterView, InstanceState, NodeState};
+use quorate_tui::Msg;
+use quorate_view::{ClusterView, InstanceState, NodeState, Severity};
 
 use crate::keys::Keys;
 use crate::{SIZES, fixtures};
@@ -107,4 +108,59 @@ fn a_split_of_a_large_cluster_builds_only_the_rows_that_are_seen() {
     let cockpit = Keys::over(view, 200, 50);
     assert!(cockpit.draw().1.rows_built <= 120);
     assert!(cockpit.screen().contains("n0001 (you)"), "{}", cockpit.screen());
+}
+
+#[test]
+fn a_lost_node_gets_three_lines_that_say_what_fencing_does_to_its_data() {
+    for (max_loss, advice) in [
+        ("all", "fence n4 now (F) to start orders-db/0 elsewhere, WITHOUT its data on n4."),
+        ("0s", "Bring n4 back: orders-db/0 needs its data on n4"),
+    ] {
+        let mut view = seen_by_the_majority();
+        view.links.verdicts.clear();
+        fixtures::edit_node(&mut view, "n4", |node| node.fencing.exclusive = vec!["orders-db/0".to_owned()]);
+        fixtures::edit_service(&mut view, "orders-db", |service| {
+            let spec = std::sync::Arc::make_mut(&mut service.spec);
+            (spec.state_dir, spec.extras.max_loss) = (Some("data".into()), max_loss.parse().ok());
+        });
+        let screen = Keys::over(view, 120, 35).screen();
+        let lines: Vec<&str> = screen.lines().collect();
+        assert!(lines[1].contains("NODE LOST: no answer from n4 for 0:07."), "{screen}");
+        assert!(lines[2].contains("The cluster has quorum") && lines[3].contains(advice), "{screen}");
+    }
+}
+
+#[test]
+fn a_lost_quorum_is_timed_from_the_last_node_that_fell_silent() {
+    let mut view = fixtures::split();
+    view.links.verdicts.clear();
+    let far = view.links.sides.remove(0);
+    view.links.sides.extend(far.nodes.iter().zip([600_000, 23_000, 40_000]).map(|(node, ms)| {
+        quorate_view::SideView {
+            nodes: vec![node.clone()],
+            voters: 1,
+            quorum: false,
+            heard_ms: Some(ms),
+            ..far.clone()
+        }
+    }));
+    let screen = Keys::over(view, 120, 35).screen();
+    assert!(screen.contains("NO QUORUM for 0:23"), "{screen}");
+}
+
+#[test]
+fn the_cursor_follows_the_worst_service_until_a_key_is_pressed() {
+    let with_worst = |worst: &str| {
+        let mut view = seen_by_the_majority();
+        for name in ["web", "billing", "orders-db", "batch-west"] {
+            let level = if name == worst { Severity::Critical } else { Severity::Warning };
+            fixtures::edit_service(&mut view, name, |service| service.verdict.level = level);
+        }
+        view
+    };
+    let mut cockpit = Keys::over(with_worst("web"), 120, 40);
+    cockpit.take(Msg::View(with_worst("billing").into()));
+    assert!(cockpit.screen().contains("› billing: "), "{}", cockpit.screen());
+    cockpit.press("k").take(Msg::View(with_worst("web").into()));
+    assert!(cockpit.screen().contains("› billing: "), "{}", cockpit.screen());
 }
