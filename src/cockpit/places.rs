@@ -108,7 +108,8 @@ fn config_row(it: proto::ConfigVersion) -> PlaceRow {
         it.name.into(),
         Number(it.version),
         kind.into(),
-        Bytes(it.bytes),
+        // The cluster does not disclose the size of a secret.
+        if it.secret { "".into() } else { Bytes(it.bytes) },
         Time(WallMs(it.at_ms)),
         operator_name(&it.by).into(),
         it.used_by.join(" ").into(),

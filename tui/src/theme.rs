@@ -108,6 +108,7 @@ pub(crate) struct Glyphs {
     pub child: &'static str,
     pub separator: &'static str,
     pub arrow: &'static str,
+    pub left_arrow: &'static str,
     pub dot: &'static str,
     pub steady: &'static str,
     /// The line between the sides of a split.
@@ -134,6 +135,7 @@ const UNICODE_GLYPHS: Glyphs = Glyphs {
     child: "└",
     separator: "│",
     arrow: "→",
+    left_arrow: "←",
     dot: "·",
     steady: "━",
     crack: "╎",
@@ -158,6 +160,7 @@ const ASCII_GLYPHS: Glyphs = Glyphs {
     child: "`",
     separator: "|",
     arrow: ">",
+    left_arrow: "<",
     dot: ".",
     steady: "=",
     crack: ":",
@@ -480,6 +483,7 @@ mod tests {
                 glyphs.child,
                 glyphs.separator,
                 glyphs.arrow,
+                glyphs.left_arrow,
                 glyphs.dot,
                 glyphs.steady,
             ];

@@ -92,7 +92,7 @@ pub(crate) const PLACES: &[PlaceEntry] = &[
     },
     PlaceEntry {
         place: Place::Members,
-        names: &["members", "gossip", "monitor"],
+        names: &["members", "gossip", "monitor", "queries"],
         help: "list gossip members",
         columns: &[("MEMBER", 12), ("STATUS", 8), ("ADDRESS", 21), ("SUSPECTED BY", 12), ("TAGS", 0)],
         empty: "No gossip members.",

@@ -4,7 +4,7 @@ use quorate_view::{ChangeView, Severity};
 
 use crate::format;
 use crate::rows::cells::{
-    Cell, CellContext, Column, descending_key, level_glyph, level_role, number_column, text_column, text_key,
+    Cell, CellContext, Column, descending_key, level_glyph, level_role, text_column, text_key,
 };
 use crate::theme::TextRole;
 
@@ -12,7 +12,7 @@ pub(crate) const COLUMNS: &[Column<ChangeView>] = &[
     text_column("TIME", 9, 0, time_cell, |c| descending_key(c.at.0)),
     text_column("BY", 6, 0, author_cell, |c| text_key(c.by.as_deref().unwrap_or_default())),
     text_column("CHANGE", 28, 0, change_cell, |c| text_key(&c.what)),
-    number_column(
+    text_column(
         "TOOK",
         6,
         1,

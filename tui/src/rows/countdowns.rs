@@ -41,7 +41,12 @@ fn priority_cell(c: &Countdown, _: &CellContext<'_>) -> Cell {
 }
 
 fn location_cell(c: &Countdown, _: &CellContext<'_>) -> Cell {
-    let text = if c.here.is_empty() { "-" } else { &c.here };
+    let text = match c.here.strip_suffix(')').and_then(|here| here.split_once(" (")) {
+        Some(("1", node)) => node.to_owned(),
+        Some((count, nodes)) => format!("{count} on {nodes}"),
+        None if c.here.is_empty() => "-".to_owned(),
+        None => c.here.clone(),
+    };
     Cell::new(text, if c.observed && !c.here.is_empty() { TextRole::Base } else { TextRole::Inferred })
 }
 
@@ -58,7 +63,7 @@ fn followup_cell(c: &Countdown, ctx: &CellContext<'_>) -> Cell {
 pub(crate) fn describe_followup(c: &Countdown, ctx: &CellContext<'_>) -> String {
     match c.then_ms.map(|ms| ms.saturating_sub(ctx.age_ms)) {
         None => c.then.clone(),
-        Some(0) => format!("{} by now", c.then),
+        Some(0) => format!("{} now", c.then),
         Some(ms) => format!("{} in {}", c.then, format::time_left(ms)),
     }
 }

@@ -182,6 +182,7 @@ pub(crate) fn note_text(o: &OperationView) -> String {
     }
     match o.blocked.first() {
         Some(b) if o.blocked.len() > 1 => format!("{}: {} (and {} more)", b.what, b.why, o.blocked.len() - 1),
+        Some(b) if b.what == o.target => b.why.clone(),
         Some(b) => format!("{}: {}", b.what, b.why),
         None => o.worst_case_end.map_or_else(String::new, |at| format!("ends by {}", format::clock_time(at))),
     }

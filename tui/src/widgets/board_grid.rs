@@ -13,6 +13,7 @@ use crate::folds::GroupFold;
 use crate::format::first_fitting;
 use crate::location::BoardCursor;
 use crate::popup_state::dialog::BoardMove;
+use crate::rollouts::explain_failed_deploy;
 use crate::rollouts::is_new_version;
 use crate::rows::{CellContext, TableRow, instances, level_glyph, level_role, nodes, operations, services};
 use crate::table_model::{TableId, TableModel};
@@ -328,7 +329,14 @@ impl BoardGrid<'_> {
         let relation = relations.first().map(|(label, names)| format!("{label} {names}")).unwrap_or_default();
         let (note, role) = match service.exclusive {
             _ if level > Severity::Ok || service.replicas.running == 0 => {
-                (service.verdict.word.as_str(), level_role(level.max(Severity::Notice)))
+                let word = match service.verdict.word.as_str() {
+                    "healthy" if explain_failed_deploy(self.ctx.view, service).is_some() => "reverted",
+                    // These two are too long for most boards.
+                    "displaced" => "degraded",
+                    "rolling out" if board.priority_width < 17 => "rollout",
+                    word => word,
+                };
+                (word, level_role(level.max(Severity::Notice)))
             }
             _ if !relation.is_empty() => (relation.as_str(), TextRole::Dim),
             true if board.priority_width >= 20 => ("exclusive", TextRole::Dim),
@@ -420,6 +428,11 @@ impl BoardGrid<'_> {
             let is_coming = operation.to.as_ref() == Some(node)
                 && operation.target.split_once('/')?.0 == service.name.as_str();
             is_coming.then(|| {
+                let board = &self.app.board;
+                let source = instances::service_instances(self.ctx.view, service.name.as_str())
+                    .find(|it| it.slot == operation.target)
+                    .and_then(|it| board.column_with(it.node.as_ref()?));
+                let arrow = if source > board.column_with(node) { self.ctx.glyphs.left_arrow } else { arrow };
                 let mut texts = Vec::new();
                 if let Some(share) =
                     operations::percent_done(operation).filter(|_| operation.phase == "copying")

@@ -128,6 +128,12 @@ fn lay_out_columns(
             heads[column].width = width;
         }
     }
+    if kind == RowKind::Countdowns && width < WIDE_COUNTDOWN_WIDTH {
+        // Spare room goes to the consequence, which would otherwise be cut off.
+        for (column, head) in heads.iter_mut().enumerate().skip(1) {
+            head.width = head.width.min(needed(column).max(head.title.len() as u16) + 1);
+        }
+    }
     // A state is never truncated, nor what an operation is about.
     for (column, head) in heads
         .iter_mut()
@@ -145,7 +151,16 @@ fn lay_out_columns(
     let last = heads.len() - 1;
     // While everything is healthy, the last column is empty and needs no room.
     // The list of all instances is for comparing their loads, and explains the selection below.
-    let least_rest = if table.id == TableId::Instances { 0 } else { min_rest_width(kind).min(needed(last)) };
+    // On the home screen, the explanation matters more than the details that the other screens show.
+    let least_rest = match table.id {
+        TableId::Instances => 0,
+        TableId::TopServices if width >= 100 => (width / 2).min(needed(last)),
+        TableId::Running if width >= 100 => (width * 2 / 5).min(needed(last)),
+        TableId::Running => 22.min(needed(last)),
+        TableId::Timeline => width - width / 4,
+        TableId::Place(_) => min_rest_width(kind).min(needed(last)).max(heads[last].title.len() as u16),
+        _ => min_rest_width(kind).min(needed(last)),
+    };
     let hidden = table.hidden_columns.min(last);
     let fit = |heads: &[ColumnHeader]| fit_columns(&heads[hidden..], room, least_rest);
     let narrow = shorten_titles(&heads, kind);
