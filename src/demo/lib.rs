@@ -46,8 +46,12 @@ use tokio_util::task::AbortOnDropHandle;
 use self::scenarios::DemoScenario;
 use crate::control_commands::{ControlArgs, ControlCommand};
 use crate::end_signal::EndSignal;
+use crate::node_configs::DemoFencing;
 use crate::running_demo::{DemoOptions, RunningDemo};
 use crate::scenario_status::ScenarioReporter;
+
+/// The `fencing.delay` of a demo with a cockpit. Without a delay, an incident would be over before anyone could read it.
+const WATCHED_FENCING_DELAY: &str = "20s";
 
 /// Arguments of `quorate demo`.
 #[derive(Debug, Args)]
@@ -78,7 +82,7 @@ struct DemoStartArgs {
     /// Run without the cockpit: print one line of JSON when everything is healthy, and keep running until stopped
     #[arg(long)]
     headless: bool,
-    /// Run services with varying load, and one with 300 MiB of state [default unless --headless or --scenario is given]
+    /// Run services with varying load, one with 300 MiB of state, and a job [default unless --headless or --scenario is given]
     #[arg(long)]
     busy: bool,
     /// Start the cluster without the sample services
@@ -183,7 +187,12 @@ async fn run_demo(args: DemoStartArgs, output: OutputFormat) -> anyhow::Result<(
         services: !args.without_services,
         is_busy: args.busy || (!args.headless && scenario.is_none()),
         direct: args.direct,
-        fencing: scenario.as_ref().map(|scenario| scenario.fencing.clone()).unwrap_or_default(),
+        fencing: match &scenario {
+            Some(scenario) => scenario.fencing.clone(),
+            None => {
+                DemoFencing { auto: None, delay: (!args.headless).then(|| WATCHED_FENCING_DELAY.to_owned()) }
+            }
+        },
         profile: args.profile.clone(),
     };
     let mut draws = 0;

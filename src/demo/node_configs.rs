@@ -99,8 +99,8 @@ pub(super) fn route_through_relay(nodes: &mut [NodePlan], relay: &Relay) {
     }
 }
 
-/// Short, so that the demo's services become healthy quickly.
-const MIN_UPTIME: &str = "200ms";
+/// Lets the sample services become healthy quickly. Services that a user deploys get the default of a real cluster.
+const MIN_UPTIME: &str = "min_uptime: 200ms";
 
 /// A node's config file. The first node bootstraps the cluster; the others join with its token.
 pub(super) fn node_yaml(
@@ -114,7 +114,7 @@ pub(super) fn node_yaml(
     let mut text = format!(
         "# Written by `quorate demo`.\n\
          node_id: {}\nbind_addr: {}\ngrpc_port: {}\nhttp_port: {}\ndata_dir: {}\nlabels: {{zone: {}}}\n\
-         timing: {{profile: {profile}}}\nservice: {{min_uptime: {MIN_UPTIME}}}\n",
+         timing: {{profile: {profile}}}\n",
         node.name,
         node.bind_address(),
         node.ports[1],
@@ -163,8 +163,8 @@ fn quote_path(path: &Path) -> anyhow::Result<String> {
 /// How many ports [`services_yaml`] uses.
 pub(super) const SERVICE_PORT_COUNT: usize = 2;
 
-/// The demo's services as YAML documents, one service per priority. In a busy demo they generate load, and a fifth
-/// service has enough state to make its migration worth watching.
+/// The demo's services as YAML documents, one service per priority. In a busy demo they generate load, a fifth
+/// service has enough state to make its migration worth watching, and a job runs every minute.
 pub(super) fn services_yaml(ports: &[u16], is_busy: bool) -> anyhow::Result<String> {
     let [db, worker, ..] = ports else {
         anyhow::bail!("the demo's services need {SERVICE_PORT_COUNT} ports")
@@ -181,7 +181,13 @@ exclusive: true
 spec: {{command: [{program}, workload, --state-size=300]}}
 state: {{dir: data, max_loss: all}}
 resources: {{cpu: 0.1, memory_mib: 400}}
+health: {{{MIN_UPTIME}}}
 stop: {{grace: 3s}}
+---
+job: report
+priority: low
+schedule: '* * * * *'
+spec: {{command: [/bin/sh, -c, 'echo writing report $QUORATE_RUN; sleep 2; echo done']}}
 "
     );
     let files = if is_busy { files.as_str() } else { "" };
@@ -193,7 +199,7 @@ exclusive: true
 spec: {{command: [{program}, workload, --http, "127.0.0.1:{db}"{db_wave}]}}
 state: {{dir: data, max_loss: all}}
 resources: {{cpu: 0.2, memory_mib: 64}}
-health: {{http: {{port: {db}, path: /healthz}}}}
+health: {{http: {{port: {db}, path: /healthz}}, {MIN_UPTIME}}}
 stop: {{grace: 3s}}
 ---
 name: web
@@ -203,7 +209,7 @@ exclusive: false
 spec: {{command: [{program}, workload, --http, "127.0.0.1:0"{web_wave}]}}
 resources: {{cpu: 0.1, memory_mib: 32}}
 placement: {{spread: prefer}}
-health: {{exec: {{command: [{program}, workload, --check]}}, interval: 3s, timeout: 2s}}
+health: {{exec: {{command: [{program}, workload, --check]}}, interval: 3s, timeout: 2s, {MIN_UPTIME}}}
 stop: {{grace: 3s}}
 ---
 name: worker
@@ -213,7 +219,7 @@ exclusive: true
 spec: {{command: [{program}, workload, --http, "127.0.0.1:{worker}"{worker_wave}]}}
 state: {{dir: data, max_loss: all}}
 resources: {{cpu: 0.1, memory_mib: 32}}
-health: {{http: {{port: {worker}, path: /healthz}}}}
+health: {{http: {{port: {worker}, path: /healthz}}, {MIN_UPTIME}}}
 stop: {{grace: 3s}}
 ---
 name: batch
@@ -222,6 +228,7 @@ replicas: 1
 exclusive: false
 spec: {{command: [{program}, workload{batch_wave}]}}
 resources: {{cpu: 0.1, memory_mib: 32}}
+health: {{{MIN_UPTIME}}}
 stop: {{grace: 1s}}
 {files}"#
     ))
@@ -252,6 +259,7 @@ mod tests {
                 quorate_model::config::parse(&text).unwrap_or_else(|errors| panic!("{errors}\n{text}"));
             assert_eq!(config.node.as_str(), node.name);
             assert_eq!(config.bootstrap, join.is_none());
+            assert_eq!(config.min_uptime, quorate_model::config::parse("node_id: n1").unwrap().min_uptime);
             assert_eq!(config.fencing.len(), 1);
             assert_eq!(config.settings.fencing_delay.0, 20_000);
             assert_eq!(config.addresses.len(), 2);

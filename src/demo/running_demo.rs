@@ -194,7 +194,8 @@ impl RunningDemo {
         let defaults = quorate_model::spec::SpecDefaults::default();
         let specs = quorate_model::spec::parse_services(&text, &defaults)
             .map_err(|errors| anyhow::anyhow!("{errors}"))?;
-        self.services = specs.iter().map(|spec| spec.name.to_string()).collect();
+        self.services =
+            specs.iter().filter(|spec| spec.extras.job.is_none()).map(|spec| spec.name.to_string()).collect();
         let client = format!("demo-{:016x}", rand::random::<u64>());
         loop {
             let attempt = async { self.connect_client().await?.deploy_services(&text, &client).await };

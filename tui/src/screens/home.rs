@@ -17,6 +17,9 @@ use crate::theme::TextRole;
 use crate::widgets::board_grid::BoardGrid;
 use crate::widgets::details;
 
+/// How long the cockpit of a new demo suggests what to try.
+const DEMO_HINT_MS: u64 = 60_000;
+
 pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &ClusterView) {
     let (ctx, Some(table)) = (&app.cell_context(view), app.tables.get(&TableId::Board)) else { return };
     let moving = app
@@ -26,6 +29,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
     let area =
         area.intersection(split_bottom(canvas.buf.area, moving.map_or(0, |_| docked_height(app.size.1))).0);
     let area = draw_failed_deploys(canvas, area, app, view);
+    let area = draw_demo_hint(canvas, area, app);
     let grid = BoardGrid { app, ctx, table, moving };
     let wanted = grid.head_height() + app.count_rows(TableId::Board).max(1) + u16::from(app.size.1 >= 30);
     let most = if moving.is_some() || app.is_wide || area.height < 16 {
@@ -68,6 +72,24 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
             "the events have every step",
         );
     }
+}
+
+/// Suggests what to try in the first minute of a demo, unless a scenario gives its own directions. Returns the area above.
+fn draw_demo_hint(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect {
+    let is_new_demo = app.settings.leaving_ends_all && app.banner.is_empty() && app.now_ms < DEMO_HINT_MS;
+    if !is_new_demo || !app.is_screen_active() || area.height < 12 {
+        return area;
+    }
+    let [cut, migrate, back, why] =
+        [UiCommand::DemoCut, UiCommand::Migrate, UiCommand::PastBack, UiCommand::Why]
+            .map(|command| app.keymap.name_key(command));
+    let short =
+        format!(" Try it: {cut} cuts a node off, {migrate} moves an instance, {back} goes back in time");
+    let texts = [format!("{short}, {why} explains the selection"), short];
+    let (above, row) = split_bottom(area, 1);
+    canvas.fill_area(row, TextRole::Selected);
+    canvas.draw_text(row, 0, format::first_fitting(&texts, row.width), TextRole::Selected);
+    above
 }
 
 /// Announces deploys that failed and were rolled back, since their services look healthy again. Returns the area below.

@@ -100,3 +100,15 @@ fn a_disk_problem_is_named_beside_its_node() {
     let screen = Keys::over(view, 120, 36).screen();
     assert!(screen.contains("n2 disk"), "{screen}");
 }
+
+#[test]
+fn only_a_demos_own_cockpit_suggests_keys_and_only_for_a_minute() {
+    let hint = "Try it: K c cuts a node off, m moves an instance, [ goes back in time";
+    assert!(!Keys::over(fixtures::healthy(), 80, 24).screen().contains(hint));
+    let mut cockpit =
+        Keys::new(80, 24, quorate_tui::CockpitSettings { leaving_ends_all: true, ..Default::default() });
+    cockpit.take(quorate_tui::Msg::View(fixtures::healthy().into()));
+    assert!(cockpit.screen().contains(hint), "{}", cockpit.screen());
+    cockpit.wait(60_000);
+    assert!(!cockpit.screen().contains(hint));
+}
