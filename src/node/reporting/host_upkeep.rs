@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_host::system;
 use quorate_host::ticks::aligned_interval;
+use quorate_view::ClusterKind;
 use tokio::time::timeout;
 
 use crate::context::NodeContext;
@@ -22,7 +23,14 @@ pub(crate) async fn sample_usage(context: Arc<NodeContext>, mut sampler: HostUsa
     while !*context.wakeups.stopping.borrow() {
         ticker.tick().await;
         match sampler.sample() {
-            Ok(usage) => *lock(&context.local_work.usage) = usage,
+            Ok(mut usage) => {
+                // The nodes of a demo share one host, whose load would give them all the same graph.
+                if context.views.latest.borrow().cluster.kind == ClusterKind::Demo {
+                    let slots = context.local_work.local_report().slots.into_values();
+                    usage.cpu_used.0 = slots.filter_map(|slot| Some(slot.instance?.usage.cpu.0)).sum();
+                }
+                *lock(&context.local_work.usage) = usage;
+            }
             Err(error) => tracing::warn!("{error:#}"),
         }
     }

@@ -81,7 +81,7 @@ fn draw_card(canvas: &mut Canvas<'_>, area: Rect, app: &App, node: &NodeView, ct
     }
     let (bars, bottom) = split_bottom(rest, 1);
     let graphs = [LoadKind::Cpu, LoadKind::Memory, LoadKind::Network]
-        .map(|kind| LoadGraph::of_nodes(&app.outlook, kind, &[node]));
+        .map(|kind| LoadGraph::of_nodes(app, kind, &[node]));
     graph::draw_labelled(canvas, bars, &graphs);
     let mut spans =
         vec![canvas.styled_span(format::count_noun(node.instances as usize, "instance"), TextRole::Dim)];

@@ -159,7 +159,7 @@ impl BoardGrid<'_> {
                 mark_cursor(canvas, self.column_area(names, at));
             }
             for (part, kind) in [(cpu, LoadKind::Cpu), (memory, LoadKind::Memory)] {
-                let graph = LoadGraph::of_nodes(&self.app.outlook, kind, &members);
+                let graph = LoadGraph::of_nodes(self.app, kind, &members);
                 let part = self.column_area(part, at);
                 let (bars, figure) = split_left(part, part.width.saturating_sub(4), 0);
                 graph.draw(canvas, bars);

@@ -26,8 +26,8 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, ctx: &CellCon
     let node = if let RowSubject::Node(name) = &subject { app.find_node(name) } else { None };
     let (title, graphs, sentences) = match (node, app.service_under(&subject)) {
         (Some(node), _) => {
-            let graphs = [LoadKind::Cpu, LoadKind::Memory]
-                .map(|kind| LoadGraph::of_nodes(&app.outlook, kind, &[node]));
+            let graphs =
+                [LoadKind::Cpu, LoadKind::Memory].map(|kind| LoadGraph::of_nodes(app, kind, &[node]));
             (format!("{}: {}", node.name, summarize_node(node, ctx)), graphs, describe_node(app, node, ctx))
         }
         (None, Some(service)) => {

@@ -1,9 +1,10 @@
 //! Draws load over time as bars that fill their area from the left, so that a new sample repaints only one column.
 
-use quorate_view::{LoadSample, NodeView, Outlook};
+use quorate_view::{ClusterKind, LoadSample, NodeView, Outlook};
 use ratatui::layout::Rect;
 use ratatui::text::Line;
 
+use crate::app::App;
 use crate::canvas::{Canvas, split_left, split_top};
 use crate::format;
 use crate::theme::TextRole;
@@ -59,7 +60,12 @@ pub(crate) struct LoadGraph {
     room: usize,
     /// The capacity or the requested amount; 0 if there is no limit.
     limit: u64,
+    /// True for the CPU graph of a demo's node, whose small load would be invisible on the scale of the whole host.
+    is_magnified: bool,
 }
+
+/// The top of a magnified graph, in thousandths of a core.
+const MAGNIFIED_TOP: u64 = 200;
 
 /// Describes the time span of a graph's width, such as `10 min`.
 pub(crate) fn describe_span(outlook: &Outlook) -> String {
@@ -90,11 +96,15 @@ impl LoadGraph {
             values: (0..length).map(sum_at).collect(),
             room: outlook.graph_samples.max(1),
             limit,
+            is_magnified: false,
         }
     }
 
     /// Creates the graph of one host, or of several combined. Without a history, the graph shows only the current load.
-    pub fn of_nodes(outlook: &Outlook, kind: LoadKind, nodes: &[&NodeView]) -> LoadGraph {
+    pub fn of_nodes(app: &App, kind: LoadKind, nodes: &[&NodeView]) -> LoadGraph {
+        let outlook = &app.outlook;
+        let is_magnified = kind == LoadKind::Cpu
+            && app.view.as_ref().is_some_and(|view| view.cluster.kind == ClusterKind::Demo);
         let usages = nodes
             .iter()
             .filter(|node| node.observed || nodes.len() == 1)
@@ -106,12 +116,16 @@ impl LoadGraph {
             });
         let (now, limit) = usages.reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1)).unzip();
         match nodes.first().filter(|_| nodes.len() == 1).and_then(|node| outlook.node_loads.get(&node.name)) {
-            Some(series) => LoadGraph::of_series(outlook, kind, &[series], limit.unwrap_or(0)),
+            Some(series) => LoadGraph {
+                is_magnified,
+                ..LoadGraph::of_series(outlook, kind, &[series], limit.unwrap_or(0))
+            },
             None => LoadGraph {
                 kind,
                 values: vec![now.filter(|_| nodes.iter().any(|node| node.observed))],
                 room: 1,
                 limit: limit.unwrap_or(0),
+                is_magnified,
             },
         }
     }
@@ -143,6 +157,8 @@ impl LoadGraph {
         let highest = self.values.iter().flatten().copied().max().unwrap_or(0);
         // The scale grows in powers of two, so that a new peak seldom repaints the whole graph.
         let top = match self.limit {
+            _ if self.is_magnified && highest <= MAGNIFIED_TOP => MAGNIFIED_TOP,
+            limit if self.is_magnified => highest.next_power_of_two().min(limit.max(highest)),
             // Without a limit, a tiny load must not look like a full one.
             0 => highest.saturating_mul(2).next_power_of_two().max(self.kind.min_scale()),
             limit if highest <= limit => limit,
