@@ -6,3 +6,4 @@ mod own;
 mod screen;
 mod sim;
 mod tape;
+mod tour;
