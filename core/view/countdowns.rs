@@ -118,9 +118,13 @@ fn describe_wait(
         WaitCause::Health { node, detail } if timed => {
             line(format!("will be restarted on {node}"), detail.clone(), String::new())
         }
-        WaitCause::Fencing { operation: None, detail, .. } => {
-            line("will be fenced".to_owned(), detail.clone(), "its instances can then fail over".to_owned())
-        }
+        WaitCause::Fencing { operation: None, detail, .. } => line(
+            "will be fenced".to_owned(),
+            detail
+                .split_once(" is fenced after ")
+                .map_or_else(|| detail.clone(), |(_, delay)| format!("lost; {delay}")),
+            "its instances can then fail over".to_owned(),
+        ),
         WaitCause::Fencing { detail, .. } => {
             line("is being fenced".to_owned(), detail.clone(), "its instances can then fail over".to_owned())
         }

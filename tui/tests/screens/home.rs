@@ -106,8 +106,8 @@ fn only_a_demos_own_cockpit_suggests_keys_and_only_for_a_minute() {
     let hint = "Try it: K c cuts a node off, m moves an instance, [ goes back in time";
     assert!(!Keys::over(fixtures::healthy(), 80, 24).screen().contains(hint));
     let mut cockpit =
-        Keys::new(80, 24, quorate_tui::CockpitSettings { leaving_ends_all: true, ..Default::default() });
-    cockpit.take(quorate_tui::Msg::View(fixtures::healthy().into()));
+        Keys::new(80, 24, CockpitSettings { leaving_ends_all: true, ..CockpitSettings::default() });
+    cockpit.take(Msg::View(fixtures::healthy().into()));
     assert!(cockpit.screen().contains(hint), "{}", cockpit.screen());
     cockpit.wait(60_000);
     assert!(!cockpit.screen().contains(hint));
