@@ -126,14 +126,14 @@ fn find_segment_down(
     let names: Vec<Vec<NodeId>> = parts.iter().map(|part| matrix.node_names(part.iter().copied())).collect();
     let all_isolated = parts.iter().all(|part| part.len() == 1);
     let summary = if all_isolated {
-        format!("{segment} joins nobody for {}", format_seconds(lasted))
+        format!("network {segment} has been down for {}", format_seconds(lasted))
     } else {
         let groups: Vec<String> = names.iter().map(|names| format_nodes(names)).collect();
-        format!("{segment} does not join {} for {}", groups.join(" and "), format_seconds(lasted))
+        format!("network {segment} has been split for {} ({})", format_seconds(lasted), groups.join(" | "))
     };
     let evidence = vec![
         summary,
-        format!("all reach one another over {}: a degraded path, nothing moves", others.join(", ")),
+        format!("all nodes are still connected over network {}, so no failover is needed", others.join(", ")),
     ];
     let accusers = accusing_ends(matrix, broken_pairs);
     let kind = LinkVerdictKind::SegmentDown;
@@ -185,7 +185,7 @@ fn find_single_link_faults(
             kind: LinkVerdictKind::OneWayLink,
             segment: Some(segment.clone()),
             evidence: vec![format!(
-                "over {segment} {} hear{} {speaker}, which hears no answer, for {}",
+                "one-way link on network {segment}: {} hear{} {speaker}, but {speaker} has had no reply for {}",
                 format_nodes(&hearers),
                 if hearers.len() == 1 { "s" } else { "" },
                 format_seconds(lasted)

@@ -317,7 +317,10 @@ fn a_segment_that_is_gone_is_a_degraded_path_and_costs_nobody() {
     assert_eq!(seen.sides.len(), 1, "nobody is cut off");
     assert_eq!(
         seen.links[0].evidence,
-        ["mgmt joins nobody for 10.2 s", "all reach one another over data: a degraded path, nothing moves",]
+        [
+            "network mgmt has been down for 10.2 s",
+            "all nodes are still connected over network data, so no failover is needed",
+        ]
     );
     let one = "
         mgmt | n1 n2 n3
