@@ -200,6 +200,9 @@ fn headline_lines(canvas: &Canvas<'_>, app: &App, view: &ClusterView, area: Rect
     // The board announces a failed deploy in a banner of its own.
     let without_deploy = v.sentence.split_once(". The last deploy of ").filter(|_| app.is_home());
     let sentence = without_deploy.map_or(v.sentence.as_str(), |(before, _)| before);
+    // The number of jobs is not worth a second row, which the forecast needs.
+    let jobs = format!(". {}", format::count_noun(view.jobs.len(), "job"));
+    let sentence = sentence.strip_suffix(&jobs).filter(|_| width < 100).unwrap_or(sentence);
     let text = format!("{}{}", head.trim_start(), format::clean(sentence));
     let most = usize::from(area.height).saturating_sub(out.len()).max(1);
     let mut parts = format::wrap_text(&text, width.saturating_sub(4));

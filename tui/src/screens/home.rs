@@ -99,7 +99,7 @@ fn draw_failed_deploys(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cl
     let why = explain_failed_deploy(view, first).unwrap_or_default();
     let key = app.keymap.name_key(UiCommand::Dismiss);
     let text = format!(
-        "Deploy of {} failed and was rolled back ({key} dismisses): {why}",
+        "Deploy of {} failed and was rolled back: {why} ({key} dismisses)",
         format::name_some(&names)
     );
     let mut lines = format::wrap_text(&format::clean(&text), usize::from(area.width.saturating_sub(4)));

@@ -115,8 +115,13 @@ fn lay_out_columns(
     let kind = table.id.row_kind();
     let room = width.saturating_sub(GUTTER);
     let mut heads = kind.column_headers();
+    let widest = if kind == RowKind::Changes {
+        MAX_COLUMN_WIDTH.max(usize::from(width / 2))
+    } else {
+        MAX_COLUMN_WIDTH
+    };
     let needed = |column: usize| {
-        cells.iter().map(|row| row[column].text.width().min(MAX_COLUMN_WIDTH) as u16).max().unwrap_or(0)
+        cells.iter().map(|row| row[column].text.width().min(widest) as u16).max().unwrap_or(0)
     };
     if row_height(kind, width) == 2 {
         // The second line shows the remaining columns.
