@@ -153,7 +153,12 @@ fn draw_selection(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluster
         TableRow::Event(e) => (format!("{}: {}", e.subject, e.text), Vec::new()),
         TableRow::Link(l) => (rows::links::describe_link_pair(l, &view.links, ctx.age_ms), Vec::new()),
     };
-    let next = next.into_iter().next().map_or_else(String::new, |(next, _)| format!("; next: {next}"));
+    // Without a quorum every row has the same next step, which the headline gives.
+    let next = next
+        .into_iter()
+        .next()
+        .filter(|_| view.standing.quorum)
+        .map_or_else(String::new, |(next, _)| format!("; next: {next}"));
     let width = usize::from(area.width.saturating_sub(4));
     let mut lines = format::wrap_text(&format::clean(&format!("{text}{next}")), width);
     if lines.len() > 2 {

@@ -78,7 +78,7 @@ pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Displa
     };
     let version = if instance.is_untried { ", in a new version that is healthy nowhere" } else { "" };
     let data = match instance.data {
-        Some(DataFate::Empty) => ", empty".to_owned(),
+        Some(DataFate::Empty) => ", without its data".to_owned(),
         Some(DataFate::OlderCopy { written_at }) => {
             let from = written_at.map(|at| format!(" from {} UTC", format::date_time(at)));
             format!(", with an older copy of its data{}", from.unwrap_or_default())

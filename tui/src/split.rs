@@ -229,7 +229,7 @@ fn advise_majority(app: &App, far: &Side<'_>, repair: &str) -> Vec<String> {
         ],
         Some(_) => vec![
             format!("{short} to start {held} elsewhere, WITHOUT its data on {name}."),
-            format!("{short}: {held} then loses its data."),
+            format!("{short}: {held} restarts without its data."),
             format!("{repair}: the data of {held} are on {name}."),
         ],
         None => vec![

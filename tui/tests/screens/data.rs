@@ -81,7 +81,7 @@ fn a_death_is_foretold_with_what_becomes_of_the_data() {
     let (mut cockpit, mut outlook) =
         (Keys::over(healthy(), 160, 35), fixtures::outlook(&healthy(), &OutlookQuery::default()));
     let fates = [
-        (DataFate::Empty, "is fenced, empty"),
+        (DataFate::Empty, "is fenced, without its data"),
         (DataFate::OlderCopy { written_at: Some(WallMs(0)) }, "an older copy of its data"),
         (DataFate::Waits, "waits for its data until n2 is back"),
     ];

@@ -9,5 +9,5 @@ steps:
 expect:
   - {at: 2s, leader: n1, runs: {db/0: n1, cache/0: n2}}
   - {at: 6s, leader: n1, nodes: {n1: alive, n2: alive, n3: alive}, runs: {db/0: n1, cache/0: n2}}
-  - {at: 6s, sees: {n1: mgmt joins nobody}}
+  - {at: 6s, sees: {n1: network mgmt has been down}}
   - {at: 11s, leader: n1, runs: {db/0: n1, cache/0: n2}, sees: {n1: All 3 nodes are alive}}
