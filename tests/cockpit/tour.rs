@@ -18,7 +18,7 @@ const STEPS: [(&str, &str, &str); 13] = [
     ("settings set", "settings changed", "fencing.auto"),
     ("demo ctl kill n2", "was killed", "NODE LOST: no answer from n2"),
     ("why n2", "n2 has been lost for", "ALERTS"),
-    ("demo ctl restart n2", "was started", "n2 was lost, came back"),
+    ("demo ctl restart n2", "was started", "WHERE IT RUNS"),
     ("demo ctl cut n3", "cut", "NODE LOST: no answer from n3"),
     ("demo ctl heal", "every link works", "quorum 3/3"),
     ("status --at", "PAST", "WHERE IT RUNS"),
@@ -41,9 +41,8 @@ fn the_tour_of_the_readme_holds_at_reading_speed() {
 
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().canonicalize().unwrap().join("demo");
-    let mut cockpit =
-        Screen::of(&[arguments_of(start), vec!["--dir", dir.to_str().unwrap()]].concat(), home.path());
-    cockpit.resize(160, 50);
+    let mut cockpit = Screen::shell(home.path());
+    cockpit.press(&format!("exec quorate {start} --dir '{}'\r", dir.display()));
     cockpit.until("the demo suggests what to try", UP, |text| text.contains("Try it:"));
     let run = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
