@@ -1,10 +1,12 @@
 //! What a drain does with related services: dependants move first, companions follow their service, and the services that
 //! run on every node stop last.
 
+use std::collections::BTreeSet;
+
 use quorate_model::ids::{OperationId, ServiceName, SlotId};
 use quorate_state::command::Command;
 use quorate_state::plan_report::{Subject, WaitCause};
-use quorate_state::{Claim, MigrationPhase};
+use quorate_state::{Claim, MigrationPhase, State};
 
 use super::start_order::explain_unmet;
 use super::stop_order::{stop_dependants, stop_in_order};
@@ -74,17 +76,29 @@ pub(crate) fn stop_for_drain(
 pub(crate) fn explain_later_move(ctx: &PlanContext<'_>, slot: &SlotId, claim: &Claim) -> Option<WaitCause> {
     let name = &slot.service;
     let spec = &ctx.service_record(name)?.spec;
-    let dependants = ctx.state.referrers_of(name).map(|other| &other.spec);
-    let dependants = dependants.filter(|other| other.relations().prerequisites().any(|it| it == name));
     // A move that waits for room may wait for ever, so it holds up no other.
     let is_stuck = |moving: &SlotId| {
         ctx.migration_of(moving).is_some_and(|(id, it)| {
             it.phase == MigrationPhase::Planned && ctx.plan.waiting.contains_key(&Subject::Operation(id))
         })
     };
-    let find_moving = |other: &ServiceName| ctx.moving_slot_of(other).filter(|moving| !is_stuck(moving));
-    match dependants.map(|other| &other.name).chain(spec.relations().prerequisites()).find_map(find_moving) {
+    let is_related =
+        |other: &ServiceName| depends_on(ctx.state, name, other) || depends_on(ctx.state, other, name);
+    match ctx.migrations.keys().chain(&ctx.planned_moves).find(|it| is_related(&it.service) && !is_stuck(it))
+    {
         Some(moving) => Some(wait_for(&moving.service, format!("{moving} moves before {slot}"))),
         None => explain_unmet(ctx, spec, &claim.node),
     }
+}
+
+/// True if a chain of `after`, `needs` and `with` leads from one service to the other.
+fn depends_on(state: &State, name: &ServiceName, other: &ServiceName) -> bool {
+    let mut reached = BTreeSet::new();
+    let mut next = vec![name];
+    while let Some(name) = next.pop() {
+        if let Some(service) = state.services.get(name) {
+            next.extend(service.spec.relations().required().filter(|it| reached.insert(*it)));
+        }
+    }
+    reached.contains(other)
 }

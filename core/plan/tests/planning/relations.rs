@@ -197,6 +197,13 @@ fn the_resources_of_companions_add_up_but_never_keep_their_service_down() {
 }
 
 #[test]
+fn a_drain_does_not_move_a_service_while_one_further_down_its_chain_moves() {
+    let web = "web; after: db; placement: {affinity: [node == n2]}";
+    let mut world = World::running(&[DISK_ON_N2, "db; needs: disk; placement: {with: disk}", web]);
+    assert_eq!(world.play(drain("n2")), "!web/0 -web/0 +web/0 !db/0 -db/0 !disk/0 -disk/0 +disk/0 +db/0");
+}
+
+#[test]
 fn each_replica_takes_its_companion_along() {
     let mut world = World::running(&["web; replicas: 2", "log; replicas: 2; placement: {with: web}"]);
     world.play(drain("n2"));
