@@ -115,7 +115,14 @@ fn is_in_time(
 fn is_between(ctx: &ViewContext<'_>, slot: &SlotId, record: &SlotRecord, service: &ServiceRecord) -> bool {
     let waiting = ctx.current_slot_waits(slot);
     let copies = waiting.iter().any(|waiting| matches!(waiting.cause, WaitCause::Copying { .. }));
-    let held = waiting.iter().any(|waiting| matches!(waiting.cause, WaitCause::Recovery { .. }));
+    let held = waiting.iter().any(|waiting| match &waiting.cause {
+        WaitCause::Recovery { .. } => true,
+        WaitCause::Operator { .. } => ctx.state.is_held(&slot.service),
+        WaitCause::Relation { service, .. } => {
+            ctx.state.services.get(service).is_none_or(|other| other.wanted_count() == 0)
+        }
+        _ => false,
+    });
     !held && (copies || revision_age(ctx, record.changed) <= max_one_way_time(&service.spec))
 }
 

@@ -6,10 +6,12 @@ use quorate_model::ids::{Revision, ServiceName};
 use quorate_model::spec::{Relations, ServiceSpec};
 use quorate_state::changes::Changes;
 use quorate_state::event::Severity;
+use quorate_state::plan_report::{Subject, WaitCause};
 use quorate_state::{BrokenRelation, Hold, RecordTable, ServiceRecord, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::context::ViewContext;
 use crate::model::{Explanation, Headline, NextStepView};
 
 /// The most services that an explanation lists as naming this one.
@@ -117,8 +119,29 @@ pub(super) fn add_to_verdict(state: &State, record: &ServiceRecord, verdict: &mu
     }
 }
 
-pub(super) fn add_to_explanation(state: &State, record: &ServiceRecord, why: &mut Explanation) {
+/// The other services that the rollout or the stop of this one waits for. Its instances are healthy meanwhile, so their
+/// rows do not say.
+fn list_obstacles(ctx: &ViewContext<'_>, record: &ServiceRecord) -> BTreeSet<String> {
+    let (state, name) = (ctx.state, &record.spec.name);
+    let stopping = state.claims_of(name).take_while(|_| record.wanted_count() == 0).take(MAX_EXPLAINED);
+    let subjects = stopping
+        .map(|(slot, _)| Subject::Slot(slot.clone()))
+        .chain(state.running_rollout(name).map(Subject::Operation));
+    let lines = subjects.filter_map(|subject| ctx.input.waiting.get(&subject)).flatten();
+    let obstacles = lines.filter(|line| match line.cause {
+        WaitCause::Relation { .. } => true,
+        WaitCause::Operator { .. } => !state.holds.is_empty(),
+        _ => false,
+    });
+    obstacles.map(|line| line.cause.to_string()).collect()
+}
+
+pub(super) fn add_to_explanation(ctx: &ViewContext<'_>, record: &ServiceRecord, why: &mut Explanation) {
+    let state = ctx.state;
     let (name, own) = (&record.spec.name, record.spec.relations());
+    if !own.is_empty() || state.referrers.contains_key(name) {
+        why.because.splice(0..0, list_obstacles(ctx, record));
+    }
     let named: BTreeSet<&ServiceName> = own.required().collect();
     why.because.extend(named.into_iter().map(|other| format!("{name} {}", own.describe(other))));
     why.because.extend(own.apart.iter().map(|other| format!("{name} stays apart from {other}")));

@@ -33,7 +33,7 @@ pub(super) fn service_view(
     let replicas = count_replicas(record, ctx.state.count_replicas(record), instances);
     let verdict = service_headline(ctx, name, record, instances, data, replicas, quorum_status);
     let mut why = explain_service(ctx, name, record, instances, &verdict);
-    relations::add_to_explanation(ctx.state, record, &mut why);
+    relations::add_to_explanation(ctx, record, &mut why);
     data_advice::add_to_service(ctx, &mut why, data);
     let mut nodes: Vec<NodeId> = instances.iter().filter_map(|instance| instance.node.clone()).collect();
     nodes.sort();

@@ -139,3 +139,17 @@ fn a_held_service_is_restarted_only_when_its_hold_expires() {
     cluster.done(0, &["hold", "db", "--for", "1s"]);
     assert_ne!(cluster.running(0, "db", 1)[0]["pid"], pid);
 }
+
+#[test]
+fn a_stop_says_which_held_dependant_it_waits_for() {
+    let cluster = Cluster::formed(1);
+    cluster.deploy(0, "{name: disk, spec: {command: [sleep, '600']}}");
+    cluster.deploy(0, "{name: db, needs: disk, spec: {command: [sleep, '600']}}");
+    cluster.running(0, "db", 1);
+    cluster.done(0, &["hold", "db"]);
+    cluster.done(0, &["stop", "disk"]);
+    await_output(&cluster, &["why", "disk"], "quorate unhold db");
+    cluster.done(0, &["unhold", "db"]);
+    await_output(&cluster, &["why", "db"], "db/0 waits: db needs disk, which is stopped");
+    assert_eq!(cluster.json(0, &["services"]).unwrap()["items"][0]["verdict"]["word"], "waiting");
+}
