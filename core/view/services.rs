@@ -78,10 +78,10 @@ fn is_running(instance: &InstanceView) -> bool {
 
 /// Counts replicas by slot. An unconfirmed instance counts as running, but not as healthy.
 fn count_replicas(record: &ServiceRecord, wanted: u32, instances: &[Arc<InstanceView>]) -> ReplicaCounts {
-    let slots = |wanted: fn(&InstanceView) -> bool| {
+    let slots = |counts: fn(&InstanceView) -> bool| {
         let mut slots: Vec<&str> = instances
             .iter()
-            .filter(|instance| wanted(instance))
+            .filter(|instance| counts(instance))
             .map(|instance| instance.slot.as_str())
             .collect();
         slots.sort_unstable();
