@@ -50,6 +50,12 @@ with zipfile.ZipFile('windows.zip', 'w') as archive:
             ("gzip <app/bin/run >run.gz; q publish run.gz --name x", 0, "is not unpacked"),
             ("touch app/._bin; tar c -C app . | q publish - --name x", 0, "COPYFILE_DISABLE"),
             ("cat a.tgz a.tgz | q publish - --name x", 0, "tar -A"),
+            ("tar c --label one app | q publish - --name x", 6, "volume label"),
+            (
+                r#"sed "s/read())/read(), zipfile.ZIP_BZIP2)/; s/windows/b/" windows.py | python3; q publish b.zip --name x"#,
+                6,
+                "Deflate",
+            ),
             ("bsdtar cjf a.tbz2 app; q publish a.tbz2 --name x", 6, "bzip2 -dc"),
             ("echo '<html>' >page.zip; q publish page.zip --name x", 6, "error page"),
             ("zcat a.tgz >cut.tar; truncate -s 1024 cut.tar; q publish cut.tar --name x", 6, "cut short"),

@@ -54,6 +54,9 @@ pub(super) fn read_members(source: impl Read, visit: &mut MemberVisitor<'_>) -> 
         ensure!(headers.len() <= MAX_HEADER_BYTES, "it holds a name or attributes that are too long");
         ensure!(!stream.has_ended.get(), "it is cut short: the block that ends a tar archive is missing");
         let Some(entry) = next else { break };
+        let first_type =
+            headers.get(..BLOCK_BYTES).map(|it| Header::from_byte_slice(it).entry_type().as_byte());
+        ensure!(entry.is_ok() || first_type != Some(b'V'), "it has a volume label; pack it without --label");
         // The library's message would quote the damaged bytes.
         let mut entry = entry.map_err(|_| anyhow!(DAMAGED))?;
         visit_entry(&mut entry, &PaxRecords::find_in(&headers).context(DAMAGED)?, visit)?;

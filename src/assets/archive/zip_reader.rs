@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use zip::{System, ZipArchive};
+use zip::{SUPPORTED_COMPRESSION_METHODS, System, ZipArchive};
 
 use super::members::{MAX_PATH_BYTES, Member, MemberKind, MemberVisitor, normalize_path};
 use super::tar_reader::DAMAGED;
@@ -20,6 +20,10 @@ pub(super) fn read_members(file: &File, visit: &mut MemberVisitor<'_>) -> anyhow
         let mut entry = archive
             .by_index(index)
             .map_err(|error| anyhow::anyhow!("{error}; unpack it and publish the folder"))?;
+        ensure!(
+            SUPPORTED_COMPRESSION_METHODS.contains(&entry.compression()),
+            "it is compressed by a method other than Deflate; unpack it and publish the folder"
+        );
         let is_from_unix = entry.system() == System::Unix;
         // Many tools write UTF-8 without setting its flag, and some Windows tools separate folders by backslashes.
         let name = match str::from_utf8(entry.name_raw()) {
