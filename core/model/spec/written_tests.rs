@@ -87,7 +87,7 @@ fn a_refusal_says_what_to_write() {
         ("name: a\nspec: {command: [x]}\nhealth: {tcp: 80}", "tcp: {port: 5432}"),
         ("name: größe\nspec: {command: [x]}", "write name: groesse"),
         ("name: My Web!\nspec: {command: [x]}", "write name: My-Web"),
-        ("name: a\nspec: {command: [ls, *.txt]}", "quote it, if it is a text"),
+        ("name: a\nspec: {command: [ls, *.txt]}", "put it in quotes"),
     ] {
         let error = error(text).to_string();
         assert!(error.contains(words), "{text}\n{error}");
