@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_model::ids::Revision;
-use quorate_tui::{CockpitRequest, LogLine, LogRequest, Msg, PlanPreview, PreviewLine};
+use quorate_tui::{CockpitRequest, CockpitSettings, LogLine, LogRequest, Msg, PlanPreview, PreviewLine};
 use quorate_view::{FailoverTrigger, OutlookQuery, Severity};
 
 use crate::fixtures::{self, healthy, node_id};
@@ -104,10 +104,10 @@ fn a_disk_problem_is_named_beside_its_node() {
 #[test]
 fn only_a_demos_own_cockpit_suggests_keys_and_only_for_a_minute() {
     let hint = "Try it: K c cuts a node off, m moves an instance, [ goes back in time";
-    assert!(!Keys::over(fixtures::healthy(), 80, 24).screen().contains(hint));
+    assert!(!Keys::over(healthy(), 80, 24).screen().contains(hint));
     let mut cockpit =
         Keys::new(80, 24, CockpitSettings { leaving_ends_all: true, ..CockpitSettings::default() });
-    cockpit.take(Msg::View(fixtures::healthy().into()));
+    cockpit.take(Msg::View(healthy().into()));
     assert!(cockpit.screen().contains(hint), "{}", cockpit.screen());
     cockpit.wait(60_000);
     assert!(!cockpit.screen().contains(hint));
