@@ -39,10 +39,10 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
                 describe(loss.instances.iter().find(|it| it.leaves_data).or(exclusive).unwrap_or(first));
             let all = if loss.unlisted > 0 { one.clone() } else { all };
             if leaves_data(loss) {
-                let marked = [format!("{one}, data stays"), "data stays".to_owned()]
+                let marked = [format!("{one}, loses data"), "loses data".to_owned()]
                     .map(|text| format!("{} {text}", glyphs.notice));
                 return (
-                    marked.into_iter().chain(["data stays", "data left"].map(str::to_owned)).collect(),
+                    marked.into_iter().chain(["loses data", "data left"].map(str::to_owned)).collect(),
                     TextRole::Notice,
                 );
             }
@@ -80,7 +80,7 @@ pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Displa
     let data = match instance.data {
         Some(DataFate::Empty) => ", without its data".to_owned(),
         Some(DataFate::OlderCopy { written_at }) => {
-            let from = written_at.map(|at| format!(" from {} UTC", format::date_time(at)));
+            let from = written_at.map(|at| format!(" from {}", format::date_time(at)));
             format!(", with an older copy of its data{}", from.unwrap_or_default())
         }
         None if instance.leaves_data => ", without its newest data".to_owned(),

@@ -117,8 +117,10 @@ pub(crate) fn summarize_split(app: &App, view: &ClusterView) -> Option<[Vec<Stri
         (false, true) => ("the majority side", "It has quorum"),
         (false, false) => ("the majority side", "It is electing a leader"),
         (true, true) => ("the minority side", "It is losing quorum"),
-        (true, false) if mine.voters * 2 == mine.voters_total => ("one of two halves", "It is read-only"),
-        (true, false) => ("the minority side", "It is read-only"),
+        (true, false) if mine.voters * 2 == mine.voters_total => {
+            ("one of two halves", "It accepts no changes")
+        }
+        (true, false) => ("the minority side", "It accepts no changes"),
     };
     // The verdict says what is left running only if no side has a quorum.
     let position = match view.verdict.sentence.split(". ").find(|part| part.starts_with("Everything ")) {
@@ -187,15 +189,15 @@ fn advise_minority(view: &ClusterView, mine: &Side<'_>, far: &Side<'_>) -> Vec<S
         ],
         None => {
             let missing = status.voters_needed.saturating_sub(status.voters_heard).max(1);
-            let missing = format::count_noun(missing as usize, "more voter");
+            let missing = format::count_noun(missing as usize, "voter");
             let with_log = mine.nodes.iter().filter(|node| !node.agent && !node.cell);
             let survivors: Vec<&str> = with_log.map(|node| node.name.as_str()).collect();
             let recover = format!("quorate raft recover --survivors {}", survivors.join(","));
             // The shortest line names no survivors, because a list that is cut off would be a wrong one.
             vec![
-                format!("Start or reconnect {missing}. If the others are lost for good, run: {recover}"),
-                format!("Start {missing}. Last resort: {recover}"),
-                format!("Start or reconnect {missing}. Last resort: quorate raft recover --help"),
+                format!("Bring {missing} back. Last resort, which may lose writes: {recover}"),
+                format!("Bring {missing} back. Risky last resort: {recover}"),
+                format!("Bring {missing} back. Risky last resort: quorate raft recover --help"),
             ]
         }
     }
@@ -217,17 +219,14 @@ fn advise_majority(app: &App, far: &Side<'_>, repair: &str) -> Vec<String> {
         format!("{repair}, or fence {name} now ({})", app.keymap.name_key(UiCommand::Fence))
     };
     // Fencing does not bring data along, so it must not be offered as if it cost nothing.
-    let service = held.parse::<SlotId>().ok().and_then(|slot| app.find_service(&slot.service));
-    let cluster_limit = app.view.as_ref().and_then(|view| view.cluster.max_loss);
-    match service.filter(|it| it.spec.state_dir.is_some()).map(|it| it.spec.extras.max_loss.or(cluster_limit))
-    {
-        Some(Some(MaxLoss::Nothing)) => vec![
+    match app.view.as_ref().and_then(|view| waits_for_data(view, held)) {
+        Some(true) => vec![
             format!(
                 "{repair}: {held} needs its data on {name}, so fencing alone will not start it elsewhere."
             ),
             format!("{repair}: {held} needs its data on {name}."),
         ],
-        Some(_) => vec![
+        Some(false) => vec![
             format!("{short} to start {held} elsewhere, WITHOUT its data on {name}."),
             format!("{short}: {held} restarts without its data."),
             format!("{repair}: the data of {held} are on {name}."),
@@ -240,8 +239,15 @@ fn advise_majority(app: &App, far: &Side<'_>, repair: &str) -> Vec<String> {
     }
 }
 
+/// True if an instance waits for its data when their node is lost, and false if it starts without them. `None` if it has
+/// no data.
+fn waits_for_data(view: &ClusterView, slot: &str) -> Option<bool> {
+    let spec = &view.services.get(&slot.parse::<SlotId>().ok()?.service)?.spec;
+    spec.state_dir.is_some().then(|| spec.extras.max_loss.or(view.cluster.max_loss) == Some(MaxLoss::Nothing))
+}
+
 /// Returns the most consequential thing that will happen automatically: a fencing, or else the soonest countdown.
-pub(crate) fn describe_next_event(view: &ClusterView, age_ms: u64) -> (String, TextRole) {
+pub(crate) fn describe_next_event(view: &ClusterView, age_ms: u64, width: u16) -> (String, TextRole) {
     let left = |ms: u64| match ms.saturating_sub(age_ms) {
         0 => "at any moment".to_owned(),
         ms => format!("in {}", format::time_left(ms)),
@@ -265,7 +271,18 @@ pub(crate) fn describe_next_event(view: &ClusterView, age_ms: u64) -> (String, T
             true => format!("{node} will be powered off {}, unless it answers", left(ms)),
             false => format!("The other side will probably power {node} off {}", left(ms)),
         };
-        return (text, TextRole::Warning);
+        let mut held = view.nodes.get(node).into_iter().flat_map(|node| &node.fencing.exclusive);
+        let loses_data = |slot: &&String| waits_for_data(view, slot) == Some(false);
+        let Some(slot) = held.find(loses_data) else { return (text, TextRole::Warning) };
+        let short = text.trim_end_matches(", unless it answers");
+        let warning = format!("{short}; {slot} then restarts without its data");
+        let prevention =
+            view.standing.quorum.then(|| format!("{warning}. To prevent it: :settings set fencing.auto=off"));
+        let texts: Vec<_> = prevention
+            .into_iter()
+            .chain([warning, format!("{short}; {slot} loses data"), text.clone()])
+            .collect();
+        return (format::first_fitting(&texts, width).to_owned(), TextRole::Warning);
     }
     let timed = view.countdowns.iter().filter(|it| !it.done).filter_map(|it| Some((it.in_ms?, it)));
     match timed.min_by_key(|(ms, _)| *ms) {

@@ -86,7 +86,7 @@ impl<'a> SplitPicture<'a> {
             (here, rest) = split_left(rest, width, 0);
             self.draw_side(canvas, here, side, residents, has_rule);
         }
-        let (text, role) = describe_next_event(self.view, self.app.view_age_ms());
+        let (text, role) = describe_next_event(self.view, self.app.view_age_ms(), below.width);
         let text = format::clean(&text);
         let place = centered_area(below, text.width().min(1_000) as u16 + 4, 1);
         if canvas.theme.has_shades() && role != TextRole::Dim {

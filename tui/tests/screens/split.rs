@@ -126,6 +126,11 @@ fn a_lost_node_gets_three_lines_that_say_what_fencing_does_to_its_data() {
         let screen = Keys::over(view, 120, 35).screen();
         let lines: Vec<&str> = screen.lines().collect();
         assert!(lines[1].contains("NODE LOST: no answer from n4 for 0:07."), "{screen}");
+        assert_eq!(
+            screen.contains("0:53; orders-db/0 then restarts without its data"),
+            max_loss == "all",
+            "{screen}"
+        );
         assert!(lines[2].contains("The cluster has quorum") && lines[3].contains(advice), "{screen}");
     }
 }
