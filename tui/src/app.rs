@@ -113,8 +113,8 @@ pub struct App {
     pub(crate) alerts: Vec<RowSubject>,
     /// True if the home screen shows the incident layout instead of the board.
     pub(crate) is_incident: bool,
-    /// True from the start of an incident until the first input. Meanwhile the cursor stays on the worst service, so
-    /// that its remedies are offered.
+    /// True from the start of the cockpit or of an incident until the next input. Meanwhile the cursor stays on the worst
+    /// service, so that its remedies are offered.
     follows_worst: bool,
     /// The extra rows for a bad verdict and its remedies stay until this time, so that the layout does not jump.
     pub(crate) unsettled_until_ms: u64,
@@ -201,7 +201,7 @@ impl App {
             last_shell_line: String::new(),
             alerts: Vec::new(),
             is_incident: false,
-            follows_worst: false,
+            follows_worst: true,
             unsettled_until_ms: 0,
             order_held_until_ms: 0,
             is_wide: false,
@@ -230,7 +230,7 @@ impl App {
         }
         if was_incident != self.is_incident && self.location.screen == ScreenId::Overview {
             self.location.focus = 0;
-            self.follows_worst = self.is_incident;
+            self.follows_worst |= self.is_incident;
         }
         if self.follows_worst {
             let services = self.table_mut(TableId::TopServices);
@@ -270,6 +270,10 @@ impl App {
                 );
             }
             Some(_) => {}
+        }
+        if self.follows_worst && self.alerts.iter().any(|it| matches!(it, RowSubject::Service(_))) {
+            let board = self.table_mut(TableId::Board);
+            (board.cursor, board.selected_id) = (0, None);
         }
         if let Some(name) = self.awaited_service.take_if(|name| view.services.contains_key(name)) {
             self.board.cursor.is_on_node = false;

@@ -112,3 +112,12 @@ fn only_a_demos_own_cockpit_suggests_keys_and_only_for_a_minute() {
     cockpit.wait(60_000);
     assert!(!cockpit.screen().contains(hint));
 }
+
+#[test]
+fn an_untouched_board_selects_the_service_that_gets_into_trouble() {
+    let mut cockpit = Keys::over(healthy(), 120, 40);
+    let mut view = healthy();
+    fixtures::edit_service(&mut view, "billing", |service| service.verdict.level = Severity::Warning);
+    cockpit.take(Msg::View(view.into()));
+    assert!(cockpit.screen().contains("── billing: "), "{}", cockpit.screen());
+}
