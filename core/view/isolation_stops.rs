@@ -110,8 +110,17 @@ fn isolation_outcome(
     let is_lift_unproven = !spec.may_run_without_lease()
         && ctx.state.are_deadlines_lifted(&claim.node)
         && now < lease_end + spec.isolation_grace() + ctx.state.cluster.settings.terms.kill_margin;
+    // Likewise, deadlines that were lifted before the last change of the settings return only with a renewal.
+    let is_return_unproven = !spec.may_run_without_lease()
+        && !ctx.state.are_deadlines_lifted(&claim.node)
+        && (!ctx.state.cluster.settings.autonomous_shutdown
+            || ctx
+                .state
+                .nodes
+                .get(&claim.node)
+                .is_some_and(|node| ctx.state.may_not_know_its_deadlines(node)));
     let is_own = claim.node == *ctx.me();
-    let observed = is_own && !is_lift_unproven;
+    let observed = is_own && !is_lift_unproven && !is_return_unproven;
     let of = |in_ms: Option<Millis>, done: bool, action: String, why: String| {
         let service = service.spec.name.to_string();
         let in_ms = in_ms.map(|left| left.0);
@@ -132,6 +141,9 @@ fn isolation_outcome(
     let kept_because = match spec.priority {
         Priority::Critical => Some("critical"),
         _ if spec.may_run_without_lease() => Some("on_isolation: keep"),
+        _ if is_own && is_return_unproven && killed == Millis(0) => {
+            Some("split_brain.autonomous_shutdown was off when its lease was last renewed")
+        }
         _ => ctx.state.are_deadlines_lifted(&claim.node).then_some("split_brain.autonomous_shutdown is off"),
     };
     match kept_because {
