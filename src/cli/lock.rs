@@ -150,7 +150,20 @@ async fn end_command(tether: Option<Tether>, spared: Vec<u32>) {
         print_progress(
             "waiting for processes of the command that cannot be killed; they probably run as another account",
         );
-        ending.await;
+        tokio::select! {
+            () = ending => {}
+            // The session is not closed, so the lock passes on only when it expires.
+            Ok(number) = wait_for_interrupt() => std::process::exit(128 + number),
+        }
+    }
+}
+
+async fn wait_for_interrupt() -> std::io::Result<i32> {
+    let mut interrupts = signal(SignalKind::interrupt())?;
+    let mut terminations = signal(SignalKind::terminate())?;
+    tokio::select! {
+        _ = interrupts.recv() => Ok(libc::SIGINT),
+        _ = terminations.recv() => Ok(libc::SIGTERM),
     }
 }
 
