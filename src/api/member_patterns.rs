@@ -39,8 +39,11 @@ pub(super) fn expand_pattern<'v>(
 ) -> Result<String, ApiError> {
     let values = BTreeSet::from_iter(values);
     // A value such as `c++` is matched literally, and `10.1.*` keeps its plain meaning.
+    let has_any_text = |part: &str| {
+        part.match_indices(".*").any(|(at, _)| !part[..at].ends_with(|c: char| c.is_ascii_digit()))
+    };
     let is_expression = pattern.split('|').any(|part| {
-        (part.contains(['^', '$', '[', '(', '{', '+', '?', '\\']) || part.contains(".*"))
+        (part.contains(['^', '$', '[', '(', '{', '+', '?', '\\']) || has_any_text(part))
             && !values.iter().any(|value| is_pattern_match(part, value))
     });
     if !is_expression {
@@ -59,4 +62,15 @@ pub(super) fn expand_pattern<'v>(
         return Err(ApiError::usage(message, "write a pattern with * in place of that character"));
     }
     Ok(if matching.is_empty() { pattern.to_owned() } else { matching.join("|") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_pattern_that_matches_nothing_is_no_regular_expression() {
+        assert_eq!(expand_pattern("1.2.*", ["1.20.0"]).unwrap(), "1.2.*");
+        assert_eq!(expand_pattern("web-.*", ["web-1", "db"]).unwrap(), "web-1");
+    }
 }
