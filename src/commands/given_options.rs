@@ -53,65 +53,83 @@ impl<'a> GivenCommand<'a> {
     }
 }
 
-/// Lets typed options override the environment, refuses contradictions, and returns the notes to print.
+/// Lets typed options override the environment, and returns the notes to print.
 pub(super) fn settle_options(cli: &mut Cli, matches: &ArgMatches) -> Result<Vec<&'static str>, ApiError> {
     let given = GivenCommand::find(matches);
     let names_cluster = given.is_typed("endpoint") || given.is_typed("context") || !cli.attach.is_empty();
-    if names_cluster && matches!(given.name.as_str(), "init" | "install" | "uninstall") {
+    // A note would come too late here: the wrong node would be gone.
+    if names_cluster && given.name == "uninstall" {
         return Err(ApiError::usage(
-            format!("`quorate {}` works only on this host; nothing was done", given.name),
+            "`quorate uninstall` works only on this host; nothing was done",
             "run it on the node's host, without --endpoint and --context",
         ));
     }
-    choose_cluster(cli, &given)?;
-    refuse_repeated_names(&given)?;
+    let notes = [
+        choose_cluster(cli, &given),
+        describe_repeated_name(&given),
+        describe_unused_option(&given, names_cluster),
+    ];
     let is_zero = |text: &&str| *text == "0" || text.parse::<Millis>().is_ok_and(|time| time.0 == 0);
     let zeros = ZERO_NOTES
         .iter()
         .filter(|(name, id, _)| *name == given.name && given.typed_values(id).iter().any(is_zero));
-    Ok(zeros.map(|(_, _, note)| *note).chain(describe_unused_option(&given, names_cluster)).collect())
+    Ok(zeros.map(|(_, _, note)| *note).chain(notes.into_iter().flatten()).collect())
 }
 
-/// A variable that was exported for one cluster must not redirect a command that names another.
-fn choose_cluster(cli: &mut Cli, given: &GivenCommand<'_>) -> Result<(), ApiError> {
-    let (global, has_context) = (&mut cli.global, given.is_typed("context"));
-    if given.is_typed("data_dir") {
-        if has_context {
-            return Err(ApiError::usage(
-                "--context and --data-dir each name a cluster",
-                "give only one of them",
-            ));
-        }
-        global.context = None;
+/// A variable that was exported for one cluster must not redirect a command that names another. Returns a note if it is
+/// not obvious which one wins.
+fn choose_cluster(cli: &mut Cli, given: &GivenCommand<'_>) -> Option<&'static str> {
+    let global = &mut cli.global;
+    let (has_context, has_data_dir) = (given.is_typed("context"), given.is_typed("data_dir"));
+    let inherits_endpoint = !global.endpoint.is_empty() && !given.is_typed("endpoint");
+    // A secret that is exported without an endpoint names no cluster, only who is asking.
+    let inherits_both = inherits_endpoint && global.secret_file.is_some() && !given.is_typed("secret_file");
+    let drops_both = inherits_both && (has_context || (has_data_dir && cli.attach.is_empty()));
+    let drops_endpoint = drops_both || (inherits_endpoint && (has_context || !cli.attach.is_empty()));
+    if drops_both {
+        global.secret_file = None;
     }
-    if (has_context || !cli.attach.is_empty()) && !given.is_typed("endpoint") {
+    if drops_endpoint {
         global.endpoint.clear();
     }
-    if has_context {
+    if has_data_dir && !has_context {
+        global.context = None;
+    }
+    // The cockpit would otherwise start or open the node in that folder.
+    if has_context && given.name.is_empty() {
         global.data_dir = None;
-        global.secret_file.take_if(|_| !given.is_typed("secret_file"));
     }
     global.endpoint.append(&mut cli.attach);
-    Ok(())
+    if has_context && has_data_dir {
+        Some("--context takes precedence over the endpoints and the secret in --data-dir")
+    } else if drops_both {
+        Some("QUORATE_ENDPOINT and QUORATE_SECRET_FILE are ignored, because an option names the cluster")
+    } else if has_data_dir && inherits_endpoint && !drops_endpoint {
+        Some("QUORATE_ENDPOINT takes precedence over the endpoints in --data-dir")
+    } else {
+        None
+    }
 }
 
-fn refuse_repeated_names(given: &GivenCommand<'_>) -> Result<(), ApiError> {
-    let repeated = match given.name.as_str() {
-        "settings set" | "group set" => given.find_repeated_name("changes"),
-        "gossip tags" => given.find_repeated_name("set").or_else(|| {
-            let mut set = given.typed_values("set").into_iter().filter_map(|it| Some(it.split_once('=')?.0));
-            set.find(|name| given.typed_values("remove").contains(name))
-        }),
-        _ => None,
+fn describe_repeated_name(given: &GivenCommand<'_>) -> Option<&'static str> {
+    let is_removed = |tag: &&str| {
+        tag.split_once('=').is_some_and(|(name, _)| given.typed_values("remove").contains(&name))
     };
-    let Some(name) = repeated else { return Ok(()) };
-    let remedy = match (given.name.as_str(), name) {
-        ("group set", "windows") => {
-            "give all windows in one value: windows='Sat 02:00-04:00; Sun 02:00-04:00'"
+    let id = match given.name.as_str() {
+        "settings set" | "group set" => "changes",
+        "gossip run" => "tag",
+        "gossip tags" if given.typed_values("set").iter().any(is_removed) => {
+            return Some("--remove has no effect on a tag that is also given a value");
         }
-        _ => "give it once",
+        "gossip tags" => "set",
+        _ => return None,
     };
-    Err(ApiError::usage(format!("{name:?} is given twice; nothing was changed"), remedy))
+    Some(match (given.name.as_str(), given.find_repeated_name(id)?) {
+        ("group set", "windows") => {
+            "only the last `windows` is used; give all windows in one value, separated by semicolons"
+        }
+        _ => "a name is given twice, and only its last value is used",
+    })
 }
 
 fn describe_unused_option(given: &GivenCommand<'_>, names_cluster: bool) -> Option<&'static str> {
@@ -121,15 +139,15 @@ fn describe_unused_option(given: &GivenCommand<'_>, names_cluster: bool) -> Opti
         "doctor" if names_cluster => {
             "doctor examines this host's node, whatever --endpoint or --context names"
         }
+        "init" | "install" if names_cluster => {
+            "this command sets up this host, whatever --endpoint or --context names"
+        }
         "node" if given.is_typed("data_dir") => "a node ignores --data-dir; set data_dir in its config file",
         "logs" if !given.is_typed("slots") && log_options.iter().any(|id| given.is_typed(id)) => {
             "the options apply only to the output of a service or an instance; name one from this list"
         }
         "job next" if given.is_typed("zone") && given.typed_values("what").iter().any(is_job_name) => {
             "--zone applies only to a schedule in quotes; a job has the time_zone of its file"
-        }
-        "gossip run" if given.find_repeated_name("tag").is_some() => {
-            "a tag is given twice, and only its last value is used"
         }
         "migrate" if given.typed_values("to") == [""] => "--to is empty, so the scheduler chooses the node",
         "publish" if given.typed_values("version") == [""] => {

@@ -44,11 +44,10 @@ fn a_filter_matches_what_a_row_says_and_no_match_is_not_an_empty_cluster() {
 fn an_option_that_cannot_take_effect_is_refused_or_gets_a_note() {
     let cluster = start_cluster();
     for (line, words) in [
-        ("settings set fencing.auto=off fencing.auto=on", "given twice"),
-        ("group set shop windows=Sat windows=Sun", "all windows in one value"),
-        ("gossip tags a=1 a=2", "given twice"),
-        ("gossip tags a=1 --remove a", "given twice"),
-        ("nodes --context other", "only one of them"),
+        ("group set shop windows=x windows=y", "all windows in one value"),
+        ("gossip tags a=1 a=2", "only its last value"),
+        ("gossip tags a=1 --remove a", "--remove has no effect"),
+        ("nodes --context other", "--context takes precedence"),
         ("uninstall --context other --dry-run", "only on this host"),
         ("logs web/0 --node nosuch", "quorate nodes"),
         ("node --check -c nosuch.yaml", "ignores --data-dir"),
@@ -59,6 +58,7 @@ fn an_option_that_cannot_take_effect_is_refused_or_gets_a_note() {
         cluster.expect_failure(line, words);
     }
     for (line, words) in [
+        ("settings set fencing.auto=on fencing.auto=off", "only its last value"),
         ("token create ann --role viewer --for 0s", "never expires"),
         ("join-token --for 0s", "already expired"),
         ("join-token --nodes 0", "no node can join"),
@@ -96,4 +96,10 @@ fn the_cluster_that_is_typed_wins_over_the_one_in_the_environment() {
     let login = serde_json::json!({"endpoints": [endpoint], "token": token});
     cluster.write_text("quorate/clusters/prod.json", &login.to_string());
     succeeds(&["--context", "prod", "nodes"], &[nowhere, ("QUORATE_SECRET_FILE", "nosuch")]);
+    let exported = [nowhere, ("QUORATE_SECRET_FILE", "nosuch")];
+    succeeds(&["--data-dir", cluster.data(0).to_str().unwrap(), "nodes"], &exported);
+    succeeds(&["--data-dir", "nosuch", "--context", "prod", "nodes"], &[]);
+    let expired = serde_json::json!({"endpoints": [endpoint], "token": "expired"});
+    cluster.write_text("quorate/clusters/prod.json", &expired.to_string());
+    succeeds(&["--context", "prod", "nodes"], &[("QUORATE_SECRET_FILE", file.to_str().unwrap())]);
 }
