@@ -1,5 +1,5 @@
 """The import that programs written for QCluster use."""
 
-from quorate import QCluster
+from quorate.qcluster import StandaloneQCluster as QCluster
 
 __all__ = ["QCluster"]

@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import ssl
 import time
 import urllib.parse
@@ -49,7 +50,7 @@ def _parse_node(node: str, scheme: str) -> urllib.parse.SplitResult:
     with contextlib.suppress(ValueError):
         url = urllib.parse.urlsplit(node if "://" in node else f"{scheme}://{node}")
         if url.scheme in ("http", "https") and url.hostname and url.port != 0 and " " not in node:
-            return url
+            return url._replace(path=re.sub(r"/api/v1/*$", "", url.path))
     raise Refused(f"{node!r} is not the address of a node; write HOST:PORT or a URL, and separate several by commas")
 
 

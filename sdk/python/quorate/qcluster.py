@@ -15,10 +15,9 @@ class QCluster(Session):
     """Joins `group`; without one that of QUORATE_GROUP, else its own service, else "qcluster".
 
     The group is never made of the peers' names: two files that differ by a peer would then elect two leaders.
-
-    If no cluster is named, the program runs a node of its own on `listen_port`, which forms a cluster with those of its
-    peers. Peers on other hosts need the same `secret`, or QCLUSTER_SECRET.
     """
+
+    _may_run_node = False
 
     def __init__(
         self,
@@ -36,8 +35,12 @@ class QCluster(Session):
         self.listen_host, self.listen_port = listen_host, int(listen_port)
         self._peers = {peer.get("identifier"): peer for peer in peers}
         self._node = None
-        if options.get("client") or os.environ.get("QUORATE_HTTP") or os.environ.get("QUORATE_API_TOKEN"):
-            group = group or os.environ.get("QUORATE_GROUP") or os.environ.get("QUORATE_SERVICE")
+        has_peers = any(peer.get("identifier") != identifier for peer in peers)
+        named_group = group or os.environ.get("QUORATE_GROUP") or os.environ.get("QUORATE_SERVICE")
+        names_cluster = options.get("client") or os.environ.get("QUORATE_HTTP") or "QUORATE_API_TOKEN" in os.environ
+        # A group without peers has its other members in a cluster. With a node of its own, each of them would lead.
+        if not self._may_run_node or names_cluster or (named_group and not has_peers):
+            group = named_group
         else:
             me = Peer(identifier, listen_host, self.listen_port)
             self._node = OwnNode(me, _list_other_peers(identifier, peers), secret or os.environ.get("QCLUSTER_SECRET"))
@@ -71,6 +74,16 @@ class QCluster(Session):
         # The node reports by itself why it is not ready.
         if not self._node or self._node.client:
             super()._report_failure(error)
+
+
+class StandaloneQCluster(QCluster):
+    """The class that `from qcluster import QCluster` gives.
+
+    If no cluster is named, the program runs a node of its own on `listen_port`, which forms a cluster with those of its
+    peers. Peers on other hosts need the same `secret`, or QCLUSTER_SECRET.
+    """
+
+    _may_run_node = True
 
 
 def _list_other_peers(identifier: str, peers: list[Json]) -> list[Peer]:

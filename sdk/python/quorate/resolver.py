@@ -69,9 +69,18 @@ class Resolver:
     def endpoints(self) -> list[Endpoint]:
         return self._read_listing().endpoints
 
+    @endpoints.setter
+    def endpoints(self, endpoints: list[Endpoint]) -> None:
+        """The next answer of a node replaces what is set here."""
+        self._listing = self._read_listing()._replace(endpoints=endpoints)
+
     @property
     def is_stale(self) -> bool:
         return self._read_listing().is_stale or self._is_closed
+
+    @is_stale.setter
+    def is_stale(self, is_stale: bool) -> None:
+        self._listing = self._read_listing()._replace(is_stale=is_stale)
 
     def pick_endpoint(self, near: object = None) -> Endpoint | None:
         """Each in turn; or the same one for the key `near`, for as long as that is listed. None if there is none."""
@@ -132,7 +141,7 @@ class Resolver:
             self._client.switch_node()
             # A node that is cut off may know less than was known here.
             if not endpoints or (self._was_current and known.endpoints):
-                listing = known._replace(is_stale=True)
+                listing = self._listing._replace(is_stale=True)
         self._was_current |= not listing.is_stale
         self._listing = listing
 

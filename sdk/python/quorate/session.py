@@ -33,6 +33,16 @@ class Leader(NamedTuple):
 
 _NOTHING_KNOWN: Json = {"is_leader": False, "leader": None, "attempts": []}
 
+_open_sessions: dict[int, Session] = {}
+
+
+@atexit.register
+def _close_open_sessions() -> None:
+    """Exit handlers run in reverse order, so those that a program registers after the import still have their sessions."""
+    with contextlib.ExitStack() as closing:
+        for session in _open_sessions.copy().values():
+            closing.callback(session.close)
+
 
 def _read_clock() -> float:
     """A clock that goes on while the host is suspended, which time.monotonic() does not."""
@@ -87,7 +97,7 @@ class Session:
         with contextlib.suppress(Unavailable):
             self._open_session()
         threading.Thread(target=self._keep_renewing, name=f"quorate {group}", daemon=True).start()
-        atexit.register(self.close)
+        _open_sessions[id(self)] = self
 
     @property
     def is_stale(self) -> bool:
@@ -120,7 +130,7 @@ class Session:
         """Leaves; the next candidate leads at once."""
         if os.getpid() != self._pid:
             return
-        atexit.unregister(self.close)
+        _open_sessions.pop(id(self), None)
         with self._changed:
             self._is_closed = True
             session, self._id = self._id, None

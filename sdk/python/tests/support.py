@@ -32,12 +32,14 @@ class FakeNode:
     def __init__(self, answer):
         self.answer, self.calls, self.is_open = answer, [], threading.Event()
         self.is_open.set()
+        self.is_holding = False
         node = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self):
                 node.calls.append((self.path, json.loads(self.rfile.read(int(self.headers["content-length"] or 0)) or "{}")))
-                node.is_open.wait()
+                while not node.is_open.wait(0.02):
+                    node.is_holding = True
                 time.sleep(0.02)
                 code, body = node.answer
                 self.wfile.write(f"HTTP/1.0 {code} \r\n\r\n{body if isinstance(body, str) else json.dumps(body)}".encode())

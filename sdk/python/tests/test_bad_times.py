@@ -81,6 +81,29 @@ class BadTimes(unittest.TestCase):
         subprocess.run([sys.executable, "-c", script], stderr=subprocess.DEVNULL)
         self.assertEqual(node.bodies("session/close"), [{"session": "s"}])
 
+    def test_an_exit_handler_that_is_older_than_the_session_still_leads(self):
+        script = (
+            "import atexit, quorate as q; atexit.register(lambda: print(s.is_leader()));"
+            f"s = q.Session('g', ttl=60, client=q.Client('{FakeNode(status()).address}', 't')); s.wait_until_leader(60)"
+        )
+        self.assertEqual(subprocess.check_output([sys.executable, "-c", script]), b"True\n")
+
+    def test_an_address_may_end_in_the_path_of_the_api(self):
+        node = FakeNode(status())
+        for path in ["/api/v1", "/under/api/v1/"]:
+            Client(f"http://{node.address}{path}", "token").call_node("caller")
+        self.assertEqual([path for path, _ in node.calls], ["/api/v1/caller", "/under/api/v1/caller"])
+
+    def test_a_program_may_drop_an_endpoint_until_the_next_answer(self):
+        node = FakeNode(listing("dead", "b"))
+        resolver = self.resolve(node)
+        node.is_open.clear()
+        await_true(lambda: node.is_holding)
+        resolver.endpoints, resolver.is_stale = resolver.endpoints[1:], True
+        self.assertEqual(([it.id for it in resolver.endpoints], resolver.is_stale), (["b"], True))
+        node.is_open.set()
+        await_true(lambda: len(resolver.endpoints) == 2 and not resolver.is_stale)
+
     def test_wrong_settings_are_refused_without_showing_the_token(self):
         for nodes, token in [("a:1 b:1", "t"), ("a:1;b:1", "t"), ("tcp://a:1", "t"), ("a:1", "hidden\nmore")]:
             with self.assertRaises(Refused) as raised:

@@ -8,7 +8,9 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
+import quorate
 from qcluster import QCluster
 from quorate import Refused
 from quorate._invitations import Invitations, Peer, Presence, derive_key
@@ -80,6 +82,13 @@ class WithoutCluster(unittest.TestCase):
             self.assertIs(Invitations(caller, [b], derive_key(secret)).greet(b, self.fail), Presence.BUSY)
         Invitations(a, [b], derive_key("right")).greet(b, lambda: "token")
         self.assertEqual(await_true(lambda: waiting.token), "token")
+
+    def test_a_program_that_lacks_the_token_of_its_cluster_does_not_found_another(self):
+        self.assertRaisesRegex(Refused, "QUORATE_API_TOKEN", quorate.QCluster, "a")
+        self.assertRaisesRegex(Refused, "QUORATE_API_TOKEN", QCluster, "a", group="billing")
+        for variables in [{"QUORATE_GROUP": "billing"}, {"QUORATE_SERVICE": "billing"}, {"QUORATE_API_TOKEN": ""}]:
+            with mock.patch.dict(os.environ, variables):
+                self.assertRaisesRegex(Refused, "QUORATE_API_TOKEN", QCluster, "a")
 
     def test_a_program_without_peers_leads_and_an_incomplete_peer_is_refused(self):
         self.assertRaisesRegex(Refused, "needs an identifier", QCluster, "a", peers=[{"identifier": "b"}])
