@@ -1,7 +1,8 @@
 """Brings a join token to a peer that has no node yet. Such a peer waits on the port that its node will use.
 
-One connection carries a greeting, its answer, and perhaps a token. Each message is encrypted and authenticated with the
-peers' secret, and is bound to the message before it, so that a recorded one is of no use.
+One connection carries a greeting, its answer, and a confirmation that may hold a token. Each message has a random nonce,
+is encrypted and then authenticated with the peers' secret, and is bound to the message before it. Only the greeting could
+be a recording, so it has no effect until it is confirmed.
 """
 
 from __future__ import annotations
@@ -36,7 +37,8 @@ class Presence(enum.Enum):
 
 
 def derive_key(secret: str) -> bytes:
-    return hashlib.pbkdf2_hmac("sha256", secret.encode(), b"quorate qcluster invitations", 50_000, 64)
+    """Slow on purpose: whoever receives a greeting can test guesses of the secret against it."""
+    return hashlib.pbkdf2_hmac("sha512", secret.encode(), b"quorate qcluster invitations", 210_000, 64)
 
 
 class _Channel:
@@ -74,9 +76,14 @@ class _Channel:
 
 
 class Invitations:
-    """Both ends of the exchange. `advertised` is this peer as the others' configurations name it."""
+    """Both ends of the exchange. `advertised` is this peer as the others' configurations name it.
 
-    def __init__(self, me: Peer, peers: list[Peer], key: bytes) -> None:
+    `is_key_shared` says that the account's other applications have the same key. Their peers may have the same
+    identifiers too, so only the port shows that a greeting was relayed from one of them.
+    """
+
+    def __init__(self, me: Peer, peers: list[Peer], key: bytes, is_key_shared: bool = False) -> None:
+        self._is_key_shared = is_key_shared
         self._me, self._peers, self._key = me, {peer.identifier: peer for peer in peers}, key
         self.advertised = me
         self.token: str | None = None
@@ -91,9 +98,8 @@ class Invitations:
         with connection, contextlib.suppress(OSError, ValueError):
             channel = _Channel(connection, self._key)
             channel.send({"from": self._me.identifier, "to": peer})
-            self._read_greeting(channel)
-            if make_token:
-                channel.send({"token": make_token()})
+            _, self.advertised = self._read_greeting(channel)
+            channel.send({"token": make_token() if make_token else None})
             return Presence.WAITING
         return Presence.BUSY
 
@@ -115,17 +121,20 @@ class Invitations:
             thread.join()
             listener.close()
 
-    def _read_greeting(self, channel: _Channel) -> Peer:
+    def _read_greeting(self, channel: _Channel) -> tuple[Peer, Peer]:
+        """Returns the sender, and this peer as the sender knows it."""
         greeting = channel.receive()
-        if greeting["from"] not in self._peers or greeting["to"][0] != self._me.identifier:
+        addressee = Peer(*greeting["to"])
+        is_relayed = self._is_key_shared and addressee.port != self._me.port
+        if greeting["from"] not in self._peers or addressee.identifier != self._me.identifier or is_relayed:
             raise ValueError("the peer belongs to another application")
-        self.advertised = Peer(*greeting["to"])
-        return self._peers[greeting["from"]]
+        return self._peers[greeting["from"]], addressee
 
     def _answer_greetings(self, listener: socket.socket) -> None:
         while self._listener:
             with contextlib.suppress(OSError, ValueError), listener.accept()[0] as connection:
                 if not self.token:
                     channel = _Channel(connection, self._key)
-                    channel.send({"from": self._me.identifier, "to": self._read_greeting(channel)})
-                    self.token = channel.receive()["token"]
+                    sender, addressee = self._read_greeting(channel)
+                    channel.send({"from": self._me.identifier, "to": sender})
+                    self.advertised, self.token = addressee, channel.receive()["token"]

@@ -82,8 +82,8 @@ class OwnNode:
             raise Refused("a program with peers needs an identifier and a listen_port")
         if not secret and not (is_local and _is_loopback(me.host)):
             raise Refused("peers beyond loopback need a shared secret; set QCLUSTER_SECRET to the same random text for each")
-        if secret and len(secret.strip()) < 16:
-            raise Refused("the peers' secret has fewer than 16 characters; create one with `openssl rand -hex 32`")
+        if secret and len(secret.strip()) < 32:
+            raise Refused("the peers' secret has fewer than 32 characters; create one with `openssl rand -hex 32`")
         binary = shutil.which(os.environ.get("QCLUSTER_BINARY") or "quorate")
         if not binary:
             raise Refused("the program `quorate` was not found; install it in PATH, or set QCLUSTER_BINARY to its path")
@@ -91,7 +91,8 @@ class OwnNode:
         self._binary, self._me, self._peers = os.path.abspath(binary), me, peers
         self._majority = (len(peers) + 1) // 2 + 1
         self._folder = root / f"{_name_node(me)}-{_digest([me, sorted(peers)])}"
-        self._invitations = Invitations(me, peers, derive_key((secret or _load_local_secret(root)).strip()))
+        key = derive_key((secret or _load_local_secret(root)).strip())
+        self._invitations = Invitations(me, peers, key, is_key_shared=not secret)
         self._await_free_port()
         self.client: Client | None = None
         self._complaint, self._progress_at = "", time.monotonic()

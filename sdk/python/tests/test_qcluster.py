@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -13,7 +14,7 @@ from unittest import mock
 import quorate
 from qcluster import QCluster
 from quorate import Refused
-from quorate._invitations import Invitations, Peer, Presence, derive_key
+from quorate._invitations import Invitations, Peer, Presence, _Channel, derive_key
 from support import await_true
 
 PORTS = {name: int(os.environ["TEST_PORTS"].split(",")[at]) for at, name in enumerate("abc")}
@@ -62,7 +63,7 @@ class WithoutCluster(unittest.TestCase):
 
     def test_peers_that_share_only_a_secret_take_in_a_late_one_and_one_that_lost_its_folder(self):
         def start(name, folder):
-            self.start(name, QCLUSTER_DIR=str(self.folder / folder), QCLUSTER_SECRET="the secret of these three")
+            self.start(name, QCLUSTER_DIR=str(self.folder / folder), QCLUSTER_SECRET="the secret that these three peers share")
 
         start("b", "1")
         start("c", "2")
@@ -83,6 +84,22 @@ class WithoutCluster(unittest.TestCase):
         Invitations(a, [b], derive_key("right")).greet(b, lambda: "token")
         self.assertEqual(await_true(lambda: waiting.token), "token")
 
+    def test_a_greeting_that_is_unconfirmed_or_meant_for_another_port_changes_nothing(self):
+        a, b, key = Peer("a", "127.0.0.1", PORTS["a"]), Peer("b", "127.0.0.1", PORTS["b"]), os.urandom(64)
+        waiting = Invitations(b, [a], key, is_key_shared=True)
+        waiting.start_waiting()
+        self.addCleanup(waiting.stop_waiting)
+
+        def greet(to):
+            with socket.create_connection(b[1:]) as connection:
+                channel = _Channel(connection, key)
+                channel.send({"from": "a", "to": to})
+                return channel.receive()
+
+        self.assertEqual(greet(b._replace(host="127.0.0.2"))["from"], "b")
+        self.assertRaises(ValueError, greet, b._replace(port=PORTS["c"]))
+        self.assertEqual(waiting.advertised, b)
+
     def test_a_program_that_lacks_the_token_of_its_cluster_does_not_found_another(self):
         self.assertRaisesRegex(Refused, "QUORATE_API_TOKEN", quorate.QCluster, "a")
         self.assertRaisesRegex(Refused, "QUORATE_API_TOKEN", QCluster, "a", group="billing")
@@ -92,6 +109,6 @@ class WithoutCluster(unittest.TestCase):
 
     def test_a_program_without_peers_leads_and_an_incomplete_peer_is_refused(self):
         self.assertRaisesRegex(Refused, "needs an identifier", QCluster, "a", peers=[{"identifier": "b"}])
-        self.assertRaisesRegex(Refused, "16 characters", QCluster, "a", secret="short")
+        self.assertRaisesRegex(Refused, "32 characters", QCluster, "a", secret="short")
         with QCluster() as cluster:
             self.assertTrue(cluster.wait_until_leader(60))
