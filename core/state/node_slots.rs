@@ -17,6 +17,7 @@ impl NodeRecord {
         let facts = &self.facts;
         !self.witness
             && !facts.is_cell()
+            && (self.keeps_log() || !spec.extras.assets.has_templates())
             && spec.placement.constraints.iter().all(|rule| rule.is_met(facts.node.as_str(), &facts.labels))
     }
 }
@@ -25,6 +26,15 @@ impl State {
     /// The only node on which this slot may run, if its service runs on every node.
     pub fn bound_node(&self, slot: &SlotId) -> Option<&NodeId> {
         self.node_slots.get(&slot.service)?.get(&slot.ordinal)
+    }
+
+    /// True if the slot is bound to a node, and has never had a claim.
+    pub fn is_bound_and_unused(&self, slot: &SlotId) -> bool {
+        self.bound_node(slot).is_some()
+            && self
+                .slots
+                .get(slot)
+                .is_some_and(|record| record.claims.is_empty() && record.last_ended.is_none())
     }
 
     /// The slots that a service should have now, including those whose work has finished.

@@ -1,6 +1,7 @@
 //! Queries about the relations between services: who names whom, and which running instances break a relation.
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::spec::ServiceSpec;
 
 use crate::{Claim, ServiceRecord, State, slot_range};
 
@@ -56,6 +57,15 @@ impl State {
     /// True if a drain moves this slot by a migration of its own, and so counts it.
     pub fn moves_by_itself(&self, slot: &SlotId) -> bool {
         self.bound_node(slot).is_none() && self.find_carrier(&slot.service).is_none()
+    }
+
+    /// False if a non-admin's service merely starts after an admin's. It then delays neither its stop nor its deletion.
+    pub fn may_hold_up(&self, dependant: &ServiceSpec, name: &ServiceName) -> bool {
+        let relations = dependant.relations();
+        !dependant.extras.restricted
+            || relations.needs.contains(name)
+            || relations.is_with(name)
+            || self.services.get(name).is_some_and(|other| other.spec.extras.restricted)
     }
 
     /// All claims of a service, by slot.

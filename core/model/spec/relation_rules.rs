@@ -49,8 +49,9 @@ fn measure_chain<'a>(
 ) -> Result<usize, RelationError> {
     if let Some(first) = path.iter().position(|other| other.name == spec.name) {
         path.push(spec);
-        let describe = |pair: &[&ServiceSpec]| {
-            format!("{} {}", pair[0].name, pair[0].relations().describe(&pair[1].name))
+        let describe = |pair: &[&ServiceSpec]| match &pair[0].extras.address_of {
+            Some(owner) => format!("{} follows {owner}", pair[0].name),
+            None => format!("{} {}", pair[0].name, pair[0].relations().describe(&pair[1].name)),
         };
         let links: Vec<String> = path[first..].windows(2).map(describe).collect();
         let because = format!("{} could never start, because of a cycle: {}", spec.name, links.join(", "));
@@ -69,7 +70,8 @@ fn measure_chain<'a>(
     }
     path.push(spec);
     let mut length = 1;
-    for other in spec.relations().required().filter_map(find) {
+    // An address holder is placed only beside a healthy instance of its owner.
+    for other in spec.relations().required().chain(&spec.extras.address_of).filter_map(find) {
         length = length.max(1 + measure_chain(other, find, path, lengths)?);
     }
     path.pop();

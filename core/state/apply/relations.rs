@@ -37,7 +37,7 @@ impl EntryApplier<'_> {
     }
 
     /// Judges a file as a whole, so the order of its services does not matter.
-    fn check_deployed_relations(&self, specs: &[Arc<ServiceSpec>]) -> Result<(), Rejection> {
+    pub(super) fn check_deployed_relations(&self, specs: &[Arc<ServiceSpec>]) -> Result<(), Rejection> {
         let state = &*self.state;
         let deployed: BTreeMap<&ServiceName, &ServiceSpec> =
             specs.iter().map(|spec| (&spec.name, &**spec)).collect();
@@ -73,8 +73,11 @@ impl EntryApplier<'_> {
     }
 
     fn check_not_required(&self, name: &ServiceName) -> Result<(), Rejection> {
-        let mut others =
-            self.state.referrers_of(name).filter(|other| !other.deleting).map(|other| &other.spec);
+        let mut others = self
+            .state
+            .referrers_of(name)
+            .filter(|other| !other.deleting && self.state.may_hold_up(&other.spec, name))
+            .map(|other| &other.spec);
         others.find(|other| other.relations().required().any(|it| it == name)).map_or(Ok(()), |other| {
             Err(refused(
                 format!("{} {}, so {name} cannot be deleted", other.name, other.relations().describe(name)),

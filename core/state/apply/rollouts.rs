@@ -235,6 +235,7 @@ impl EntryApplier<'_> {
         let old = self.require_live_service(name)?;
         let spec = self.state.spec_for_rollback(name, to)?;
         self.check_spec(&spec, old.exclusive)?;
+        self.check_deployed_relations(std::slice::from_ref(&spec))?;
         if old.spec.has_same_instance_spec(&spec) {
             return self.redeploy_service(&spec, old.exclusive, old, ROLLBACK_CAUSE);
         }

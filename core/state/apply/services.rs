@@ -142,6 +142,7 @@ impl EntryApplier<'_> {
             &record,
         );
         self.check_spec(&spec, record.exclusive)?;
+        self.check_deployed_relations(std::slice::from_ref(&spec))?;
         if spec.holds_addresses() != record.spec.holds_addresses() {
             record.version = Version(record.version.0 + 1);
         }

@@ -259,3 +259,18 @@ fn a_chain_cannot_grow_past_its_limit_at_either_end() {
     world.assert_refused(file(&["s33; after: s32"]), "more than 32");
     world.assert_refused(file(&["s1; after: s0"]), "more than 32");
 }
+
+#[test]
+fn no_address_holder_rollback_or_scaling_gets_round_the_rules() {
+    let mut world = World::running(&["web; replicas: 2; address: 10.0.0.50", "disk"]);
+    world.assert_refused(
+        file(&["web; replicas: 2; address: 10.0.0.50; after: web.address"]),
+        "web.address follows web",
+    );
+    world.play(file(&[
+        "disk; priority: critical",
+        "app; priority: critical; needs: disk; placement: {with: disk, spread: require}",
+    ]));
+    world.assert_refused(Command::RollBack { service: "disk".parse().unwrap(), to: None }, "would stop disk");
+    world.assert_refused(Command::Scale { service: "app".parse().unwrap(), replicas: 2 }, "different nodes");
+}
