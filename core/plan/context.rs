@@ -21,6 +21,7 @@ use quorate_state::{
 
 use crate::capacity::{ClaimedCapacity, ReservedCapacity};
 use crate::ranking::NodeRankings;
+use crate::relations::node_filter::has_never_fitted;
 
 /// The slots and nodes that a pass examines.
 #[derive(Clone, Copy)]
@@ -442,7 +443,8 @@ impl<'a> PlanContext<'a> {
         let others = || {
             self.slots_of(&slot.service).filter(|(id, _)| *id != slot && self.state.is_replica(service, id))
         };
-        let is_available_or_finished = |id: &SlotId| self.is_available(id) || self.is_finished(id);
+        let is_available_or_finished =
+            |id: &SlotId| self.is_available(id) || self.is_finished(id) || has_never_fitted(self, id);
         let healthy_count = others().filter(|(id, _)| is_available_or_finished(id)).count();
         let minimum = (wanted - may_miss) as usize;
         if healthy_count >= minimum {

@@ -84,7 +84,7 @@ fn explain_claim(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceReco
         }
         Some(NodeVerdict::Alive) | None if claim.stop.is_none() => {
             // An instance that only waits for its dependants to stop has nothing else to explain.
-            if !(ctx.is_leaving(slot, claim) && ctx.is_healthy(slot, claim)) {
+            if !(ctx.state.referrers.contains_key(&slot.service) && ctx.is_healthy(slot, claim)) {
                 explain_instance(ctx, slot, service, claim);
             }
         }

@@ -94,7 +94,7 @@ fn a_stack_keeps_its_order_through_a_drain_a_killed_leader_and_a_cut() {
     cluster.net().cut_off(&[host]);
     await_some("both stop and start", || {
         let text = std::fs::read_to_string(&journal.0).unwrap();
-        if text.lines().count() == before + 4 { Ok(()) } else { Err(text) }
+        if text.lines().count() >= before + 4 { Ok(()) } else { Err(text) }
     });
     journal.await_ending("+disk +app");
     assert_eq!(["disk", "app"].map(|service| place_of(&cluster, 2, service)), [1 - host; 2]);

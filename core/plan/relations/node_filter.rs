@@ -187,3 +187,12 @@ pub(crate) fn rejoin_companions(
         })
     })
 }
+
+/// True if the slot is bound to a node that refuses it and has never run it. The other instances do not wait for such a
+/// slot. One that has run still counts as missing, or a version that fits nowhere would replace them all.
+pub(crate) fn has_never_fitted(ctx: &PlanContext<'_>, slot: &SlotId) -> bool {
+    ctx.state.is_bound_and_unused(slot)
+        && ctx.service_record(&slot.service).is_some_and(|service| {
+            choose_node(ctx, &PlacementRequest::anywhere(slot, &service.spec)).is_err()
+        })
+}

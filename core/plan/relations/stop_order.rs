@@ -1,8 +1,10 @@
 //! Stops dependants before the service that they need, and stops the instances that break a relation.
 
-use quorate_model::ids::SlotId;
+use std::collections::BTreeSet;
+
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
 use quorate_state::plan_report::{Subject, WaitCause};
-use quorate_state::{BrokenRelation, Claim, State};
+use quorate_state::{BrokenRelation, Claim, ServiceRecord, State};
 
 use super::start_order::explain_unmet;
 use super::wait_for;
@@ -44,12 +46,24 @@ pub(crate) fn stop_dependants(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &
             .claims_of(name)
             .any(|(other, its)| (!is_local || its.node == claim.node) && ctx.is_staying(other, its))
     };
+    // A hold may last for days, so no other dependant is stopped, or kept from starting, before it has ended.
+    let affected =
+        list_needing(state, name).filter(|other| !remains(ctx, other.spec.relations().is_with(name)));
+    let affected = affected.map(|other| (other, other.spec.relations().is_with(name))).collect();
+    if let Some(hold) = find_hold(ctx, affected, &claim.node) {
+        ctx.leaving.remove(&key);
+        return Some(hold);
+    }
+    let is_stopped = ctx.service_record(name).is_some_and(|service| service.wanted_count() == 0);
     let mut cause = None;
     for dependant in state.referrers_of(name) {
         let (other, relations) = (&dependant.spec.name, dependant.spec.relations());
         let is_local = relations.is_with(name);
         // `after` stops nothing, but of two services that are both stopped, the later one stops first.
-        let is_stopped_too = relations.after.contains(name) && dependant.wanted_count() == 0;
+        let is_stopped_too = is_stopped
+            && relations.after.contains(name)
+            && dependant.wanted_count() == 0
+            && state.may_hold_up(&dependant.spec, name);
         if !(relations.needs.contains(name) || is_stopped_too) || remains(ctx, is_local) {
             continue;
         }
@@ -78,6 +92,37 @@ pub(crate) fn stop_dependants(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &
     }
     ctx.leaving.insert(key, cause.clone());
     cause
+}
+
+fn list_needing<'a>(state: &'a State, name: &'a ServiceName) -> impl Iterator<Item = &'a ServiceRecord> {
+    state.referrers_of(name).filter(move |other| other.spec.relations().needs.contains(name))
+}
+
+/// Finds a hold among these services and all that need them. The flag says that only the instances on `node` would stop.
+fn find_hold<'a>(
+    ctx: &PlanContext<'a>,
+    mut next: Vec<(&'a ServiceRecord, bool)>,
+    node: &NodeId,
+) -> Option<WaitCause> {
+    let mut seen = BTreeSet::new();
+    while let Some((service, is_local)) = next.pop() {
+        let name = &service.spec.name;
+        let would_stop = ctx
+            .state
+            .claims_of(name)
+            .any(|(slot, claim)| (!is_local || claim.node == *node) && ctx.is_staying(slot, claim));
+        if !would_stop || !seen.insert((name, is_local)) {
+            continue;
+        }
+        if let Some(hold) = explain_hold(ctx.state, name) {
+            return Some(hold);
+        }
+        next.extend(
+            list_needing(ctx.state, name)
+                .map(|other| (other, is_local && other.spec.relations().is_with(name))),
+        );
+    }
+    None
 }
 
 /// Stops an instance once its dependants have stopped, and reports the wait until then.

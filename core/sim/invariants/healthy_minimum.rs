@@ -59,6 +59,7 @@ impl MinimumChecker {
                 .filter(|other| {
                     other != *slot
                         && state.is_slot_wanted(other)
+                        && !state.is_bound_and_unused(other)
                         && !is_finished_by(plan, other)
                         && (stopped.contains(other) || !self.has_run_lately(other, leader, hosts, now_us))
                 })

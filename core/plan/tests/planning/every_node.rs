@@ -58,3 +58,11 @@ fn a_counted_service_keeps_its_instances_when_it_changes_to_every_node_and_back(
     assert_eq!(world.at("agent/2"), "n1");
     assert_eq!(world.play(file(&["agent; replicas: 2"])), "!agent/2 -agent/2");
 }
+
+#[test]
+fn a_node_on_which_it_never_fitted_holds_up_no_drain_or_rollout() {
+    let mut world =
+        World::running(&["a; resources: {cpu: 4}", "agent; replicas: every_node; resources: {cpu: 1}"]);
+    assert_eq!(world.play(restart("agent")), "!agent/1 -agent/1 +agent/1 !agent/2 -agent/2 +agent/2");
+    assert_eq!(world.play(drain("n2")), "!agent/1 -agent/1");
+}

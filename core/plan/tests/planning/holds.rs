@@ -24,6 +24,14 @@ fn drains_rollouts_and_needed_services_wait_for_the_hold() {
 }
 
 #[test]
+fn no_dependant_stops_while_another_one_is_held() {
+    let mut world = World::running(&["db", "api; needs: db", "web; needs: db", "report; needs: web"]);
+    world.ask(hold("report", 1_000));
+    assert_eq!(world.play(restart("db")), "");
+    assert_eq!(world.play(restart("api")), "!api/0 -api/0 +api/0");
+}
+
+#[test]
 fn a_held_service_fails_over_only_when_its_newest_hold_expires() {
     let mut world = World::running(&["web; replicas: 2"]);
     world.ask(hold("web", 1_000));
