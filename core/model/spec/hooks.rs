@@ -11,6 +11,8 @@ use crate::units::{BootMs, Millis};
 const MAX_HOOKS: usize = 16;
 const DEFAULT_TIMEOUT: Millis = Millis(60_000);
 const MAX_TIMEOUT: Millis = Millis(3_600_000);
+/// Nothing but the end of the lease interrupts `after_stop`, and drains and preemptions wait for it.
+const MAX_TIME_AFTER: Millis = Millis(600_000);
 
 /// The commands around an instance's program.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +88,15 @@ pub(super) fn parse_hooks(service: &Fields<'_>, workload: &Workload) -> Option<H
             ),
         Some(field) => field.parse_list(MAX_HOOKS)?.iter().map(parse_hook).collect(),
     });
-    Some(Hooks { before_start: before_start?, after_stop: after_stop? })
+    let hooks = Hooks { before_start: before_start?, after_stop: after_stop? };
+    if hooks.max_time_after() > MAX_TIME_AFTER {
+        let message = format!(
+            "the timeouts add up to {}, and at most {MAX_TIME_AFTER} are allowed",
+            hooks.max_time_after()
+        );
+        return service.get("after_stop")?.report_error(message, "give the commands shorter timeouts");
+    }
+    Some(hooks)
 }
 
 fn parse_hook(item: &Field<'_>) -> Option<Hook> {

@@ -126,7 +126,7 @@ pub static SERVICE_KEYS: KeyTable = KeyTable { keys: &[
     key("before_start.timeout", "time", "1m", "timeout: 5m", "Time after which the command is killed, at most 1h"),
     key("after_stop", "list of commands", "none", "after_stop: [[rm, -rf, cache]]", "Commands that run in order after a process has ended, unless the node's lease has expired"),
     key("after_stop.command", "list", "required", "command: [rm, -rf, cache]", "Program and arguments. The command has the instance's account, folder and variables"),
-    key("after_stop.timeout", "time", "1m", "timeout: 5m", "Time after which the command is killed, at most 1h"),
+    key("after_stop.timeout", "time", "1m", "timeout: 5m", "Time after which the command is killed, at most 10m for all commands together"),
     key("stop", "mapping", "none", "stop: {signal: SIGTERM, grace: 10s}", "How an instance is stopped"),
     key("stop.signal", "signal", "`SIGTERM`", "signal: SIGINT", "Signal that asks an instance to stop"),
     key("stop.grace", "time", "10s", "grace: 30s", "Time between the stop signal and SIGKILL. The cluster setting stop.max_grace is the maximum"),

@@ -74,7 +74,14 @@ impl std::str::FromStr for OnFailure {
 impl ServiceSpec {
     /// Why this service cannot use `update.order: start_first`, and the remedy.
     pub fn find_start_first_conflict(&self, is_exclusive: bool) -> Option<(&'static str, &'static str)> {
+        let has_volume = matches!(&self.workload, super::Workload::Container(container)
+            if container.mounts.iter().any(|mount| !mount.read_only && !mount.source.starts_with('/')));
         let conflicts = [
+            (
+                has_volume,
+                "the spare instance would share a volume, or write to an empty one on another node",
+                "remove update.order, or mount the volume read-only",
+            ),
             (self.is_on_every_node(), "every node already has its one instance", "remove update.order"),
             (
                 self.state_dir.is_some(),

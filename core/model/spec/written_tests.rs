@@ -216,6 +216,7 @@ fn the_keys_of_a_proxied_service_are_written_back_and_need_their_level() {
         assert_eq!(spec.required_level(), FeatureLevel::ADDRESSES, "{line}");
     }
     for (line, words) in [
+        ("after_stop: {command: [a], timeout: 11m}", "add up to"),
         ("before_start: [a, b]", "a list of its own"),
         ("executor: systemd\nafter_stop: [[a]]", "only for native processes"),
         ("state: data\nupdate: {order: start_first}", "without the service's data"),
