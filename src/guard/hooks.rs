@@ -1,8 +1,8 @@
 //! Runs `before_start` and `after_stop`. A run with hooks is a sequence of main processes in one control group, so each
 //! hook has the run's token, limits and deadline.
 //!
-//! A step begins only once the group is empty, and takes the same way as any start: the record is stored, the twin
-//! confirms it, and the lease is checked. The record names the step, so the next guard continues from there.
+//! A step begins only once the group is empty, and after the lease is checked again. It does not wait for the twin, which
+//! has held the group's deadline since the first step. The record names the step, so the next guard continues from there.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use quorate_model::spec::{Hook, HookStep, Hooks};
 use quorate_model::units::BootMs;
 
 use crate::records::RunRecord;
-use crate::run::{InstanceRun, StartStage};
+use crate::run::{InstanceRun, RawExit, StartStage};
 use crate::supervisor::{NO_REPLY, Supervisor};
 
 /// How a run's program ended, or why it did not start.
@@ -109,10 +109,18 @@ impl Supervisor {
         }
     }
 
+    /// Ends a step that could not be launched as if its process had exited, so that `after_stop` still runs.
+    pub(super) fn fail_step(&mut self, id: &SlotId, why: String) {
+        if let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) {
+            (run.stage, run.exit, run.launch_error) =
+                (StartStage::Started, Some(RawExit::Unknown), Some(why));
+        }
+    }
+
     /// Begins a hook, or with `None` the program itself.
     fn begin_step(&mut self, id: &SlotId, step: Option<HookStep>, now: BootMs) {
         let Some(run) = self.slots.get_mut(id).and_then(|slot| slot.run.as_mut()) else { return };
-        let outcome = step.as_ref().and_then(|step| step.outcome.clone());
+        let is_cleanup = step.as_ref().is_some_and(|step| step.outcome.is_some());
         let record = RunRecord {
             // The program's uptime does not include its preparation.
             started_on_boot_clock: if step.is_none() { now } else { run.record.started_on_boot_clock },
@@ -122,8 +130,11 @@ impl Supervisor {
             ending: None,
             ..run.record.clone()
         };
-        if let Err(error) = self.runs.save(&record) {
-            return self.close_run(id, outcome.unwrap_or_else(|| Err(format!("{error:#}"))), now);
+        // A cleanup runs even if the disk is full. The earlier record holds its deadline.
+        if let Err(error) = self.runs.save(&record)
+            && !is_cleanup
+        {
+            return self.finish_step(id, Err(format!("{error:#}")), now);
         }
         self.twin.note_change(id);
         run.stage = StartStage::AwaitingTwin {

@@ -227,29 +227,25 @@ impl Supervisor {
         let number = *number;
         let to = *to;
         let start = run.record.start.clone();
+        let is_later_step = matches!(run.stage, StartStage::AwaitingTwin { prepared: None, .. });
         let refusal = if run.record.ending.is_some() {
             Some(ExecutorError::Failed(format!("{id}: called off before it ran")))
-        } else if self.twin.will_not_confirm(number, now) {
+        } else if !is_later_step && self.twin.will_not_confirm(number, now) {
             let text = format!("{id}: not started: the guard's twin does not hold its deadline yet");
             Some(ExecutorError::Failed(text))
-        } else if !self.twin.has_confirmed(number) || self.launch_count >= MOST_LAUNCHES {
+        } else if !(is_later_step || self.twin.has_confirmed(number)) || self.launch_count >= MOST_LAUNCHES {
             return;
         } else {
             self.slots.get(id).and_then(|slot| self.check_start_lease(slot, &start, now).err())
         };
         match refusal {
-            Some(error) if matches!(run.stage, StartStage::AwaitingTwin { prepared: None, .. }) => {
-                let outcome = run
-                    .settled_outcome()
-                    .cloned()
-                    .or_else(|| run.record.ending.as_ref().map(|_| Ok(run.exit_reason())));
-                self.close_run(id, outcome.unwrap_or_else(|| Err(error.to_string())), now);
-            }
+            Some(error) if is_later_step => self.fail_step(id, error.to_string()),
             Some(error) => self.drop_unstarted_run(id, to, error),
             // The addresses left with the program, and nothing would answer on them now.
             None if run.settled_outcome().is_some() => self.launch_run(id, start),
             None => match self.add_addresses(id) {
                 Ok(()) => self.launch_run(id, start),
+                Err(why) if is_later_step => self.fail_step(id, why),
                 Err(why) => {
                     let error = self.record_start_failure(id, &start, &why);
                     self.drop_unstarted_run(id, to, error);
@@ -318,11 +314,7 @@ impl Supervisor {
             }
             Err(why) if !run.record.start.spec.extras.hooks.after_stop.is_empty() => {
                 self.push_reply(to, Err(ExecutorError::Failed(format!("{id}: {why}"))));
-                // Ends like a process, so that the next step waits for the output pipe to close.
-                if let Some(run) = self.slots.get_mut(&id).and_then(|slot| slot.run.as_mut()) {
-                    (run.stage, run.exit) = (StartStage::Started, Some(RawExit::Unknown));
-                    run.launch_error = Some(why);
-                }
+                self.fail_step(&id, why);
             }
             Err(why) => {
                 let start = run.record.start.clone();
