@@ -92,7 +92,7 @@ pub(crate) async fn prepare_start(
             Err(_) => LoadedAssets::load(context, &start).await?.place_all(context, &start).await,
             placed => placed,
         }?;
-        rendered::place_first(context, &start, &spec).await?;
+        rendered::place_first(context, &start, &spec, &|| require_wanted().is_some()).await?;
         anyhow::Ok(spec)
     };
     let spec = placed.await.unwrap_or_else(|error| {

@@ -26,6 +26,8 @@ use crate::context::NodeContext;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a file has changed, in which the program can finish its reload.
 const RELOAD_PAUSE: Duration = Duration::from_millis(800);
+/// The longest wait for a program to handle its reload signal again.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The limit for rendering a file, and for checking it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,6 +40,7 @@ pub(super) async fn place_first(
     context: &Arc<NodeContext>,
     start: &StartInstance,
     placed: &ServiceSpec,
+    is_wanted: &(dyn Fn() -> bool + Sync),
 ) -> anyhow::Result<()> {
     let mut values = TemplateValues::default();
     if placed.extras.assets.has_templates() {
@@ -50,6 +53,8 @@ pub(super) async fn place_first(
         values: &values,
     };
     for (at, config) in placed.extras.assets.configs.iter().enumerate().filter(|(_, it)| !it.is_plain()) {
+        // A check is the service's own command, and the steps before it may have outlasted the claim.
+        ensure!(is_wanted(), "the start was called off");
         let written =
             writer.write_if_changed(at, config).await.with_context(|| format!("configs: {}", config.name))?;
         writer.with_files(move |files| files.note_delivered(at, written.as_deref())).await?;
@@ -122,6 +127,7 @@ async fn follow_run(context: Arc<NodeContext>, run: RunId, start: StartInstance)
             continue;
         }
         let writer = FileWriter { context: &context, spec: &spec, start: &start, values: &values };
+        let handled = count_handled_signals(&instance, &spec);
         let (has_written, trouble) = writer.update_files(&run).await;
         drop(turn);
         due = trouble.as_ref().map(|_| Instant::now() + RETRY_DELAY);
@@ -130,8 +136,33 @@ async fn follow_run(context: Arc<NodeContext>, run: RunId, start: StartInstance)
         instances.set_config_trouble(&run, note);
         if has_written {
             sleep(RELOAD_PAUSE).await;
+            // HAProxy discards a signal that arrives during a reload, and would keep the older file.
+            let deadline = Instant::now() + RELOAD_TIMEOUT;
+            while count_handled_signals(&instance, &spec) < handled && Instant::now() < deadline {
+                sleep(POLL_INTERVAL).await;
+            }
         }
     }
+}
+
+/// Counts the configurations whose signal the main process would handle now: it is caught, not blocked and not pending.
+fn count_handled_signals(instance: &InstanceReport, spec: &ServiceSpec) -> usize {
+    let status = instance
+        .pid
+        .and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok())
+        .unwrap_or_default();
+    let mask = |name: &str| {
+        status
+            .lines()
+            .find_map(|line| u64::from_str_radix(line.strip_prefix(name)?.trim(), 16).ok())
+            .unwrap_or(0)
+    };
+    let handled = mask("SigCgt:") & !mask("SigBlk:") & !mask("ShdPnd:");
+    let is_handled = |config: &&ConfigUse| match config.on_change {
+        OnChange::Rewrite(Some(signal @ 1..=64)) => handled & (1_u64 << (signal - 1)) != 0,
+        _ => false,
+    };
+    spec.extras.assets.configs.iter().filter(is_handled).count()
 }
 
 /// Writes the files of one instance.
