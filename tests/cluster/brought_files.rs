@@ -59,6 +59,7 @@ with zipfile.ZipFile('windows.zip', 'w') as archive:
             ("bsdtar cjf a.tbz2 app; q publish a.tbz2 --name x", 6, "bzip2 -dc"),
             ("echo '<html>' >page.zip; q publish page.zip --name x", 6, "error page"),
             ("zcat a.tgz >cut.tar; truncate -s 1024 cut.tar; q publish cut.tar --name x", 6, "cut short"),
+            ("gzip <cut.tar | q publish - --name x", 0, "check that no file was left out"),
             ("(head -c -4 a.tar.zst; printf 1234) | q publish - --name x", 6, "checksum"),
             ("LC_ALL=C sed s/litter/letter/ windows.zip | q publish - --name x", 6, "is damaged"),
         ],

@@ -19,11 +19,13 @@ use super::{tar_reader, zip_reader};
 
 /// Web servers sometimes compress a compressed archive again.
 const MAX_LAYERS: usize = 2;
+/// The limit for the paths and link targets that are kept in memory.
+const MAX_KEPT_NAME_BYTES: usize = 512 << 20;
 
 /// What surrounds the members of an archive.
 struct Packaging {
     is_stored_form: bool,
-    has_trailing_data: bool,
+    note: Option<&'static str>,
 }
 
 fn read_members(mut file: &File, visit: &mut MemberVisitor<'_>) -> anyhow::Result<Packaging> {
@@ -36,15 +38,12 @@ fn read_members(mut file: &File, visit: &mut MemberVisitor<'_>) -> anyhow::Resul
         source = decompress(format, whole);
         match format {
             Format::Tar => {
-                let has_trailing_data = tar_reader::read_members(source, visit)?;
-                return Ok(Packaging {
-                    is_stored_form: matches!(layers[..], [] | [Format::Gzip]),
-                    has_trailing_data,
-                });
+                let note = tar_reader::read_members(source, !layers.is_empty(), visit)?;
+                return Ok(Packaging { is_stored_form: matches!(layers[..], [] | [Format::Gzip]), note });
             }
             Format::Zip if layers.is_empty() => {
                 zip_reader::read_members(file, visit)?;
-                return Ok(Packaging { is_stored_form: false, has_trailing_data: false });
+                return Ok(Packaging { is_stored_form: false, note: None });
             }
             Format::Gzip | Format::Xz | Format::Zstd if layers.len() < MAX_LAYERS => layers.push(format),
             Format::OtherCompression(program) => {
@@ -65,6 +64,7 @@ struct Tree {
     /// For each path, the member that supplies it and that member's position. Hard links are resolved.
     paths: BTreeMap<PathBuf, (usize, Member)>,
     count: usize,
+    name_bytes: usize,
     size: SizeCheck,
     needs_conversion: bool,
 }
@@ -88,6 +88,15 @@ impl Tree {
             }
             _ => (self.count, member),
         };
+        self.name_bytes += path.as_os_str().len() + supplier.1.path.as_os_str().len();
+        if let MemberKind::Symlink(target) = &supplier.1.kind {
+            self.name_bytes += target.as_os_str().len();
+        }
+        ensure!(
+            self.name_bytes <= MAX_KEPT_NAME_BYTES,
+            "its names take more than {} MiB of memory",
+            MAX_KEPT_NAME_BYTES >> 20
+        );
         let is_folder = supplier.1.kind == MemberKind::Folder;
         if path.as_os_str().is_empty() {
             ensure!(is_folder, "it holds a file without a name");
@@ -198,11 +207,5 @@ pub(super) fn convert_archive(mut file: &File, mut out: impl Write) -> anyhow::R
     } else {
         tree.write_archive(file, out)?;
     }
-    let trailing =
-        "data after the end of the archive are ignored, as by tar; to join archives, use `tar -A`, not `cat`";
-    Ok(tree
-        .note_on_macos_files()
-        .into_iter()
-        .chain(packaging.has_trailing_data.then(|| trailing.to_owned()))
-        .collect())
+    Ok(tree.note_on_macos_files().into_iter().chain(packaging.note.map(str::to_owned)).collect())
 }

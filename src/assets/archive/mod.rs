@@ -26,7 +26,9 @@ pub fn inspect_archive(source: impl Read) -> anyhow::Result<u64> {
     let mut links = LinkCheck::default();
     // Only hashes are kept, because a small archive can hold gigabytes of names.
     let mut files = BTreeSet::new();
-    tar_reader::read_members(compression::open_stored(source)?, &mut |member, _| {
+    let (format, source) = compression::peek_format(source)?;
+    let is_compressed = format == compression::Format::Gzip;
+    tar_reader::read_members(compression::open_stored(source)?, is_compressed, &mut |member, _| {
         size.add_member(&member)?;
         let path = &member.path;
         let repeated = path.ancestors().any(|above| files.contains(&hash_path(above)));

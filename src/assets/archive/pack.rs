@@ -18,9 +18,8 @@ use super::members::MAX_ENTRIES;
 
 const MAX_BYTES: u64 = CHUNK_BYTES as u64 * MAX_CHUNKS as u64;
 /// The name decides whether a file is unpacked, because a `.jar` is a zip archive too. The content decides how.
-const ARCHIVE_ENDINGS: [&str; 11] =
-    ["tar", "tgz", "txz", "tzst", "tbz", "tbz2", "tb2", "tlz", "zip", "7z", "rar"];
-const ENDINGS_AFTER_TAR: [&str; 9] = ["gz", "xz", "zst", "zstd", "bz2", "lz", "lz4", "lzma", "z"];
+const ARCHIVE_ENDINGS: [&str; 8] = ["tar", "tgz", "txz", "tzst", "tbz", "tbz2", "zip", "7z"];
+const ENDINGS_AFTER_TAR: [&str; 4] = ["gz", "xz", "zst", "bz2"];
 
 /// The context of an error in the content of an archive, as opposed to a wrong path.
 #[derive(Debug)]

@@ -18,6 +18,8 @@ const BLOCK_BYTES: usize = size_of::<Header>();
 /// The limit for a member's long names, extended attributes and map of holes, which are read into memory.
 const MAX_HEADER_BYTES: usize = 4 << 20;
 pub(super) const DAMAGED: &str = "it is damaged or cut short";
+const TRAILING_DATA: &str =
+    "data after the end of the archive are ignored, as by tar; to join archives, use `tar -A`, not `cat`";
 
 /// The stream below the tar library.
 struct WatchedStream<R> {
@@ -41,8 +43,13 @@ impl<R: Read> Read for &WatchedStream<R> {
     }
 }
 
-/// Visits every member. Returns true if data other than padding follow the end of the archive.
-pub(super) fn read_members(source: impl Read, visit: &mut MemberVisitor<'_>) -> anyhow::Result<bool> {
+/// Visits every member, and returns a note if the archive ends in an unusual way. A compressed archive may lack its
+/// closing block, because the decompressor would have noticed a cut.
+pub(super) fn read_members(
+    source: impl Read,
+    is_compressed: bool,
+    visit: &mut MemberVisitor<'_>,
+) -> anyhow::Result<Option<&'static str>> {
     let source = RefCell::new(source.take(MAX_UNPACKED_BYTES * 2));
     let stream = WatchedStream { source, headers: RefCell::default(), has_ended: Cell::new(false) };
     let mut archive = Archive::new(&stream);
@@ -52,6 +59,9 @@ pub(super) fn read_members(source: impl Read, visit: &mut MemberVisitor<'_>) -> 
         let next = entries.next();
         let headers = stream.headers.take().unwrap_or_default();
         ensure!(headers.len() <= MAX_HEADER_BYTES, "it holds a name or attributes that are too long");
+        if is_compressed && next.is_none() && stream.has_ended.get() {
+            return Ok(Some("the block that ends a tar archive is missing; check that no file was left out"));
+        }
         ensure!(!stream.has_ended.get(), "it is cut short: the block that ends a tar archive is missing");
         let Some(entry) = next else { break };
         let first_type =
@@ -67,7 +77,7 @@ pub(super) fn read_members(source: impl Read, visit: &mut MemberVisitor<'_>) -> 
     let mut buffer = [0; 16 * BLOCK_BYTES];
     loop {
         match (&stream).read(&mut buffer).context(DAMAGED)? {
-            0 => return Ok(has_more),
+            0 => return Ok(has_more.then_some(TRAILING_DATA)),
             count => has_more |= buffer[..count].iter().any(|byte| *byte != 0),
         }
     }
