@@ -228,6 +228,19 @@ impl ConfigsApi {
         Ok(body)
     }
 
+    /// False while the newest version depends on the rules of release 0.6. Otherwise an edit of one line could change a
+    /// password on another.
+    async fn allows_dotenv(&self, state: &State, name: &AssetName) -> bool {
+        if let Ok((_, newest)) = require_version(state, name, 0)
+            && newest.env_syntax == EnvSyntax::Literal
+            && let Ok(text) = self.0.assets().open_config(name.clone(), newest.clone()).await
+            && EnvSyntax::choose(&text, true) != EnvSyntax::Literal
+        {
+            return false;
+        }
+        state.level >= FeatureLevel::ADDRESSES
+    }
+
     async fn prepare_put(&self, request: &PutConfigRequest) -> Result<ConfigWrite, ApiError> {
         let (name, text): (AssetName, _) = (request.config.parse()?, request.value.clone());
         if text.len() > MAX_CONFIG_BYTES {
@@ -237,16 +250,20 @@ impl ConfigsApi {
             )));
         }
         let before = load_state_for_assets(&*self.0).await?;
-        let syntax = EnvSyntax::choose(&text, before.level >= FeatureLevel::ADDRESSES);
+        let syntax = EnvSyntax::choose(&text, self.allows_dotenv(&before, &name).await);
         let mut body =
             self.build_body(&name, text.clone(), syntax, request.secret || is_secret(&before, &name)).await?;
         // A pipeline that puts the same file after an upgrade must neither change a value nor restart a service.
-        if let Ok((_, newest)) = require_version(&before, &name, 0)
-            && (newest.bytes == body.bytes || newest.bytes == text[..])
-            && (newest.env_syntax.error().is_none()
+        let same = before
+            .configs
+            .versions_of(&name)
+            .map(|(_, it)| it.content.clone())
+            .find(|it| it.bytes == body.bytes || it.bytes == text[..]);
+        if let Some(same) = same
+            && (same.env_syntax.error().is_none()
                 || before.assets_in_use().any(|(_, assets)| assets.configs.iter().any(|it| it.name == name)))
         {
-            body.env_syntax = newest.env_syntax.clone();
+            body.env_syntax = same.env_syntax.clone();
         }
         Ok(ConfigWrite {
             before,

@@ -6,7 +6,7 @@ use crate::cluster::rig::{Cluster, QUORATE};
 use crate::compat::released::released;
 
 #[test]
-fn stored_variables_keep_their_values_until_the_file_changes() {
+fn stored_variables_keep_their_values_through_edits() {
     let mut cluster = Cluster::prepared(1).of(&released()).form();
     cluster.write_text("build/show", "printenv A");
     cluster.write_text("old.env", "N=x\nA=<${N}>\n");
@@ -28,7 +28,12 @@ fn stored_variables_keep_their_values_until_the_file_changes() {
     cluster.expect_text("config put vars -f old.env", "read as in release 0.6");
     cluster.expect_text("job run show --wait", "<${N}>");
     cluster.expect_text("config put vars -f new.env", "put vars");
-    cluster.expect_text("job run show --wait", "<y>");
-    cluster.expect_text("config rollback vars", "rolled back");
+    cluster.expect_text("job run show --wait", "<${N}>");
+    cluster.write_text("plain.env", "A=plain");
+    cluster.expect_text("config put vars -f plain.env", "put vars");
+    cluster.write_text("new.env", "N=z\nA=<${N}>\n");
+    cluster.expect_text("config put vars -f new.env", "put vars");
+    cluster.expect_text("job run show --wait", "<z>");
+    cluster.expect_text("config put vars -f old.env", "read as in release 0.6");
     cluster.expect_text("job run show --wait", "<${N}>");
 }

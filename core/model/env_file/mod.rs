@@ -61,7 +61,7 @@ impl EnvSyntax {
             Ok(file) if file.variables == variables => file.describe_notes(),
             _ => vec![
                 "this version is read as in release 0.6, where ${NAME} and escapes such as \\t stay as written; to have \
-                 them replaced, finish the upgrade and put a changed file (a new comment is enough)"
+                 them replaced, finish the upgrade and put the file under a new name"
                     .to_owned(),
             ],
         }
