@@ -28,7 +28,7 @@ pub struct BenchCatalogueArgs {
     /// Number of watch streams, spread over the nodes
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(3..=5_000))]
     watchers: u16,
-    /// Number of changes of each kind
+    /// How many times each measurement is repeated
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     changes: u16,
 }

@@ -58,7 +58,7 @@ pub enum BenchCommand {
     Failover(FailoverArgs),
     /// Measure how long an instance takes to start, both directly on the engine and through a cluster
     Start(BenchStartArgs),
-    /// Measure the downtime of a stateful service during a migration, compared with rsync's second pass
+    /// Measure the downtime of a migration, and compare it with an incremental rsync of the same data
     Move(BenchMoveArgs),
     /// Measure the cost of the leader's decisions as a cluster grows, without real nodes
     Scale(BenchScaleArgs),
@@ -68,7 +68,7 @@ pub enum BenchCommand {
     Cell(BenchCellArgs),
     /// Measure the CPU usage of three idle nodes
     Idle(IdleArgs),
-    /// Measure the cockpit: frame times for a large cluster, and key latency and idle output on a terminal
+    /// Measure the cockpit's drawing time, its response to keys, and its output while idle
     Cockpit(BenchCockpitArgs),
     /// Measure the recorded history: its cost, its size, and the time to jump to a past view
     History(BenchHistoryArgs),
@@ -76,7 +76,7 @@ pub enum BenchCommand {
     Jobs(BenchJobsArgs),
     /// Measure how long a catalogue change takes to reach many watchers
     Catalogue(BenchCatalogueArgs),
-    /// Measure how fast gossip spreads a crash, a join and an event, and the cost of idle members
+    /// Measure how soon gossip members learn of a crash, join or event, and their resource use while idle
     Gossip(BenchGossipArgs),
 }
 

@@ -28,11 +28,11 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
 Roles:
   viewer      read everything except secrets
-  program     as viewer, and hold sessions
-  operator    as program, and run and move services and use the key-value store
+  program     a viewer's rights, plus sessions: registrations, elections, locks and job workers
+  operator    a program's rights, plus managing services and using the key-value store
   admin       do everything
 
-An operator can act as root on every node whose config file has no `operators` section.")]
+By default, operators can run services as root. To limit this, add `operators` to each node's file.")]
 pub enum TokenCommand {
     /// Create a token; its text is printed only once
     Create {
@@ -57,7 +57,7 @@ pub enum TokenCommand {
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   quorate secret change --wait        rotate without restarts or failed requests
-  quorate secret end-old              once every client has the new ca.pem, and the new secret or a new token")]
+  quorate secret end-old              once all clients have the new ca.pem and new credentials")]
 pub enum SecretCommand {
     /// Replace the cluster's secret and certificates while the cluster runs
     Change {

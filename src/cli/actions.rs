@@ -21,7 +21,7 @@ pub enum ActionCommand {
     Restart(ServiceArgs),
     /// Change the number of instances
     Scale(ScaleArgs),
-    /// Move one instance to another node, or only its data if it is not running
+    /// Move an instance to another node; for a stopped instance, move its data
     Migrate(MigrateArgs),
     /// Suspend restarts, moves and failover of a service while you work on it
     Hold(HoldArgs),
@@ -72,7 +72,7 @@ pub struct ScaleArgs {
   quorate migrate web/2 --to n3 --wait
   quorate migrate backup --to n2   move the data of an idle job or a stopped service")]
 pub struct MigrateArgs {
-    /// A service or job with one instance, or SERVICE/ORDINAL
+    /// Instance to move, such as web/2; the name alone is enough if there is only one instance
     pub(super) slot: String,
     /// Name of the target node
     #[arg(long, value_name = "NODE")]

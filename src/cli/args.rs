@@ -23,7 +23,7 @@ pub struct GlobalArgs {
         help_heading = "Which cluster"
     )]
     pub endpoint: Vec<String>,
-    /// Use the endpoints and the secret from this data directory of a node or a demo
+    /// Connect with the addresses and the secret stored in this node or demo directory
     #[arg(long, global = true, env = "QUORATE_DATA_DIR", value_name = "DIR", help_heading = "Which cluster")]
     pub data_dir: Option<PathBuf>,
     /// Read the cluster's secret, or a token, from this file; `-` reads stdin
@@ -44,7 +44,7 @@ pub struct GlobalArgs {
     /// Show what would happen, and change nothing
     #[arg(long, global = true, help_heading = "Before a change")]
     pub dry_run: bool,
-    /// Apply the change only if its plan is unchanged since the dry run that printed this digest
+    /// The digest printed by --dry-run; the command fails if the plan has changed since
     #[arg(long, global = true, value_name = "DIGEST", value_parser = parse_digest, help_heading = "Before a change")]
     pub expect: Option<String>,
     /// The options that select a recorded view.

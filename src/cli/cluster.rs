@@ -51,7 +51,7 @@ pub enum RaftCommand {
         /// Name of the voter
         node: String,
     },
-    /// Restore quorum after a majority of the voters is permanently lost; starts a new epoch
+    /// Restore quorum after a majority of the voters is permanently lost
     Recover(crate::snapshots::RecoverArgs),
 }
 
@@ -62,7 +62,7 @@ pub enum RaftCommand {
   quorate join-token --for 1h              expires after one hour
   quorate join-token --nodes 1             valid for one node; expires after one day")]
 pub struct JoinTokenArgs {
-    /// Lifetime of the token; one day if only --nodes is given
+    /// Lifetime of the token; by default unlimited, or one day with --nodes
     #[arg(long = "for", value_name = "TIME")]
     pub valid: Option<Millis>,
     /// Number of nodes that may join with the token; unlimited by default

@@ -36,7 +36,7 @@ pub enum ClusterCommand {
     Catalogue(catalogue::CatalogueArgs),
     /// List client sessions (registrations, elections, job workers) and elected leaders
     Sessions(ListArgs),
-    /// End a program's session, so that the next candidate becomes leader
+    /// End a client's session; another client takes over its lock or election
     Evict(sessions::EvictArgs),
     /// Run a command while holding a lock, or hold the lock until interrupted
     #[command(alias = "elect")]
@@ -56,7 +56,7 @@ pub enum ClusterCommand {
         /// NAME or NAME@VERSION
         artifact: String,
     },
-    /// List artifacts, or the versions of one and its copies on the nodes
+    /// List artifacts; given a name, list its versions and the nodes that store them
     Artifacts {
         /// NAME or NAME@VERSION
         artifact: Option<String>,
@@ -111,7 +111,7 @@ pub enum ClusterCommand {
     Start(actions::ServiceArgs),
     /// Stop and delete a service or job; its data are kept for 30 days by default
     Delete(deleted::DeleteArgs),
-    /// List retained data (deleted services, replaced folders) and when they will be erased
+    /// List the data kept from deleted services and replaced folders, with expiry times
     Deleted(ListArgs),
     /// Show which nodes hold each instance's data, or choose the copy an instance uses
     State(state::StateArgs),
@@ -139,7 +139,7 @@ pub enum ClusterCommand {
     Secret(access::SecretCommand),
     /// Show the audit trail: what operators did, and what was denied
     Audit(access::AuditArgs),
-    /// Show the version of this program, or of every node with the next upgrade step
+    /// Show this program's version; with --cluster, show every node's version
     Version(version::VersionArgs),
 }
 

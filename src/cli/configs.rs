@@ -39,7 +39,7 @@ pub enum ConfigCommand {
         /// Encrypt this and all later versions; only instances can read them
         #[arg(long)]
         secret: bool,
-        /// Keep every service on its current version until its next deploy
+        /// Store the configuration without rolling it out; services get it at their next deploy
         #[arg(long)]
         hold: bool,
         /// Fail unless this version is currently the newest

@@ -51,7 +51,7 @@ pub enum JobCommand {
     Resume {
         /// Name of the job
         job: String,
-        /// Reset the schedule to the current time, even if a wrong clock has already triggered future runs
+        /// Schedule from the current time after a clock has jumped ahead; runs that started early may run again
         #[arg(long)]
         rewind: bool,
     },

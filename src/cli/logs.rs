@@ -37,7 +37,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
   quorate logs web -f                    all instances of web, with their names
   quorate logs web --since 10m --grep timeout
   quorate logs web -o json               a JSON object for each line
-  quorate logs db > db.log               save raw bytes; terminals get only text and colours")]
+  quorate logs db > db.log               save the output unchanged, with all control codes")]
 pub struct LogsArgs {
     /// SERVICE for all its instances, or SERVICE/ORDINAL
     #[arg(value_name = "INSTANCE")]

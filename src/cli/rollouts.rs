@@ -67,7 +67,7 @@ pub enum RolloutCommand {
     Resume(RolloutTarget),
     /// Continue the rollout without waiting for canaries, a maintenance window or other services in the group
     Promote(RolloutTarget),
-    /// Roll back to the last good version; services of the same group that were deployed with it roll back too
+    /// Roll back this service, and the services of its group that were updated in the same deploy
     Undo(RolloutTarget),
 }
 

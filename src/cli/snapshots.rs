@@ -25,7 +25,7 @@ pub enum SnapshotCommand {
     Save(SaveArgs),
     /// Check that a snapshot can be restored, and list anything missing from it
     Verify(SnapshotInput),
-    /// Restore a snapshot as a new cluster with one voter, in a new epoch
+    /// Restore a snapshot as a new cluster of one node; the other nodes must rejoin
     Restore(RestoreArgs),
 }
 
@@ -54,7 +54,7 @@ pub struct SaveArgs {
 pub struct SnapshotInput {
     /// A backup, or a file from `quorate snapshot save`; `-` reads stdin
     pub file: PathBuf,
-    /// Also look for artifacts and keys in this folder: a backup's `@artifacts` folder, or a copy of a node's `chunks`
+    /// Extra folder to search for artifacts and keys, such as a backup's `@artifacts` or a copy of DATA_DIR/chunks
     #[arg(long, value_name = "DIR")]
     pub artifacts: Option<PathBuf>,
     /// Do not read the snapshot's artifacts

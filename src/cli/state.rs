@@ -36,13 +36,13 @@ Examples:
 pub struct StateArgs {
     /// A service or job, or one instance as SERVICE/ORDINAL
     subject: Option<String>,
-    /// Start the instance on this copy instead of its newest data
+    /// Start the instance with the data stored on NODE, even if there is a newer copy
     #[arg(long, value_name = "NODE[@GENERATION]", value_parser = parse_copy)]
     use_copy: Option<(NodeId, Option<Token>)>,
     /// Start the instance with an empty state folder
     #[arg(long)]
     empty: bool,
-    /// Keep the current data and clear the alert about them, or cancel a pending --use-copy or --empty
+    /// Accept the data now in use and clear the data loss alert; also cancels a pending --use-copy or --empty
     #[arg(long)]
     keep: bool,
     /// Skip the prompt of --use-copy or --empty by repeating the instance's name

@@ -80,7 +80,7 @@ enum CliCommand {
 enum LocalCommand {
     /// Run a demo cluster with sample services on this host, and open its cockpit
     Demo(quorate_demo::DemoArgs),
-    /// Create a cluster, or let other hosts join this host's existing cluster
+    /// Create a cluster; if this host already has one, make it reachable from other hosts
     Init(init::InitArgs),
     /// Start a node on this host and join it to an existing cluster
     Join(init::JoinArgs),
@@ -119,7 +119,7 @@ enum LocalCommand {
     Plugin(plugin::PluginCommand),
     /// Describe the keys of service files and node files, with defaults and examples
     Explain(explain::ExplainArgs),
-    /// Simulate clusters under faults in virtual time, generated from a seed
+    /// Simulate a cluster with random faults; the same seed gives the same run
     Sim(sim::SimArgs),
     /// Run benchmarks, optionally side by side with another system
     #[command(subcommand)]

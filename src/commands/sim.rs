@@ -56,10 +56,10 @@ pub(super) struct SimArgs {
     /// How many faults each run has
     #[arg(long, value_name = "N")]
     faults: Option<u32>,
-    /// Test dry runs: without faults, preview each kind of command, run it, and compare the results
+    /// Check that --dry-run predicts what each command does; no faults are injected
     #[arg(long, conflicts_with_all = ["faults", "shrink", "scenario"])]
     previews: bool,
-    /// Simulate a cell and its parent for each seed, and cut the link between them
+    /// Simulate a partition between a child cluster (a cell) and its parent cluster
     #[arg(long, conflicts_with_all = ["previews", "shrink", "scenario"])]
     cells: bool,
 }

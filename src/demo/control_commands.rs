@@ -30,7 +30,7 @@ pub struct ControlArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ControlCommand {
-    /// Kill a node's process with -9; its guard and its instances keep running
+    /// Kill a node's process with SIGKILL; its instances keep running at least until its lease expires
     Kill(NodeNames),
     /// Freeze a node's process with SIGSTOP
     Freeze(NodeNames),
@@ -43,7 +43,7 @@ pub enum ControlCommand {
         /// The survivor
         node: String,
     },
-    /// Rejoin a node as a new member, as after a recovery
+    /// Add a node back as a new member, which is needed after `recover`
     Rejoin(NodeNames),
     /// Cut nodes off from the others by silently dropping their traffic; nodes cut together still reach each other
     #[command(after_help = "Examples:

@@ -82,16 +82,16 @@ struct DemoStartArgs {
     /// Run without the cockpit: print one line of JSON when everything is healthy, and keep running until stopped
     #[arg(long)]
     headless: bool,
-    /// Run services with varying load, one with 300 MiB of state, and a job [default unless --headless or --scenario is given]
+    /// Add varying load, a service with 300 MiB of data, and a job [default unless --headless or --scenario is given]
     #[arg(long)]
     busy: bool,
     /// Start the cluster without the sample services
     #[arg(long)]
     without_services: bool,
-    /// Connect the nodes directly, without the relay; this is faster, but links cannot be cut
+    /// Skip the proxy that injects network faults; this is faster, but `demo ctl cut` will not work
     #[arg(long, conflicts_with = "scenario")]
     direct: bool,
-    /// How fast nodes detect a lost node; `default` tolerates a busy machine better
+    /// How fast failures are detected; choose `wan` on a busy machine
     #[arg(long, default_value = "lan", value_parser = ["default", "lan", "fast", "wan"])]
     profile: String,
     /// Run a guided failure drill with timed steps and real faults; `list` shows all scenarios

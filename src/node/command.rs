@@ -48,7 +48,7 @@ pub struct RunNodeArgs {
     /// Where the join token comes from
     #[command(flatten)]
     pub token: TokenSource,
-    /// Take over the data of a host or container that no longer runs; only for a single-node cluster
+    /// Use a data directory from another host or container, which must be stopped; single-node clusters only
     #[arg(long)]
     pub accept_moved_data: bool,
     /// Check and explain the config file, and warn of dangerous or ignored settings, without starting the node

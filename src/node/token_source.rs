@@ -20,7 +20,7 @@ pub struct TokenSource {
     /// Read the join token from this file, which must be readable only by its owner; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// The join token; other users can see it until it is read, so prefer --token-file or the variable QUORATE_TOKEN
+    /// The join token; it appears briefly in the process list, so prefer --token-file or the variable QUORATE_TOKEN
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
     token: Option<String>,
 }

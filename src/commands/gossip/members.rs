@@ -29,7 +29,7 @@ pub(crate) struct MembersArgs {
     /// Only members with this tag
     #[arg(long, value_name = "KEY=PATTERN")]
     tag: Vec<String>,
-    /// Only members that are alive, suspect, failed or left
+    /// Filter by status: alive, suspect, failed or left
     #[arg(long, value_name = "PATTERN")]
     status: Option<String>,
 }

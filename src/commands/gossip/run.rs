@@ -76,7 +76,7 @@ pub(crate) struct RunMemberArgs {
     /// Timing profile for the type of network: local, lan or wan
     #[arg(long, default_value = "lan")]
     profile: GossipProfile,
-    /// A program to run for every event (PATH), or only for some events (member-join,user:deploy=PATH)
+    /// Program to run on events; to select events, put their types first, as in member-join=/bin/handler
     #[arg(long, value_name = "[EVENTS=]PATH", value_parser = parse_handler)]
     handler: Vec<(HandlerEvents, String)>,
     /// Kill a handler that runs longer than this
@@ -85,7 +85,7 @@ pub(crate) struct RunMemberArgs {
     /// Run handlers as this account
     #[arg(long, value_name = "NAME")]
     handler_user: Option<String>,
-    /// The address of the member's API; clients need the secret in its directory
+    /// Address for the API to listen on; clients authenticate with the secret in the member's data directory
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0")]
     api: Address,
 }
