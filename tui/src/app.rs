@@ -76,6 +76,8 @@ pub struct App {
     /// When the last live view arrived.
     pub(crate) last_live_ms: u64,
     pub(crate) received_ms: u64,
+    /// When the first view arrived.
+    pub(crate) first_view_ms: Option<u64>,
     pub(crate) now_ms: u64,
     pub(crate) connection: ClusterConnection,
     pub(crate) size: (u16, u16),
@@ -174,6 +176,7 @@ impl App {
             past: None,
             last_live_ms: 0,
             received_ms: 0,
+            first_view_ms: None,
             now_ms: 0,
             connection: ClusterConnection::Connecting { to: settings.attached_to.clone() },
             size: (80, 24),
@@ -222,6 +225,7 @@ impl App {
         let before = self.view.replace(view.clone());
         let was_incident = self.is_incident;
         self.received_ms = self.now_ms;
+        self.first_view_ms.get_or_insert(self.now_ms);
         let is_in_doubt = |node: &Arc<NodeView>| node.state == NodeState::Lost && node.instances > 0;
         self.is_incident =
             self.is_partitioned() || !view.standing.quorum || view.nodes.values().any(is_in_doubt);

@@ -76,7 +76,9 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, view: &Cluste
 
 /// Suggests what to try in the first minute of a demo, unless a scenario gives its own directions. Returns the area above.
 fn draw_demo_hint(canvas: &mut Canvas<'_>, area: Rect, app: &App) -> Rect {
-    let is_new_demo = app.settings.leaving_ends_all && app.banner.is_empty() && app.now_ms < DEMO_HINT_MS;
+    let is_new_demo = app.settings.leaving_ends_all
+        && app.banner.is_empty()
+        && app.first_view_ms.is_some_and(|first| app.now_ms < first + DEMO_HINT_MS);
     if !is_new_demo || !app.is_screen_active() || area.height < 12 {
         return area;
     }

@@ -104,7 +104,13 @@ impl LoadGraph {
     pub fn of_nodes(app: &App, kind: LoadKind, nodes: &[&NodeView]) -> LoadGraph {
         let outlook = &app.outlook;
         let is_magnified = kind == LoadKind::Cpu
-            && app.view.as_ref().is_some_and(|view| view.cluster.kind == ClusterKind::Demo);
+            && app.view.as_ref().is_some_and(|view| {
+                view.cluster.kind == ClusterKind::Demo
+                    && view
+                        .nodes
+                        .values()
+                        .all(|node| u64::from(node.resources.usage.cpu_used.0) < 2 * MAGNIFIED_TOP)
+            });
         let usages = nodes
             .iter()
             .filter(|node| node.observed || nodes.len() == 1)
@@ -157,8 +163,7 @@ impl LoadGraph {
         let highest = self.values.iter().flatten().copied().max().unwrap_or(0);
         // The scale grows in powers of two, so that a new peak seldom repaints the whole graph.
         let top = match self.limit {
-            _ if self.is_magnified && highest <= MAGNIFIED_TOP => MAGNIFIED_TOP,
-            limit if self.is_magnified => highest.next_power_of_two().min(limit.max(highest)),
+            _ if self.is_magnified => highest.max(MAGNIFIED_TOP),
             // Without a limit, a tiny load must not look like a full one.
             0 => highest.saturating_mul(2).next_power_of_two().max(self.kind.min_scale()),
             limit if highest <= limit => limit,
