@@ -94,7 +94,7 @@ pub(crate) fn stop_dependants(ctx: &mut PlanContext<'_>, slot: &SlotId, claim: &
     cause
 }
 
-fn list_needing<'a>(state: &'a State, name: &'a ServiceName) -> impl Iterator<Item = &'a ServiceRecord> {
+fn list_needing<'a>(state: &'a State, name: &ServiceName) -> impl Iterator<Item = &'a ServiceRecord> {
     state.referrers_of(name).filter(move |other| other.spec.relations().needs.contains(name))
 }
 
