@@ -93,7 +93,7 @@ fn grant_service<'a>(ctx: &mut PlanContext<'a>, service: &'a ServiceRecord, kept
     // Slots that are tied to no node are interchangeable, so the next slot can reuse the refusals of the last.
     let mut last_refusals = None;
     for slot in ctx.open_slots().range(slot_range(name)) {
-        if !can_grant_slot(ctx, slot, service) {
+        if !can_grant_slot(ctx, slot, service) || crate::rollout::is_spare_of_ending_rollout(ctx, slot) {
             continue;
         }
         if let Some(detail) = duplicates.clone() {
