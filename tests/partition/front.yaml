@@ -27,7 +27,7 @@ spec: &server
   environment: {RELEASE: "@RELEASE@"}
   ports: {http: auto}
 health: &health {http: {path: /healthz}, interval: 250ms, timeout: 5s, on_failure: withdraw}
-stop: {linger: 3s}
+stop: {linger: 5s}
 ---
 name: admin
 exclusive: false
@@ -35,7 +35,7 @@ labels: {host: "*"}
 spec: *server
 health: *health
 update: {order: start_first, healthy_for: 2s}
-stop: {linger: 3s}
+stop: {linger: 5s}
 ---
 name: agent
 replicas: every_node
