@@ -173,6 +173,7 @@ fn taken_keys() -> BTreeSet<String> {
         format!("{RUN}placement: {{affinity: [{{constraint: a == b}}]}}\nupdate: {{canary: 1}}"),
         format!("{RUN}before_start: {{command: [a]}}\nafter_stop: {{command: [a]}}"),
         "job: a\nspec: {command: [a]}\nconfigs: [{name: a}]".to_owned(),
+        format!("{RUN}address: {{ip: 10.0.0.50}}"),
     ];
     let probes = ["http: {port: 1}", "tcp: {port: 1}", "grpc: {port: 1}", "exec: {command: [a]}"];
     texts.extend(probes.map(|probe| format!("{RUN}health: {{{probe}}}")));
