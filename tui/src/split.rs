@@ -276,8 +276,10 @@ pub(crate) fn describe_next_event(view: &ClusterView, age_ms: u64, width: u16) -
         let Some(slot) = held.find(loses_data) else { return (text, TextRole::Warning) };
         let short = text.trim_end_matches(", unless it answers");
         let warning = format!("{short}; {slot} then restarts without its data");
-        let prevention =
-            view.standing.quorum.then(|| format!("{warning}. To prevent it: :settings set fencing.auto=off"));
+        let prevention = view
+            .standing
+            .quorum
+            .then(|| format!("{warning}. To keep {node} on: :settings set fencing.auto=off"));
         let texts: Vec<_> = prevention
             .into_iter()
             .chain([warning, format!("{short}; {slot} loses data"), text.clone()])
