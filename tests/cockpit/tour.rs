@@ -22,9 +22,9 @@ const STEPS: [(&str, &str, &str); 13] = [
     ("demo ctl cut n3", "cut", "NODE LOST: no answer from n3"),
     ("demo ctl heal", "every link works", "quorum 3/3"),
     ("status --at", "PAST", "WHERE IT RUNS"),
-    ("drain n3 --dry-run", "--expect", "WHERE IT RUNS"),
-    ("drain n3 --wait", "draining n3", "n3 drained"),
-    ("state", "db/0", "n3 drained"),
+    ("drain n1 --dry-run", "db/0 moves", "WHERE IT RUNS"),
+    ("drain n1 --wait", "draining n1", "drained n1"),
+    ("state", "db/0", "drained n1"),
 ];
 
 fn arguments_of(line: &str) -> Vec<&str> {
