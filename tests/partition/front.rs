@@ -1,4 +1,5 @@
 //! A whole stack from one file behind Debian's HAProxy, and clients on a fourth host that never retry.
+//! `stop.linger` in front.yaml has to cover two reloads of HAProxy on a busy machine.
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};

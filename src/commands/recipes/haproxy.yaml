@@ -26,6 +26,9 @@ configs:
         hard-stop-after 5m
         maxconn 4000
         no strict-limits
+        # HAProxy's own HTTP client is unused here, and loading its CA certificates takes most of a reload.
+        # Remove this line if you add Lua, OCSP updates or ACME, which use that client.
+        httpclient.ssl.verify none
         .if streq("$USER",root)
           user haproxy
           group haproxy
