@@ -45,7 +45,7 @@ fn read_variable(process: &SimProcess, name: &str) -> String {
 }
 
 pub(super) fn is_attempt(process: &SimProcess) -> bool {
-    process.spec.extras.source_digest.is_some()
+    process.spec.is_job_attempt()
 }
 
 impl JobChecker {
