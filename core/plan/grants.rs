@@ -233,7 +233,7 @@ fn place_slot<'a>(
         }
         // No other service is stopped for the sake of a spare instance.
         Err(refusals) if ctx.state.is_wanted_spare(slot) => {
-            drop(ctx.refusals.insert(slot.clone(), refusals.into()))
+            drop(ctx.refusals.insert(slot.clone(), refusals.into()));
         }
         Err(refusals) => match preemption::make_room(ctx, slot, service, &refusals) {
             Some(detail) => {

@@ -171,7 +171,7 @@ impl AddressRemover {
         if self.0.is_none() {
             let (sender, requests) = sync_channel::<Vec<IpAddr>>(1);
             let work = move || {
-                requests.iter().for_each(|all| drop(remove_floating_addresses(|ip| all.contains(&ip))))
+                requests.iter().for_each(|all| drop(remove_floating_addresses(|ip| all.contains(&ip))));
             };
             self.0 = std::thread::Builder::new()
                 .name("twin-addresses".to_owned())

@@ -33,7 +33,7 @@ fn a_file_follows_the_catalogue_and_a_bad_one_is_never_put_in_place() {
     let await_loaded = |text: &str| {
         await_some(text, || {
             (read("reader.0/loaded") == text).then_some(()).ok_or_else(|| read("reader.0/loaded"))
-        })
+        });
     };
     let put = |cluster: &Cluster, options: &str, text: &str| {
         cluster.write_text("body", text);

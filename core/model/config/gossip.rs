@@ -163,7 +163,7 @@ mod tests {
     fn mistakes_in_the_section_are_named() {
         for (section, said) in [
             ("{}", "no port"),
-            ("{port: 1, tags: {'a b': c}}", "no tag"),
+            ("{port: 1, tags: {'a b': c}}", "not a valid tag"),
             ("{port: 1, handlers: [{path: relative}]}", "not an absolute path"),
             ("{port: 1, handlers: [{path: /a, events: member-joined}]}", "is none of"),
         ] {

@@ -112,7 +112,7 @@ impl ServiceSpec {
             Workload::Process(super::ProcessWorkload { port, .. })
             | Workload::Unit(UnitWorkload { source: UnitSource::Transient { port, .. }, .. }) => *port = main,
             Workload::Container(container) => {
-                container.ports = ports.into_iter().map(|(_, port)| port).collect()
+                container.ports = ports.into_iter().map(|(_, port)| port).collect();
             }
             Workload::Unit(_) | Workload::Machine(_) => {}
         }

@@ -127,7 +127,7 @@ pub(super) fn parse_replicas(field: &Field<'_>) -> Option<u32> {
 }
 
 fn read_word(field: &Field<'_>) -> String {
-    let text = field.is_scalar().then(|| field.to_yaml_value().to_inline_yaml()).unwrap_or_default();
+    let text = if field.is_scalar() { field.to_yaml_value().to_inline_yaml() } else { String::new() };
     text.trim_matches('"').to_lowercase().replace('-', "_")
 }
 

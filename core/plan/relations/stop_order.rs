@@ -156,7 +156,7 @@ pub(crate) fn enforce_relations(ctx: &mut PlanContext<'_>) {
             match broken {
                 // There is no order left to keep, and by the next pass the needed service may have been replaced.
                 BrokenRelation::Needs(other) => {
-                    stop_claim(ctx, slot, claim, format!("it needs {other}, which is stopped or lost"))
+                    stop_claim(ctx, slot, claim, format!("it needs {other}, which is stopped or lost"));
                 }
                 BrokenRelation::With(other) => stop_in_order(
                     ctx,
@@ -165,7 +165,7 @@ pub(crate) fn enforce_relations(ctx: &mut PlanContext<'_>) {
                     format!("it runs with {other}, which is not on {}", claim.node),
                 ),
                 BrokenRelation::OtherNode(node) => {
-                    stop_in_order(ctx, slot, claim, format!("it belongs on {node}"))
+                    stop_in_order(ctx, slot, claim, format!("it belongs on {node}"));
                 }
                 BrokenRelation::Apart(other) => separate(ctx, slot, claim, other),
             }

@@ -32,7 +32,7 @@ impl EntryApplier<'_> {
                 }
             }
             RebalanceStep::Finish(names) => {
-                names.iter().for_each(|name| _ = self.state.rebalancing.remove(name))
+                names.iter().for_each(|name| _ = self.state.rebalancing.remove(name));
             }
             RebalanceStep::Skip(name, because) => {
                 if self.state.rebalancing.remove(name).is_some() {

@@ -29,7 +29,7 @@ pub(crate) fn evidence_lines(view: &ClusterView, node: &NodeView, age_ms: u64) -
             }
             ("fenced", _) => match running_fence(node, view) {
                 Some(operation) => {
-                    out.push(open(format!("fencing: {}", describe_progress(operation, age_ms))))
+                    out.push(open(format!("fencing: {}", describe_progress(operation, age_ms))));
                 }
                 None if node.fencing.waiting.is_some() => missing.push("fencing FAILED"),
                 None => missing.push("not fenced"),
