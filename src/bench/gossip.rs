@@ -155,9 +155,7 @@ impl MemberProcesses {
         if member > 0 {
             command.args(["--join", &first]);
             if !is_serf {
-                command
-                    .arg("--key-file")
-                    .arg(self.dir.join("0").join(quorate_node::gossip_member::KEYRING_FILE));
+                command.arg("--key-file").arg(self.dir.join("0").join(quorate_member::KEYRING_FILE));
             }
         }
         let mut child = command.spawn().context("cannot start a member")?;

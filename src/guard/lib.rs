@@ -37,6 +37,7 @@ mod background_io;
 mod cgroup_trees;
 mod client;
 mod connection;
+pub mod data_modes;
 mod guard_log;
 mod handshake;
 mod hooks;
@@ -71,7 +72,6 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-pub use adopt::find_root_container_slots;
 use anyhow::{Context, bail};
 pub use client::{GuardClient, GuardOptions, GuardStatus};
 pub use left_data::take_up;

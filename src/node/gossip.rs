@@ -68,11 +68,11 @@ pub(super) fn start_member(context: &Arc<NodeContext>, port: Option<GossipPort>)
         ..MemberConfig::new(context.node_id().as_str(), address, derive_keyring(&context.peers.secret))
     };
     // A broken handler must not keep a node from running its services.
-    for error in section.handlers.iter().filter_map(|it| crate::gossip_member::check_handler(it).err()) {
+    for error in section.handlers.iter().filter_map(|it| quorate_member::check_handler(it).err()) {
         tracing::warn!("{error:#}");
     }
     let (member, running) =
-        crate::gossip_member::start_member(config, transport, &context.options.data_dir, &section.handlers)?;
+        quorate_member::start_member(config, transport, &context.options.data_dir, &section.handlers)?;
     tokio::spawn(running);
     tokio::spawn(follow_state(context.clone(), context.peers.gossip.get_or_init(|| member).handle.clone()));
     // The secret may have changed since the keys were derived.

@@ -21,10 +21,10 @@ use quorate_host::progress::print_progress;
 use quorate_host::subprocess::find_program;
 use quorate_host::telemetry::LogFormat;
 use quorate_host::{own_address, system, telemetry};
+use quorate_member::{KEYRING_FILE, save_keyring, start_member};
 use quorate_model::config::{Address, HandlerConfig, HandlerEvents};
 use quorate_model::units::Millis;
 use quorate_node::DataDir;
-use quorate_node::gossip_member::{KEYRING_FILE, save_keyring, start_member};
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_transport::{ClusterSecret, ConnectionLimits, SecretLayer, ServerOptions};
 use tokio::signal::unix::{SignalKind, signal};
@@ -202,7 +202,7 @@ async fn serve_member(
     let handlers: Vec<_> = handlers
         .map(|(events, path)| HandlerConfig { events, path, timeout: handler_timeout, user: user.clone() })
         .collect();
-    handlers.iter().try_for_each(quorate_node::gossip_member::check_handler)?;
+    handlers.iter().try_for_each(quorate_member::check_handler)?;
     let (member, running) = start_member(config, transport, data.root(), &handlers)?;
     let events = member.events.subscribe();
     // Print on a separate thread, so that a blocked terminal or pipe does not delay probes.

@@ -29,7 +29,6 @@ use rustix::fs::FlockOperation;
 use serde::{Deserialize, Serialize};
 
 use super::stored_copies::{check_file, update_copy};
-use crate::data_modes;
 
 /// The content of `data_dir/identity`. It is readable text, since operators inspect it after a disk was moved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,7 +86,7 @@ impl DataDir {
                 .map_or_else(String::new, |n| format!(" (pid {}, {})", n.pid, n.bind));
             bail!("{} is in use by another node{holder}; stop it or choose another data_dir", root.display());
         }
-        data_modes::close_data_dir(&root);
+        quorate_guard::data_modes::close_data_dir(&root);
         Ok(Self { root, lock })
     }
 

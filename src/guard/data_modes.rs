@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use quorate_guard::find_root_container_slots;
+use crate::adopt::find_root_container_slots;
 use quorate_host::file_modes::{
     OWNER_FILE, OWNER_ONLY, PASS_THROUGH, make_folder, open_private, restrict_mode,
 };
@@ -40,7 +40,7 @@ const CLOSED_MARK: &str = ".closed";
 const MAX_SEARCHED_ENTRIES: usize = 4_096;
 
 /// Closes the directory. A failure is logged, and does not keep the node from starting.
-pub(super) fn close_data_dir(root: &Path) {
+pub fn close_data_dir(root: &Path) {
     narrow_mode(root, PASS_THROUGH);
     for entry in list_entries(root, FileType::is_file) {
         if is_own_file(&entry.file_name().to_string_lossy())
