@@ -576,12 +576,12 @@ fn an_entry_that_was_applied_already_changes_nothing() {
 fn unreadable_proposals_are_answered_and_change_nothing() {
     let mut c = Cluster::of(&["n1"]);
     let good = codec::encode_proposal(&asked(Command::Deploy { spec: spec("db", "") }));
-    let newer = [&[9], &good[1..]].concat();
+    let newer = [&[200], &good[1..]].concat();
     let longer = [&good[..], &[0]].concat();
     let entry = [Vec::new(), newer, good[..good.len() - 1].to_vec(), longer, good];
     let (answers, applied) = c.state.apply_encoded(Revision(c.state.revision.0 + 1), &entry);
     let refused: Vec<bool> = applied.answers.iter().map(|answer| answer.result.is_err()).collect();
     assert_eq!(refused, [true, true, true, true, false]);
     assert_eq!(codec::decode_answer(&answers[4]).unwrap(), applied.answers[4]);
-    assert!(matches!(applied.answers[1].result, Err(Rejection::Unreadable { format: 9 })));
+    assert!(matches!(applied.answers[1].result, Err(Rejection::Unreadable { format: 200 })));
 }
