@@ -120,8 +120,10 @@ fn instance_state(
     if report.phase.may_run() && !ctx.is_guard_answering(&claim.node) {
         return InstanceState::Unknown;
     }
+    // A silent node may have restarted the instance after its last report, and before it got the stop.
+    let is_exit_final = ctx.is_seen(&claim.node) || ctx.state.finished_run(slot).is_some();
     match &report.phase {
-        InstancePhase::Exited(_) | InstancePhase::StartFailed(_) if claim.stop.is_some() => {
+        InstancePhase::Exited(_) | InstancePhase::StartFailed(_) if claim.stop.is_some() && is_exit_final => {
             InstanceState::Stopped
         }
         InstancePhase::Exited(_) if ctx.state.jobs.contains_key(&report.id.slot.service) => {
