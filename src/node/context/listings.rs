@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use quorate_model::ids::ServiceName;
 use quorate_model::observation::Observed;
-use quorate_model::units::Millis;
 use quorate_state::State;
 use quorate_state::catalogue::{Catalogue, Listing};
 use tokio::sync::watch;
@@ -17,8 +16,6 @@ use crate::lock::lock;
 
 /// How long a listing is kept without a watcher. DNS clients hold no subscription between two queries.
 const KEPT_UNWATCHED: Duration = Duration::from_secs(10);
-/// For this long, the entries that a new leader has not applied may be those of its predecessor.
-const NEW_LEADER_TIME: Millis = Millis(2_000);
 
 impl NodeContext {
     /// Returns the catalogue. A node that returns hears of the quorum before it has applied the log, and must not deny
@@ -26,11 +23,8 @@ impl NodeContext {
     pub(crate) fn open_catalogue<'a>(&self, state: &'a State, observed: &'a Observed) -> Catalogue<'a> {
         let is_catching_up = if observed.raft.leading {
             let status = self.replica.status.borrow();
-            status.applied < status.last_log
-                && observed
-                    .raft
-                    .leading_since
-                    .is_none_or(|at| observed.now.duration_since(at) < NEW_LEADER_TIME)
+            // Until a leader has applied an entry of its own term, it may lack those of its predecessor.
+            status.applied_term != status.term
         } else {
             self.replica.raft.member().is_ok()
                 && state.revision.0 < lock(&self.node_reports).revision_at_return
