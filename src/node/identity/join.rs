@@ -13,6 +13,7 @@ use quorate_proto::cluster::Packet;
 use quorate_state::command::{NodeAdmission, NodeFacts};
 use quorate_transport::join_token::JoinToken;
 use quorate_transport::{ClusterSecret, TlsDialer, is_token};
+use quorate_view::reword_rejection;
 use serde::de::DeserializeOwned;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
@@ -306,8 +307,8 @@ pub(super) async fn join_cluster(
                     let settings = Some(settings);
                     return Ok(JoinOutcome { identity, secret, raft_id, members, settings, founder: false });
                 }
-                Err((true, why)) => bail!("{} cannot join: {why}", identity.node),
-                Err((false, why)) => last = why,
+                Err((true, why)) => bail!("{} cannot join: {}", identity.node, reword_rejection(&why)),
+                Err((false, why)) => last = reword_rejection(&why),
             }
         }
         if Instant::now() >= deadline {
