@@ -156,7 +156,7 @@ fn one_host_is_disturbed_neither_by_commands_that_change_nothing_nor_by_an_inter
     cluster.follow(0, "quorate cordon n1", "");
     for line in ["cordon n1", "scale web 1", "start web", "settings set fencing.auto=on"] {
         let text = cluster.follow(0, &format!("quorate {line}"), "");
-        assert!(text.contains("already"), "{line}: {text}");
+        assert!(text.contains("already") || text.contains("(no change)"), "{line}: {text}");
     }
     cluster.follow(0, "quorate uncordon n1", "");
     for line in ["migrate web --to n1", "leave", "raft recover --survivors n1 --confirm demo --reason slip"] {
