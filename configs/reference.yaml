@@ -42,6 +42,7 @@ operators:                       # what services of non-admins may use here. Whi
   networks:
   units:
   plugins:
+  capabilities:
 limits:
   specs_mib: 256                 # memory for all services and jobs with their earlier versions
 

@@ -28,6 +28,9 @@ pub struct OperatorRules {
     pub units: BTreeSet<String>,
     /// Plugins.
     pub plugins: BTreeSet<String>,
+    /// Capabilities of containers, without the prefix `CAP_`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub capabilities: BTreeSet<String>,
 }
 
 /// One thing that a service needs of its host.
@@ -53,6 +56,8 @@ pub enum HostNeed<'a> {
     Unit(&'a str),
     /// A plugin.
     Plugin(&'a str),
+    /// A capability of a container, after the key that asks for it.
+    Capability(&'static str, &'a str),
     /// Something that no rule can allow, with the reason.
     Privilege(&'static str),
 }
@@ -98,6 +103,7 @@ impl ServiceSpec {
                 }));
                 let network = container.network.as_deref().filter(|name| !["bridge", "none"].contains(name));
                 needs.extend(network.map(HostNeed::Network));
+                needs.extend(self.container_options().host_needs());
             }
             Workload::Machine(machine) => {
                 needs.push(HostNeed::MachineFile("spec.vm_image", &machine.image));
@@ -140,7 +146,7 @@ impl OperatorRules {
 
     /// Adds everything that the other rules allow.
     pub fn widen(&mut self, other: Self) {
-        let Self { executors, users, paths, volumes, networks, units, plugins } = other;
+        let Self { executors, users, paths, volumes, networks, units, plugins, capabilities } = other;
         self.executors.extend(executors);
         self.users.extend(users);
         self.paths.extend(paths);
@@ -148,6 +154,7 @@ impl OperatorRules {
         self.networks.extend(networks);
         self.units.extend(units);
         self.plugins.extend(plugins);
+        self.capabilities.extend(capabilities);
     }
 
     fn explain_refusal(&self, need: HostNeed<'_>) -> Option<String> {
@@ -170,6 +177,9 @@ impl OperatorRules {
             HostNeed::Network(name) => by_name("the network", name, "networks", &self.networks),
             HostNeed::Unit(name) => by_name("the unit", name, "units", &self.units),
             HostNeed::Plugin(name) => by_name("the plugin", name, "plugins", &self.plugins),
+            HostNeed::Capability(key, name) => {
+                by_name(&format!("for {key}, the capability"), name, "capabilities", &self.capabilities)
+            }
             HostNeed::Privilege(why) => Some(why.to_owned()),
         }
     }

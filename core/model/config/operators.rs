@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::parse::ConfigFile;
 use crate::operator_rules::{OperatorRules, leads_upwards};
-use crate::spec::ExecutorKind;
+use crate::spec::{ExecutorKind, check_capability};
 
 /// The rules are part of the node's facts, whose size is limited.
 const MAX_ITEMS: usize = 32;
@@ -46,17 +46,23 @@ impl ConfigFile<'_> {
             networks: names("operators.networks"),
             units: names("operators.units").into_iter().map(with_unit_suffix).collect(),
             plugins: names("operators.plugins"),
+            capabilities: self.parse_allowed(
+                "operators.capabilities",
+                MAX_NAME_BYTES,
+                "write one such as NET_BIND_SERVICE",
+                check_capability,
+            ),
         };
         self.refuse_unusable_lists(&rules);
         Some(rules)
     }
 
-    fn parse_allowed(
+    fn parse_allowed<E: ToString>(
         &self,
         key: &str,
         max_bytes: usize,
         remedy: &str,
-        check: fn(&str) -> Result<String, &'static str>,
+        check: fn(&str) -> Result<String, E>,
     ) -> BTreeSet<String> {
         let items = self.get(key).and_then(|field| field.parse_list(MAX_ITEMS)).unwrap_or_default();
         items.iter().filter_map(|item| item.parse_with(max_bytes, remedy, check)).collect()
@@ -68,6 +74,7 @@ impl ConfigFile<'_> {
         for (key, list, kinds) in [
             ("operators.units", &rules.units, &[Systemd][..]),
             ("operators.volumes", &rules.volumes, &[Docker, Podman]),
+            ("operators.capabilities", &rules.capabilities, &[Docker, Podman]),
             ("operators.networks", &rules.networks, &[Docker, Podman, Libvirt]),
         ] {
             let is_usable = list.is_empty() || kinds.iter().any(|kind| rules.executors.contains(kind));

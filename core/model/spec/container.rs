@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use super::container_keys::{OPTION_KEYS, parse_options};
 use super::image::{self, check_image_name};
 use super::mounts::parse_mounts;
 use super::ports::parse_ports;
 use super::process::{
     LIMIT_KEYS, parse_command, parse_environment, parse_limits, parse_optional, parse_spec_fields,
 };
-use super::{ContainerEngine, ContainerWorkload, PullPolicy, ResourceLimits};
+use super::{ContainerEngine, ContainerOptions, ContainerWorkload, PullPolicy, ResourceLimits, Workload};
 use crate::document::{Field, Fields, TextPair, quote_shortened};
 use crate::spec::field_values::{
     ABSOLUTE_REMEDY, MAX_PATH_BYTES, VariableNames, is_account_name, is_engine_name, normalize_absolute_path,
@@ -38,8 +39,11 @@ const MIN_DOCKER_MEMORY: MemoryMib = MemoryMib(6);
 /// The prefix of the labels by which Quorate recognizes its own containers.
 const OWN_LABEL_PREFIX: &str = "quorate.";
 
-pub(super) fn parse_container(map: &Fields<'_>, engine: ContainerEngine) -> Option<ContainerWorkload> {
-    let keys = [&KEYS[..], &LIMIT_KEYS].concat();
+pub(super) fn parse_container(
+    map: &Fields<'_>,
+    engine: ContainerEngine,
+) -> Option<(Workload, ContainerOptions)> {
+    let keys = [&KEYS[..], &LIMIT_KEYS, &OPTION_KEYS].concat();
     let map = parse_spec_fields(map, &keys, "write spec: {image: nginx:1.27}")?;
     let image = match map.get("image") {
         Some(field) => field.parse_with(image::MAX_BYTES, image::REMEDY, check_image_name),
@@ -66,7 +70,7 @@ pub(super) fn parse_container(map: &Fields<'_>, engine: ContainerEngine) -> Opti
         )
     });
     let network = parse_optional(map.get("network"), |field| {
-        field.parse_with(256, "name a network of the engine, or host, none or bridge", check_network)
+        field.parse_with(256, "name a network of the engine, or group, host, none or bridge", check_network)
     });
     let ports = map.get("ports").map_or(Some(Vec::new()), |field| {
         let given = parse_ports(&field);
@@ -75,7 +79,9 @@ pub(super) fn parse_container(map: &Fields<'_>, engine: ContainerEngine) -> Opti
     let mounts = map.get("mounts").map_or(Some(Vec::new()), |field| parse_mounts(&field));
     let labels = map.get("labels").map_or(Some(BTreeMap::new()), |field| parse_labels(&field));
     let limits = parse_limits(&map).and_then(|limits| check_memory_limit(&map, engine, limits));
-    Some(ContainerWorkload {
+    let network = network?;
+    let options = parse_options(&map, network.as_deref(), mounts.as_deref().unwrap_or_default());
+    let container = ContainerWorkload {
         engine,
         image: image?,
         pull: pull?,
@@ -86,10 +92,11 @@ pub(super) fn parse_container(map: &Fields<'_>, engine: ContainerEngine) -> Opti
         user: user?,
         ports: ports?,
         mounts: mounts?,
-        network: network?,
+        network: network.filter(|_| !options.joins_group),
         labels: labels?,
         limits: limits?,
-    })
+    };
+    Some((Workload::Container(container), options))
 }
 
 /// Parses an override of the image's command or entry point.

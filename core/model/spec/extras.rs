@@ -92,6 +92,9 @@ pub struct SpecExtras {
     /// Set only in a guard's record of a run, while a hook runs in place of the program.
     #[serde(skip_serializing_if = "is_default")]
     pub hook_step: Option<Box<super::HookStep>>,
+    /// The later keys of a container, unless all have their defaults. See `ServiceSpec::container_options`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub container: Option<Arc<super::ContainerOptions>>,
 }
 
 impl SpecExtras {
@@ -110,6 +113,7 @@ impl SpecExtras {
             withdraws,
             starts_first,
             hooks,
+            container,
             group,
             job,
             assets,
@@ -135,6 +139,7 @@ impl SpecExtras {
             (*withdraws, FeatureLevel::ADDRESSES),
             (*starts_first, FeatureLevel::ADDRESSES),
             (!is_default(hooks), FeatureLevel::ADDRESSES),
+            (container.is_some(), FeatureLevel::PRIMARIES),
             (group.is_some(), FeatureLevel::ROLLOUTS),
             (job.is_some(), FeatureLevel::JOBS),
             (!assets.is_empty(), FeatureLevel::JOBS),
@@ -150,6 +155,8 @@ impl SpecExtras {
             addresses: self.addresses.clone(),
             isolated_grace: self.isolated_grace,
             job: self.job.clone(),
+            container: self.container.clone(),
+            group: self.group.clone().filter(|_| self.container.as_ref().is_some_and(|it| it.joins_group)),
             hooks: self.hooks.clone(),
             ports: self.ports.clone(),
             source_digest: self.source_digest,

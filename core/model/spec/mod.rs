@@ -7,6 +7,10 @@ mod canonical;
 mod change_text;
 mod cluster_facts;
 mod container;
+mod container_keys;
+mod container_options;
+#[cfg(test)]
+mod container_tests;
 mod extras;
 mod field_values;
 mod health;
@@ -32,6 +36,7 @@ mod stored;
 mod tests;
 mod unit;
 mod update;
+mod volumes;
 mod workload;
 #[cfg(test)]
 mod workload_tests;
@@ -43,6 +48,8 @@ use std::fmt;
 
 pub use assets::{ConfigUse, OnChange, ServiceAssets};
 pub use cluster_facts::ClusterFacts;
+pub(crate) use container_keys::check_capability;
+pub use container_options::{ContainerOptions, NO_NEW_PRIVILEGES};
 pub use extras::SpecExtras;
 pub(crate) use health::parse_header;
 pub use health_check::{DEFAULT_MIN_UPTIME, HealthCheck, HealthProbe, HttpOptions};
@@ -50,13 +57,14 @@ pub use hooks::{Hook, HookStep, Hooks};
 pub use job::JobPolicy;
 pub use keys::SERVICE_KEYS;
 pub use named_ports::{AUTO_PORTS, NamedPorts};
-pub use notes::{notes_on, notes_on_names, notes_on_unread_syntax};
+pub use notes::{notes_on, notes_on_names, notes_on_networks, notes_on_unread_syntax};
 pub use parse::{EXECUTORS, SpecDefaults, parse_service, parse_services};
 pub use relation_rules::{RelationError, check_relations};
 pub use relations::Relations;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use update::{OnFailure, UpdatePolicy};
+pub use volumes::Volume;
 pub use workload::{
     ContainerEngine, ContainerWorkload, ExecutorKind, MachineBoot, MachineGraphics, MachineNetwork,
     MachineWorkload, Mount, PortMapping, ProcessWorkload, PullPolicy, ResourceLimits, Transport, UnitSource,

@@ -62,16 +62,21 @@ fn parse_mount(item: &Field<'_>) -> Option<Mount> {
 }
 
 fn parse_mount_text(text: &str) -> Result<Mount, String> {
+    let (from, to, read_only) = split_mount_text(text)?;
+    Ok(Mount { source: check_source(from)?, target: check_target(to)?, read_only })
+}
+
+/// Splits `SOURCE:TARGET[:ro or :rw]`. The flag is true for `ro`.
+pub(super) fn split_mount_text(text: &str) -> Result<(&str, &str, bool), String> {
     let reject = |why: &str| Err(format!("{} is not a mount: {why}", quote_shortened(text)));
     let parts: Vec<&str> = text.split(':').collect();
-    let (from, to, read_only) = match parts.as_slice() {
-        [from, to] | [from, to, "rw"] => (from, to, false),
-        [from, to, "ro"] => (from, to, true),
-        [_] => return reject("it names no place inside"),
-        [_, _, mode] => return reject(&format!("{} is neither ro nor rw", quote_shortened(mode))),
-        _ => return reject("it has too many colons; a path with one is written as a mapping"),
-    };
-    Ok(Mount { source: check_source(from)?, target: check_target(to)?, read_only })
+    match parts[..] {
+        [from, to] | [from, to, "rw"] => Ok((from, to, false)),
+        [from, to, "ro"] => Ok((from, to, true)),
+        [_] => reject("it names no place inside"),
+        [_, _, mode] => reject(&format!("{} is neither ro nor rw", quote_shortened(mode))),
+        _ => reject("it has too many colons; a path with one is written as a mapping"),
+    }
 }
 
 fn check_source(text: &str) -> Result<String, String> {
@@ -84,7 +89,7 @@ fn check_source(text: &str) -> Result<String, String> {
     Err(format!("{} is neither an absolute path nor the name of a volume", quote_shortened(text)))
 }
 
-fn check_target(text: &str) -> Result<String, String> {
+pub(super) fn check_target(text: &str) -> Result<String, String> {
     let path = normalize_absolute_path(text)?;
     if path == "/" {
         return Err("nothing can be mounted at / itself".to_owned());

@@ -77,6 +77,31 @@ pub fn notes_on_names<'a>(
     notes
 }
 
+/// A warning for each group whose network has services that may run on different nodes.
+pub fn notes_on_networks(specs: &[&ServiceSpec]) -> Vec<String> {
+    let by_name: BTreeMap<_, _> = specs.iter().map(|spec| (&spec.name, *spec)).collect();
+    let mut first_roots = BTreeMap::new();
+    let mut notes = BTreeMap::new();
+    for &spec in specs {
+        let Some(group) = spec.network_group() else { continue };
+        let root =
+            super::relation_rules::list_hosts(spec, &|name| by_name.get(name).copied()).pop().unwrap_or(spec);
+        // Where a service of another file runs is not known here.
+        if root.is_on_every_node() || root.relations().with.is_some() {
+            continue;
+        }
+        let name = &root.name;
+        let first = *first_roots.entry(group).or_insert(name);
+        if first != name {
+            notes.entry(group).or_insert(format!(
+                "{name}: names on the network of {group} resolve only within a node; to keep {name} on the node of \
+                 {first}, write placement: {{with: {first}}}"
+            ));
+        }
+    }
+    notes.into_values().collect()
+}
+
 fn commands_of(spec: &ServiceSpec) -> Vec<(&'static str, &[String])> {
     let mut commands: Vec<(&'static str, &[String])> = Vec::new();
     match &spec.workload {

@@ -16,8 +16,8 @@ use super::relations::{parse_relations, parse_replicas};
 use super::unit::parse_unit;
 use super::update::{parse_order, parse_update};
 use super::{
-    Affinity, ContainerEngine, ExecutorKind, Placement, Priority, Resources, RestartPolicy, RestartWhen,
-    SIGTERM, ServiceSpec, SpecExtras, Spread, StopPolicy, UnitSource, UnitWorkload, Workload,
+    Affinity, ContainerEngine, ContainerOptions, ExecutorKind, Placement, Priority, Resources, RestartPolicy,
+    RestartWhen, SIGTERM, ServiceSpec, SpecExtras, Spread, StopPolicy, UnitSource, UnitWorkload, Workload,
 };
 use crate::document::{
     DocumentErrors, DocumentNode, DocumentValue, ErrorCollector, Field, Fields, TextPair,
@@ -132,6 +132,10 @@ pub fn parse_services(text: &str, defaults: &SpecDefaults) -> Result<Vec<Service
             root.report_error::<()>(message, "keep one of the two, or rename one");
         }
         service.extras.group = service.extras.group.or_else(|| group.clone());
+        if service.container_options().joins_group && service.extras.group.is_none() {
+            let message = format!("{} has network: group, but belongs to no group", service.name);
+            root.report_error::<()>(message, "write group: shop beside name");
+        }
         services.push(service);
     }
     let find = |name: &ServiceName| seen.get(name).map(|(at, _)| &services[*at]);
@@ -202,7 +206,8 @@ pub(super) fn parse_service_document(
     let exclusive = map.get("exclusive").and_then(|field| field.parse_bool());
     let relations = parse_relations(&map, is_job);
     let executor = parse_executor(&map, defaults);
-    let workload = executor.and_then(|kind| parse_workload(&map, kind));
+    let (workload, container) = executor.and_then(|kind| parse_workload(&map, kind)).unzip();
+    let has_volumes = container.iter().flat_map(|it| &it.volumes).any(|volume| volume.from.is_none());
     let state = map.get("state").and_then(|field| parse_state(&field, workload.as_ref()));
     let (state_dir, max_loss) = state.unzip();
     let resources = parse_resources(&map, workload.as_ref());
@@ -238,6 +243,7 @@ pub(super) fn parse_service_document(
         withdraws,
         starts_first: map.get("update").and_then(|field| parse_order(&field)).unwrap_or(false),
         hooks: super::hooks::parse_hooks(&map, &workload)?,
+        container: container.filter(|options| *options != ContainerOptions::default()).map(Into::into),
         min_uptime,
         update,
         group,
@@ -255,7 +261,7 @@ pub(super) fn parse_service_document(
         exclusive,
         labels: labels?,
         workload,
-        state_dir,
+        state_dir: state_dir.or_else(|| has_volumes.then(|| super::volumes::DEFAULT_STATE_DIR.to_owned())),
         resources: resources?,
         placement: placement?,
         health: check,
@@ -348,15 +354,16 @@ fn parse_executor(map: &Fields<'_>, defaults: &SpecDefaults) -> Option<ExecutorK
     })
 }
 
-fn parse_workload(map: &Fields<'_>, executor: ExecutorKind) -> Option<Workload> {
+fn parse_workload(map: &Fields<'_>, executor: ExecutorKind) -> Option<(Workload, ContainerOptions)> {
     check_executor_fits(map, executor)?;
-    match executor {
+    let workload = match executor {
         ExecutorKind::Process => parse_process(map).map(Workload::Process),
-        ExecutorKind::Docker => parse_container(map, ContainerEngine::Docker).map(Workload::Container),
-        ExecutorKind::Podman => parse_container(map, ContainerEngine::Podman).map(Workload::Container),
+        ExecutorKind::Docker => return parse_container(map, ContainerEngine::Docker),
+        ExecutorKind::Podman => return parse_container(map, ContainerEngine::Podman),
         ExecutorKind::Systemd => parse_unit(map).map(Workload::Unit),
         ExecutorKind::Libvirt => parse_machine(map).map(Workload::Machine),
-    }
+    };
+    Some((workload?, ContainerOptions::default()))
 }
 
 fn parse_state(field: &Field<'_>, workload: Option<&Workload>) -> Option<(String, Option<super::MaxLoss>)> {

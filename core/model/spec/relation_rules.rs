@@ -33,10 +33,14 @@ pub fn check_relations<'a>(
         check_with(spec, find)?;
         check_apart(spec, find)?;
     }
-    Ok(())
+    specs.iter().try_for_each(|spec| super::volumes::check_borrowed_volumes(spec, find))
 }
 
-fn refuse<T>(spec: &ServiceSpec, because: String, remedy: impl Into<String>) -> Result<T, RelationError> {
+pub(super) fn refuse<T>(
+    spec: &ServiceSpec,
+    because: String,
+    remedy: impl Into<String>,
+) -> Result<T, RelationError> {
     Err(RelationError { service: spec.name.clone(), because, remedy: remedy.into() })
 }
 
@@ -109,7 +113,7 @@ fn check_kinds(spec: &ServiceSpec, find: FindSpec<'_, '_>) -> Result<(), Relatio
 }
 
 /// The service, the one that it runs with, the one that this runs with, and so on.
-fn list_hosts<'a>(spec: &'a ServiceSpec, find: FindSpec<'_, 'a>) -> Vec<&'a ServiceSpec> {
+pub(super) fn list_hosts<'a>(spec: &'a ServiceSpec, find: FindSpec<'_, 'a>) -> Vec<&'a ServiceSpec> {
     std::iter::successors(Some(spec), |spec| find(spec.relations().with.as_ref()?)).take(MAX_CHAIN).collect()
 }
 

@@ -75,7 +75,7 @@ fn a_refusal_says_what_to_write() {
             "did you mean environment? such as environment: {LOG_LEVEL: info}",
         ),
         ("name: a\nspec: {command: [x], environment: [DEBUG]}", "\"DEBUG\" has no value; write DEBUG: VALUE"),
-        ("name: a\nspec: {command: [x], volumes: [a]}", "mounts"),
+        ("name: a\nspec: {command: [x], binds: [a]}", "mounts"),
         ("name: a\nspec: {command: [x]}\nstop_grace_period: 5s", "write stop: {grace: 30s}"),
         ("name: a\nspec: {command: [x]}\ndepends_on: [b]", "after"),
         ("name: a\nspec: {command: [x], memory_limit: 536870912}", "if these are bytes, write 512m"),

@@ -106,7 +106,7 @@ impl ServiceSpec {
                 .then(|| YamlValue::List(assets.configs.iter().map(config_yaml).collect())),
         );
         out.insert_if_some("sgrid_variables", assets.sgrid_variables.then(|| yaml_unquoted(true)));
-        out.insert("spec", workload_yaml(&self.workload, &self.extras.ports));
+        out.insert("spec", workload_yaml(&self.workload, &self.extras.ports, self.container_options()));
         if let Some(dir) = &self.state_dir {
             let mut state = YamlMapBuilder::default();
             state.insert("dir", yaml_text(dir));

@@ -3,14 +3,20 @@
 use std::collections::BTreeMap;
 
 use crate::document::{YamlValue, yaml_text, yaml_text_list};
-use crate::spec::canonical::{YamlMapBuilder, yaml_cores, yaml_unquoted};
+use crate::spec::canonical::{YamlMapBuilder, yaml_cores, yaml_map, yaml_unquoted};
+use crate::spec::container_options::GROUP_NETWORK;
 use crate::spec::named_ports::format_port;
 use crate::spec::{
-    ContainerWorkload, MachineBoot, MachineGraphics, MachineNetwork, MachineWorkload, Mount, NamedPorts,
-    PortMapping, ProcessWorkload, PullPolicy, ResourceLimits, UnitSource, UnitWorkload, Workload,
+    ContainerOptions, ContainerWorkload, MachineBoot, MachineGraphics, MachineNetwork, MachineWorkload,
+    Mount, NamedPorts, PortMapping, ProcessWorkload, PullPolicy, ResourceLimits, UnitSource, UnitWorkload,
+    Volume, Workload,
 };
 
-pub(super) fn workload_yaml(workload: &Workload, names: &NamedPorts) -> YamlValue {
+pub(super) fn workload_yaml(
+    workload: &Workload,
+    names: &NamedPorts,
+    options: &ContainerOptions,
+) -> YamlValue {
     let mut out = YamlMapBuilder::default();
     match workload {
         Workload::Process(process) => insert_process(&mut out, process),
@@ -18,6 +24,7 @@ pub(super) fn workload_yaml(workload: &Workload, names: &NamedPorts) -> YamlValu
         Workload::Unit(unit) => insert_unit(&mut out, unit),
         Workload::Machine(machine) => insert_machine(&mut out, machine),
     }
+    insert_container_options(&mut out, options);
     if !names.own.is_empty() {
         out.insert(
             "ports",
@@ -95,6 +102,45 @@ fn insert_container(out: &mut YamlMapBuilder, container: &ContainerWorkload, nam
     out.insert_if_some("network", container.network.as_ref().map(yaml_text));
     out.insert("labels", yaml_text_map(&container.labels));
     insert_limits(out, container.limits);
+}
+
+fn yaml_if_true(flag: bool) -> Option<YamlValue> {
+    flag.then(|| yaml_unquoted(true))
+}
+
+fn insert_container_options(out: &mut YamlMapBuilder, options: &ContainerOptions) {
+    out.insert_if_some("network", options.joins_group.then(|| yaml_text(GROUP_NETWORK)));
+    out.insert_if_some("hostname", options.hostname.as_ref().map(yaml_text));
+    out.insert_if_some("aliases", yaml_list_if_any(&options.aliases));
+    out.insert_if_some("extra_hosts", yaml_list_if_any(&options.extra_hosts));
+    out.insert_if_some("dns", yaml_list_if_any(&options.dns));
+    out.insert_if_some("tmpfs", yaml_list_if_any(&options.tmpfs));
+    out.insert_if_some("devices", yaml_list_if_any(&options.devices));
+    out.insert_if_some("cap_add", yaml_list_if_any(&options.cap_add));
+    out.insert_if_some("cap_drop", yaml_list_if_any(&options.cap_drop));
+    out.insert_if_some("group_add", yaml_list_if_any(&options.group_add));
+    out.insert_if_some("security_opt", yaml_list_if_any(&options.security_opt));
+    out.insert_if_some("privileged", yaml_if_true(options.privileged));
+    out.insert_if_some("init", yaml_if_true(options.init));
+    out.insert_if_some("read_only", yaml_if_true(options.read_only));
+    out.insert_if_some("shm_size", options.shm_size.map(yaml_unquoted));
+    out.insert_if_some("sysctls", (!options.sysctls.is_empty()).then(|| yaml_text_map(&options.sysctls)));
+    let ulimits = options.ulimits.iter().map(|(name, (soft, hard))| {
+        (name.clone(), yaml_map([("soft", yaml_unquoted(soft)), ("hard", yaml_unquoted(hard))]))
+    });
+    out.insert_if_some("ulimits", (!options.ulimits.is_empty()).then(|| YamlValue::Map(ulimits.collect())));
+    let volumes = options.volumes.iter().map(volume_yaml);
+    out.insert_if_some("volumes", (!options.volumes.is_empty()).then(|| YamlValue::List(volumes.collect())));
+}
+
+fn volume_yaml(volume: &Volume) -> YamlValue {
+    let mut out = YamlMapBuilder::default();
+    out.insert("name", yaml_text(&volume.name));
+    out.insert_if_some("from", volume.from.as_ref().map(yaml_text));
+    out.insert_if_some("target", volume.target.as_ref().map(yaml_text));
+    out.insert_if_some("read_only", yaml_if_true(volume.read_only));
+    out.insert_if_some("no_copy", yaml_if_true(volume.no_copy));
+    out.into_value()
 }
 
 fn insert_unit(out: &mut YamlMapBuilder, unit: &UnitWorkload) {

@@ -1,0 +1,171 @@
+//! Volumes: folders in a state folder that containers mount at a path of their choice, and the rules for sharing one.
+
+use serde::{Deserialize, Serialize};
+
+use super::field_values::{MAX_PATH_BYTES, is_engine_name};
+use super::health_check::is_default;
+use super::mounts::{check_target, split_mount_text};
+use super::process::parse_optional;
+use super::relation_rules::refuse;
+use super::{RelationError, ServiceSpec};
+use crate::document::{Field, quote_shortened};
+use crate::ids::ServiceName;
+
+/// The state folder of a service that has volumes and names none.
+pub(super) const DEFAULT_STATE_DIR: &str = "volumes";
+const MAX_VOLUMES: usize = 64;
+const MAX_NAME_BYTES: usize = 128;
+const REMEDY: &str =
+    "write NAME:TARGET[:ro or :rw], such as data:/var/lib/db; a path of the host belongs under mounts";
+
+/// A folder directly in a state folder.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Volume {
+    /// The name of the folder.
+    pub name: String,
+    /// The path inside the container; `None` if the service only keeps the volume for others.
+    #[serde(skip_serializing_if = "is_default")]
+    pub target: Option<String>,
+    /// True if the mount is read-only.
+    #[serde(skip_serializing_if = "is_default")]
+    pub read_only: bool,
+    /// The keeper: the service whose state folder holds the volume, if that is another one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub from: Option<ServiceName>,
+    /// True if an empty volume is not filled from the image.
+    #[serde(skip_serializing_if = "is_default")]
+    pub no_copy: bool,
+}
+
+pub(super) fn parse_volumes(field: &Field<'_>) -> Vec<Volume> {
+    field.parse_list(MAX_VOLUMES).unwrap_or_default().iter().filter_map(parse_volume).collect()
+}
+
+fn parse_volume(item: &Field<'_>) -> Option<Volume> {
+    if item.is_scalar() {
+        return item.parse_with(MAX_PATH_BYTES, REMEDY, parse_volume_text);
+    }
+    let map = item.parse_fields(&["name", "target", "read_only", "from", "no_copy"])?;
+    let name = map.get("name").or_else(|| map.report_missing("name", "write name: data"))?;
+    let flag = |key| map.get(key).map_or(Some(false), |field| field.parse_bool());
+    let volume = Volume {
+        name: name.parse_with(MAX_PATH_BYTES, "write name: data", check_volume_name)?,
+        target: parse_optional(map.get("target"), |field| {
+            field.parse_with(MAX_PATH_BYTES, "write target: /data", check_target)
+        })?,
+        read_only: flag("read_only")?,
+        from: parse_optional(map.get("from"), |field| {
+            field.parse_with(256, "name the service that keeps the volume", str::parse)
+        })?,
+        no_copy: flag("no_copy")?,
+    };
+    if volume.from.is_some() && volume.target.is_none() {
+        return map.report_missing("target", "write target: /data");
+    }
+    Some(volume)
+}
+
+fn parse_volume_text(text: &str) -> Result<Volume, String> {
+    let (name, target, read_only) = split_mount_text(text)?;
+    Ok(Volume {
+        name: check_volume_name(name)?,
+        target: Some(check_target(target)?),
+        read_only,
+        ..Volume::default()
+    })
+}
+
+fn check_volume_name(text: &str) -> Result<String, String> {
+    if is_engine_name(text) && text.len() <= MAX_NAME_BYTES {
+        return Ok(text.to_owned());
+    }
+    Err(format!(
+        "{} is not a name of up to {MAX_NAME_BYTES} letters, digits, -, . and _",
+        quote_shortened(text)
+    ))
+}
+
+impl ServiceSpec {
+    /// The volumes in the service's own state folder.
+    pub fn own_volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.container_options().volumes.iter().filter(|volume| volume.from.is_none())
+    }
+
+    /// The volumes of other services that this one mounts: the keeper, and the volume's name.
+    pub fn borrowed_volumes(&self) -> impl Iterator<Item = (&ServiceName, &str)> {
+        self.container_options()
+            .volumes
+            .iter()
+            .filter_map(|volume| Some((volume.from.as_ref()?, &*volume.name)))
+    }
+
+    /// True if the instances run only beside that service, and stop before it does.
+    pub fn is_tied_to(&self, keeper: &ServiceName) -> bool {
+        self.relations().is_with(keeper) && self.relations().needs.contains(keeper)
+    }
+}
+
+/// A shared volume moves as a part of its keeper's data. No write is lost only if every other user stops before the last
+/// pass of the copy, and starts only where the keeper runs on the newest data. `needs` and `placement.with` ensure both.
+pub(super) fn check_borrowed_volumes<'a>(
+    spec: &ServiceSpec,
+    find: &dyn Fn(&ServiceName) -> Option<&'a ServiceSpec>,
+) -> Result<(), RelationError> {
+    for (keeper, volume) in spec.borrowed_volumes() {
+        let conflict = find_conflict_in_user(spec, keeper)
+            .or_else(|| find_conflict_in_keeper(spec, find(keeper)?, volume));
+        if let Some((why, remedy)) = conflict {
+            return refuse(
+                spec,
+                format!("{} mounts the volume {volume} of {keeper}, {why}", spec.name),
+                remedy,
+            );
+        }
+    }
+    Ok(())
+}
+
+fn find_conflict_in_user(spec: &ServiceSpec, keeper: &ServiceName) -> Option<(&'static str, String)> {
+    if *keeper == spec.name {
+        Some(("which is the same service", "remove from".to_owned()))
+    } else if spec.extras.job.is_some() {
+        Some((
+            "but a job is not stopped before the data move",
+            format!("let the job reach {keeper} over the network"),
+        ))
+    } else if spec.borrowed_volumes().any(|(other, _)| other != keeper) {
+        Some(("and also a volume of another service", "let one service keep all shared volumes".to_owned()))
+    } else if !spec.is_tied_to(keeper) {
+        Some((
+            "so it has to stop and move with that service",
+            format!("write needs: [{keeper}] and placement: {{with: {keeper}}}"),
+        ))
+    } else {
+        None
+    }
+}
+
+fn find_conflict_in_keeper(
+    spec: &ServiceSpec,
+    keeper: &ServiceSpec,
+    volume: &str,
+) -> Option<(&'static str, String)> {
+    let name = &keeper.name;
+    if keeper.workload.executor_kind() != spec.workload.executor_kind() {
+        Some(("which has another executor", "give both the same executor".to_owned()))
+    } else if !keeper.own_volumes().any(|own| own.name == volume) {
+        Some(("which keeps no such volume", format!("list {volume} in spec.volumes of {name}")))
+    } else if keeper.replicas > 1
+        || keeper.is_on_every_node()
+        || keeper.exclusive == Some(false)
+        || keeper.keep_on_isolation
+    {
+        Some((
+            "which therefore has to be one exclusive instance",
+            "let a service with one instance keep the volume".to_owned(),
+        ))
+    } else {
+        None
+    }
+}
