@@ -107,6 +107,7 @@ impl OperatorCheck<'_> {
             .chain(&relations.with)
             .chain(&relations.apart)
             .try_for_each(|other| self.check_service(other))?;
+        self.check_group_network(spec)?;
         // An instance can print what it is given, so a secret of an admin's service would not stay secret.
         for name in spec.extras.assets.stored_configs().map(|config| &config.name) {
             let is_secret =
@@ -118,10 +119,24 @@ impl OperatorCheck<'_> {
         Ok(())
     }
 
+    /// A member of a network reaches the unpublished ports of the others, and can answer to their names.
+    fn check_group_network(&self, spec: &ServiceSpec) -> Result<(), OperatorDenial> {
+        let Some(group) = spec.network_group() else { return Ok(()) };
+        let specs = self.state.services.values().map(|record| &record.spec);
+        specs.filter(|other| other.network_group() == Some(group)).try_for_each(|other| {
+            self.check_unprivileged(
+                other,
+                &format!("the network of {group} is used by {}, which", other.name),
+            )
+        })
+    }
+
     fn check_rollback(&self, name: &ServiceName, to: Option<Version>) -> Result<(), OperatorDenial> {
         self.check_service(name)?;
         // If there is no such version, `apply` refuses the rollback and says so.
-        self.state.spec_for_rollback(name, to).map_or(Ok(()), |spec| self.check_spec(&spec))
+        self.state
+            .spec_for_rollback(name, to)
+            .map_or(Ok(()), |spec| self.check_spec(&spec).and_then(|()| self.check_group_network(&spec)))
     }
 
     /// Checks a spec that is to run. A restricted one needs only one node that takes it.

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use quorate_model::ids::ServiceName;
 use quorate_model::job::{Timetable, explain_ignored_zone, format_in_zone};
 use quorate_model::spec::{
-    ClusterFacts, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, parse_services,
+    ClusterFacts, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, notes_on_networks,
+    parse_services,
 };
 use quorate_model::units::WallMs;
 
@@ -42,7 +43,7 @@ impl State {
         let facts = self.cluster_facts();
         let others = self.services.iter().map(|(name, _)| name);
         let own = specs.iter().flat_map(|spec| notes_on(spec).into_iter().chain(facts.notes_on(spec)));
-        own.chain(notes_on_names(&specs, others)).collect()
+        own.chain(notes_on_names(&specs, others)).chain(notes_on_networks(&specs)).collect()
     }
 
     /// Refuses a job that would never run. Triggers that are unchanged from the deployed job are not checked.

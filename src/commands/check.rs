@@ -13,7 +13,8 @@ use quorate_model::config::Config;
 use quorate_model::document::{ErrorCollector, Field, parse_documents};
 use quorate_model::job::describe_next_times;
 use quorate_model::spec::{
-    EXECUTORS, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, parse_services,
+    EXECUTORS, ServiceSpec, SpecDefaults, SpecErrors, notes_on, notes_on_names, notes_on_networks,
+    parse_services,
 };
 use quorate_node::{check_node_name, read_identity};
 use quorate_proto::error::ApiError;
@@ -98,6 +99,7 @@ fn check_file(file: &Path) -> Result<FileReport, ApiError> {
     quorate_cli::deploy::check_templates(&specs)?;
     let mut notes: Vec<String> = specs.iter().flat_map(notes_on).collect();
     notes.extend(notes_on_names(&specs.iter().collect::<Vec<_>>(), std::iter::empty()));
+    notes.extend(notes_on_networks(&specs.iter().collect::<Vec<_>>()));
     if executor != EXECUTORS[0] {
         notes.push(format!(
             "no executor is named: this can be used only where a node's file says executor_type: {executor}"

@@ -45,6 +45,7 @@ impl EntryApplier<'_> {
             |name: &ServiceName| state.services.get(name).filter(|it| !it.deleting).map(|it| &*it.spec);
         let find = |name: &ServiceName| deployed.get(name).copied().or_else(|| find_stored(name));
         for spec in specs {
+            self.check_keepers_stay(spec)?;
             let relations = spec.relations();
             // A service that another one stays apart from may have been deleted since.
             let is_new = |other: &&ServiceName| {
@@ -70,6 +71,21 @@ impl EntryApplier<'_> {
         }
         let affected: Vec<&ServiceSpec> = affected.into_iter().filter_map(find).collect();
         check_relations(&affected, &find).map_err(|error| refused(error.because, error.remedy))
+    }
+
+    /// Relations change at once, but an old instance runs until the rollout replaces it.
+    /// Untied from its keeper, it could write to a volume that has moved away.
+    fn check_keepers_stay(&self, spec: &ServiceSpec) -> Result<(), Rejection> {
+        let name = &spec.name;
+        let Some(record) = self.state.services.get(name) else { return Ok(()) };
+        let running = self.state.claims_of(name).map(|(_, claim)| claim.version);
+        let mut borrowed = running.flat_map(|version| record.spec_of(version).borrowed_volumes());
+        borrowed.find(|(keeper, _)| !spec.is_tied_to(keeper)).map_or(Ok(()), |(keeper, volume)| {
+            Err(refused(
+                format!("{name} still mounts the volume {volume} of {keeper}, so needs and placement.with have to name {keeper}"),
+                format!("deploy it without the volume first, or stop it: quorate stop {name}"),
+            ))
+        })
     }
 
     fn check_not_required(&self, name: &ServiceName) -> Result<(), Rejection> {
