@@ -81,7 +81,7 @@ pub(super) async fn start_run(
         migration: start.state_from,
     };
     let prepared = tokio::select! {
-        prepared = prepare_start(shared, engine, &start) => prepared,
+        prepared = prepare_start(shared, engine, &start, &environment) => prepared,
         why = wait_for_cancellation(shared, &run) => Err(why),
     };
     if let Err(why) = prepared {
@@ -151,14 +151,19 @@ async fn prepare_start(
     shared: &Arc<InstancesShared>,
     engine: &TrackedEngine,
     start: &StartInstance,
+    environment: &RunEnvironment,
 ) -> Result<(), String> {
     let run = RunId::of_start(start);
     let report_progress = |progress: String| {
         shared.lock_inventory().starts_in_progress.insert(run.clone(), progress);
         shared.notify_change();
     };
+    let prepare = async {
+        engine.executor.prepare_start(start, &report_progress).await?;
+        engine.executor.prepare_storage(start, environment, &report_progress).await
+    };
     tokio::select! {
-        prepared = engine.executor.prepare_start(start, &report_progress) => prepared,
+        prepared = prepare => prepared,
         why = wait_for_outage(engine) => Err(format!("{} could not prepare it: {}; {}", engine.kind(), why.why, why.remedy)),
     }
 }

@@ -15,17 +15,21 @@ use quorate_model::spec::{ContainerEngine, ContainerWorkload, ResourceLimits};
 
 use crate::container::engine_access::{EnforcedLimits, ReachableEngine};
 use crate::container::labels::{MEMORY_KILLS_LABEL, UNENFORCED_LABEL, run_labels};
+use crate::container::networks::{build_aliases, name_group_network};
+use crate::container::options::translate_options;
+use crate::container::volumes::VolumeFolder;
 
 /// The instance folder's path inside the container.
 const INSTANCE_DIR: &str = "/quorate";
 /// The state folder's path inside the container.
-const STATE_DIR: &str = "/quorate/state";
+pub(super) const STATE_DIR: &str = "/quorate/state";
 
 pub(super) fn build_create_body(
     engine: &ReachableEngine,
     start: &StartInstance,
     spec: &ContainerWorkload,
     environment: &RunEnvironment,
+    volumes: &[VolumeFolder<'_>],
 ) -> ContainerCreateBody {
     let limits = spec.limits;
     let disks = if engine.enforced_limits.io {
@@ -45,11 +49,16 @@ pub(super) fn build_create_body(
     }
     all_labels.extend(spec.labels.iter().map(|(key, value)| (key.clone(), value.clone())));
     let grace = i64::try_from(start.spec.stop.grace.0.div_ceil(1_000)).unwrap_or(i64::MAX);
+    let network = name_group_network(&environment.owner, &start.spec).or_else(|| spec.network.clone());
+    // See `volumes.rs` for why a container with volumes must not reach the folder above them.
+    let state = environment.state_folder.as_deref().filter(|_| start.spec.own_volumes().next().is_none());
     ContainerCreateBody {
+        hostname: start.spec.container_options().hostname.clone(),
+        networking_config: network.as_ref().and_then(|network| build_aliases(network, &start.spec)),
         image: Some(spec.image.clone()),
         cmd: non_empty_list(&spec.command),
         entrypoint: non_empty_list(&spec.entrypoint),
-        env: Some(container_environment(environment)),
+        env: Some(container_environment(environment, state.is_some())),
         working_dir: spec.working_dir.clone(),
         user: spec.user.clone(),
         labels: Some(all_labels),
@@ -69,12 +78,10 @@ pub(super) fn build_create_body(
                 maximum_retry_count: None,
             }),
             port_bindings: port_bindings(spec),
-            mounts: non_empty_list(&build_mounts(spec, environment)),
-            network_mode: spec.network.clone(),
-            // Otherwise a set-user-id program in the image would make an operator's container root after all.
-            security_opt: start.spec.extras.restricted.then(|| vec!["no-new-privileges".to_owned()]),
+            mounts: non_empty_list(&build_mounts(spec, state, volumes)),
+            network_mode: network,
             log_config: Some(log_config(engine.engine)),
-            ..HostConfig::default()
+            ..translate_options(&start.spec)
         }),
         ..ContainerCreateBody::default()
     }
@@ -97,7 +104,7 @@ fn cgroup_parent(
     Some(if engine.uses_slice { slice } else { group }.to_owned())
 }
 
-fn non_empty_list<T: Clone>(list: &[T]) -> Option<Vec<T>> {
+pub(super) fn non_empty_list<T: Clone>(list: &[T]) -> Option<Vec<T>> {
     (!list.is_empty()).then(|| list.to_vec())
 }
 
@@ -106,11 +113,12 @@ fn mib_to_bytes(mib: u64) -> i64 {
 }
 
 /// The container's environment variables, with host paths replaced by paths inside the container.
-fn container_environment(environment: &RunEnvironment) -> Vec<String> {
+fn container_environment(environment: &RunEnvironment, has_state: bool) -> Vec<String> {
     let mut variables: BTreeMap<&str, &str> =
         environment.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     variables.insert("QUORATE_INSTANCE_DIR", INSTANCE_DIR);
-    if environment.state_folder.is_some() {
+    variables.remove("QUORATE_STATE_DIR");
+    if has_state {
         variables.insert("QUORATE_STATE_DIR", STATE_DIR);
     }
     variables.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
@@ -129,21 +137,20 @@ fn port_bindings(spec: &ContainerWorkload) -> Option<HashMap<String, Option<Vec<
     (!all.is_empty()).then_some(all)
 }
 
-fn build_mounts(spec: &ContainerWorkload, environment: &RunEnvironment) -> Vec<Mount> {
-    let mount = |source: String, target: &str, read_only: bool| Mount {
+pub(super) fn build_mount(source: String, target: &str, read_only: bool) -> Mount {
+    Mount {
         typ: Some(if source.starts_with('/') { MountType::BIND } else { MountType::VOLUME }),
         source: Some(source),
         target: Some(target.to_owned()),
         read_only: Some(read_only),
         ..Mount::default()
-    };
-    let state =
-        environment.state_folder.iter().map(|state| mount(state.display().to_string(), STATE_DIR, false));
-    let spec_mounts = spec
-        .mounts
-        .iter()
-        .map(|spec_mount| mount(spec_mount.source.clone(), &spec_mount.target, spec_mount.read_only));
-    state.chain(spec_mounts).collect()
+    }
+}
+
+fn build_mounts(spec: &ContainerWorkload, state: Option<&Path>, volumes: &[VolumeFolder<'_>]) -> Vec<Mount> {
+    let state = state.map(|state| build_mount(state.display().to_string(), STATE_DIR, false));
+    let others = spec.mounts.iter().cloned().chain(volumes.iter().filter_map(VolumeFolder::to_mount));
+    state.into_iter().chain(others.map(|it| build_mount(it.source, &it.target, it.read_only))).collect()
 }
 
 /// Chooses a log driver whose output can be read back and is limited in size.

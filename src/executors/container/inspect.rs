@@ -11,7 +11,9 @@ use quorate_model::spec::parse_signal;
 use serde::Deserialize;
 
 use crate::container::engine_access::ReachableEngine;
-use crate::container::labels::{MEMORY_KILLS_LABEL, OWNER_LABEL, UNENFORCED_LABEL, parse_run_labels};
+use crate::container::labels::{
+    FILLER_LABEL, MEMORY_KILLS_LABEL, UNENFORCED_LABEL, filter_by_owner, parse_run_labels,
+};
 use crate::container::raw_api::{RawApiError, escape_query};
 use crate::container::usage::{CpuReading, fill_usage};
 use crate::container::{errors, raw_api};
@@ -21,14 +23,21 @@ const MAX_LIST_RETRIES: usize = 5;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct ListedContainer {
-    id: String,
+pub(super) struct ListedContainer {
+    pub(super) id: String,
     #[serde(default)]
-    state: String,
+    pub(super) state: String,
     #[serde(default)]
     status: String,
     #[serde(default)]
     labels: Option<HashMap<String, String>>,
+}
+
+impl ListedContainer {
+    /// The value of a label, unless it is empty.
+    pub(super) fn label(&self, key: &str) -> Option<&String> {
+        self.labels.as_ref()?.get(key).filter(|value| !value.is_empty())
+    }
 }
 
 #[derive(Deserialize)]
@@ -171,14 +180,12 @@ pub(super) struct ContainerCache {
     pub(super) warnings: BTreeMap<RunId, Vec<String>>,
 }
 
-/// Lists all runs of an owner.
-pub(super) async fn list_runs(
+/// Lists all containers of an owner.
+pub(super) async fn list_containers(
     engine: &ReachableEngine,
     owner: &str,
-    cache: &mut ContainerCache,
-) -> Result<Vec<EngineRun>, String> {
-    let filters = serde_json::json!({"label": [format!("{OWNER_LABEL}={owner}")]}).to_string();
-    let path = format!("/containers/json?all=true&filters={}", escape_query(&filters));
+) -> Result<Vec<ListedContainer>, String> {
+    let path = format!("/containers/json?all=true&{}", filter_by_owner(owner));
     let mut listed = raw_api::get_json::<Vec<ListedContainer>>(&engine.socket, &path).await;
     for _ in 0..MAX_LIST_RETRIES {
         // Podman fails the whole listing if one of its containers is removed meanwhile.
@@ -187,10 +194,19 @@ pub(super) async fn list_runs(
         }
         listed = raw_api::get_json(&engine.socket, &path).await;
     }
-    let listed = listed.map_err(RawApiError::into_message)?;
+    listed.map_err(RawApiError::into_message)
+}
+
+/// Lists all runs of an owner.
+pub(super) async fn list_runs(
+    engine: &ReachableEngine,
+    owner: &str,
+    cache: &mut ContainerCache,
+) -> Result<Vec<EngineRun>, String> {
+    let listed = list_containers(engine, owner).await?;
     let mut runs = Vec::new();
     let mut still_cached = HashMap::new();
-    for item in listed {
+    for item in listed.into_iter().filter(|item| item.label(FILLER_LABEL).is_none()) {
         let labels = item.labels.unwrap_or_default();
         let Some(run) = parse_run_labels(&labels) else { continue };
         let health = item.status.rsplit_once('(').map_or("", |(_, health)| health).to_owned();

@@ -6,10 +6,13 @@ use quorate_host::ports::RunId;
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::InstanceId;
 
+use crate::container::networks::name_group_network;
+use crate::container::raw_api::escape_query;
+
 /// The owner of the run.
 pub(super) const OWNER_LABEL: &str = "quorate.owner";
 /// The slot of the run's instance.
-const SLOT_LABEL: &str = "quorate.slot";
+pub(super) const SLOT_LABEL: &str = "quorate.slot";
 /// The token of the run's instance.
 const TOKEN_LABEL: &str = "quorate.token";
 /// The run's restart count.
@@ -18,6 +21,18 @@ const RESTART_LABEL: &str = "quorate.restart";
 pub(super) const UNENFORCED_LABEL: &str = "quorate.unenforced";
 /// The slot's OOM kill count before the run started.
 pub(super) const MEMORY_KILLS_LABEL: &str = "quorate.memory_kills";
+/// The network of the run's group, if the run has joined it.
+pub(super) const NETWORK_LABEL: &str = "quorate.network";
+/// The `state.dir` of a run that has volumes of its own.
+pub(super) const VOLUMES_LABEL: &str = "quorate.volumes";
+/// Marks a container that only serves to fill a volume.
+pub(super) const FILLER_LABEL: &str = "quorate.filler";
+
+/// The query that limits a listing to what this owner has made.
+pub(super) fn filter_by_owner(owner: &str) -> String {
+    let filters = serde_json::json!({"label": [format!("{OWNER_LABEL}={owner}")]});
+    format!("filters={}", escape_query(&filters.to_string()))
+}
 
 /// The labels of a run's container.
 pub(super) fn run_labels(owner: &str, start: &StartInstance) -> HashMap<String, String> {
@@ -28,6 +43,13 @@ pub(super) fn run_labels(owner: &str, start: &StartInstance) -> HashMap<String, 
         ("quorate.instance", start.id.to_string()),
         (TOKEN_LABEL, start.id.token.to_string()),
         (RESTART_LABEL, start.restart.to_string()),
+        // These are set even when empty, because a container would otherwise inherit them from its image.
+        (NETWORK_LABEL, name_group_network(owner, &start.spec).unwrap_or_default()),
+        (
+            VOLUMES_LABEL,
+            start.spec.own_volumes().next().and(start.spec.state_dir.clone()).unwrap_or_default(),
+        ),
+        (FILLER_LABEL, String::new()),
     ]
     .map(|(key, value)| (key.to_owned(), value))
     .into()

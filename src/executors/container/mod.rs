@@ -11,14 +11,19 @@ mod events;
 mod exec;
 mod inspect;
 mod labels;
+mod leftovers;
 mod logs;
+mod networks;
 mod oci_runtime;
+mod options;
 mod podman_cgroups;
 mod preflight;
 mod pull;
 mod raw_api;
 mod state;
 mod usage;
+mod volume_fill;
+mod volumes;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -62,6 +67,9 @@ struct ContainerShared {
     reachable: Mutex<Option<Arc<ReachableEngine>>>,
     cache: tokio::sync::Mutex<ContainerCache>,
     changes: watch::Sender<u64>,
+    sweeper: leftovers::LeftoverSweeper,
+    /// Fills take turns, so that services which share a volume do not both fill it.
+    fill_turn: tokio::sync::Mutex<()>,
 }
 
 impl ContainerExecutor {
@@ -73,6 +81,8 @@ impl ContainerExecutor {
             reachable: Mutex::default(),
             cache: tokio::sync::Mutex::default(),
             changes: watch::Sender::new(0),
+            sweeper: leftovers::LeftoverSweeper::default(),
+            fill_turn: tokio::sync::Mutex::default(),
         };
         Self { shared: Arc::new(shared), event_watcher: OnceLock::new() }
     }
@@ -148,6 +158,33 @@ impl ContainerShared {
         pull::ensure_image(&reached, spec, &self.access.credential_files, report_progress).await
     }
 
+    async fn prepare_storage(
+        &self,
+        start: &StartInstance,
+        environment: &RunEnvironment,
+        report_progress: PrepareProgress<'_>,
+    ) -> Result<(), String> {
+        let reached = self.reachable_engine().await?;
+        let spec = self.container_workload(start)?;
+        if let Some(dir) = &start.spec.state_dir {
+            state::prepare_state_folder(&environment.instance_folder, dir, reached.rootless)
+                .map_err(|error| format!("{error:#}"))?;
+        }
+        let mut folders = volumes::open_volumes(&reached, &start.spec, environment).await?;
+        folders.retain(|folder| folder.find_fill_source().is_some());
+        for folder in folders {
+            let name = &folder.volume.name;
+            report_progress(format!("filling the volume {name} from the image"));
+            let _turn = self.fill_turn.lock().await;
+            let _no_sweep = self.sweeper.postpone().await;
+            let Some(source) = folder.find_fill_source() else { continue };
+            let filled = volume_fill::fill_volume(&reached, spec, environment, &folder, source).await;
+            filled
+                .map_err(|error| format!("spec.volumes: {name} cannot be filled from {source}: {error:#}"))?;
+        }
+        Ok(())
+    }
+
     async fn launch_run(
         &self,
         start: &StartInstance,
@@ -157,13 +194,14 @@ impl ContainerShared {
         let spec = self.container_workload(start)?;
         let run = RunId::of_start(start);
         let name = run_name(&environment.owner, &run);
-        if let Some(dir) = &start.spec.state_dir {
-            state::prepare_state_folder(&environment.instance_folder, dir, reached.rootless)
-                .map_err(|error| format!("{error:#}"))?;
+        let volumes = volumes::open_volumes(&reached, &start.spec, environment).await?;
+        let _no_sweep = self.sweeper.postpone().await;
+        if let Some(network) = networks::name_group_network(&environment.owner, &start.spec) {
+            networks::ensure_network(&reached, &environment.owner, network).await?;
         }
         let options =
             CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
-        let body = create_request::build_create_body(&reached, start, spec, environment);
+        let body = create_request::build_create_body(&reached, start, spec, environment, &volumes);
         match reached.docker.create_container(Some(options), body).await {
             Ok(created) => {
                 if !created.warnings.is_empty() {
@@ -251,6 +289,15 @@ impl Executor for ContainerExecutor {
         self.shared.prepare_start(start, report_progress).boxed()
     }
 
+    fn prepare_storage<'a>(
+        &'a self,
+        start: &'a StartInstance,
+        environment: &'a RunEnvironment,
+        report_progress: PrepareProgress<'a>,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        self.shared.prepare_storage(start, environment, report_progress).boxed()
+    }
+
     fn launch_run<'a>(
         &'a self,
         start: &'a StartInstance,
@@ -269,6 +316,7 @@ impl Executor for ContainerExecutor {
     fn list_runs<'a>(&'a self, owner: &'a str) -> BoxFuture<'a, Result<Vec<EngineRun>, String>> {
         async move {
             let reached = self.shared.reachable_engine().await?;
+            self.shared.sweeper.spawn_if_due(reached.clone(), owner);
             inspect::list_runs(&reached, owner, &mut *self.shared.cache.lock().await).await
         }
         .boxed()
@@ -288,7 +336,12 @@ impl Executor for ContainerExecutor {
     }
 
     fn remove_run<'a>(&'a self, owner: &'a str, run: &'a RunId) -> BoxFuture<'a, Result<(), String>> {
-        self.shared.remove_run(owner, run).boxed()
+        async move {
+            // A sweep during the removal would still find the run's network in use.
+            let _no_sweep = self.shared.sweeper.postpone().await;
+            self.shared.remove_run(owner, run).await
+        }
+        .boxed()
     }
 
     fn exec_command<'a>(

@@ -190,6 +190,15 @@ pub trait Executor: Send + Sync + 'static {
         start: &'a StartInstance,
         tell: PrepareProgress<'a>,
     ) -> BoxFuture<'a, Result<(), String>>;
+    /// Prepares the folders that a run will mount. Follows `prepare_start`, and may take as long.
+    fn prepare_storage<'a>(
+        &'a self,
+        _start: &'a StartInstance,
+        _place: &'a RunEnvironment,
+        _tell: PrepareProgress<'a>,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// Starts a run. Returns its main process, or `None` if it exited at once. After an error the run may still start,
     /// until `remove_run` has succeeded. A run that starts paused does nothing before `release_run`.
     fn launch_run<'a>(

@@ -1,0 +1,72 @@
+//! The network of a group: a bridge network in this node's engine, on which the engine resolves the services' names.
+
+use bollard::models::{EndpointSettings, NetworkCreateRequest, NetworkingConfig};
+use quorate_host::layout::run_name_prefix;
+use quorate_model::spec::ServiceSpec;
+use serde::de::IgnoredAny;
+
+use crate::container::engine_access::ReachableEngine;
+use crate::container::errors::describe_error;
+use crate::container::labels::OWNER_LABEL;
+use crate::container::raw_api::{RawApiError, escape_query, get_json};
+
+/// The engine's name for the network of the service's group, if the service joins it.
+pub(super) fn name_group_network(owner: &str, spec: &ServiceSpec) -> Option<String> {
+    let prefix = run_name_prefix(owner);
+    spec.container_options().joins_group.then(|| match spec.network_group() {
+        Some(group) => format!("{prefix}{group}"),
+        // A rollback, or a cell, can leave a service without a group. No group's name begins with a dot.
+        None => format!("{prefix}.{}", spec.name),
+    })
+}
+
+/// The names that a container answers to on this network.
+pub(super) fn build_aliases(network: &str, spec: &ServiceSpec) -> Option<NetworkingConfig> {
+    let options = spec.container_options();
+    let mut aliases = options.aliases.clone();
+    aliases.extend(options.joins_group.then(|| spec.name.to_string()));
+    if aliases.is_empty() {
+        return None;
+    }
+    aliases.extend(options.hostname.clone());
+    aliases.sort();
+    aliases.dedup();
+    let endpoint = EndpointSettings { aliases: Some(aliases), ..EndpointSettings::default() };
+    Some(NetworkingConfig { endpoints_config: Some([(network.to_owned(), endpoint)].into()) })
+}
+
+/// Creates the network unless it exists.
+pub(super) async fn ensure_network(
+    engine: &ReachableEngine,
+    owner: &str,
+    name: String,
+) -> Result<(), String> {
+    // Docker before version 25 would create a second network of the same name, and then refuse that name as ambiguous.
+    // So creations take turns, and each runs to its end even if its start is cancelled.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let turn = TURN.lock().await;
+    match get_json::<IgnoredAny>(&engine.socket, &format!("/networks/{}", escape_query(&name))).await {
+        Ok(_) => return Ok(()),
+        Err(RawApiError::Other(why)) => return Err(format!("spec.network: {why}")),
+        Err(RawApiError::NotFound) => {}
+    }
+    let request = NetworkCreateRequest {
+        name,
+        driver: Some("bridge".to_owned()),
+        labels: Some([(OWNER_LABEL.to_owned(), owner.to_owned())].into()),
+        ..NetworkCreateRequest::default()
+    };
+    let docker = engine.docker.clone();
+    let creation = tokio::spawn(async move {
+        let _held = turn;
+        docker.create_network(request).await
+    });
+    match creation.await.map_err(|error| error.to_string())? {
+        // Podman 4 answers a success with a null that the client library cannot read.
+        Ok(_) | Err(bollard::errors::Error::JsonDataError { .. }) => Ok(()),
+        Err(error) => Err(format!(
+            "spec.network: the network of the group cannot be created: {}",
+            describe_error(&error)
+        )),
+    }
+}

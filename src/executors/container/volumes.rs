@@ -1,0 +1,99 @@
+//! Finds and creates the folders of a container's volumes.
+//!
+//! An engine resolves a mount's path as root, so no container may be able to replace a volume's folder with a link. A
+//! container with volumes of its own therefore never gets the state folder itself, and a shared volume is mounted only
+//! while its keeper runs as such a container. A link that an earlier version left there is refused.
+
+use std::io::ErrorKind;
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use quorate_host::beneath::{OpenFolder, file_type};
+use quorate_host::instance_folder::{InstanceFolder, InstanceOwner};
+use quorate_host::layout::slot_dir_name;
+use quorate_host::ports::RunEnvironment;
+use quorate_model::ids::{ServiceName, SlotId};
+use quorate_model::spec::{Mount, ServiceSpec, Volume};
+use rustix::fs::FileType;
+
+use crate::container::engine_access::ReachableEngine;
+use crate::container::inspect::list_containers;
+use crate::container::labels::{SLOT_LABEL, VOLUMES_LABEL};
+
+/// A volume whose folder exists.
+pub(super) struct VolumeFolder<'a> {
+    pub(super) volume: &'a Volume,
+    /// The state folder that holds the volume.
+    pub(super) state: OpenFolder,
+    pub(super) state_path: PathBuf,
+}
+
+impl VolumeFolder<'_> {
+    pub(super) fn to_mount(&self) -> Option<Mount> {
+        let source = self.state_path.join(&self.volume.name).display().to_string();
+        Some(Mount { source, target: self.volume.target.clone()?, read_only: self.volume.read_only })
+    }
+}
+
+/// Returns the service's volumes, after creating the folders that are missing.
+pub(super) async fn open_volumes<'a>(
+    engine: &ReachableEngine,
+    spec: &'a ServiceSpec,
+    environment: &RunEnvironment,
+) -> Result<Vec<VolumeFolder<'a>>, String> {
+    let mut folders = Vec::new();
+    for (at, volume) in spec.container_options().volumes.iter().enumerate() {
+        let folder = open_volume(engine, spec, environment, volume).await;
+        folders.push(folder.map_err(|error| format!("spec.volumes[{at}]: {error:#}"))?);
+    }
+    Ok(folders)
+}
+
+async fn open_volume<'a>(
+    engine: &ReachableEngine,
+    spec: &ServiceSpec,
+    environment: &RunEnvironment,
+    volume: &'a Volume,
+) -> anyhow::Result<VolumeFolder<'a>> {
+    let (holder, dir) = match &volume.from {
+        Some(keeper) => find_keeper(engine, environment, keeper).await?,
+        None => {
+            (environment.instance_folder.clone(), spec.state_dir.clone().context("state.dir is missing")?)
+        }
+    };
+    let state_path = holder.join(&dir);
+    let is_gone = || format!("{} is gone", state_path.display());
+    let holder = InstanceFolder::open_if_exists(&holder, InstanceOwner::Engine)?.with_context(is_gone)?;
+    let state = holder.open_state(&dir)?.with_context(is_gone)?;
+    let path = state_path.join(&volume.name);
+    match state.create_folder(&volume.name, 0o755) {
+        Ok(made) => engine.rootless.map_or(Ok(()), |account| made.set_owner(account.uid, account.gid))?,
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            let is_folder = file_type(&state.stat_entry(&volume.name)?) == FileType::Directory;
+            ensure!(is_folder, "{} is a link or a file, not a folder; move it away", path.display());
+        }
+        Err(error) => return Err(error).with_context(|| format!("cannot create {}", path.display())),
+    }
+    Ok(VolumeFolder { volume, state, state_path })
+}
+
+/// Returns the keeper's instance folder and its `state.dir`. A folder alone might be an outdated copy, but a keeper that
+/// runs here has passed the guard's check of its generation.
+async fn find_keeper(
+    engine: &ReachableEngine,
+    environment: &RunEnvironment,
+    keeper: &ServiceName,
+) -> anyhow::Result<(PathBuf, String)> {
+    let slot = SlotId { service: keeper.clone(), ordinal: 0 };
+    let containers = list_containers(engine, &environment.owner).await.map_err(anyhow::Error::msg)?;
+    let running =
+        containers.iter().find(|it| it.state == "running" && it.label(SLOT_LABEL) == Some(&slot.to_string()));
+    let running = running
+        .with_context(|| format!("{keeper}, which keeps the volume, does not run on this node now"))?;
+    // The label may come from the engine of another account.
+    let stays_inside =
+        |dir: &&String| Path::new(dir).components().all(|part| matches!(part, Component::Normal(_)));
+    let dir = running.label(VOLUMES_LABEL).filter(stays_inside);
+    let dir = dir.with_context(|| format!("{keeper} still runs a version without volumes"))?;
+    Ok((environment.instance_folder.with_file_name(slot_dir_name(&slot)), dir.clone()))
+}
