@@ -67,6 +67,7 @@ mod secret_change;
 mod segments;
 mod services;
 mod shared_host;
+mod stacks;
 mod standard_streams;
 mod state_folders;
 mod templates;

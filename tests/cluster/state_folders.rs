@@ -194,10 +194,10 @@ fn what_a_container_owns_is_its_own_after_a_migration_and_a_restart() {
 }
 
 /// An image without a file; programs are mounted into its containers.
-struct Image(String);
+pub struct Image(pub String);
 
 impl Image {
-    fn of_nothing(folder: &Path) -> Self {
+    pub fn of_nothing(folder: &Path) -> Self {
         let tar = folder.join("nothing.tar");
         fs::write(&tar, [0_u8; 1_024]).unwrap();
         let image = Self(format!("localhost/quorate-test/nothing:{}", std::process::id()));

@@ -184,6 +184,16 @@ impl Engine {
         ask(&self.socket, "POST", &path, root_tar()).await.unwrap();
     }
 
+    /// Makes the engine's own image again, with these settings.
+    pub async fn replace_image(&self, changes: &[&str]) {
+        self.docker.remove_image(&self.image, None::<RemoveImageOptions>, None).await.unwrap();
+        self.import(&self.image, changes).await;
+    }
+
+    pub async fn has_network(&self, name: &str) -> bool {
+        ask(&self.socket, "GET", "/networks", Vec::new()).await.unwrap().contains(name)
+    }
+
     /// Changes the engine's own image by further lines of a Dockerfile.
     pub async fn rebuild(&self, lines: &str) {
         let folder = tempfile::tempdir().unwrap();
@@ -247,6 +257,7 @@ impl Engine {
         for name in self.names(owner).await {
             let _ = self.docker.remove_container(name.trim_start_matches('/'), options()).await;
         }
+        let _ = self.docker.remove_network(&format!("quorate-{owner}-shop")).await;
         let options = RemoveImageOptions { force: true, ..RemoveImageOptions::default() };
         let _ = self.docker.remove_image(&self.image, Some(options), None).await;
     }
@@ -365,7 +376,7 @@ fn podman_in(at: &Path, account: Option<&Account>) -> Child {
 fn root_tar() -> Vec<u8> {
     let folder = tempfile::tempdir().unwrap();
     let root = folder.path().join("root");
-    for name in ["bin", "etc", "tmp", "proc", "sys", "dev", "www"] {
+    for name in ["bin", "etc", "tmp", "proc", "sys", "dev", "www", "data"] {
         std::fs::create_dir_all(root.join(name)).unwrap();
     }
     std::fs::copy("/bin/busybox", root.join("bin/busybox")).unwrap();
@@ -378,14 +389,28 @@ fn root_tar() -> Vec<u8> {
         .unwrap();
     std::fs::write(root.join("etc/group"), "root:x:0:\nweb:x:1000:\n").unwrap();
     std::fs::write(root.join("www/index.html"), "here\n").unwrap();
+    std::os::unix::fs::symlink("www", root.join("pages")).unwrap();
+    write_data_of_web(&root.join("data"));
     let made = Command::new("tar")
-        .args(["--owner=0", "--group=0", "-C"])
+        .args(["--numeric-owner", "-C"])
         .arg(&root)
         .args(["-cf", "-", "."])
         .output()
         .unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     made.stdout
+}
+
+/// A folder that only the image's account `web` may enter, as the image of a database has one.
+fn write_data_of_web(folder: &Path) {
+    let seed = folder.join("seed");
+    std::fs::write(&seed, "first\n").unwrap();
+    std::fs::hard_link(&seed, folder.join("same")).unwrap();
+    std::os::unix::fs::symlink("seed", folder.join("link")).unwrap();
+    std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o700)).unwrap();
+    for path in [folder, &seed] {
+        std::os::unix::fs::chown(path, Some(1_000), Some(1_000)).unwrap();
+    }
 }
 
 /// One plain question over a socket; the answer's text, as an error if it refuses.

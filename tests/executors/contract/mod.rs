@@ -9,6 +9,7 @@ mod limits;
 mod output;
 mod pulls;
 mod refusals;
+mod stacks;
 
 use bed::Bed;
 use engines::{Engine, Kind};
@@ -36,6 +37,9 @@ contract! {
         limits::timed_a_quarter_of_a_core_is_a_quarter
         limits::its_use_is_seen;
     Docker docker:
+        stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
+        stacks::a_group_has_a_network_with_its_names_while_it_runs
+        stacks::the_options_of_compose_take_effect
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it
         life::ends_are_told_apart
@@ -54,6 +58,9 @@ contract! {
         refusals::each_names_its_field_and_leaves_nothing
         pulls::it_is_pulled_with_the_login_of_its_repository;
     Podman podman:
+        stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
+        stacks::a_group_has_a_network_with_its_names_while_it_runs
+        stacks::the_options_of_compose_take_effect
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it
         life::ends_are_told_apart
@@ -70,6 +77,7 @@ contract! {
         refusals::each_names_its_field_and_leaves_nothing
         pulls::it_is_pulled_with_the_login_of_its_repository;
     Rootless rootless:
+        stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it
         life::ends_are_told_apart
