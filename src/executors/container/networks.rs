@@ -62,8 +62,7 @@ pub(super) async fn ensure_network(
         docker.create_network(request).await
     });
     match creation.await.map_err(|error| error.to_string())? {
-        // Podman 4 answers a success with a null that the client library cannot read.
-        Ok(_) | Err(bollard::errors::Error::JsonDataError { .. }) => Ok(()),
+        Ok(_) => Ok(()),
         Err(error) => Err(format!(
             "spec.network: the network of the group cannot be created: {}",
             describe_error(&error)

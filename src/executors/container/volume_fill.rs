@@ -30,16 +30,11 @@ use crate::container::volumes::VolumeFolder;
 const COPY_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 impl VolumeFolder<'_> {
-    /// The file beside a volume that says that a fill has begun and not finished. No volume's name begins with a dot.
-    fn fill_mark(&self) -> String {
-        format!(".filling-{}", self.volume.name)
-    }
-
     /// The path in the image to fill the volume from, if that is due. A folder that the node cannot read is in use.
     pub(super) fn find_fill_source(&self) -> Option<&str> {
         let names = self.state.open_folder(&self.volume.name).and_then(|folder| folder.read_names());
         let is_due =
-            names.is_ok_and(|names| names.is_empty()) || self.state.stat_entry(self.fill_mark()).is_ok();
+            names.is_ok_and(|names| names.is_empty()) || self.state.stat_entry(&self.fill_mark).is_ok();
         self.volume.target.as_deref().filter(|_| is_due && !self.volume.no_copy)
     }
 }
@@ -66,7 +61,7 @@ pub(super) async fn fill_volume(
     }
     remove_filler(&docker, &filler).await;
     // If the mark came back after a crash, the next fill would overwrite what the service has written.
-    folder.state.remove_all(folder.fill_mark())?;
+    folder.state.remove_all(&folder.fill_mark)?;
     Ok(rustix::fs::fsync(&folder.state)?)
 }
 
@@ -180,8 +175,8 @@ async fn upload_archive(
     folder: &VolumeFolder<'_>,
     mut file: File,
 ) -> anyhow::Result<()> {
-    if folder.state.stat_entry(folder.fill_mark()).is_err() {
-        folder.state.create_file(folder.fill_mark())?;
+    if folder.state.stat_entry(&folder.fill_mark).is_err() {
+        folder.state.create_file(&folder.fill_mark)?;
     }
     file.rewind()?;
     let options = UploadToContainerOptions {

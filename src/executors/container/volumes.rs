@@ -26,6 +26,8 @@ pub(super) struct VolumeFolder<'a> {
     /// The state folder that holds the volume.
     pub(super) state: OpenFolder,
     pub(super) state_path: PathBuf,
+    /// The file beside the volume that says that this service has begun a fill and has not run since.
+    pub(super) fill_mark: String,
 }
 
 impl VolumeFolder<'_> {
@@ -74,7 +76,12 @@ async fn open_volume<'a>(
         }
         Err(error) => return Err(error).with_context(|| format!("cannot create {}", path.display())),
     }
-    Ok(VolumeFolder { volume, state, state_path })
+    // No volume's name begins with a dot.
+    let fill_mark = format!(".filling-{}@{}", volume.name, spec.name);
+    if volume.no_copy {
+        state.remove_all(&fill_mark)?;
+    }
+    Ok(VolumeFolder { volume, state, state_path, fill_mark })
 }
 
 /// Returns the keeper's instance folder and its `state.dir`. A folder alone might be an outdated copy, but a keeper that
