@@ -58,7 +58,11 @@ fn find_service_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explan
 /// Explains an instance by its full id, or else a slot by its last row, or else the slot's idle data.
 fn find_instance_explanation(view: &ClusterView, name: &str) -> Option<Arc<Explanation>> {
     let whole = view.instances.get(name);
-    let of_slot = || view.instances.values().rev().find(|instance| instance.slot == name);
+    let of_slot = || {
+        let prefix = format!("{name}@");
+        let granted = view.instances.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
+        granted.last().map(|(_, instance)| instance)
+    };
     let of_data =
         || view.data.get(name).map(|data| Arc::new(super::data_advice::explain_idle_data(data, view.at)));
     whole.or_else(of_slot).map(|instance| instance.why.clone()).or_else(of_data)
