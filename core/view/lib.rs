@@ -47,10 +47,12 @@ mod quorum_status;
 mod relations;
 mod releases;
 mod rollouts;
+pub mod search;
 mod services;
 mod sessions;
 mod shown_events;
 mod stored_wording;
+pub mod table_cells;
 #[cfg(test)]
 mod tests;
 mod totals;
