@@ -9,6 +9,7 @@ pub mod internal;
 pub mod log_lines;
 pub mod put_client;
 mod text;
+mod view_selection;
 
 #[expect(
     missing_docs,

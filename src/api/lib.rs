@@ -27,6 +27,7 @@ mod put_batcher;
 mod read;
 mod rollouts;
 mod run_logs;
+mod selection;
 mod services;
 mod sessions;
 mod settings;

@@ -94,14 +94,14 @@ impl NodeService for NodesApi {
     }
 
     async fn list_nodes(&self, request: Request<ListRequest>) -> CallResult<ListNodesResponse> {
-        let (view, origin) = read::load_view(&*self.0, request.into_inner().local).await?;
+        let (view, origin) = read::load_unmasked_view(&*self.0, request.into_inner().local).await?;
         let nodes = view.nodes.values().map(|node| read::node_to_proto(node)).collect();
         Ok(Response::new(ListNodesResponse { origin: Some(origin), nodes }))
     }
 
     async fn get_node(&self, request: Request<GetRequest>) -> CallResult<Node> {
         let GetRequest { name: wanted, local } = request.into_inner();
-        let (view, _) = read::load_view(&*self.0, local).await?;
+        let (view, _) = read::load_unmasked_view(&*self.0, local).await?;
         let node =
             view.nodes.get(&parse_node_name(&wanted)?).ok_or_else(|| not_found_error("node", &wanted))?;
         Ok(Response::new(read::node_to_proto(node)))

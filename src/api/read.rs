@@ -15,12 +15,37 @@ use quorate_view::{
 use serde::Serialize;
 
 use crate::ports::{InstanceLogPart, NodeApi};
+use crate::selection::{ViewPage, select_rows};
 
 /// How long a read waits for its quorum round and for the view to catch up with it.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the view and its origin. Callers with the viewer role get the view without secrets.
 pub(super) async fn load_view(
+    node_api: &dyn NodeApi,
+    local: bool,
+) -> Result<(Arc<ClusterView>, proto::Origin), ApiError> {
+    let (view, origin) = load_unmasked_view(node_api, local).await?;
+    Ok((if Caller::is_viewer() { Arc::new(view.without_secrets()) } else { view }, origin))
+}
+
+/// Like [`load_view`], but with only the selected rows.
+pub(super) async fn load_selection(
+    node_api: &dyn NodeApi,
+    local: bool,
+    selection: &proto::ViewSelection,
+) -> Result<(ViewPage, proto::Origin), ApiError> {
+    let (view, origin) = load_unmasked_view(node_api, local).await?;
+    let mut page = select_rows(&view, selection).await?;
+    if Caller::is_viewer() {
+        page.view = page.view.without_secrets();
+    }
+    Ok((page, origin))
+}
+
+/// Returns the view with its secrets, whoever asks, because masking copies every service. Use it only for answers that
+/// contain no row of a service or a job.
+pub(super) async fn load_unmasked_view(
     node_api: &dyn NodeApi,
     local: bool,
 ) -> Result<(Arc<ClusterView>, proto::Origin), ApiError> {
@@ -43,7 +68,7 @@ pub(super) async fn load_view(
         }
     };
     let origin = answer_origin(node_api, local, view.revision.0);
-    Ok((if Caller::is_viewer() { Arc::new(view.without_secrets()) } else { view }, origin))
+    Ok((view, origin))
 }
 
 pub(super) async fn load_state(node_api: &dyn NodeApi, local: bool) -> Result<Arc<State>, ApiError> {

@@ -14,8 +14,8 @@ use quorate_proto::{
     CallResult, CancelOperationRequest, ChooseDataRequest, DeployServiceRequest, GetRequest,
     HoldServiceRequest, ListInstancesResponse, ListOperationsResponse, ListRequest, ListServicesResponse,
     LogsRequest, LogsResponse, MigrateServiceRequest, PlanChangesRequest, PlanResponse, RebalanceRequest,
-    RollBackServiceRequest, ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest, WhyRequest,
-    WhyResponse, WriteResponse,
+    RollBackServiceRequest, ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest, ViewSelection,
+    WhyRequest, WhyResponse, WriteResponse,
 };
 use quorate_state::command::Command;
 use quorate_state::plan_report::Preview;
@@ -159,8 +159,10 @@ impl ServiceService for ServicesApi {
 
     async fn get_service(&self, request: Request<GetRequest>) -> CallResult<Service> {
         let GetRequest { name: wanted, local } = request.into_inner();
-        let (view, _) = read::load_view(&*self.0, local).await?;
-        let service = view
+        let (page, _) =
+            read::load_selection(&*self.0, local, &ViewSelection::of_services(&[&wanted])).await?;
+        let service = page
+            .view
             .services
             .get(&parse_service_name(&wanted)?)
             .ok_or_else(|| not_found_error("service", &wanted))?;
@@ -168,13 +170,13 @@ impl ServiceService for ServicesApi {
     }
 
     async fn list_instances(&self, request: Request<ListRequest>) -> CallResult<ListInstancesResponse> {
-        let (view, origin) = read::load_view(&*self.0, request.into_inner().local).await?;
+        let (view, origin) = read::load_unmasked_view(&*self.0, request.into_inner().local).await?;
         let instances = view.instances.values().map(|instance| read::instance_to_proto(instance)).collect();
         Ok(Response::new(ListInstancesResponse { origin: Some(origin), instances }))
     }
 
     async fn list_operations(&self, request: Request<ListRequest>) -> CallResult<ListOperationsResponse> {
-        let (view, origin) = read::load_view(&*self.0, request.into_inner().local).await?;
+        let (view, origin) = read::load_unmasked_view(&*self.0, request.into_inner().local).await?;
         let operations =
             view.operations.values().map(|operation| read::operation_to_proto(operation)).collect();
         Ok(Response::new(ListOperationsResponse { origin: Some(origin), operations }))
@@ -187,7 +189,7 @@ impl ServiceService for ServicesApi {
     async fn why(&self, request: Request<WhyRequest>) -> CallResult<WhyResponse> {
         let subject = request.into_inner().subject;
         // Read locally, because `why` is needed most when there is no quorum.
-        let (view, _) = read::load_view(&*self.0, true).await?;
+        let (view, _) = read::load_unmasked_view(&*self.0, true).await?;
         let mut found = explain_subjects(&view, &subject).into_iter();
         let first =
             found.next().ok_or_else(|| not_found_error("node, service, instance or operation", &subject))?;

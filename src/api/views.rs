@@ -11,7 +11,7 @@ use quorate_proto::view_service_server::ViewService;
 use quorate_proto::{
     CallResult, ForecastLossRequest, ForecastLossResponse, GetOutlookRequest, GetOutlookResponse,
     GetPastRequest, GetPastResponse, GetViewRequest, HistoryPart, ReadHistoryRequest, View, ViewChange,
-    ViewItem, WatchViewRequest,
+    ViewItem, ViewSelection, ViewTable, WatchViewRequest,
 };
 use quorate_view::ClusterView;
 use quorate_view::delta::{ViewItems, diff_views};
@@ -30,8 +30,11 @@ pub(super) struct ViewsApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
 #[tonic::async_trait]
 impl ViewService for ViewsApi {
     async fn get(&self, request: Request<GetViewRequest>) -> CallResult<View> {
-        let (view, origin) = read::load_view(&*self.0, request.into_inner().local).await?;
-        Ok(Response::new(View { origin: Some(origin), json: read::to_json(&view).into() }))
+        let GetViewRequest { local, selection } = request.into_inner();
+        let selection = selection.unwrap_or_else(|| ViewSelection::of_tables(ViewTable::ALL));
+        let (page, origin) = read::load_selection(&*self.0, local, &selection).await?;
+        let json = read::to_json(&page.view).into();
+        Ok(Response::new(View { origin: Some(origin), json, next: page.next.unwrap_or_default() }))
     }
 
     async fn get_outlook(&self, request: Request<GetOutlookRequest>) -> CallResult<GetOutlookResponse> {

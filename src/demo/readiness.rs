@@ -42,7 +42,11 @@ impl DemoClient {
     /// The view of the cluster, after a quorum round.
     pub(super) async fn read_view(&mut self) -> anyhow::Result<ClusterView> {
         let mut client = ViewServiceClient::new(self.channel.clone());
-        let answer = client.get(GetViewRequest { local: false }).await.map_err(to_api_error)?.into_inner();
+        let answer = client
+            .get(GetViewRequest { local: false, selection: None })
+            .await
+            .map_err(to_api_error)?
+            .into_inner();
         serde_json::from_slice(&answer.json).context("the view cannot be read")
     }
 

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use http::header;
 use quorate_model::ids::{NodeId, OperationId, Revision, ServiceName};
+use quorate_proto::{ViewSelection, ViewTable};
 use quorate_state::codec;
 use quorate_view::{
     Alert, ClusterSummary, ClusterView, Countdown, DataView, EventView, Headline, InstanceView, JobView,
@@ -22,6 +23,7 @@ use super::error::RestError;
 use super::{RestApi, UrlArguments};
 use crate::lookup::not_found_error;
 use crate::read;
+use crate::selection::{LONG_TABLES, ViewPage, select_rows};
 
 pub(super) const INDEX_HEADER: &str = "quorate-index";
 /// With its jitter, this is below the usual timeouts of proxies: 60 s in nginx, and 50 s in Debian's HAProxy.
@@ -32,11 +34,36 @@ const MAX_WAIT_MS: u64 = 600_000;
 #[derive(Clone, Copy)]
 pub(super) struct ViewList {
     pub(super) noun: &'static str,
-    render: fn(&ClusterView, Option<&str>, ListOrigin) -> Option<String>,
+    /// The tables of the view that the list reads.
+    tables: &'static [ViewTable],
+    render: fn(&ViewPage, Option<&str>, ListOrigin) -> Option<String>,
     /// A hash that changes when the rows change, ignoring their ages and loads.
     digest: fn(&ClusterView, Option<&str>) -> u64,
     /// The schema of one row if the flag is true, and otherwise of the list.
     pub(super) schema: fn(&mut SchemaGenerator, bool) -> Schema,
+}
+
+impl ViewList {
+    /// True if the list takes `service`, `filter`, `limit` and `after`.
+    pub(super) fn is_paged(&self) -> bool {
+        matches!(self.tables, [table] if LONG_TABLES.contains(table))
+    }
+
+    fn take_selection(&self, url: &mut UrlArguments) -> Result<ViewSelection, RestError> {
+        let mut selection = ViewSelection::of_tables(self.tables);
+        if !self.is_paged() {
+            return Ok(selection);
+        }
+        if let Some(id) = &url.id {
+            selection.services.push(id.clone());
+            return Ok(selection);
+        }
+        selection.services.extend(url.take_parameter::<String>("service", "text")?);
+        selection.filter = url.take_parameter("filter", "text")?.unwrap_or_default();
+        selection.limit = url.take_parameter("limit", "a whole number")?.unwrap_or_default();
+        selection.after = url.take_parameter("after", "text")?.unwrap_or_default();
+        Ok(selection)
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -54,6 +81,9 @@ struct RowList<T> {
     #[serde(flatten)]
     origin: ListOrigin,
     items: Vec<T>,
+    /// If `limit` cut the list short: the value of `after` for the next page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -68,6 +98,9 @@ struct ClusterStatus<'a> {
 }
 
 pub(super) trait ListedRow: Serialize + JsonSchema + Clone + 'static {
+    /// The tables of the view from which the rows come.
+    const TABLES: &'static [ViewTable];
+
     fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>>;
 
     fn find_row<'a>(_view: &'a ClusterView, _id: &str) -> Option<&'a Self> {
@@ -81,9 +114,10 @@ pub(super) trait ListedRow: Serialize + JsonSchema + Clone + 'static {
 pub(super) const fn view_list<T: ListedRow>(noun: &'static str) -> ViewList {
     ViewList {
         noun,
-        render: |view, id, origin| match id {
+        tables: T::TABLES,
+        render: |ViewPage { view, next }, id, origin| match id {
             Some(id) => T::find_row(view, id).map(read::to_json),
-            None => Some(read::to_json(&RowList { origin, items: T::list_rows(view) })),
+            None => Some(read::to_json(&RowList { origin, items: T::list_rows(view), next: next.clone() })),
         },
         digest: |view, id| {
             let rows = id.map_or_else(
@@ -101,7 +135,9 @@ pub(super) const fn view_list<T: ListedRow>(noun: &'static str) -> ViewList {
 pub(super) const fn status_list() -> ViewList {
     ViewList {
         noun: "status",
-        render: |ClusterView { me, cluster, standing, verdict, countdowns, .. }, _, origin| {
+        tables: &[],
+        render: |page, _, origin| {
+            let ClusterView { me, cluster, standing, verdict, countdowns, .. } = &page.view;
             Some(read::to_json(&ClusterStatus { origin, me, cluster, standing, verdict, countdowns }))
         },
         digest: |view, _| {
@@ -128,30 +164,40 @@ pub(super) async fn answer_list(
     let known: Option<String> = url.take_parameter("index", "text")?;
     let wait_ms =
         url.take_parameter("wait_ms", "a whole number")?.unwrap_or(DEFAULT_WAIT_MS).min(MAX_WAIT_MS);
+    let selection = list.take_selection(&mut url)?;
     url.refuse_others()?;
     let id = url.id.as_deref();
     let index_of = |view: &ClusterView| format!("{}.{:016x}", view.cluster.epoch, (list.digest)(view, id));
-    let (mut view, mut origin) = read::load_view(&*api.node_api, is_local).await?;
-    if let Some(known) = known.filter(|known| *known == index_of(&view)) {
+    let (mut page, mut origin) = read::load_selection(&*api.node_api, is_local, &selection).await?;
+    if let Some(known) = known.filter(|known| *known == index_of(&page.view)) {
         let views = api.blocked_reads.admit_stream(WatchStream::new(api.node_api.watch_views()))?;
         // Add jitter, so that readers which started together do not all return together.
         let wait = Duration::from_millis(wait_ms + rand::random_range(0..=wait_ms / 16));
-        let _ =
-            tokio::time::timeout(wait, views.any(|view| std::future::ready(index_of(&view) != known))).await;
-        (view, origin) = read::load_view(&*api.node_api, is_local).await?;
+        let change = async {
+            let mut views = std::pin::pin!(views);
+            while let Some(view) = views.next().await {
+                if !select_rows(&view, &selection).await.is_ok_and(|page| index_of(&page.view) == known) {
+                    break;
+                }
+            }
+        };
+        let _ = tokio::time::timeout(wait, change).await;
+        (page, origin) = read::load_selection(&*api.node_api, is_local, &selection).await?;
     }
     let origin = ListOrigin {
-        revision: view.revision,
+        revision: page.view.revision,
         source: if is_local { "local" } else { "linearizable" },
         age_ms: origin.age_ms,
     };
     let body =
-        (list.render)(&view, id, origin).ok_or_else(|| not_found_error(list.noun, id.unwrap_or_default()))?;
-    Ok(([(header::CONTENT_TYPE, "application/json")], [(INDEX_HEADER, index_of(&view))], body)
+        (list.render)(&page, id, origin).ok_or_else(|| not_found_error(list.noun, id.unwrap_or_default()))?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], [(INDEX_HEADER, index_of(&page.view))], body)
         .into_response())
 }
 
 impl ListedRow for NodeView {
+    const TABLES: &'static [ViewTable] = &[ViewTable::Nodes];
+
     fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
         view.nodes.values().map(|row| Cow::Borrowed(&**row)).collect()
     }
@@ -178,6 +224,8 @@ impl ListedRow for NodeView {
 }
 
 impl ListedRow for ServiceView {
+    const TABLES: &'static [ViewTable] = &[ViewTable::Services];
+
     fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
         view.services.values().map(|row| Cow::Borrowed(&**row)).collect()
     }
@@ -199,6 +247,8 @@ impl ListedRow for ServiceView {
 }
 
 impl ListedRow for InstanceView {
+    const TABLES: &'static [ViewTable] = &[ViewTable::Instances];
+
     fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
         view.instances.values().map(|row| Cow::Borrowed(&**row)).collect()
     }
@@ -209,6 +259,8 @@ impl ListedRow for InstanceView {
 }
 
 impl ListedRow for DataView {
+    const TABLES: &'static [ViewTable] = &[ViewTable::Data];
+
     fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
         view.data.values().map(|row| Cow::Borrowed(&**row)).collect()
     }
@@ -221,6 +273,8 @@ impl ListedRow for DataView {
 }
 
 impl ListedRow for OperationView {
+    const TABLES: &'static [ViewTable] = &[ViewTable::Operations];
+
     fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
         view.operations.values().map(|row| Cow::Borrowed(&**row)).collect()
     }
@@ -235,6 +289,8 @@ impl ListedRow for OperationView {
 }
 
 impl ListedRow for EventView {
+    const TABLES: &'static [ViewTable] = &[ViewTable::Events];
+
     fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
         view.events.iter().map(|row| Cow::Borrowed(&**row)).collect()
     }
@@ -245,6 +301,8 @@ impl ListedRow for EventView {
 }
 
 impl ListedRow for LinkRow {
+    const TABLES: &'static [ViewTable] = &[ViewTable::Links];
+
     fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
         view.links.rows.iter().map(Cow::Borrowed).collect()
     }
@@ -255,6 +313,8 @@ impl ListedRow for LinkRow {
 }
 
 impl ListedRow for Alert {
+    const TABLES: &'static [ViewTable] = ViewTable::ALL;
+
     fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
         find_alerts(view).into_iter().map(Cow::Owned).collect()
     }
@@ -266,8 +326,10 @@ impl ListedRow for Alert {
 
 /// Implements [`ListedRow`] for rows that the view keeps in a map by name.
 macro_rules! named_rows {
-    ($row:ty, $map:ident, |$it:ident| $watched:expr) => {
+    ($row:ty, $table:ident, $map:ident, |$it:ident| $watched:expr) => {
         impl ListedRow for $row {
+            const TABLES: &'static [ViewTable] = &[ViewTable::$table];
+
             fn list_rows(view: &ClusterView) -> Vec<Cow<'_, Self>> {
                 view.$map.values().map(|row| Cow::Borrowed(&**row)).collect()
             }
@@ -284,5 +346,12 @@ macro_rules! named_rows {
     };
 }
 
-named_rows!(JobView, jobs, |it| (&it.name, it.version, it.next, &it.verdict.word, it.succeeded, it.failed));
-named_rows!(SessionGroupView, sessions, |it| it);
+named_rows!(JobView, Jobs, jobs, |it| (
+    &it.name,
+    it.version,
+    it.next,
+    &it.verdict.word,
+    it.succeeded,
+    it.failed
+));
+named_rows!(SessionGroupView, Sessions, sessions, |it| it);

@@ -104,6 +104,19 @@ fn describe_list(schemas: &mut SchemaGenerator, list: &ViewList, is_one: bool) -
             "How long to wait; 45 s by default, ten minutes at most.",
         ),
     ];
+    if list.is_paged() && !is_one {
+        let key = if list.noun == "instance" {
+            json!({"type": "string"})
+        } else {
+            text_like(&format!("({NAME})?"))
+        };
+        parameters.extend([
+            query_parameter("service", json!({"type": "string"}), "Only the rows of this service or job."),
+            query_parameter("filter", json!({"type": "string"}), "Only the rows that contain this text."),
+            query_parameter("limit", whole_number(u32::MAX), "The most rows of a page; 0 means all."),
+            query_parameter("after", key, "The field `next` of the previous page."),
+        ]);
+    }
     parameters.extend(is_one.then(|| {
         path_parameter("id", if list.noun == "operation" { whole_number(u64::MAX) } else { text_like(NAME) })
     }));
