@@ -6,13 +6,14 @@ use clap::Subcommand;
 use quorate_model::text::clean_line;
 use quorate_model::units::Millis;
 use quorate_proto as proto;
+use quorate_proto::ViewTable;
 use quorate_proto::access_service_client::AccessServiceClient;
 use quorate_proto::error::ApiError;
 use serde_json::{Value, json};
 
 use crate::args::parse_count;
 use crate::client::{ApiClient, write_call};
-use crate::fetch::fetch_view;
+use crate::fetch::fetch_local_table;
 use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::table::{TextTable, format_time};
 
@@ -119,7 +120,7 @@ pub(super) async fn run_secret_command(
     print(&match status.phase.as_str() {
         "settled" => "the cluster has one secret\n".to_owned(),
         "switched" => {
-            let view = fetch_view(client, true).await?.view;
+            let view = fetch_local_table(client, ViewTable::Nodes).await?.view;
             let cells = view.nodes.values().filter(|node| node.cell).map(|node| {
                 format!(
                     "before that, the cell {} needs a new `quorate join-token` in its parent.token_file\n",

@@ -3,12 +3,13 @@
 use clap::{Args, Subcommand};
 use quorate_model::units::Millis;
 use quorate_proto as proto;
+use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 
 use crate::args::{parse_count, parse_service_name};
 use crate::client::ApiClient;
-use crate::fetch::fetch_view;
+use crate::fetch::fetch_local_table;
 use crate::report::{report_deploy, report_write};
 use crate::wait::{WaitArgs, WaitGoal};
 
@@ -247,7 +248,7 @@ pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand)
         ActionCommand::Leave(LeaveArgs { node, wait }) => {
             let node = match node {
                 Some(node) => node,
-                None => fetch_view(client, true).await?.asked_node().to_string(),
+                None => fetch_local_table(client, ViewTable::Nodes).await?.asked_node().to_string(),
             };
             let change = Change::Leave(proto::LeaveNodeRequest { node: node.clone(), options });
             (change, format!("{node} is leaving"), Some((wait, WaitGoal::Left(node))))

@@ -5,7 +5,7 @@ use quorate_model::text::clean_line;
 use quorate_model::units::Millis;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::ApiError;
-use quorate_proto::{SilenceRequest, TestReceiversRequest, TestReceiversResponse};
+use quorate_proto::{SilenceRequest, TestReceiversRequest, TestReceiversResponse, ViewTable};
 use quorate_view::{ClusterView, Severity, find_alerts};
 use serde_json::json;
 
@@ -65,7 +65,7 @@ pub(super) async fn show_alerts(client: &mut ApiClient, mut args: AlertsArgs) ->
     // Read locally, because a lost quorum is itself an alert.
     args.list.local = true;
     let rows = |view: &ClusterView| find_alerts(view).iter().map(|alert| json!(alert)).collect();
-    print_list(client, &args.list, ListFormat { rows, table: alerts_table }).await
+    print_list(client, &args.list, ListFormat { reads: ViewTable::ALL, rows, table: alerts_table }).await
 }
 
 async fn test_receivers(client: &mut ApiClient) -> Result<(), ApiError> {

@@ -4,6 +4,7 @@ use quorate_model::backup::BackupStatus;
 use quorate_model::ids::NodeId;
 use quorate_model::level::FeatureLevel;
 use quorate_model::text::clean_line;
+use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
 use quorate_view::ClusterView;
 use serde_json::{Value, json};
@@ -13,7 +14,12 @@ use crate::list::{ListArgs, ListFormat, print_list};
 use crate::table::{TextTable, format_duration};
 
 pub(super) async fn list_backups(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    print_list(client, args, ListFormat { rows: backup_rows, table: backups_table }).await
+    print_list(
+        client,
+        args,
+        ListFormat { reads: &[ViewTable::Nodes], rows: backup_rows, table: backups_table },
+    )
+    .await
 }
 
 /// Names what a restore from this node's newest backup would not bring back.

@@ -9,6 +9,7 @@ use quorate_model::ids::{NodeId, ServiceName};
 use quorate_model::units::Millis;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
+use quorate_proto::{ViewSelection, ViewTable};
 use quorate_view::{
     ClusterView, DataCopyKind, DataCopyView, KeptFolder, describe_deletion, format_days, left_data,
 };
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::args::parse_service_name;
 use crate::client::ApiClient;
-use crate::fetch::fetch_view;
+use crate::fetch::fetch_selection;
 use crate::list::{ListArgs, ListFormat, print_list};
 use crate::output_format::{OutputFormat, print};
 use crate::report::report_write;
@@ -58,7 +59,8 @@ pub(super) async fn delete_service(client: &mut ApiClient, args: DeleteArgs) -> 
     let change = args.to_change();
     let DeleteArgs { service, purge, yes, wait } = args;
     let name: ServiceName = service.parse().map_err(ApiError::from)?;
-    let before = fetch_view(client, true).await.map(|seen| seen.view);
+    let selection = ViewSelection::of_services(&[&name]).with_nodes();
+    let before = fetch_selection(client, true, selection).await.map(|seen| seen.view);
     if purge {
         let view = before.as_ref().map_err(Clone::clone)?;
         require_data(view, &name)?;
@@ -126,8 +128,9 @@ pub(super) async fn tell_left_data(client: &mut ApiClient, names: &[String]) -> 
     if client.output != OutputFormat::Table {
         return Ok(());
     }
+    let selection = ViewSelection::of_services(names).with_nodes();
     // An error here must not block the deploy, which reports its own errors.
-    let Ok(fetched) = fetch_view(client, true).await else { return Ok(()) };
+    let Ok(fetched) = fetch_selection(client, true, selection).await else { return Ok(()) };
     for name in names.iter().filter_map(|name| name.parse::<ServiceName>().ok()) {
         if fetched.view.find_deployments(&name).is_some() {
             continue;
@@ -143,7 +146,16 @@ pub(super) async fn tell_left_data(client: &mut ApiClient, names: &[String]) -> 
 }
 
 pub(super) async fn list_deleted(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    print_list(client, args, ListFormat { rows: deleted_rows, table: deleted_table }).await
+    print_list(
+        client,
+        args,
+        ListFormat {
+            reads: &[ViewTable::Nodes, ViewTable::Services, ViewTable::Jobs, ViewTable::Data],
+            rows: deleted_rows,
+            table: deleted_table,
+        },
+    )
+    .await
 }
 
 /// Finds the copy of an existing instance's data that is stored in a kept folder.

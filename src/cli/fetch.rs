@@ -7,9 +7,9 @@ use quorate_host::system::wall_now;
 use quorate_model::ids::NodeId;
 use quorate_model::units::WallMs;
 use quorate_proto as proto;
-use quorate_proto::AGENT_HEADER;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::view_service_client::ViewServiceClient;
+use quorate_proto::{AGENT_HEADER, ViewSelection, ViewTable};
 use quorate_view::delta::ViewAssembler;
 use quorate_view::{ClusterView, HistoryStep, PastView};
 
@@ -43,26 +43,63 @@ impl FetchedView {
 
 /// Fetches the present view, or the recorded one that the options select.
 pub async fn fetch_view(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
+    fetch_selection(client, local, ViewSelection::of_tables(ViewTable::ALL)).await
+}
+
+/// Like [`fetch_view`], but asks the node for only the selected rows. A recording and a node of an older release return
+/// all rows, so the caller must still pick the rows that it shows.
+pub(super) async fn fetch_selection(
+    client: &mut ApiClient,
+    local: bool,
+    selection: ViewSelection,
+) -> Result<FetchedView, ApiError> {
     if client.past.is_asked() {
         Box::pin(fetch_asked_view(client)).await
     } else {
-        fetch_present(client, local).await
+        request_view(client, local, &selection).await
     }
+}
+
+/// Fetches one table of the node's local view.
+pub(super) async fn fetch_local_table(
+    client: &mut ApiClient,
+    table: ViewTable,
+) -> Result<FetchedView, ApiError> {
+    fetch_selection(client, true, ViewSelection::of_tables(&[table])).await
 }
 
 /// Like [`fetch_view`], but falls back to the node's local view if there is no quorum.
 pub(super) async fn fetch_any_view(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
-    match fetch_view(client, local).await {
-        Err(error) if error.code == ErrorCode::NoQuorum => fetch_view(client, true).await,
+    fetch_any_selection(client, local, ViewSelection::of_tables(ViewTable::ALL)).await
+}
+
+/// Like [`fetch_selection`], but falls back to the node's local view if there is no quorum.
+pub(super) async fn fetch_any_selection(
+    client: &mut ApiClient,
+    local: bool,
+    selection: ViewSelection,
+) -> Result<FetchedView, ApiError> {
+    match fetch_selection(client, local, selection.clone()).await {
+        Err(error) if error.code == ErrorCode::NoQuorum => fetch_selection(client, true, selection).await,
         other => other,
     }
 }
 
+/// Fetches the whole present view, even if the options select a recorded one.
 pub(super) async fn fetch_present(client: &mut ApiClient, local: bool) -> Result<FetchedView, ApiError> {
+    request_view(client, local, &ViewSelection::of_tables(ViewTable::ALL)).await
+}
+
+async fn request_view(
+    client: &mut ApiClient,
+    local: bool,
+    selection: &ViewSelection,
+) -> Result<FetchedView, ApiError> {
     let (view, agent) = client
         .call(|connection| async move {
             let mut client = ViewServiceClient::new(connection).max_decoding_message_size(MAX_VIEW_BYTES);
-            let answer = client.get(proto::GetViewRequest { local }).await?;
+            let answer =
+                client.get(proto::GetViewRequest { local, selection: Some(selection.clone()) }).await?;
             let agent = answer.metadata().get(AGENT_HEADER).and_then(|name| name.to_str().ok()?.parse().ok());
             Ok(answer.map(|view| (view, agent)))
         })
@@ -113,7 +150,7 @@ impl PastSource {
                 Bundle::read_file(&file).map_err(|error| ApiError::usage(format!("{error:#}"), ""))?;
             return Ok(Self::Bundle(bundle, seen_by));
         }
-        let view = fetch_present(client, true).await?.view;
+        let view = request_view(client, true, &ViewSelection::of_tables(&[ViewTable::Nodes])).await?.view;
         Ok(Self::Node(Box::new(client.for_node(&view, seen_by.as_ref().unwrap_or(&view.me))?)))
     }
 

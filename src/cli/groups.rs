@@ -7,6 +7,7 @@ use clap::Subcommand;
 use quorate_model::group::{GroupDemand, GroupRules};
 use quorate_model::ids::GroupName;
 use quorate_proto::SetGroupRequest;
+use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_view::{ClusterView, ServiceView, Severity};
@@ -103,8 +104,11 @@ fn group_rows(view: &ClusterView) -> impl Iterator<Item = GroupRow<'_>> {
 }
 
 pub(super) async fn list_groups(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    let list =
-        ListFormat { rows: |view| group_rows(view).map(|row| json!(row)).collect(), table: groups_table };
+    let list = ListFormat {
+        reads: &[ViewTable::Services, ViewTable::Jobs],
+        rows: |view| group_rows(view).map(|row| json!(row)).collect(),
+        table: groups_table,
+    };
     print_list(client, args, list).await
 }
 

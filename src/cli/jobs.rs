@@ -10,18 +10,21 @@ use quorate_model::job::{
 use quorate_model::spec::JobPolicy;
 use quorate_proto::error::ApiError;
 use quorate_proto::job_service_client::JobServiceClient;
-use quorate_proto::{CancelRunsRequest, JobRequest, ResumeJobRequest, RunLogsRequest};
-use quorate_view::{ClusterView, Severity};
+use quorate_proto::{
+    CancelRunsRequest, JobRequest, ResumeJobRequest, RunLogsRequest, ViewSelection, ViewTable,
+};
+use quorate_view::ClusterView;
+use quorate_view::table_cells::job_cells;
 use serde_json::json;
 
 use crate::args::parse_moment;
 use crate::client::{ApiClient, write_call};
-use crate::fetch::fetch_any_view;
+use crate::fetch::fetch_any_selection;
 use crate::list::{ListArgs, ListFormat, print_list};
 use crate::output_format::{OutputFormat, print, print_json, print_note};
 use crate::report::report_write;
 use crate::runs;
-use crate::table::{TextTable, format_duration, format_time};
+use crate::table::TextTable;
 
 pub(super) const EXAMPLES: &str = "Examples:
   quorate deploy -f backup.yaml          create or update a job; `quorate delete` removes it
@@ -170,7 +173,7 @@ pub(super) fn show_schedule_times(output: OutputFormat, args: &NextTimesArgs) ->
 
 async fn show_next_times(client: &mut ApiClient, args: NextTimesArgs) -> Result<(), ApiError> {
     let name: ServiceName = args.what.parse()?;
-    let view = fetch_any_view(client, false).await?.view;
+    let view = fetch_any_selection(client, false, ViewSelection::of_services(&[&name])).await?.view;
     let job = view.jobs.get(&name);
     if job.is_some_and(|job| job.paused) {
         print_note(&format!(
@@ -211,34 +214,18 @@ fn print_next_times(
 }
 
 pub(super) async fn list_jobs(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    let list =
-        ListFormat { rows: |view| view.jobs.values().map(|row| json!(row)).collect(), table: jobs_table };
+    let list = ListFormat {
+        reads: &[ViewTable::Jobs],
+        rows: |view| view.jobs.values().map(|row| json!(row)).collect(),
+        table: jobs_table,
+    };
     print_list(client, args, list).await
 }
 
 fn jobs_table(view: &ClusterView, filter: &str) -> String {
     let mut table = TextTable::new(["JOB", "STATE", "SCHEDULE", "NEXT", "LAST", "TAKES", "SUCCEEDED", "WHY"]);
     for job in view.jobs.values() {
-        let has_news =
-            job.verdict.level > Severity::Ok || job.runs.first().is_some_and(|run| run.outcome.is_none());
-        table.add_match(
-            filter,
-            job,
-            [
-                job.name.to_string(),
-                job.verdict.word.clone(),
-                job.triggers.clone(),
-                job.next.map(|at| format_time(at.0)).unwrap_or_default(),
-                job.runs
-                    .iter()
-                    .find_map(|run| run.outcome)
-                    .map(|it| it.name().to_owned())
-                    .unwrap_or_default(),
-                job.usual_ms.map(format_duration).unwrap_or_default(),
-                job.describe_success_rate(),
-                if has_news { job.verdict.sentence.clone() } else { String::new() },
-            ],
-        );
+        table.add_match(filter, job, job_cells(job));
     }
     table.render_matches(filter, "no jobs: deploy a file with `job: NAME` in place of `name:`")
 }

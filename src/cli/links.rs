@@ -2,13 +2,15 @@
 //! node has its own view of these, so no quorum is needed.
 
 use quorate_model::ids::NodeId;
+use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
+use quorate_view::search::contains_text;
 use quorate_view::{ClusterView, LinkRow, LinkVerdictView, LinksView, Rtt, SideView};
 use serde_json::{Value, json};
 
 use crate::client::ApiClient;
-use crate::fetch::{FetchedView, fetch_view, watch_view};
-use crate::list::{ListArgs, contains_text};
+use crate::fetch::{FetchedView, fetch_local_table, watch_view};
+use crate::list::ListArgs;
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::table::{Grid, format_duration};
 
@@ -22,7 +24,11 @@ pub(super) async fn show_links(client: &mut ApiClient, args: &ListArgs) -> Resul
         OutputFormat::Json => print_json(&links_json(&fetched.view, &filter)),
         OutputFormat::Table => print(&format_links(&fetched.view, &filter)),
     };
-    if args.watch { watch_view(client, show).await } else { show(&fetch_view(client, true).await?) }
+    if args.watch {
+        watch_view(client, show).await
+    } else {
+        show(&fetch_local_table(client, ViewTable::Links).await?)
+    }
 }
 
 /// The links as JSON, with only the rows that contain the filter.

@@ -12,14 +12,14 @@ use quorate_model::ids::SlotId;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::log_lines::{LineCutter, LogRecord};
 use quorate_proto::service_service_client::ServiceServiceClient;
-use quorate_proto::{LogsRequest, LogsResponse};
+use quorate_proto::{LogsRequest, LogsResponse, ViewSelection, ViewTable};
 use quorate_view::{ClusterView, OutputLine};
 use serde_json::json;
 use tonic::{Status, Streaming};
 
 use crate::args::{parse_count, parse_moment};
 use crate::client::{ApiClient, write_call};
-use crate::fetch::fetch_view;
+use crate::fetch::{fetch_local_table, fetch_selection};
 use crate::log_printer::{LineFormat, LogPrinter};
 use crate::output_format::{OutputFormat, print, print_bytes, print_json};
 use crate::table::TextTable;
@@ -170,7 +170,7 @@ async fn call_logs(
 
 /// Lists the instances that have output, with their nodes.
 async fn list_logs(client: &mut ApiClient) -> Result<(), ApiError> {
-    let view = fetch_view(client, true).await?.view;
+    let view = fetch_local_table(client, ViewTable::Instances).await?.view;
     let mut rows = Vec::new();
     for instance in view.instances.values() {
         let node = instance.node.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -193,7 +193,7 @@ async fn find_slots(client: &mut ApiClient, wanted: &[String]) -> Result<Vec<Str
     if wanted.iter().all(|name| name.contains('/')) {
         return Ok(wanted.to_vec());
     }
-    let view = fetch_view(client, true).await?.view;
+    let view = fetch_selection(client, true, ViewSelection::of_services(wanted)).await?.view;
     let mut slots: Vec<String> = Vec::new();
     for name in wanted {
         for slot in slots_of(&view, name) {

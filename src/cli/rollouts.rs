@@ -4,14 +4,14 @@ use clap::{Args, Subcommand};
 use quorate_model::spec::{FieldChange, ServiceSpec, diff_services};
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
-use quorate_proto::{RollBackServiceRequest, SteerRolloutRequest};
+use quorate_proto::{RollBackServiceRequest, SteerRolloutRequest, ViewSelection};
 use quorate_state::command::RolloutAction;
 use quorate_view::{ClusterView, VersionView};
 use serde_json::{Value, json};
 
 use crate::args::parse_service_name;
 use crate::client::ApiClient;
-use crate::fetch::fetch_any_view;
+use crate::fetch::fetch_any_selection;
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::report::{report_deploy, report_write};
 use crate::table::{TextTable, format_time};
@@ -139,7 +139,7 @@ fn changes_json(changes: &[FieldChange]) -> Value {
 }
 
 pub(super) async fn show_versions(client: &mut ApiClient, args: &VersionsArgs) -> Result<(), ApiError> {
-    let view = fetch_any_view(client, false).await?.view;
+    let view = fetch_any_selection(client, false, ViewSelection::of_services(&[&args.service])).await?.view;
     let name = &args.service;
     let service = name.parse().ok().and_then(|name| view.find_deployments(&name));
     let (service, versions) = service

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use quorate_proto::EvictMemberRequest;
+use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
 use quorate_proto::session_service_client::SessionServiceClient;
 use quorate_state::format_address;
@@ -23,6 +24,7 @@ pub struct EvictArgs {
 
 pub(super) async fn list_sessions(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
     let format = ListFormat {
+        reads: &[ViewTable::Sessions],
         rows: |view| view.sessions.values().map(|row| json!(row)).collect(),
         table: sessions_table,
     };

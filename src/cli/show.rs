@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use quorate_model::ids::NodeId;
 use quorate_model::text::clean_line;
+use quorate_proto::ViewTable;
 use quorate_proto::error::ApiError;
-use quorate_view::{ClusterView, InstanceView, NodeView, Severity, unencrypted_nodes};
+use quorate_view::table_cells::{instance_cells, serialized_name, service_cells};
+use quorate_view::{ClusterView, NodeView, Severity, unencrypted_nodes};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -31,15 +33,12 @@ fn json_rows<'a, T: Serialize + 'a>(items: impl IntoIterator<Item = &'a Arc<T>>)
     items.into_iter().filter_map(|item| serde_json::to_value(&**item).ok()).collect()
 }
 
-fn serialized_name<T: Serialize>(value: &T) -> String {
-    match serde_json::to_value(value) {
-        Ok(Value::String(word)) => word,
-        _ => String::new(),
-    }
-}
-
 pub(super) async fn list_nodes(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    let list = ListFormat { rows: |view| json_rows(view.nodes.values()), table: nodes_table };
+    let list = ListFormat {
+        reads: &[ViewTable::Nodes],
+        rows: |view| json_rows(view.nodes.values()),
+        table: nodes_table,
+    };
     print_list(client, args, list).await
 }
 
@@ -98,7 +97,11 @@ fn has_unusable_fence_method(node: &NodeView) -> bool {
 }
 
 pub(super) async fn list_services(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    let list = ListFormat { rows: |view| json_rows(view.services.values()), table: services_table };
+    let list = ListFormat {
+        reads: &[ViewTable::Services],
+        rows: |view| json_rows(view.services.values()),
+        table: services_table,
+    };
     print_list(client, args, list).await
 }
 
@@ -106,26 +109,17 @@ fn services_table(view: &ClusterView, filter: &str) -> String {
     let mut table =
         TextTable::new(["SERVICE", "PRIORITY", "EXCLUSIVE", "HEALTHY", "VERSION", "NODES", "VERDICT", "WHY"]);
     for service in view.services.values() {
-        table.add_match(
-            filter,
-            service,
-            [
-                service.name.to_string(),
-                service.priority.to_string(),
-                if service.exclusive { "yes" } else { "no" }.to_owned(),
-                format!("{}/{}", service.replicas.healthy, service.replicas.wanted),
-                service.version.to_string(),
-                service.nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
-                service.verdict.word.clone(),
-                service.verdict.sentence.clone(),
-            ],
-        );
+        table.add_match(filter, service, service_cells(service));
     }
     table.render_matches(filter, "no services: deploy one with `quorate deploy -f FILE`")
 }
 
 pub(super) async fn list_instances(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    let list = ListFormat { rows: |view| json_rows(view.instances.values()), table: instances_table };
+    let list = ListFormat {
+        reads: &[ViewTable::Instances],
+        rows: |view| json_rows(view.instances.values()),
+        table: instances_table,
+    };
     print_list(client, args, list).await
 }
 
@@ -133,43 +127,17 @@ fn instances_table(view: &ClusterView, filter: &str) -> String {
     let mut table =
         TextTable::new(["INSTANCE", "NODE", "STATE", "HEALTH", "TOKEN", "PID", "RESTARTS", "WAITS FOR"]);
     for instance in view.instances.values() {
-        table.add_match(
-            filter,
-            instance,
-            [
-                instance.slot.clone(),
-                instance.node.as_ref().map(ToString::to_string).unwrap_or_default(),
-                format!("{}{}", describe_state(instance), if instance.observed { "" } else { "?" }),
-                serialized_name(&instance.health),
-                instance.token.clone().unwrap_or_default(),
-                instance.pid.map(|pid| pid.to_string()).unwrap_or_default(),
-                instance.restarts.to_string(),
-                describe_waiting(instance),
-            ],
-        );
+        table.add_match(filter, instance, instance_cells(instance));
     }
     table.render_matches(filter, "no instances: nothing is deployed")
 }
 
-/// Shows an instance that completed its work as finished rather than stopped.
-fn describe_state(instance: &InstanceView) -> String {
-    match &instance.finished {
-        Some(finished) if finished.well => "finished".to_owned(),
-        Some(_) | None if instance.displaced => format!("{}, displaced", serialized_name(&instance.state)),
-        Some(_) | None => serialized_name(&instance.state),
-    }
-}
-
-fn describe_waiting(instance: &InstanceView) -> String {
-    let lines = instance.waiting.iter().map(|waiting| match waiting.until_ms {
-        Some(ms) => format!("{} ({})", waiting.reason, format_duration(ms)),
-        None => waiting.reason.clone(),
-    });
-    lines.collect::<Vec<_>>().join("; ")
-}
-
 pub(super) async fn list_operations(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    let list = ListFormat { rows: |view| json_rows(view.operations.values()), table: operations_table };
+    let list = ListFormat {
+        reads: &[ViewTable::Operations],
+        rows: |view| json_rows(view.operations.values()),
+        table: operations_table,
+    };
     print_list(client, args, list).await
 }
 
@@ -202,7 +170,9 @@ fn operations_table(view: &ClusterView, filter: &str) -> String {
 }
 
 pub(super) async fn list_events(client: &mut ApiClient, args: &ListArgs) -> Result<(), ApiError> {
-    print_list(client, args, ListFormat { rows: |view| json_rows(&view.events), table: events_table }).await
+    let list =
+        ListFormat { reads: &[ViewTable::Events], rows: |view| json_rows(&view.events), table: events_table };
+    print_list(client, args, list).await
 }
 
 pub(super) fn events_table(view: &ClusterView, filter: &str) -> String {

@@ -1,10 +1,10 @@
 //! Formats tables, durations, sizes and times for people.
 
 use quorate_model::text::clean_line;
+use quorate_view::search::contains_text;
+pub use quorate_view::table_cells::{format_duration, format_time};
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr;
-
-use crate::list::contains_text;
 
 /// A table with fixed column headings.
 pub struct TextTable(Grid);
@@ -92,29 +92,12 @@ pub fn indent_lines(text: &str, columns: usize) -> String {
     text.trim_end().lines().collect::<Vec<_>>().join(&format!("\n{}", " ".repeat(columns)))
 }
 
-/// Formats a duration: `0.4s`, `12s`, `3m20s`, `5h12m`.
-pub fn format_duration(ms: u64) -> String {
-    let seconds = ms / 1_000;
-    match seconds {
-        0..=9 => format!("{}.{}s", seconds, ms % 1_000 / 100),
-        10..=119 => format!("{seconds}s"),
-        120..=7_199 => format!("{}m{:02}s", seconds / 60, seconds % 60),
-        _ => format!("{}h{:02}m", seconds / 3_600, seconds % 3_600 / 60),
-    }
-}
-
 pub(super) fn format_size(bytes: u64) -> String {
     match bytes {
         0..10_240 => format!("{bytes} B"),
         10_240..10_485_760 => format!("{} KiB", bytes >> 10),
         _ => format!("{} MiB", bytes >> 20),
     }
-}
-
-/// Formats a time in UTC, to the second.
-pub fn format_time(ms: u64) -> String {
-    let seconds = i64::try_from(ms / 1_000).unwrap_or(i64::MAX);
-    jiff::Timestamp::from_second(seconds).map(|moment| moment.to_string()).unwrap_or_default()
 }
 
 #[cfg(test)]

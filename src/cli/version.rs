@@ -2,13 +2,14 @@
 
 use clap::Args;
 use quorate_proto as proto;
+use quorate_proto::ViewTable;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::error::ApiError;
 use quorate_view::upgrade_status;
 use serde_json::json;
 
 use crate::client::{ApiClient, write_call};
-use crate::fetch::fetch_view;
+use crate::fetch::fetch_local_table;
 use crate::output_format::{OutputFormat, print, print_json};
 use crate::table::TextTable;
 
@@ -44,7 +45,7 @@ pub(super) async fn run_cluster_version(client: &mut ApiClient, args: &VersionAr
     if args.finish_upgrade {
         return finish_upgrade(client).await;
     }
-    let view = fetch_view(client, true).await?.view;
+    let view = fetch_local_table(client, ViewTable::Nodes).await?.view;
     let releases = upgrade_status(&view);
     if client.output == OutputFormat::Json {
         let nodes: Vec<_> =

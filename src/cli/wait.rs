@@ -10,6 +10,7 @@ use quorate_model::units::Millis;
 use quorate_proto as proto;
 use quorate_proto::error::{ApiError, ErrorCode};
 use quorate_proto::service_service_client::ServiceServiceClient;
+use quorate_proto::{ViewSelection, ViewTable};
 use quorate_state::command::RebalanceStep;
 use quorate_view::{
     ClusterView, FollowedRun, InstanceState, NodeState, NodeView, OperationKindView, OperationView,
@@ -17,7 +18,7 @@ use quorate_view::{
 };
 
 use crate::client::{ApiClient, write_call};
-use crate::fetch::fetch_view;
+use crate::fetch::fetch_selection;
 use crate::output_format::{OutputFormat, print_note};
 use crate::table::format_duration;
 
@@ -61,6 +62,26 @@ pub(super) enum WaitGoal {
     DataChosen(String),
 }
 
+impl WaitGoal {
+    /// The rows that show the progress towards the goal.
+    fn select_rows(&self) -> ViewSelection {
+        let operations = ViewSelection::of_tables(&[ViewTable::Operations]).with_nodes();
+        match self {
+            Self::None => ViewSelection::default(),
+            Self::Operation(id) => ViewSelection { operation: Some(*id), ..operations },
+            Self::Left(_) => operations,
+            Self::Services(names) => ViewSelection::of_services(names),
+            Self::Stopped(name) | Self::Gone(name) => ViewSelection::of_services(&[name]),
+            Self::DataChosen(instance) => ViewSelection::of_services(instance.split('/').next().as_slice()),
+            // A filter matches the name of a flag that is set.
+            Self::Rebalanced => ViewSelection {
+                filter: "rebalancing".to_owned(),
+                ..ViewSelection::of_tables(&[ViewTable::Services, ViewTable::Operations, ViewTable::Events])
+            },
+        }
+    }
+}
+
 /// Waits until the goal is reached, and prints every change.
 pub(super) async fn wait_for_goal(
     client: &mut ApiClient,
@@ -76,7 +97,7 @@ pub(super) async fn wait_for_goal(
         _ => None,
     };
     loop {
-        let progress = match fetch_view(client, false).await {
+        let progress = match fetch_selection(client, false, goal.select_rows()).await {
             Ok(fetched) if fetched.view.revision.0 < revision => {
                 ServiceProgress::Doing("catching up".to_owned())
             }
@@ -122,7 +143,7 @@ pub(super) async fn wait_for_goal(
 
 /// True if the connected node is the one that is leaving, and it has left the cluster.
 async fn has_left(client: &mut ApiClient, name: &str) -> bool {
-    let own = fetch_view(client, true).await;
+    let own = fetch_selection(client, true, ViewSelection::default()).await;
     own.is_ok_and(|fetched| fetched.view.me.as_str() == name && has_left_cluster(&fetched.view))
 }
 
