@@ -42,6 +42,7 @@ mod jobs;
 mod joins;
 mod leadership;
 mod limits;
+mod lists;
 mod locks;
 mod logs;
 mod losses;
