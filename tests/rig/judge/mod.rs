@@ -3,6 +3,7 @@
 
 pub mod register;
 pub mod runs;
+mod wing_gong;
 
 use rustix::time::{ClockId, clock_gettime};
 

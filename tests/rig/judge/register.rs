@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::wing_gong::finds_order;
+
 /// A client's operation on a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
@@ -69,6 +71,11 @@ pub enum Breach {
         /// The conflicting values; `None` is the state before the first write.
         values: [Option<String>; 2],
     },
+    /// The zones show no violation, but the independent checker finds no legal order.
+    NoOrder {
+        /// The key whose history was rejected.
+        key: String,
+    },
 }
 
 impl fmt::Display for Breach {
@@ -79,6 +86,7 @@ impl fmt::Display for Breach {
             Breach::Refused { key, value } => {
                 write!(f, "{key}: {value} was read though its write was refused")
             }
+            Breach::NoOrder { key } => write!(f, "{key}: the independent checker finds no legal order"),
             Breach::Early { key, value } => write!(f, "{key}: {value} was read before it was written"),
             Breach::Conflict { key, values: [one, other] } => {
                 write!(f, "{key}: no order of {} and {} explains what was read", name(one), name(other))
@@ -115,7 +123,12 @@ pub fn breaches(calls: &[Call]) -> Vec<Breach> {
     for call in calls {
         keys.entry(&call.key).or_default().push(call);
     }
-    keys.into_iter().flat_map(|(key, calls)| of_key(key, &calls)).collect()
+    let found: Vec<Breach> = keys.iter().flat_map(|(key, calls)| of_key(key, calls)).collect();
+    if !found.is_empty() {
+        return found;
+    }
+    let rejected = keys.into_iter().filter(|(_, calls)| !finds_order(calls));
+    rejected.map(|(key, _)| Breach::NoOrder { key: key.to_owned() }).collect()
 }
 
 fn of_key(key: &str, calls: &[&Call]) -> Vec<Breach> {
@@ -278,7 +291,9 @@ mod tests {
                 }
             }
             let expected = linearizable(&history, None);
-            assert_eq!(breaches(&history).is_empty(), expected, "{history:#?}");
+            let calls = Vec::from_iter(&history);
+            assert_eq!(of_key("k", &calls).is_empty(), expected, "{history:#?}");
+            assert_eq!(finds_order(&calls), expected, "{history:#?}");
             if expected { good += 1 } else { bad += 1 }
         }
         assert!(good > 500 && bad > 500, "{good} good and {bad} bad histories prove little");
