@@ -10,7 +10,7 @@ use quorate_proto::etcd::kv_client::KvClient;
 use tonic::transport::{Channel, Endpoint};
 
 use super::load::{self, KvCall, LoadResult, LoadRound};
-use super::private_folder::create_private_folder;
+use super::private_folder::{TemporaryFolder, create_private_folder};
 
 const NODE_COUNT: usize = 3;
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -19,16 +19,6 @@ pub(super) struct EtcdCluster {
     processes: Vec<Child>,
     endpoints: Vec<String>,
     _dir: TemporaryFolder,
-}
-
-/// A folder that is removed when this is dropped.
-struct TemporaryFolder(std::path::PathBuf);
-
-impl Drop for TemporaryFolder {
-    fn drop(&mut self) {
-        // Ignore errors: the host eventually cleans its temporary folder.
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
 }
 
 impl EtcdCluster {

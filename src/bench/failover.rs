@@ -102,7 +102,7 @@ pub(super) async fn wait_for_agreement(cluster: &QuorateCluster) -> anyhow::Resu
     }
 }
 
-async fn time_failover(cluster: &QuorateCluster, leader: &str) -> anyhow::Result<Duration> {
+pub(super) async fn time_failover(cluster: &QuorateCluster, leader: &str) -> anyhow::Result<Duration> {
     let nodes = cluster.read_nodes()?;
     let killed =
         nodes.iter().find(|node| node.name == leader).context("the leader is no node of the demo")?;

@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use quorate_host::progress::print_progress;
 use serde::Serialize;
+use serde_json::json;
 use tokio::time::sleep;
 
+use super::IdleArgs;
 use super::cpu_meter::CpuMeter;
 use super::failover::wait_for_agreement;
-use super::peer::{PeerArgs, PeerCluster};
+use super::peer::PeerCluster;
+use super::processes::run_command;
 use super::quorate_cluster::{ClusterProgram, QuorateCluster};
 
 /// After this time, the API calls that set up the cluster no longer make a node count as watched.
@@ -25,6 +28,8 @@ struct IdleRow {
 #[derive(Debug, Serialize)]
 pub(super) struct IdleReport {
     rows: Vec<IdleRow>,
+    /// The sum of each system's rows.
+    totals: Vec<IdleRow>,
 }
 
 impl IdleReport {
@@ -32,30 +37,38 @@ impl IdleReport {
         let rows = self
             .rows
             .iter()
+            .chain(&self.totals)
             .map(|row| format!("{:<10}{:<14}{:>12.2}\n", row.system, row.process, row.cpu_percent));
         rows.fold(format!("{:<10}{:<14}{:>12}\n", "", "PROCESS", "% OF A CORE"), |text, row| text + &row)
     }
 }
 
-async fn list_processes(cluster: &QuorateCluster) -> anyhow::Result<Vec<(String, u32)>> {
+/// Starts the sleeping instances. Returns all processes of the cluster except those instances.
+async fn prepare_cluster(cluster: &QuorateCluster, instances: u16) -> anyhow::Result<Vec<(String, u32)>> {
+    if instances > 0 {
+        let spec =
+            json!({"name": "sleeper", "replicas": instances, "spec": {"command": ["sleep", "1000000"]}});
+        run_command(cluster.prepare_deploy([spec])?.arg("--wait"))?;
+    }
     let leader = wait_for_agreement(cluster).await?;
-    let of_nodes = cluster.read_nodes()?.into_iter().flat_map(|node| {
+    let mut processes = Vec::new();
+    for node in cluster.read_nodes()? {
         let role = if node.name == leader { "leader" } else { "follower" };
-        [(format!("{} {role}", node.name), node.pid), (format!("{} guard", node.name), node.guard_pid)]
-    });
-    Ok(of_nodes.collect())
+        let all = [(role.to_owned(), node.pid)].into_iter().chain(cluster.list_helpers(&node));
+        processes.extend(all.map(|(name, pid)| (format!("{} {name}", node.name), pid)));
+    }
+    Ok(processes)
 }
 
-pub(super) async fn measure_idle(
-    profile: &str,
-    time: Duration,
-    peer: &PeerArgs,
-) -> anyhow::Result<IdleReport> {
-    let ours = QuorateCluster::start(profile, ClusterProgram::This).await?;
-    let mut systems = vec![("quorate", list_processes(&ours).await?)];
-    let peer = peer.start_cluster(profile).await?;
+pub(super) async fn measure_idle(args: &IdleArgs) -> anyhow::Result<IdleReport> {
+    let time = Duration::from_millis(args.time.0);
+    let ours = QuorateCluster::start(&args.profile, ClusterProgram::This).await?;
+    let mut systems = vec![("quorate", prepare_cluster(&ours, args.instances).await?)];
+    let peer = args.peer.start_cluster(&args.profile).await?;
     match &peer {
-        Some((name, PeerCluster::Quorate(cluster))) => systems.push((name, list_processes(cluster).await?)),
+        Some((name, PeerCluster::Quorate(cluster))) => {
+            systems.push((name, prepare_cluster(cluster, args.instances).await?))
+        }
         Some((name, PeerCluster::Etcd(cluster))) => systems.push((name, cluster.list_processes())),
         None => {}
     }
@@ -71,5 +84,11 @@ pub(super) async fn measure_idle(
     let rows = meters
         .into_iter()
         .map(|(system, process, meter)| Ok(IdleRow { system, process, cpu_percent: meter.read_percent()? }));
-    Ok(IdleReport { rows: rows.collect::<anyhow::Result<_>>()? })
+    let rows: Vec<IdleRow> = rows.collect::<anyhow::Result<_>>()?;
+    let totals = rows.chunk_by(|one, next| one.system == next.system).map(|rows| IdleRow {
+        system: rows[0].system,
+        process: "total".to_owned(),
+        cpu_percent: rows.iter().map(|row| row.cpu_percent).sum(),
+    });
+    Ok(IdleReport { totals: totals.collect(), rows })
 }

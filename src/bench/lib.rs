@@ -8,18 +8,22 @@ mod catalogue;
 mod cockpit;
 mod cockpit_terminal;
 mod cpu_meter;
+mod deploys;
 mod etcd;
 mod failover;
 mod gossip;
 mod history;
 mod idle;
 mod jobs;
+mod lists;
 mod load;
 mod model_cluster;
 mod moves;
+mod nomad;
 mod peer;
 mod played_cluster;
 mod private_folder;
+mod processes;
 mod quorate_cluster;
 mod report;
 mod scale;
@@ -40,9 +44,11 @@ use serde::Serialize;
 pub use self::agents::BenchCellArgs;
 pub use self::catalogue::BenchCatalogueArgs;
 pub use self::cockpit::BenchCockpitArgs;
+pub use self::deploys::BenchDeployArgs;
 pub use self::gossip::BenchGossipArgs;
 pub use self::history::BenchHistoryArgs;
 pub use self::jobs::BenchJobsArgs;
+pub use self::lists::BenchListsArgs;
 use self::load::{KvCall, LoadRound};
 pub use self::moves::BenchMoveArgs;
 use self::peer::{PeerArgs, PeerCluster};
@@ -78,6 +84,10 @@ pub enum BenchCommand {
     Catalogue(BenchCatalogueArgs),
     /// Measure how soon gossip members learn of a crash, join or event, and their resource use while idle
     Gossip(BenchGossipArgs),
+    /// Measure the time and memory of `nodes`, `why` and a filtered list as the number of services grows
+    Lists(BenchListsArgs),
+    /// Measure deploys of one and of many instances, memory and failover, optionally beside Nomad
+    Deploy(BenchDeployArgs),
 }
 
 /// Arguments of `quorate bench cluster`.
@@ -106,8 +116,12 @@ pub struct BenchClusterArgs {
 /// How to measure idle nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  quorate bench idle --peer etcd")]
+  quorate bench idle --peer etcd
+  quorate bench idle --instances 100 --peer-program ./older-quorate")]
 pub struct IdleArgs {
+    /// Number of sleeping instances in each Quorate cluster
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=1_000))]
+    instances: u16,
     /// Timing profile of the nodes: default, lan, fast or wan
     #[arg(long, default_value = "default")]
     profile: String,
@@ -281,7 +295,7 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
             if args.time < Millis(1_000) {
                 bail!("--time must be at least 1s");
             }
-            let measured = idle::measure_idle(&args.profile, Duration::from_millis(args.time.0), &args.peer);
+            let measured = idle::measure_idle(&args);
             print_report(&runtime.block_on(measured.boxed_local())?, output, idle::IdleReport::format_text)
         }
         BenchCommand::Catalogue(args) => print_report(
@@ -293,6 +307,16 @@ pub fn run(command: BenchCommand, output: OutputFormat) -> anyhow::Result<()> {
             &runtime.block_on(jobs::measure_jobs(&args).boxed_local())?,
             output,
             jobs::LatencyReport::format_text,
+        ),
+        BenchCommand::Lists(args) => print_report(
+            &runtime.block_on(lists::measure_lists(&args).boxed_local())?,
+            output,
+            lists::ListsReport::format_text,
+        ),
+        BenchCommand::Deploy(args) => print_report(
+            &runtime.block_on(deploys::measure_deploys(&args).boxed_local())?,
+            output,
+            deploys::DeployReport::format_text,
         ),
         BenchCommand::Move(args) => print_report(
             &runtime.block_on(moves::measure_moves(&args).boxed_local())?,

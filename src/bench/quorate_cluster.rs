@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, bail};
 use quorate_host::local_discovery::{DemoFile, DemoNode};
+use quorate_host::system::{process_ids, read_text};
 use quorate_node::PLAIN_DEMO_VARIABLE;
 use quorate_proto::cluster_service_client::ClusterServiceClient;
 use quorate_proto::kv_client::KvClient;
@@ -14,6 +15,7 @@ use quorate_proto::service_service_client::ServiceServiceClient;
 use quorate_proto::{PutRequest, RaftStatusRequest, RaftStatusResponse, RangeRequest, SaveSnapshotRequest};
 use quorate_state::{State, codec};
 use quorate_transport::{ClusterSecret, SecretInterceptor, TlsDialer};
+use serde_json::Value;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
@@ -147,6 +149,35 @@ impl QuorateCluster {
     pub(super) async fn read_raft_status(&self, endpoint: &str) -> anyhow::Result<RaftStatusResponse> {
         let mut client = ClusterServiceClient::new(self.connect(endpoint).await?);
         Ok(client.raft_status(RaftStatusRequest {}).await?.into_inner())
+    }
+
+    /// Prepares a command of the cluster's own program that addresses this cluster, whatever the environment says.
+    pub(super) fn build_command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.program);
+        command.env_clear().arg("--data-dir").arg(&self.file.dir).args(arguments);
+        command
+    }
+
+    /// Writes these services to a file, and prepares the command that deploys it.
+    pub(super) fn prepare_deploy(&self, specs: impl IntoIterator<Item = Value>) -> anyhow::Result<Command> {
+        let file = self.folder().join("bench.yaml");
+        let documents: Vec<String> = specs.into_iter().map(|spec| spec.to_string()).collect();
+        std::fs::write(&file, documents.join("\n---\n"))?;
+        let mut command = self.build_command(&["deploy", "-f"]);
+        command.arg(file);
+        Ok(command)
+    }
+
+    /// Lists a node's guard, twin and log writer, each with its name.
+    pub(super) fn list_helpers(&self, node: &DemoNode) -> Vec<(String, u32)> {
+        let folder = DemoFile::node_dir(&self.file.dir, &node.name);
+        let describe = |pid: u32| {
+            let arguments = read_text(format!("/proc/{pid}/cmdline")).ok()?;
+            arguments.split('\0').find(|argument| Path::new(argument) == folder)?;
+            let name = read_text(format!("/proc/{pid}/comm")).ok()?;
+            Some((name.trim().trim_start_matches("quorate-").to_owned(), pid))
+        };
+        process_ids().into_iter().filter(|pid| *pid != node.pid).filter_map(describe).collect()
     }
 
     /// Starts a killed node again.
