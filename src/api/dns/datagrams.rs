@@ -12,7 +12,7 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-pub(super) struct DatagramSocket(UdpSocket);
+pub(super) struct DnsSocket(UdpSocket);
 
 /// The two ends of a received datagram.
 pub(super) struct ReturnPath {
@@ -34,7 +34,7 @@ impl ReturnPath {
     }
 }
 
-impl DatagramSocket {
+impl DnsSocket {
     pub async fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = UdpSocket::bind(address).await?;
         match address {

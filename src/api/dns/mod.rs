@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use self::datagrams::DatagramSocket;
+use self::datagrams::DnsSocket;
 use self::messages::{DnsTransport, MAX_QUERY_BYTES, respond};
 use self::zone::Zone;
 use crate::ports::NodeApi;
@@ -31,7 +31,7 @@ const MAX_OPEN_DATAGRAMS: usize = 1_024;
 
 /// The bound UDP and TCP sockets of the DNS server.
 pub struct DnsPort {
-    datagrams: DatagramSocket,
+    datagrams: DnsSocket,
     listener: TcpListener,
     domains: Vec<String>,
 }
@@ -41,7 +41,7 @@ impl DnsPort {
     pub async fn open(config: &DnsConfig) -> anyhow::Result<Self> {
         let address = std::net::SocketAddr::new(config.host, config.port);
         let (datagrams, listener) =
-            tokio::try_join!(DatagramSocket::bind(address), TcpListener::bind(address))
+            tokio::try_join!(DnsSocket::bind(address), TcpListener::bind(address))
                 .with_context(|| format!("dns: cannot listen on {address}"))?;
         Ok(Self { datagrams, listener, domains: config.domains.clone() })
     }
@@ -56,7 +56,7 @@ impl DnsPort {
     }
 }
 
-async fn serve_datagrams(socket: Arc<DatagramSocket>, zone: Arc<Zone>) {
+async fn serve_datagrams(socket: Arc<DnsSocket>, zone: Arc<Zone>) {
     let permits = Arc::new(Semaphore::new(MAX_OPEN_DATAGRAMS));
     let mut buffer = vec![0; MAX_QUERY_BYTES.into()];
     while let Ok(permit) = permits.clone().acquire_owned().await {
