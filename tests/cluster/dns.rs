@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use quorate_rig::parts::require;
+use quorate_rig::wait::await_some;
 
 use crate::cluster::foreign::{Curl, run_to_success};
 use crate::cluster::proxies::register;
@@ -25,9 +26,9 @@ fn start_registry(dns: &str) -> Cluster {
         ("cache", "192.0.2.7"),
         ("cache", "192.0.2.7"),
         ("cache", "2001:db8::7"),
-        ("cache", "elsewhere.example"),
-        ("hosted", "a.example"),
-        ("hosted", "b.example"),
+        ("cache", "elsewhere.invalid"),
+        ("hosted", "a.invalid"),
+        ("hosted", "b.invalid"),
         ("inner", "n1.node.quorate"),
         ("outer", "inner.service.quorate"),
         ("local", "localhost"),
@@ -70,7 +71,7 @@ const CASES: &[(&str, &[&str])] = &[
     ("N1.node.quorate", &["A 127.0.0.1"]),
     ("n9.node.quorate", &["NXDOMAIN"]),
     ("cache.service.quorate ANY", &["ANSWER: 2", "A 192.0.2.7", "AAAA 2001:db8::7"]),
-    ("cache.service.quorate SRV", &["ANSWER: 3", "70 c0000207.addr.quorate.", "70 20010db8000000000000000000000007.addr.quorate.", "70 elsewhere.example."]),
+    ("cache.service.quorate SRV", &["ANSWER: 3", "70 c0000207.addr.quorate.", "70 20010db8000000000000000000000007.addr.quorate.", "70 elsewhere.invalid."]),
     ("leader.cache.service.quorate SRV", &["ANSWER: 1", "c0000207.addr.quorate. 0 IN A 192.0.2.7"]),
     ("20010db8000000000000000000000007.addr.dc1.consul AAAA", &["AAAA 2001:db8::7"]),
     ("c0000207.addr.quorate AAAA", &["NOERROR", "ANSWER: 0"]),
@@ -81,7 +82,7 @@ const CASES: &[(&str, &[&str])] = &[
     ("-x 127.0.0.1", &["PTR n1.node.quorate."]),
     ("7.2.0.192.in-addr.arpa ANY", &["PTR cache.service.quorate."]),
     ("-x 2001:db8::7", &["PTR cache.service.quorate."]),
-    ("elsewhere.example", &["REFUSED"]),
+    ("elsewhere.invalid", &["REFUSED"]),
     ("shop.eu.service.notquorate", &["REFUSED"]),
     ("many.service.quorate +noedns +ignore", &["flags: qr aa tc"]),
     ("many.service.quorate +ignore", &["ANSWER: 60", "(UDP)"]),
@@ -156,4 +157,34 @@ fn answers_come_from_the_address_asked_and_are_always_cut_to_the_same_endpoints(
     let [first, second] = [(); 2].map(|()| run_dig(port, "many.service.quorate SRV +ignore +short"));
     assert!((20..150).contains(&first.matches("addr.quorate").count()), "{first}");
     assert_eq!(first, second);
+}
+
+#[test]
+fn the_c_library_finds_the_addresses_of_endpoints_with_host_names() {
+    require("netns", rustix::process::getuid().is_root());
+    let port = free_ports(1)[0];
+    let mut cluster = Cluster::prepared(1).also(0, &format!("dns: {{port: {port}}}\n"));
+    // The node gets a hosts file of its own, and asks no DNS server.
+    cluster.write_text("hosts", "192.0.2.1 one\n192.0.2.2 two\n127.0.1.1 own\n");
+    cluster.write_text("nsswitch.conf", "hosts: files\n");
+    let script = r#"for file in hosts nsswitch.conf; do mount --bind "$0/$file" /etc/$file; done; exec "$@""#;
+    let folder = cluster.dir.path().to_str().unwrap();
+    cluster.members[0].wrapper = ["unshare", "-m", "sh", "-ec", script, folder].map(str::to_owned).into();
+    let cluster = cluster.form();
+    let curl = Curl::of_node(&cluster, 0);
+    for host in ["one", "two", "own", "unknown", "192.0.2.3", "n1.node.quorate"] {
+        register(&curl, "mixed", host);
+    }
+    let await_addresses = |wanted: [&str; 4]| {
+        await_some("the addresses", || {
+            let said = run_dig(port, "mixed.service.quorate +short");
+            let mut found = Vec::from_iter(said.split(' '));
+            found.sort_unstable();
+            if found == wanted { Ok(()) } else { Err(said.clone()) }
+        });
+    };
+    await_addresses(["127.0.0.1", "192.0.2.1", "192.0.2.2", "192.0.2.3"]);
+    // One name gets a new address, and the other can no longer be looked up.
+    cluster.write_text("hosts", "192.0.2.9 one\n");
+    await_addresses(["127.0.0.1", "192.0.2.2", "192.0.2.3", "192.0.2.9"]);
 }

@@ -57,6 +57,8 @@ pub fn never_twice(path: &Path) {
 }
 
 pub struct Member {
+    /// A command that prepares the node's process and then executes its remaining arguments.
+    pub wrapper: Vec<String>,
     pub name: String,
     /// What its next process is started from.
     pub program: PathBuf,
@@ -135,6 +137,7 @@ impl Cluster {
             http: port(),
             child: None,
             launch: None,
+            wrapper: Vec::new(),
         });
         let cluster = Self { members: members.collect(), dir, hold: Some(hold), held, net: None };
         for at in 0..count {
@@ -209,8 +212,10 @@ impl Cluster {
 
     /// The command that a node is started by.
     pub fn command(&self, at: usize) -> Command {
-        let mut command = program(&self.members[at].program);
-        command.args(["node", "--demo", "--hold", "0", "--config"]).arg(self.file(at));
+        let member = &self.members[at];
+        let mut words = member.wrapper.iter().map(Path::new).chain([member.program.as_path()]);
+        let mut command = program(words.next().unwrap());
+        command.args(words).args(["node", "--demo", "--hold", "0", "--config"]).arg(self.file(at));
         if self.net.is_some() {
             command.arg("--detours").arg(self.detours(at));
         }

@@ -1,6 +1,7 @@
 //! Serves the catalogue over DNS, on UDP and TCP. It answers only for its own domains, and never forwards a query.
 
 mod datagrams;
+mod host_names;
 mod messages;
 mod parent_names;
 mod zone;
@@ -40,15 +41,19 @@ impl DnsPort {
     /// Binds the sockets to the configured address.
     pub async fn open(config: &DnsConfig) -> anyhow::Result<Self> {
         let address = std::net::SocketAddr::new(config.host, config.port);
-        let (datagrams, listener) =
-            tokio::try_join!(DnsSocket::bind(address), TcpListener::bind(address))
-                .with_context(|| format!("dns: cannot listen on {address}"))?;
+        let (datagrams, listener) = tokio::try_join!(DnsSocket::bind(address), TcpListener::bind(address))
+            .with_context(|| format!("dns: cannot listen on {address}"))?;
         Ok(Self { datagrams, listener, domains: config.domains.clone() })
     }
 
     /// Answers queries from this node's catalogue until the node ends.
     pub async fn serve(self, node: Arc<dyn NodeApi>) {
-        let zone = Arc::new(Zone { node, domains: self.domains, started_at: Instant::now() });
+        let zone = Arc::new(Zone {
+            node,
+            domains: self.domains,
+            started_at: Instant::now(),
+            host_names: Default::default(),
+        });
         tokio::join!(
             serve_datagrams(Arc::new(self.datagrams), zone.clone()),
             serve_connections(self.listener, zone)

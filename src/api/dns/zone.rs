@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use hickory_server::proto::op::ResponseCode;
 use hickory_server::proto::rr::rdata::{CNAME, NS, PTR, SOA, SRV};
 use hickory_server::proto::rr::{Name, RData, Record, RecordType};
@@ -13,6 +14,7 @@ use quorate_state::State;
 use quorate_state::catalogue::{ServiceEndpoint, list_names, weigh_endpoint};
 use rand::seq::SliceRandom;
 
+use super::host_names::HostNames;
 use super::parent_names::{find_services_below, is_below};
 use crate::ports::NodeApi;
 
@@ -24,6 +26,7 @@ pub(super) struct Zone {
     pub node: Arc<dyn NodeApi>,
     pub domains: Vec<String>,
     pub started_at: Instant,
+    pub host_names: HostNames,
 }
 
 #[derive(Default)]
@@ -68,6 +71,10 @@ fn has_tag(endpoint: &ServiceEndpoint, tag: Option<&str>) -> bool {
 
 fn host_of_node<'a>(state: &'a State, node: &NodeId) -> Option<&'a str> {
     Some(&state.nodes.get(node)?.facts.endpoints.first()?.host)
+}
+
+fn find_node_host<'a>(state: &'a State, name: &str) -> Option<&'a str> {
+    host_of_node(state, state.nodes.keys().find(|node| node.as_str().eq_ignore_ascii_case(name))?)
 }
 
 impl Zone {
@@ -134,7 +141,7 @@ impl Zone {
                     ..ZoneAnswer::with_records(name, wanted)
                 })
             }
-            ("", "ns") => Some(answer_hosts(name, kind, &[&asked.to_string()])),
+            ("", "ns") => Some(answer_addresses(name, kind, [asked])),
             ("", "" | "service" | "node" | "addr") => Some(ZoneAnswer::default()),
             (subject, "service") => self.answer_service_or_parent(&state, name, kind, subject, domain).await,
             (subject, tag) if tag.starts_with('_') => {
@@ -143,17 +150,15 @@ impl Zone {
                     .await
             }
             (subject, "node") => {
-                let host = state
-                    .nodes
-                    .keys()
-                    .find(|node| node.as_str().eq_ignore_ascii_case(subject))
-                    .and_then(|node| host_of_node(&state, node));
+                let host = find_node_host(&state, subject);
                 let is_parent = || state.nodes.keys().any(|node| is_below(&[node.as_str()], subject));
-                host.map(|host| answer_hosts(name, kind, &[host]))
-                    .or_else(|| is_parent().then(ZoneAnswer::default))
+                match host {
+                    Some(host) => Some(self.answer_hosts(&state, name, kind, &[host]).await),
+                    None => is_parent().then(ZoneAnswer::default),
+                }
             }
             (subject, "addr") => {
-                parse_hex_address(subject).map(|address| answer_hosts(name, kind, &[&address.to_string()]))
+                parse_hex_address(subject).map(|address| answer_addresses(name, kind, [address]))
             }
             _ => None,
         };
@@ -234,9 +239,43 @@ impl Zone {
             _ if endpoints.is_empty() && listing.is_stale => ZoneAnswer::with_code(ResponseCode::ServFail),
             _ if endpoints.is_empty() => ZoneAnswer::with_code(ResponseCode::NXDomain),
             RecordType::SRV => answer_ports(state, name, domain, &endpoints),
-            _ => answer_hosts(name, kind, &Vec::from_iter(endpoints.iter().map(|it| it.host.as_str()))),
+            _ => {
+                let hosts = Vec::from_iter(endpoints.iter().map(|it| it.host.as_str()));
+                self.answer_hosts(state, name, kind, &hosts).await
+            }
         };
         Some(ZoneAnswer { is_stale: listing.is_stale, ..answer })
+    }
+
+    /// Answers with the addresses of the hosts, or else with one CNAME. DNS does not allow both, or two CNAMEs.
+    async fn answer_hosts(&self, state: &State, name: &Name, kind: RecordType, hosts: &[&str]) -> ZoneAnswer {
+        let addresses = match hosts {
+            // `answer_question` follows such an alias.
+            [only] if self.strip_domain(only).is_some() => Vec::new(),
+            _ => join_all(hosts.iter().map(|host| self.find_addresses(state, host))).await.concat(),
+        };
+        if addresses.is_empty() {
+            let alias = hosts.iter().filter_map(|host| to_name(host)).find(|host| host != name);
+            return ZoneAnswer::with_records(name, alias.map(|host| RData::CNAME(CNAME(host))));
+        }
+        answer_addresses(name, kind, addresses)
+    }
+
+    async fn find_addresses(&self, state: &State, host: &str) -> Vec<IpAddr> {
+        let inside = self.strip_domain(host);
+        let host = inside.and_then(|it| find_node_host(state, it.strip_suffix(".node")?)).unwrap_or(host);
+        match parse_host(host) {
+            Some(address) => vec![address],
+            // The resolver would send our own names back to us, and RFC 6761 says that no `.invalid` name exists.
+            None if self.strip_domain(host).is_some() || host.ends_with(".invalid") => Vec::new(),
+            None => self.host_names.resolve(host).await,
+        }
+    }
+
+    /// Returns the part of a host name before the domain, if that domain is served here.
+    fn strip_domain(&self, host: &str) -> Option<String> {
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        self.domains.iter().find_map(|domain| Some(host.strip_suffix(domain)?.strip_suffix('.')?.to_owned()))
     }
 }
 
@@ -259,17 +298,16 @@ fn find_service<'t>(state: &State, subject: &'t str) -> Option<(ServiceName, Opt
     })
 }
 
-/// Answers with the hosts that are IP addresses, or else with one CNAME. DNS does not allow both, or two CNAMEs.
-fn answer_hosts(name: &Name, kind: RecordType, hosts: &[&str]) -> ZoneAnswer {
-    let addresses: Vec<RData> = hosts.iter().filter_map(|host| parse_host(host)).map(RData::from).collect();
-    if addresses.is_empty() {
-        let alias = hosts.iter().filter_map(|host| to_name(host)).find(|host| host != name);
-        return ZoneAnswer::with_records(name, alias.map(|host| RData::CNAME(CNAME(host))));
-    }
-    ZoneAnswer::with_records(
-        name,
-        addresses.into_iter().filter(|data| kind == RecordType::ANY || data.record_type() == kind),
-    )
+fn answer_addresses(
+    name: &Name,
+    kind: RecordType,
+    addresses: impl IntoIterator<Item = IpAddr>,
+) -> ZoneAnswer {
+    let mut seen = BTreeSet::new();
+    let distinct = addresses.into_iter().map(|it| it.to_canonical()).filter(|it| seen.insert(*it));
+    let wanted =
+        distinct.map(RData::from).filter(|data| kind == RecordType::ANY || data.record_type() == kind);
+    ZoneAnswer::with_records(name, wanted.take(MAX_ENDPOINTS))
 }
 
 fn answer_ports(state: &State, name: &Name, domain: &str, endpoints: &[&ServiceEndpoint]) -> ZoneAnswer {
