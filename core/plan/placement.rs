@@ -100,7 +100,8 @@ pub(super) fn choose_node(
     let mut filter = NodeFilter::new(ctx, request);
     let mut best = find_best_score(ctx, request, &filter);
     // A move needs room for all companions. But a service that is down starts alone rather than not at all.
-    if best.is_err() && request.excluded_node.is_none() && !filter.companions.is_empty() {
+    let is_down = || request.excluded_node.is_none() || ctx.slot_claims(request.slot).is_empty();
+    if best.is_err() && !filter.companions.is_empty() && is_down() {
         filter.companions.clear();
         best = find_best_score(ctx, request, &filter);
     }

@@ -197,6 +197,16 @@ fn the_resources_of_companions_add_up_but_never_keep_their_service_down() {
 }
 
 #[test]
+fn the_data_of_a_service_that_is_down_move_although_its_companion_fits_nowhere() {
+    let disk = |node| format!("disk; state: data; placement: {{constraints: [node == {node}]}}");
+    let mut world = World::running(&[&disk("n1")]);
+    world.play(file(&["huge; resources: {cpu: 9}; placement: {with: disk}"]));
+    world.play(Command::Scale { service: "disk".parse().unwrap(), replicas: 0 });
+    world.play(file(&[&disk("n2")]));
+    assert_eq!(world.at("disk/0"), "n2");
+}
+
+#[test]
 fn a_drain_does_not_move_a_service_while_one_further_down_its_chain_moves() {
     let web = "web; after: db; placement: {affinity: [node == n2]}";
     let mut world = World::running(&[DISK_ON_N2, "db; needs: disk; placement: {with: disk}", web]);
