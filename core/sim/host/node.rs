@@ -71,7 +71,8 @@ impl SimNode {
 
     /// Asks the guard what runs. True if anything changed that others should learn at once.
     fn update_inventory(&mut self, host: &SimHost, ctx: &SimContext) -> bool {
-        if !host.can_guard_act() {
+        self.has_heard_guard = host.can_guard_act();
+        if !self.has_heard_guard {
             return false;
         }
         self.terms_held = if ctx.is_rule_off(SafetyRule::TermsHeldByGuard) {
@@ -176,7 +177,7 @@ impl SimNode {
         host: &SimHost,
         beat: quorate_model::lease::LeaseHeartbeat,
     ) -> NodeReport {
-        let acts = host.can_guard_act();
+        let acts = host.can_guard_act() && self.has_heard_guard;
         NodeReport {
             node: host.name.clone(),
             boot: host.boot_id(),

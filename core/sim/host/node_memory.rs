@@ -39,6 +39,8 @@ pub(crate) struct SimNode {
     pub(crate) lease_holder: LeaseHolder,
     /// The guard's last report; nothing is reported before the first.
     pub(crate) inventory: Option<BTreeMap<SlotId, SlotReport>>,
+    /// True if the guard answered in the last tick. A node learns that its guard is back only from an answer.
+    pub(crate) has_heard_guard: bool,
     pub(crate) transfers: Vec<TransferReport>,
     pub(crate) data_failures: Vec<DataFailure>,
     pub(crate) fencing: Vec<FenceAttemptReport>,
@@ -92,6 +94,7 @@ impl SimNode {
             hashes: SimStateHashes::default(),
             lease_holder: holder,
             inventory: None,
+            has_heard_guard: false,
             transfers: Vec::new(),
             data_failures: Vec::new(),
             fencing: Vec::new(),
