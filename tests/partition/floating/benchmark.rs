@@ -99,7 +99,13 @@ fn timed_an_address_fails_over_about_as_quickly_as_with_keepalived() {
         assert!(planned < 2.0, "{planned}");
         measure(&format!("Quorate with the profile {profile}"), || {
             site.await_calm();
+            let leader = await_some("a leader", || site.0.leader(0));
             let (dead, time) = measure_death(&site, &witnesses);
+            // A new leader counts the silence from its own election.
+            println!(
+                "  the host of {}: {time:.2?}",
+                if dead == leader { "the leader" } else { "a follower" }
+            );
             site.boot_host(dead);
             time
         })
