@@ -1,0 +1,213 @@
+//! What one translation collects: its files, notes and errors. The lines of all files are numbered in one sequence, so
+//! a value still knows its file after several files were merged.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use quorate_model::document::{
+    DocumentError, ErrorCollector, Field, MAX_DOCUMENT_BYTES, TextPosition, decode_text,
+};
+
+use crate::configs::ImportedConfig;
+use crate::input::{HostFile, ImportHost, ImportOptions, InputFile};
+use crate::names::join_path;
+
+/// The limit for all that is read or repeated: files, the values of variables, and extended services.
+const MAX_EXPANDED_BYTES: usize = 8 * MAX_DOCUMENT_BYTES;
+/// What opening a file counts towards that limit.
+const BYTES_PER_FILE: usize = 4_096;
+const MAX_SHOWN_CHARS: usize = 600;
+pub(crate) const USE_COMMAND_LINE: &str = "save the file, and run quorate deploy -f FILE";
+
+/// A note or a refusal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Remark {
+    /// The path of the file that it is about.
+    pub file: String,
+    /// Its place in that file, and its words.
+    pub detail: DocumentError,
+}
+
+/// Formats the remark without its file.
+impl fmt::Display for Remark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let DocumentError { line, field, message, remedy, .. } = &self.detail;
+        write!(f, "line {line}: ")?;
+        if !field.is_empty() {
+            write!(f, "{field:.MAX_SHOWN_CHARS$}: ")?;
+        }
+        write!(f, "{message:.MAX_SHOWN_CHARS$}")?;
+        if remedy.is_empty() { Ok(()) } else { write!(f, "; {remedy:.MAX_SHOWN_CHARS$}") }
+    }
+}
+
+/// The key of an imported file that a value or a remark comes from.
+#[derive(Debug, Clone)]
+pub(crate) struct SourceKey {
+    pub place: TextPosition,
+    pub key: String,
+}
+
+impl SourceKey {
+    pub fn at_line(line: u32, key: &str) -> Self {
+        Self { place: TextPosition { line, column: 1 }, key: format!("{key:.MAX_SHOWN_CHARS$}") }
+    }
+
+    fn describe(self, message: String, remedy: String) -> DocumentError {
+        DocumentError { line: self.place.line, column: self.place.column, field: self.key, message, remedy }
+    }
+}
+
+impl From<&Field<'_>> for SourceKey {
+    fn from(field: &Field<'_>) -> Self {
+        Self { place: field.position(), key: field.path().to_owned() }
+    }
+}
+
+impl From<&SourceKey> for SourceKey {
+    fn from(origin: &SourceKey) -> Self {
+        origin.clone()
+    }
+}
+
+#[derive(Clone, Default)]
+struct NumberedFile {
+    path: String,
+    /// The folder that its relative paths begin in.
+    folder: String,
+    lines_before: u32,
+}
+
+pub(crate) struct ImportContext<'a> {
+    pub options: &'a ImportOptions,
+    pub host: Option<&'a dyn ImportHost>,
+    pub errors: ErrorCollector,
+    pub configs: RefCell<Vec<ImportedConfig>>,
+    pub missing_folders: RefCell<BTreeSet<String>>,
+    /// Each message with its first place, and the number of further places.
+    notes: RefCell<BTreeMap<String, (SourceKey, usize)>>,
+    files: RefCell<Vec<NumberedFile>>,
+    line_count: Cell<u32>,
+    expanded_bytes: Cell<usize>,
+}
+
+impl<'a> ImportContext<'a> {
+    pub fn new(options: &'a ImportOptions, host: Option<&'a dyn ImportHost>) -> Self {
+        Self {
+            options,
+            host,
+            errors: ErrorCollector::default(),
+            configs: RefCell::default(),
+            missing_folders: RefCell::default(),
+            notes: RefCell::default(),
+            files: RefCell::default(),
+            line_count: Cell::new(0),
+            expanded_bytes: Cell::new(0),
+        }
+    }
+
+    /// Numbers a file's lines. Returns the number of its first line, and its text with Unix line ends.
+    pub fn add_file(&self, file: &InputFile, folder: &str) -> (u32, String) {
+        let text = file.text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let lines_before = self.line_count.get();
+        // A syntax error may lie just after the last line.
+        self.line_count.set(lines_before + text.lines().count() as u32 + 2);
+        let numbered = NumberedFile { path: file.path.clone(), folder: folder.to_owned(), lines_before };
+        self.files.borrow_mut().push(numbered);
+        (lines_before + 1, text)
+    }
+
+    fn find_file(&self, line: u32) -> NumberedFile {
+        self.files.borrow().iter().rfind(|file| file.lines_before < line).cloned().unwrap_or_default()
+    }
+
+    pub fn note(&self, at: impl Into<SourceKey>, message: impl Into<String>) {
+        self.notes.borrow_mut().entry(message.into()).and_modify(|it| it.1 += 1).or_insert((at.into(), 0));
+    }
+
+    pub fn refuse(&self, at: impl Into<SourceKey>, message: impl Into<String>, remedy: impl Into<String>) {
+        self.errors.push(at.into().describe(message.into(), remedy.into()));
+    }
+
+    /// Like [`Self::refuse`], for a function that then has no result.
+    pub fn fail<T>(&self, at: impl Into<SourceKey>, message: impl Into<String>, remedy: &str) -> Option<T> {
+        self.refuse(at, message, remedy);
+        None
+    }
+
+    /// Counts bytes towards the limit, and returns `None` once it is passed.
+    pub fn count_bytes(&self, at: &SourceKey, bytes: usize) -> Option<()> {
+        let before = self.expanded_bytes.get();
+        self.expanded_bytes.set(before.saturating_add(bytes));
+        let fits = self.expanded_bytes.get() <= MAX_EXPANDED_BYTES;
+        if !fits && before <= MAX_EXPANDED_BYTES {
+            let message = format!("with all that they refer to, the files exceed {MAX_EXPANDED_BYTES} bytes");
+            self.refuse(at, message, "import them in smaller parts");
+        }
+        fits.then_some(())
+    }
+
+    /// Makes a path absolute, as seen from the file that names it.
+    pub fn resolve_path(&self, at: &SourceKey, path: &str) -> Option<String> {
+        if self.host.is_none() && !path.starts_with('/') {
+            return self.fail(at, format!("{path} is relative to a file's folder"), USE_COMMAND_LINE);
+        }
+        match (path.strip_prefix('~'), self.options.variables.get("HOME")) {
+            (Some(rest), Some(home)) => Some(join_path(home, rest.trim_start_matches('/'))),
+            (Some(_), None) => {
+                self.fail(at, "~ has no meaning, because HOME is not set", "write the full path")
+            }
+            (None, _) => Some(join_path(&self.find_file(at.place.line).folder, path)),
+        }
+    }
+
+    /// Reads a file by its absolute path. A failure is refused, unless an optional file is missing.
+    pub fn read_file(&self, at: &SourceKey, path: &str, is_required: bool) -> Option<HostFile> {
+        let Some(host) = self.host else {
+            return self.fail(at, format!("the editor cannot read {path}"), USE_COMMAND_LINE);
+        };
+        self.count_bytes(at, BYTES_PER_FILE)?;
+        match host.read_file(path, MAX_DOCUMENT_BYTES) {
+            Ok(Some(file)) => self.count_bytes(at, file.bytes.len()).map(|()| file),
+            Ok(None) if !is_required => None,
+            Ok(None) => self.fail(at, format!("{path} does not exist"), "create it, or correct the path"),
+            Err(why) => self.fail(at, format!("{path} cannot be read: {why}"), ""),
+        }
+    }
+
+    pub fn read_text(&self, at: &SourceKey, path: &str, is_required: bool) -> Option<InputFile> {
+        match decode_text(&self.read_file(at, path, is_required)?.bytes) {
+            Ok(text) => Some(InputFile { path: path.to_owned(), text: text.into_owned() }),
+            Err(error) => self.fail(at, format!("{path}, {error}"), ""),
+        }
+    }
+
+    /// Returns the notes, or the refusals if there are any.
+    pub fn finish(mut self) -> Result<Vec<Remark>, Vec<Remark>> {
+        let errors = std::mem::take(&mut self.errors).into_sorted();
+        if !errors.is_empty() {
+            return Err(self.name_files(errors));
+        }
+        let notes = self.notes.take().into_iter().map(|(message, (mut origin, more))| {
+            if more > 0 && !origin.key.is_empty() {
+                origin.key = format!("{} and {more} more", origin.key);
+            }
+            origin.describe(message, String::new())
+        });
+        Ok(self.name_files(notes.collect()))
+    }
+
+    fn name_files(&self, mut details: Vec<DocumentError>) -> Vec<Remark> {
+        details.sort();
+        details.dedup();
+        let name_file = |detail: DocumentError| {
+            let file = self.find_file(detail.line);
+            Remark {
+                file: file.path,
+                detail: DocumentError { line: detail.line - file.lines_before, ..detail },
+            }
+        };
+        details.into_iter().map(name_file).collect()
+    }
+}

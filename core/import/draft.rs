@@ -1,0 +1,187 @@
+//! A service file in the making. Each value remembers the key that it comes from, so that an error in the written file
+//! can be reported at the line of the imported one.
+
+use quorate_model::document::{YamlValue, yaml_text};
+use quorate_model::text::is_unsafe_in_terminal;
+
+use crate::context::SourceKey;
+
+/// The first keys of a service, in the order in which they are written.
+const KEY_ORDER: [&str; 11] = [
+    "name",
+    "job",
+    "group",
+    "schedule",
+    "time_zone",
+    "executor",
+    "replicas",
+    "after",
+    "needs",
+    "placement",
+    "spec",
+];
+
+/// A key with either a value, or items on lines of their own, or further keys.
+#[derive(Debug, Clone)]
+struct DraftKey {
+    name: String,
+    origin: SourceKey,
+    value: Option<YamlValue>,
+    items: Vec<(YamlValue, SourceKey)>,
+    keys: Vec<DraftKey>,
+}
+
+impl DraftKey {
+    fn new(name: &str, origin: SourceKey) -> Self {
+        Self { name: name.to_owned(), origin, value: None, items: Vec::new(), keys: Vec::new() }
+    }
+
+    fn enter(&mut self, name: &str, origin: &SourceKey) -> &mut Self {
+        let at = self.keys.iter().position(|key| key.name == name).unwrap_or(self.keys.len());
+        if at == self.keys.len() {
+            self.keys.push(Self::new(name, origin.clone()));
+        }
+        &mut self.keys[at]
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct ServiceDraft(DraftKey);
+
+impl ServiceDraft {
+    pub fn new(at: impl Into<SourceKey>) -> Self {
+        Self(DraftKey::new("", at.into()))
+    }
+
+    /// The place where the service is defined.
+    pub fn origin(&self) -> SourceKey {
+        self.0.origin.clone()
+    }
+
+    /// A path has at most three parts, so the name of a variable or label may contain dots.
+    fn enter(&mut self, path: &str, origin: &SourceKey) -> &mut DraftKey {
+        path.splitn(3, '.').fold(&mut self.0, |key, name| key.enter(name, origin))
+    }
+
+    pub fn has(&self, path: &str) -> bool {
+        path.splitn(3, '.')
+            .try_fold(&self.0, |key, name| key.keys.iter().find(|it| it.name == name))
+            .is_some()
+    }
+
+    pub fn set(&mut self, path: &str, value: YamlValue, at: impl Into<SourceKey>) {
+        let origin = at.into();
+        let key = self.enter(path, &origin);
+        key.value = Some(value);
+        key.origin = origin;
+    }
+
+    /// Sets a value that follows from the service as a whole.
+    pub fn set_text(&mut self, path: &str, text: &str) {
+        self.set(path, yaml_text(text), self.origin());
+    }
+
+    pub fn set_variable(&mut self, name: &str, value: &str, at: impl Into<SourceKey>) {
+        self.set(&format!("spec.environment.{name}"), yaml_text(value), at);
+    }
+
+    /// Adds an item to a list.
+    pub fn push(&mut self, path: &str, item: YamlValue, at: impl Into<SourceKey>) {
+        let origin = at.into();
+        self.enter(path, &origin).items.push((item, origin));
+    }
+
+    pub fn push_once(&mut self, path: &str, item: YamlValue, at: impl Into<SourceKey>) {
+        let origin = at.into();
+        if self.enter(path, &origin).items.iter().all(|(other, _)| *other != item) {
+            self.push(path, item, origin);
+        }
+    }
+
+    pub fn pin_to_node(&mut self, node: &str) {
+        self.push_once("placement.constraints", yaml_text(format!("node == {node}")), self.origin());
+    }
+
+    /// A limit is reserved by default. Compose and systemd reserve nothing, and their limits may add up to more than
+    /// the host has.
+    pub fn reserve_nothing_for_limits(&mut self) {
+        for (limit, reserved) in
+            [("spec.cpu_limit", "resources.cpu"), ("spec.memory_limit", "resources.memory_mib")]
+        {
+            if self.has(limit) && !self.has(reserved) {
+                self.set(reserved, yaml_plain(0), self.origin());
+            }
+        }
+    }
+
+    pub fn remove_configs(&mut self, names: &[String]) {
+        let is_named = |(key, value): &(String, YamlValue)| {
+            key == "name" && matches!(value, YamlValue::Text(name) if names.contains(name))
+        };
+        for key in self.0.keys.iter_mut().filter(|key| key.name == "configs") {
+            key.items
+                .retain(|(item, _)| !matches!(item, YamlValue::Map(pairs) if pairs.iter().any(is_named)));
+        }
+    }
+}
+
+pub(crate) fn yaml_map<const N: usize>(pairs: [(&str, YamlValue); N]) -> YamlValue {
+    YamlValue::Map(pairs.map(|(key, value)| (key.to_owned(), value)).into())
+}
+
+/// A number or a boolean.
+pub(crate) fn yaml_plain(value: impl ToString) -> YamlValue {
+    YamlValue::Unquoted(value.to_string())
+}
+
+/// A service file with the origin of each line.
+#[derive(Default)]
+pub(crate) struct WrittenDrafts {
+    pub text: String,
+    origins: Vec<SourceKey>,
+}
+
+pub(crate) fn write_drafts(drafts: &[ServiceDraft]) -> WrittenDrafts {
+    let mut written = WrittenDrafts::default();
+    for ServiceDraft(service) in drafts {
+        if !written.text.is_empty() {
+            written.write_line("---", &service.origin);
+        }
+        let mut keys = Vec::from_iter(&service.keys);
+        keys.sort_by_key(|key| KEY_ORDER.iter().position(|it| *it == key.name).unwrap_or(KEY_ORDER.len()));
+        keys.into_iter().for_each(|key| written.write_key(key, ""));
+    }
+    written
+}
+
+impl WrittenDrafts {
+    pub fn find_origin(&self, line: u32) -> SourceKey {
+        self.origins.get((line as usize).saturating_sub(1)).cloned().unwrap_or(SourceKey::at_line(1, ""))
+    }
+
+    fn write_key(&mut self, key: &DraftKey, indent: &str) {
+        let name = yaml_text(&key.name).to_inline_yaml();
+        if let Some(value) = &key.value {
+            self.write_line(&format!("{indent}{name}: {}", value.to_inline_yaml()), &key.origin);
+        } else if !key.items.is_empty() || !key.keys.is_empty() {
+            self.write_line(&format!("{indent}{name}:"), &key.origin);
+        }
+        for (item, origin) in &key.items {
+            self.write_line(&format!("{indent}  - {}", item.to_inline_yaml()), origin);
+        }
+        key.keys.iter().for_each(|inner| self.write_key(inner, &format!("{indent}  ")));
+    }
+
+    fn write_line(&mut self, line: &str, origin: &SourceKey) {
+        for c in line.chars() {
+            // Such a character is always inside double quotes. Printing it would replace it, and change the value.
+            if is_unsafe_in_terminal(c) {
+                self.text.push_str(&format!("\\u{:04x}", u32::from(c)));
+            } else {
+                self.text.push(c);
+            }
+        }
+        self.text.push('\n');
+        self.origins.push(origin.clone());
+    }
+}

@@ -1,0 +1,54 @@
+//! What a translation is given: files, options, and answers about the host on which the files were used.
+
+use quorate_model::env_file::Variables;
+
+/// A file to translate.
+#[derive(Debug, Clone, Default)]
+pub struct InputFile {
+    /// The absolute path. Text that is in no file has the path of a folder with a final `/`, or an empty one.
+    pub path: String,
+    /// The content.
+    pub text: String,
+}
+
+/// The choices that the files leave open.
+#[derive(Debug, Clone, Default)]
+pub struct ImportOptions {
+    /// The name of the Compose project, of a crontab's group, or of a unit's service.
+    pub name: Option<String>,
+    /// The active profiles of Compose.
+    pub profiles: Vec<String>,
+    /// The absolute paths of the files that replace `.env`.
+    pub env_files: Vec<String>,
+    /// The caller's environment.
+    pub variables: Variables,
+    /// The node on which everything has to run.
+    pub node: Option<String>,
+    /// The node that has the host paths which the files name.
+    pub local_node: String,
+    /// True if every node has the same data at those paths.
+    pub has_shared_paths: bool,
+    /// The owner of a crontab that has no account column.
+    pub user: Option<String>,
+    /// The time zone of a crontab that sets none.
+    pub time_zone: Option<String>,
+}
+
+/// A regular file that an imported file refers to.
+#[derive(Debug, Clone)]
+pub struct HostFile {
+    /// The content.
+    pub bytes: Vec<u8>,
+    /// The permission bits.
+    pub mode: u32,
+}
+
+/// Answers questions about the host, since this crate does no IO.
+pub trait ImportHost {
+    /// Reads a regular file of at most `max_bytes`. Returns `None` if nothing exists at the path.
+    fn read_file(&self, path: &str, max_bytes: usize) -> Result<Option<HostFile>, String>;
+    /// True if it is certain that nothing exists at the path.
+    fn is_missing(&self, path: &str) -> bool;
+    /// Returns the home folder of an account, if both exist.
+    fn find_home(&self, account: &str) -> Option<String>;
+}

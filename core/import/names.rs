@@ -1,0 +1,47 @@
+//! Makes valid names, and takes paths apart.
+
+use std::collections::BTreeSet;
+
+/// Leaves room for a number within the 63 bytes of a name.
+const MAX_STEM_BYTES: usize = 58;
+
+/// Replaces whatever a name may not contain.
+pub(crate) fn make_name(text: &str) -> String {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.');
+    let words = words.map(|word| word.trim_start_matches(['.', '_'])).filter(|word| !word.is_empty());
+    Vec::from_iter(words).join("-")
+}
+
+/// Makes a name that is not in `taken`, and adds it there.
+pub(crate) fn take_free_name(text: &str, taken: &mut BTreeSet<String>) -> String {
+    let stem = format!("{:.MAX_STEM_BYTES$}", make_name(text));
+    let mut name = stem.clone();
+    let mut number = 1;
+    while !taken.insert(name.clone()) {
+        number += 1;
+        name = format!("{stem}-{number}");
+    }
+    name
+}
+
+pub(crate) fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+pub(crate) fn parent_folder(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
+/// Makes a path absolute, and removes `.` and `..` without following links, as Compose does.
+pub(crate) fn join_path(folder: &str, path: &str) -> String {
+    let folder = if path.starts_with('/') { "" } else { folder };
+    let mut parts = Vec::new();
+    for part in folder.split('/').chain(path.split('/')) {
+        match part {
+            "" | "." => {}
+            ".." => _ = parts.pop(),
+            _ => parts.push(part),
+        }
+    }
+    format!("/{}", parts.join("/"))
+}
