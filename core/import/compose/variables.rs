@@ -1,0 +1,188 @@
+//! Compose's `${...}` references and `.env` files. A node's own reader of `.env` files deliberately differs: it leaves
+//! `$NAME` alone, and knows no variables from outside the file.
+
+use quorate_model::env_file::Variables;
+
+use crate::context::{ImportContext, SourceKey, USE_COMMAND_LINE};
+use crate::input::InputFile;
+
+const MAX_NESTING: usize = 16;
+const REFERENCE_REMEDY: &str = "write ${NAME} or ${NAME:-default}, or $$ for a dollar sign";
+
+/// Replaces the references in one value.
+pub(super) struct Interpolation<'a> {
+    pub context: &'a ImportContext<'a>,
+    pub at: &'a SourceKey,
+    /// The first of these that has a variable decides.
+    pub scopes: &'a [&'a Variables],
+}
+
+fn split_name(text: &str) -> (&str, &str) {
+    let is_end =
+        |(at, c): &(usize, char)| !(c.is_ascii_alphabetic() || *c == '_' || (*at > 0 && c.is_ascii_digit()));
+    text.split_at(text.char_indices().find(is_end).map_or(text.len(), |it| it.0))
+}
+
+/// Splits the text after an opening brace at the brace that closes it.
+fn split_braced(text: &str) -> Option<(&str, &str)> {
+    let mut depth = 1;
+    let (end, _) = text.match_indices(['{', '}']).find(|(_, brace)| {
+        depth += if *brace == "{" { 1 } else { -1 };
+        depth == 0
+    })?;
+    Some((&text[..end], &text[end + 1..]))
+}
+
+impl Interpolation<'_> {
+    pub fn expand(&self, text: &str) -> Option<String> {
+        self.expand_nested(text, 0)
+    }
+
+    fn find(&self, name: &str) -> Option<&String> {
+        self.scopes.iter().find_map(|scope| scope.get(name))
+    }
+
+    fn expand_nested(&self, mut text: &str, depth: usize) -> Option<String> {
+        if depth > MAX_NESTING {
+            return self.context.fail(
+                self.at,
+                format!("references are nested more than {MAX_NESTING} deep"),
+                "",
+            );
+        }
+        let mut expanded = String::new();
+        while let Some((before, after)) = text.split_once('$') {
+            let (value, rest) = match (after.strip_prefix('{').map(split_braced), split_name(after)) {
+                (Some(Some((inner, rest))), _) => (self.expand_braced(inner, depth)?, rest),
+                (Some(None), _) => return self.context.fail(self.at, "${ is not closed", REFERENCE_REMEDY),
+                (None, ("", rest)) => ("$".to_owned(), rest.strip_prefix('$').unwrap_or(rest)),
+                (None, (name, rest)) => (self.expand_name(name)?, rest),
+            };
+            self.context.count_bytes(self.at, value.len())?;
+            expanded.extend([before, &value]);
+            text = rest;
+        }
+        Some(expanded + text)
+    }
+
+    fn expand_name(&self, name: &str) -> Option<String> {
+        let value = self.find(name);
+        if value.is_none() && self.context.host.is_none() {
+            let message = format!("the editor reads no .env file, so ${name} has no value");
+            return self.context.fail(self.at, message, &format!("write the value; or {USE_COMMAND_LINE}"));
+        }
+        if value.is_none() {
+            self.context.note(self.at, format!("${name} is not set, so it is empty, as in Compose"));
+        }
+        Some(value.cloned().unwrap_or_default())
+    }
+
+    fn expand_braced(&self, inner: &str, depth: usize) -> Option<String> {
+        let (name, rest) = split_name(inner);
+        let value = self.find(name).filter(|value| !(rest.starts_with(':') && value.is_empty()));
+        let operation =
+            rest.strip_prefix(':').unwrap_or(rest).split_at_checked(1).filter(|_| !name.is_empty());
+        match (operation, value) {
+            (None, _) if rest.is_empty() && !name.is_empty() => self.expand_name(name),
+            (Some(("-" | "?", _)), Some(value)) => Some(value.clone()),
+            (Some(("-", other)), None) | (Some(("+", other)), Some(_)) => {
+                self.expand_nested(other, depth + 1)
+            }
+            (Some(("+", _)), None) => Some(String::new()),
+            (Some(("?", reason)), None) => {
+                let message = format!("${name} needs a value: {reason}");
+                self.context.fail(
+                    self.at,
+                    message.trim_end_matches([':', ' ']),
+                    "set it in .env or in the environment",
+                )
+            }
+            _ => self.context.fail(self.at, "Compose does not know this form of ${...}", REFERENCE_REMEDY),
+        }
+    }
+}
+
+/// Parses a `.env` file. Its references use `outer` first, and then its own earlier lines.
+pub(super) fn parse_env_file(
+    context: &ImportContext<'_>,
+    file: &InputFile,
+    outer: &[&Variables],
+) -> Option<Variables> {
+    let (mut line, text) = context.add_file(file, "");
+    let mut variables = Variables::new();
+    let mut rest = text.as_str();
+    while !rest.is_empty() {
+        let at = SourceKey::at_line(line, "");
+        let scopes = [outer, &[&variables]].concat();
+        let (assignment, after) =
+            parse_statement(&Interpolation { context, at: &at, scopes: &scopes }, rest)?;
+        variables.extend(assignment);
+        line += rest[..rest.len() - after.len()].matches('\n').count() as u32;
+        rest = after;
+    }
+    Some(variables)
+}
+
+fn split_line(text: &str) -> (&str, &str) {
+    text.split_once('\n').unwrap_or((text, ""))
+}
+
+fn skip_blanks(text: &str) -> &str {
+    text.trim_start_matches(|c: char| c.is_whitespace() && c != '\n')
+}
+
+/// Returns the variable that the first statement sets, if any, and the remaining text.
+fn parse_statement<'t>(
+    values: &Interpolation<'_>,
+    text: &'t str,
+) -> Option<(Option<(String, String)>, &'t str)> {
+    let text = skip_blanks(text);
+    if text.is_empty() || text.starts_with(['#', '\n']) {
+        return Some((None, split_line(text).1));
+    }
+    let (left, right) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
+    let name = match Vec::from_iter(left.split_whitespace())[..] {
+        [name] | ["export", name] if name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c)) => name,
+        _ => return values.context.fail(values.at, "the line sets no variable", "write NAME=value"),
+    };
+    let (value, rest) = match right.strip_prefix(['=', ':']) {
+        Some(value) => parse_value(values, skip_blanks(value)).map(|(value, rest)| (Some(value), rest))?,
+        None => (values.expand(&format!("${{{name}-}}")).filter(|_| values.find(name).is_some()), right),
+    };
+    Some((value.map(|value| (name.to_owned(), value)), rest))
+}
+
+fn parse_value<'t>(values: &Interpolation<'_>, text: &'t str) -> Option<(String, &'t str)> {
+    let mut chars = text.chars();
+    let Some(quote) = chars.next().filter(|c| matches!(c, '"' | '\'')) else {
+        let (line, rest) = split_line(text);
+        return Some((values.expand(line.split(" #").next()?.trim_end())?, rest));
+    };
+    let mut value = String::new();
+    while let Some(c) = chars.next() {
+        match c {
+            '\\' => value.extend(chars.next().map(|escaped| unescape(escaped, quote))),
+            '"' if c == quote => return Some((values.expand(&value)?, chars.as_str())),
+            '\'' if c == quote => return Some((value, chars.as_str())),
+            _ => value.push(c),
+        }
+    }
+    values.context.fail(values.at, "a quote is not closed", "close it")
+}
+
+fn unescape(escaped: char, quote: char) -> String {
+    let text = match (quote, escaped) {
+        _ if escaped == quote => return quote.to_string(),
+        ('"', 'a') => "\x07",
+        ('"', 'b') => "\x08",
+        ('"', 'f') => "\x0c",
+        ('"', 'n') => "\n",
+        ('"', 'r') => "\r",
+        ('"', 't') => "\t",
+        ('"', 'v') => "\x0b",
+        ('"', '\\') => "\\",
+        ('"', '$') => "$$",
+        _ => return format!("\\{escaped}"),
+    };
+    text.to_owned()
+}
