@@ -1,0 +1,127 @@
+//! Translates `command`, `entrypoint` and `healthcheck`.
+
+use quorate_model::document::{Field, yaml_text, yaml_text_list};
+
+use super::keys::{ComposeKeys, read_items, read_text};
+use crate::context::ImportContext;
+use crate::draft::ServiceDraft;
+
+const SHELL_REMEDY: &str = "to use a shell, write [sh, -c, \"...\"]";
+/// Each key of `healthcheck`, its place in a service file, and Docker's default where ours differs.
+const HEALTH_KEYS: [(&str, &str, Option<&str>); 4] = [
+    ("interval", "health.interval", Some("30s")),
+    ("timeout", "health.timeout", Some("30s")),
+    ("retries", "health.failures", None),
+    ("start_period", "health.start_period", None),
+];
+
+pub(super) fn translate_commands(
+    context: &ImportContext<'_>,
+    keys: &mut ComposeKeys<'_>,
+    draft: &mut ServiceDraft,
+) {
+    let mut read = |key| keys.take(key).and_then(|field| Some((read_words(context, &field)?, field)));
+    let mut command = read("command");
+    let mut entrypoint = read("entrypoint");
+    // A service file cannot clear the image's entry point. Replacing it with the command has the same effect.
+    if let Some((_, field)) = entrypoint.take_if(|(words, _)| words.concat().is_empty()) {
+        entrypoint =
+            command.take().or_else(|| field.report_error("the entry point is empty", "add a command"));
+    }
+    for (path, value) in [("spec.entrypoint", entrypoint), ("spec.command", command)] {
+        match value {
+            Some((words, field)) if words.is_empty() => context.note(&field, "dropped, because it is empty"),
+            Some((words, field)) => draft.set(path, yaml_text_list(&words), &field),
+            None => {}
+        }
+    }
+}
+
+fn read_words(context: &ImportContext<'_>, field: &Field<'_>) -> Option<Vec<String>> {
+    if !field.is_scalar() {
+        return read_items(Some(field.clone())).iter().map(read_text).collect();
+    }
+    let (words, operator) =
+        split_words(&read_text(field)?).map_or_else(|why| field.report_error(why, SHELL_REMEDY), Some)?;
+    if let Some(operator) = operator {
+        context
+            .note(field, format!("as in Compose, the command ends at the first {operator}; {SHELL_REMEDY}"));
+    }
+    Some(words)
+}
+
+/// Splits a command as Compose does, and also returns the shell operator at which it stopped. Libraries that follow
+/// POSIX give other words: here `#` begins no comment, and a backslash in double quotes escapes every character.
+fn split_words(text: &str) -> Result<(Vec<String>, Option<char>), &'static str> {
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        match (c, quote) {
+            ('\\', None | Some('"')) => {
+                word.get_or_insert_default().push(
+                    match chars.next().ok_or("the command ends with a backslash")? {
+                        'n' => '\n',
+                        't' => '\t',
+                        other => other,
+                    },
+                );
+            }
+            (_, Some(open)) if c == open => quote = None,
+            ('"' | '\'', None) => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
+            (' ' | '\t' | '\r' | '\n', None) => words.extend(word.take()),
+            ('(' | ')' | '`', None) => return Err("only a shell interprets parentheses and backquotes"),
+            (';' | '&' | '|' | '<' | '>', None) => {
+                // In `2>file`, the number belongs to the operator.
+                words.extend(word.filter(|word| c != '>' || !word.starts_with(|c: char| c.is_ascii_digit())));
+                return Ok((words, Some(c)));
+            }
+            _ => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    if quote.is_some() { Err("a quote is not closed") } else { Ok((words, None)) }
+}
+
+pub(super) fn translate_health<'a>(
+    context: &'a ImportContext<'a>,
+    keys: &mut ComposeKeys<'a>,
+    draft: &mut ServiceDraft,
+) {
+    let Some(section) = keys.take("healthcheck") else { return };
+    let mut keys = ComposeKeys::new(context, Some(section.clone()));
+    let timings = HEALTH_KEYS.map(|(key, path, default)| (keys.take_word(key), path, default));
+    let is_disabled = keys.take_bool("disable") == Some(true);
+    let Some(command) = keys.take("test").and_then(|test| read_test(&test)).filter(|_| !is_disabled) else {
+        let effect =
+            "the image's own HEALTHCHECK applies unchanged, if it has one; to replace that, write a test";
+        return context.note(&section, format!("dropped: {effect}"));
+    };
+    draft.set("health.exec.command", yaml_text_list(&command), &section);
+    for (value, path, default) in timings {
+        match (value.filter(|(text, _)| text != "0" && text != "0s"), default) {
+            (Some((_, field)), _) => draft.set(path, field.to_yaml_value(), &field),
+            (None, Some(default)) => draft.set_text(path, default),
+            (None, None) => {}
+        }
+    }
+    // Compose does not restart an unhealthy container.
+    draft.set("health.on_failure", yaml_text("withdraw"), &section);
+}
+
+fn read_test(test: &Field<'_>) -> Option<Vec<String>> {
+    let words: Vec<String> = read_items(Some(test.clone())).iter().map(read_text).collect::<Option<_>>()?;
+    let shell = ["/bin/sh", "-c"].map(str::to_owned);
+    let (kind, rest) = words.split_first()?;
+    match kind.as_str() {
+        _ if test.is_scalar() => Some([&shell[..], &words].concat()),
+        "CMD-SHELL" => Some([&shell[..], rest].concat()),
+        "CMD" => Some(rest.to_vec()),
+        "NONE" => None,
+        _ => test.report_error("the list does not say how to run the test", "begin it with CMD or CMD-SHELL"),
+    }
+}

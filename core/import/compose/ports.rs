@@ -1,0 +1,69 @@
+//! Translates published ports.
+
+use std::ops::RangeInclusive;
+
+use quorate_model::document::{Field, yaml_text};
+
+use super::keys::{ComposeKeys, read_text};
+use crate::context::ImportContext;
+use crate::draft::ServiceDraft;
+
+const MAX_RANGE: usize = 256;
+/// What a port counts towards the limit for repeated values.
+const BYTES_PER_PORT: usize = 2_048;
+
+pub(super) fn translate_port<'a>(context: &'a ImportContext<'a>, item: &Field<'a>, draft: &mut ServiceDraft) {
+    let text = if item.is_scalar() { read_text(item) } else { Some(shorten_port(context, item)) };
+    for port in text.and_then(|text| expand_port(context, item, &text)).unwrap_or_default() {
+        draft.push_once("spec.ports", yaml_text(port), item);
+    }
+}
+
+/// Converts the long form to the short one.
+fn shorten_port<'a>(context: &'a ImportContext<'a>, item: &Field<'a>) -> String {
+    let mut keys = ComposeKeys::new(context, Some(item.clone()));
+    // Without Swarm, both modes publish the port on the container's own host.
+    keys.take("mode");
+    let [address, host, container, protocol] =
+        ["host_ip", "published", "target", "protocol"].map(|key| keys.take_text(key).unwrap_or_default());
+    format!("{address}:{host}:{container}/{protocol}")
+}
+
+fn expand_port(context: &ImportContext<'_>, item: &Field<'_>, text: &str) -> Option<Vec<String>> {
+    let (ports, protocol) = text.split_once('/').unwrap_or((text, ""));
+    let suffix = match protocol.to_lowercase().as_str() {
+        "" | "tcp" => String::new(),
+        other => format!("/{other:.16}"),
+    };
+    let mut parts = ports.rsplitn(3, ':');
+    let inside = read_range(item, parts.next()?)?;
+    context.count_bytes(&item.into(), inside.len() * BYTES_PER_PORT.max(text.len()))?;
+    let hosts: Vec<String> = match parts.next() {
+        None | Some("" | "0") => {
+            context.note(item, "the cluster chooses the host port; `quorate catalogue` shows it");
+            vec!["auto".to_owned(); inside.len()]
+        }
+        Some(range) => read_range(item, range)?.map(|port| port.to_string()).collect(),
+    };
+    if hosts.len() != inside.len() {
+        let remedy = "write one host port for each port of the container, or none to have them chosen";
+        return item.report_error("the two ranges have different lengths", remedy);
+    }
+    let prefix = match parts.next().unwrap_or_default().trim_matches(['[', ']']) {
+        "" => String::new(),
+        address if address.contains(':') => format!("[{address}]:"),
+        address => format!("{address}:"),
+    };
+    Some(hosts.iter().zip(inside).map(|(host, port)| format!("{prefix}{host}:{port}{suffix}")).collect())
+}
+
+fn read_range(item: &Field<'_>, text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match first.parse::<u16>().ok().zip(last.parse().ok()).map(|(first, last)| first..=last) {
+        Some(range) if range.len() > MAX_RANGE => {
+            item.report_error(format!("the range has more than {MAX_RANGE} ports"), "use network_mode: host")
+        }
+        Some(range) if !range.is_empty() => Some(range),
+        _ => item.report_error(format!("{text:?} is not a port"), "write HOST:CONTAINER, such as 8080:80"),
+    }
+}

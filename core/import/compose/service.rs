@@ -1,0 +1,183 @@
+//! Translates the keys of one service, and collects those that can only be decided for the whole project.
+
+use std::collections::BTreeSet;
+
+use quorate_model::document::{Field, yaml_text};
+use quorate_model::spec::{MAX_REPLICAS, RestartWhen};
+
+use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
+use super::networks::ServiceNetworks;
+use super::start_order::Dependency;
+use super::volumes::VolumeUse;
+use super::{ComposeProject, commands, environment, limits, mounts, networks, ports, start_order};
+use crate::configs::MAX_VARIABLES;
+use crate::context::SourceKey;
+use crate::draft::{ServiceDraft, yaml_plain};
+
+/// Keys whose single value means the same here, with their place in a service file.
+const SAME_VALUES: [(&str, &str); 10] = [
+    ("image", "spec.image"),
+    ("working_dir", "spec.working_dir"),
+    ("user", "spec.user"),
+    ("hostname", "spec.hostname"),
+    ("init", "spec.init"),
+    ("read_only", "spec.read_only"),
+    ("privileged", "spec.privileged"),
+    ("shm_size", "spec.shm_size"),
+    ("stop_signal", "stop.signal"),
+    ("stop_grace_period", "stop.grace"),
+];
+/// Lists and mappings that have the same name and meaning under `spec`.
+const SAME_LISTS: [&str; 8] =
+    ["cap_add", "cap_drop", "tmpfs", "extra_hosts", "dns", "devices", "group_add", "security_opt"];
+const SAME_MAPPINGS: [&str; 3] = ["labels", "sysctls", "ulimits"];
+
+pub(super) struct ComposeService {
+    /// The name in the Compose file.
+    pub name: String,
+    pub draft: ServiceDraft,
+    /// `None` for a service on every node.
+    pub replicas: Option<u32>,
+    pub restart: Option<RestartWhen>,
+    pub dependencies: Vec<Dependency>,
+    /// The services that have to start before this one, directly or not.
+    pub earlier: BTreeSet<String>,
+    pub networks: ServiceNetworks,
+    pub volumes: Vec<VolumeUse>,
+    /// The first thing that it uses of one particular host.
+    pub host_data: Option<(String, SourceKey)>,
+}
+
+impl ComposeService {
+    /// True if the cluster expects the service to run to completion.
+    pub fn is_step(&self) -> bool {
+        self.restart != Some(RestartWhen::Always) && !self.draft.has("health")
+    }
+
+    /// True if other services can be tied to its node.
+    pub fn can_have_companions(&self) -> bool {
+        !self.is_step() && self.replicas == Some(1)
+    }
+}
+
+pub(super) fn translate_service<'a>(
+    project: &ComposeProject<'a>,
+    name: &str,
+    field: &Field<'a>,
+) -> ComposeService {
+    let context = project.context;
+    let mut keys = ComposeKeys::new(context, Some(field.clone()));
+    let mut deploy = keys.take_section("deploy");
+    let mut draft = ServiceDraft::new(field);
+    draft.set_text("name", &project.qualify(name));
+    draft.set_text("group", &project.name);
+    draft.set_text("executor", "docker");
+    keys.take("profiles");
+    copy_same_keys(&mut keys, &mut draft);
+    translate_image(project, &mut keys, &mut draft);
+    commands::translate_commands(context, &mut keys, &mut draft);
+    commands::translate_health(context, &mut keys, &mut draft);
+    environment::translate_environment(project, &mut keys, &mut draft);
+    limits::translate_limits(&mut keys, &mut deploy, &mut draft);
+    translate_constraints(&mut deploy, &mut draft);
+    let networks = networks::read_networks(project, field, &mut keys);
+    match (keys.take("ports"), networks.mode.as_deref()) {
+        (Some(ports), Some("host" | "none")) => {
+            context.note(&ports, "dropped: this network_mode publishes no ports")
+        }
+        (ports, _) => {
+            read_items(ports).iter().for_each(|port| ports::translate_port(context, port, &mut draft))
+        }
+    }
+    let mut service = ComposeService {
+        name: name.to_owned(),
+        replicas: translate_replicas(&mut keys, &mut deploy, &mut draft),
+        restart: start_order::read_restart(context, &mut keys, &mut deploy),
+        dependencies: start_order::read_dependencies(context, &mut keys),
+        earlier: BTreeSet::new(),
+        networks,
+        volumes: Vec::new(),
+        host_data: None,
+        draft,
+    };
+    mounts::translate_mounts(project, &mut keys, &mut service);
+    environment::translate_files(project, &mut keys, &mut service.draft);
+    service
+}
+
+fn copy_same_keys(keys: &mut ComposeKeys<'_>, draft: &mut ServiceDraft) {
+    for (key, path) in SAME_VALUES {
+        if let Some((_, field)) = keys.take_word(key) {
+            draft.set(path, field.to_yaml_value(), &field);
+        }
+    }
+    for key in SAME_LISTS {
+        for item in read_items(keys.take(key)) {
+            draft.push_once(&format!("spec.{key}"), item.to_yaml_value(), &item);
+        }
+    }
+    for key in SAME_MAPPINGS {
+        for (name, field) in read_pairs(keys.take(key), MAX_VARIABLES) {
+            draft.set(&format!("spec.{key}.{name}"), field.to_yaml_value(), &field);
+        }
+    }
+}
+
+fn translate_image(project: &ComposeProject<'_>, keys: &mut ComposeKeys<'_>, draft: &mut ServiceDraft) {
+    let context = project.context;
+    if !draft.has("spec.image") {
+        match keys.take("build") {
+            Some(build) => context.refuse(
+                &build,
+                "nothing is built here",
+                "add image: REGISTRY/NAME, and run `docker compose build --push`",
+            ),
+            None => context.refuse(
+                draft.origin(),
+                "the service has no image",
+                "add one, such as image: nginx:1.27",
+            ),
+        }
+    }
+    let Some((policy, field)) = keys.take_word("pull_policy") else { return };
+    match policy.as_str() {
+        "always" | "never" | "missing" => draft.set("spec.pull", yaml_text(policy), &field),
+        "if_not_present" => draft.set("spec.pull", yaml_text("missing"), &field),
+        _ => context.note(&field, "dropped: the image is pulled only if the node does not have it"),
+    }
+}
+
+fn translate_replicas(
+    keys: &mut ComposeKeys<'_>,
+    deploy: &mut ComposeKeys<'_>,
+    draft: &mut ServiceDraft,
+) -> Option<u32> {
+    let written = deploy.take("replicas").or(keys.take("scale"));
+    let is_global =
+        deploy.take("mode").and_then(|mode| mode.parse_choice(&[("replicated", false), ("global", true)]));
+    if is_global == Some(true) {
+        draft.set_text("replicas", "every_node");
+        return written?
+            .report_error("a global service has no number of replicas", "remove one of the two keys");
+    }
+    let Some(field) = written else { return Some(1) };
+    let count = field.parse_whole(0..=MAX_REPLICAS)?;
+    draft.set("replicas", yaml_plain(count), &field);
+    Some(count)
+}
+
+fn translate_constraints(deploy: &mut ComposeKeys<'_>, draft: &mut ServiceDraft) {
+    for item in read_items(deploy.take_section("placement").take("constraints")) {
+        let Some(text) = read_text(&item) else { continue };
+        let by_name = text.strip_prefix("node.hostname").map(|rest| format!("node{rest}"));
+        match by_name.as_deref().or(text.strip_prefix("node.labels.")) {
+            Some(constraint) => draft.push_once("placement.constraints", yaml_text(constraint), &item),
+            None => {
+                _ = item.report_error::<()>(
+                    "nodes do not have this attribute",
+                    "use node.hostname or node.labels.NAME",
+                )
+            }
+        }
+    }
+}
