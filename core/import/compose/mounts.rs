@@ -1,0 +1,207 @@
+//! Sorts the entries of a service's `volumes` into volumes, paths of the host, and files that become configurations.
+
+use quorate_model::asset::MAX_CONFIG_BYTES;
+use quorate_model::document::{Field, yaml_text};
+
+use super::ComposeProject;
+use super::keys::{ComposeKeys, read_items, read_text};
+use super::merge::keep_last;
+use super::service::ComposeService;
+use super::volumes::VolumeUse;
+use crate::context::ImportContext;
+use crate::draft::{yaml_map, yaml_plain};
+use crate::names::{join_path, make_name};
+
+/// Paths that every host has, and that hold no data of a service.
+const SYSTEM_PATHS: [&str; 7] = [
+    "/etc/localtime",
+    "/etc/timezone",
+    "/proc",
+    "/sys",
+    "/lib/modules",
+    "/run/docker.sock",
+    "/var/run/docker.sock",
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MountKind {
+    Bind,
+    Volume,
+    Tmpfs,
+}
+
+struct ComposeMount<'a> {
+    item: Field<'a>,
+    kind: MountKind,
+    /// Empty for an anonymous volume. For a tmpfs, its size.
+    source: String,
+    target: String,
+    read_only: bool,
+    no_copy: bool,
+}
+
+pub(super) fn translate_mounts<'a>(
+    project: &ComposeProject<'a>,
+    keys: &mut ComposeKeys<'a>,
+    service: &mut ComposeService,
+) {
+    let mounts = read_items(keys.take("volumes")).into_iter().filter_map(|item| match item.is_scalar() {
+        true => read_short_form(project.context, item),
+        false => read_long_form(project.context, item),
+    });
+    for mount in keep_last(mounts.collect(), |mount| join_path("", &mount.target)) {
+        match mount.kind {
+            MountKind::Bind => translate_bind(project, &mount, service),
+            MountKind::Volume => translate_volume(project, mount, service),
+            MountKind::Tmpfs => {
+                let size =
+                    if mount.source.is_empty() { String::new() } else { format!(",size={}", mount.source) };
+                let access = if mount.read_only { "ro" } else { "rw" };
+                service.draft.push(
+                    "spec.tmpfs",
+                    yaml_text(format!("{}:{access}{size}", mount.target)),
+                    &mount.item,
+                );
+            }
+        }
+    }
+}
+
+fn read_short_form<'a>(context: &ImportContext<'_>, item: Field<'a>) -> Option<ComposeMount<'a>> {
+    let text = read_text(&item)?;
+    let (source, target, options) = match Vec::from_iter(text.split(':'))[..] {
+        [target] => ("", target, "rw"),
+        [source, target] if !source.is_empty() => (source, target, "rw"),
+        [source, target, options] if !source.is_empty() => (source, target, options),
+        _ => {
+            return item.report_error(
+                format!("{text:?} is not a mount"),
+                "write SOURCE:TARGET, and set the variables in it",
+            );
+        }
+    };
+    let options = Vec::from_iter(options.split(','));
+    for option in &options {
+        match *option {
+            "ro" | "rw" | "nocopy" | "rprivate" => {}
+            "z" | "Z" => {
+                context.note(&item, "the option z is dropped: with SELinux, label the files yourself")
+            }
+            "cached" | "delegated" | "consistent" => {
+                context.note(&item, format!("{option} is dropped: it applies only to macOS"))
+            }
+            _ => context.refuse(&item, format!("the option {option:?} is not supported"), "remove it"),
+        }
+    }
+    Some(ComposeMount {
+        item,
+        kind: if source.starts_with(['.', '/', '~']) { MountKind::Bind } else { MountKind::Volume },
+        source: source.to_owned(),
+        target: target.to_owned(),
+        read_only: options.contains(&"ro"),
+        no_copy: options.contains(&"nocopy"),
+    })
+}
+
+fn read_long_form<'a>(context: &'a ImportContext<'a>, item: Field<'a>) -> Option<ComposeMount<'a>> {
+    let mut keys = ComposeKeys::new(context, Some(item.clone()));
+    let source =
+        keys.take_text("source").or(keys.take_section("tmpfs").take_text("size")).unwrap_or_default();
+    let target = keys.take_text("target").unwrap_or_default();
+    let read_only = keys.take_bool("read_only") == Some(true);
+    let no_copy = keys.take_section("volume").take_bool("nocopy") == Some(true);
+    keys.take_section("bind").take_default("propagation", "rprivate");
+    let kind = keys
+        .take("type")
+        .or_else(|| item.report_error("the mount has no type", "add type: bind or volume"))?;
+    let kind = kind.parse_choice(&[
+        ("bind", MountKind::Bind),
+        ("volume", MountKind::Volume),
+        ("tmpfs", MountKind::Tmpfs),
+    ])?;
+    if kind == MountKind::Bind && source.is_empty() {
+        return item.report_error("the mount has no source", "add the path of the host");
+    }
+    Some(ComposeMount { item, kind, source, target, read_only, no_copy })
+}
+
+fn translate_bind(project: &ComposeProject<'_>, mount: &ComposeMount<'_>, service: &mut ComposeService) {
+    let context = project.context;
+    let Some(path) = context.resolve_path(&(&mount.item).into(), &mount.source) else { return };
+    // Compose creates a folder only for the short form. A shared path that is missing is probably not mounted.
+    let may_create =
+        mount.item.is_scalar() && !context.options.has_shared_paths && !SYSTEM_PATHS.contains(&path.as_str());
+    if may_create && context.host.is_some_and(|host| host.is_missing(&path)) {
+        context.missing_folders.borrow_mut().insert(path.clone());
+    }
+    match store_file(project, mount, &path) {
+        Some(name) => {
+            let config = yaml_map([("name", yaml_text(name)), ("path", yaml_text(&mount.target))]);
+            service.draft.push("configs", config, &mount.item);
+        }
+        None => mount_from_host(mount, &path, service),
+    }
+}
+
+/// Stores a file of the project as a configuration. That keeps neither writes nor the right to execute, so a file that
+/// may need either stays on the host.
+fn store_file(project: &ComposeProject<'_>, mount: &ComposeMount<'_>, path: &str) -> Option<String> {
+    let context = project.context;
+    let host = context.host.filter(|_| !mount.source.starts_with(['/', '~']))?;
+    let file = host.read_file(path, MAX_CONFIG_BYTES).ok()?.filter(|file| file.mode & 0o111 == 0)?;
+    context.count_bytes(&(&mount.item).into(), file.bytes.len())?;
+    if !mount.read_only {
+        context.note(
+            &mount.item,
+            "if the container only reads this file, add :ro; the cluster then copies it to any node",
+        );
+        return None;
+    }
+    let is_private = file.mode & 0o004 == 0;
+    Some(context.add_config(&project.name, path, &file.bytes, is_private))
+}
+
+fn mount_from_host(mount: &ComposeMount<'_>, source: &str, service: &mut ComposeService) {
+    let ComposeMount { item, target, read_only, .. } = mount;
+    let value = match source.contains(':') || target.contains(':') {
+        true => yaml_map([
+            ("source", yaml_text(source)),
+            ("target", yaml_text(target)),
+            ("read_only", yaml_plain(read_only)),
+        ]),
+        false => yaml_text(format!("{source}:{target}{}", if *read_only { ":ro" } else { "" })),
+    };
+    service.draft.push("spec.mounts", value, item);
+    if !SYSTEM_PATHS.contains(&source) {
+        service.host_data.get_or_insert((source.to_owned(), item.into()));
+    }
+}
+
+fn translate_volume(project: &ComposeProject<'_>, mount: ComposeMount<'_>, service: &mut ComposeService) {
+    let mut keeper = None;
+    let is_anonymous = mount.source.is_empty();
+    if !is_anonymous {
+        let Some(mut keys) = project.open_declaration("volumes", &mount.source, &mount.item) else { return };
+        keys.take_default("driver", "local");
+        if let Some(name) = keys.take_external_name(&mount.source) {
+            return mount_from_host(&mount, &name, service);
+        }
+        keeper = keys.take_text("x-keeper");
+        project.context.note(
+            &mount.item,
+            "the cluster keeps its own volume, which moves with the service; data in an existing Docker volume are \
+             not copied, and external: true would use that volume instead",
+        );
+    }
+    let ComposeMount { item, source, target, read_only, no_copy, .. } = mount;
+    let name = if is_anonymous { make_name(&format!("{}-{target}", service.name)) } else { source };
+    service.volumes.push(VolumeUse {
+        name,
+        target,
+        read_only,
+        no_copy,
+        is_anonymous,
+        keeper,
+        origin: (&item).into(),
+    });
+}

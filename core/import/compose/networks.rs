@@ -1,0 +1,112 @@
+//! Puts the containers of a project on one network, under every name that they have in Compose.
+
+use std::collections::BTreeSet;
+
+use quorate_model::document::{Field, yaml_text};
+
+use super::ComposeProject;
+use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
+use super::service::ComposeService;
+use crate::context::SourceKey;
+
+const MAX_NETWORKS: usize = 64;
+
+#[derive(Default)]
+pub(super) struct ServiceNetworks {
+    /// The value of `network_mode`.
+    pub mode: Option<String>,
+    /// The networks by their keys in the file.
+    joined: BTreeSet<String>,
+    /// Those that exist outside the project, by their names in the engine.
+    external: Vec<(String, SourceKey)>,
+    aliases: Vec<(String, SourceKey)>,
+}
+
+pub(super) fn read_networks<'a>(
+    project: &ComposeProject<'a>,
+    service: &Field<'a>,
+    keys: &mut ComposeKeys<'a>,
+) -> ServiceNetworks {
+    let context = project.context;
+    let mut networks = ServiceNetworks::default();
+    if let Some((name, field)) = keys.take_word("container_name") {
+        context.note(&field, "the node names the container; other containers still reach it by this name");
+        networks.aliases.push((name, (&field).into()));
+    }
+    let written = read_pairs(keys.take("networks"), MAX_NETWORKS);
+    if let Some((mode, field)) = keys.take_word("network_mode") {
+        if mode.contains(':') {
+            let remedy = "remove the key, and reach the other service by its name";
+            context.refuse(&field, "a container cannot use the network stack of another", remedy);
+        } else if !written.is_empty() {
+            context.refuse(&field, "the service also has networks", "remove one of the two keys");
+        }
+        networks.mode = Some(mode);
+    } else if written.is_empty() {
+        networks.join(project, "default", service);
+    }
+    for (name, field) in written {
+        networks.join(project, name, &field);
+        let aliases = read_items(ComposeKeys::new(context, Some(field)).take("aliases"));
+        networks.aliases.extend(aliases.iter().filter_map(|item| Some((read_text(item)?, item.into()))));
+    }
+    networks
+}
+
+impl ServiceNetworks {
+    fn join(&mut self, project: &ComposeProject<'_>, name: &str, at: &Field<'_>) {
+        let Some(mut keys) = project.open_declaration("networks", name, at) else { return };
+        self.joined.insert(name.to_owned());
+        self.external.extend(keys.take_external_name(name).map(|name| (name, at.into())));
+        keys.take_default("driver", "bridge");
+        keys.take_default("driver", "overlay");
+        if let Some(field) = keys.take("internal").filter(|field| field.parse_bool() == Some(true)) {
+            project
+                .context
+                .note(&field, "internal is dropped: the containers can open connections to the outside");
+        }
+    }
+}
+
+pub(super) fn connect_services(project: &ComposeProject<'_>, services: &mut [ComposeService]) {
+    let context = project.context;
+    let links = Vec::from_iter(
+        services.iter().flat_map(|it| &it.dependencies).filter(|it| it.alias.is_some()).cloned(),
+    );
+    let external = find_common_network(services);
+    let all = BTreeSet::from_iter(services.iter().flat_map(|service| service.networks.joined.clone()));
+    for ComposeService { name, draft, networks, host_data, .. } in services {
+        draft.set_text("spec.network", networks.mode.as_deref().or(external.as_deref()).unwrap_or("group"));
+        if networks.mode.is_some() {
+            continue;
+        }
+        if all.len() > 1 {
+            context.note(
+                draft.origin(),
+                "the project's networks become one, so all of its containers can reach one another",
+            );
+        }
+        for (network, at) in &networks.external {
+            if external.as_ref() == Some(network) {
+                host_data.get_or_insert((format!("the network {network}"), at.clone()));
+            } else {
+                let remedy = "put all services on it, or reach this one by a published port";
+                context.note(at, format!("the external network {network} is dropped, because a container has only one; {remedy}"));
+            }
+        }
+        let linked = links.iter().filter(|link| link.service == *name);
+        let linked = linked.filter_map(|link| Some((link.alias.clone()?, link.origin.clone())));
+        for (alias, at) in
+            [(name.clone(), draft.origin())].into_iter().chain(networks.aliases.clone()).chain(linked)
+        {
+            draft.push_once("spec.aliases", yaml_text(alias), at);
+        }
+    }
+}
+
+/// An external network that all services are on. It takes the place of the group's network.
+fn find_common_network(services: &[ComposeService]) -> Option<String> {
+    let all = Vec::from_iter(services.iter().map(|service| &service.networks).filter(|it| it.mode.is_none()));
+    let mut names = all.first()?.external.iter().map(|(name, _)| name);
+    names.find(|name| all.iter().all(|other| other.external.iter().any(|it| it.0 == **name))).cloned()
+}

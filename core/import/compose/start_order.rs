@@ -1,0 +1,213 @@
+//! Translates `depends_on` and `restart`. They belong together, because the restart policy decides whether `after`
+//! waits for a service to be healthy or to finish.
+
+use std::collections::BTreeSet;
+
+use quorate_model::document::yaml_text;
+use quorate_model::spec::RestartWhen;
+
+use super::ComposeProject;
+use super::keys::{ComposeKeys, read_items, read_pairs, read_text};
+use super::load::MAX_SERVICES;
+use super::service::ComposeService;
+use crate::context::{ImportContext, SourceKey};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StartCondition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+const CONDITIONS: [(&str, StartCondition); 3] = [
+    ("service_started", StartCondition::Started),
+    ("service_healthy", StartCondition::Healthy),
+    ("service_completed_successfully", StartCondition::Completed),
+];
+
+#[derive(Clone)]
+pub(super) struct Dependency {
+    pub service: String,
+    /// The further name that `links` gives to that service.
+    pub alias: Option<String>,
+    pub origin: SourceKey,
+    condition: StartCondition,
+    is_required: bool,
+}
+
+pub(super) fn read_dependencies<'a>(
+    context: &'a ImportContext<'a>,
+    keys: &mut ComposeKeys<'a>,
+) -> Vec<Dependency> {
+    let mut dependencies = Vec::new();
+    for (service, field) in read_pairs(keys.take("depends_on"), MAX_SERVICES) {
+        let mut keys = ComposeKeys::new(context, Some(field.clone()));
+        if keys.take_bool("restart") == Some(true) {
+            context.note(
+                &field,
+                "restart is dropped: in a service file, needs restarts one service with another",
+            );
+        }
+        let condition = keys.take("condition").and_then(|field| field.parse_choice(&CONDITIONS));
+        dependencies.push(Dependency {
+            service: service.to_owned(),
+            alias: None,
+            origin: (&field).into(),
+            condition: condition.unwrap_or(StartCondition::Started),
+            is_required: keys.take_bool("required").unwrap_or(true),
+        });
+    }
+    for link in read_items(keys.take("links")) {
+        let Some(text) = read_text(&link) else { continue };
+        let (service, alias) = text.split_once(':').unwrap_or((&text, &text));
+        dependencies.push(Dependency {
+            service: service.to_owned(),
+            alias: Some(alias.to_owned()),
+            origin: (&link).into(),
+            condition: StartCondition::Started,
+            is_required: true,
+        });
+    }
+    dependencies
+}
+
+pub(super) fn read_restart<'a>(
+    context: &ImportContext<'_>,
+    keys: &mut ComposeKeys<'a>,
+    deploy: &mut ComposeKeys<'a>,
+) -> Option<RestartWhen> {
+    let (text, field) =
+        deploy.take_section("restart_policy").take_word("condition").or(keys.take_word("restart"))?;
+    match text.as_str() {
+        "always" | "unless-stopped" | "any" => Some(RestartWhen::Always),
+        "no" | "none" => Some(RestartWhen::Never),
+        "on-failure" => Some(RestartWhen::OnFailure),
+        _ if text.starts_with("on-failure:") => {
+            context.note(
+                &field,
+                "the number is dropped: restarts continue without a limit, with a growing delay",
+            );
+            Some(RestartWhen::OnFailure)
+        }
+        _ => field.report_error(
+            format!("{text:?} is not a restart policy"),
+            "write always, unless-stopped, on-failure or no",
+        ),
+    }
+}
+
+/// Sorts the services by their dependencies, which is also the order of a rollout, and writes `after` and `restart`.
+pub(super) fn order_services(
+    project: &ComposeProject<'_>,
+    mut services: Vec<ComposeService>,
+) -> Option<Vec<ComposeService>> {
+    let context = project.context;
+    remove_missing_dependencies(context, &mut services);
+    let all = Vec::from_iter(services.iter().flat_map(|service| service.dependencies.clone()));
+    let mut ordered: Vec<ComposeService> = Vec::new();
+    let mut started = BTreeSet::new();
+    while !services.is_empty() {
+        let is_ready =
+            |service: &ComposeService| service.dependencies.iter().all(|it| started.contains(&it.service));
+        let Some(next) = services.iter().position(is_ready) else {
+            let names = Vec::from_iter(services.iter().map(|service| service.name.as_str())).join(", ");
+            let message = format!("depends_on has a cycle, so these services could never start: {names}");
+            return context.fail(services[0].draft.origin(), message, "remove a dependency");
+        };
+        let mut service = services.remove(next);
+        let awaited =
+            Vec::from_iter(all.iter().filter(|it| it.service == service.name).map(|it| it.condition));
+        choose_restart(context, &mut service, &awaited);
+        write_after(project, &mut service, &ordered);
+        started.insert(service.name.clone());
+        ordered.push(service);
+    }
+    Some(ordered)
+}
+
+fn remove_missing_dependencies(context: &ImportContext<'_>, services: &mut [ComposeService]) {
+    let names = BTreeSet::from_iter(services.iter().map(|service| service.name.clone()));
+    for service in services {
+        for missing in service.dependencies.extract_if(.., |it| !names.contains(&it.service)) {
+            let message = format!("there is no active service {}", missing.service);
+            match missing.is_required {
+                true => context.refuse(missing.origin, message, "correct the name, or use --profile"),
+                false => context.note(missing.origin, format!("dropped, because {message}")),
+            }
+        }
+    }
+}
+
+/// By default Compose restarts nothing, and does not tell servers from tasks. A cluster has to know which is which.
+fn choose_restart(context: &ImportContext<'_>, service: &mut ComposeService, awaited: &[StartCondition]) {
+    let at = service.draft.origin();
+    let is_server = !awaited.is_empty() || service.draft.has("spec.ports") || service.draft.has("health");
+    let restart = match service.restart {
+        given if awaited.contains(&StartCondition::Completed) => given.unwrap_or(RestartWhen::Never),
+        Some(_) if awaited.contains(&StartCondition::Healthy) && service.is_step() => {
+            context.note(at, "it gets restart: always, because another service waits for it to be healthy");
+            RestartWhen::Always
+        }
+        Some(given) => given,
+        None if is_server => {
+            context.note(
+                at,
+                "it is restarted whenever it exits; if it should run only once, add restart: \"no\"",
+            );
+            RestartWhen::Always
+        }
+        None => {
+            context.note(
+                at,
+                "it is restarted only after a failure; if it should keep running, add restart: always",
+            );
+            RestartWhen::OnFailure
+        }
+    };
+    service.restart = Some(restart);
+    let word = match restart {
+        RestartWhen::Always => "always",
+        RestartWhen::OnFailure => "on_failure",
+        RestartWhen::Never => "never",
+    };
+    service.draft.set_text("restart", word);
+}
+
+fn write_after(project: &ComposeProject<'_>, service: &mut ComposeService, earlier: &[ComposeService]) {
+    let context = project.context;
+    for Dependency { service: name, origin, condition, .. } in &service.dependencies {
+        let Some(other) = earlier.iter().find(|other| other.name == *name) else { continue };
+        match (*condition == StartCondition::Completed, other.is_step()) {
+            _ if other.replicas == Some(0) => {
+                context.note(origin, format!("dropped, because {name} has no replicas"))
+            }
+            (true, false) => {
+                let remedy = format!("give {name} restart: \"no\" and no healthcheck");
+                context.refuse(
+                    origin,
+                    format!("{name} would count as ready before it has completed"),
+                    remedy,
+                );
+            }
+            (false, true) => {
+                let remedy = "give it restart: always, or wait for service_completed_successfully";
+                context.note(origin, format!("dropped, because {name} may be a server or a task; {remedy}"));
+            }
+            (true, true) | (false, false) => {
+                service.draft.push_once("after", yaml_text(project.qualify(name)), origin);
+                service.earlier.extend(other.earlier.iter().chain([name]).cloned());
+            }
+        }
+    }
+}
+
+/// Records that the service at `later` waits for the one at `first`.
+pub(super) fn add_earlier(services: &mut [ComposeService], later: usize, first: usize) {
+    let name = services[later].name.clone();
+    let added = Vec::from_iter(services[first].earlier.iter().chain([&services[first].name]).cloned());
+    for service in
+        services.iter_mut().filter(|service| service.name == name || service.earlier.contains(&name))
+    {
+        service.earlier.extend(added.iter().cloned());
+    }
+}

@@ -1,0 +1,68 @@
+//! Compares a translation with what is deployed. The translation chooses where data are kept, and an edit of the file or
+//! a deploy from another host can change that choice. A service must not then start without its data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_model::spec::ServiceSpec;
+
+use crate::Imported;
+
+fn find_pinned_node(spec: &ServiceSpec) -> Option<String> {
+    let mut constraints = spec.placement.constraints.iter().map(ToString::to_string);
+    constraints.find_map(|text| Some(text.strip_prefix("node == ")?.to_owned()))
+}
+
+impl Imported {
+    /// Returns a note for each service of the same group that the files no longer have, or the reason why a deploy would
+    /// leave data behind.
+    pub fn compare_with<'a>(
+        &self,
+        deployed: impl Iterator<Item = &'a ServiceSpec>,
+    ) -> Result<Vec<String>, String> {
+        let groups = BTreeSet::from_iter(self.services.iter().filter_map(|spec| spec.extras.group.as_ref()));
+        let by_name = BTreeMap::from_iter(self.services.iter().map(|spec| (&spec.name, spec)));
+        let mut notes = Vec::new();
+        for old in deployed {
+            let name = &old.name;
+            let is_in_group = old.extras.group.as_ref().is_some_and(|group| groups.contains(group));
+            if is_in_group {
+                self.check_keeper(old)?;
+            }
+            match by_name.get(name) {
+                Some(new) => self.check_node(old, new)?,
+                None if is_in_group => notes.push(format!(
+                    "{name} is in the same group but not in the file, and stays deployed; to remove it, run `quorate delete {name}`"
+                )),
+                None => {}
+            }
+        }
+        Ok(notes)
+    }
+
+    fn check_node(&self, old: &ServiceSpec, new: &ServiceSpec) -> Result<(), String> {
+        match (find_pinned_node(old), find_pinned_node(new)) {
+            (Some(before), Some(now)) if before != now && !self.has_given_node => Err(format!(
+                "{} would move from {before} to {now}, and the host's files would stay behind; deploy with --node {before}, or \
+                 copy the files and use --node {now}",
+                old.name
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_keeper(&self, old: &ServiceSpec) -> Result<(), String> {
+        for volume in old.own_volumes() {
+            let keeper = self.services.iter().find(|new| new.own_volumes().any(|it| it.name == volume.name));
+            if let Some(new) = keeper.filter(|new| new.name != old.name) {
+                let prefix = old.extras.group.as_ref().map(|group| format!("{group}-")).unwrap_or_default();
+                let short = old.name.as_str().strip_prefix(&prefix).unwrap_or(old.name.as_str());
+                return Err(format!(
+                    "{} has the data of the volume {}, and {} would start with an empty one; keep the service {short} and \
+                     write x-keeper: {short} under the volume, or rename the volume to start empty",
+                    old.name, volume.name, new.name
+                ));
+            }
+        }
+        Ok(())
+    }
+}
