@@ -1,0 +1,151 @@
+//! What the comparison with Compose cannot judge: relations, data, notes and refusals.
+
+use super::{assert_has, default_options, describe, import, refuse, try_import};
+use crate::{ImportOptions, Imported};
+
+#[track_caller]
+fn import_text(text: &str) -> Imported {
+    import(&[("compose.yaml", text)])
+}
+
+fn find_document<'a>(imported: &'a Imported, name: &str) -> &'a str {
+    imported.text.split("---\n").find(|text| text.starts_with(&format!("name: shop-{name}\n"))).unwrap()
+}
+
+#[test]
+fn a_project_follows_its_database_and_waits_for_its_migration() {
+    let imported = import_text(
+        "services:
+  web: {image: web, ports: ['80:80'], mem_limit: 1073741824, links: ['db:sql'],
+        depends_on: {schema: {condition: service_completed_successfully}}}
+  schema: {image: web, depends_on: [db]}
+  cache: {image: redis, restart: always}
+  db: {image: postgres, container_name: pg, volumes: ['data:/data'], healthcheck: {test: pg_isready}}
+  agent: {image: agent, deploy: {mode: global}}
+volumes: {data: }",
+    );
+    let web =
+        ["after:\n  - shop-schema\n  - shop-db\n", "with: shop-db", "memory_limit: 1024", "restart: always"];
+    assert_has(find_document(&imported, "web"), &web);
+    assert_has(find_document(&imported, "schema"), &["restart: never", "with: shop-db"]);
+    assert_has(
+        find_document(&imported, "db"),
+        &["- db\n    - pg\n    - sql\n", "{name: data, target: /data}", "withdraw"],
+    );
+    assert_has(find_document(&imported, "agent"), &["replicas: every_node\nspec:"]);
+}
+
+#[test]
+fn anchors_give_what_the_written_out_file_gives() {
+    let plain = import_text("services:\n  a: {image: x, user: u}\n  b: {image: y, user: u}");
+    let merged =
+        import_text("x-base: &base {image: x, user: u}\nservices:\n  a: *base\n  b: {<<: *base, image: y}");
+    assert_eq!(plain.services, merged.services);
+}
+
+#[test]
+fn a_path_of_the_host_keeps_the_project_on_that_host() {
+    let files = [(
+        "compose.yaml",
+        "services:\n  db: {image: db, volumes: ['./data:/data']}\n  web: {image: web, restart: always}",
+    )];
+    let first = import(&files);
+    assert_eq!(first.text.matches("node == n1").count(), 2);
+    assert_eq!(Vec::from_iter(&first.missing_folders), ["/srv/shop/data"]);
+    let compare = |options| try_import(&files, &options).unwrap().compare_with(first.services.iter());
+    assert_has(
+        &compare(ImportOptions { local_node: "n2".into(), ..default_options() }).unwrap_err(),
+        &["--node n1"],
+    );
+    assert_eq!(compare(ImportOptions { node: Some("n2".into()), ..default_options() }), Ok(Vec::new()));
+    let shared = try_import(&files, &ImportOptions { has_shared_paths: true, ..default_options() }).unwrap();
+    assert!(!shared.text.contains("node ==") && shared.missing_folders.is_empty());
+}
+
+#[test]
+fn a_volume_does_not_pass_to_another_keeper_unnoticed() {
+    let project = |names: &[&str], volume: &str| {
+        let services = names
+            .iter()
+            .map(|name| format!("  {name}: {{image: x, restart: always, volumes: ['files:/f']}}"));
+        import_text(&format!(
+            "services:\n{}\nvolumes: {{files: {volume}}}",
+            Vec::from_iter(services).join("\n")
+        ))
+    };
+    let first = project(&["app"], "{}");
+    assert_has(
+        &project(&["web", "app"], "{}").compare_with(first.services.iter()).unwrap_err(),
+        &["x-keeper: app"],
+    );
+    let kept = project(&["web", "app"], "{x-keeper: app}");
+    assert_eq!(kept.compare_with(first.services.iter()), Ok(Vec::new()));
+    assert_has(find_document(&kept, "web"), &["needs: [shop-app]", "from: shop-app"]);
+    assert_has(&first.compare_with(kept.services.iter()).unwrap()[0], &["quorate delete shop-web"]);
+}
+
+#[test]
+fn files_become_shared_configurations_and_stay_out_of_the_text() {
+    let text = "services:
+  a: {image: a, env_file: app.env, secrets: [key], volumes: ['./a.conf:/a:ro', './b.conf:/b', './run.sh:/r:ro']}
+  b: {image: b, env_file: [app.env]}
+secrets: {key: {file: key.pem}}";
+    let env = ("app.env", "PASSWORD=hunter2\nHOST=db\nURL=$HOST");
+    let imported = import(&[
+        ("compose.yaml", text),
+        env,
+        ("key.pem", "hunter2"),
+        ("a.conf", ""),
+        ("b.conf", ""),
+        ("run.sh", ""),
+    ]);
+    let configs = Vec::from_iter(imported.configs.iter().map(|it| (it.name.as_str(), it.is_secret)));
+    assert_eq!(configs, [("shop-app.env", true), ("shop-a.conf", false), ("shop-key.pem", true)]);
+    assert_has(
+        &imported.text,
+        &["URL: db", "path: /run/secrets/key", "/srv/shop/b.conf:/b", "/srv/shop/run.sh:/r:ro"],
+    );
+    assert!(!imported.text.contains("hunter2") && !describe(&imported.notes).contains("hunter2"));
+    assert!(!imported.text_without(&["shop-app.env".to_owned()]).contains("app.env"));
+}
+
+#[test]
+fn what_cannot_be_translated_is_refused_at_its_line() {
+    for (line, words) in [
+        ("enviroment: {A: b}", "did you mean environment?"),
+        ("pid: host", "executor: process"),
+        ("user: 'a b'", "services.a.user: \"a b\" is not an account"),
+        ("deploy: {resources: {reservations: {devices: []}}}", "devices: this key is not supported"),
+        ("networks: {default: {ipv4_address: 10.0.0.2}}", "by its name"),
+        ("volumes: ['data:/data']", "not declared"),
+        ("env_file: gone.env", "does not exist"),
+        ("hostname: ${NAME:?choose one}", "choose one"),
+        ("ports: ['1-65535:1-65535']", "more than 256"),
+        ("depends_on: [b]", "no active service b"),
+        ("extends: a", "cycle"),
+    ] {
+        assert_has(&refuse(&format!("services:\n  a:\n    image: a\n    {line}\n")), &["line 4: ", words]);
+    }
+    assert_has(&refuse("services:\n  a:\n    build:\n      context: ."), &["line 3: ", "build --push"]);
+    assert_has(&refuse("include: [file]"), &["cycle"]);
+    assert_has(&refuse("services: {a: {image: a, depends_on: [a]}}"), &["cycle"]);
+}
+
+#[test]
+fn a_note_names_the_file_that_has_the_key() {
+    let main = "services:\n  a:\n    extends: {file: base.yaml, service: b}\n  c: {profiles: [debug]}";
+    let imported = import(&[("compose.yaml", main), ("base.yaml", "services:\n  b: {image: b, tty: true}")]);
+    assert_has(
+        &describe(&imported.notes),
+        &["base.yaml, line 2: services.a.tty", "compose.yaml, line 4", "--profile debug"],
+    );
+}
+
+#[test]
+fn variables_cannot_grow_without_a_limit() {
+    let env = format!("A=aaaaaaaa\n{}", "A=$A$A$A$A\n".repeat(50));
+    let files = [("compose.yaml", "services: {a: {image: a}}"), (".env", &env)];
+    assert_has(&try_import(&files, &default_options()).unwrap_err(), &[".env, line ", "exceed"]);
+    let nested = format!("services: {{a: {{image: '{}{}'}}}}", "${A:-".repeat(10_000), "}".repeat(10_000));
+    assert_has(&refuse(&nested), &["nested"]);
+}

@@ -1,0 +1,47 @@
+//! The names, accounts and settings of imported jobs.
+
+use super::{assert_has, describe, import, refuse};
+
+#[test]
+fn a_setting_applies_to_the_lines_after_it() {
+    let text = "@daily cd /srv && nice -n 5 ./backup.sh\nMAILTO=ops\nCRON_TZ=Asia/Tokyo\nSHELL=/bin/bash\n0 3 */2 * 1 backup &";
+    let imported = import(&[("night.cron", text)]);
+    let (first, second) = imported.text.split_once("---").unwrap();
+    assert_has(
+        first,
+        &[
+            "job: night-backup\n",
+            "time_zone: UTC",
+            "[/bin/sh,",
+            "user: ann",
+            "working_dir: /home/ann",
+            "missed: skip",
+        ],
+    );
+    assert_has(
+        second,
+        &["job: night-backup-2", "time_zone: Asia/Tokyo", "[/bin/bash,", "0 3 */2 * +1", "backup & wait"],
+    );
+    assert_has(&describe(&imported.notes), &["once in the whole cluster", "line 2: MAILTO: no mail"]);
+}
+
+#[test]
+fn the_place_of_a_file_tells_whether_it_names_accounts() {
+    let line = "0 * * * * ann report";
+    assert_has(&import(&[("cron.d/a", line)]).text, &["report]", "user: ann"]);
+    assert_has(&import(&[("spool/cron/bob", line)]).text, &["\"ann report\"", "user: bob"]);
+    assert_has(&describe(&import(&[("copy", line)]).notes), &["--from cron.d"]);
+}
+
+#[test]
+fn a_line_that_would_do_something_else_is_refused() {
+    for (line, words) in [
+        ("@reboot a", "no boot"),
+        ("@daily date +%F", r"write \%"),
+        ("61 * * * * a", "0 to 59"),
+        ("* * * * *", "no command"),
+    ] {
+        assert_has(&refuse(&format!("@daily a\n{line}")), &["line 2: ", words]);
+    }
+    assert_has(&refuse(&"@daily a\n".repeat(1_001)), &["line 1001: "]);
+}
