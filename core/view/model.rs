@@ -562,6 +562,11 @@ impl ClusterView {
         let of_service = self.services.get(name).map(|it| (&*it.spec, &it.versions[..]));
         of_service.or_else(|| self.jobs.get(name).map(|it| (&*it.spec, &it.versions[..])))
     }
+
+    /// Returns the specs of all services and jobs.
+    pub fn list_specs(&self) -> impl Iterator<Item = &ServiceSpec> {
+        self.services.values().map(|it| &*it.spec).chain(self.jobs.values().map(|it| &*it.spec))
+    }
 }
 
 impl InstanceView {

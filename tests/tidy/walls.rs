@@ -7,14 +7,14 @@ use crate::paths::{code_of, names_after};
 /// Crates, and the crates of this workspace that they may depend on. Only `node` and what is above it are free.
 const ALLOWED: [(&str, &str); 9] = [
     ("core/model", ""),
-    ("core/state", "model"),
+    ("core/state core/import", "model"),
     ("core/detect core/plan core/reconcile core/view", "model state"),
-    ("tui", "model state view"),
+    ("tui", "model state view import"),
     ("proto src/host", "model"),
     ("src/assets src/executors src/fencing src/guard src/raft", "model host"),
     ("src/transport", "model host proto"),
     ("src/api src/history", "model state view host proto history gossip"),
-    ("src/cli src/cockpit", "model state view host proto history transport assets tui cockpit"),
+    ("src/cli src/cockpit", "model state view host proto history transport assets import tui cockpit"),
 ];
 
 #[test]

@@ -1,0 +1,90 @@
+//! Translates Compose files, crontabs and systemd units into service files. Every key is mapped, dropped with a note,
+//! or refused with its line. The result is checked by the parser of service files, so no rule of that is repeated here.
+
+mod compose;
+mod configs;
+mod context;
+mod crontab;
+mod deployed;
+mod draft;
+mod format;
+mod input;
+mod names;
+#[cfg(test)]
+mod tests;
+mod unit;
+
+use std::collections::BTreeSet;
+
+use quorate_model::spec::{ServiceSpec, SpecDefaults, parse_services};
+
+pub use self::configs::ImportedConfig;
+use self::context::ImportContext;
+pub use self::context::Remark;
+use self::draft::{ServiceDraft, write_drafts};
+pub use self::format::ForeignFormat;
+pub use self::input::{HostFile, ImportHost, ImportOptions, InputFile};
+
+/// The result of a translation.
+#[derive(Debug)]
+pub struct Imported {
+    /// The service file.
+    pub text: String,
+    /// The services in that file.
+    pub services: Vec<ServiceSpec>,
+    /// The configurations that have to be stored before the file is deployed.
+    pub configs: Vec<ImportedConfig>,
+    /// What was dropped, or behaves differently here.
+    pub notes: Vec<Remark>,
+    /// The mounted paths that this host lacks, and that Compose would create.
+    pub missing_folders: BTreeSet<String>,
+    has_given_node: bool,
+    drafts: Vec<ServiceDraft>,
+}
+
+impl Imported {
+    /// The service file without these configurations. A plan needs it, because it cannot refer to what is not stored.
+    pub fn text_without(&self, configs: &[String]) -> String {
+        let mut drafts = self.drafts.clone();
+        drafts.iter_mut().for_each(|draft| draft.remove_configs(configs));
+        write_drafts(&drafts).text
+    }
+}
+
+/// Translates files of one format, or returns every reason why that is not possible. Without a host, as for pasted
+/// text, anything that depends on another file or on a variable is refused.
+pub fn import_files(
+    format: ForeignFormat,
+    files: &[InputFile],
+    options: &ImportOptions,
+    host: Option<&dyn ImportHost>,
+) -> Result<Imported, Vec<Remark>> {
+    let context = ImportContext::new(options, host);
+    let drafts = match format {
+        ForeignFormat::Compose => compose::translate_project(&context, files),
+        ForeignFormat::Crontab => crontab::translate_crontabs(&context, files, false),
+        ForeignFormat::SystemCrontab => crontab::translate_crontabs(&context, files, true),
+        ForeignFormat::Unit => unit::translate_units(&context, files),
+    };
+    let written = write_drafts(&drafts);
+    let mut services = Vec::new();
+    if context.errors.is_empty() {
+        match parse_services(&written.text, &SpecDefaults::default()) {
+            Ok(parsed) => services = parsed,
+            Err(errors) => {
+                for error in errors.0 {
+                    context.refuse(written.find_origin(error.line), error.message, error.remedy);
+                }
+            }
+        }
+    }
+    Ok(Imported {
+        text: written.text,
+        services,
+        configs: context.configs.take(),
+        missing_folders: context.missing_folders.take(),
+        has_given_node: options.node.is_some(),
+        notes: context.finish()?,
+        drafts,
+    })
+}
