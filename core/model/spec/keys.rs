@@ -230,7 +230,7 @@ const FOREIGN: &[(&str, &str)] = &[
 
 #[rustfmt::skip]
 const WITHOUT_COUNTERPART: &[(&str, &str, &str)] = &[
-    ("services", "this is a file of Compose; here each service is a document of its own", "write name: web, executor: docker and spec: {image: nginx:1.27}, and --- between two services"),
+    ("services", "this is a file of Compose; here each service is a document of its own", "translate it with `quorate import`"),
     ("api_version", "this is a manifest of Kubernetes", "write name: web, executor: docker and spec: {image: nginx:1.27}; for a CronJob, job: in place of name:, and schedule:"),
     ("job", "this is a job of Nomad", "write name: web, executor: docker and spec: {image: nginx:1.27}"),
     ("build", "images are run here, not built", "build and push the image, and name it: spec: {image: NAME}"),

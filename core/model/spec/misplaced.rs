@@ -18,10 +18,9 @@ const FOREIGN_SYNTAXES: [(&str, &str, &str); 7] = [
     ("job \"", "a job of Nomad", "write name: web, executor: docker and spec: {image: nginx:1.27}"),
     ("FROM ", "a Dockerfile", "build and push its image, and name that: spec: {image: NAME}"),
 ];
-const UNIT_REMEDY: &str = "write name: web and spec: {command: [program, argument]}; to run the unit as it is, \
+const UNIT_REMEDY: &str = "translate it with `quorate import`; to run the unit as it is, \
                            executor: systemd and spec: {unit: web.service}";
-const CRONTAB_REMEDY: &str =
-    "write a job for each line: job: NAME, and schedule: with the whole line in single quotes";
+const CRONTAB_REMEDY: &str = "translate it with `quorate import`";
 /// The most leading comment lines that are skipped.
 const MAX_COMMENT_LINES: usize = 200;
 /// A longer suggested `spec` is abbreviated.
