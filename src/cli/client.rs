@@ -1,6 +1,7 @@
 //! Keeps a connection to one of a cluster's nodes, and switches to the next node when one does not answer.
 
 use std::future::Future;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -36,6 +37,8 @@ pub struct ApiClient {
     expected_plan: String,
     /// The recorded view to show instead of the present one, if any.
     pub(super) past: PastArgs,
+    /// The directory given by `--data-dir`.
+    pub(super) data_dir: Option<PathBuf>,
     /// How commands print their results.
     pub output: OutputFormat,
 }
@@ -48,6 +51,7 @@ impl ApiClient {
         Ok(Self {
             expected_plan: global.expect.clone().unwrap_or_default(),
             past: global.past.clone(),
+            data_dir: global.data_dir.clone(),
             output: global.output,
             ..Self::new(endpoints, secret)?
         })
@@ -83,6 +87,7 @@ impl ApiClient {
             sequence: 0,
             expected_plan: String::new(),
             past: PastArgs::default(),
+            data_dir: None,
             output: OutputFormat::Table,
         })
     }

@@ -10,6 +10,8 @@ use quorate_proto::service_service_client::ServiceServiceClient;
 
 use crate::client::{ApiClient, write_call};
 use crate::deleted;
+use crate::import::deploy::ImportedDeploy;
+use crate::import::{GivenFiles, TranslationArgs};
 use crate::report::{print_plan, report_deploy};
 use crate::wait::WaitArgs;
 
@@ -20,6 +22,7 @@ const MAX_SPEC_BYTES: u64 = 1024 * 1024;
 #[command(after_help = "Examples:
   quorate deploy -f web.yaml
   quorate deploy -f web.yaml --wait --timeout 60s
+  quorate deploy -f docker-compose.yml
   cat web.yaml | quorate deploy -f -
 
 Either all services in the file are accepted, or none. With --wait, the command exits with 0 when
@@ -42,12 +45,14 @@ pub struct PlanArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct FileArgs {
-    /// YAML or JSON file with one or more services; `-` reads stdin
-    #[arg(short, long)]
-    file: PathBuf,
+    /// YAML or JSON file with one or more services, or a Compose file, crontab or unit; `-` reads stdin
+    #[arg(short, long, required = true)]
+    file: Vec<PathBuf>,
     /// Keep the current number of instances of existing services, ignoring the file
     #[arg(long)]
     keep_replicas: bool,
+    #[command(flatten)]
+    choices: Box<TranslationArgs>,
 }
 
 /// Reads a service file, in any supported text encoding.
@@ -70,8 +75,13 @@ pub fn read_spec(file: &Path) -> Result<String, ApiError> {
 }
 
 pub(super) async fn deploy_services(client: &mut ApiClient, args: DeployArgs) -> Result<(), ApiError> {
-    let DeployArgs { file: FileArgs { file, keep_replicas }, wait } = args;
-    let spec = read_spec(&file)?;
+    let DeployArgs { file: FileArgs { file, keep_replicas, choices }, wait } = args;
+    let spec = match choices.read_files(&file)? {
+        GivenFiles::Own(text) => text,
+        GivenFiles::Foreign(files) => {
+            ImportedDeploy::check(client, files, keep_replicas).await?.store_files(client).await?
+        }
+    };
     check_templates(&guess_services(&spec))?;
     deleted::tell_left_data(client, &guess_names(&spec)).await?;
     let options = Some(client.write_options());
@@ -120,8 +130,15 @@ fn guess_services(spec: &str) -> Vec<ServiceSpec> {
 
 pub(super) async fn plan_deploy(client: &mut ApiClient, args: FileArgs) -> Result<(), ApiError> {
     let output = client.output;
-    let FileArgs { file, keep_replicas } = args;
-    let spec = read_spec(&file)?;
+    let FileArgs { file, keep_replicas, choices } = args;
+    let spec = match choices.read_files(&file)? {
+        GivenFiles::Own(text) => text,
+        GivenFiles::Foreign(files) => {
+            let checked = ImportedDeploy::check(client, files, keep_replicas).await?;
+            let (plan, has_changes) = checked.complete_plan(client).await?;
+            return print_plan(output, &plan, (!has_changes).then_some("nothing changes"));
+        }
+    };
     check_templates(&guess_services(&spec))?;
     let plan = write_call!(
         client,

@@ -21,6 +21,7 @@ pub mod explain;
 mod fence;
 pub mod fetch;
 mod groups;
+pub mod import;
 mod jobs;
 mod kv;
 mod links;

@@ -1,0 +1,107 @@
+//! What a translation needs to know of this host: files, accounts, its time zone and its node.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Component, Path, PathBuf};
+
+use quorate_host::bounded_read::{read_at_most, read_small_text};
+use quorate_host::local_discovery::{NodeLockFile, default_data_dir};
+use quorate_host::system::Account;
+use quorate_import::{HostFile, ImportHost};
+use quorate_model::job::parse_time_zone;
+use quorate_proto::error::ApiError;
+
+/// In the order in which Compose looks for them.
+const COMPOSE_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+
+pub(super) struct LocalFiles;
+
+impl ImportHost for LocalFiles {
+    fn read_file(&self, path: &str, max_bytes: usize) -> Result<Option<HostFile>, String> {
+        match read_regular_file(path, max_bytes) {
+            Ok(file) => Ok(Some(file)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            // Python's virtual environments are often called .env, and Compose ignores such a folder.
+            Err(_) if path.ends_with("/.env") && Path::new(path).is_dir() => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    fn is_missing(&self, path: &str) -> bool {
+        matches!(fs::exists(path), Ok(false))
+    }
+
+    fn find_home(&self, account: &str) -> Option<String> {
+        Some(Account::find(account).ok()??.home).filter(|home| !self.is_missing(home))
+    }
+}
+
+/// A device is not even opened, and a pipe cannot block the command.
+fn read_regular_file(path: &str, max_bytes: usize) -> io::Result<HostFile> {
+    let about = fs::metadata(path)?;
+    if !about.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let file = fs::File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+    Ok(HostFile { bytes: read_at_most(file, max_bytes as u64)?, mode: about.mode() })
+}
+
+/// Removes `..` too, because a project is named after its folder.
+pub(super) fn make_absolute(path: &Path) -> Result<String, ApiError> {
+    let absolute = std::path::absolute(path)
+        .map_err(|error| ApiError::usage(format!("{} cannot be read: {error}", path.display()), ""))?;
+    let mut clean = PathBuf::new();
+    for part in absolute.components() {
+        match part {
+            Component::ParentDir => _ = clean.pop(),
+            _ => clean.push(part),
+        }
+    }
+    Ok(clean.to_string_lossy().into_owned())
+}
+
+/// Returns the files that Compose would read in a folder, a unit with the drop-ins beside it, or else the file itself.
+pub(super) fn list_related_files(path: &Path) -> Result<Vec<PathBuf>, ApiError> {
+    if path.is_dir() {
+        let main = COMPOSE_FILES.iter().map(|name| path.join(name)).find(|file| file.exists());
+        let main = main.ok_or_else(|| {
+            ApiError::usage(
+                format!("{} is a folder without a compose.yaml or docker-compose.yml", path.display()),
+                "name a file",
+            )
+        })?;
+        return Ok([Some(main.clone()), find_override(&main)].into_iter().flatten().collect());
+    }
+    let mut files = Vec::new();
+    if path.extension().is_some_and(|kind| kind == "service") {
+        let entries = fs::read_dir(path.with_extension("service.d")).into_iter().flatten().flatten();
+        files.extend(
+            entries
+                .map(|entry| entry.path())
+                .filter(|file| file.extension().is_some_and(|kind| kind == "conf")),
+        );
+        files.sort();
+    }
+    files.insert(0, path.to_owned());
+    Ok(files)
+}
+
+pub(super) fn find_override(main: &Path) -> Option<PathBuf> {
+    ["override.yml", "override.yaml"]
+        .into_iter()
+        .map(|ending| main.with_extension(ending))
+        .find(|file| file.exists())
+}
+
+/// The zone in which this host's cron reads schedules.
+pub(super) fn find_time_zone() -> Option<String> {
+    let link = fs::read_link("/etc/localtime").unwrap_or_default();
+    let linked = link.to_string_lossy().rsplit_once("zoneinfo/").map(|(_, zone)| zone.to_owned());
+    parse_time_zone(&linked.or_else(|| read_small_text("/etc/timezone").ok())?).ok()
+}
+
+pub(super) fn find_local_node(data_dir: Option<&Path>) -> Option<String> {
+    let lock = NodeLockFile::read(&data_dir.map_or_else(default_data_dir, Path::to_owned)).ok()??;
+    Some(lock.node.to_string())
+}

@@ -1,0 +1,233 @@
+//! `quorate import`, and the same translation for `deploy`, `plan` and `check`.
+
+pub(crate) mod deploy;
+mod host;
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, ValueEnum};
+use quorate_host::standard_streams::is_standard_stream;
+use quorate_host::system;
+use quorate_import::{
+    ForeignFormat, ImportOptions, Imported, ImportedConfig, InputFile, Remark, import_files,
+};
+use quorate_model::text::clean_line;
+use quorate_proto::error::ApiError;
+use serde_json::json;
+
+use self::host::{LocalFiles, find_local_node, make_absolute};
+use crate::GlobalArgs;
+use crate::deploy::read_spec;
+use crate::output_format::{OutputFormat, print, print_json, print_note};
+
+/// Arguments of `quorate import`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  quorate import docker-compose.yml > shop.yaml
+  quorate import compose.yaml compose.prod.yaml --profile workers
+  crontab -l | quorate import -
+  quorate import /etc/systemd/system/shop.service
+
+Prints the service file on stdout and the notes on stderr, and deploys nothing. If anything cannot be
+translated, the command names its line and exits with 2. `quorate deploy -f FILE` translates and
+deploys in one step.")]
+pub struct ImportArgs {
+    /// Files of one format, or the folder of a Compose project; `-` reads stdin
+    #[arg(value_name = "FILE", default_value = ".")]
+    files: Vec<PathBuf>,
+    #[command(flatten)]
+    choices: TranslationArgs,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum FormatName {
+    Compose,
+    Crontab,
+    #[value(name = "cron.d")]
+    CronD,
+    Unit,
+}
+
+const HEADING: &str = "Compose files, crontabs and units";
+
+/// The options of a translation.
+#[derive(Debug, Default, PartialEq, Eq, Args)]
+pub struct TranslationArgs {
+    /// Read the files in this format instead of detecting it; cron.d has an account on each line
+    #[arg(long, value_name = "FORMAT", help_heading = HEADING)]
+    from: Option<FormatName>,
+    /// Name the Compose project, the group of a crontab's jobs, or the service of a unit
+    #[arg(long, alias = "project-name", short_alias = 'p', help_heading = HEADING)]
+    name: Option<String>,
+    /// Include the services of this Compose profile; may be repeated
+    #[arg(long, help_heading = HEADING)]
+    profile: Vec<String>,
+    /// Read Compose's variables from this file instead of .env; may be repeated
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    env_file: Vec<PathBuf>,
+    /// Run everything only on this node
+    #[arg(long, help_heading = HEADING)]
+    node: Option<String>,
+    /// Let containers with host paths run on any node, because all nodes have the same data there
+    #[arg(long, conflicts_with = "node", help_heading = HEADING)]
+    shared_paths: bool,
+    /// Run the jobs of a crontab as this account instead of yours
+    #[arg(long, value_name = "ACCOUNT", help_heading = HEADING)]
+    user: Option<String>,
+}
+
+/// The files that a command was given.
+pub enum GivenFiles {
+    /// The text of Quorate's own files.
+    Own(String),
+    /// Files that have to be translated.
+    Foreign(ForeignFiles),
+}
+
+/// Files of another program, with the options for their translation.
+pub struct ForeignFiles {
+    format: ForeignFormat,
+    files: Vec<InputFile>,
+    options: Box<ImportOptions>,
+}
+
+impl TranslationArgs {
+    /// Reads the files, and detects their format.
+    pub fn read_files(&self, paths: &[PathBuf]) -> Result<GivenFiles, ApiError> {
+        let mut files = Vec::new();
+        for given in paths {
+            for path in host::list_related_files(given)? {
+                let name = if is_standard_stream(&path) {
+                    make_absolute(Path::new("."))? + "/"
+                } else {
+                    make_absolute(&path)?
+                };
+                files.push(InputFile { path: name, text: read_spec(&path)? });
+            }
+        }
+        match self.choose_format(&files)? {
+            Some(format) => {
+                Ok(GivenFiles::Foreign(ForeignFiles { format, files, options: Box::new(self.to_options()?) }))
+            }
+            None if *self != Self::default() => Err(ApiError::usage(
+                "options such as --name and --node apply only to Compose files, crontabs and units",
+                "remove them, or name the file's format with --from",
+            )),
+            None if files.len() > 1 => Err(ApiError::usage(
+                "only one service file can be given",
+                "put the services into one file, with --- between them",
+            )),
+            None => Ok(GivenFiles::Own(files.pop().unwrap_or_default().text)),
+        }
+    }
+
+    fn choose_format(&self, files: &[InputFile]) -> Result<Option<ForeignFormat>, ApiError> {
+        let mut detected = Vec::from_iter(files.iter().filter_map(ForeignFormat::detect));
+        detected.dedup();
+        Ok(match self.from {
+            Some(FormatName::Compose) => Some(ForeignFormat::Compose),
+            Some(FormatName::Crontab) => Some(ForeignFormat::Crontab),
+            Some(FormatName::CronD) => Some(ForeignFormat::SystemCrontab),
+            Some(FormatName::Unit) => Some(ForeignFormat::Unit),
+            None if detected.len() > 1 => {
+                return Err(ApiError::usage(
+                    "the files have different formats",
+                    "run one command for each format",
+                ));
+            }
+            None => detected.pop(),
+        })
+    }
+
+    fn to_options(&self) -> Result<ImportOptions, ApiError> {
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        Ok(ImportOptions {
+            name: self.name.clone(),
+            profiles: self.profile.clone(),
+            env_files: self.env_file.iter().map(|path| make_absolute(path)).collect::<Result<_, _>>()?,
+            variables: variables.collect(),
+            node: self.node.clone(),
+            local_node: String::new(),
+            has_shared_paths: self.shared_paths,
+            user: self.user.clone().or_else(|| Some(system::Account::current().ok()?.name)),
+            time_zone: host::find_time_zone(),
+        })
+    }
+}
+
+impl ForeignFiles {
+    /// Translates the files without a cluster. Also returns the notes.
+    pub fn translate_here(self, data_dir: Option<&Path>) -> Result<(Imported, Vec<String>), ApiError> {
+        self.translate(find_local_node(data_dir).unwrap_or_else(system::name))
+    }
+
+    fn translate(mut self, local_node: String) -> Result<(Imported, Vec<String>), ApiError> {
+        self.options.local_node = local_node;
+        let imported =
+            import_files(self.format, &self.files, &self.options, Some(&LocalFiles)).map_err(|refusals| {
+                ApiError::usage(Vec::from_iter(refusals.iter().map(describe_remark)).join("\n"), "")
+            })?;
+        let mut notes = Vec::from_iter(imported.notes.iter().map(describe_remark));
+        if let [only] = &self.files[..]
+            && let Some(unread) = host::find_override(Path::new(&only.path))
+        {
+            let unread = shorten_path(&unread.to_string_lossy());
+            notes.push(format!("{unread} is not read; to apply it, name both files or their folder"));
+        }
+        Ok((imported, notes))
+    }
+}
+
+/// Shows a path as seen from the current folder.
+fn shorten_path(path: &str) -> String {
+    let here = make_absolute(Path::new(".")).unwrap_or_default();
+    match path.strip_prefix(&format!("{here}/")) {
+        Some("") => "standard input".to_owned(),
+        relative => relative.unwrap_or(path).to_owned(),
+    }
+}
+
+fn describe_remark(remark: &Remark) -> String {
+    clean_line(&format!("{}, {remark}", shorten_path(&remark.file)))
+}
+
+fn describe_put(config: &ImportedConfig) -> String {
+    let path = config.path.replace('\'', r"'\''");
+    let secret = if config.is_secret { " --secret" } else { "" };
+    format!("before deploying the result, run: quorate config put {} -f '{path}'{secret}", config.name)
+}
+
+fn print_notes(notes: &[String]) {
+    notes.iter().for_each(|note| print_note(&format!("note: {}", clean_line(note))));
+}
+
+/// Prints the service file for files of another program.
+pub fn print_import(args: &ImportArgs, global: &GlobalArgs) -> Result<(), ApiError> {
+    let GivenFiles::Foreign(files) = args.choices.read_files(&args.files)? else {
+        return Err(ApiError::usage(
+            "this is not a Compose file, a crontab with a job, or a systemd unit",
+            "name its format with --from; a service file needs no import",
+        ));
+    };
+    let (imported, mut notes) = files.translate_here(global.data_dir.as_deref())?;
+    notes.extend(imported.configs.iter().map(describe_put));
+    notes.extend(
+        imported
+            .missing_folders
+            .iter()
+            .map(|path| format!("{path} does not exist here; create it on the node")),
+    );
+    if global.output == OutputFormat::Json {
+        let configs = imported
+            .configs
+            .iter()
+            .map(|it| json!({"name": it.name, "file": it.path, "secret": it.is_secret}));
+        return print_json(
+            &json!({"text": imported.text, "configs": Vec::from_iter(configs), "notes": notes}),
+        );
+    }
+    print(&imported.text)?;
+    print_notes(&notes);
+    Ok(())
+}
