@@ -6,7 +6,7 @@ use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_cli::deploy::read_spec;
+use quorate_cli::import::{GivenFiles, TranslationArgs};
 use quorate_cli::output_format::{OutputFormat, print, print_json};
 use quorate_host::local_discovery::{NodeLockFile, default_data_dir, is_node_dir};
 use quorate_model::config::Config;
@@ -85,7 +85,12 @@ fn print_reports(reports: &[FileReport], output: OutputFormat) -> Result<(), Api
 }
 
 fn check_file(file: &Path) -> Result<FileReport, ApiError> {
-    let text = read_spec(file)?;
+    let (text, mut notes) = match TranslationArgs::default().read_files(&[file.to_owned()])? {
+        GivenFiles::Own(text) => (text, Vec::new()),
+        GivenFiles::Foreign(files) => {
+            files.translate_here(None).map(|(imported, notes)| (imported.text, notes))?
+        }
+    };
     let errors = ErrorCollector::default();
     let documents = parse_documents(&text, &errors);
     let is_node_file = documents.iter().any(|document| {
@@ -97,7 +102,7 @@ fn check_file(file: &Path) -> Result<FileReport, ApiError> {
     let (specs, executor) = parse_with_any_executor(&text)
         .map_err(|errors| ApiError::usage(format!("{}: {errors}", file.display()), ""))?;
     quorate_cli::deploy::check_templates(&specs)?;
-    let mut notes: Vec<String> = specs.iter().flat_map(notes_on).collect();
+    notes.extend(specs.iter().flat_map(notes_on));
     notes.extend(notes_on_names(&specs.iter().collect::<Vec<_>>(), std::iter::empty()));
     notes.extend(notes_on_networks(&specs.iter().collect::<Vec<_>>()));
     if executor != EXECUTORS[0] {

@@ -10,7 +10,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "init", "join", "login", "logout"]),
     ("Inspect the cluster", &["status", "nodes", "services", "instances", "operations", "events", "logs"]),
     ("Troubleshoot", &["why", "links", "doctor", "what-if", "history", "bundle"]),
-    ("Deploy", &["deploy", "plan", "check", "explain", "recipe", "rollout", "rollback", "versions"]),
+    (
+        "Deploy",
+        &["deploy", "plan", "check", "import", "explain", "recipe", "rollout", "rollback", "versions"],
+    ),
     (
         "Manage services",
         &[

@@ -111,6 +111,8 @@ enum LocalCommand {
     Workload(quorate_demo::sample_workload::WorkloadArgs),
     /// Validate service files and node files without starting anything
     Check(check::CheckArgs),
+    /// Translate a Compose file, a crontab or a systemd unit into a service file
+    Import(quorate_cli::import::ImportArgs),
     /// Print a ready-made service file, such as one for a proxy
     #[command(subcommand)]
     Recipe(recipes::Recipe),
@@ -229,6 +231,7 @@ fn run_local_command(
         LocalCommand::Demo(args) => return quorate_demo::run(args, global.data_dir, output).map(|()| 0),
         LocalCommand::Sim(args) => return sim::run_sim(&args, output),
         LocalCommand::Check(args) => return check::check_files(&args, output).map(|()| 0),
+        LocalCommand::Import(args) => return quorate_cli::import::print_import(&args, &global).map(|()| 0),
         LocalCommand::Recipe(recipe) => return recipes::print_recipe(&recipe, output).map(|()| 0),
         LocalCommand::Explain(args) => return explain::explain_keys(&args, output).map(|()| 0),
         LocalCommand::Node(args) if args.check => return check::check_node(&args.config, output).map(|()| 0),
