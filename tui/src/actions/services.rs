@@ -58,7 +58,7 @@ pub(crate) fn write_spec(app: &mut App) {
 fn open_editor(app: &mut App, title: &str, text: Option<String>) {
     let draft = app.draft_spec.take();
     let text = text.or(draft).unwrap_or_else(|| TEMPLATE.to_owned());
-    let editor = Editor::new(title, &text, app.now_ms, &app.spec_defaults(), &app.theme);
+    let editor = Editor::new(title, &text, app.now_ms, &app.spec_defaults(), &app.theme, app.view.clone());
     app.popups.push(Popup::Editor(Box::new(editor)));
 }
 

@@ -1,13 +1,18 @@
 //! The state of the spec editor: the text, the result of parsing it, and its plan.
 
+use std::sync::Arc;
+
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use quorate_model::spec;
 use quorate_model::spec::{KeyDoc, ServiceSpec, SpecDefaults, SpecErrors};
+use quorate_model::text::clean_line;
+use quorate_view::ClusterView;
 use ratatui::style::{Modifier, Style};
 use tui_textarea::TextArea;
 
 use crate::msg::PlanPreview;
 use crate::popup_state::completion::complete_key;
+use crate::popup_state::pasted_file::{PastedFile, translate_text};
 use crate::theme::{TextRole, Theme};
 
 /// The planner is asked once typing has paused this long.
@@ -26,6 +31,10 @@ pub(crate) struct Editor {
     pub area: TextArea<'static>,
     original: String,
     pub parsed: Result<Vec<ServiceSpec>, SpecErrors>,
+    /// Set if the text is a Compose file, a crontab or a unit.
+    translation: Option<PastedFile>,
+    /// The cluster when the editor was opened, which a translation is compared with.
+    view: Option<Arc<ClusterView>>,
     /// When the text last changed; `None` once the pause before the preview has passed.
     changed_ms: Option<u64>,
     /// The open request to the planner.
@@ -41,6 +50,7 @@ impl Editor {
         now_ms: u64,
         defaults: &SpecDefaults,
         theme: &Theme,
+        view: Option<Arc<ClusterView>>,
     ) -> Editor {
         let mut area = TextArea::new(text.lines().map(str::to_owned).collect());
         area.set_max_histories(200);
@@ -50,16 +60,31 @@ impl Editor {
         area.set_cursor_line_style(Style::new());
         area.set_cursor_style(Style::new().add_modifier(CURSOR_MARK));
         area.set_selection_style(theme.style_for(TextRole::Selected));
-        Editor {
+        let mut editor = Editor {
             title: title.into(),
             area,
             original: text.to_owned(),
-            parsed: spec::parse_services(text, defaults),
+            parsed: Ok(Vec::new()),
+            translation: None,
+            view,
             changed_ms: Some(now_ms),
             open_request: None,
             plan: None,
             discard_armed: false,
-        }
+        };
+        editor.check_text(now_ms, defaults);
+        editor
+    }
+
+    /// The service file that the text stands for.
+    fn service_text(&self) -> String {
+        self.translation.as_ref().map_or_else(|| self.text(), |file| file.text.clone())
+    }
+
+    /// What the translation dropped or changed.
+    pub fn import_notes(&self) -> Vec<(String, TextRole)> {
+        let notes = self.translation.iter().flat_map(|file| &file.notes);
+        notes.map(|note| (clean_line(note), TextRole::Notice)).collect()
     }
 
     pub fn text(&self) -> String {
@@ -81,7 +106,11 @@ impl Editor {
     }
 
     pub fn check_text(&mut self, now_ms: u64, defaults: &SpecDefaults) {
-        self.parsed = spec::parse_services(&self.text(), defaults);
+        self.translation = None;
+        self.parsed = translate_text(&self.text(), self.view.as_deref()).and_then(|translation| {
+            self.translation = translation;
+            spec::parse_services(&self.service_text(), defaults)
+        });
         self.changed_ms = Some(now_ms);
         self.plan = None;
         self.open_request = None;
@@ -100,12 +129,12 @@ impl Editor {
             return None;
         }
         self.changed_ms = None;
-        self.parsed.is_ok().then(|| self.text())
+        self.parsed.is_ok().then(|| self.service_text())
     }
 
     pub fn possible_keys(&self) -> Option<(String, Vec<&'static KeyDoc>)> {
         let cursor = self.area.cursor();
-        complete_key(self.area.lines(), cursor.0, cursor.1)
+        complete_key(self.area.lines(), cursor.0, cursor.1).filter(|_| self.translation.is_none())
     }
 
     /// Applies a key. Returns true if the text changed.

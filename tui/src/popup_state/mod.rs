@@ -3,6 +3,7 @@
 mod completion;
 pub(crate) mod dialog;
 pub(crate) mod editor;
+pub(crate) mod pasted_file;
 pub(crate) mod picker;
 
 use quorate_model::ids::{NodeId, ServiceName, SlotId};

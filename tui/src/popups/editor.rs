@@ -23,6 +23,7 @@ use crate::theme::{TextRole, Theme};
 use crate::widgets::explanation::push_section;
 use crate::widgets::yaml_colours::colour_yaml;
 
+const NOTES_HEADING: &str = "NOTES ON THE IMPORT";
 const KEY_HINTS: &str = "tab completes  ctrl-o $EDITOR  ctrl-z undo  ctrl-y redo  ctrl-n to error";
 
 pub(crate) fn on_key(app: &mut App, mut editor: Box<Editor>, key: KeyEvent) -> Vec<CockpitRequest> {
@@ -80,7 +81,8 @@ pub(crate) fn receive_edited(app: &mut App, outcome: Result<Option<String>, Stri
 
 fn submit_spec(app: &mut App, editor: Box<Editor>, chord: Chord) -> Vec<CockpitRequest> {
     let dialog = match &editor.parsed {
-        Ok(specs) => build_deploy_dialog(app, specs, editor.plan.as_ref(), chord),
+        Ok(specs) => build_deploy_dialog(app, specs, editor.plan.as_ref(), chord)
+            .map(|dialog| dialog.with_section(NOTES_HEADING, editor.import_notes())),
         Err(errors) => {
             let first = errors.0.first().map(ToString::to_string).unwrap_or_default();
             app.show_notice(Severity::Warning, format!("not a service yet: {first}"));
@@ -131,6 +133,7 @@ pub(crate) fn draw(canvas: &mut Canvas<'_>, area: Rect, app: &App, editor: &Edit
             push_section(&mut lines, canvas.theme, width, &format::count_noun(items.len(), "error"), &items);
         }
         Ok(specs) => {
+            push_section(&mut lines, canvas.theme, width, NOTES_HEADING, &editor.import_notes());
             let changes = describe_changes(specs, app.view.as_deref());
             push_section(&mut lines, canvas.theme, width, "CHANGES", &changes);
             let plan = plan_lines(editor.plan.as_ref(), canvas.theme);
