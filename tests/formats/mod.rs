@@ -1,6 +1,8 @@
 //! Compares how archives, `.env` files and schedules are read with the programs that define them. The scripts in this
 //! folder draw the cases from `QUORATE_SEED`, and print each with the other program's result as a line of JSON.
 
+mod imports;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -4,6 +4,7 @@
 #   foreign.sh testers      schemathesis, grpcio and ruff, from PyPI
 #   foreign.sh mypy         mypy, from PyPI
 #   foreign.sh formats      python-dotenv and cronsim, from PyPI
+#   foreign.sh imports      Compose from conda-forge, Debian's cron, which is only unpacked, and libraries from PyPI
 #   foreign.sh prometheus   prometheus and promtool, from Debian's package, which is only unpacked
 #   foreign.sh collector    otel-tui, which holds OpenTelemetry's collector, from conda-forge by micromamba
 #   foreign.sh PART --built makes nothing
@@ -24,6 +25,14 @@ if [ ! -e "$folder/.done" ]; then
     formats)
       python3 -m venv --clear "$folder"
       "$folder/bin/pip" install --quiet --disable-pip-version-check python-dotenv==1.2.5 cronsim==2.9 tzdata==2026.6
+      ;;
+    imports)
+      python3 -m venv --clear "$folder" && cd "$folder"
+      bin/pip install --quiet --disable-pip-version-check python-dotenv==1.2.5 cronsim==2.9 tzdata==2026.6 'PyYAML==6.*'
+      micromamba create --quiet --yes --prefix "$folder/compose" --channel conda-forge docker-compose=5.5.1
+      apt-get download -qq cron || { apt-get update -qq && apt-get download -qq cron; }
+      dpkg-deb --extract cron_*.deb cron && rm cron_*.deb
+      ln -s ../compose/bin/docker-compose ../cron/usr/sbin/cron bin/
       ;;
     prometheus)
       mkdir -p "$folder" && cd "$folder"

@@ -15,8 +15,8 @@ declare -A TESTS_OF=(
   [keepalived]='^partition::floating::benchmark::'
   [faketime]='^(partition::clock::|cluster::elections::timed_never_two)'
   [fencing]='^cluster::fencing::(a_bmc_that|a_node_is_powered_off_through|when_no_level)'
-  [postgres]='^partition::(data_faults|front)::'
-  [docker]='^(contract::(docker|faults|refusals)::|partition::engines::container::|updates::an_updated_node|cluster::(stacks::|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
+  [postgres]='^cluster::imports::a_compose|^partition::(data_faults|front)::'
+  [docker]='^(contract::(docker|faults|refusals)::|partition::engines::container::|updates::an_updated_node|cluster::(stacks::|imports::a_compose|configs::a_container|fencing::a_node_in_a_container|state_folders::what_a_container))'
   [podman]='^(contract::(podman::|faults::a_podman)|updates::an_updated_node)'
   [podman-rootless]='^(contract::rootless::|cgroup2::limits_of_a_rootless)'
   [systemd]='^(units::|cluster::(install|packages)::|partition::engines::unit::|updates::an_updated_node)'
@@ -26,6 +26,7 @@ declare -A TESTS_OF=(
   [python]='^compat::callers::a_program_of_the_released_api'
   [testers]='^cluster::rest::drawn_requests'
   [formats]='^(formats::|cluster::brought_files::archives)'
+  [imports]='^formats::imports::'
   [prometheus]='^cluster::(monitoring::the_rules_rest|tls_clients::prometheus)'
   [collector]='^cluster::monitoring::a_collector'
   # A test that needs one of these two has the program's name in its own.
@@ -139,6 +140,8 @@ install_testers() {
 }
 has_formats() { has bsdtar xz zstd pzstd && tests/parts/foreign.sh formats --built >/dev/null; }
 install_formats() { apt_install libarchive-tools xz-utils zstd python3-venv && tests/parts/foreign.sh formats; }
+has_imports() { has_root && tests/parts/foreign.sh imports --built >/dev/null; }
+install_imports() { apt_install python3-venv && tests/parts/foreign.sh imports; }
 has_prometheus() { tests/parts/foreign.sh prometheus --built >/dev/null; }
 install_prometheus() { tests/parts/foreign.sh prometheus; }
 has_collector() { tests/parts/foreign.sh collector --built >/dev/null; }
