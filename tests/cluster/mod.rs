@@ -37,6 +37,7 @@ mod health;
 mod holders;
 mod hostile;
 mod hosts;
+mod imports;
 mod install;
 mod jobs;
 mod joins;
