@@ -32,7 +32,11 @@ impl ServiceSpec {
     /// The addresses that the host has for as long as an instance of this spec runs there.
     pub fn held_addresses(&self) -> &[FloatingAddress] {
         let is_single = self.replicas <= 1 && self.exclusive != Some(false) && !self.keep_on_isolation;
-        if is_single && !self.is_on_every_node() { &self.extras.addresses } else { &[] }
+        if is_single && !self.is_on_every_node() && !self.has_primary() {
+            &self.extras.addresses
+        } else {
+            &[]
+        }
     }
 
     /// True if an instance of this spec holds addresses. The service is then exclusive.

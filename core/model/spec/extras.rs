@@ -95,6 +95,9 @@ pub struct SpecExtras {
     /// The later keys of a container, unless all have their defaults. See `ServiceSpec::container_options`.
     #[serde(skip_serializing_if = "is_default")]
     pub container: Option<Arc<super::ContainerOptions>>,
+    /// Set if one instance is the primary, and the others are its replicas.
+    #[serde(skip_serializing_if = "is_default")]
+    pub primary: Option<Box<super::PrimaryPolicy>>,
 }
 
 impl SpecExtras {
@@ -112,6 +115,7 @@ impl SpecExtras {
             ports,
             withdraws,
             starts_first,
+            primary,
             hooks,
             container,
             group,
@@ -138,6 +142,7 @@ impl SpecExtras {
             (!is_default(ports), FeatureLevel::ADDRESSES),
             (*withdraws, FeatureLevel::ADDRESSES),
             (*starts_first, FeatureLevel::ADDRESSES),
+            (primary.is_some(), FeatureLevel::PRIMARIES),
             (!is_default(hooks), FeatureLevel::ADDRESSES),
             (container.is_some(), FeatureLevel::PRIMARIES),
             (group.is_some(), FeatureLevel::ROLLOUTS),
@@ -157,6 +162,7 @@ impl SpecExtras {
             job: self.job.clone(),
             container: self.container.clone(),
             group: self.group.clone().filter(|_| self.container.as_ref().is_some_and(|it| it.joins_group)),
+            primary: self.primary.as_deref().map(super::PrimaryPolicy::instance_part),
             hooks: self.hooks.clone(),
             ports: self.ports.clone(),
             source_digest: self.source_digest,

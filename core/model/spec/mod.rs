@@ -26,6 +26,7 @@ mod named_ports;
 mod notes;
 mod parse;
 mod ports;
+mod primary;
 mod process;
 mod relation_rules;
 mod relations;
@@ -59,6 +60,7 @@ pub use keys::SERVICE_KEYS;
 pub use named_ports::{AUTO_PORTS, NamedPorts};
 pub use notes::{notes_on, notes_on_names, notes_on_networks, notes_on_unread_syntax};
 pub use parse::{EXECUTORS, SpecDefaults, parse_service, parse_services};
+pub use primary::PrimaryPolicy;
 pub use relation_rules::{RelationError, check_relations};
 pub use relations::Relations;
 use schemars::JsonSchema;
@@ -184,11 +186,8 @@ impl ServiceSpec {
     pub fn linger_time(&self) -> Millis {
         let has_others = (self.replicas > 1 || self.is_on_every_node() || self.extras.starts_first)
             && self.find_offered_port().is_some();
-        self.extras.linger.unwrap_or(Millis(if has_others || self.needs_address_holder() {
-            1_000
-        } else {
-            0
-        }))
+        let lingers = (has_others || self.needs_address_holder()) && !self.has_primary();
+        self.extras.linger.unwrap_or(Millis(if lingers { 1_000 } else { 0 }))
     }
 
     /// The port of the host that callers are sent to; 0 if it is automatic.
@@ -383,7 +382,9 @@ impl ServiceSpec {
     pub fn isolation_grace(&self) -> Millis {
         self.extras.isolated_grace.unwrap_or(match self.priority {
             Priority::Low => Millis(0),
-            _ if self.holds_addresses() => self.stop.grace.min(crate::address::MIN_ADDRESS_GRACE),
+            _ if self.holds_addresses() || self.has_primary() => {
+                self.stop.grace.min(crate::address::MIN_ADDRESS_GRACE)
+            }
             _ => self.stop.grace,
         })
     }

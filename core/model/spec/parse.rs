@@ -40,7 +40,7 @@ const MAX_RUNBOOK_BYTES: usize = 1_000;
 /// Every executor by name.
 pub const EXECUTORS: [&str; 5] = ["process", "docker", "podman", "systemd", "libvirt"];
 
-const SERVICE_KEYS: [&str; 25] = [
+const SERVICE_KEYS: [&str; 26] = [
     "name",
     "address",
     "executor",
@@ -57,6 +57,7 @@ const SERVICE_KEYS: [&str; 25] = [
     "health",
     "before_start",
     "after_stop",
+    "primary",
     "stop",
     "restart",
     "on_isolation",
@@ -270,6 +271,7 @@ pub(super) fn parse_service_document(
         keep_on_isolation: keep?,
         extras,
     };
+    let spec = super::primary::add_primary(&map, spec)?;
     if let Some((why, remedy)) = spec.find_start_first_conflict(exclusive == Some(true)) {
         return map.get("update")?.report_error(format!("start_first is not possible: {why}"), remedy);
     }

@@ -119,6 +119,7 @@ impl ServiceSpec {
         out.insert("placement", placement_yaml(&self.placement, self.relations()));
         out.insert_if_some("health", self.health_yaml());
         out.0.extend(self.extras.hooks.to_yaml_pairs());
+        out.insert_if_some("primary", self.extras.primary.as_ref().map(|policy| policy.to_yaml_value()));
         let mut stop = YamlMapBuilder::default();
         if !self.takes_stop_signal_of_image() {
             stop.insert("signal", yaml_text(signal_name(self.stop.signal)));

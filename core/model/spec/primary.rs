@@ -1,0 +1,130 @@
+//! The key `primary`: how it is read and written, and which other keys it requires.
+
+use serde::{Deserialize, Serialize};
+
+use super::process::parse_command;
+use super::{MaxLoss, RestartWhen, ServiceSpec, Workload};
+use crate::document::{Field, Fields, YamlValue, yaml_text_list};
+use crate::units::{DAY, Millis};
+
+const MAX_MEMBERS: u32 = 9;
+const DEFAULT_TIMEOUT: Millis = Millis(30_000);
+const DEFAULT_REBUILD_AFTER: Millis = Millis(600_000);
+
+/// Makes one instance of a service the primary, and the others its replicas.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PrimaryPolicy {
+    /// The program and its arguments. The action is appended.
+    pub hooks: Vec<String>,
+    /// How many replicas have a write before it is acknowledged.
+    pub sync: u32,
+    /// With `sync: 0`, how far a replica may be behind the last reported offset of a lost primary, and still succeed it.
+    pub max_lag: Option<u64>,
+    /// True if only an operator lets another member succeed a primary that has failed.
+    pub is_manual: bool,
+    /// How long a hook may take.
+    pub timeout: Millis,
+    /// How long a member's node has to be silent before the member is rebuilt on another.
+    pub rebuild_after: Millis,
+}
+
+impl PrimaryPolicy {
+    /// Only what a running instance cannot change.
+    pub(super) fn instance_part(&self) -> Box<Self> {
+        Box::new(Self { hooks: self.hooks.clone(), ..Self::default() })
+    }
+
+    pub(super) fn to_yaml_value(&self) -> YamlValue {
+        let values = [
+            ("sync", Some(self.sync.to_string())),
+            ("max_lag", self.max_lag.map(|lag| lag.to_string())),
+            ("failover", Some(if self.is_manual { "by_hand" } else { "auto" }.to_owned())),
+            ("timeout", Some(self.timeout.to_string())),
+            ("rebuild_after", Some(self.rebuild_after.to_string())),
+        ];
+        let mut pairs = vec![("hooks".to_owned(), yaml_text_list(&self.hooks))];
+        pairs.extend(
+            values.into_iter().filter_map(|(key, value)| Some((key.to_owned(), YamlValue::Unquoted(value?)))),
+        );
+        YamlValue::Map(pairs)
+    }
+}
+
+impl ServiceSpec {
+    /// True if the service's instances are a primary and its replicas.
+    pub fn has_primary(&self) -> bool {
+        self.extras.primary.is_some()
+    }
+
+    /// Finds a key that does not fit `primary`. Returns the reason and the remedy.
+    pub fn find_primary_conflict(&self) -> Option<(String, &'static str)> {
+        let sync = self.extras.primary.as_ref()?.sync;
+        let enough = format!("needs at least {} instances for sync: {sync}", sync + 1);
+        let at_most = format!("has at most {MAX_MEMBERS} instances");
+        let may_lose = self.extras.max_loss.is_some_and(|loss| loss != MaxLoss::Nothing);
+        let may_overlap = self.exclusive == Some(false) || self.keep_on_isolation;
+        let conflicts = [
+            (
+                !matches!(self.workload, Workload::Process(_)),
+                "has to be a native process",
+                "write executor: process",
+            ),
+            (self.state_dir.is_none(), "needs a state folder", "add state: {dir: data}"),
+            (self.is_on_every_node(), "needs a fixed number of instances", "write replicas: 3"),
+            ((1..=sync).contains(&self.replicas), &enough, "raise replicas, or lower primary.sync"),
+            (self.replicas > MAX_MEMBERS, &at_most, "lower replicas"),
+            (may_lose, "never starts on older data", "remove state.max_loss"),
+            (may_overlap, "is always exclusive", "remove exclusive and on_isolation"),
+            (self.extras.starts_first, "has no spare instance", "remove update.order"),
+            (
+                self.extras.update.is_some_and(|it| it.parallel > 1),
+                "is updated one instance at a time",
+                "remove update.parallel",
+            ),
+            (self.restart.when != RestartWhen::Always, "is always restarted", "remove restart.policy"),
+        ];
+        let (_, why, remedy) = conflicts.into_iter().find(|(applies, ..)| *applies)?;
+        Some((format!("a service with a primary {why}"), remedy))
+    }
+}
+
+/// Adds the key `primary` to a spec, together with the keys that it implies.
+pub(super) fn add_primary(service: &Fields<'_>, mut spec: ServiceSpec) -> Option<ServiceSpec> {
+    let Some(field) = service.get("primary") else { return Some(spec) };
+    if service.get("job").is_some() {
+        return field.report_error("a job cannot have a primary", "remove primary, or deploy a service");
+    }
+    spec.extras.primary = Some(Box::new(parse_policy(&field)?));
+    if let Some((why, remedy)) = spec.find_primary_conflict() {
+        return field.report_error(why, remedy);
+    }
+    spec.exclusive = Some(true);
+    spec.extras.max_loss = Some(MaxLoss::Nothing);
+    Some(spec)
+}
+
+fn parse_policy(field: &Field<'_>) -> Option<PrimaryPolicy> {
+    let map = field.parse_fields(&["hooks", "sync", "max_lag", "failover", "timeout", "rebuild_after"])?;
+    let hooks = map.get("hooks").or_else(|| map.report_missing("hooks", "write hooks: [./hooks]"))?;
+    let sync = map.get("sync").map_or(Some(1), |field| field.parse_whole(0..=MAX_MEMBERS - 1))?;
+    let max_lag = map.get("max_lag").and_then(|field| match sync {
+        0 => field.parse_unsigned(0..=u64::MAX),
+        _ => field.report_error(
+            "a failover with synchronous replicas loses nothing",
+            "remove max_lag, or write sync: 0",
+        ),
+    });
+    let modes = [("auto", false), ("by_hand", true)];
+    let parse_time = |key, default, longest| {
+        map.get(key).map_or(Some(default), |field| field.parse_duration(Millis(100)..=longest))
+    };
+    Some(PrimaryPolicy {
+        hooks: parse_command(&hooks)?,
+        sync,
+        max_lag,
+        is_manual: map.get("failover").map_or(Some(false), |field| field.parse_choice(&modes))?,
+        timeout: parse_time("timeout", DEFAULT_TIMEOUT, DAY)?,
+        rebuild_after: parse_time("rebuild_after", DEFAULT_REBUILD_AFTER, Millis(365 * DAY.0))?,
+    })
+}
