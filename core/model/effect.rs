@@ -51,6 +51,8 @@ pub enum Effect {
     /// Put the right data into a slot's state folder, and mark it with a generation. Done when State has confirmed the
     /// mark.
     PrepareData(PrepareData),
+    /// Give a member of a service with a primary its next duty. Done when the instance reports that duty.
+    OrderMember(crate::primary::MemberOrder),
 }
 
 /// Prepares a state folder, as [`crate::data::choose_preparation`] decides.

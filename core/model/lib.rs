@@ -28,6 +28,7 @@ pub mod level;
 pub mod observation;
 pub mod operator_rules;
 pub mod plugin;
+pub mod primary;
 pub mod reach;
 pub mod session;
 pub mod settings;
