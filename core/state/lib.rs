@@ -8,6 +8,7 @@ pub mod command;
 pub mod event;
 pub mod incident;
 pub mod plan_report;
+pub mod primaries;
 
 mod addresses;
 mod apply;
@@ -166,6 +167,9 @@ pub struct State {
     /// The services that are held.
     #[serde(skip)]
     pub holds: RecordTable<ServiceName, Hold>,
+    /// The role of each service that has a primary.
+    #[serde(skip)]
+    pub primaries: RecordTable<ServiceName, primaries::PrimaryRecord>,
     /// The services that are being rebalanced, each with the revision of the request.
     #[serde(skip)]
     pub rebalancing: RecordTable<ServiceName, Revision>,

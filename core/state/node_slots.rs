@@ -40,7 +40,7 @@ impl State {
     /// The slots that a service should have now, including those whose work has finished.
     pub fn replica_slots<'a>(&'a self, service: &'a ServiceRecord) -> impl Iterator<Item = SlotId> + use<'a> {
         let name = &service.spec.name;
-        let counted = if service.spec.is_on_every_node() { 0 } else { service.wanted_count() };
+        let counted = if service.spec.is_on_every_node() { 0 } else { self.count_wanted(service) };
         let bound = self.node_slots.get(name).into_iter().flat_map(|slots| slots.keys().copied());
         let slots = (0..counted).chain(bound).map(|ordinal| SlotId { service: name.clone(), ordinal });
         slots.filter(|slot| self.is_replica(service, slot))
@@ -51,14 +51,14 @@ impl State {
         if service.spec.is_on_every_node() {
             self.replica_slots(service).count() as u32
         } else {
-            service.wanted_count()
+            self.count_wanted(service)
         }
     }
 
     /// True if the slot is one of [`Self::replica_slots`].
     pub fn is_replica(&self, service: &ServiceRecord, slot: &SlotId) -> bool {
         if !service.spec.is_on_every_node() {
-            return slot.ordinal < service.wanted_count();
+            return slot.ordinal < self.count_wanted(service);
         }
         let Some(node) = self.find_suitable_node(service, slot).filter(|node| !node.is_lost()) else {
             return false;

@@ -79,6 +79,7 @@ sections! {
     26 referrers Written::IfUsed,
     27 node_slots Written::IfUsed,
     28 holds Written::IfUsed,
+    40 primaries Written::IfUsed,
     38 rebalancing Written::IfUsed,
     29 ports Written::IfUsed,
     39 former_services Written::IfUsed,
