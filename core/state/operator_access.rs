@@ -68,6 +68,7 @@ impl OperatorCheck<'_> {
             Command::Scale { service, .. }
             | Command::Restart { service }
             | Command::ChangeHold(service, _)
+            | Command::ChangePrimary(service, _)
             | Command::StopService { service }
             | Command::DeleteService { service }
             | Command::PurgeService { service }

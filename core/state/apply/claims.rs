@@ -60,7 +60,11 @@ impl EntryApplier<'_> {
         if record.witness {
             return refuse(format!("{node} is a witness and hosts nothing"), "choose another node");
         }
-        if record.cordoned && !returning && !service.spec.is_on_every_node() {
+        if record.cordoned
+            && !returning
+            && !self.state.is_member_needed_on(slot, node)
+            && !service.spec.is_on_every_node()
+        {
             return refuse(format!("{node} is cordoned"), "choose another node, or uncordon it");
         }
         self.check_slot_is_free(slot, node, service)?;
@@ -257,6 +261,7 @@ impl EntryApplier<'_> {
             evidence: evidence.clone(),
         });
         self.abandon_pending_data(slot, token);
+        self.end_role(slot, &claim);
         self.end_attempt_of_claim(slot, &claim, evidence);
         self.update_address_holder(&slot.service);
         self.forget_deleted_service(&slot.service);

@@ -79,6 +79,7 @@ impl EntryApplier<'_> {
 
     pub(super) fn change_data(&mut self, slot: &SlotId, change: &DataChange) -> CommandResult {
         self.require_service(&slot.service)?;
+        self.check_member_data(slot, change)?;
         match change {
             DataChange::UseCopy { node, generation } => {
                 self.choose_data(slot, Some((node.clone(), *generation)))
@@ -131,6 +132,9 @@ impl EntryApplier<'_> {
             }
             None => format!("{slot} will start with an empty state folder"),
         };
+        if copy.is_some() {
+            self.state.primaries.update(&slot.service, |record| record.restored = Some(slot.clone()));
+        }
         let choice = DataChoice { copy, token: self.state.current_token(), by: self.requester_name() };
         self.update_data(slot, |data| data.choice = Some(choice));
         self.emit_data_note(slot, Severity::Warning, text);

@@ -23,7 +23,7 @@ impl EntryApplier<'_> {
                 format!("quorate restart {} runs it again", slot.service),
             ));
         }
-        if slot.ordinal >= service.wanted_count() && !self.state.is_wanted_spare(slot) {
+        if slot.ordinal >= self.state.count_wanted(service) && !self.state.is_wanted_spare(slot) {
             return Err(refused(format!("{slot} is not wanted"), "deploy or scale the service first"));
         }
         self.check_not_moving(slot)?;

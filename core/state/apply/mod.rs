@@ -33,6 +33,7 @@ mod operation_steps;
 mod operations;
 #[cfg(test)]
 mod operator_tests;
+mod primaries;
 #[cfg(test)]
 mod purge_tests;
 #[cfg(test)]
@@ -258,6 +259,7 @@ impl EntryApplier<'_> {
             Command::RecordBackup { node, status } => self.record_backup(node, status.as_ref()),
             Command::RecordIncident(incident) => self.record_incident(incident),
             Command::Silence { key, span, reason } => self.set_silence(key, *span, reason),
+            Command::ChangePrimary(name, change) => self.change_primary(name, change),
             Command::ChangeHold(name, change) => self.change_hold(name, change),
             Command::Rebalance(step) => self.change_rebalancing(step),
             Command::SteerJob(job, action) => self.steer_job(job, *action),
@@ -336,6 +338,7 @@ impl EntryApplier<'_> {
             Command::Scale { service: id, .. }
             | Command::SteerJob(id, _)
             | Command::ChangeHold(id, _)
+            | Command::ChangePrimary(id, _)
             | Command::Restart { service: id }
             | Command::RollBack { service: id, .. }
             | Command::SteerRollout { service: id, .. }

@@ -89,6 +89,7 @@ impl EntryApplier<'_> {
         self.emit_event(Event::Recovered { what, epoch, last, reason });
         self.keep_leaving_survivors(&survivors);
         self.recover_data();
+        self.recover_primaries();
         self.recover_jobs();
         self.recover_delegations();
         self.evict_sessions(|_, _| true);

@@ -101,6 +101,7 @@ impl EntryApplier<'_> {
             self.update_job(&spec.name, None, policy);
         }
         self.close_purge(&spec.name, self.state.current_token());
+        self.update_primary_record(&spec.name);
         self.adjust_slots(&spec.name);
         self.emit_deployed(&spec.name, Version(1), "deploy");
         self.update_address_holder(&spec.name);
@@ -192,6 +193,7 @@ impl EntryApplier<'_> {
         if let Some(policy) = &record.spec.extras.job {
             self.update_job(&name, old_policy.as_deref(), policy);
         }
+        self.update_primary_record(&name);
         self.adjust_slots(&name);
         self.emit_deployed(&name, version, cause);
         self.update_address_holder(&name);
@@ -351,6 +353,7 @@ impl EntryApplier<'_> {
         self.state.record_former_service(name, self.at);
         self.state.services.remove(name);
         self.state.rollouts.remove(name);
+        self.state.primaries.remove(name);
         self.emit_event(Event::ServiceDeleted(name.clone()));
     }
 
@@ -360,7 +363,8 @@ impl EntryApplier<'_> {
         if service.spec.is_on_every_node() {
             return self.bind_node_slots(name);
         }
-        let replicas = service.spec.replicas + u32::from(service.spare_slot().is_some());
+        let replicas = service.spec.replicas.max(self.state.count_voting_members(name))
+            + u32::from(service.spare_slot().is_some());
         let changed = self.state.revision;
         for ordinal in 0..replicas {
             let slot = SlotId { service: name.clone(), ordinal };
@@ -384,6 +388,7 @@ impl EntryApplier<'_> {
         let exclusive = exclusive || spec.holds_addresses();
         self.check_addresses(spec)?;
         self.check_job(spec)?;
+        self.check_primary(spec)?;
         self.check_assets(spec)?;
         let max_grace = self.state.cluster.settings.max_grace;
         if spec.stop.grace > max_grace {

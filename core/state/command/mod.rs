@@ -7,6 +7,7 @@ mod delegation;
 mod jobs;
 mod nodes;
 mod placement;
+mod primaries;
 mod proposal;
 mod shell_line;
 mod steps;
@@ -19,6 +20,7 @@ pub use delegation::{DelegationAction, DelegationStep};
 pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
 pub use nodes::{FoundSlot, NodeAdmission, NodeFacts, Recovery, RecoveryCause};
 pub use placement::{HoldChange, RebalanceStep};
+pub use primaries::{PrimaryChange, PrimaryStep};
 pub use proposal::{Actor, Proposal};
 use quorate_model::access::{NewToken, Role, SecretPhase, TokenDigest, TokenPurpose};
 use quorate_model::backup::BackupStatus;
@@ -401,6 +403,8 @@ pub enum Command {
     ChangeHold(ServiceName, HoldChange),
     /// Begins or ends the rebalancing of services.
     Rebalance(RebalanceStep),
+    /// Requests another primary for a service, or takes a step towards one.
+    ChangePrimary(ServiceName, PrimaryChange),
 }
 
 /// What happens to a slot after one of its runs has ended.
@@ -429,6 +433,7 @@ impl Command {
             Command::AdmitByToken { admission, .. } => {
                 admission.facts.required_level().max(FeatureLevel::TOKENS)
             }
+            Command::ChangePrimary(..) => FeatureLevel::PRIMARIES,
             Command::ChangeHold(..) | Command::Rebalance(_) => FeatureLevel::ADDRESSES,
             Command::RecordRunEnd { .. } | Command::PurgeService { .. } => FeatureLevel::RUN_ENDS,
             // Earlier releases logged every delegation at the level of cells, and their logs have to replay.
@@ -551,6 +556,7 @@ pub(crate) fn describe_command(command: &Command) -> Option<String> {
         Command::SetMaxLoss(max_loss) => format!("settings set state.max_loss={max_loss}"),
         Command::ChangeData(slot, change) => change.to_command_line(slot)?,
         Command::ChangeAsset(name, change) => change.to_command_line(name),
+        Command::ChangePrimary(name, change) => change.to_command_line(name)?,
         Command::ChangeHold(name, change) => change.to_command_line(name)?,
         Command::Rebalance(step) => step.to_command_line()?,
         Command::SteerJob(job, action) => action.to_command_line(job),
