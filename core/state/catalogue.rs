@@ -14,6 +14,8 @@ use crate::{Claim, ServiceRecord, State, codec, find_address, slot_range};
 
 /// The tag of the endpoint that leads the session group named after the service.
 pub const LEADER_TAG: &str = "leader";
+/// The tags of the members of a service with a primary. Its labels cannot set them.
+const ROLE_TAGS: [&str; 2] = ["replica", "primary"];
 /// Begins the reason for leaving out an instance whose engine does not answer.
 const NOT_KNOWN: &str = "it is not known to run";
 
@@ -211,10 +213,14 @@ impl<'a> Catalogue<'a> {
                 let leads = leader.is_some_and(|it| {
                     it.spec.identifier == id || (&it.spec.host, it.spec.port) == (&host, port)
                 });
-                let tags = list_tags(
+                let mut tags = list_tags(
                     spec.labels.get("tags").into_iter().flat_map(|tags| tags.split([',', ' '])),
                     leads,
                 );
+                if spec.has_primary() {
+                    tags.retain(|tag| !ROLE_TAGS.iter().any(|role| tag.eq_ignore_ascii_case(role)));
+                    tags.push(ROLE_TAGS[usize::from(self.state.is_primary(slot, claim))].to_owned());
+                }
                 listing.endpoints.push(ServiceEndpoint {
                     id,
                     node: Some(node.clone()),
@@ -249,6 +255,10 @@ impl<'a> Catalogue<'a> {
         let instance = report
             .and_then(|report| report.slots.get(slot)?.instance.as_ref())
             .filter(|instance| instance.id.token == claim.token);
+        let is_unready = self.state.primaries.get(&slot.service).zip(instance).is_some_and(|(record, it)| {
+            it.is_healthy()
+                && (slot.ordinal >= record.rule().members || !self.state.is_member_ready(claim, it))
+        });
         Some(match (&claim.stop, instance.map(|it| (&it.phase, it.health))) {
             _ if self.state.nodes.get(&claim.node).is_none_or(|node| node.is_lost()) => {
                 "the node is lost".to_owned()
@@ -261,6 +271,7 @@ impl<'a> Catalogue<'a> {
             _ if !self.observed.nodes.contains_key(&claim.node) => {
                 format!("{} has no report from that node yet", self.observed.me)
             }
+            _ if is_unready => "it neither is the primary nor has caught up with one".to_owned(),
             (_, Some((InstancePhase::Running, Health::Healthy | Health::Unchecked))) => return None,
             (_, Some((InstancePhase::Running, Health::Unhealthy))) => "it fails its health check".to_owned(),
             (_, None | Some((InstancePhase::Starting | InstancePhase::Running, _))) => {

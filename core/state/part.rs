@@ -51,7 +51,11 @@ impl State {
     /// The nodes whose part changed in a way that they have to act on.
     pub fn list_affected_nodes(&self, earlier: &Self) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.nodes.changed_keys(&earlier.nodes).cloned().collect();
-        let of_services = self.services.changed_keys(&earlier.services).map(super::slot_range);
+        let of_services = self
+            .services
+            .changed_keys(&earlier.services)
+            .chain(self.primaries.changed_keys(&earlier.primaries))
+            .map(super::slot_range);
         let of_services = of_services.flat_map(|range| self.slots.range(range).map(|(slot, _)| slot));
         for slot in self.slots.changed_keys(&earlier.slots).chain(of_services) {
             let records = [self.slots.get(slot), earlier.slots.get(slot)].into_iter().flatten();
@@ -146,6 +150,7 @@ impl PartSource {
                 ..*change
             }),
             holds: whole.holds.select(services.keys()),
+            primaries: whole.primaries.select(services.keys()),
             scope: Some(scope.clone()),
             services,
             operations,

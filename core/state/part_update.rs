@@ -41,6 +41,8 @@ pub struct PartUpdate {
     holds: RowChanges<ServiceName, crate::Hold>,
     #[serde(deserialize_with = "deserialize_trailing")]
     ports: RowChanges<SlotId, super::SlotPorts>,
+    #[serde(deserialize_with = "deserialize_trailing")]
+    primaries: RowChanges<ServiceName, crate::primaries::PrimaryRecord>,
 }
 
 fn deserialize_trailing<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
@@ -82,6 +84,7 @@ impl PartUpdate {
             operations: part.operations.changes_since(&sent.operations),
             purges: part.purges.changes_since(&sent.purges),
             tokens: part.tokens.changes_since(&sent.tokens),
+            primaries: part.primaries.changes_since(&sent.primaries),
             holds: part.holds.changes_since(&sent.holds),
             jobs: part.jobs.changes_since(&sent.jobs),
             open_runs: part.open_runs.changes_since(&sent.open_runs),
@@ -112,6 +115,7 @@ impl PartUpdate {
         part.operations.apply_changes(self.operations);
         part.purges.apply_changes(self.purges);
         part.tokens.apply_changes(self.tokens);
+        part.primaries.apply_changes(self.primaries);
         part.holds.apply_changes(self.holds);
         part.jobs.apply_changes(self.jobs);
         part.open_runs.apply_changes(self.open_runs);

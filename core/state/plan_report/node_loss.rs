@@ -43,6 +43,9 @@ pub struct LostInstance {
     /// What happens to the instance without its newest data, if the cluster records where those are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataFate>,
+    /// For a member of a service with a primary: what its loss means for the service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<MemberFate>,
 }
 
 /// What becomes of an instance whose newest data are out of reach.
@@ -58,6 +61,30 @@ pub enum DataFate {
     },
     /// It starts with an empty folder.
     Empty,
+}
+
+/// What the loss of a member means for a service with a primary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum MemberFate {
+    /// The service continues without this replica.
+    Spared,
+    /// Another member becomes the primary.
+    Succeeded {
+        /// The member that is furthest now.
+        by: String,
+        /// Its node.
+        node: NodeId,
+        /// True if acknowledged writes may be lost.
+        may_lose: bool,
+    },
+    /// Too few replicas are left to confirm a write.
+    WritesWait,
+    /// No member is promoted.
+    NoPrimary {
+        /// What the election would wait for.
+        because: String,
+    },
 }
 
 /// What allows an instance to start elsewhere, ordered from harmless to needing an operator.
@@ -79,9 +106,14 @@ pub enum FailoverTrigger {
 }
 
 impl LostInstance {
-    /// True if the instance would run again without an operator's help.
+    /// True if the instance, or another member in its place, would serve again without an operator's help.
     pub fn is_replaced(&self) -> bool {
-        self.to.is_some() && !self.is_untried && self.after != FailoverTrigger::Operator
+        match self.member {
+            Some(MemberFate::Spared) => true,
+            Some(MemberFate::Succeeded { .. }) => self.after != FailoverTrigger::Operator,
+            Some(MemberFate::WritesWait | MemberFate::NoPrimary { .. }) => false,
+            None => self.to.is_some() && !self.is_untried && self.after != FailoverTrigger::Operator,
+        }
     }
 }
 
@@ -93,6 +125,9 @@ impl NodeLoss {
         }
         let worst = self.instances.iter().find(|instance| !instance.is_replaced())?;
         Some(match worst.to {
+            _ if worst.member.is_some() => {
+                format!("without {}, its service would take no writes", worst.slot)
+            }
             None if worst.data == Some(DataFate::Waits) => format!("{} would wait for its data", worst.slot),
             None => format!("{} would stay down: {}", worst.slot, worst.obstacle),
             Some(_) if worst.is_untried => {
