@@ -20,6 +20,7 @@ use quorate_state::{
 };
 
 use crate::capacity::{ClaimedCapacity, ReservedCapacity};
+use crate::primaries::is_behind;
 use crate::ranking::NodeRankings;
 use crate::relations::node_filter::has_never_fitted;
 
@@ -386,7 +387,9 @@ impl<'a> PlanContext<'a> {
         claim.stop.is_none()
             && self.is_alive(&claim.node)
             && self.last_contact(&claim.node).is_some_and(|received| !received.report.wants_rejoin)
-            && self.reported_instance(slot, claim).is_some_and(InstanceReport::is_healthy)
+            && self
+                .reported_instance(slot, claim)
+                .is_some_and(|it| it.is_healthy() && !is_behind(self.state, claim, it))
     }
 
     /// True if the node's newest report reflects what runs there now. A report is not current if it predates the node's

@@ -40,7 +40,10 @@ fn explain_outdated_claim(state: &State, slot: &SlotId, claim: &Claim) -> Option
     if readiness == DataReadiness::Superseded {
         return Some(format!("the data that it was to use are no longer those of {slot}"));
     }
-    data.choice.as_ref().filter(|choice| claim.token <= choice.token)?;
+    let choice = data.choice.as_ref().filter(|choice| claim.token <= choice.token)?;
+    if choice.by == quorate_state::primaries::BY_REBUILD {
+        return Some("it is rebuilt from the primary".to_owned());
+    }
     // A job's run ends first, and the choice holds for the next one.
     let is_running_job = state.jobs.contains_key(&slot.service) && readiness != DataReadiness::Pending;
     state.tracked_state_dir(slot, claim.version, &claim.node)?;

@@ -32,6 +32,7 @@ mod preemption;
 mod preview;
 mod preview_data;
 mod preview_lines;
+mod primaries;
 mod ranking;
 mod rebalance;
 mod recovery;
@@ -107,6 +108,7 @@ impl SlotInterest for Planner {
         ended_runs::has_unrecorded_end(state, observed, slot)
             || data::has_outdated_claim(state, slot)
             || addresses::holds_address(state, slot)
+            || state.primaries.contains_key(&slot.service)
             || relations::stop_order::has_broken_relation(state, slot)
     }
 }
@@ -118,6 +120,8 @@ fn run_pass(mut ctx: PlanContext<'_>) -> Plan {
     evidence::end_proven_claims(&mut ctx);
     nodes::plan_node_changes(&mut ctx);
     fencing::drive_fencing(&mut ctx);
+    // Before the operations, so that none takes a replica down in the pass that begins a switchover.
+    primaries::drive_primaries(&mut ctx);
     data::discover_data(&mut ctx);
     migration::drive_migrations(&mut ctx);
     // After the migrations, so that a folder is not confirmed in the pass that rolls its move back.

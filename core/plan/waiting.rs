@@ -108,6 +108,14 @@ fn explain_instance(ctx: &mut PlanContext<'_>, slot: &SlotId, service: &ServiceR
             data_placement::explain_failed_preparation(ctx, slot).unwrap_or(WaitCause::Starting { node }),
             None,
         ),
+        // `primaries` has said why such a member is not ready.
+        (Some(_), Some(instance))
+            if service.spec.has_primary()
+                && instance.is_healthy()
+                && ctx.plan.waiting.contains_key(&Subject::Slot(slot.clone())) =>
+        {
+            return;
+        }
         (Some(received), Some(instance)) => {
             let age = ctx.observed.now.duration_since(received.received_at);
             phase_wait_cause(node, service.spec_of(claim.version), instance, age)

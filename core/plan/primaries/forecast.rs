@@ -1,0 +1,104 @@
+//! Forecasts what members would answer, and describes the steps of a role for previews.
+
+use quorate_model::ids::{NodeId, ServiceName, SlotId};
+use quorate_model::observation::{InstancePhase, NodeReport, Observed};
+use quorate_model::primary::{DutyProgress, LogPosition, MEMBER_NOTE, MemberData, MemberDuty, MemberReport};
+use quorate_state::State;
+use quorate_state::command::PrimaryStep;
+use quorate_state::plan_report::MemberFate;
+use quorate_state::primaries::{MemberSet, PrimaryRecord};
+
+/// Simulates a node's members carrying out their duties. A hook that fails now keeps failing.
+pub(crate) fn complete_duties(state: &State, node: &NodeId, report: &mut NodeReport) {
+    for (slot, claim) in state.claims_on_node(node) {
+        let Some(record) = state.primaries.get(&slot.service) else { continue };
+        let instance = report.slots.get_mut(slot).and_then(|slot| slot.instance.as_mut());
+        let Some(instance) = instance.filter(|it| it.phase == InstancePhase::Running) else { continue };
+        let Some(duty) = state.find_duty(slot, claim, instance.restarts) else { continue };
+        let earlier = instance.member_report();
+        let is_answered = |it: &MemberReport| {
+            !it.precedes(record.round, duty)
+                && (it.data.is_some() || it.error.is_some() || duty == MemberDuty::Follow)
+        };
+        if earlier.as_ref().is_some_and(is_answered) {
+            continue;
+        }
+        let answer = MemberReport {
+            progress: DutyProgress::Done,
+            data: Some(forecast_data(record, duty, earlier.as_ref())),
+            ..MemberReport::pending(record.round, duty)
+        };
+        instance.unenforced.retain(|note| !note.starts_with(MEMBER_NOTE));
+        instance.unenforced.push(answer.to_note());
+    }
+}
+
+fn forecast_data(record: &PrimaryRecord, duty: MemberDuty, earlier: Option<&MemberReport>) -> MemberData {
+    let caught_up = MemberData::At(LogPosition { term: record.term, offset: 0 });
+    match earlier.map(|report| report.data) {
+        _ if duty != MemberDuty::Position => caught_up,
+        _ if !record.has_served => MemberData::Empty,
+        // A primary that stops cleanly sends its last writes to all replicas.
+        Some(Some(MemberData::At(at))) if !record.has_failed && at.term == record.term => caught_up,
+        Some(data) => data.unwrap_or(MemberData::Unknown),
+        None => caught_up,
+    }
+}
+
+/// Describes a step as an action and its reason.
+pub(crate) fn describe_step(
+    state: &State,
+    name: &ServiceName,
+    step: &PrimaryStep,
+) -> Option<(String, Option<String>)> {
+    let (what, why) = match step {
+        PrimaryStep::Choose(candidate) => {
+            let node = &state.slots.get(&candidate.slot)?.claims.first()?.node;
+            let loss = if candidate.may_lose { ", and the writes that it lacks are lost" } else { "" };
+            (
+                format!("{} on {node} will probably become the primary{loss}", candidate.slot),
+                &candidate.because,
+            )
+        }
+        PrimaryStep::Retire(_, why) => {
+            let holder = state.primaries.get(name)?.holder.as_ref()?;
+            (format!("{} stops on {}", holder.slot, holder.node), why)
+        }
+        PrimaryStep::Decline(why) => (format!("{name} is not switched over"), why),
+        PrimaryStep::Rebuild(slot, why) => (format!("{slot} is rebuilt from the primary"), why),
+        PrimaryStep::Complete(_) | PrimaryStep::Settle => return None,
+    };
+    Some((what, Some(why.clone())))
+}
+
+/// What the loss of this member means for its service, given State and reports at the end of a forecast.
+pub(crate) fn find_member_fate(
+    now: &State,
+    observed: &Observed,
+    end: &State,
+    forecast: &Observed,
+    slot: &SlotId,
+) -> Option<MemberFate> {
+    let is_alive =
+        |state: &State, node: &NodeId| state.nodes.get(node).is_some_and(|record| !record.is_lost());
+    let before = MemberSet::read(now, observed, &slot.service, |node| is_alive(now, node))?;
+    let after = MemberSet::read(end, forecast, &slot.service, |node| is_alive(end, node))?;
+    let Some(primary) = after.record.serving() else {
+        return Some(MemberFate::NoPrimary { because: after.elect().err().unwrap_or_default() });
+    };
+    // The forecast assumes that every start succeeds, but a member that is still being copied confirms nothing.
+    let rule = after.record.rule();
+    let ready =
+        before.within(rule).filter(|it| it.is_ready && it.node.is_some_and(|node| is_alive(end, node)));
+    Some(if ready.count() <= rule.sync as usize {
+        MemberFate::WritesWait
+    } else if before.holder().is_some_and(|holder| holder.slot == *slot) {
+        MemberFate::Succeeded {
+            by: primary.slot.to_string(),
+            node: primary.node.clone(),
+            may_lose: rule.sync == 0,
+        }
+    } else {
+        MemberFate::Spared
+    })
+}
