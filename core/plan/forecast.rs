@@ -23,9 +23,7 @@ pub(super) fn complete_all_work(state: &State, applied: Option<&State>, observed
     {
         None => state.nodes.keys().collect(),
         Some(earlier) => {
-            let changed =
-                state.slots.changed_keys(&earlier.slots).chain(state.data.changed_keys(&earlier.data));
-            let slots = changed.filter_map(|slot| state.slots.get(slot));
+            let slots = list_slots_with_work(state, earlier).filter_map(|slot| state.slots.get(slot));
             let running = state.operations.values().filter(|operation| operation.ended.is_none());
             let working = running.filter_map(|operation| match &operation.kind {
                 OperationKind::Migration(migration) => migration.active_copy().map(|(node, _)| node),
@@ -46,6 +44,19 @@ pub(super) fn complete_all_work(state: &State, applied: Option<&State>, observed
             complete_node_work(state, node, &mut received.report);
         }
     }
+}
+
+/// The slots whose nodes may have something new to do since an earlier State.
+pub(super) fn list_slots_with_work<'a>(
+    state: &'a State,
+    earlier: &'a State,
+) -> impl Iterator<Item = &'a SlotId> {
+    let members = state.primaries.changed_keys(&earlier.primaries).flat_map(|name| state.claims_of(name));
+    state
+        .slots
+        .changed_keys(&earlier.slots)
+        .chain(state.data.changed_keys(&earlier.data))
+        .chain(members.map(|(slot, _)| slot))
 }
 
 /// Simulates the preparation of pending state folders. A preparation that fails now keeps failing.
@@ -210,10 +221,17 @@ pub(super) fn complete_node_work(state: &State, node: &NodeId, report: &mut Node
             {
                 continue;
             }
-            None => SlotReport { highest_token: claim.token, instance: Some(running_instance(slot, claim)) },
+            None => {
+                // A member that is still starting keeps the answer that it has given.
+                let notes = reported.and_then(|it| it.instance.as_ref()).map(|it| it.unenforced.clone());
+                let instance =
+                    InstanceReport { unenforced: notes.unwrap_or_default(), ..running_instance(slot, claim) };
+                SlotReport { highest_token: claim.token, instance: Some(instance) }
+            }
         };
         report.slots.insert(slot.clone(), next);
     }
+    crate::primaries::forecast::complete_duties(state, node, report);
     for (id, operation) in state.operations.iter().filter(|(_, operation)| operation.ended.is_none()) {
         match &operation.kind {
             OperationKind::Migration(migration) => {

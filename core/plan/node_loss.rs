@@ -10,16 +10,17 @@ use quorate_model::observation::{NodeVerdict, Observed, Verdicts};
 use quorate_model::units::WallMs;
 use quorate_state::command::{Actor, Command};
 use quorate_state::plan_report::{
-    DataFate, FailoverTrigger, LostInstance, NOT_FORESEEN, NodeLoss, Plan, Subject, WaitCause,
+    DataFate, FailoverTrigger, LostInstance, MemberFate, NOT_FORESEEN, NodeLoss, Plan, Subject, WaitCause,
 };
 use quorate_state::{Claim, NodeRecord, Rejection, State, slot_range};
 
 use super::Planner;
 use super::evidence::{explain_useless_silence, silence_wait};
 use super::fencing::has_tools_for;
-use super::forecast::{as_leader, complete_node_work, complete_preparations};
+use super::forecast::{as_leader, complete_node_work, complete_preparations, list_slots_with_work};
 use super::preview::apply_commands;
 use super::preview_data::ReportedFolders;
+use super::primaries::forecast::find_member_fate;
 use super::relations::stop_order::has_broken_relation;
 
 /// Enough rounds for each priority to preempt the next lower one.
@@ -99,7 +100,7 @@ impl Planner {
                 carry_out(&mut after, &mut forecast, &plan.commands);
             }
         }
-        let instances = list_instances(state, observed, &after, &plan, nodes, &stopped);
+        let instances = list_instances(state, observed, &after, &forecast, &plan, nodes, &stopped);
         NodeLoss { instances, ..NodeLoss::default() }
     }
 }
@@ -265,8 +266,7 @@ fn carry_out(state: &mut State, forecast: &mut Observed, commands: &[Command]) {
     apply_commands(state, &Actor::Planner, WallMs(0), commands);
     forecast.raft.applied = state.revision;
     complete_preparations(state, Some(&before), forecast);
-    let changed = state.slots.changed_keys(&before.slots).chain(state.data.changed_keys(&before.data));
-    let changed = changed.filter_map(|slot| state.slots.get(slot));
+    let changed = list_slots_with_work(state, &before).filter_map(|slot| state.slots.get(slot));
     let nodes: BTreeSet<&NodeId> = changed.flat_map(|slot| &slot.claims).map(|claim| &claim.node).collect();
     for node in nodes.into_iter().filter(|node| state.nodes.get(node).is_some_and(|record| !record.is_lost()))
     {
@@ -312,6 +312,7 @@ fn list_instances(
     now: &State,
     observed: &Observed,
     end: &State,
+    forecast: &Observed,
     plan: &Plan,
     nodes: &BTreeSet<NodeId>,
     stopped: &BTreeMap<SlotId, FailoverTrigger>,
@@ -339,7 +340,10 @@ fn list_instances(
                 };
             // The data move with the instance if a migration had finished its copy, or if the instance is preempted.
             let keeps_data = data.is_none() && to.is_some() && now.data_home(slot).is_some();
-            let leaves_data = spec.state_dir.is_some() && !keeps_data;
+            let member = find_member_fate(now, observed, end, forecast, slot);
+            let leaves_data = spec.state_dir.is_some()
+                && !keeps_data
+                && matches!(member, None | Some(MemberFate::Succeeded { may_lose: true, .. }));
             Some((
                 spec.priority,
                 LostInstance {
@@ -349,6 +353,7 @@ fn list_instances(
                     after: *after,
                     leaves_data,
                     is_untried: is_untried(now, observed, slot),
+                    member,
                     data,
                 },
             ))

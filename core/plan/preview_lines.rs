@@ -1,7 +1,7 @@
 //! Describes the planner's commands as the lines of a preview.
 
 use quorate_model::evidence::Evidence;
-use quorate_state::command::{Command, OperationStep, RebalanceStep, RunVerdict};
+use quorate_state::command::{Command, OperationStep, PrimaryChange, RebalanceStep, RunVerdict};
 use quorate_state::event::describe_placement;
 use quorate_state::{OperationKind, State};
 
@@ -32,6 +32,9 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
         Command::Fence { node, reason } => explained(format!("fencing of {node} will begin"), reason),
         Command::Advance { operation, step, .. } => {
             describe_step(&state.operations.get(operation)?.kind, step)
+        }
+        Command::ChangePrimary(name, PrimaryChange::Step(_, step)) => {
+            crate::primaries::forecast::describe_step(state, name, step)
         }
         Command::Rebalance(RebalanceStep::Skip(name, because)) => {
             explained(format!("{name} is not rebalanced"), because)
@@ -78,6 +81,7 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
         | Command::SetGroupRules { .. }
         | Command::SteerJob(..)
         | Command::ChangeHold(..)
+        | Command::ChangePrimary(..)
         | Command::Rebalance(_)
         | Command::AdvanceRun(_)
         | Command::SetGroupLimits(..)
