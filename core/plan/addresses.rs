@@ -2,6 +2,7 @@
 
 use quorate_model::address::HostNetworks;
 use quorate_model::ids::{NodeId, ServiceName, SlotId, Version};
+use quorate_model::observation::InstancePhase;
 use quorate_model::spec::ServiceSpec;
 use quorate_state::State;
 use quorate_state::plan_report::WaitCause;
@@ -20,6 +21,19 @@ pub(super) fn holds_address(state: &State, slot: &SlotId) -> bool {
 /// Explains why clients could not reach the service through its addresses on this node. One of several instances needs only
 /// a node on which the address holder could join it.
 pub(super) fn explain_unfit_node(ctx: &PlanContext<'_>, spec: &ServiceSpec, node: &NodeId) -> Option<String> {
+    explain_unfit_network(ctx, spec, node).or_else(|| {
+        let owner = spec.extras.address_of.as_ref().filter(|owner| !is_serving_on(ctx, owner, node))?;
+        let wanted = if ctx.state.primaries.contains_key(owner) { "primary" } else { "healthy instance" };
+        Some(format!("no {wanted} of {owner} runs there"))
+    })
+}
+
+/// The part of [`explain_unfit_node`] that does not depend on what runs on the node.
+pub(super) fn explain_unfit_network(
+    ctx: &PlanContext<'_>,
+    spec: &ServiceSpec,
+    node: &NodeId,
+) -> Option<String> {
     if spec.extras.addresses.is_empty() {
         return None;
     }
@@ -42,8 +56,7 @@ pub(super) fn explain_unfit_node(ctx: &PlanContext<'_>, spec: &ServiceSpec, node
             Err(why) => return Some(why),
         }
     }
-    let owner = spec.extras.address_of.as_ref().filter(|owner| !is_serving_on(ctx, owner, node))?;
-    Some(format!("no healthy instance of {owner} runs there"))
+    None
 }
 
 fn is_serving_on(ctx: &PlanContext<'_>, service: &ServiceName, node: &NodeId) -> bool {
@@ -51,10 +64,11 @@ fn is_serving_on(ctx: &PlanContext<'_>, service: &ServiceName, node: &NodeId) ->
     let has_address = |version| {
         ctx.service_record(service).is_some_and(|it| !it.spec_of(version).extras.addresses.is_empty())
     };
+    let has_primary = ctx.state.primaries.contains_key(service);
     ctx.state.claims_on_node(node).any(|(slot, claim)| {
         slot.service == *service
             && has_address(claim.version)
-            && ctx.is_healthy(slot, claim)
+            && (if has_primary { ctx.state.is_primary(slot, claim) } else { ctx.is_healthy(slot, claim) })
             && !ctx.is_stopping(slot, claim)
     })
 }
@@ -110,8 +124,21 @@ pub(super) fn move_stranded_addresses(ctx: &mut PlanContext<'_>) {
         let Some(why) = explain_unfit_node(ctx, service.spec_of(claim.version), node) else { continue };
         let elsewhere =
             PlacementRequest { excluded_node: Some(node), ..PlacementRequest::anywhere(slot, &service.spec) };
-        if choose_node(ctx, &elsewhere).is_ok() && explain_configured_address(ctx, &service.spec).is_none() {
+        let can_move =
+            choose_node(ctx, &elsewhere).is_ok() && explain_configured_address(ctx, &service.spec).is_none();
+        if can_move || leads_to_replica(ctx, &service.spec, node) {
             stop_in_order(ctx, slot, claim, format!("the address has to leave {node}: {why}"));
         }
     }
+}
+
+/// True if clients of the address would reach a replica. Until then the address stays during an election, because a client
+/// tries again sooner after a refused connection than after an unanswered one.
+fn leads_to_replica(ctx: &PlanContext<'_>, holder: &ServiceSpec, node: &NodeId) -> bool {
+    let owner = holder.extras.address_of.iter().filter(|owner| ctx.state.primaries.contains_key(*owner));
+    owner.flat_map(|owner| ctx.state.claims_of(owner)).any(|(slot, claim)| {
+        claim.node == *node
+            && ctx.state.role_of(slot, claim).is_none()
+            && ctx.reported_instance(slot, claim).is_some_and(|it| it.phase == InstancePhase::Running)
+    })
 }

@@ -186,6 +186,7 @@ fn move_claim(
 /// leaving, and that the service has other instances. The caller has checked their health.
 fn may_pause(ctx: &PlanContext<'_>, node: &NodeId, slot: &SlotId) -> bool {
     ctx.node_record(node).is_some_and(|record| !record.leaving)
+        && crate::primaries::is_dispensable(ctx, slot)
         && ctx.service_record(&slot.service).is_some_and(|service| service.wanted_count() > 1)
 }
 

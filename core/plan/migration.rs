@@ -484,6 +484,7 @@ fn explain_rollback(
     let instance = ctx.reported_instance(migration.slot(), claim)?;
     explain_failed_start(instance, migration.service.spec_of(claim.version))
         .map(|why| format!("{} on {target} {why}", migration.slot()))
+        .or_else(|| crate::primaries::explain_failed_member(ctx, migration.slot(), claim))
 }
 
 /// Why a freshly started instance has failed, if it has.

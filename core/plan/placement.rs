@@ -131,6 +131,7 @@ fn look_up_best<'a>(
     let spec = &*ctx.service_record(&request.slot.service)?.spec;
     if ctx.is_full_pass()
         || spec.holds_addresses()
+        || spec.has_primary()
         || request.has_conditions()
         || !std::ptr::eq(spec, request.spec)
     {
@@ -241,7 +242,10 @@ impl<'r, 'a> NodeRater<'r, 'a> {
             return Err(Refusal::Witness);
         }
         let (_, received) = self.ctx.check_usable(node)?;
-        if (record.cordoned || record.leaving) && !request.ignores_cordon && !request.spec.is_on_every_node()
+        if (record.cordoned || record.leaving)
+            && !request.ignores_cordon
+            && (request.excluded_node.is_some() || !self.ctx.state.is_member_needed_on(request.slot, node))
+            && !request.spec.is_on_every_node()
         {
             return Err(Refusal::Cordoned);
         }
@@ -288,8 +292,10 @@ impl<'r, 'a> NodeRater<'r, 'a> {
     /// Scores an eligible node, or explains why the slot does not fit beside the node's reservations.
     pub fn rate_node(&self, node: &'a NodeId, record: &NodeRecord) -> Result<Score<'a>, Refusal> {
         let PlacementRequest { slot, spec, .. } = *self.request;
-        if spec.placement.spread == Spread::Require
-            && let Some(ordinal) = self.siblings.find_other_on(node, slot.ordinal)
+        let find_resident =
+            || spec.has_primary().then(|| crate::primaries::find_resident(self.ctx.state, slot, node))?;
+        if (spec.placement.spread == Spread::Require || spec.has_primary())
+            && let Some(ordinal) = self.siblings.find_other_on(node, slot.ordinal).or_else(find_resident)
         {
             return Err(Refusal::Spread(SlotId { service: slot.service.clone(), ordinal }));
         }
@@ -336,7 +342,7 @@ pub(super) fn find_cell_obstacle(spec: &ServiceSpec) -> Option<CellObstacle> {
         Some(CellObstacle::Assets)
     } else if spec.has_ports_to_resolve() {
         Some(CellObstacle::Ports)
-    } else if spec.extras.hooks != Default::default() {
+    } else if spec.extras.hooks != Default::default() || spec.has_primary() {
         Some(CellObstacle::Hooks)
     } else if spec.extras.withdraws {
         Some(CellObstacle::Withdrawal)
@@ -358,7 +364,7 @@ fn check_fits_cell(spec: &ServiceSpec, cell: &NodeId) -> Result<(), Refusal> {
         Some(CellObstacle::Companion) => "nothing with placement.with".to_owned(),
         Some(CellObstacle::Ports) => "nothing with named or automatic ports".to_owned(),
         Some(CellObstacle::Withdrawal) => "nothing with health.on_failure: withdraw".to_owned(),
-        Some(CellObstacle::Hooks) => "nothing with before_start or after_stop".to_owned(),
+        Some(CellObstacle::Hooks) => "nothing with primary, before_start or after_stop".to_owned(),
         Some(CellObstacle::Ends) => "no work that ends".to_owned(),
         Some(CellObstacle::Assets) => "nothing with an artifact or configuration".to_owned(),
     };

@@ -121,6 +121,10 @@ fn drive_rollout(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, ahead:
         if report_unhealthy_slots(ctx, id, record, service) {
             return;
         }
+        if crate::primaries::lacks_primary(ctx, service) {
+            let detail = format!("{name} has no primary yet; see quorate why {name}");
+            return ctx.report_waiting(subject, WaitCause::Other { detail }, None);
+        }
         return match unproven.iter().any(|(_, left)| left.is_some()) {
             true => report_unproven(ctx, rollout, &unproven),
             false => ctx.advance_operation(id, operation, OperationStep::Finish),
@@ -207,6 +211,7 @@ fn drive_canaries(
                 canaries.binary_search(slot).is_ok(),
                 ctx.is_wanted(slot),
                 !is_failing(ctx, slot, claim),
+                ctx.state.is_primary(slot, claim),
                 Reverse(slot.ordinal),
             )
         });
@@ -337,14 +342,14 @@ fn list_unproven(ctx: &PlanContext<'_>, rollout: &RunningRollout<'_>) -> Vec<Unp
     unproven.take(rollout.policy.parallel as usize).collect()
 }
 
-/// Claims of older versions, unhealthy ones first.
+/// Claims of older versions, unhealthy ones first and a primary last.
 fn outdated_claims<'a>(ctx: &PlanContext<'a>, rollout: &RunningRollout<'_>) -> Vec<(&'a SlotId, &'a Claim)> {
     let mut old: Vec<(&SlotId, &Claim)> = ctx
         .slots_of(&rollout.record.service)
         .flat_map(|(slot, record)| record.claims.iter().map(move |claim| (slot, claim)))
         .filter(|(_, claim)| claim.version < rollout.record.version)
         .collect();
-    old.sort_by_cached_key(|(slot, claim)| ctx.is_healthy(slot, claim));
+    old.sort_by_cached_key(|(slot, claim)| (ctx.state.is_primary(slot, claim), ctx.is_healthy(slot, claim)));
     old
 }
 
@@ -403,6 +408,8 @@ fn replace_claim(ctx: &mut PlanContext<'_>, rollout: &RunningRollout<'_>, slot: 
     }
     let minimum = ctx
         .check_healthy_minimum(slot, rollout.policy.parallel)
+        // A replica that cannot follow serves nobody, and the new version may be its repair.
+        .or_else(|why| crate::primaries::find_follow_error(ctx, slot, claim).map(drop).ok_or(why))
         .and_then(|()| check_spare(ctx, slot))
         .map_err(|detail| WaitCause::Throttled { detail });
     match minimum.and_then(|()| stop_dependants(ctx, slot, claim).map_or(Ok(()), Err)) {

@@ -125,6 +125,9 @@ pub(super) fn explain_dead_version(
         let new = |claim: &&Claim| claim.version == rollout.version && claim.stop.is_none();
         ctx.slot_claims(&slot).iter().filter(new).find_map(|claim| {
             let instance = ctx.reported_instance(&slot, claim).filter(|_| !ctx.is_lost(&claim.node))?;
+            if let Some(why) = crate::primaries::explain_failed_member(ctx, &slot, claim) {
+                return Some(why);
+            }
             if ctx.is_healthy(&slot, claim) {
                 // An instance that exits now and then would otherwise restart its `healthy_for` period forever.
                 let end = instance.last_exit.as_ref().filter(|end| !end.was_ended_by_host())?;

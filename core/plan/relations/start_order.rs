@@ -51,6 +51,7 @@ fn explain_unready(
             && ctx.is_staying(slot, claim)
             && ctx.is_healthy(slot, claim)
             && ctx.is_available(slot)
+            && (!other.spec.has_primary() || node.is_some() || ctx.state.is_primary(slot, claim))
             && !(is_needed && ctx.migration_since_switchover(slot).is_some())
     };
     if !awaits_end && ctx.state.claims_of(name).any(serves) {
@@ -70,6 +71,8 @@ fn explain_unready(
         "is about to stop".to_owned()
     } else if ctx.moving_slot_of(name).is_some() {
         "is moving".to_owned()
+    } else if other.spec.has_primary() && node.is_none() {
+        "has no healthy primary".to_owned()
     } else {
         node.map_or_else(|| "has no healthy instance".to_owned(), |node| format!("is not healthy on {node}"))
     };
