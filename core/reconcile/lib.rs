@@ -4,6 +4,7 @@
 
 pub mod cell;
 mod data;
+mod members;
 mod operations;
 mod slots;
 #[cfg(test)]

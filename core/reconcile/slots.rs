@@ -28,6 +28,7 @@ use quorate_model::lease::Lease;
 use quorate_model::observation::{
     ExitKind, ExitReason, Health, InstancePhase, InstanceReport, NodeReport, SlotReport,
 };
+use quorate_model::primary::MemberOrder;
 use quorate_model::spec::{MaxLoss, ServiceSpec};
 use quorate_model::units::{BootMs, Millis};
 use quorate_state::{
@@ -62,6 +63,8 @@ pub(super) fn stops_and_starts(
             effects.stops.push(Effect::Stop(stop));
         } else if let Some(start) = local_slot.needed_start() {
             effects.starts.push(Effect::Start(start));
+        } else if let Some(order) = local_slot.needed_order() {
+            effects.starts.push(Effect::OrderMember(order));
         }
     }
     effects
@@ -243,7 +246,8 @@ impl LocalSlot<'_> {
                 {
                     return None;
                 }
-                if self.state.is_held(&self.slot.service) {
+                // The role belongs to one run. The leader ends the claim, and the member returns as a replica.
+                if self.state.is_held(&self.slot.service) || self.state.role_of(self.slot, claim).is_some() {
                     return None;
                 }
                 let crashed = find_due_restart(instance, spec)?;
@@ -258,6 +262,9 @@ impl LocalSlot<'_> {
             Some(_) | None => 0,
         };
         let mut spec_to_run = attempt_spec.map_or_else(|| spec.clone(), Arc::new);
+        if let Some(record) = self.state.primaries.get(&self.slot.service) {
+            spec_to_run = Arc::new(spec_to_run.with_variables(record.list_variables(self.slot)));
+        }
         if spec.has_ports_to_resolve() {
             spec_to_run = Arc::new(spec_to_run.with_ports(self.state.ports_of(self.slot, claim.token)));
         }
@@ -277,6 +284,16 @@ impl LocalSlot<'_> {
             state_from: self.staged_state(claim, spec).filter(|_| takes_copy),
             keeps_disk: self.should_keep_disk(claim),
         })
+    }
+
+    /// The order that is due, if the slot is a member of a service with a primary.
+    fn needed_order(&self) -> Option<MemberOrder> {
+        let instance = self.instance().filter(|_| self.state.primaries.contains_key(&self.slot.service))?;
+        let claims = claims_here(self.state, self.own, self.slot);
+        let claim = claims
+            .into_iter()
+            .find(|claim| claim.token == instance.id.token && self.may_start_claim(claim))?;
+        crate::members::find_order(self.state, claim, instance)
     }
 
     /// The spec to start under a job's claim, if any. Each claim starts once, however the run ends: another attempt

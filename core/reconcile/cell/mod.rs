@@ -316,6 +316,7 @@ impl ParentLink {
                 Effect::RenewLease { .. }
                 | Effect::CancelTransfer { .. }
                 | Effect::Fence(_)
+                | Effect::OrderMember(_)
                 | Effect::PrepareData(_) => continue,
             };
             let record = cell.delegated.get(&slot);
