@@ -14,12 +14,14 @@ use quorate_host::layout::DataLayout;
 use quorate_model::effect::StartInstance;
 use quorate_model::ids::{NodeId, OperationId, SlotId, Token};
 use quorate_model::observation::ExitReason;
+use quorate_model::primary::MemberData;
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::guard_log::GuardLog;
 use crate::instance_cgroup::InstanceCgroup;
 use crate::launch::{PreparedLaunch, launch_process, prepare_launch};
 use crate::left_data::{put_aside, take_up};
+use crate::member_call::{CallFailure, HookCall};
 use crate::records::{SlotHistory, SlotStore};
 use crate::removal::FolderRemover;
 
@@ -59,6 +61,8 @@ pub enum JobResult {
     NotPrepared(String),
     /// A launch finished, with the id of the main process or the reason for the failure.
     Launched(Result<u32, String>),
+    /// A member's hook has ended.
+    Called(Result<Option<MemberData>, CallFailure>),
 }
 
 /// A process to be started.
@@ -151,6 +155,21 @@ impl BackgroundIo {
         };
         let thread = thread::Builder::new().name("guard-start".to_owned()).stack_size(256 * 1024);
         thread.spawn(work).map(drop).context("cannot start a thread")
+    }
+
+    /// Calls a member's hook on its own thread. Closing the returned pipe kills the hook.
+    pub fn start_hook_call(&self, ticket: u64, call: HookCall) -> anyhow::Result<std::io::PipeWriter> {
+        let layout = self.layout.clone();
+        let result_sender = self.result_sender.clone();
+        let waker = self.wake_event.try_clone()?;
+        let (reader, keep_alive) = std::io::pipe()?;
+        let work = move || {
+            if result_sender.send((ticket, JobResult::Called(call.run(&layout, &reader)))).is_ok() {
+                let _ = rustix::io::write(&waker, &1_u64.to_ne_bytes());
+            }
+        };
+        let thread = thread::Builder::new().name("guard-hook".to_owned()).stack_size(256 * 1024);
+        thread.spawn(work).map(|_| keep_alive).context("cannot start a thread")
     }
 
     /// Queues a job for the disk thread.

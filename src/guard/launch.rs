@@ -1,12 +1,13 @@
 //! Starts one native process, with its folders, account, environment, control group and session. Errors name the spec
 //! field at fault. Does not decide whether the process may start.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::fchown;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, anyhow, bail};
 use quorate_host::closed_folders::{describe_opening, find_closed_folder};
@@ -45,7 +46,7 @@ enum LaunchStep {
 /// The result of the lookups that precede a launch.
 #[derive(Debug)]
 pub struct PreparedLaunch {
-    account: Account,
+    pub account: Account,
     /// True if the account differs from the guard's.
     switches_account: bool,
 }
@@ -71,7 +72,7 @@ pub fn prepare_launch(
     Ok(prepared)
 }
 
-fn look_up_account(start: &StartInstance) -> anyhow::Result<PreparedLaunch> {
+pub fn look_up_account(start: &StartInstance) -> anyhow::Result<PreparedLaunch> {
     let own = Account::current().context("cannot look up the node's account")?;
     let account = match start.spec.workload.host_user() {
         None => own.clone(),
@@ -133,10 +134,11 @@ pub fn launch_process(
     let Workload::Process(workload) = &start.spec.workload else {
         bail!("{}: is not a native process", start.id)
     };
-    let PreparedLaunch { account, switches_account: switch } = match prepared {
+    let prepared = match prepared {
         Some(prepared) => &**prepared,
         None => &look_up_account(start)?,
     };
+    let account = &prepared.account;
     let (output, pipe) = match open_output(layout, log, launch, account)? {
         RunOutput::Pipe(output) => (output.pipe.try_clone()?, Some(output)),
         RunOutput::Log(file) => (file, None),
@@ -150,47 +152,68 @@ pub fn launch_process(
         Some(name) => prepare_launcher(layout.root(), name, &mut environment)?,
         None => Command::new(program),
     };
-    command
-        .args(&words[1..])
-        .env_clear()
-        .envs(&environment)
-        .stdin(Stdio::null())
-        .stdout(output.try_clone()?)
-        .stderr(output);
-    let folder = match &workload.working_dir {
-        Some(folder) => PathBuf::from(folder),
-        None => layout.instance_dir(&start.id.slot),
-    };
-    let procs_files = group
-        .as_ref()
-        .map(InstanceCgroup::open_procs_files)
-        .transpose()
-        .context("cannot enter the control group")?
-        .unwrap_or_default();
-    let (progress, progress_writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
-    install_child_setup(
-        &mut command,
-        procs_files,
-        switch.then(|| account.clone()),
-        &folder,
-        File::from(progress_writer),
-    )?;
-    let spawned = command.spawn();
-    drop(command);
-    let mut steps = [0_u8; 16];
-    let reached =
-        rustix::io::read(&progress, &mut steps).ok().and_then(|count| steps[..count].last().copied());
-    match spawned {
-        // The guard's loop reaps the child. Dropping the handle neither waits nor kills.
-        Ok(child) => Ok((child.id(), pipe)),
-        Err(error) if reached == Some(LaunchStep::Program as u8) => {
-            let search_path = environment.get("PATH").map_or("", String::as_str);
-            let attempt = ProgramStart { program, folder: &folder, search_path, account };
-            Err(anyhow!("{command_key}: {}", explain_program_error(&attempt, &error)))
-        }
-        Err(error) => {
-            let key = if workload.working_dir.is_some() { "spec.working_dir" } else { "spec.user" };
-            Err(explain_launch_error(reached, &error, (key, &folder), account))
+    command.args(&words[1..]).stdout(output.try_clone()?).stderr(output);
+    let main = InstanceProgram { key: command_key, program, command, environment };
+    // The guard's loop reaps the child. Dropping the handle neither waits nor kills.
+    Ok((main.spawn(layout, start, group.as_ref(), prepared)?.id(), pipe))
+}
+
+/// A program that is to run as a part of an instance.
+pub struct InstanceProgram<'a> {
+    /// The key of the service file that names the program.
+    pub key: &'a str,
+    pub program: &'a str,
+    /// The command, with its arguments and output.
+    pub command: Command,
+    pub environment: BTreeMap<String, String>,
+}
+
+impl InstanceProgram<'_> {
+    /// Starts the program in the instance's control group and folder, under its account.
+    pub fn spawn(
+        self,
+        layout: &DataLayout,
+        start: &StartInstance,
+        group: Option<&InstanceCgroup>,
+        prepared: &PreparedLaunch,
+    ) -> anyhow::Result<Child> {
+        let Self { key: command_key, program, mut command, environment } = self;
+        let PreparedLaunch { account, switches_account: switch } = prepared;
+        command.env_clear().envs(&environment).stdin(Stdio::null());
+        let working_dir = start.spec.workload.working_dir();
+        let folder = match working_dir {
+            Some(folder) => PathBuf::from(folder),
+            None => layout.instance_dir(&start.id.slot),
+        };
+        let procs_files = group
+            .map(InstanceCgroup::open_procs_files)
+            .transpose()
+            .context("cannot enter the control group")?
+            .unwrap_or_default();
+        let (progress, progress_writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
+        install_child_setup(
+            &mut command,
+            procs_files,
+            switch.then(|| account.clone()),
+            &folder,
+            File::from(progress_writer),
+        )?;
+        let spawned = command.spawn();
+        drop(command);
+        let mut steps = [0_u8; 16];
+        let reached =
+            rustix::io::read(&progress, &mut steps).ok().and_then(|count| steps[..count].last().copied());
+        match spawned {
+            Ok(child) => Ok(child),
+            Err(error) if reached == Some(LaunchStep::Program as u8) => {
+                let search_path = environment.get("PATH").map_or("", String::as_str);
+                let attempt = ProgramStart { program, folder: &folder, search_path, account };
+                Err(anyhow!("{command_key}: {}", explain_program_error(&attempt, &error)))
+            }
+            Err(error) => {
+                let key = if working_dir.is_some() { "spec.working_dir" } else { "spec.user" };
+                Err(explain_launch_error(reached, &error, (key, &folder), account))
+            }
         }
     }
 }

@@ -107,8 +107,19 @@ pub const END: u8 = b'e';
 
 /// Opens the bell for writing. Returns `None` if no log writer is reading it.
 fn open_bell(layout: &DataLayout) -> Option<File> {
-    let mut options = OpenOptions::new();
-    options.write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOFOLLOW).open(bell_path(layout)).ok()
+    open_for_writing(&bell_path(layout))
+}
+
+fn open_for_writing(pipe: &Path) -> Option<File> {
+    OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOFOLLOW).open(pipe).ok()
+}
+
+/// Opens the pipe of a running instance, to add lines to its log. Writes do not block.
+pub fn reopen_output_pipe(layout: &DataLayout, instance: &InstanceId, restart: u32) -> Option<File> {
+    let name = pipe_name(instance, restart);
+    [NEW_SUFFIX, ""]
+        .iter()
+        .find_map(|suffix| open_for_writing(&pipes_dir(layout).join(format!("{name}{suffix}"))))
 }
 
 /// True if a log writer is running.
