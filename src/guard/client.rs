@@ -21,6 +21,7 @@ use quorate_host::ticks::aligned_interval;
 use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::ids::{NodeId, SlotId};
 use quorate_model::observation::{ExecutorFact, GuardReport, SlotReport, Unavailable};
+use quorate_model::primary::MemberOrder;
 use quorate_model::units::{BootMs, Millis};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -249,6 +250,10 @@ impl Guard for GuardClient {
 
     fn report_engine_ended(&self, run: RunId, end: EngineRunEnd) -> BoxFuture<'_, Result<(), ExecutorError>> {
         self.expect_done(GuardRequest::EngineEnded { run, end }).boxed()
+    }
+
+    fn order_member(&self, order: MemberOrder) -> BoxFuture<'_, Result<(), ExecutorError>> {
+        self.expect_done(GuardRequest::OrderMember(order)).boxed()
     }
 
     fn stop_instance(&self, stop: StopInstance) -> BoxFuture<'_, Result<(), ExecutorError>> {

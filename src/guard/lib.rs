@@ -47,6 +47,8 @@ mod launch_errors;
 mod left_data;
 mod lifecycle;
 mod log_writer;
+mod member_call;
+mod members;
 mod output_pipe;
 mod protocol;
 mod records;

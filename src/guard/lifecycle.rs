@@ -58,6 +58,7 @@ impl Supervisor {
             self.slots.iter().filter(|(_, slot)| slot.run.is_some()).map(|(id, _)| id.clone()).collect();
         for id in ids {
             self.try_launch(&id, now);
+            self.advance_member(&id, now);
             self.advance_run(&id, now);
         }
         self.orphan_groups.retain(|group| {
@@ -90,6 +91,7 @@ impl Supervisor {
         }
         for run in self.list_runs() {
             wake_by(self.next_upkeep);
+            run.next_hook_call().into_iter().for_each(&mut wake_by);
             if run.exit.is_some() || run.engine_end.is_some() {
                 let report_pending = run.engine_end.is_none() && run.awaiting_exit_since.is_some();
                 let awaits_engine =
@@ -119,9 +121,9 @@ impl Supervisor {
     }
 
     /// Reaps all exited children, including adopted orphans. While a launch is in progress, reaps only known main
-    /// processes: a child whose `exec` failed must be left for the launching thread to wait for.
+    /// processes: a child whose `exec` failed must be left for the launching thread to wait for. So must a member's hook.
     fn reap_children(&mut self) {
-        if self.launch_count == 0 {
+        if self.launch_count == 0 && !self.list_runs().any(InstanceRun::is_calling_hook) {
             while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
                 let pid = pid.as_raw_nonzero().get().unsigned_abs();
                 let runs = self.slots.values_mut().filter_map(|slot| slot.run.as_mut());
@@ -224,6 +226,7 @@ impl Supervisor {
             run.went_on |= !run.has_engine() && run.record.ending.is_none();
             run.kill();
         } else if run.exit.is_some()
+            && !run.is_calling_hook()
             && !self.is_awaiting_exit_report(id, now)
             && !self.is_awaiting_output(id, now)
             && self.release_addresses(id)

@@ -97,6 +97,8 @@ pub enum GuardRequest {
     Hide(Vec<(SlotId, quorate_model::ids::Token)>),
     /// Include all hidden slots in reports again.
     Reveal,
+    /// Give a member of a service with a primary its next duty.
+    OrderMember(quorate_model::primary::MemberOrder),
 }
 
 /// What a guard sends to its node.

@@ -44,7 +44,10 @@ impl Supervisor {
                         health: Health::Unchecked,
                         health_detail: run.describe_hook(),
                         unenforced: match &record.start.spec.workload {
-                            Workload::Process(_) => cgroups.unenforced_limits(&limits),
+                            Workload::Process(_) => {
+                                let answer = run.member.iter().map(|work| work.report.to_note());
+                                cgroups.unenforced_limits(&limits).into_iter().chain(answer).collect()
+                            }
                             Workload::Unit(_) => cgroups.unenforced_unit_limits(&limits),
                             // The engine reports these itself.
                             Workload::Container(_) | Workload::Machine(_) => Vec::new(),

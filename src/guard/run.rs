@@ -82,6 +82,8 @@ pub struct InstanceRun {
     pub next_start: Option<StartInstance>,
     /// Why the current step could not be launched, in a run that still has `after_stop` to run.
     pub launch_error: Option<String>,
+    /// The duty of a member of a service with a primary.
+    pub member: Option<Box<crate::members::MemberWork>>,
     /// The engine's report of how the run ended.
     pub engine_end: Option<EngineRunEnd>,
     /// True if other processes were still running after the main process exited by itself.
@@ -122,6 +124,7 @@ impl InstanceRun {
             leftovers_since: None,
             next_start: None,
             launch_error: None,
+            member: None,
             engine_end: None,
             awaiting_exit_since: None,
             awaiting_output_since: None,
@@ -313,7 +316,7 @@ impl InstanceRun {
     }
 }
 
-fn open_pidfd(pid: u32) -> Option<OwnedFd> {
+pub(super) fn open_pidfd(pid: u32) -> Option<OwnedFd> {
     let pid = Pid::from_raw(i32::try_from(pid).ok()?)?;
     pidfd_open(pid, PidfdFlags::NONBLOCK).ok()
 }

@@ -53,6 +53,10 @@ impl Supervisor {
     /// Continues the actions whose disk work or launch has finished.
     pub fn continue_actions(&mut self) {
         for (ticket, outcome) in self.background_io.take_results() {
+            if let JobResult::Called(answer) = outcome {
+                self.finish_hook_call(ticket, answer);
+                continue;
+            }
             if let JobResult::Launched(launched) = outcome {
                 self.finish_launch(ticket, launched);
                 continue;
@@ -113,7 +117,7 @@ impl Supervisor {
             JobResult::NotSaved(why) | JobResult::NotPrepared(why) => {
                 Err(ExecutorError::Failed(format!("{id}: {why}")))
             }
-            JobResult::Launched(_) => Ok(()),
+            JobResult::Called(_) | JobResult::Launched(_) => Ok(()),
         }
     }
 
@@ -129,7 +133,7 @@ impl Supervisor {
             JobResult::NotSaved(why) | JobResult::NotPrepared(why) => {
                 Err(self.record_start_failure(id, &start, &why))
             }
-            JobResult::Done(None) | JobResult::Launched(_) => {
+            JobResult::Done(None) | JobResult::Called(_) | JobResult::Launched(_) => {
                 Err(ExecutorError::Failed(format!("{id}: its folders were not made")))
             }
             JobResult::Done(Some(prepared)) => {

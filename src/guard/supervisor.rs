@@ -165,6 +165,9 @@ impl Supervisor {
             GuardRequest::Renew { number, valid_until, kill_margin } => {
                 self.renew_lease(HeldLease { renewal: number, valid_until, kill_margin })
             }
+            GuardRequest::OrderMember(order) => {
+                self.order_member(order).map_or_else(GuardReply::Refused, |()| GuardReply::Done)
+            }
             GuardRequest::Forget(slot) => {
                 self.forget_slot(&slot).map_or_else(GuardReply::Refused, |()| GuardReply::Done)
             }
