@@ -14,6 +14,7 @@ use quorate_host::ticks::aligned_interval;
 use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::ids::{InstanceId, NodeId, SlotId};
 use quorate_model::observation::{ExecutorFact, InstancePhase, InstanceReport, SlotReport, Unavailable};
+use quorate_model::primary::MemberOrder;
 use quorate_model::spec::{ExecutorKind, HealthCheck, RestartWhen, UnitSource, UnitWorkload, Workload};
 use quorate_model::units::{BootMs, Millis};
 use tokio::sync::watch;
@@ -135,6 +136,13 @@ impl Instances {
             outcome
         }
         .boxed()
+    }
+
+    /// Gives a member of a service with a primary its next duty. The answer appears in the inventory.
+    pub async fn order_member(&self, order: MemberOrder) -> Result<(), ExecutorError> {
+        let outcome = self.shared.guard.order_member(order).await;
+        self.shared.refresh_inventory().await;
+        outcome
     }
 
     /// Queries the guard again for the running instances.

@@ -10,6 +10,7 @@ use futures::stream::BoxStream;
 use quorate_model::effect::{StartInstance, StopInstance};
 use quorate_model::ids::{InstanceId, OperationId, SlotId, Token};
 use quorate_model::observation::{ExecutorFact, Health, InstanceUsage, SlotReport, Unavailable};
+use quorate_model::primary::MemberOrder;
 use quorate_model::spec::ExecutorKind;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -263,6 +264,8 @@ pub trait Guard: Send + Sync {
     fn report_engine_started(&self, run: RunId, pid: u32) -> BoxFuture<'_, Result<(), ExecutorError>>;
     /// Reports that the engine did not start a run, or that the run has ended.
     fn report_engine_ended(&self, run: RunId, end: EngineRunEnd) -> BoxFuture<'_, Result<(), ExecutorError>>;
+    /// Gives a member of a service with a primary its next duty.
+    fn order_member(&self, order: MemberOrder) -> BoxFuture<'_, Result<(), ExecutorError>>;
     /// Ends a slot's instance.
     fn stop_instance(&self, stop: StopInstance) -> BoxFuture<'_, Result<(), ExecutorError>>;
     /// Removes a slot's folders.

@@ -103,6 +103,7 @@ fn effect_key(effect: &Effect) -> String {
     match effect {
         Effect::Start(start) => format!("start {} {}", start.id, start.restart),
         Effect::Stop(stop) => format!("stop {} {}", stop.slot, stop.token),
+        Effect::OrderMember(order) => format!("order {}", order.id),
         Effect::RenewLease { number, .. } => format!("renew {number}"),
         Effect::DeleteFolder { slot } => format!("forget {slot}"),
         Effect::Fetch(fetch) => format!("fetch {} {}", fetch.operation, fetch.pass),
@@ -144,6 +145,7 @@ async fn execute_effect(context: &Arc<NodeContext>, effect: Effect) -> Result<()
             }
             instances()?.stop_instance(stop).await
         }
+        Effect::OrderMember(order) => instances()?.order_member(order).await,
         Effect::RenewLease { valid_until, .. } => {
             let margin = context.applied_state().cluster.settings.terms.kill_margin;
             local_work.guard.renew_lease(valid_until, Some(margin)).await
