@@ -88,10 +88,14 @@ pub(super) fn add_addresses(ctx: &ViewContext<'_>, row: &mut ServiceView, instan
             "degraded".clone_into(&mut row.verdict.word);
         }
     }
+    let has_primary =
+        ctx.state.primaries.contains_key(row.spec.extras.address_of.as_ref().unwrap_or(&row.name));
     why.because.extend(holder.map(|holder| {
-        format!("{holder} keeps the address beside one healthy instance; see quorate why {holder}")
+        let place = if has_primary { "the primary" } else { "one healthy instance" };
+        format!("{holder} keeps the address beside {place}; see quorate why {holder}")
     }));
     why.because.extend(row.spec.extras.address_of.iter().map(|owner| {
-        format!("{} holds the address of {owner}, and runs only beside a healthy instance of it", row.name)
+        let place = if has_primary { "its primary" } else { "a healthy instance of it" };
+        format!("{} holds the address of {owner}, and runs only beside {place}", row.name)
     }));
 }

@@ -47,8 +47,8 @@ pub struct ViewBuilder {
 /// The cached rows, and those of their inputs that the change tracker does not cover.
 #[derive(Debug, Clone, Default)]
 struct ViewRows {
-    /// The services with a floating address. Their rows depend on links and on other services, so every view builds them.
-    with_addresses: Vec<ServiceName>,
+    /// The services with a floating address or a primary. Their rows depend on more than their own slots.
+    always_built: Vec<ServiceName>,
     nodes: OrdMap<NodeId, Arc<NodeView>>,
     services: OrdMap<ServiceName, Arc<ServiceView>>,
     instances: OrdMap<String, Arc<InstanceView>>,
@@ -165,7 +165,7 @@ impl ViewBuilder {
             rows.update_slot(&ctx, slot);
             changes.services.insert(slot.service.clone());
         }
-        changes.services.extend(std::mem::take(&mut rows.with_addresses));
+        changes.services.extend(std::mem::take(&mut rows.always_built));
         changes.services.iter().for_each(|name| rows.update_service(&ctx, name, &quorum_status));
         let mut outdated = rows.take_outdated_nodes(&ctx, changes, &quorum_status);
         outdated.extend(rows.take_nodes_to_age(state, *aged_node_rows));
@@ -282,12 +282,15 @@ impl ViewRows {
             .get(name)
             .filter(|record| !record.is_job())
             .map(|record| services::service_view(ctx, name, record, &instances, &data, quorum_status));
-        if let Some(row) = row.as_mut().filter(|row| !row.spec.extras.addresses.is_empty()) {
+        if let Some(row) =
+            row.as_mut().filter(|row| row.spec.has_primary() || !row.spec.extras.addresses.is_empty())
+        {
+            crate::primaries::add_primary(ctx, row);
             let holder = name.address_holder().ok();
             let of_holder = holder.iter().flat_map(|holder| self.by_slot.range(slot_range(holder)));
             let all: Vec<_> = instances.iter().chain(of_holder.flat_map(|(_, rows)| rows)).collect();
             crate::addresses::add_addresses(ctx, row, &all);
-            self.with_addresses.push(name.clone());
+            self.always_built.push(name.clone());
         }
         self.totals.replace_service(self.services.get(name).map(AsRef::as_ref), row.as_ref());
         set_row(&mut self.services, ctx.input.previous.map(|view| &view.services), name.clone(), row);

@@ -306,6 +306,13 @@ fn service_state(service: &ServiceView, instances: &[&InstanceView]) -> ServiceS
         0 if finished == 0 && service.addresses.iter().any(|it| it.observed != (wanted > 0)) => {
             Some(format!("{name}: {}", service.verdict.sentence))
         }
+        0 if service
+            .primary
+            .as_ref()
+            .is_some_and(|it| !it.is_settled() || it.members.iter().any(|member| !member.ready)) =>
+        {
+            Some(format!("{name}: {}", service.verdict.sentence))
+        }
         0 => None,
         left => Some(format!("{name}: {} still to end", format_count(left, "instance", "instances"))),
     };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_model::evidence::Evidence;
 use quorate_model::ids::{Revision, SlotId};
-use quorate_model::observation::{Health, InstancePhase};
+use quorate_model::observation::{ExitKind, Health, InstancePhase, InstanceReport};
 use quorate_model::units::{Millis, WallMs};
 use quorate_state::plan_report::WaitCause;
 use quorate_state::{Claim, OperationKind, ServiceRecord, SlotRecord};
@@ -100,9 +100,15 @@ fn is_in_time(
     if claim.stop.is_some() {
         return revision_age(ctx, record.changed) <= longest;
     }
+    // A replica restarts at its own request in order to copy the data of the primary.
+    let is_first = |report: &InstanceReport| {
+        report.restarts == 0
+            || (service.spec.has_primary()
+                && report.last_exit.as_ref().is_some_and(|exit| exit.kind == ExitKind::Stopped))
+    };
     let starts = ctx.instance_report(slot, claim).is_none_or(|report| match report.phase {
-        InstancePhase::Starting => report.restarts == 0,
-        InstancePhase::Running => report.restarts == 0 && report.health == Health::Starting,
+        InstancePhase::Starting => is_first(report),
+        InstancePhase::Running => is_first(report) && report.health == Health::Starting,
         InstancePhase::Stopping
         | InstancePhase::Exited(_)
         | InstancePhase::StartFailed(_)
@@ -127,7 +133,7 @@ fn is_between(ctx: &ViewContext<'_>, slot: &SlotId, record: &SlotRecord, service
 }
 
 /// Estimates a revision's age from the oldest event at or after it. Without such an event the age is zero.
-fn revision_age(ctx: &ViewContext<'_>, revision: Revision) -> Millis {
+pub(super) fn revision_age(ctx: &ViewContext<'_>, revision: Revision) -> Millis {
     let later = ctx.state.events.iter().rev().take_while(|event| event.revision >= revision);
     let at: Option<WallMs> = later.last().map(|event| event.at);
     at.map_or(Millis(0), |at| ctx.wall_age(at))

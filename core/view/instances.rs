@@ -93,7 +93,7 @@ fn with_report(row: InstanceView, report: &InstanceReport) -> InstanceView {
         exit: exit.map(ended_runs::exit_view),
         usage: report.usage,
         armed: report.armed,
-        unenforced: report.unenforced.clone(),
+        unenforced: report.readable_notes().cloned().collect(),
         ..row
     }
 }
@@ -265,8 +265,8 @@ fn explain_instance(
     let checked = checked.filter(|report| !report.last_probe().is_empty());
     because.extend(checked.map(|report| format!("its health check: {}", report.last_probe())));
     because.push(format!("it was placed on {node} with token {}{operation}{placed}", claim.token));
-    let unenforced = report.map_or(&[][..], |report| &report.unenforced);
-    because.extend(unenforced.iter().map(|what| match what.strip_prefix(STATE_FOLDER_NOTE) {
+    let unenforced = report.into_iter().flat_map(InstanceReport::readable_notes);
+    because.extend(unenforced.map(|what| match what.strip_prefix(STATE_FOLDER_NOTE) {
         Some(trouble) => format!("ITS STATE FOLDER ON {node} {trouble}"),
         None if what.starts_with(quorate_model::address::ATTACH_NOTE) => what.clone(),
         None if what.starts_with(CONFIG_NOTE) => format!("{slot} {what}"),

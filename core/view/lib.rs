@@ -42,6 +42,7 @@ mod operation_model;
 mod operations;
 mod outlook;
 mod past;
+mod primaries;
 mod program_output;
 mod quorum_status;
 mod relations;
@@ -92,6 +93,7 @@ pub use model::{
 };
 pub use outlook::{LoadSample, LogProgressView, Outlook, OutlookQuery};
 pub use past::{HistoryStep, PastView, ViewDifference, compare_views, has_news};
+pub use primaries::{PrimaryPhase, PrimaryView, ServiceMemberView};
 pub use program_output::{EscapeFilter, OutputItem, OutputLine};
 pub use quorate_model::disk::{DiskCondition, DiskTrouble};
 use quorate_model::ids::NodeId;
@@ -106,7 +108,7 @@ use quorate_model::units::{BootMs, Millis, WallMs};
 use quorate_state::State;
 pub use quorate_state::event::Severity;
 pub use quorate_state::plan_report::{
-    DataFate, FailoverTrigger, LostInstance, NOT_FORESEEN, NodeLoss, WITHOUT_NEWEST_DATA,
+    DataFate, FailoverTrigger, LostInstance, MemberFate, NOT_FORESEEN, NodeLoss, WITHOUT_NEWEST_DATA,
 };
 pub use quorate_state::{RolloutStage, TIMELINE_STEP};
 pub use relations::RelationsView;

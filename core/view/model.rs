@@ -366,6 +366,9 @@ pub struct ServiceView {
     /// Its floating addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<super::AddressView>,
+    /// The primary and its replicas, if the service has them and should run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub primary: Option<super::PrimaryView>,
     /// `HOST:PORT` of its healthy instances, if it has a port.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<String>,

@@ -63,6 +63,7 @@ pub(super) fn service_view(
         spec: record.spec.clone(),
         runbook: record.spec.extras.runbook.clone(),
         group: record.spec.extras.group.clone(),
+        primary: None,
         addresses: Vec::new(),
         endpoints: endpoints.collect(),
         assets: super::assets::asset_views(ctx.state, &record.spec.extras.assets),

@@ -75,6 +75,7 @@ pub fn effect_span(state: &State, effect: &Effect, now: WallMs) -> Option<TraceS
         Effect::RenewLease { .. }
         | Effect::DeleteFolder { .. }
         | Effect::CancelTransfer { .. }
+        | Effect::OrderMember(_)
         | Effect::PrepareData(_)
         | Effect::DropStaging { .. } => return None,
     };
