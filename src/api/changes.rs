@@ -6,7 +6,8 @@ use quorate_proto::PlanChangesRequest;
 use quorate_proto::error::ApiError;
 use quorate_proto::planned_change::Change;
 use quorate_state::State;
-use quorate_state::command::{Command, DEFAULT_IN_FLIGHT, HoldChange, RebalanceStep};
+use quorate_state::command::{Command, DEFAULT_IN_FLIGHT, HoldChange, PrimaryChange, RebalanceStep};
+use quorate_state::primaries::SwitchRequest;
 
 use crate::lookup::find_slot;
 use crate::ports::NodeApi;
@@ -39,6 +40,11 @@ pub(super) fn parse_change(state: &State, change: &Change) -> Result<Command, Ap
         Change::ChooseData(it) => super::data::data_command(state, it)?,
         Change::Restart(it) => Command::Restart { service: it.service.parse()? },
         Change::Scale(it) => Command::Scale { service: it.service.parse()?, replicas: it.replicas },
+        Change::SwitchOver(it) => {
+            let to = (!it.to.is_empty()).then(|| it.to.parse()).transpose()?;
+            let request = SwitchRequest { to, accepts_loss: it.accept_loss };
+            Command::ChangePrimary(it.service.parse()?, PrimaryChange::Request(request))
+        }
         Change::Hold(it) => {
             let change = HoldChange::Begin { span: Millis(it.for_ms), reason: format!("{:.250}", it.reason) };
             Command::ChangeHold(it.service.parse()?, change)

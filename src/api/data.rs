@@ -1,10 +1,11 @@
 //! Parses and validates an operator's decision about the data of an instance.
 
-use quorate_proto::ChooseDataRequest;
-use quorate_proto::error::ApiError;
+use quorate_model::ids::ServiceName;
+use quorate_proto::error::{ApiError, ErrorCode};
+use quorate_proto::{ChooseDataRequest, SwitchOverServiceRequest};
 use quorate_state::State;
 use quorate_state::command::{Command, DataChange};
-use quorate_view::ClusterView;
+use quorate_view::{ClusterView, PrimaryPhase};
 
 use crate::lookup::find_slot;
 
@@ -50,5 +51,31 @@ pub(super) fn check_copy_exists(view: &ClusterView, command: &Command) -> Result
     Err(ApiError::not_found(
         format!("{node} reports no copy of the data of {slot} with generation {generation}"),
         format!("see `quorate state {slot}`"),
+    ))
+}
+
+/// Refuses a switchover for which no replica is ready, so that a caller who does not wait learns of it too.
+pub(super) fn check_successor(
+    view: &ClusterView,
+    request: &SwitchOverServiceRequest,
+) -> Result<(), ApiError> {
+    let name: ServiceName = request.service.parse()?;
+    let primary = view.services.get(&name).and_then(|service| service.primary.as_ref());
+    let Some(primary) = primary.filter(|it| it.phase == PrimaryPhase::Serving) else { return Ok(()) };
+    let replicas =
+        primary.members.iter().filter(|member| Some(&member.instance) != primary.instance.as_ref());
+    let named: Vec<_> = replicas
+        .filter(|member| {
+            request.to.is_empty() || member.node.as_ref().is_some_and(|node| node.as_str() == request.to)
+        })
+        .collect();
+    if named.is_empty() || named.iter().any(|member| member.ready) {
+        return Ok(());
+    }
+    let reasons: Vec<String> = named.iter().map(|member| member.describe()).collect();
+    Err(ApiError::new(
+        ErrorCode::Rejected,
+        format!("{name} is not switched over: {}", reasons.join(", ")),
+        "try again once the replica follows the primary",
     ))
 }

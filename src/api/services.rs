@@ -16,6 +16,8 @@ use quorate_proto::{
     LogsRequest, LogsResponse, MigrateServiceRequest, PlanChangesRequest, PlanResponse, RebalanceRequest,
     RollBackServiceRequest, ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest, ViewSelection,
     WhyRequest, WhyResponse, WriteResponse,
+    RollBackServiceRequest, ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest,
+    SwitchOverServiceRequest, WhyRequest, WhyResponse, WriteResponse,
 };
 use quorate_state::command::Command;
 use quorate_state::plan_report::Preview;
@@ -115,6 +117,12 @@ impl ServiceService for ServicesApi {
 
     async fn purge_service(&self, request: Request<ServiceRequest>) -> WriteResult {
         submit_change(&*self.0, Change::Purge(request.into_inner())).await
+    }
+
+    async fn switch_over_service(&self, request: Request<SwitchOverServiceRequest>) -> WriteResult {
+        let request = request.into_inner();
+        data::check_successor(&read::load_view(&*self.0, true).await?.0, &request)?;
+        submit_change(&*self.0, Change::SwitchOver(request)).await
     }
 
     async fn hold_service(&self, request: Request<HoldServiceRequest>) -> WriteResult {

@@ -128,6 +128,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::ChangeAsset { .. }
         | Command::ChangeDelegation { .. }
         | Command::ChangeHold { .. }
+        | Command::ChangePrimary { .. }
         | Command::ChangeSecret { .. }
         | Command::ChangeSession { .. }
         | Command::ChangeSettings { .. }
