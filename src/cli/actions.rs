@@ -24,6 +24,8 @@ pub enum ActionCommand {
     Scale(ScaleArgs),
     /// Move an instance to another node; for a stopped instance, move its data
     Migrate(MigrateArgs),
+    /// Make another instance the primary of a service
+    Switchover(crate::switchover::SwitchoverArgs),
     /// Suspend restarts, moves and failover of a service while you work on it
     Hold(HoldArgs),
     /// End the hold of a service
@@ -211,6 +213,7 @@ pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand)
             let request = proto::MigrateServiceRequest { slot, to: to.unwrap_or_default(), options };
             (Change::Migrate(request), done, Some((wait, WaitGoal::None)))
         }
+        ActionCommand::Switchover(args) => args.into_action(),
         ActionCommand::Hold(HoldArgs { service, span, reason }) => {
             let done = format!(
                 "holding {service} for {span}, without restarts or failover (undo: quorate unhold {service})"
@@ -266,6 +269,9 @@ pub(super) async fn build_action(client: &mut ApiClient, command: ActionCommand)
 }
 
 pub(super) async fn run_action(client: &mut ApiClient, command: ActionCommand) -> Result<(), ApiError> {
+    if let ActionCommand::Switchover(args) = &command {
+        args.check_confirmed()?;
+    }
     let (change, done, wait) = build_action(client, command).await?;
     let answer = client.submit(change).await?;
     let (wait_args, goal) = wait.unzip();

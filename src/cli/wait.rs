@@ -60,6 +60,8 @@ pub(super) enum WaitGoal {
     Left(String),
     /// The instance has the data that an operator chose, and is healthy if it should run.
     DataChosen(String),
+    /// The service has its next primary, on this node if one is named.
+    SwitchedOver(String, Option<String>),
 }
 
 impl WaitGoal {
@@ -221,6 +223,9 @@ fn goal_progress(view: &ClusterView, goal: &WaitGoal, since: Revision) -> Servic
             None => ServiceProgress::Done(format!("{name} is gone")),
             Some((_, service)) => ServiceProgress::Doing(service.verdict.sentence.clone()),
         },
+        WaitGoal::SwitchedOver(name, to) => {
+            crate::switchover::switchover_progress(view, name, to.as_deref(), since)
+        }
         WaitGoal::Rebalanced => rebalance_progress(view, since),
         WaitGoal::Left(name) => leave_progress(view, name),
         WaitGoal::DataChosen(instance) => choice_progress(view, instance),

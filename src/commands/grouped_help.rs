@@ -23,6 +23,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "start",
             "migrate",
             "rebalance",
+            "switchover",
             "hold",
             "unhold",
             "cancel",
