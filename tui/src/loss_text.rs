@@ -2,7 +2,7 @@
 //! in full.
 
 use quorate_model::ids::NodeId;
-use quorate_view::{ClusterView, DataFate, FailoverTrigger, LostInstance, NodeLoss, Outlook};
+use quorate_view::{ClusterView, DataFate, FailoverTrigger, LostInstance, MemberFate, NodeLoss, Outlook};
 
 use crate::format;
 use crate::theme::{Glyphs, TextRole};
@@ -19,7 +19,9 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
         ),
         (None, _) => (vec!["nothing stops".to_owned(), "nothing".to_owned()], TextRole::Dim),
         (Some(worst), _) if !worst.is_replaced() => {
-            let how = if worst.to.is_some() && worst.is_untried {
+            let how = if worst.member.is_some() {
+                [" stops all writes", " no writes", ""]
+            } else if worst.to.is_some() && worst.is_untried {
                 [" gets an untried version", " at risk", ""]
             } else if worst.data == Some(DataFate::Waits) {
                 [" waits for its data", " waits", ""]
@@ -31,8 +33,14 @@ pub(crate) fn summarize_loss(loss: &NodeLoss, glyphs: Glyphs) -> (Vec<String>, T
             (how.map(|how| format!("{} {}{how}", glyphs.warning, worst.slot)).into(), TextRole::Warning)
         }
         (Some(first), exclusive) => {
-            let describe = |it: &LostInstance| {
-                format!("{} {} {}", it.slot, glyphs.arrow, it.to.as_ref().map_or("", NodeId::as_str))
+            let describe = |it: &LostInstance| match &it.member {
+                Some(MemberFate::Succeeded { node, .. }) => format!(
+                    "{} primary {} {node}",
+                    it.slot.split('/').next().unwrap_or_default(),
+                    glyphs.arrow
+                ),
+                Some(_) => format!("{} not needed", it.slot),
+                None => format!("{} {} {}", it.slot, glyphs.arrow, it.to.as_ref().map_or("", NodeId::as_str)),
             };
             let all = loss.instances.iter().take(8).map(describe).collect::<Vec<_>>().join(", ");
             let one =
@@ -61,6 +69,10 @@ pub(crate) fn leaves_data(loss: &NodeLoss) -> bool {
 
 /// What becomes of one instance, without its name.
 pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Display) -> (String, TextRole) {
+    if let Some(fate) = &instance.member {
+        let role = if instance.is_replaced() { TextRole::Base } else { TextRole::Warning };
+        return (describe_member_fate(fate, &describe_trigger(instance, dead)), role);
+    }
     if instance.data == Some(DataFate::Waits) {
         return (format!("waits for its data until {dead} is back"), TextRole::Warning);
     }
@@ -68,14 +80,7 @@ pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Displa
         let first = if instance.after == FailoverTrigger::Preemption { "gives up its room and " } else { "" };
         return (format!("{first}stays down: {}", instance.obstacle), TextRole::Warning);
     };
-    let when = match instance.after {
-        FailoverTrigger::Loss => "at once".to_owned(),
-        FailoverTrigger::Relation => "after the services that it depends on".to_owned(),
-        FailoverTrigger::Preemption => "after giving up its room".to_owned(),
-        FailoverTrigger::Fencing => format!("once {dead} is fenced"),
-        FailoverTrigger::Silence(ms) => format!("after {} of silence", format::time_taken(ms)),
-        FailoverTrigger::Operator => format!("only after you fence {dead} or attest that it is dead"),
-    };
+    let when = describe_trigger(instance, dead);
     let version = if instance.is_untried { ", in a new version that is healthy nowhere" } else { "" };
     let data = match instance.data {
         Some(DataFate::Empty) => ", without its data".to_owned(),
@@ -90,6 +95,33 @@ pub(crate) fn describe_fate(instance: &LostInstance, dead: impl std::fmt::Displa
         format!("starts on {to} {when}{data}{version}"),
         if instance.is_replaced() { TextRole::Base } else { TextRole::Warning },
     )
+}
+
+fn describe_trigger(instance: &LostInstance, dead: impl std::fmt::Display) -> String {
+    match instance.after {
+        FailoverTrigger::Loss => "at once".to_owned(),
+        FailoverTrigger::Relation => "after the services that it depends on".to_owned(),
+        FailoverTrigger::Preemption => "after giving up its room".to_owned(),
+        FailoverTrigger::Fencing => format!("once {dead} is fenced"),
+        FailoverTrigger::Silence(ms) => format!("after {} of silence", format::time_taken(ms)),
+        FailoverTrigger::Operator => format!("only after you fence {dead} or attest that it is dead"),
+    }
+}
+
+fn describe_member_fate(fate: &MemberFate, when: &str) -> String {
+    match fate {
+        MemberFate::Spared => "stops, and the primary continues without this replica".to_owned(),
+        MemberFate::Succeeded { by, node, may_lose } => {
+            let loss = if *may_lose {
+                "the newest writes may be lost"
+            } else {
+                "no write that a replica has confirmed is lost"
+            };
+            format!("passes the role of primary to {by} on {node} {when}; {loss}")
+        }
+        MemberFate::WritesWait => "stops, and too few replicas are left to confirm a write".to_owned(),
+        MemberFate::NoPrimary { because } => format!("stops, and there is no primary: {because}"),
+    }
 }
 
 /// Returns a line for each instance of the node; empty if there is no forecast.

@@ -103,12 +103,13 @@ pub(crate) fn run_line(app: &mut App, line: &CommandLine) -> Vec<CockpitRequest>
         words: line.to_words(),
         has_plan: form.impact == Impact::Planned || form.words == "leave",
     };
-    let confirmation =
-        if form.impact == Impact::Final { Confirmation::TypeName } else { Confirmation::PressY };
+    let impact =
+        if line.arguments.iter().any(|word| word == "--accept-loss") { Impact::Final } else { form.impact };
+    let confirmation = if impact == Impact::Final { Confirmation::TypeName } else { Confirmation::PressY };
     let mut dialog = Dialog::new(form.words.to_uppercase(), confirmation, Chord::ENTER, vec![action]);
     let is_typable = |name: &&String| name.len() <= 40 && name.chars().all(|c| c.is_ascii_graphic());
     dialog.name_to_type = line.arguments.first().filter(is_typable).map_or("yes", String::as_str).to_owned();
-    let undo = match form.impact {
+    let undo = match impact {
         Impact::Final => "none",
         Impact::Planned => "change it back in the same way",
         Impact::Change | Impact::Read => "none is recorded",

@@ -65,6 +65,7 @@ pub(crate) const FORMS: &[CommandForm] = &[
         "suspend restarts, moves and failover for an hour",
     ),
     form("unhold", "SERVICE", Act::ChangeServices, Impact::Planned, "end the hold of a service"),
+    form("switchover", "SERVICE", Act::ChangeServices, Impact::Planned, "make another instance the primary"),
     form("rebalance", "", Act::MoveWork, Impact::Planned, "spread services over the nodes again"),
     form("why", "NAME", Act::Look, Impact::Read, "explain a state"),
     form("evict", "GROUP MEMBER", Act::MoveWork, Impact::Change, "end a program's session"),

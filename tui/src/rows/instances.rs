@@ -126,6 +126,15 @@ fn token_cell(i: &InstanceView, _: &CellContext<'_>) -> Cell {
 }
 
 fn why_cell(i: &InstanceView, ctx: &CellContext<'_>) -> Cell {
+    let primary = ctx.view.services.get(&i.service).and_then(|service| service.primary.as_ref());
+    let member = primary.and_then(|primary| primary.members.iter().find(|member| member.instance == i.slot));
+    if let Some(member) = member.filter(|_| ctx.certain && i.observed && alert_level(i) == Severity::Ok) {
+        return match (member.ready, member.lag) {
+            (true, Some(lag)) => Cell::plain(format!("{}, lag {lag}", member.role)),
+            (true, None) => Cell::plain(member.role.clone()),
+            (false, _) => Cell::new(&*member.detail, TextRole::Notice),
+        };
+    }
     // For a healthy instance, the other columns already say everything.
     let healthy = i.state == InstanceState::Running && i.health == Health::Healthy;
     if healthy && i.observed && i.waiting.is_empty() && !i.displaced {

@@ -75,7 +75,8 @@ pub(crate) fn nodes_text(s: &ServiceView) -> String {
 fn why_cell(s: &ServiceView, _: &CellContext<'_>) -> Cell {
     // For a healthy service, the other columns already say everything.
     if alert_level(s) == Severity::Ok && s.verdict.word == "healthy" {
-        return Cell::new("", TextRole::Dim);
+        let node = s.primary.as_ref().and_then(|primary| primary.node.as_ref());
+        return Cell::new(node.map(|node| format!("primary on {node}")).unwrap_or_default(), TextRole::Dim);
     }
     Cell::new(
         &*s.verdict.sentence,

@@ -116,6 +116,11 @@ fn registry_lines(canvas: &Canvas<'_>, view: &ClusterView, s: &ServiceView) -> V
     if let Some(leader) = view.sessions.get(&s.name).and_then(|group| group.find_leader()) {
         offers.extend(pair("leader", &leader.identifier));
     }
+    if let Some(primary) = s.primary.as_ref().filter(|_| view.standing.quorum) {
+        let holder = primary.instance.as_ref().zip(primary.node.as_ref());
+        let text = holder.map(|(instance, node)| format!("{instance} on {node}, term {}", primary.term));
+        offers.extend(pair("primary", text.as_deref().unwrap_or("none")));
+    }
     for address in &s.addresses {
         offers.extend(pair("address", &address.describe()));
     }
