@@ -53,6 +53,12 @@ pub(super) enum TrueEvent {
     /// A recovery at revision `at` started a new history, which keeps the old entries up to `kept`. The entries between
     /// `kept` and `at` were never known to be committed, and no node ever acts on a State between them.
     Forked { kept: Revision, at: Revision, history: LogHistory },
+    /// A member created the first data of its service.
+    MemberInitialized { serial: u64 },
+    /// A member began to take writes.
+    MemberPromoted { host: usize, serial: u64 },
+    /// A primary acknowledged its log up to this length.
+    WritesAcknowledged { serial: u64, length: usize },
     /// A leader made a plan.
     Planned(Box<(State, Observed, Plan)>),
     /// The planner's proposal was refused, and why.

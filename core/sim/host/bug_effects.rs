@@ -73,6 +73,7 @@ pub(crate) fn check_level(
 pub(crate) fn corrupt_state(ctx: &SimContext, host: usize, state: &mut State) {
     crate::jobs::corrupt_jobs(ctx, state);
     crate::addresses::shorten_graces(ctx, state);
+    crate::primaries::corrupt_rules(ctx, state);
     crate::host::cell::forget_stop_times(ctx, state);
     crate::relations::forget_relations(ctx, state);
     if ctx.has_bug(BugKind::UnequalApply) && host == 1 && state.revision.0 > 60 {

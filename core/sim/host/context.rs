@@ -72,6 +72,7 @@ pub(crate) struct SimContext {
     pub(crate) has_cell: bool,
     /// Messages for the paired world (cell or parent), each with the sending host.
     pub(crate) outbox: Vec<(usize, SimMessage)>,
+    pub(crate) members: super::members::SimMembers,
 }
 
 impl SimContext {

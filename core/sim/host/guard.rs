@@ -44,6 +44,7 @@ pub(crate) fn receive_call(host: &mut SimHost, ctx: &mut SimContext, call: Guard
                 update_addresses(host, ctx);
             }
         }
+        GuardCall::OrderMember(order) => super::members::accept_order(host, ctx, order),
         GuardCall::Start(start) => accept_start(host, ctx, &start),
         GuardCall::Stop(stop) => accept_stop(host, ctx, &stop),
         GuardCall::Forget(slot) => {
@@ -242,6 +243,7 @@ pub(crate) fn spawn_process(host: &mut SimHost, ctx: &mut SimContext, slot: &Slo
     if process.spec.state_dir.is_some() || matches!(process.spec.workload, Workload::Machine(_)) {
         host.disk.folders.begin_writing(&process);
     }
+    super::members::start_member(ctx, &process);
     host.processes.push(process.clone());
     ctx.record_start(host.index, process);
 }
@@ -476,7 +478,12 @@ pub(crate) fn build_inventory(host: &SimHost, ctx: &SimContext) -> BTreeMap<Slot
             health_detail: String::new(),
             usage: InstanceUsage::default(),
             last_exit: known.last_exit.clone(),
-            unenforced: Vec::new(),
+            unenforced: ctx
+                .members
+                .get(&known.serial)
+                .and_then(|it| Some(it.report.as_ref()?.to_note()))
+                .into_iter()
+                .collect(),
             armed: host.is_armed(),
         });
         // Only the token of a forgotten slot remains, and the leader does not need it.

@@ -113,6 +113,7 @@ pub(crate) enum GuardCall {
     Start(StartInstance),
     Stop(StopInstance),
     Forget(SlotId),
+    OrderMember(quorate_model::primary::MemberOrder),
 }
 
 /// The log history that a disk belongs to.

@@ -14,6 +14,7 @@ pub(super) mod folders;
 pub(super) mod guard;
 pub(super) mod leader;
 pub(super) mod live_migration;
+pub(super) mod members;
 pub(super) mod messages;
 pub(super) mod node;
 pub(super) mod node_memory;

@@ -257,6 +257,7 @@ impl SimNode {
         match effect {
             Effect::Start(start) => ctx.call_guard(host, GuardCall::Start(start)),
             Effect::Stop(stop) => ctx.call_guard(host, GuardCall::Stop(stop)),
+            Effect::OrderMember(order) => ctx.call_guard(host, GuardCall::OrderMember(order)),
             Effect::RenewLease { .. } => {}
             Effect::PrepareData(order) => self.prepare_data(host, ctx, &order),
             Effect::DeleteFolder { slot } => {
