@@ -97,6 +97,7 @@ pub enum CoverageEvent {
     CellLooksWithWork,
     StartsOnNewestData,
     LossesAllowed,
+    Promotions,
     PreparationsFailed,
     FoldersTakenBack,
     FoldersErased,

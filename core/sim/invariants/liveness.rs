@@ -61,6 +61,7 @@ pub(super) fn check_liveness(hosts: &[SimHost], ctx: &SimContext) -> Result<(), 
     if let Some(name) = state.rebalancing.keys().next().filter(|_| is_at_rest) {
         return Err(format!("{name} is still being rebalanced"));
     }
+    super::primaries::check_serving(state, hosts, ctx)?;
     check_jobs(state, leader, hosts)?;
     check_wanted_slots(state, leader, hosts, ctx)
 }
@@ -156,7 +157,9 @@ fn is_waiting_for_room(state: &State, leader: &SimNode, hosts: &[SimHost], kind:
             .into_iter()
             .flat_map(|it| state.replica_slots(it))
             .chain(state.wanted_spare(service));
+        // `check_serving` judges whether an election is right to wait.
         slots.any(|slot| has_no_room(state, leader, hosts, &slot))
+            || state.primaries.get(service).is_some_and(|role| role.holder.is_none())
     };
     let takes_work = |record: &NodeRecord| !record.witness && !record.leaving;
     if !state.nodes.values().any(takes_work) {
@@ -268,6 +271,11 @@ fn is_refusal_true(
     };
     let owner = state.services.get(&slot.service).and_then(|service| service.spec.extras.address_of.as_ref());
     if owner.is_some_and(|owner| host.processes.iter().all(|process| process.slot.service != *owner)) {
+        return true;
+    }
+    if let Some(role) = owner.and_then(|owner| state.primaries.get(owner))
+        && role.serving().is_none_or(|primary| primary.node != *node)
+    {
         return true;
     }
     match refusal {

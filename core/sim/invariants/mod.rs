@@ -28,6 +28,7 @@ mod one_instance;
 mod parts;
 mod ports;
 mod preemption;
+mod primaries;
 mod recent_past;
 mod relations;
 mod start_first;
@@ -66,6 +67,7 @@ pub(super) struct InvariantCheckers {
     critical: critical::CriticalChecker,
     finished_work: finished_work::FinishedWorkChecker,
     jobs: jobs::JobChecker,
+    writes: primaries::WriteHistory,
     relations: relations::RelationHistory,
     data: data_history::DataHistory,
     full_pass: full_pass::FullPassChecker,
@@ -166,6 +168,7 @@ impl InvariantCheckers {
             _ => {}
         }
         self.check_relations(event, hosts, ctx)?;
+        self.check_primaries(event, hosts, ctx)?;
         let kept = self.acknowledged.check_event(event);
         self.name_breach("acknowledged_commands_are_never_lost", kept)?;
         let possible = self.no_livelock.check_event(event);
