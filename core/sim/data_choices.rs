@@ -108,6 +108,11 @@ fn decide_on_slot(
     let is_leaving = |node: &NodeId| state.nodes.get(node).is_some_and(|record| record.leaving);
     let home = data.home.as_ref()?;
     if !exists(&home.node, home.marked_generation()) && (wait.is_some() || is_leaving(&home.node)) {
+        // While a primary serves, the cluster has to rebuild a member by itself.
+        if let Some(record) = state.primaries.get(&slot.service) {
+            let is_automatic = record.serving().is_some() && state.is_slot_wanted(slot);
+            return change(DataChange::StartEmpty).filter(|_| !is_automatic);
+        }
         let is_usable = |node: &NodeId| state.nodes.get(node).is_some_and(|record| !record.leaving);
         let newest = list_copies(slot, data, hosts).into_iter().filter(|(_, node)| is_usable(node)).max();
         // Not always the copy: its node may have no room for the slot.

@@ -31,6 +31,7 @@ mod planted_bugs;
 mod playback;
 mod pre_vote;
 mod previews;
+mod primaries;
 mod proxied;
 mod raft_log;
 mod raft_model;

@@ -130,6 +130,9 @@ impl SimOperator {
         {
             self.add_request(ctx, command, None);
         }
+        if let Some(command) = super::primaries::draw_command(state, hosts, ctx) {
+            self.add_request(ctx, command, None);
+        }
         let random = self.relation_random.as_mut();
         if let Some(command) =
             random.and_then(|random| relations::draw_command(random, &self.services, state))

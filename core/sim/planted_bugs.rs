@@ -210,6 +210,14 @@ pub(super) enum BugKind {
     StopLeavesAddress,
     /// The guard does not read the clock again after it has renewed an address.
     AddressReadsClockOnce,
+    /// An election ends with one answer fewer than it needs.
+    OneAnswerFewer,
+    /// A member reports its position, and keeps receiving from the old primary.
+    AnswerWhileAttached,
+    /// An election compares offsets without their terms.
+    ElectByOffset,
+    /// A member that has lost its data reports a position.
+    EmptyMemberCounts,
     /// A view takes the last acknowledgement of a quorum as current, however old it is.
     ViewKeepsQuorum,
     /// A view takes the last report of each node as current, however old it is.
@@ -227,6 +235,8 @@ pub(super) enum BugKind {
 }
 
 impl BugKind {
+    pub(super) const OF_PRIMARIES: [Self; 4] =
+        [Self::OneAnswerFewer, Self::AnswerWhileAttached, Self::ElectByOffset, Self::EmptyMemberCounts];
     pub(super) const OF_RELATIONS: [Self; 5] =
         [Self::IgnoreAfter, Self::NeedsIsOnlyAfter, Self::IgnoreWith, Self::IgnoreApart, Self::SkipOneNode];
     pub(super) const OF_DATA: [Self; 2] = [Self::PrepareAnyFolder, Self::EraseKeptData];

@@ -53,6 +53,7 @@ impl SimWorld {
         let mut random = SimRandom::new(seed);
         let mut setup = world_setup::draw_world(seed, options, &mut random);
         let relation_random = super::relations::draw_relations(seed, options, &mut setup);
+        super::primaries::draw_service(seed, options, &mut setup, relation_random.is_none());
         let names = setup.hosts.iter().map(|host| (host.name.clone(), host.index)).collect();
         let routes = setup.hosts.iter().filter_map(|host| Some((host.disk.raft_id?, host.index))).collect();
         let no_random_faults = options.script.is_some() || !options.chance;
@@ -85,6 +86,7 @@ impl SimWorld {
             job_random: None,
             cell_setup: None,
             has_cell: false,
+            members: BTreeMap::new(),
             outbox: Vec::new(),
         };
         let heal_us = options.faults_ms * 1_000;
@@ -235,6 +237,7 @@ impl SimWorld {
         let ctx = &mut self.ctx;
         match event {
             SimEvent::TickHost { host } => {
+                crate::host::members::tick_members(&self.hosts, &self.hosts[host], ctx);
                 let host = &mut self.hosts[host];
                 if host.paused.is_none() {
                     tick_host(host, ctx);

@@ -252,7 +252,7 @@ fn draw_facts(index: usize, options: &SimOptions, random: &mut SimRandom) -> Opt
 }
 
 /// True if the newest release created the cluster, which then uses the newest feature level from the start.
-fn is_new_cluster(upgrade: &UpgradePlan, options: &SimOptions) -> bool {
+pub(super) fn is_new_cluster(upgrade: &UpgradePlan, options: &SimOptions) -> bool {
     let of_releases = |step: &ScriptStep| match &step.deed {
         StepAction::Fault(fault) => matches!(fault, SimFault::Upgrade { .. } | SimFault::Downgrade { .. }),
         StepAction::Ask(command) => matches!(**command, Command::RaiseLevel { .. }),
