@@ -54,6 +54,7 @@ mod notifications;
 mod operators;
 mod packages;
 mod plugins;
+mod primaries;
 mod programs;
 mod proxies;
 mod puts;

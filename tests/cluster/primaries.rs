@@ -1,0 +1,146 @@
+//! The role of primary on real nodes. The hooks are a shell script, and the test sets the offset that each member reports.
+
+use quorate_rig::wait::await_some;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::cluster::rig::{Cluster, runs, send};
+
+const HOOKS: &str = r#"
+shared=$(dirname "$0")
+term=$QUORATE_STATE_DIR/term
+[ -e "$shared/mute-$QUORATE_MEMBER" ] && { echo "the server is mute" >/dev/stderr; exit 1; }
+case $1 in
+init) echo 0 >"$term"; echo init >>"$shared/journal" ;;
+promote)
+    rm "$shared/hang" 2>/dev/null && { echo $$ >"$shared/hung"; sleep 600; }
+    echo "$QUORATE_TERM" >"$term"; echo "promote $QUORATE_MEMBERS" >>"$shared/journal" ;;
+follow) [ -e "$term" ] || exit 10; echo "$QUORATE_TERM" >"$term" ;;
+clone) [ -z "$QUORATE_PRIMARY_HOST" ] || [ -e "$term" ] || echo 0 >"$term" ;;
+*) [ -e "$term" ] && echo "$(cat "$term") $(cat "$shared/offset-$QUORATE_MEMBER" 2>/dev/null || echo 100)" || echo empty ;;
+esac
+"#;
+
+fn deploy_database(keys: &str) -> Cluster {
+    let mut cluster = Cluster::prepared(3);
+    for member in &mut cluster.members {
+        member.timing = "heartbeat: {interval: 500ms, timeout: 5s}\nservice: {min_uptime: 0s}\n";
+    }
+    let cluster = cluster.form();
+    (0..3).for_each(|at| cluster.await_armed(at));
+    let hooks = cluster.write_text("hooks", HOOKS).display().to_string();
+    let file = format!(
+        "name: db\nreplicas: 3\nstate: data\nspec: {{command: [sleep, '600']}}\nstop: {{isolated_grace: 0s}}\n\
+         before_start: [[sh, {hooks}, clone]]\nprimary: {{hooks: [sh, {hooks}], {keys}}}\n"
+    );
+    cluster.deploy(0, &file);
+    cluster
+}
+
+/// Waits until so many members are ready in this term, and returns the service's `primary`.
+#[track_caller]
+fn await_term(cluster: &Cluster, at: usize, term: u64, ready: usize) -> Value {
+    await_some(&format!("{ready} ready members in term {term}"), || {
+        let primary = cluster.json(at, &["services"])?["items"][0]["primary"].clone();
+        let count =
+            primary["members"].as_array().into_iter().flatten().filter(|it| it["ready"] == true).count();
+        if primary["term"] == term && count == ready { Ok(primary) } else { Err(primary.to_string()) }
+    })
+}
+
+#[track_caller]
+fn await_words(cluster: &Cluster, at: usize, arguments: &[&str], words: &str) {
+    await_some(words, || {
+        let output = cluster.run(at, arguments);
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if text.contains(words) { Ok(()) } else { Err(text) }
+    });
+}
+
+fn kill_member(cluster: &Cluster, slot: &str) {
+    let instances = cluster.instances(0, "db").unwrap();
+    let instance = instances.iter().find(|it| it["slot"] == slot).unwrap();
+    send(instance["pid"].as_u64().unwrap() as u32, Signal::KILL);
+}
+
+#[test]
+fn each_planned_change_switches_over_once() {
+    let cluster = deploy_database("sync: 1");
+    let first = await_term(&cluster, 0, 1, 3);
+    let target = first["members"][2]["node"].as_str().unwrap();
+    await_words(
+        &cluster,
+        0,
+        &["switchover", "db", "--to", target, "--dry-run"],
+        &format!("db/2 on {target} will probably become the primary"),
+    );
+    cluster.done(0, &["switchover", "db", "--to", target, "--wait"]);
+    assert_eq!(await_term(&cluster, 0, 2, 3)["instance"], "db/2");
+    await_words(&cluster, 0, &["catalogue", "db"], "primary");
+
+    cluster.done(0, &["restart", "db", "--wait"]);
+    let restarted = await_term(&cluster, 0, 3, 3);
+    let drained = restarted["node"].as_str().unwrap();
+    cluster.done(0, &["drain", drained, "--wait"]);
+    assert_ne!(await_term(&cluster, 0, 4, 2)["node"], drained);
+    cluster.done(0, &["uncordon", drained]);
+    await_term(&cluster, 0, 4, 3);
+
+    cluster.done(0, &["scale", "db", "2", "--wait"]);
+    await_term(&cluster, 0, 5, 2);
+    let journal = std::fs::read_to_string(cluster.dir.path().join("journal")).unwrap();
+    assert_eq!(journal, format!("init\n{}promote 0 1\n", "promote 0 1 2\n".repeat(4)));
+}
+
+#[test]
+fn a_failover_waits_for_enough_answers_and_promotes_the_furthest() {
+    let mut cluster = deploy_database("sync: 1");
+    let first = await_term(&cluster, 0, 1, 3);
+    assert_eq!(first["instance"], "db/0");
+    let at = cluster.place(&first["members"][1]["node"]);
+    cluster.write_text("offset-1", "60");
+    await_words(&cluster, at, &["why", "db"], "follows the primary, lag 40");
+    await_words(
+        &cluster,
+        at,
+        &["what-if", first["node"].as_str().unwrap()],
+        "db/0 passes the role of primary to db/2",
+    );
+
+    let mute = cluster.write_text("mute-2", "");
+    cluster.kill(cluster.place(&first["node"]));
+    await_words(&cluster, at, &["why", "db"], "needs the positions of 2 of 3 members, and has 1");
+    await_words(&cluster, at, &["why", "db"], "position ended with code 1: the server is mute");
+    std::fs::remove_file(mute).unwrap();
+    assert_eq!(await_term(&cluster, at, 2, 2)["instance"], "db/2");
+}
+
+#[test]
+fn a_hook_dies_with_its_member_a_wiped_replica_is_rebuilt_and_a_loss_needs_an_operator() {
+    let cluster = deploy_database("failover: by_hand");
+    let first = await_term(&cluster, 0, 1, 3);
+    cluster.write_text("hang", "");
+    kill_member(&cluster, "db/0");
+    let hook: u64 = await_some("a hanging promote", || {
+        let text = std::fs::read_to_string(cluster.dir.path().join("hung")).unwrap_or_default();
+        text.trim().parse().map_err(|_| text.clone())
+    });
+    await_words(&cluster, 0, &["why", "db"], "is being promoted");
+    kill_member(&cluster, "db/0");
+    assert_eq!(await_term(&cluster, 0, 3, 3)["instance"], "db/0");
+    assert!(!runs(hook));
+
+    let data = cluster.data(cluster.place(&first["members"][1]["node"]));
+    std::fs::remove_dir_all(data.join("instances/db.1")).unwrap();
+    await_words(&cluster, 0, &["events"], "db/1 will be rebuilt from the primary");
+    await_term(&cluster, 0, 3, 3);
+
+    cluster.write_text("mute-0", "");
+    cluster.write_text("mute-2", "");
+    kill_member(&cluster, "db/0");
+    await_words(&cluster, 0, &["why", "db"], "quorate switchover db --accept-loss");
+    assert!(!cluster.run(0, &["switchover", "db", "--wait"]).status.success());
+    assert!(!cluster.run(0, &["switchover", "db", "--accept-loss"]).status.success());
+    cluster.done(0, &["switchover", "db", "--accept-loss", "--yes"]);
+    assert_eq!(await_term(&cluster, 0, 4, 1)["instance"], "db/1");
+}
