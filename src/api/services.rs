@@ -14,10 +14,8 @@ use quorate_proto::{
     CallResult, CancelOperationRequest, ChooseDataRequest, DeployServiceRequest, GetRequest,
     HoldServiceRequest, ListInstancesResponse, ListOperationsResponse, ListRequest, ListServicesResponse,
     LogsRequest, LogsResponse, MigrateServiceRequest, PlanChangesRequest, PlanResponse, RebalanceRequest,
-    RollBackServiceRequest, ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest, ViewSelection,
-    WhyRequest, WhyResponse, WriteResponse,
     RollBackServiceRequest, ScaleServiceRequest, Service, ServiceRequest, SteerRolloutRequest,
-    SwitchOverServiceRequest, WhyRequest, WhyResponse, WriteResponse,
+    SwitchOverServiceRequest, ViewSelection, WhyRequest, WhyResponse, WriteResponse,
 };
 use quorate_state::command::Command;
 use quorate_state::plan_report::Preview;

@@ -71,6 +71,10 @@ impl WaitGoal {
         match self {
             Self::None => ViewSelection::default(),
             Self::Operation(id) => ViewSelection { operation: Some(*id), ..operations },
+            Self::SwitchedOver(name, _) => ViewSelection {
+                services: vec![name.clone()],
+                ..ViewSelection::of_tables(&[ViewTable::Services, ViewTable::Events])
+            },
             Self::Left(_) => operations,
             Self::Services(names) => ViewSelection::of_services(names),
             Self::Stopped(name) | Self::Gone(name) => ViewSelection::of_services(&[name]),
