@@ -7,8 +7,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use quorate_host::cgroup_mounts::{CgroupMount, list_cgroup_mounts};
 use quorate_host::layout::{CgroupNames, parse_slot_dir_name};
-use quorate_host::system::{ProcessStat, SWAP_NOT_LIMITED, has_swap, read_text};
+use quorate_host::system::{ProcessStat, SWAP_NOT_LIMITED, has_swap};
 use quorate_model::ids::SlotId;
 use quorate_model::spec::ResourceLimits;
 
@@ -102,8 +103,7 @@ impl CgroupTrees {
         if track == ProcessTracking::Processes {
             return found;
         }
-        let text = read_text("/proc/self/mountinfo").unwrap_or_default();
-        let mounts: Vec<CgroupMount> = text.lines().filter_map(CgroupMount::parse).collect();
+        let mounts = list_cgroup_mounts();
         if track == ProcessTracking::Auto
             && let Some(mount) = mounts.iter().find(|mount| mount.version2)
         {
@@ -398,32 +398,6 @@ fn is_writable(path: &Path) -> bool {
     OpenOptions::new().write(true).open(path).map(|_: File| ()).is_ok()
 }
 
-/// One line of mountinfo that mounts control groups.
-struct CgroupMount {
-    path: PathBuf,
-    version2: bool,
-    options: Vec<String>,
-}
-
-impl CgroupMount {
-    fn parse(line: &str) -> Option<Self> {
-        let (head, tail) = line.split_once(" - ")?;
-        let path = head.split(' ').nth(4)?.replace("\\040", " ");
-        let mut tail = tail.split(' ');
-        let version2 = match tail.next()? {
-            "cgroup2" => true,
-            "cgroup" => false,
-            _ => return None,
-        };
-        let options = tail.nth(1)?.split(',').map(str::to_owned).collect();
-        Some(Self { path: PathBuf::from(path), version2, options })
-    }
-
-    fn has_option(&self, option: &str) -> bool {
-        self.options.iter().any(|one| one == option)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use quorate_model::units::{CpuMillis, MemoryMib};
@@ -470,22 +444,5 @@ mod tests {
             fs::write(folder.path().join(name), "").unwrap();
         }
         assert_eq!(keys(&v1), ["memory_high", "io_read_limit"]);
-    }
-
-    #[test]
-    fn control_group_mounts_of_both_versions_are_told_apart() {
-        let v1 = "31 25 0:27 / /sys/fs/cgroup/cpu,cpuacct rw,nosuid - cgroup cgroup rw,cpu,cpuacct";
-        let mount = CgroupMount::parse(v1).unwrap();
-        assert!(
-            !mount.version2
-                && mount.has_option("cpu")
-                && mount.has_option("cpuacct")
-                && !mount.has_option("memory")
-        );
-        let v2 = "30 25 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate";
-        let mount = CgroupMount::parse(v2).unwrap();
-        assert!(mount.version2);
-        assert_eq!(mount.path, Path::new("/sys/fs/cgroup"));
-        assert!(CgroupMount::parse("22 1 254:0 / / rw - ext4 /dev/vda rw").is_none());
     }
 }

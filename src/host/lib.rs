@@ -3,6 +3,7 @@
 
 pub mod beneath;
 pub mod bounded_read;
+pub mod cgroup_mounts;
 pub mod closed_folders;
 pub mod data_folder;
 pub mod descendants;
