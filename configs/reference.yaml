@@ -43,6 +43,8 @@ operators:                       # what services of non-admins may use here. Whi
   units:
   plugins:
   capabilities:
+exec:
+  allow: "off"                   # off | admin | operator: who may run commands inside the instances of this node
 limits:
   specs_mib: 256                 # memory for all services and jobs with their earlier versions
 

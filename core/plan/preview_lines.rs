@@ -74,6 +74,7 @@ pub(super) fn describe_command(state: &State, command: &Command) -> Option<(Stri
         | Command::ChangeSecret { .. }
         | Command::ConfirmSecret { .. }
         | Command::EndOldSecret
+        | Command::RecordExec(_)
         | Command::RequireEncryption { .. }
         | Command::RollBack { .. }
         | Command::SteerRollout { .. }

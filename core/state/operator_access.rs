@@ -60,6 +60,7 @@ impl OperatorCheck<'_> {
     fn check_command(&self, command: &Command) -> Result<(), OperatorDenial> {
         match command {
             Command::Deploy { spec } => self.check_deploy(spec),
+            Command::RecordExec(record) => self.check_service(&record.slot.service),
             Command::DeployServices { specs } => specs.iter().try_for_each(|spec| self.check_deploy(spec)),
             Command::RollBack { service, to } => self.check_rollback(service, *to),
             Command::SteerRollout { service, action: RolloutAction::Undo } => {

@@ -138,6 +138,7 @@ fn build_change(command: &Command) -> Option<Change> {
         | Command::DeployServices { .. }
         | Command::EndClaim { .. }
         | Command::EndOldSecret
+        | Command::RecordExec(_)
         | Command::Fence { .. }
         | Command::Grant { .. }
         | Command::KvDelete { .. }

@@ -29,6 +29,7 @@ pub use parent::ParentConfig;
 pub use parse::parse;
 pub use plugins::PluginConfig;
 
+use crate::access::Role;
 pub use crate::document::{DocumentError as ConfigError, DocumentErrors as ConfigErrors, decode_text};
 use crate::fencing::FenceLevels;
 use crate::ids::{Endpoint, NodeId, Segment};
@@ -77,6 +78,8 @@ pub struct Config {
     pub keep_deleted: Millis,
     /// What the services of non-admins may use on this node; `None` means everything.
     pub operators: Option<OperatorRules>,
+    /// The least role that may run commands inside the instances of this node; `None` if nobody may.
+    pub exec_role: Option<Role>,
     /// The memory for all specs, beyond which this node refuses deploys.
     pub specs_quota: MemoryMib,
     /// How other nodes can fence this one, level by level. All methods of a level must succeed.
@@ -298,6 +301,7 @@ impl Config {
             min_uptime: DEFAULT_MIN_UPTIME,
             keep_deleted: Millis(30 * 86_400_000),
             operators: None,
+            exec_role: None,
             specs_quota: MemoryMib(256),
             fencing: Vec::new(),
             silence_counts: true,

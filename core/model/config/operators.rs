@@ -1,8 +1,9 @@
-//! The `operators:` section of a node's file.
+//! The `operators:` and `exec:` sections of a node's file.
 
 use std::collections::BTreeSet;
 
 use super::parse::ConfigFile;
+use crate::access::Role;
 use crate::operator_rules::{OperatorRules, leads_upwards};
 use crate::spec::{ExecutorKind, check_capability};
 
@@ -55,6 +56,14 @@ impl ConfigFile<'_> {
         };
         self.refuse_unusable_lists(&rules);
         Some(rules)
+    }
+
+    pub(super) fn parse_exec_role(&self) -> Option<Role> {
+        self.get("exec.allow")?.parse_choice(&[
+            ("off", None),
+            ("admin", Some(Role::Admin)),
+            ("operator", Some(Role::Operator)),
+        ])?
     }
 
     fn parse_allowed<E: ToString>(

@@ -141,6 +141,7 @@ impl<'a> ConfigFile<'a> {
                 .and_then(|field| field.parse_duration(Millis(0)..=Millis(DAY.0 * 3_650)))
                 .unwrap_or(defaults.keep_deleted),
             operators: self.parse_operators(role == ConfiguredRole::Witness),
+            exec_role: self.parse_exec_role(),
             specs_quota: self
                 .get("limits.specs_mib")
                 .and_then(|field| field.parse_size(1..=16_384, SizeUnit::Mib))

@@ -242,6 +242,7 @@ impl EntryApplier<'_> {
             Command::KvExpire { keys } => self.kv_expire(keys),
             // `raise_level` has already raised the level, as it does for every command of a new level.
             Command::RaiseLevel { .. } => Ok(Reply::Accepted),
+            Command::RecordExec(_) => Ok(Reply::Accepted),
             Command::RecordRunEnd { .. } => self.record_run_end(command),
             Command::DeployServices { specs } => self.within_quotas(|entry| entry.deploy_services(specs)),
             Command::PurgeService { service } => self.purge_service(service),
@@ -297,6 +298,7 @@ impl EntryApplier<'_> {
             | Command::Recover(_)
             | Command::KvDelete { .. }
             | Command::KvExpire { .. }
+            | Command::RecordExec(_)
             | Command::RaiseLevel { .. }
             | Command::CreateToken { .. }
             | Command::RevokeToken { .. }

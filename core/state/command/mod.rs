@@ -4,6 +4,7 @@
 mod assets;
 mod data;
 mod delegation;
+mod exec;
 mod jobs;
 mod nodes;
 mod placement;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 pub use assets::AssetChange;
 pub use data::DataChange;
 pub use delegation::{DelegationAction, DelegationStep};
+pub use exec::ExecRecord;
 pub use jobs::{AttemptId, JobAction, RunStep, SessionChange, Tick};
 pub use nodes::{FoundSlot, NodeAdmission, NodeFacts, Recovery, RecoveryCause};
 pub use placement::{HoldChange, RebalanceStep};
@@ -405,6 +407,8 @@ pub enum Command {
     Rebalance(RebalanceStep),
     /// Requests another primary for a service, or takes a step towards one.
     ChangePrimary(ServiceName, PrimaryChange),
+    /// Puts an operator's command inside of an instance into the audit trail.
+    RecordExec(ExecRecord),
 }
 
 /// What happens to a slot after one of its runs has ended.
@@ -429,6 +433,7 @@ impl Command {
                 specs.iter().map(|spec| spec.required_level()).fold(FeatureLevel::RUN_ENDS, FeatureLevel::max)
             }
             Command::ChangeAsset(_, change) => change.required_level(),
+            Command::RecordExec(_) => FeatureLevel::PRIMARIES,
             Command::AdmitNode(admission) => admission.facts.required_level(),
             Command::AdmitByToken { admission, .. } => {
                 admission.facts.required_level().max(FeatureLevel::TOKENS)
@@ -525,6 +530,7 @@ pub(crate) fn describe_command(command: &Command) -> Option<String> {
         Command::Cordon { node, on: false } | Command::Uncordon { node } => format!("uncordon {node}"),
         Command::AttestDead { node, reason } => because(format!("attest that {node} is dead"), reason),
         Command::Leave { node } => format!("leave {node}"),
+        Command::RecordExec(record) => record.describe(),
         Command::RemoveNode { node } => format!("remove node {node}"),
         Command::Deploy { spec } => format!("deploy {}", spec.name),
         Command::DeployServices { specs } => {
