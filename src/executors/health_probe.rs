@@ -230,7 +230,7 @@ async fn read_beginning(output: &mut Receiver, beginning: &mut Vec<u8>) {
     }
 }
 
-fn explain_spawn_error(program: &str, folder: &Path, error: &io::Error) -> String {
+pub(crate) fn explain_spawn_error(program: &str, folder: &Path, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound if !folder.is_dir() => {
             format!("{program}: there is no folder {}", folder.display())

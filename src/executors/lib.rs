@@ -11,6 +11,7 @@ mod addresses;
 mod container;
 mod engine;
 mod engine_sync;
+mod exec;
 mod health_probe;
 mod health_tracker;
 mod instances;

@@ -2,6 +2,7 @@
 //! labels, and cannot be created twice because it is named after the run. The guard, not this module, decides what may
 //! run.
 
+mod attached_exec;
 mod create_request;
 mod credential_helpers;
 mod credentials;
@@ -36,7 +37,8 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use quorate_host::layout::run_name;
 use quorate_host::ports::{
-    EngineFact, EngineLogPiece, EngineRun, EngineRunStage, Executor, PrepareProgress, RunEnvironment, RunId,
+    EngineFact, EngineLogPiece, EngineRun, EngineRunStage, ExecCommand, Executor, PrepareProgress,
+    RunEnvironment, RunId, RunningExec,
 };
 use quorate_model::effect::StartInstance;
 use quorate_model::observation::Unavailable;
@@ -352,6 +354,23 @@ impl Executor for ContainerExecutor {
     ) -> BoxFuture<'a, Result<String, String>> {
         async move {
             exec::exec_command(&*self.shared.reachable_engine().await?, &run_name(owner, run), command).await
+        }
+        .boxed()
+    }
+
+    fn start_exec<'a>(
+        &'a self,
+        owner: &'a str,
+        run: &'a RunId,
+        command: ExecCommand,
+    ) -> BoxFuture<'a, Result<RunningExec, String>> {
+        async move {
+            attached_exec::start_command(
+                &*self.shared.reachable_engine().await?,
+                &run_name(owner, run),
+                command,
+            )
+            .await
         }
         .boxed()
     }

@@ -15,7 +15,7 @@ use quorate_model::spec::ExecutorKind;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{InstanceLogChunk, InstanceLogQuery, LiveMigrator};
+use super::{ExecCommand, InstanceLogChunk, InstanceLogQuery, LiveMigrator, RunningExec};
 
 /// Why an executor or the guard did not carry out a request. No error is final: the effect may be retried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -229,6 +229,15 @@ pub trait Executor: Send + Sync + 'static {
         run: &'a RunId,
         command: &'a [String],
     ) -> BoxFuture<'a, Result<String, String>>;
+    /// Starts an operator's command inside a run, with its streams attached.
+    fn start_exec<'a>(
+        &'a self,
+        _owner: &'a str,
+        _run: &'a RunId,
+        _command: ExecCommand,
+    ) -> BoxFuture<'a, Result<RunningExec, String>> {
+        Box::pin(std::future::ready(Err(format!("{} cannot run commands in an instance", self.kind()))))
+    }
     /// Streams a run's output from a cursor until the run ends. Returns `None` if runs write directly to their log
     /// folder.
     fn stream_run_logs(

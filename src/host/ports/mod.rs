@@ -1,12 +1,14 @@
 //! The traits through which parts of the node call one another without direct dependencies.
 
 mod caller;
+mod exec;
 mod executor;
 mod instance_logs;
 mod live_migration;
 mod raft;
 
 pub use caller::{Caller, CallerStream};
+pub use exec::{ExecCommand, ExecEvent, ExecWindow, InstanceExec, RunningExec};
 pub use executor::{
     AdmittedRun, CgroupPlacement, EngineFact, EngineLogPiece, EngineRun, EngineRunEnd, EngineRunExit,
     EngineRunStage, Executor, ExecutorError, Guard, PrepareProgress, RunEnvironment, RunId,

@@ -3,6 +3,7 @@
 
 mod bed;
 pub mod engines;
+mod exec;
 mod faults;
 mod life;
 mod limits;
@@ -28,6 +29,7 @@ macro_rules! contract {
 
 contract! {
     Process process:
+        exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         life::one_starts_knows_who_it_is_and_stops
         life::ends_are_told_apart
         life::timed_one_that_ignores_the_signal_is_killed_after_its_grace
@@ -37,6 +39,7 @@ contract! {
         limits::timed_a_quarter_of_a_core_is_a_quarter
         limits::its_use_is_seen;
     Docker docker:
+        exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
         stacks::a_group_has_a_network_with_its_names_while_it_runs
         stacks::the_options_of_compose_take_effect
@@ -58,6 +61,7 @@ contract! {
         refusals::each_names_its_field_and_leaves_nothing
         pulls::it_is_pulled_with_the_login_of_its_repository;
     Podman podman:
+        exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
         stacks::a_group_has_a_network_with_its_names_while_it_runs
         stacks::the_options_of_compose_take_effect
@@ -77,6 +81,7 @@ contract! {
         refusals::each_names_its_field_and_leaves_nothing
         pulls::it_is_pulled_with_the_login_of_its_repository;
     Rootless rootless:
+        exec::a_command_has_its_streams_and_ends_with_its_caller_or_instance
         stacks::a_volume_is_filled_from_the_image_once_and_can_be_shared
         life::one_starts_knows_who_it_is_and_stops
         life::its_state_stays_with_the_owners_that_it_gave_it

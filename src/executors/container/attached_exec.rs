@@ -1,0 +1,116 @@
+//! Runs an operator's command in a container through the engine, with its standard streams attached.
+
+use std::time::Duration;
+
+use bollard::Docker;
+use bollard::container::LogOutput;
+use bollard::errors::Error;
+use bollard::exec::{StartExecOptions, StartExecResults};
+use bollard::models::{ExecConfig, ExecInspectResponse};
+use bollard::query_parameters::ResizeExecOptions;
+use futures::{FutureExt, StreamExt, stream};
+use quorate_host::ports::{ExecCommand, ExecEvent, ExecWindow, RunningExec};
+
+use crate::container::engine_access::ReachableEngine;
+use crate::container::errors::describe_error;
+use crate::exec::{KillSessionOnDrop, KnownProcess};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
+/// Engines hold back Ctrl-P, the first of their default keys for detaching. Nobody types these.
+const DETACH_KEYS: &str = "ctrl-^,ctrl-@,q,u,o,r,a,t,e,ctrl-@,ctrl-^";
+
+pub(super) async fn start_command(
+    engine: &ReachableEngine,
+    name: &str,
+    command: ExecCommand,
+) -> Result<RunningExec, String> {
+    let failed = |error: Error| describe_error(&error);
+    let docker = engine.docker.clone();
+    let (term, window) = command.terminal.unzip();
+    let config = ExecConfig {
+        attach_stdin: Some(true),
+        attach_stdout: Some(true),
+        attach_stderr: Some(true),
+        tty: Some(window.is_some()),
+        console_size: window.map(|window| vec![window.rows.into(), window.columns.into()]),
+        // For Podman, no keys turn detaching off. Docker looks for the keys only on a terminal.
+        detach_keys: Some(window.map_or("", |_| DETACH_KEYS).to_owned()),
+        env: term.map(|term| vec![format!("TERM={term}")]),
+        cmd: Some(command.words),
+        ..ExecConfig::default()
+    };
+    let id = docker.create_exec(name, config).await.map_err(failed)?.id;
+    // Without `tty` here, Docker frames the output of a terminal too, so that no byte can be mistaken for a frame.
+    let options = StartExecOptions { detach: false, tty: false, output_capacity: Some(64 << 10) };
+    let StartExecResults::Attached { output, input } =
+        docker.start_exec(&id, Some(options)).await.map_err(failed)?
+    else {
+        return Err("the engine did not attach to the command".to_owned());
+    };
+    let exec = EngineExec { docker, id };
+    let started = exec.wait_until(|found| found.pid > Some(0) || has_ended(found)).await?;
+    let pid = started.pid.filter(|_| !has_ended(&started)).and_then(|pid| u32::try_from(pid).ok());
+    // The engine of another account could name any process.
+    let pid = pid.filter(|pid| engine.rootless.is_none_or(|account| account.may_own_process(*pid)));
+    let session = KillSessionOnDrop(pid.and_then(KnownProcess::find));
+    if let Some(window) = window {
+        // Older engines ignore the size at the creation.
+        exec.clone().resize(window).await;
+    }
+    let events = output.map(move |piece| match piece {
+        Ok(LogOutput::StdErr { message }) => ExecEvent::Stderr(message),
+        Ok(other) => ExecEvent::Stdout(other.into_bytes()),
+        // The engine resets the connection of a command that has left input unread. Its exit code still counts.
+        Err(Error::IOError { err }) if err.kind() == std::io::ErrorKind::ConnectionReset => {
+            ExecEvent::Stdout(bytes::Bytes::new())
+        }
+        Err(error) => ExecEvent::Ended(Err(failed(error))),
+    });
+    Ok(RunningExec {
+        events: events.chain(stream::once(exec.clone().wait_for_exit(session).map(ExecEvent::Ended))).boxed(),
+        stdin: input,
+        resize: Box::new(move |window| exec.clone().resize(window).boxed()),
+    })
+}
+
+/// Podman has an exit code of 0 from the creation on, and says by `can_remove` that it is final.
+fn has_ended(found: &ExecInspectResponse) -> bool {
+    found.running == Some(false)
+        && (found.can_remove == Some(true) || found.pid > Some(0) || found.exit_code > Some(0))
+}
+
+#[derive(Clone)]
+struct EngineExec {
+    docker: Docker,
+    id: String,
+}
+
+impl EngineExec {
+    async fn wait_until(
+        &self,
+        holds: fn(&ExecInspectResponse) -> bool,
+    ) -> Result<ExecInspectResponse, String> {
+        loop {
+            let found = self.docker.inspect_exec(&self.id).await.map_err(|error| describe_error(&error))?;
+            if holds(&found) {
+                return Ok(found);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn wait_for_exit(self, session: KillSessionOnDrop) -> Result<i32, String> {
+        let code = self.wait_until(has_ended).await?.exit_code;
+        session.release();
+        code.and_then(|code| i32::try_from(code).ok()).ok_or_else(|| "the engine has no exit code".to_owned())
+    }
+
+    /// Fails harmlessly if the command has ended or has no terminal.
+    async fn resize(self, window: ExecWindow) {
+        drop(
+            self.docker
+                .resize_exec(&self.id, ResizeExecOptions { h: window.rows.into(), w: window.columns.into() })
+                .await,
+        );
+    }
+}
