@@ -18,6 +18,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .collect::<Result<_, _>>()?;
     files.retain(|path| path.extension().is_some_and(|extension| extension == "proto"));
     files.sort();
+    // The folder itself, so that a new file is noticed.
+    println!("cargo:rerun-if-changed=.");
     files.iter().for_each(|file| println!("cargo:rerun-if-changed={}", file.display()));
     let mut compiler = protox::Compiler::new(["."])?;
     compiler.include_source_info(true).include_imports(true).open_files(&files)?;

@@ -5,6 +5,7 @@ pub mod calls;
 pub mod cluster;
 pub mod error;
 pub mod etcd;
+pub mod exec_host;
 pub mod internal;
 pub mod log_lines;
 pub mod put_client;

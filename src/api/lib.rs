@@ -2,6 +2,7 @@
 //! as an argument.
 
 pub mod dns;
+pub mod exec;
 pub mod ports;
 pub mod rest;
 
@@ -59,6 +60,7 @@ pub fn build_routes(
     use quorate_proto::catalogue_service_server::CatalogueServiceServer;
     use quorate_proto::cluster_service_server::ClusterServiceServer;
     use quorate_proto::config_service_server::ConfigServiceServer;
+    use quorate_proto::exec_service_server::ExecServiceServer;
     use quorate_proto::gossip_service_server::GossipServiceServer;
     use quorate_proto::job_service_server::JobServiceServer;
     use quorate_proto::kv_server::KvServer;
@@ -83,6 +85,7 @@ pub fn build_routes(
         ))))
         .add_service(guarded!(ClusterServiceServer::new(cluster::ClusterApi::new(node_api.clone()))))
         .add_service(guarded!(AccessServiceServer::new(access::AccessApi(node_api.clone()))))
+        .add_service(guarded!(ExecServiceServer::new(exec::ExecApi(node_api.clone(), streams.clone()))))
         .add_service(guarded!(ViewServiceServer::new(views::ViewsApi(node_api.clone(), streams.clone()))))
         .add_service(guarded!(JobServiceServer::new(jobs::JobsApi(node_api.clone(), streams.clone()))))
         .add_service(guarded!(SessionServiceServer::new(sessions::SessionsApi(
@@ -113,6 +116,7 @@ pub fn service_names() -> Vec<&'static str> {
     use quorate_proto::catalogue_service_server::SERVICE_NAME as CATALOGUE;
     use quorate_proto::cluster_service_server::SERVICE_NAME as CLUSTER;
     use quorate_proto::config_service_server::SERVICE_NAME as CONFIGS;
+    use quorate_proto::exec_service_server::SERVICE_NAME as EXEC;
     use quorate_proto::gossip_service_server::SERVICE_NAME as GOSSIP;
     use quorate_proto::job_service_server::SERVICE_NAME as JOBS;
     use quorate_proto::kv_server::SERVICE_NAME as KV;
@@ -120,5 +124,8 @@ pub fn service_names() -> Vec<&'static str> {
     use quorate_proto::service_service_server::SERVICE_NAME as SERVICES;
     use quorate_proto::session_service_server::SERVICE_NAME as SESSIONS;
     use quorate_proto::view_service_server::SERVICE_NAME as VIEWS;
-    vec![NODES, SERVICES, CLUSTER, VIEWS, KV, ACCESS, JOBS, SESSIONS, CATALOGUE, CONFIGS, ARTIFACTS, GOSSIP]
+    vec![
+        NODES, SERVICES, CLUSTER, VIEWS, KV, ACCESS, JOBS, SESSIONS, CATALOGUE, CONFIGS, ARTIFACTS, GOSSIP,
+        EXEC,
+    ]
 }

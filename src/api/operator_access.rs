@@ -27,7 +27,11 @@ pub(super) async fn check_commands(node_api: &dyn NodeApi, commands: &[Command])
     let state = node_api.read_linearizable(read::READ_TIMEOUT).await?;
     let checked = commands.iter().try_for_each(|command| state.check_operator_command(command));
     checked.and_then(|()| check_reused_names(node_api, &state, commands)).map_err(|denial| {
-        node_api.record_denial(&format!("token {}", caller.token), &denial.because);
+        node_api.record_denial(
+            &format!("token {}", caller.token),
+            "a change beyond the rules for operators",
+            &denial.because,
+        );
         ApiError::denied(format!("denied: {}", denial.because), denial.remedy)
     })
 }

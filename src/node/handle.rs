@@ -99,8 +99,15 @@ impl NodeApi for NodeHandle {
         quotas::measure_quotas(&self.0)
     }
 
-    fn record_denial(&self, holder: &str, why: &str) {
-        self.0.replica.audit.record_denial(holder, "a change beyond the rules for operators", why);
+    fn record_denial(&self, holder: &str, what: &str, why: &str) {
+        self.0.replica.audit.record_denial(holder, what, why);
+    }
+
+    fn find_exec_host(&self, node: &NodeId) -> anyhow::Result<Box<dyn quorate_api::exec::ExecHost>> {
+        match self.0.applied_state().nodes.get(node).filter(|_| node != self.node_id()) {
+            Some(other) => Ok(Box::new(self.0.peers.clients.own_peer_channel(&other.facts.api_address)?)),
+            None => Ok(Box::new(crate::servers::build_exec_host(&self.0))),
+        }
     }
 
     fn list_reported_data(&self, state: &State) -> ReportedData {

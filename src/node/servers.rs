@@ -4,12 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_api::exec::LocalExecHost;
 use quorate_api::ports::NodeApi;
+use quorate_executors::Instances;
 use quorate_host::ports::PeerInbox;
 use quorate_host::system;
 use quorate_model::access::Act;
 use quorate_proto::cluster::bulk_server::BulkServer as BulkService;
 use quorate_proto::cluster::cluster_server::ClusterServer as ClusterService;
+use quorate_proto::exec_host::hosted_exec_server::HostedExecServer;
 use quorate_transport::{ClusterSecret, ConnectionLimits, SecretLayer, ServerOptions};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -92,7 +95,8 @@ pub(super) fn start_servers(
         let check = http_server::check_callers_by(layer.clone(), context.peers.requires_tls.clone());
         (public.clone(), quorate_api::rest::build_router(node, public, check))
     };
-    let api = public.add_service(bulk).add_service(health_service);
+    let exec = HostedExecServer::new(build_exec_host(context));
+    let api = public.add_service(bulk).add_service(exec).add_service(health_service);
     let server_options = ServerOptions {
         connections: connection_limits,
         answer_timeout: API_CALL_TIMEOUT,
@@ -120,6 +124,13 @@ pub(super) fn start_servers(
         quorate_api::service_names(),
     ));
     Ok(())
+}
+
+pub(super) fn build_exec_host(context: &NodeContext) -> LocalExecHost {
+    LocalExecHost::new(
+        &context.options.config,
+        context.local_work.instances.as_ref().map(Instances::exec_interface),
+    )
 }
 
 /// Builds the TLS config of this node's servers. Also saves the CA certificate in the data directory, for third-party

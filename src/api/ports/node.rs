@@ -189,8 +189,11 @@ pub trait NodeApi: Send + Sync + 'static {
     /// The use of the quotas that [`NodeApi::submit`] holds writes to.
     fn measure_quotas(&self) -> Vec<QuotaUse>;
 
-    /// Writes to the audit file that the rules for operators have refused a caller.
-    fn record_denial(&self, holder: &str, why: &str);
+    /// Writes to the audit file that a node's rules have refused a caller.
+    fn record_denial(&self, holder: &str, what: &str, why: &str);
+
+    /// Returns the way to run commands in the instances of a node.
+    fn find_exec_host(&self, node: &NodeId) -> anyhow::Result<Box<dyn crate::exec::ExecHost>>;
 
     /// Lists the services of which the nodes report data, as far as this node has heard.
     fn list_reported_data(&self, state: &State) -> ReportedData;

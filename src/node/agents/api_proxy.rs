@@ -18,6 +18,7 @@ use tower::ServiceExt;
 
 use crate::context::NodeContext;
 use crate::leader::proposals::describe_quorum;
+use crate::peers::client::PeerClients;
 
 /// How long a call waits for a leader, when the agent has just started or the leader is changing.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -51,7 +52,9 @@ async fn pass_on(context: Arc<NodeContext>, request: Request<Body>) -> Response<
             found => break found,
         }
     };
-    let Some(channel) = address.and_then(|address| context.peers.clients.bare_channel(&address).ok()) else {
+    let is_exec = request.uri().path().starts_with("/quorate.v1.ExecService/");
+    let connect = if is_exec { PeerClients::own_bare_channel } else { PeerClients::bare_channel };
+    let Some(channel) = address.and_then(|address| connect(&context.peers.clients, &address).ok()) else {
         return Status::from(ApiError::from(SubmitError::NoQuorum { why: describe_quorum(&context) }))
             .into_http();
     };

@@ -79,26 +79,33 @@ impl PeerClients {
     /// rights.
     pub(crate) fn bare_channel(&self, address: &str) -> Result<Channel, CallError> {
         let mut channels = lock(&self.channels);
-        let known = channels.get(address).cloned();
-        let channel = match known {
-            Some(channel) => channel,
-            None => {
-                let wrong = |error: tonic::transport::Error| CallError::Unreachable {
-                    address: address.to_owned(),
-                    why: error.to_string(),
-                };
-                let target = Target::from_shared(format!("http://{address}"))
-                    .map_err(wrong)?
-                    .connect_timeout(CONNECT_TIMEOUT)
-                    .http2_keep_alive_interval(Duration::from_secs(5))
-                    .keep_alive_timeout(Duration::from_secs(5));
-                let dialled = self.address_overrides.dial_address(address);
-                let channel = target.connect_with_connector_lazy(self.tls.connector_to(address, dialled));
-                channels.insert(address.to_owned(), channel.clone());
-                channel
-            }
+        if let Some(known) = channels.get(address) {
+            return Ok(known.clone());
+        }
+        Ok(channels.entry(address.to_owned()).or_insert(self.own_bare_channel(address)?).clone())
+    }
+
+    /// Like [`Self::own_bare_channel`], with the secret.
+    pub(crate) fn own_peer_channel(&self, address: &str) -> Result<PeerChannel, CallError> {
+        Ok(InterceptedService::new(
+            self.own_bare_channel(address)?,
+            SecretInterceptor::new(self.secret.clone()),
+        ))
+    }
+
+    /// Returns a connection that is not shared, for a stream that may stay unread and would then hold up all others.
+    pub(crate) fn own_bare_channel(&self, address: &str) -> Result<Channel, CallError> {
+        let wrong = |error: tonic::transport::Error| CallError::Unreachable {
+            address: address.to_owned(),
+            why: error.to_string(),
         };
-        Ok(channel)
+        let target = Target::from_shared(format!("http://{address}"))
+            .map_err(wrong)?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(Duration::from_secs(5))
+            .keep_alive_timeout(Duration::from_secs(5));
+        let dialled = self.address_overrides.dial_address(address);
+        Ok(target.connect_with_connector_lazy(self.tls.connector_to(address, dialled)))
     }
 
     /// Returns a client for urgent calls to the node-to-node port at `address`.

@@ -1,0 +1,138 @@
+//! ExecService. The node that is asked has the instance's node check the request, commits the audit record, and then
+//! relays the streams.
+
+mod local;
+mod remote;
+
+use std::sync::Arc;
+
+use futures::stream::BoxStream;
+use futures::{StreamExt, stream};
+use quorate_host::ports::Caller;
+use quorate_model::ids::{NodeId, SlotId, Token};
+use quorate_proto::error::ApiError;
+use quorate_proto::exec_host::ExecOrder;
+use quorate_proto::exec_service_server::ExecService;
+use quorate_proto::{CallResult, ExecInput, ExecOutput, ExecStart, WriteOptions, exec_input};
+use quorate_state::State;
+use quorate_state::command::{Command, ExecRecord};
+use tonic::{Request, Response, Status, Streaming};
+
+pub use self::local::LocalExecHost;
+use crate::ports::NodeApi;
+use crate::stream_limit::StreamLimit;
+use crate::{lookup, read, write};
+
+/// The audit trail holds the whole command, so its length is limited.
+const MAX_COMMAND_BYTES: usize = 16 << 10;
+const SHELL: [&str; 3] = ["/bin/sh", "-c", "command -v bash >/dev/null && exec bash; exec /bin/sh"];
+
+/// What a caller sends after the start.
+pub type ExecInputs = BoxStream<'static, ExecInput>;
+/// What a caller receives. Dropping it kills the command.
+pub type ExecOutputs = BoxStream<'static, Result<ExecOutput, Status>>;
+
+/// The node that runs an instance: this one or another.
+#[tonic::async_trait]
+pub trait ExecHost: Send + Sync {
+    /// Fails if the node would refuse the order now.
+    async fn check_order(&self, order: ExecOrder) -> Result<(), Status>;
+    /// Checks the order again, and starts the command.
+    async fn run_order(&self, order: ExecOrder, inputs: ExecInputs) -> Result<ExecOutputs, Status>;
+}
+
+pub(super) struct ExecApi(pub(super) Arc<dyn NodeApi>, pub(super) StreamLimit);
+
+#[tonic::async_trait]
+impl ExecService for ExecApi {
+    type ExecStream = ExecOutputs;
+
+    async fn exec(&self, request: Request<Streaming<ExecInput>>) -> CallResult<ExecOutputs> {
+        let mut inputs = request.into_inner();
+        let permit = self.1.admit_stream(stream::empty())?;
+        let Some(exec_input::Kind::Start(start)) = inputs.message().await?.and_then(|input| input.kind)
+        else {
+            return Err(ApiError::usage("the first message has no start", "").into());
+        };
+        check_command(&start.command)?;
+        let ExecStart { instance, command, terminal, operator, from } = start;
+        let state = self.0.read_linearizable(read::READ_TIMEOUT).await.map_err(ApiError::from)?;
+        let slot = lookup::find_slot(&state, &instance)?;
+        let (node, token) = find_instance(&state, &slot)?;
+        let order = ExecOrder {
+            slot: slot.to_string(),
+            token: token.to_string(),
+            is_admin: Caller::current().is_none_or(|caller| caller.is_admin()),
+            command: if command.is_empty() { SHELL.map(str::to_owned).into() } else { command.clone() },
+            terminal,
+        };
+        let host = self.0.find_exec_host(&node).map_err(|error| ApiError::from_error(&error))?;
+        let record = ExecRecord { slot, node: node.clone(), command };
+        if let Err(status) = host.check_order(order.clone()).await {
+            if let Some(why) = ApiError::from_status(&status).message.strip_prefix("denied: ") {
+                self.0.record_denial(
+                    &write::name_operator(&operator),
+                    &format!("{:.256}", record.describe()),
+                    why,
+                );
+            }
+            return Err(blame_node(&node, status));
+        }
+        // The caller chooses no request id, because a repeated one would be answered without a new audit record.
+        let options = WriteOptions { operator, from, ..WriteOptions::default() };
+        write::submit_command(&*self.0, Some(options), Command::RecordExec(record)).await?;
+        let outputs =
+            host.run_order(order, until_error(inputs)).await.map_err(|status| blame_node(&node, status))?;
+        let outputs = outputs.map(move |output| output.map_err(|status| blame_node(&node, status)));
+        Ok(Response::new(outputs.chain(permit).boxed()))
+    }
+}
+
+fn check_command(command: &[String]) -> Result<(), ApiError> {
+    if command.iter().map(|word| word.len() + 1).sum::<usize>() > MAX_COMMAND_BYTES {
+        return Err(ApiError::usage(
+            format!("the command is longer than {MAX_COMMAND_BYTES} bytes"),
+            "send long text as its input",
+        ));
+    }
+    Ok(())
+}
+
+fn find_instance(state: &State, slot: &SlotId) -> Result<(NodeId, Token), ApiError> {
+    if !state.slots.contains_key(slot) && !state.is_slot_wanted(slot) {
+        return Err(ApiError::not_found(format!("no instance {slot}"), "see `quorate instances`"));
+    }
+    let remedy = format!("see `quorate why {slot}`");
+    let Some(claim) = state.slots.get(slot).and_then(|record| record.claims.last()) else {
+        return Err(ApiError::rejected(format!("{slot} is not running"), remedy));
+    };
+    let node = &claim.node;
+    match state.nodes.get(node) {
+        Some(record) if record.facts.is_cell() => Err(ApiError::rejected(
+            format!("{slot} runs in the cell {node}"),
+            format!("on a node of that cell: quorate exec {}", quorate_state::delegated_name(slot)),
+        )),
+        Some(record) if !record.is_lost() => Ok((node.clone(), claim.token)),
+        _ => Err(ApiError::rejected(format!("{slot} is on {node}, which is lost"), remedy)),
+    }
+}
+
+/// Rewords an error of the way to the instance's node, which a caller would take for an error of this node.
+fn blame_node(node: &NodeId, status: Status) -> Status {
+    if status.code() == tonic::Code::Unimplemented {
+        return ApiError::rejected(format!("{node} runs an older release, which has no exec"), "upgrade it")
+            .into();
+    }
+    if std::error::Error::source(&status).is_none() {
+        return status;
+    }
+    ApiError::failed(
+        format!("the connection to {node} failed: {}", status.message()),
+        format!("see `quorate why {node}`"),
+    )
+    .into()
+}
+
+fn until_error<T: Send + 'static>(messages: Streaming<T>) -> BoxStream<'static, T> {
+    tokio_stream::StreamExt::map_while(messages, Result::ok).boxed()
+}
