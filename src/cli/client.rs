@@ -135,12 +135,12 @@ impl ApiClient {
         self.call(|connection| change.clone().send(connection, options.clone())).await
     }
 
-    /// Switches to the next node if this one was unreachable and another is left to try. Otherwise returns the error.
-    fn prepare_retry(&mut self, status: &Status, attempts_left: &mut usize) -> Result<(), ApiError> {
+    /// Explains a failed call to the current node.
+    pub(super) fn describe_failure(&self, status: &Status) -> ApiError {
         let mut error = ApiError::from_status(status);
         if status.code() == tonic::Code::Unimplemented && status.message().is_empty() {
             error.message = format!("{} runs an older release, which does not know this", self.endpoint());
-            return Err(error);
+            return error;
         }
         // A transport error has an underlying cause; an error returned by the node has none.
         if let Some(cause) = root_cause(status) {
@@ -149,6 +149,12 @@ impl ApiClient {
             error.message = format!("{endpoint} does not answer: {cause}");
             "name another node with --endpoint HOST:PORT".clone_into(&mut error.remedy);
         }
+        error
+    }
+
+    /// Switches to the next node if this one was unreachable and another is left to try. Otherwise returns the error.
+    fn prepare_retry(&mut self, status: &Status, attempts_left: &mut usize) -> Result<(), ApiError> {
+        let error = self.describe_failure(status);
         if error.code != ErrorCode::Unreachable {
             return Err(error);
         }
@@ -157,7 +163,7 @@ impl ApiClient {
         if *attempts_left == 0 { Err(error) } else { Ok(()) }
     }
 
-    async fn connect_any(&mut self) -> Result<ClientConnection, ApiError> {
+    pub(super) async fn connect_any(&mut self) -> Result<ClientConnection, ApiError> {
         if let Some(connection) = &self.connection {
             return Ok(connection.clone());
         }

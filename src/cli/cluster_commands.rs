@@ -9,7 +9,7 @@ use crate::list::ListArgs;
 use crate::snapshots::SnapshotCommand;
 use crate::{
     access, actions, alerts, artifacts, backups, bundle, catalogue, client, cluster, configs, deleted,
-    deploy, dry_run, fence, groups, jobs, kv, links, lock, logs, past, rollouts, runs, sessions, show,
+    deploy, dry_run, exec, fence, groups, jobs, kv, links, lock, logs, past, rollouts, runs, sessions, show,
     snapshots, state, version, what_if, why,
 };
 
@@ -71,6 +71,9 @@ pub enum ClusterCommand {
     Why(why::WhyArgs),
     /// Print the output of instances, or list the instances that have output
     Logs(logs::LogsArgs),
+    /// Run a command or a shell inside an instance
+    #[command(alias = "shell")]
+    Exec(exec::ExecArgs),
     /// Create or update services and jobs from a file
     Deploy(deploy::DeployArgs),
     /// Show what a deploy would do, without changing anything
@@ -206,6 +209,7 @@ pub async fn run_cluster_command(global: &GlobalArgs, command: ClusterCommand) -
         ClusterCommand::Links(args) => links::show_links(client, &args).await,
         ClusterCommand::Why(args) => why::show_why(client, &args).await,
         ClusterCommand::Logs(args) => logs::print_logs(client, &args).await,
+        ClusterCommand::Exec(args) => exec::run_in_instance(client, args).await,
         ClusterCommand::Deploy(args) => deploy::deploy_services(client, args).await,
         ClusterCommand::Plan(args) => deploy::plan_deploy(client, args.file).await,
         ClusterCommand::Versions(args) => rollouts::show_versions(client, &args).await,

@@ -17,6 +17,7 @@ mod deleted;
 pub mod deploy;
 pub mod discovery;
 pub mod dry_run;
+mod exec;
 pub mod explain;
 mod fence;
 pub mod fetch;

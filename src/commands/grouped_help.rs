@@ -14,6 +14,8 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Deploy",
         &["deploy", "plan", "check", "import", "explain", "recipe", "rollout", "rollback", "versions"],
     ),
+    ("Troubleshoot", &["why", "exec", "links", "doctor", "what-if", "history", "bundle"]),
+    ("Deploy", &["deploy", "plan", "check", "explain", "recipe", "rollout", "rollback", "versions"]),
     (
         "Manage services",
         &[
