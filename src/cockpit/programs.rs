@@ -46,19 +46,20 @@ fn shell_command(script: &str) -> Command {
     command
 }
 
+/// This program's command line, which expects the secret on its standard input.
+fn quorate_command(attached: &AttachedNode, words: Vec<String>) -> anyhow::Result<Command> {
+    // This path still works after an upgrade has replaced the file.
+    let mut command = Command::new("/proc/self/exe");
+    // The secret goes through a pipe, because other accounts can read a program's arguments.
+    command.arg0("quorate").env_remove("QUORATE_CONTEXT").env("QUORATE_SECRET_FILE", "-");
+    command.env("QUORATE_ENDPOINT", attached.current_endpoint().context("no node answers")?).args(words);
+    Ok(command)
+}
+
 /// Runs a program without the terminal, and returns its output. The output of a failed program is the error.
 pub(super) async fn collect_output(attached: &AttachedNode, program: Program) -> anyhow::Result<String> {
     let (mut command, input) = match program {
-        Program::Quorate(words) => {
-            // This path still works after an upgrade has replaced the file.
-            let mut command = Command::new("/proc/self/exe");
-            // The secret goes through a pipe, because other accounts can read a program's arguments.
-            command.arg0("quorate").env_remove("QUORATE_CONTEXT").env("QUORATE_SECRET_FILE", "-");
-            command
-                .env("QUORATE_ENDPOINT", attached.current_endpoint().context("no node answers")?)
-                .args(words);
-            (command, attached.secret_text())
-        }
+        Program::Quorate(words) => (quorate_command(attached, words)?, attached.secret_text()),
         Program::Shell { script, variables } => {
             let mut command = shell_command(&script);
             command.envs(variables);
@@ -117,7 +118,10 @@ pub(super) async fn fetch_plan(attached: &AttachedNode, words: Vec<String>) -> a
 }
 
 /// Runs a program on the terminal. Returns the text, if the program is the editor.
-pub(super) async fn run_on_terminal(program: Program) -> anyhow::Result<Option<String>> {
+pub(super) async fn run_on_terminal(
+    attached: &AttachedNode,
+    program: Program,
+) -> anyhow::Result<Option<String>> {
     match program {
         Program::Shell { script, variables } => {
             wait_on_terminal(shell_command(&script).envs(variables), "the command").await.map(|()| None)
@@ -143,7 +147,27 @@ pub(super) async fn run_on_terminal(program: Program) -> anyhow::Result<Option<S
             drop(fs::remove_file(&path));
             edited
         }
-        Program::Quorate(_) => bail!("the command line does not take the terminal"),
+        Program::Quorate(words) => run_quorate_on_terminal(attached, words).await.map(|()| None),
+    }
+}
+
+/// Collects the errors, which the cockpit would paint over. An exit code without a message is that of a shell's last
+/// command, and no failure.
+async fn run_quorate_on_terminal(attached: &AttachedNode, words: Vec<String>) -> anyhow::Result<()> {
+    let (secret, mut secret_writer) = std::io::pipe()?;
+    secret_writer.write_all(attached.secret_text().as_bytes())?;
+    drop(secret_writer);
+    let (errors, error_writer) = std::io::pipe()?;
+    let errors = read_text(Some(tokio::net::unix::pipe::Receiver::from_owned_fd(errors.into())?));
+    let mut command = quorate_command(attached, words)?;
+    let run =
+        async move { wait_on_terminal(command.stdin(secret).stderr(error_writer), "the command").await };
+    match tokio::join!(run, errors) {
+        (Err(error), _) if error.is::<std::io::Error>() => Err(error),
+        (Err(_), text) if !text.is_empty() => {
+            bail!("{}", text.trim_start_matches("error: ").trim().replace('\n', "; "))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -147,7 +147,9 @@ impl RequestSender {
             CockpitRequest::LendTerminal(program) => {
                 tokio::spawn(async move {
                     feed.send(Msg::TerminalReturned(
-                        programs::run_on_terminal(program).await.map_err(|error| format!("{error:#}")),
+                        programs::run_on_terminal(&attached, program)
+                            .await
+                            .map_err(|error| format!("{error:#}")),
                     ));
                 });
             }

@@ -182,6 +182,8 @@ commands! {
         "start a stopped service as it was"),
     Delete: ChangeServices => change_command("delete", &["X"], SERVICE | JOB, Confirmation::TypeName, "",
         "stop the service and delete its definition"),
+    Shell: ChangeServices => change_command("shell", &["$"], SERVICE | INSTANCE, Confirmation::PressY, "",
+        "open a shell inside this instance"),
     Cordon: MoveWork => change_command("cordon", &["c"], NODE, Confirmation::Immediate, "cordon",
         "stop placing new instances on this node"),
     Fence: FenceByDevice => change_command("fence", &["F"], NODE | BLOCKED, Confirmation::TypeNameAndReason, "fence",

@@ -3,7 +3,7 @@
 use quorate_view::{NodeState, Severity};
 
 use crate::actions::cluster::{ask_cancel, ask_quit, ask_silence, leave_cockpit};
-use crate::actions::{data, jobs, nodes, places, services, versions};
+use crate::actions::{data, jobs, nodes, places, services, shell, versions};
 use crate::app::{App, RequestKind};
 use crate::command_table::ALL;
 use crate::commands::UiCommand;
@@ -192,6 +192,7 @@ fn dispatch_command(app: &mut App, cmd: UiCommand, by: Chord) -> Vec<CockpitRequ
         UiCommand::SimForward => return vec![CockpitRequest::ControlSimulation(SimAction::Forward)],
         UiCommand::SimNextNode => return vec![CockpitRequest::ControlSimulation(SimAction::NextNode)],
         UiCommand::ShowLogs => return show_logs(app),
+        UiCommand::Shell => shell::ask_shell(app, by),
         UiCommand::Follow => {
             app.logs.lines_below = if app.logs.is_following() { 1.min(app.logs.lines.len()) } else { 0 };
         }

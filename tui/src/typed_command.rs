@@ -18,7 +18,7 @@ use crate::typed_places::{list_named_offers, offer_line, offer_shell};
 const MAX_OFFERS: usize = 100;
 const ANY_SUBJECT: u16 = NODE | SERVICE | OPERATION;
 /// Aliases that are familiar from vim, k9s and the command line.
-const ALIASES: [(UiCommand, &[&str]); 12] = [
+const ALIASES: [(UiCommand, &[&str]); 13] = [
     (UiCommand::Leave, &["q", "q!", "qa", "wq", "x", "quit", "exit"]),
     (UiCommand::Overview, &["overview"]),
     (UiCommand::Nodes, &["no", "node"]),
@@ -31,6 +31,7 @@ const ALIASES: [(UiCommand, &[&str]); 12] = [
     (UiCommand::Uncordon, &["undo", "undrain"]),
     (UiCommand::Rollback, &["undo", "revert"]),
     (UiCommand::Help, &["h"]),
+    (UiCommand::Shell, &["exec"]),
 ];
 
 fn is_called(entry: &CommandEntry, word: &str) -> bool {
@@ -192,7 +193,7 @@ fn find_named(app: &App, entry: &CommandEntry, name: &str) -> Option<RowSubject>
     // Other commands accept no instance, because they would affect the whole service.
     let is_for_one = matches!(
         entry.cmd,
-        UiCommand::Migrate | UiCommand::ChooseData | UiCommand::ShowLogs | UiCommand::Why
+        UiCommand::Migrate | UiCommand::ChooseData | UiCommand::ShowLogs | UiCommand::Why | UiCommand::Shell
     );
     let candidates = [
         (SERVICE, name.parse().ok().map(RowSubject::Service)),

@@ -25,6 +25,7 @@ pub(crate) fn describe_actions(dialog: &Dialog) -> Vec<(String, TextRole)> {
         ConfirmedAction::Fence(node) => format!("fence node {node}"),
         ConfirmedAction::Attest(node) => format!("declare node {node} dead, without checking that it is off"),
         ConfirmedAction::Demo(action, node) => format!("{} node {node} of the demo", action.control_name()),
+        ConfirmedAction::Shell(instance) => format!("open a shell inside {instance}"),
         ConfirmedAction::Leave => "end the demo and everything it started".to_owned(),
         ConfirmedAction::StopNode => "stop this node's process".to_owned(),
     };
@@ -146,6 +147,11 @@ pub(crate) fn run_confirmed(app: &mut App, dialog: Dialog) -> Vec<CockpitRequest
                 }
                 let id = app.register_request(RequestKind::Program, what, line);
                 requests.push(CockpitRequest::Run { id, program: Program::Quorate(words) });
+                continue;
+            }
+            ConfirmedAction::Shell(instance) => {
+                requests
+                    .push(CockpitRequest::LendTerminal(Program::Quorate(vec!["exec".to_owned(), instance])));
                 continue;
             }
             ConfirmedAction::Leave => {

@@ -8,4 +8,5 @@ pub(crate) mod jobs;
 pub(crate) mod nodes;
 pub(crate) mod places;
 pub(crate) mod services;
+pub(crate) mod shell;
 pub(crate) mod versions;

@@ -31,6 +31,8 @@ pub(crate) enum ConfirmedAction {
         words: Vec<String>,
         has_plan: bool,
     },
+    /// A shell inside this instance.
+    Shell(String),
     Leave,
     StopNode,
 }
@@ -39,6 +41,7 @@ impl ConfirmedAction {
     pub fn to_shell_line(&self, reason: &str) -> Option<String> {
         match self {
             Self::Command { shell_line, .. } | Self::Program { shell_line, .. } => Some(shell_line.clone()),
+            Self::Shell(instance) => Some(format!("quorate exec {instance}")),
             Self::Fence(node) => {
                 shell_line(&Command::Fence { node: node.clone(), reason: reason.to_owned() })
             }

@@ -1,0 +1,32 @@
+//! The dialog that opens a shell inside of an instance.
+
+use quorate_view::{InstanceState, InstanceView, Severity};
+
+use crate::actions::confirm::ask_confirmation;
+use crate::app::App;
+use crate::commands::Confirmation;
+use crate::keymap::Chord;
+use crate::popup_state::dialog::{ConfirmedAction, Dialog};
+use crate::theme::TextRole;
+
+/// For a service, takes the first instance that runs.
+pub(crate) fn ask_shell(app: &mut App, by: Chord) {
+    let running =
+        app.instances_under(&app.current_subject()).into_iter().find(|it| it.state == InstanceState::Running);
+    let Some(InstanceView { slot, node: Some(node), .. }) = running else {
+        return app.show_notice(Severity::Notice, "a shell needs a running instance");
+    };
+    let notes = [
+        format!("it runs on {node} with the instance's rights, if exec.allow in that node's file permits it"),
+        "the audit trail records that you opened it; it ends with the instance".to_owned(),
+    ];
+    let about = [slot.to_string()];
+    let dialog = Dialog::new(
+        format!("SHELL IN {slot}"),
+        Confirmation::PressY,
+        by,
+        vec![ConfirmedAction::Shell(slot.to_string())],
+    );
+    let dialog = dialog.with_section("HOW", notes.map(|note| (note, TextRole::Base)).into());
+    ask_confirmation(app, dialog, &about, "exit or ctrl-d returns here; changes made in the shell stay");
+}
