@@ -26,6 +26,7 @@ mod drain;
 mod elections;
 mod encryption;
 mod ended_work;
+mod exec;
 mod fencing;
 mod files;
 pub mod foreign;

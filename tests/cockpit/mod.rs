@@ -3,7 +3,7 @@
 mod attached;
 mod demo;
 mod own;
-mod screen;
+pub mod screen;
 mod sim;
 mod tape;
 mod tour;
