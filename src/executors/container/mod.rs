@@ -10,6 +10,7 @@ mod engine_access;
 mod errors;
 mod events;
 mod exec;
+mod image_owners;
 mod inspect;
 mod labels;
 mod leftovers;

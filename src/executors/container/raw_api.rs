@@ -44,7 +44,7 @@ pub(super) struct PingReply {
 pub(super) async fn ping_engine(socket: &Path) -> Result<PingReply, RawApiError> {
     const PING_TIMEOUT: Duration = Duration::from_secs(4);
     let silent = |_| RawApiError::Other(format!("no answer within {} s", PING_TIMEOUT.as_secs()));
-    let (head, _) = timeout(PING_TIMEOUT, send_request(socket, "/_ping")).await.map_err(silent)??;
+    let (head, _) = timeout(PING_TIMEOUT, send_request(socket, "/_ping", None)).await.map_err(silent)??;
     let word = |name: &str| head.get(name).and_then(|word| word.to_str().ok()).unwrap_or_default();
     // As in `Libpod/4.3.1 (linux)` or `Docker/20.10.24+dfsg1 (linux)`.
     let version = word("server").split(['/', ' ', '+', '~']).nth(1).unwrap_or_default().to_owned();
@@ -54,18 +54,34 @@ pub(super) async fn ping_engine(socket: &Path) -> Result<PingReply, RawApiError>
 
 /// Gets `path` and reads its JSON.
 pub(super) async fn get_json<T: DeserializeOwned>(socket: &Path, path: &str) -> Result<T, RawApiError> {
-    let (_, bytes) = send_request(socket, path).await?;
+    exchange_json(socket, path, None).await
+}
+
+/// Posts the body, or gets `path` if there is none, and reads the answer's JSON.
+pub(super) async fn exchange_json<T: DeserializeOwned>(
+    socket: &Path,
+    path: &str,
+    body: Option<serde_json::Value>,
+) -> Result<T, RawApiError> {
+    let (_, bytes) = send_request(socket, path, body).await?;
     serde_json::from_slice(&bytes)
         .map_err(|error| RawApiError::Other(format!("{}: {error}", socket.display())))
 }
 
-async fn send_request(socket: &Path, path: &str) -> Result<(HeaderMap, Bytes), RawApiError> {
+async fn send_request(
+    socket: &Path,
+    path: &str,
+    body: Option<serde_json::Value>,
+) -> Result<(HeaderMap, Bytes), RawApiError> {
     let failed = |error: &dyn std::fmt::Display| RawApiError::Other(format!("{}: {error}", socket.display()));
     let stream = UnixStream::connect(socket).await.map_err(|error| failed(&error))?;
-    let request = hyper::Request::get(path)
+    let request = hyper::Request::builder()
+        .method(if body.is_some() { "POST" } else { "GET" })
+        .uri(path)
+        .header("content-type", "application/json")
         .header("host", "engine")
         .header("connection", "close")
-        .body(String::new())
+        .body(body.map(|body| body.to_string()).unwrap_or_default())
         .map_err(|error| failed(&error))?;
     let (answer, _connection) =
         send_http_request(Box::new(stream), request).await.map_err(|error| failed(&error))?;

@@ -4,30 +4,38 @@
 //! node unpacks nothing, needs no root, and a rootless engine maps the owners itself. An engine's own volume bound to the
 //! folder would be filled too, but the engine would then believe that the data are its own to remove.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use bollard::Docker;
-use bollard::models::{ContainerCreateBody, HostConfig};
 use bollard::query_parameters::{
-    DownloadFromContainerOptions, RemoveContainerOptions, UploadToContainerOptions,
+    ContainerArchiveInfoOptions, DownloadFromContainerOptions, RemoveContainerOptions,
+    UploadToContainerOptions,
 };
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use quorate_host::ports::RunEnvironment;
-use quorate_model::spec::ContainerWorkload;
+use quorate_model::spec::{ContainerEngine, ContainerWorkload};
+use serde_json::{Value, json};
 use tar::{Archive, Builder, EntryType, Header};
+use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
 use crate::container::create_request::{STATE_DIR, build_mount};
 use crate::container::engine_access::ReachableEngine;
 use crate::container::errors::{describe_error, http_status};
+use crate::container::image_owners::ImageOwners;
 use crate::container::labels::{FILLER_LABEL, OWNER_LABEL};
+use crate::container::raw_api::exchange_json;
 use crate::container::volumes::VolumeFolder;
 
 const COPY_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+type Download = BoxStream<'static, Result<bytes::Bytes, bollard::errors::Error>>;
 
 impl VolumeFolder<'_> {
     /// The path in the image to fill the volume from, if that is due. A folder that the node cannot read is in use.
@@ -52,7 +60,18 @@ pub(super) async fn fill_volume(
     // Docker locks a container during a download, so the archive cannot be uploaded at the same time.
     let file = tempfile::tempfile_in(&environment.instance_folder)?;
     let name = &folder.volume.name;
-    if download_folder(&docker, &filler, source, name, file.try_clone()?).await? {
+    if has_path(&docker, &filler, source).await {
+        let owners = match engine.engine {
+            ContainerEngine::Docker => BTreeMap::new(),
+            ContainerEngine::Podman => {
+                let export = into_reader(docker.export_container(&filler).boxed());
+                spawn_blocking(move || ImageOwners::read(export)).await??.list_below(Path::new(source))
+            }
+        };
+        let download = into_reader(download_folder(&docker, &filler, source));
+        let top = PathBuf::from(name);
+        let copy = file.try_clone()?;
+        spawn_blocking(move || rewrite_archive(download, &top, &owners, copy)).await??;
         upload_archive(&docker, &filler, folder, file).await?;
     } else if let Some(ids) = spec.user.as_deref().and_then(parse_ids) {
         // An engine would leave this folder to root, and the container could not write to it.
@@ -71,19 +90,30 @@ async fn create_filler(
     owner: &str,
     state: &Path,
 ) -> anyhow::Result<String> {
-    let body = ContainerCreateBody {
-        image: Some(image.to_owned()),
-        entrypoint: Some(vec!["/never-started".to_owned()]),
-        user: Some("0:0".to_owned()),
-        labels: Some([OWNER_LABEL, FILLER_LABEL].map(|label| (label.to_owned(), owner.to_owned())).into()),
-        host_config: Some(HostConfig {
-            mounts: Some(vec![build_mount(state.display().to_string(), STATE_DIR, false)]),
-            network_mode: Some("none".to_owned()),
-            ..HostConfig::default()
-        }),
-        ..ContainerCreateBody::default()
+    let labels = json!({OWNER_LABEL: owner, FILLER_LABEL: "true"});
+    let state = state.display().to_string();
+    let (path, body) = match engine.engine {
+        ContainerEngine::Docker => (
+            "/containers/create",
+            json!({
+                "Image": image, "Entrypoint": ["/never-started"], "User": "0:0", "Labels": labels,
+                "HostConfig": {"NetworkMode": "none", "Mounts": [build_mount(state, STATE_DIR, false)]},
+            }),
+        ),
+        // Until a container starts, Podman hides each VOLUME of its image behind an empty folder. Only Podman's own API
+        // can turn that off.
+        ContainerEngine::Podman => (
+            "/v4.0.0/libpod/containers/create",
+            json!({
+                "image": image, "entrypoint": ["/never-started"], "user": "0:0", "labels": labels,
+                "netns": {"nsmode": "none"}, "image_volume_mode": "ignore",
+                "mounts": [{"type": "bind", "source": state, "destination": STATE_DIR}],
+            }),
+        ),
     };
-    Ok(engine.docker.create_container(None, body).await.map_err(|error| anyhow!(describe_error(&error)))?.id)
+    let created = exchange_json::<Value>(&engine.socket, path, Some(body)).await;
+    let created = created.map_err(|error| anyhow!(error.into_message()))?;
+    created["Id"].as_str().map(str::to_owned).context("the engine named no container")
 }
 
 /// If this fails, the next sweep for leftovers tries again.
@@ -93,47 +123,52 @@ pub(super) async fn remove_filler(docker: &Docker, id: &str) {
     );
 }
 
-/// Writes an archive of the image's folder, under the volume's name. Returns false if the image has no such folder.
-async fn download_folder(
-    docker: &Docker,
-    filler: &str,
-    source: &str,
-    name: &str,
-    file: File,
-) -> anyhow::Result<bool> {
+fn download_folder(docker: &Docker, filler: &str, source: &str) -> Download {
     // With the slash, a link such as /var/run is followed.
     let options = DownloadFromContainerOptions { path: format!("{source}/") };
-    let mut pieces = docker.download_from_container(filler, Some(options)).boxed();
-    let first = pieces.next().await;
-    if matches!(&first, Some(Err(error)) if http_status(error) == Some(404)) {
-        return Ok(false);
-    }
-    let pieces = stream::iter(first).chain(pieces).map_err(|error| io::Error::other(describe_error(&error)));
-    let download = SyncIoBridge::new(StreamReader::new(pieces));
-    let name = PathBuf::from(name);
-    tokio::task::spawn_blocking(move || rename_top_folder(download, &name, file)).await??;
-    Ok(true)
+    docker.download_from_container(filler, Some(options)).boxed()
 }
 
-fn rename_top_folder(download: impl Read, name: &Path, file: File) -> io::Result<()> {
-    let rename = |path: &Path| -> PathBuf {
-        let below = path.components().skip(1).filter(|part| matches!(part, Component::Normal(_)));
-        name.components().chain(below).collect()
-    };
+/// Any other error is left to the download, whose answer has a reason.
+async fn has_path(docker: &Docker, filler: &str, source: &str) -> bool {
+    let options = ContainerArchiveInfoOptions { path: format!("{source}/") };
+    match docker.get_container_archive_info(filler, Some(options)).await {
+        Err(error) => http_status(&error) != Some(404),
+        Ok(_) => true,
+    }
+}
+
+fn into_reader(download: Download) -> impl Read + Send + 'static {
+    SyncIoBridge::new(StreamReader::new(download.map_err(|error| io::Error::other(describe_error(&error)))))
+}
+
+fn strip_top_folder(path: &Path) -> PathBuf {
+    path.components().skip(1).filter(|part| matches!(part, Component::Normal(_))).collect()
+}
+
+/// Copies an archive to the file, with the volume's name for its top folder, and with these owners corrected.
+fn rewrite_archive(
+    download: impl Read,
+    name: &Path,
+    owners: &BTreeMap<PathBuf, (u64, u64)>,
+    file: File,
+) -> io::Result<()> {
     let mut renamed = Builder::new(BufWriter::new(file));
     for entry in Archive::new(download).entries()? {
         let entry = entry?;
-        let path = rename(&entry.path()?);
+        let below = strip_top_folder(&entry.path()?);
+        let path = name.join(&below);
         let link = entry.link_name()?.unwrap_or_default().into_owned();
         let old = entry.header();
-        let mut header = build_header(old.entry_type(), (old.uid()?, old.gid()?), old.mode()?);
+        let ids = owners.get(&below).copied().unwrap_or((old.uid()?, old.gid()?));
+        let mut header = build_header(old.entry_type(), ids, old.mode()?);
         header.set_mtime(old.mtime()?);
         match old.entry_type() {
             // Any other entry of this name would replace the volume's folder.
             kind if path == name && !kind.is_dir() => {
                 return Err(io::Error::other("the image has no folder there, but a file"));
             }
-            EntryType::Link => renamed.append_link(&mut header, path, rename(&link))?,
+            EntryType::Link => renamed.append_link(&mut header, path, name.join(strip_top_folder(&link)))?,
             EntryType::Symlink => renamed.append_link(&mut header, path, link)?,
             EntryType::Directory | EntryType::Regular | EntryType::Fifo => {
                 header.set_size(entry.size());
