@@ -9,13 +9,11 @@ use super::Cli;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Get started", &["demo", "init", "join", "login", "logout"]),
     ("Inspect the cluster", &["status", "nodes", "services", "instances", "operations", "events", "logs"]),
-    ("Troubleshoot", &["why", "links", "doctor", "what-if", "history", "bundle"]),
+    ("Troubleshoot", &["why", "exec", "links", "doctor", "what-if", "history", "bundle"]),
     (
         "Deploy",
         &["deploy", "plan", "check", "import", "explain", "recipe", "rollout", "rollback", "versions"],
     ),
-    ("Troubleshoot", &["why", "exec", "links", "doctor", "what-if", "history", "bundle"]),
-    ("Deploy", &["deploy", "plan", "check", "explain", "recipe", "rollout", "rollback", "versions"]),
     (
         "Manage services",
         &[
