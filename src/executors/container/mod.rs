@@ -10,6 +10,7 @@ mod engine_access;
 mod errors;
 mod events;
 mod exec;
+mod fill_archive;
 mod image_owners;
 mod inspect;
 mod labels;
@@ -181,7 +182,15 @@ impl ContainerShared {
             let _turn = self.fill_turn.lock().await;
             let _no_sweep = self.sweeper.postpone().await;
             let Some(source) = folder.find_fill_source() else { continue };
-            let filled = volume_fill::fill_volume(&reached, spec, environment, &folder, source).await;
+            let filled = volume_fill::fill_volume(
+                &reached,
+                spec,
+                start.spec.extras.restricted,
+                environment,
+                &folder,
+                source,
+            )
+            .await;
             filled
                 .map_err(|error| format!("spec.volumes: {name} cannot be filled from {source}: {error:#}"))?;
         }

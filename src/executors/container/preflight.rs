@@ -59,6 +59,10 @@ fn check_port_free(port: &PortMapping) -> Result<(), String> {
         Transport::Tcp => TcpListener::bind((address, port.host)).map(drop),
         Transport::Udp => UdpSocket::bind((address, port.host)).map(drop),
     };
+    // An engine that runs as root may publish a low port that the node may not bind. Any other reports its own error.
+    if tried.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied) {
+        return Ok(());
+    }
     tried.map_err(|error| {
         let host = port.host;
         let transport = port.transport;

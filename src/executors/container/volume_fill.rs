@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Read, Seek};
-use std::path::{Component, Path, PathBuf};
+use std::io::{self, Read, Seek};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -21,13 +21,13 @@ use futures::{StreamExt, TryStreamExt};
 use quorate_host::ports::RunEnvironment;
 use quorate_model::spec::{ContainerEngine, ContainerWorkload};
 use serde_json::{Value, json};
-use tar::{Archive, Builder, EntryType, Header};
 use tokio::task::spawn_blocking;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
 use crate::container::create_request::{STATE_DIR, build_mount};
 use crate::container::engine_access::ReachableEngine;
 use crate::container::errors::{describe_error, http_status};
+use crate::container::fill_archive::{FillArchive, write_empty_folder};
 use crate::container::image_owners::ImageOwners;
 use crate::container::labels::{FILLER_LABEL, OWNER_LABEL};
 use crate::container::raw_api::exchange_json;
@@ -51,6 +51,7 @@ impl VolumeFolder<'_> {
 pub(super) async fn fill_volume(
     engine: &ReachableEngine,
     spec: &ContainerWorkload,
+    is_restricted: bool,
     environment: &RunEnvironment,
     folder: &VolumeFolder<'_>,
     source: &str,
@@ -60,6 +61,7 @@ pub(super) async fn fill_volume(
     // Docker locks a container during a download, so the archive cannot be uploaded at the same time.
     let file = tempfile::tempfile_in(&environment.instance_folder)?;
     let name = &folder.volume.name;
+    let user = spec.user.as_deref().and_then(parse_ids);
     if has_path(&docker, &filler, source).await {
         let owners = match engine.engine {
             ContainerEngine::Docker => BTreeMap::new(),
@@ -69,17 +71,18 @@ pub(super) async fn fill_volume(
             }
         };
         let download = into_reader(download_folder(&docker, &filler, source));
-        let top = PathBuf::from(name);
+        let state = folder.state.open_below(Path::new(""))?;
+        let archive =
+            FillArchive { state, name: name.into(), owners, sole_owner: user.filter(|_| is_restricted) };
         let copy = file.try_clone()?;
-        spawn_blocking(move || rewrite_archive(download, &top, &owners, copy)).await??;
+        spawn_blocking(move || archive.write(download, copy)).await??;
         upload_archive(&docker, &filler, folder, file).await?;
-    } else if let Some(ids) = spec.user.as_deref().and_then(parse_ids) {
+    } else if let Some(ids) = user.filter(|_| folder.volume.from.is_none() && !folder.volume.read_only) {
         // An engine would leave this folder to root, and the container could not write to it.
         write_empty_folder(name, ids, &file)?;
         upload_archive(&docker, &filler, folder, file).await?;
     }
     remove_filler(&docker, &filler).await;
-    // If the mark came back after a crash, the next fill would overwrite what the service has written.
     folder.state.remove_all(&folder.fill_mark)?;
     Ok(rustix::fs::fsync(&folder.state)?)
 }
@@ -142,66 +145,9 @@ fn into_reader(download: Download) -> impl Read + Send + 'static {
     SyncIoBridge::new(StreamReader::new(download.map_err(|error| io::Error::other(describe_error(&error)))))
 }
 
-fn strip_top_folder(path: &Path) -> PathBuf {
-    path.components().skip(1).filter(|part| matches!(part, Component::Normal(_))).collect()
-}
-
-/// Copies an archive to the file, with the volume's name for its top folder, and with these owners corrected.
-fn rewrite_archive(
-    download: impl Read,
-    name: &Path,
-    owners: &BTreeMap<PathBuf, (u64, u64)>,
-    file: File,
-) -> io::Result<()> {
-    let mut renamed = Builder::new(BufWriter::new(file));
-    for entry in Archive::new(download).entries()? {
-        let entry = entry?;
-        let below = strip_top_folder(&entry.path()?);
-        let path = name.join(&below);
-        let link = entry.link_name()?.unwrap_or_default().into_owned();
-        let old = entry.header();
-        let ids = owners.get(&below).copied().unwrap_or((old.uid()?, old.gid()?));
-        let mut header = build_header(old.entry_type(), ids, old.mode()?);
-        header.set_mtime(old.mtime()?);
-        match old.entry_type() {
-            // Any other entry of this name would replace the volume's folder.
-            kind if path == name && !kind.is_dir() => {
-                return Err(io::Error::other("the image has no folder there, but a file"));
-            }
-            EntryType::Link => renamed.append_link(&mut header, path, name.join(strip_top_folder(&link)))?,
-            EntryType::Symlink => renamed.append_link(&mut header, path, link)?,
-            EntryType::Directory | EntryType::Regular | EntryType::Fifo => {
-                header.set_size(entry.size());
-                renamed.append_data(&mut header, path, entry)?;
-            }
-            // A device would keep the state folder from moving.
-            _ => {}
-        }
-    }
-    io::Write::flush(&mut renamed.into_inner()?)
-}
-
-fn build_header(kind: EntryType, (uid, gid): (u64, u64), mode: u32) -> Header {
-    let mut header = Header::new_gnu();
-    header.set_entry_type(kind);
-    header.set_uid(uid);
-    header.set_gid(gid);
-    header.set_mode(mode);
-    header.set_size(0);
-    header
-}
-
 fn parse_ids(user: &str) -> Option<(u64, u64)> {
     let (uid, gid) = user.split_once(':').unwrap_or((user, "0"));
     Some((uid.parse().ok()?, gid.parse().unwrap_or(0)))
-}
-
-fn write_empty_folder(name: &str, ids: (u64, u64), file: &File) -> io::Result<()> {
-    let mut archive = Builder::new(file);
-    let mut header = build_header(EntryType::Directory, ids, 0o755);
-    header.set_mtime(quorate_host::system::wall_now().0 / 1_000);
-    archive.append_data(&mut header, name, io::empty())?;
-    archive.finish()
 }
 
 async fn upload_archive(
@@ -212,6 +158,7 @@ async fn upload_archive(
 ) -> anyhow::Result<()> {
     if folder.state.stat_entry(&folder.fill_mark).is_err() {
         folder.state.create_file(&folder.fill_mark)?;
+        rustix::fs::fsync(&folder.state)?;
     }
     file.rewind()?;
     let options = UploadToContainerOptions {
@@ -225,5 +172,8 @@ async fn upload_archive(
     docker
         .upload_to_container(filler, Some(options), body)
         .await
-        .map_err(|error| anyhow!(describe_error(&error)))
+        .map_err(|error| anyhow!(describe_error(&error)))?;
+    // The files have to survive a power cut before the mark is removed.
+    let state = folder.state.open_below(Path::new(""))?;
+    Ok(spawn_blocking(move || rustix::fs::syncfs(&state)).await??)
 }
