@@ -60,7 +60,7 @@ impl OperatorCheck<'_> {
     fn check_command(&self, command: &Command) -> Result<(), OperatorDenial> {
         match command {
             Command::Deploy { spec } => self.check_deploy(spec),
-            Command::RecordExec(record) => self.check_service(&record.slot.service),
+            Command::RecordExec(record) => self.check_exec(&record.slot.service),
             Command::DeployServices { specs } => specs.iter().try_for_each(|spec| self.check_deploy(spec)),
             Command::RollBack { service, to } => self.check_rollback(service, *to),
             Command::SteerRollout { service, action: RolloutAction::Undo } => {
@@ -124,13 +124,22 @@ impl OperatorCheck<'_> {
     /// A member of a network reaches the unpublished ports of the others, and can answer to their names.
     fn check_group_network(&self, spec: &ServiceSpec) -> Result<(), OperatorDenial> {
         let Some(group) = spec.network_group() else { return Ok(()) };
-        let specs = self.state.services.values().map(|record| &record.spec);
-        specs.filter(|other| other.network_group() == Some(group)).try_for_each(|other| {
-            self.check_unprivileged(
-                other,
-                &format!("the network of {group} is used by {}, which", other.name),
-            )
-        })
+        for (name, record) in self.state.services.iter() {
+            let running = self.state.claims_of(name).map(|(_, claim)| claim.version);
+            let specs = running.chain([record.version]).map(|version| record.spec_of(version));
+            for member in specs.filter(|other| other.network_group() == Some(group)) {
+                self.check_unprivileged(member, &format!("the network of {group} is used by {name}, which"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A command also reaches the network and the volumes that its instance shares with other services.
+    fn check_exec(&self, name: &ServiceName) -> Result<(), OperatorDenial> {
+        let Some(record) = self.state.services.get(name) else { return Ok(()) };
+        self.check_service(name)?;
+        self.check_group_network(&record.spec)?;
+        record.spec.borrowed_volumes().try_for_each(|(keeper, _)| self.check_service(keeper))
     }
 
     fn check_rollback(&self, name: &ServiceName, to: Option<Version>) -> Result<(), OperatorDenial> {

@@ -43,7 +43,18 @@ impl State {
         let facts = self.cluster_facts();
         let others = self.services.iter().map(|(name, _)| name);
         let own = specs.iter().flat_map(|spec| notes_on(spec).into_iter().chain(facts.notes_on(spec)));
-        own.chain(notes_on_names(&specs, others)).chain(notes_on_networks(&specs)).collect()
+        own.chain(notes_on_names(&specs, others))
+            .chain(notes_on_networks(&specs))
+            .chain(specs.iter().filter_map(|spec| self.note_on_first_volume(spec)))
+            .collect()
+    }
+
+    fn note_on_first_volume(&self, spec: &ServiceSpec) -> Option<String> {
+        let old = &self.services.get(&spec.name)?.spec;
+        let is_first = old.state_dir.is_some()
+            && old.own_volumes().next().is_none()
+            && spec.own_volumes().next().is_some();
+        is_first.then(|| format!("{}: with volumes it will no longer have /quorate/state; mount each folder that it uses there as a volume", spec.name))
     }
 
     /// Refuses a job that would never run. Triggers that are unchanged from the deployed job are not checked.

@@ -96,7 +96,19 @@ pub(super) fn parse_container(
         labels: labels?,
         limits: limits?,
     };
+    if options.volumes.iter().any(|volume| volume.from.is_none()) && names_state_folder(&container) {
+        return map.get("volumes")?.report_error(
+            "a container with volumes has no /quorate/state, so what this one writes there would be lost",
+            "mount each folder that it uses as a volume: /quorate/state/db is the volume db",
+        );
+    }
     Some((Workload::Container(container), options))
+}
+
+fn names_state_folder(container: &ContainerWorkload) -> bool {
+    let words = container.command.iter().chain(&container.entrypoint);
+    let mut texts = words.chain(container.environment.values()).chain(&container.working_dir);
+    texts.any(|text| text.contains("/quorate/state") || text.contains("QUORATE_STATE_DIR"))
 }
 
 /// Parses an override of the image's command or entry point.

@@ -80,6 +80,8 @@ impl ContainerOptions {
     pub(crate) fn host_needs(&self) -> Vec<HostNeed<'_>> {
         // Without `..`, so that a new key does not compile until it is considered here.
         let Self {
+            aliases,
+            joins_group,
             cap_add,
             ulimits,
             sysctls,
@@ -87,10 +89,8 @@ impl ContainerOptions {
             group_add,
             security_opt,
             privileged,
-            // These reach other services and not the host, so State's check of an operator's deploy judges them.
-            joins_group: _,
+            // Volumes and a group's network reach other services, so State's check of a deploy judges them.
             volumes: _,
-            aliases: _,
             cap_drop: _,
             tmpfs: _,
             extra_hosts: _,
@@ -101,6 +101,10 @@ impl ContainerOptions {
             dns: _,
         } = self;
         let privileges = [
+            (
+                !aliases.is_empty() && !joins_group,
+                "by spec.aliases it could answer for any container of that network",
+            ),
             (*privileged, "with spec.privileged it would be root on the host"),
             (!devices.is_empty(), "spec.devices would give it devices of the host"),
             (

@@ -50,6 +50,7 @@ fn another_group_replaces_only_the_containers_on_its_network() {
 fn invalid_values_are_refused_with_their_cause() {
     for (keys, words) in [
         ("volumes: ['/srv:/a']", "belongs under mounts"),
+        ("volumes: ['a:/a'], environment: {PGDATA: /quorate/state/pg}", "would be lost"),
         ("volumes: ['..:/a']", "not a name"),
         ("volumes: ['a/b:/a']", "not a name"),
         ("volumes: ['a:/a'], tmpfs: /a/", "two things are mounted"),

@@ -70,6 +70,16 @@ impl EntryApplier<'_> {
             }
         }
         let affected: Vec<&ServiceSpec> = affected.into_iter().filter_map(find).collect();
+        for (keeper, volume) in affected.iter().flat_map(|spec| spec.borrowed_volumes()) {
+            // A file without the key keeps what the first deploy decided.
+            let stored = state.services.get(keeper).map(|record| record.exclusive);
+            if find(keeper).and_then(|spec| spec.exclusive).or(stored) == Some(false) {
+                return Err(refused(
+                    format!("{keeper} keeps the shared volume {volume}, but is not exclusive"),
+                    format!("write exclusive: true for {keeper}"),
+                ));
+            }
+        }
         check_relations(&affected, &find).map_err(|error| refused(error.because, error.remedy))
     }
 
