@@ -248,7 +248,12 @@ pub fn instance_variables(
     let floating = start.spec.extras.addresses.first();
     all.extend(floating.map(|address| ("QUORATE_ADDRESS".to_owned(), address.ip.to_string())));
     let defaults = [("HOST", Some(host.to_owned())), ("PORT", port.clone())];
-    for (name, value) in defaults.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+    // A container that is found by name listens where its image says, and does not have the host's address.
+    let options = start.spec.container_options();
+    let has_defaults = !options.joins_group && options.aliases.is_empty();
+    for (name, value) in
+        defaults.into_iter().filter_map(|(name, value)| Some((name, value.filter(|_| has_defaults)?)))
+    {
         all.entry(name.to_owned()).or_insert(value);
     }
     all.extend(port.map(|port| ("QUORATE_PORT".to_owned(), port)));

@@ -88,7 +88,7 @@ impl NativeTarget {
         self.enter_instance(with_original_umask(&mut command), &account, &folder, exec.terminal.is_some())?;
         let spawned = tokio::process::Command::from(command).spawn();
         let child = spawned.map_err(|error| anyhow!(explain_spawn_error(program, &folder, &error)))?;
-        Ok(follow_child(child, ends, self.main)?)
+        Ok(follow_child(child, ends, self.main, self.cgroup.is_some())?)
     }
 
     /// Opens the files by which a process joins the instance's group in each tree.
@@ -203,7 +203,12 @@ fn set_window(terminal: &OwnedFd, window: ExecWindow) {
     );
 }
 
-fn follow_child(child: Child, ends: StreamEnds, main: KnownProcess) -> io::Result<RunningExec> {
+fn follow_child(
+    child: Child,
+    ends: StreamEnds,
+    main: KnownProcess,
+    has_cgroup: bool,
+) -> io::Result<RunningExec> {
     let leader = child.id().and_then(KnownProcess::find);
     let session = KillSessionOnDrop(leader);
     let (announce, mut exit) = watch::channel(None);
@@ -216,7 +221,10 @@ fn follow_child(child: Child, ends: StreamEnds, main: KnownProcess) -> io::Resul
     outputs.extend(ends.stderr.map(|end| read_output(end, exit.clone(), ExecEvent::Stderr)).transpose()?);
     let ended = async move {
         drop(waiter.await);
-        session.release();
+        // Without a control group, the guard might not find what the command has left in the background.
+        if has_cgroup {
+            session.release();
+        }
         ExecEvent::Ended(
             exit.borrow_and_update().clone().unwrap_or_else(|| Err("the node is stopping".to_owned())),
         )

@@ -49,7 +49,7 @@ pub async fn a_volume_is_filled_from_the_image_once_and_can_be_shared(kind: Kind
 
     let keys = json!({"user": "1000:1000", "volumes": ["rows:/data", "new:/not/there", "pages:/pages"]});
     let script = "stat -c %u:%a /data /not/there; stat -c %u:%h /data/seed; cat /data/link /pages/index.html; \
-                  echo changed > /data/seed; test -e /quorate/state || echo closed";
+                  echo changed > /data/seed; test -e /quorate || echo closed";
     let said = run(&bed, "db", "1.5", script, keys.clone()).await;
     assert_eq!(said, "1000:700\n1000:755\n1000:2\nfirst\nhere\nclosed\ndone 1.5\n");
     end(&bed, "db", "1.6").await;
@@ -71,7 +71,7 @@ pub async fn a_volume_is_filled_from_the_image_once_and_can_be_shared(kind: Kind
 pub async fn a_group_has_a_network_with_its_names_while_it_runs(kind: Kind) {
     let bed = Bed::new(kind).await;
     run(&bed, "db", "1.5", "httpd -h /www", json!({"network": "group", "aliases": ["old_name"]})).await;
-    let script = "wget -qO- http://db/ http://old_name/";
+    let script = "echo -n $HOST; wget -qO- http://db/ http://old_name/";
     assert_eq!(run(&bed, "web", "1.5", script, json!({"network": "group"})).await, "here\nhere\ndone 1.5\n");
     let network = format!("{}shop", run_name_prefix(&bed.owner));
     assert!(bed.engine().has_network(&network).await);
