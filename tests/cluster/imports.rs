@@ -74,7 +74,7 @@ fn a_compose_file_answers_and_keeps_its_data_through_a_move() {
     require("postgres", Path::new("/usr/lib/postgresql/15/bin/postgres").exists());
     let scratch = tempfile::tempdir().unwrap();
     let book = Guestbook::create(scratch.path());
-    let cluster = Cluster::formed(2);
+    let cluster = Cluster::formed(3);
     let file = book.folder.join("docker-compose.yml").display().to_string();
     book.set_title("Guests");
     let plan = run_command(&cluster, &["plan", "-f", &file]);

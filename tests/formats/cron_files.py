@@ -26,8 +26,8 @@ RECORDER = """#!/bin/sh
 { printf '%s\\0' "$2"; /usr/bin/env -0; } >"$RECORD.new" && /bin/mv "$RECORD.new" "$RECORD"
 """
 # Hides the host's crontabs, log socket and PAM rules from cron.
-SANDBOX = """mount -t tmpfs none /run && mount -t tmpfs none /var/spool && cp /etc/passwd /etc/group "$1" &&
-mount --bind "$1" /etc && "$2" -f"""
+SANDBOX = """mount -t tmpfs none /run && mount -t tmpfs none /var/spool && mkdir -p /var/spool/cron/crontabs &&
+cp /etc/passwd /etc/group "$1" && mount --bind "$1" /etc && "$2" -f"""
 
 
 def record_commands(lines: list[str], folder: Path) -> list[list[str]]:
